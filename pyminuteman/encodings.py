@@ -20,9 +20,9 @@ def encoding_of(raw: bytes) -> str:
 
 
 def decode(raw: bytes) -> str:
-    """The text, without its mark.
+    """Decode, and strip the byte order mark.
 
     Raises:
-        UnicodeDecodeError: It is not what it says, or not UTF-8.
+        UnicodeDecodeError: The bytes do not match their mark or, without one, are not UTF-8.
     """
     return raw.decode(encoding_of(raw))

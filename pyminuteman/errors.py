@@ -1,4 +1,4 @@
-"""The root of every error this package raises on purpose, and the branches that belong to no one layer. Pure."""
+"""The base exception, and the exceptions that all layers share. Pure."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from pathlib import Path
 
 
 class MinutemanError(Exception):
-    """Anything this package raises on purpose. Catch it to catch them all."""
+    """Base class of the exceptions that this package raises on purpose."""
 
 
 class NoTrioLoop(MinutemanError, RuntimeError):
@@ -14,7 +14,7 @@ class NoTrioLoop(MinutemanError, RuntimeError):
 
 
 class ConfigurationError(MinutemanError, ValueError):
-    """A file or option given by the user does not say what it must; nothing was changed.
+    """A file or option given by the user is invalid; nothing was changed.
 
     Attributes:
         path: The file at fault, or None when the input had no file (standard input, an option).
@@ -23,12 +23,10 @@ class ConfigurationError(MinutemanError, ValueError):
     """
 
     def __init__(self, path: Path | str | None, key: str, reason: str) -> None:
-        """Say where (``path``, ``key``) and what (``reason``)."""
         super().__init__(path, key, reason)
         self.path = path
         self.key = key
         self.reason = reason
 
     def __str__(self) -> str:
-        """``FILE: KEY: REASON``, without the parts that are not known."""
         return ": ".join(str(part) for part in (self.path, self.key, self.reason) if part)

@@ -8,11 +8,7 @@ from pyminuteman.errors import NoTrioLoop
 
 
 def check_trio(caller: str) -> None:
-    """Refuse to go on outside of trio, which would say so in words that help nobody.
-
-    Raises:
-        NoTrioLoop: This is asyncio, or no loop at all.
-    """
+    """Raise NoTrioLoop outside trio, whose own error would not explain what to do."""
     if not trio.lowlevel.in_trio_run():
         raise NoTrioLoop(
             f"{caller} runs on trio, and no trio loop runs here: call it in an async function that trio.run(function) runs. Under asyncio, "

@@ -1,4 +1,4 @@
-"""A nursery for what runs beside a block."""
+"""A nursery for background tasks."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import trio
 
 @asynccontextmanager
 async def open_background() -> AsyncIterator[trio.Nursery]:
-    """Tasks that are started in it are cancelled when the block ends. An error of the block comes out as it is, and not in a group."""
+    """Open a nursery that is cancelled when the block ends. The block's exception is not wrapped in a group."""
     error: Exception | None = None
     async with trio.open_nursery() as nursery:
         try:

@@ -1,4 +1,4 @@
-"""MessagePack with limits for what is read."""
+"""MessagePack encoding with a small buffer."""
 
 from __future__ import annotations
 
@@ -9,8 +9,6 @@ from typing import Final
 import msgpack
 
 _BUFFER_BYTES: Final = 4096
-"""Larger than nearly all that is written; what is larger still makes it grow. By itself msgpack takes 256 KiB for each call, and dozens of
-these in a second, with what is small and stays in between, tear a heap to pieces."""
+"""Fits nearly every message, and grows if needed. The default of 256 KiB, dozens of times a second, fragments the heap."""
 
 packb: Final[Callable[[object], bytes]] = partial(msgpack.packb, buf_size=_BUFFER_BYTES)
-"""An object's bytes."""

@@ -19,15 +19,15 @@ _UCRED: Final = Struct("iII")
 _SO_PEERGROUPS: Final = 59
 """From asm-generic/socket.h (Linux 4.13); Python has no name for it."""
 _GROUPS_BYTES: Final = 1024
-"""The most that Python asks a socket for: 256 groups."""
+"""The largest buffer that Python's getsockopt allows: 256 groups."""
 
 
 @dataclass(frozen=True, slots=True)
 class Peer:
-    """Who asks.
+    """A client's identity.
 
     Attributes:
-        address: Of TCP; empty for a unix socket.
+        address: IP address for TCP; empty for a unix socket.
         uid: User at the other end of a unix socket; None for TCP.
         groups: Groups of that process, the effective one and the supplementary ones.
         certificate: Common name of the client's certificate; empty without one.
@@ -42,16 +42,15 @@ class Peer:
 
     @property
     def is_root(self) -> bool:
-        """Root, over the unix socket."""
         return self.uid == 0
 
     @property
     def key(self) -> str:
-        """Whose share of the connections it takes."""
+        """The key for per-peer connection limits."""
         return self.address if self.uid is None else f"uid {self.uid}"
 
     def with_certificate(self, certificate: Any) -> Peer:
-        """The same with what :meth:`ssl.SSLSocket.getpeercert` gives, which is None or empty without a verified certificate."""
+        """Return a copy with the result of :meth:`ssl.SSLSocket.getpeercert`, which is None or empty unless verified."""
         if not certificate:
             return self
         names = [value for part in certificate.get("subject", ()) for key, value in part if key == "commonName"]

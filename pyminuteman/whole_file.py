@@ -1,4 +1,4 @@
-"""Files that are there as a whole: written beside the old one, onto the disk, and renamed. A crash or a full disk leaves the old one."""
+"""Atomic file writes: write a temporary file, fsync, rename. A crash or a full disk leaves the old file intact."""
 
 from __future__ import annotations
 
@@ -11,17 +11,17 @@ from pathlib import Path
 def write_whole(
     path: Path, content: bytes, *, overwrite: bool = True, hand_over: Callable[[int, Path], None] | None = None
 ) -> None:
-    """Write a file that only its owner may read (mode 0600), and have it on the disk before this returns.
+    """Write a file atomically and durably, with mode 0600.
 
     Args:
-        path: Its name.
-        content: All of it.
-        overwrite: Whether it may be there already.
-        hand_over: Gives the new file, open as that descriptor, its owner. Default: that of the file it replaces, where we may see to that.
+        path: The destination.
+        content: The complete contents.
+        overwrite: Whether to replace an existing file.
+        hand_over: Sets the new file's owner, given its descriptor. By default the old owner is kept, if permitted.
 
     Raises:
-        FileExistsError: It is there, and is not to be overwritten.
-        OSError: It cannot be written. What was there is as it was.
+        FileExistsError: The file exists and ``overwrite`` is false.
+        OSError: Writing failed; the old file is intact.
     """
     fresh = path.with_name(f".{path.name}.{os.urandom(4).hex()}.new")
     try:
@@ -47,11 +47,7 @@ def write_whole(
 
 
 def set_aside(path: Path) -> str:
-    """Keep a damaged file, under another name, for whoever wants to know what happened to it; only the latest.
-
-    Returns:
-        What was done, or why it could not be, as a part of a message.
-    """
+    """Rename a file to ``NAME.damaged`` for inspection, replacing an earlier one. Return the outcome as a message fragment."""
     aside = path.with_name(f"{path.name}.damaged")
     try:
         path.replace(aside)

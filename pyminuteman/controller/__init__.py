@@ -1,1 +1,1 @@
-"""What a node decides and does: from sources of VIPs to claims in the store, and from all claims to the kernel's table."""
+"""A node's control plane: from sources of VIPs to claims in the store, and from all claims to the IPVS table."""

@@ -1,4 +1,4 @@
-"""Histograms of durations, as Prometheus has them. Pure."""
+"""Prometheus-style histograms of durations. Pure."""
 
 from __future__ import annotations
 
@@ -8,16 +8,16 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 SYNC_BOUNDS: Final = tuple(0.001 * 2**k for k in range(15))
-"""Upper bounds of the histograms of syncs, in seconds: 1 ms to 16.384 s, as kube-proxy has them."""
+"""Bucket bounds for syncs, in seconds: 1 ms to 16.384 s, as in kube-proxy."""
 
 
 @dataclass(frozen=True, slots=True)
 class Histogram:
-    """How many values were at or below each bound.
+    """An immutable histogram.
 
     Attributes:
         bounds: Upper bounds, rising, without the infinite one.
-        counts: How many values up to each bound and above the one before, not cumulated; the last one above all bounds.
+        counts: Values per bucket, not cumulative; the last bucket is above all bounds.
         sum: Of all values.
     """
 
@@ -27,10 +27,9 @@ class Histogram:
 
     @classmethod
     def of(cls, bounds: Sequence[float]) -> Histogram:
-        """One that has counted nothing yet."""
+        """An empty histogram."""
         return cls(tuple(bounds), (0,) * (len(bounds) + 1))
 
     def with_value(self, value: float) -> Histogram:
-        """With one more value counted."""
         at = bisect_left(self.bounds, value)
         return replace(self, counts=(*self.counts[:at], self.counts[at] + 1, *self.counts[at + 1 :]), sum=self.sum + value)

@@ -1,6 +1,6 @@
-"""The status of one IPVS table that is kept. Pure.
+"""The status of one managed IPVS table. Pure.
 
-Apart from the node's (:mod:`~pyminuteman.controller.status`), so that who keeps a table loads no membership.
+Separate from :mod:`~pyminuteman.controller.status`, so that using a reconciler does not import membership.
 """
 
 from __future__ import annotations
@@ -15,19 +15,19 @@ from pyminuteman.ipvs.shrinkage import Shrinkage
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class KernelStatus:
-    """How the IPVS table of one network namespace is kept. Times are seconds of the epoch; None for never.
+    """The sync status of one network namespace. Times are seconds of the epoch; None for never.
 
     Attributes:
         namespace: Its name; empty for the host's own.
-        services: In the kernel, of ours.
-        destinations: Behind these.
-        last_sync_at: When a difference was last applied, or seen to be none.
+        services: The number of our services in the kernel.
+        destinations: The number of their destinations.
+        last_sync_at: When the last successful sync ended, with or without changes.
         last_sync_seconds: How long that took.
         last_queued_at: When a change was last asked for.
         syncs_total: How many syncs there were.
         errors: How often each operation failed, with which errno (its symbol).
         draining: Destinations that keep their connections a little longer.
-        held: What a plan would lose that is held back.
+        held: The loss that is held back.
         foreign: Services in our networks that are not ours, and left alone.
         error: Why the last sync failed; empty when it did not.
         sync: How long syncs took, in seconds.

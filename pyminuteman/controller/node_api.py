@@ -14,21 +14,21 @@ from pyminuteman.vips.resolution import Target
 
 
 class NoSuchThing(MinutemanError):
-    """There is no such source, namespace, node or backend. Nothing was changed; the text says what there is."""
+    """No such source, namespace, node or backend. Nothing was changed; the message lists what exists."""
 
 
 class NotNow(MinutemanError):
-    """It cannot be done as things are: the store cannot be written to, nothing is held back. Nothing was changed."""
+    """The operation is not possible now: the store is not writable, or nothing is held back. Nothing was changed."""
 
 
 @dataclass(frozen=True, slots=True)
 class Reloaded:
-    """What the configuration that was read anew has changed, in lines for people.
+    """The result of a reload, as human-readable lines.
 
     Attributes:
-        changes: What counts now.
-        restart: What differs as well, and counts after a restart.
-        remarks: What is odd in it, and yet no error.
+        changes: Changes now in effect.
+        restart: Changes that need a restart.
+        remarks: Warnings about the configuration.
     """
 
     changes: tuple[str, ...] = ()
@@ -37,18 +37,18 @@ class Reloaded:
 
 
 class NodeOperations(Protocol):
-    """What operators may have done. Each returns when it is on its way to all nodes.
+    """Operator commands. Each returns once the change is on its way to all nodes.
 
     Raises:
-        NoSuchThing: What it is about is not there.
+        NoSuchThing: The target does not exist.
         NotNow: It cannot be done.
     """
 
     async def drain(self, target: OverrideTarget, *, by: str, reason: str) -> None:
-        """Take it out of service, and let it keep its connections."""
+        """Take a node or backend out of service, keeping its connections."""
 
     async def undrain(self, target: OverrideTarget, *, by: str, reason: str) -> None:
-        """Undo that."""
+        """Undo a drain."""
 
     async def set_weight(self, target: Target, weight: int, *, by: str, reason: str) -> None:
         """Give a backend this weight (0 to 65535) in place of its source's."""
@@ -57,32 +57,32 @@ class NodeOperations(Protocol):
         """Use the source's weight again."""
 
     async def reload(self) -> Reloaded:
-        """Read the configuration anew.
+        """Reload the configuration.
 
         Raises:
-            MinutemanError: It is no good, or a file that it names; nothing was changed.
+            MinutemanError: The configuration, or a file that it names, is invalid. Nothing was changed.
         """
 
     async def confirm(self, namespace: str, identity: str) -> None:
-        """Carry out what is held back there, if it is that."""
+        """Apply the change held back in a namespace, if it has this identity."""
 
     def push(self, source: str, state: SourceState) -> bool:
-        """From now on all of this is what that source wants; whether that is anything new."""
+        """Replace the state of a push source; return whether it changed."""
 
 
 class NodeAPI(NodeOperations, Protocol):
-    """A node."""
+    """A node's commands and status."""
 
     @property
     def events(self) -> EventLog:
-        """What has happened."""
+        """The event log."""
 
     @property
     def pushed_sources(self) -> Sequence[str]:
         """Names of the sources that states can be pushed to."""
 
     async def observe(self, *, statistics: bool = False) -> Observation:
-        """How it is now; ``statistics`` asks the kernel as well."""
+        """The node's current status; with ``statistics``, including the kernel's counters."""
 
     def plain_config(self) -> Mapping[str, Any]:
         """The configuration, without secrets."""

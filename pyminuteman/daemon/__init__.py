@@ -1,1 +1,1 @@
-"""The daemon: what the libraries are composed to, what it shows of itself, and what runs around it."""
+"""The daemon: configuration, startup, reloading, signals and logging around a node."""

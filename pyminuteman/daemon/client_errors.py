@@ -1,4 +1,4 @@
-"""Where the client's errors were before :mod:`pyminuteman.api.client_errors`; programs may go on importing them from here."""
+"""The old import path of :mod:`pyminuteman.api.client_errors`, kept for compatibility."""
 
 from pyminuteman.api.client_errors import DaemonError as DaemonError
 from pyminuteman.api.client_errors import DaemonForbidden as DaemonForbidden

@@ -1,4 +1,4 @@
-"""Where this was before :mod:`pyminuteman.controller.connection_watch`; programs may go on importing it from here."""
+"""The old import path of :mod:`pyminuteman.controller.connection_watch`, kept for compatibility."""
 
 from pyminuteman.controller.connection_watch import ConnectionReader as ConnectionReader
 from pyminuteman.controller.connection_watch import ConnectionWatch as ConnectionWatch

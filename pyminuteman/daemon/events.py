@@ -1,4 +1,4 @@
-"""Where the kinds of events were before :mod:`pyminuteman.controller.event_log`; programs may go on importing them from here."""
+"""The old import path of the event kinds in :mod:`pyminuteman.controller.event_log`, kept for compatibility."""
 
 from pyminuteman.controller.event_log import KINDS as KINDS
 from pyminuteman.controller.event_log import Event as Event

@@ -17,20 +17,19 @@ from pyminuteman.output import queue_output
 _log = logging.getLogger("pyminuteman.daemon")
 
 _PRIORITIES: Final = ((logging.CRITICAL, 2), (logging.ERROR, 3), (logging.WARNING, 4), (logging.INFO, 6))
-"""Of syslog (RFC 5424), which the journal reads from ``<N>`` at the beginning of a line (sd-daemon(3))."""
+"""Syslog priorities (RFC 5424), which the journal reads from a ``<N>`` prefix (sd-daemon(3))."""
 _CONTROL: Final = {code: f"\\x{code:02x}" for code in (*range(32), 127, *range(128, 160))}
-"""What a name or label must not do to a terminal or to a line."""
+"""Escapes for control characters, so that a name or label cannot break a line or control a terminal."""
 
 
 class _Text(logging.Formatter):
-    """A line a record, whatever is in it."""
+    """One line per record; tracebacks are escaped too."""
 
     def __init__(self, *, journal: bool) -> None:
         super().__init__("%(levelname)s %(message)s" if journal else "%(asctime)s %(levelname)s %(message)s")
         self._journal = journal
 
     def format(self, record: logging.LogRecord) -> str:
-        """One line; of a traceback, one escaped line too."""
         line = super().format(record).translate(_CONTROL)
         if not self._journal:
             return line
@@ -39,10 +38,9 @@ class _Text(logging.Formatter):
 
 
 class _Json(logging.Formatter):
-    """An object a line."""
+    """One JSON object per line."""
 
     def format(self, record: logging.LogRecord) -> str:
-        """One line."""
         plain = {
             "time": time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(record.created)) + f".{int(record.msecs):03d}Z",
             "level": record.levelname.lower(),
@@ -56,7 +54,7 @@ class _Json(logging.Formatter):
 
 
 def start_log(config: LogConfig) -> None:
-    """Write the log to standard error from now on, which nobody who reads it can hold up."""
+    """Log to standard error, through a queue so that a slow reader cannot block the daemon."""
     queue_output()
     form: Literal["auto", "text", "json", "journal"] = config.format
     if form == "auto":
@@ -70,6 +68,6 @@ def start_log(config: LogConfig) -> None:
 
 
 def log_remarks(remarks: Iterable[Remark]) -> None:
-    """Say what is odd in the configuration, and yet no error."""
+    """Log configuration warnings."""
     for remark in remarks:
         _log.warning("configuration: %s", remark)

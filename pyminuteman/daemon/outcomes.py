@@ -1,4 +1,4 @@
-"""Where this was before :mod:`pyminuteman.controller.outcomes`; programs may go on importing it from here."""
+"""The old import path of :mod:`pyminuteman.controller.outcomes`, kept for compatibility."""
 
 from pyminuteman.controller.outcomes import LATENCY_BOUNDS_SECONDS as LATENCY_BOUNDS_SECONDS
 from pyminuteman.controller.outcomes import Latency as Latency

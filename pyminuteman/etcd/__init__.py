@@ -1,6 +1,6 @@
-"""etcd, version 3, by the JSON of its gRPC gateway: requests, watches, and mirrors of what is under a prefix.
+"""An etcd v3 client over the JSON gRPC gateway: requests, watches and prefix mirrors.
 
-The names in daily use are in :mod:`pyminuteman.etcd.client` and :mod:`pyminuteman.etcd.mirror`. Needs httpx2, from the extra ``etcd``.
+Start with :mod:`pyminuteman.etcd.client` and :mod:`pyminuteman.etcd.mirror`. Needs httpx2, from the extra ``etcd``.
 
 Programs may import what ``docs/reference/library.md`` names; other modules may change between releases.
 """

@@ -1,6 +1,6 @@
-"""What a host needs besides IPVS: VIP addresses, packet filter rules, kernel settings. Each is looked at, put right, and taken back.
+"""Host set-up besides IPVS: VIP addresses, packet filter rules and sysctls. Each can be checked, applied and undone.
 
-``setup.HostSetup`` puts the steps together; ``findings.Finding`` is what a look finds. Importing this loads neither libnl nor any tool.
+``setup.HostSetup`` combines the steps; a check returns a ``findings.Finding``. Importing this loads neither libnl nor any tool.
 
 Programs may import what ``docs/reference/library.md`` names; other modules may change between releases.
 """

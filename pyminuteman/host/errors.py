@@ -6,7 +6,7 @@ from pyminuteman.errors import MinutemanError
 
 
 class HostSetupError(MinutemanError):
-    """The host could not be set up, or taken back. What the run had done before this step is undone, unless the text says otherwise.
+    """A set-up or undo step failed. The run's earlier steps are rolled back, unless the message says otherwise.
 
     Attributes:
         step: Which step: ``device``, ``addresses``, ``firewall``, ``sysctls``, ...
@@ -21,5 +21,4 @@ class HostSetupError(MinutemanError):
         self.hint = hint
 
     def __str__(self) -> str:
-        """``STEP: REASON; HINT``."""
         return f"{self.step}: {self.reason}" + (f"; {self.hint}" if self.hint else "")

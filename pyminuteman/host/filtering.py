@@ -1,7 +1,7 @@
-"""What the packet filter needs to know of VIPs, for nftables and iptables alike. Pure.
+"""The VIP sets of the packet filter, for nftables and iptables alike. Pure.
 
-Masquerade, guard and bypass are made of two sets: the VIP addresses, and which (address, protocol, port) are VIP services. The daemon keeps
-them. Where none runs nobody does, and masquerade is for all that IPVS forwards but for what is known to be others'.
+Masquerade, guard and bypass use two sets that the daemon maintains: VIP addresses, and VIP services (address, protocol,
+port). Without a daemon, everything that IPVS forwards is masqueraded, except services known to be foreign.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ class Port(NamedTuple):
 
     @classmethod
     def of(cls, key: ServiceKey) -> Self | None:
-        """That of an IPVS service; None for one that goes by firewall mark."""
+        """The port of an IPVS service; None for a firewall mark."""
         if key.protocol is None:
             return None
         return cls(key.address, key.protocol.name.lower(), key.port)
@@ -32,13 +32,13 @@ class Port(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Parts:
-    """Which rules are wanted.
+    """The groups of rules to install.
 
     Attributes:
-        masquerade: Backends see this host as the client of what IPVS masquerades, so that answers come back by it.
-        guard: What is sent to a VIP address and is no VIP service is rejected, so that ports of the host, ssh say, are not
-            reachable by VIP addresses.
-        bypass: Destination NAT of others for every local address (host ports of Docker and of CNI portmap) passes VIP addresses over.
+        masquerade: Rewrite the source of NAT connections to this host, so that replies return through it.
+        guard: Reject traffic to a VIP address that matches no service, so that host ports such as ssh are not exposed
+            there.
+        bypass: Exempt VIP addresses from other software's destination NAT (host ports of Docker and CNI portmap).
     """
 
     masquerade: bool = True
@@ -51,13 +51,12 @@ class Parts:
 
 @dataclass(frozen=True, slots=True)
 class Listed:
-    """What the two sets hold.
+    """The contents of the sets.
 
     Attributes:
-        addresses: Those of VIPs.
-        ports: Those that are VIP services.
-        all_but: None: connections to VIP addresses are masqueraded, and no others. Else nobody lists VIPs: all that IPVS masquerades are,
-            but for those to these addresses.
+        addresses: VIP addresses.
+        ports: VIP services.
+        all_but: None: masquerade VIP addresses only. Otherwise (no daemon): all IPVS NAT traffic except to these addresses.
     """
 
     addresses: frozenset[str] = frozenset()
@@ -66,7 +65,7 @@ class Listed:
 
     @classmethod
     def of(cls, addresses: Iterable[str], services: Iterable[ServiceKey] = ()) -> Self:
-        """The sets for these VIP addresses and IPVS services; the services' own addresses are taken in."""
+        """The sets for these VIP addresses and IPVS services; the services' own addresses are included."""
         ports = frozenset(port for key in services if (port := Port.of(key)) is not None)
         return cls(frozenset(addresses) | {port.address for port in ports}, ports)
 
@@ -85,5 +84,5 @@ NOTHING = Listed()
 
 
 def family_of(address: str) -> int:
-    """4 or 6."""
+    """The IP version: 4 or 6."""
     return 4 if parse_address(address)[0] == IPV4 else 6

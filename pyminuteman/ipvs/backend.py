@@ -16,14 +16,14 @@ class TableBackend(Protocol):
     """One IPVS table. Used by one thread at a time.
 
     :class:`pyminuteman.ipvs.netlink.NetlinkBackend` is the kernel's; :class:`pyminuteman.testing.fake_kernel.FakeKernel` is
-    believed because it passes the same contract suite (``tests/contracts``). One that packs
-    faster than :func:`pyminuteman.ipvs.snapshot.pack_table`, and to the same effect, has a method ``pack`` besides these.
+    trusted because it passes the same contract suite (``tests/contracts``). A backend may add a ``pack``
+    method, as a faster equivalent of :func:`pyminuteman.ipvs.snapshot.pack_table`.
     """
 
     def read(self, previous: Snapshot | None = None, *, kernel_order: bool = False) -> Snapshot:
-        """The table now, no row twice. Entries equal to those of ``previous`` are the very same objects.
+        """Read the table, without duplicate rows. Unchanged entries are shared with ``previous``.
 
-        What others remove meanwhile may hide as many other rows, but none that ``previous`` has: those are looked for once more.
+        A concurrent removal may hide another row from the dump; rows of ``previous`` that are missing are read again.
 
         With ``kernel_order`` services and destinations stand as the kernel lists them, for ``export`` only: such a snapshot
         cannot be diffed.
@@ -38,7 +38,7 @@ class TableBackend(Protocol):
         """Carry out the operations in order.
 
         Returns:
-            For each place in the plan that failed, the error number (positive) and the kernel's words. ENODATA: the answer was
+            The positive errno and the kernel's message for each plan index that failed. ENODATA: the answer was
             lost, the outcome is not known. ECANCELED: not tried, because of ``stop_on_error`` or a broken connection.
         """
         ...
@@ -46,38 +46,30 @@ class TableBackend(Protocol):
     def statistics(self, key: ServiceKey | None = None) -> Mapping[ServiceKey, ServiceStatistics]:
         """Counters of all services, or of the one of this key (NoSuchService when it is not there).
 
-        As with :meth:`read` others may hide a destination: of one that is absent nothing is known, not that it has no connections.
+        As in :meth:`read`, a concurrent change may hide a destination: an absent one may still have connections.
         """
         ...
 
-    def information(self) -> KernelInformation:
-        """Versions and sizes."""
-        ...
+    def information(self) -> KernelInformation: ...
 
-    def timeouts(self) -> Timeouts:
-        """Connection timeouts."""
-        ...
+    def timeouts(self) -> Timeouts: ...
 
     def set_timeouts(self, timeouts: Timeouts) -> None:
-        """Change those that are not 0."""
+        """Set the non-zero timeouts."""
         ...
 
     def sync_daemons(self) -> tuple[SyncDaemon, ...]:
-        """Those that run, master first."""
+        """The running daemons, master first."""
         ...
 
-    def start_sync_daemon(self, daemon: SyncDaemon) -> None:
-        """Start one."""
-        ...
+    def start_sync_daemon(self, daemon: SyncDaemon) -> None: ...
 
-    def stop_sync_daemon(self, role: SyncRole) -> None:
-        """Stop one."""
-        ...
+    def stop_sync_daemon(self, role: SyncRole) -> None: ...
 
     def connection_lines(self) -> Iterable[str]:
         """The lines of ``/proc/net/ip_vs_conn``."""
         ...
 
     def close(self) -> None:
-        """Give back the socket. Further calls are an error."""
+        """Close the socket. Further calls are an error."""
         ...

@@ -41,11 +41,11 @@ class Connection:
 
     @property
     def has_ended(self) -> bool:
-        """Whether both ends are done with it, and the kernel keeps it only for packets that may still be on their way."""
+        """Whether both ends have closed, and the entry is kept only for late packets."""
         return self.state in {"TIME_WAIT", "CLOSE", "CLOSED"}
 
     def is_over(self, destination: Destination, fin_timeout_seconds: int) -> bool:
-        """Whether nothing more is to be expected of it, as far as the director can see.
+        """Whether the connection is finished, as far as the director can see.
 
         Replies of a destination that is not masqueraded go past the director. Such a connection is in FIN_WAIT from the client's FIN on, and
         stays there (the INPUT-ONLY states of ip_vs_proto_tcp.c), each packet of the client starting its timer anew. While the server still
@@ -53,7 +53,7 @@ class Connection:
 
         Args:
             destination: Where it goes.
-            fin_timeout_seconds: The kernel's (:class:`~pyminuteman.ipvs.control.Timeouts`).
+            fin_timeout_seconds: The kernel's ``tcp_fin`` timeout.
         """
         if self.has_ended:
             return True
@@ -62,7 +62,7 @@ class Connection:
         return self.state == "FIN_WAIT" and not sees_replies and quiet_seconds >= _QUIET_SECONDS
 
     def concerns(self, key: ServiceKey, destination: Destination) -> bool:
-        """Whether it goes to this destination by way of this service; of a firewall mark, by way of any.
+        """Whether it goes to this destination through this service; a firewall mark matches any virtual address.
 
         A destination of port 0 takes connections to every port, and each of them has the client's (``ip_vs_schedule`` in ip_vs_core.c).
         """
@@ -98,10 +98,10 @@ def _address(text: str) -> str:
 def parse_connections(lines: Iterable[str], *, destinations: Container[str] | None = None) -> Iterator[Connection]:
     """Read the lines of ``/proc/net/ip_vs_conn``, its heading included or not.
 
-    A line that cannot be read (cut off while the table changed) is passed over: the file is a moving picture, not a record.
+    A line that cannot be read (cut off while the table changed) is skipped: the file is not a consistent snapshot.
 
     Args:
-        lines: Of the file.
+        lines: The file's lines.
         destinations: Only connections to these addresses, which takes a quarter of the time; None for all.
     """
     wanted: dict[str, bool] = {}

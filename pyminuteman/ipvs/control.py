@@ -14,12 +14,12 @@ TIMEOUT_MAX_SECONDS: Final = 2147483
 
 
 class SyncRole(IntEnum):
-    """What a synchronisation daemon does (``IP_VS_STATE_*`` in linux/ip_vs.h)."""
+    """The role of a synchronisation daemon (``IP_VS_STATE_*`` in linux/ip_vs.h)."""
 
     MASTER = 1
-    """Tells others of this host's connections, by multicast."""
+    """Multicasts this host's connections."""
     BACKUP = 2
-    """Takes in what a master tells."""
+    """Receives a master's connections."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,10 +44,10 @@ class Timeouts:
 
 @dataclass(frozen=True, slots=True)
 class KernelInformation:
-    """What the kernel says of itself."""
+    """The IPVS version and connection table size."""
 
     version: tuple[int, int, int]
-    """Of IPVS, not of Linux: (1, 2, 1) for many years."""
+    """The version of IPVS, not of Linux: (1, 2, 1) for many years."""
     connection_table_size: int
     """Buckets of the connection hash table (module parameter ``conn_tab_bits``)."""
 
@@ -64,7 +64,7 @@ class SyncDaemon:
     interface: str
     """It must be up and have multicast (a dummy device has none)."""
     sync_id: int = 0
-    """0 to 255. Backups take in messages of their own id, or of any when theirs is 0."""
+    """0 to 255. Backups accept messages with their own id, or of any when theirs is 0."""
     payload_bytes: int = 0
     """Longest UDP payload of a message; 0 for what the interface's MTU allows."""
     group: str = ""

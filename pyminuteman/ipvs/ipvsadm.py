@@ -3,7 +3,7 @@
 Pure. What we print equals ``ipvsadm -Sn`` (1.31) byte for byte, including what looks odd in it:
 
 - Rows are sorted by the *wrapped* difference of their numbers, so 192.168.0.1 comes before 10.0.0.1, and three networks may
-  stand in a circle; what comes out then depends on the sorting algorithm (glibc's merge sort) and on the kernel's order.
+  compare in a cycle; the result then depends on the sorting algorithm (glibc's merge sort) and on the kernel's order.
 - A firewall mark above 2**31 - 1 is printed as a negative number.
 - A third scheduler flag is not printed for ``sh`` and ``mh``; thresholds are never printed.
 """
@@ -44,7 +44,7 @@ def format_key(key: ServiceKey) -> str:
 
 
 def format_service(service: Service, verb: str = "-A") -> str:
-    """``-A -t 10.0.0.1:80 -s wlc -p 300``: one line, without its end."""
+    """``-A -t 10.0.0.1:80 -s wlc -p 300``: one line, without a newline."""
     persistence = service.persistence
     parts = [verb, format_key(service.key), f"-s {service.scheduler}"]
     if persistence:
@@ -61,7 +61,7 @@ def format_service(service: Service, verb: str = "-A") -> str:
 
 
 def format_destination(key: ServiceKey, destination: Destination, verb: str = "-a", *, thresholds: bool = False) -> str:
-    """``-a -t 10.0.0.1:80 -r 10.1.0.1:8080 -m -w 3``: one line, without its end."""
+    """``-a -t 10.0.0.1:80 -r 10.1.0.1:8080 -m -w 3``: one line, without a newline."""
     line = f"{verb} {format_key(key)} -r {destination}{_FORWARDS.get(destination.forward, ' -g')} -w {destination.weight}"
     if destination.tunnel:
         tunnel = destination.tunnel
@@ -151,7 +151,7 @@ def _sort(rows: list[Row], order: Callable[[Row, Row], int], numbers: Callable[[
 def _merge_sort(rows: list[Row], order: Callable[[Row, Row], int]) -> list[Row]:
     """Sort as glibc's qsort does (up to 2.36, and again from 2.41): merge sort, the smaller half first, ties from the left.
 
-    With an order that is no order (see the module's text) the algorithm decides the outcome, so it must be the same one.
+    The order is not transitive (see the module docstring): the algorithm decides the outcome, so it must be the same one.
     """
     if len(rows) <= 1:
         return rows

@@ -1,6 +1,6 @@
 """Operations and plans, in the order in which they are applied; their reports; and the readable diff. Pure.
 
-``csrc/pmm_diff.c`` computes the same plans faster; a property test holds the two together.
+``csrc/pmm_diff.c`` computes the same plans faster; a property test checks that they agree.
 
 The order, over the whole plan:
 
@@ -40,7 +40,6 @@ class AddService:
     service: Service
 
     def __str__(self) -> str:
-        """As an ipvsadm line."""
         return format_service(self.service, "-A")
 
 
@@ -52,7 +51,6 @@ class EditService:
     service: Service
 
     def __str__(self) -> str:
-        """As an ipvsadm line."""
         return format_service(self.service, "-E")
 
 
@@ -64,7 +62,6 @@ class RemoveService:
     service: Service
 
     def __str__(self) -> str:
-        """As an ipvsadm line."""
         return f"-D {format_key(self.service.key)}"
 
 
@@ -77,7 +74,6 @@ class AddDestination:
     destination: Destination
 
     def __str__(self) -> str:
-        """As an ipvsadm line, thresholds included."""
         return format_destination(self.service.key, self.destination, "-a", thresholds=True)
 
 
@@ -90,7 +86,6 @@ class EditDestination:
     destination: Destination
 
     def __str__(self) -> str:
-        """As an ipvsadm line, thresholds included."""
         return format_destination(self.service.key, self.destination, "-e", thresholds=True)
 
 
@@ -103,7 +98,6 @@ class RemoveDestination:
     destination: Destination
 
     def __str__(self) -> str:
-        """As an ipvsadm line."""
         return f"-d {format_key(self.service.key)} -r {self.destination}"
 
 
@@ -115,18 +109,16 @@ class Zero:
     service: Service | None
 
     def __str__(self) -> str:
-        """As an ipvsadm line."""
         return f"-Z {format_key(self.service.key)}" if self.service else "-Z"
 
 
 @dataclass(frozen=True, slots=True)
 class Flush:
-    """Remove every service there is, whoever's it is."""
+    """Remove every service, regardless of scope."""
 
     command: ClassVar = Command.FLUSH
 
     def __str__(self) -> str:
-        """As an ipvsadm line."""
         return "-C"
 
 
@@ -153,7 +145,7 @@ _WORDS: Final = {
 class Plan(Sequence[Operation]):
     """Operations in their order. Falsy when there is nothing to do; ``str()`` reads as ipvsadm lines.
 
-    It is kept packed, as the kernel's side takes it; operations are built when looked at. Plans are equal when they ask for
+    It is kept packed, as the kernel's side takes it; operations are unpacked on access. Plans are equal when they ask for
     the same, in the same order.
     """
 
@@ -177,12 +169,12 @@ class Plan(Sequence[Operation]):
         return cls(b"".join(records.COUNTED_SERVICE.pack(service, 0) for service in index), b"".join(packed))
 
     def service(self, index: int) -> Service:
-        """The service that operations call by this index."""
+        """The service that operations refer to by this index."""
         size = records.COUNTED_SERVICE.size
         return Service.from_packed(self.services[index * size : index * size + records.SERVICE_SIZE])
 
     def part(self, start: int, stop: int) -> Plan:
-        """The operations of these places, as a plan of their own, without building them."""
+        """Slice the plan without unpacking its operations."""
         size = records.OPERATION_SIZE
         return Plan(self.services, self.operations[start * size : stop * size])
 
@@ -201,7 +193,6 @@ class Plan(Sequence[Operation]):
     @overload
     def __getitem__(self, index: slice) -> Sequence[Operation]: ...
     def __getitem__(self, index: int | slice) -> Operation | Sequence[Operation]:
-        """One operation, or a list of them."""
         places = range(len(self))[index]
         return self._operation(places) if isinstance(places, int) else [self._operation(place) for place in places]
 
@@ -227,7 +218,6 @@ class Plan(Sequence[Operation]):
         return ", ".join(parts) or "nothing to do"
 
     def __str__(self) -> str:
-        """One ipvsadm line an operation."""
         return "\n".join(map(str, self))
 
     def __repr__(self) -> str:
@@ -236,17 +226,16 @@ class Plan(Sequence[Operation]):
 
 @dataclass(frozen=True)
 class ApplyReport:
-    """What became of a plan."""
+    """The result of applying a plan."""
 
     plan: Plan
     elapsed_seconds: float
     errors: Mapping[int, tuple[int, str]] = field(default_factory=dict)
-    """Positions in the plan that failed: error number (positive) and the kernel's words."""
+    """Positions in the plan that failed: error number (positive) and the kernel's message."""
     settled: frozenset[int] = frozenset()
-    """Positions where another writer was there first and the outcome is the desired one all the same: an added row existed and
-    was edited, a removed row was gone."""
+    """Positions where we lost a race harmlessly: an added row existed and was edited, or a removed row was already gone."""
     attempts: int = 1
-    """How often the table was read and planned for."""
+    """The number of read-and-plan rounds."""
     draining: Sequence[tuple[ServiceKey, Destination, float]] = ()
     """Destinations no longer desired that still have connections, and the seconds left to them. Call again later."""
 
@@ -259,7 +248,7 @@ class ApplyReport:
 
     @cached_property
     def failed(self) -> Sequence[KernelError]:
-        """What was refused, each with its operation."""
+        """The errors, each naming its operation."""
         failures = []
         for at, (errno, text) in sorted(self.errors.items()):
             operation = self.plan[at]
@@ -270,7 +259,7 @@ class ApplyReport:
 
 
 def differing(current: Snapshot, wanted: Snapshot, scope: Scope) -> tuple[Snapshot, Snapshot]:
-    """Of both, only the services that a diff must look at: all others are equal, or not ours.
+    """Restrict both tables to the services that are in scope and differ.
 
     The cost grows with the services, at a dictionary's look-up each, and equal entries that are one object are not compared.
     """
@@ -285,10 +274,10 @@ def differing(current: Snapshot, wanted: Snapshot, scope: Scope) -> tuple[Snapsh
 
 
 def check_features(plan: Plan, features: Features) -> None:
-    """Refuse what the kernel would take without a word and not do.
+    """Reject settings that the kernel would silently ignore.
 
     Raises:
-        Unsupported: An operation needs what this kernel has not.
+        Unsupported: An operation needs a feature that this kernel lacks.
     """
     for operation in plan:
         if not isinstance(operation, AddDestination | EditDestination):
@@ -307,7 +296,7 @@ def check_features(plan: Plan, features: Features) -> None:
 
 
 def check_scope(wanted: Iterable[bytes], scope: Scope) -> None:
-    """Refuse to plan for what we would not look after.
+    """Reject services outside the scope.
 
     Raises:
         OutsideScope: A packed key is not in scope.
@@ -361,6 +350,6 @@ def diff(current: Snapshot, desired: Desired, *, scope: Scope) -> Plan:
 
 
 def select(plan: Plan, keep: Iterable[int]) -> Plan:
-    """The operations at these places, as a plan of their own."""
+    """A plan of the operations at these indices."""
     size = records.OPERATION_SIZE
     return Plan(plan.services, b"".join([plan.operations[at * size : at * size + size] for at in keep]))

@@ -1,6 +1,6 @@
 """The layout of the records that cross into C: the Python side of ``csrc/pmm_ipvs.h``.
 
-Pure. A test holds each size and offset here against the compiled module. Keys are in network order, so that records
+Pure. A test checks each size and offset here against the compiled module. Keys are in network order, so that records
 sort and compare as plain ``bytes``; that one property carries the snapshot, the diff and the cache of what is desired.
 """
 
@@ -41,13 +41,12 @@ Flat = tuple[bytes, bytes]
 
 @total_ordering
 class Packed:
-    """Something that is known by its record: equal, ordered and hashed as those bytes are."""
+    """Base class of objects that are compared, ordered and hashed by their packed record."""
 
     __slots__ = ()
     packed: bytes
 
     def __eq__(self, other: object) -> bool:
-        """All of the record, not only its key."""
         return self.packed == other.packed if isinstance(other, type(self)) else NotImplemented
 
     def __lt__(self, other: Self) -> bool:

@@ -30,7 +30,7 @@ class Protocol(IntEnum):
 
 
 class ServiceFlags(IntFlag):
-    """What a service may carry besides persistence (``IP_VS_SVC_F_*``). Scheduler flags mean what the scheduler says."""
+    """Service flags other than persistence (``IP_VS_SVC_F_*``). Each scheduler defines its own flags."""
 
     NONE = 0
     ONE_PACKET = 4
@@ -56,13 +56,13 @@ def _check_name(what: str, name: str) -> bytes:
 
 @dataclass(frozen=True, slots=True, eq=False, repr=False)
 class ServiceKey(records.Packed):
-    """What the kernel finds a virtual service by: protocol, address and port; or a firewall mark and a family.
+    """The identity of a virtual service: protocol, address and port; or a firewall mark and a family.
 
     Build it with :meth:`tcp`, :meth:`udp`, :meth:`sctp` or :meth:`fwmark`. Orders as ``ipvsadm`` lists: IPv4 before IPv6,
     TCP, UDP, SCTP, then address and port; firewall marks last.
 
     Raises:
-        InvalidServiceError: The address is none, or a number is out of its range.
+        InvalidServiceError: The address is invalid, or a number is out of its range.
     """
 
     protocol: Protocol | None
@@ -78,7 +78,7 @@ class ServiceKey(records.Packed):
     packed: bytes = field(init=False)
     """24 bytes that order and compare as the key does."""
 
-    if TYPE_CHECKING:  # what the fields are made of
+    if TYPE_CHECKING:  # the constructor accepts wider types than the fields
 
         def __init__(
             self, protocol: Protocol | None, address: Address, port: int, mark: int = 0, family: int = IPV4
@@ -106,27 +106,24 @@ class ServiceKey(records.Packed):
 
     @classmethod
     def tcp(cls, address: Address, port: int) -> Self:
-        """The TCP service at an address and port."""
         return cls(Protocol.TCP, address, port)
 
     @classmethod
     def udp(cls, address: Address, port: int) -> Self:
-        """The UDP service at an address and port."""
         return cls(Protocol.UDP, address, port)
 
     @classmethod
     def sctp(cls, address: Address, port: int) -> Self:
-        """The SCTP service at an address and port."""
         return cls(Protocol.SCTP, address, port)
 
     @classmethod
     def fwmark(cls, mark: int, family: int = IPV4) -> Self:
-        """All packets that the firewall marked so, of one family."""
+        """The key for packets of one family that carry this firewall mark."""
         return cls(None, "", 0, mark, family)
 
     @classmethod
     def from_packed(cls, packed: bytes) -> Self:
-        """The key that was packed into the first 24 bytes. For the kernel's own: nothing is validated."""
+        """Unpack the first 24 bytes of a record from the kernel, without validation."""
         by_mark, family, protocol, address, port = records.SERVICE_KEY.unpack_from(packed)
         self = cls.__new__(cls)
         known = Protocol(protocol) if protocol in Protocol._value2member_map_ else protocol
@@ -165,7 +162,7 @@ _PERSISTENCE_MAX: Final = 31 * 86400
 
 
 def _pack_netmask(family: int, netmask: str) -> bytes:
-    """As the kernel wants it: a mask for IPv4, a prefix length for IPv6."""
+    """Pack a mask for IPv4, or a prefix length for IPv6."""
     if not netmask:
         return _HOST_MASK[family]
     text = netmask.removeprefix("/")
@@ -189,7 +186,7 @@ def _format_netmask(family: int, packed: bytes) -> str:
 
 @dataclass(frozen=True, slots=True, eq=False, repr=False)
 class Service(records.Packed):
-    """A virtual service and its configuration. Two are equal when all of it is; the key alone is ``key``.
+    """A virtual service and its configuration. Equality covers all fields; its identity is ``key``.
 
     Raises:
         InvalidServiceError: A name, number or combination that the kernel (or every ipvsadm) refuses: port 0 without
@@ -250,7 +247,6 @@ class Service(records.Packed):
         flags: ServiceFlags = ServiceFlags.NONE,
         persistence: Persistence | None = None,
     ) -> Self:
-        """A TCP service."""
         return cls(ServiceKey.tcp(address, port), scheduler, flags, persistence)
 
     @classmethod
@@ -264,7 +260,6 @@ class Service(records.Packed):
         persistence: Persistence | None = None,
         persistence_engine: str = "",
     ) -> Self:
-        """A UDP service."""
         return cls(ServiceKey.udp(address, port), scheduler, flags, persistence, persistence_engine)
 
     @classmethod
@@ -277,7 +272,6 @@ class Service(records.Packed):
         flags: ServiceFlags = ServiceFlags.NONE,
         persistence: Persistence | None = None,
     ) -> Self:
-        """An SCTP service."""
         return cls(ServiceKey.sctp(address, port), scheduler, flags, persistence)
 
     @classmethod
@@ -295,7 +289,7 @@ class Service(records.Packed):
 
     @classmethod
     def from_packed(cls, packed: bytes) -> Self:
-        """The service packed into a record. For the kernel's own: nothing is validated."""
+        """Unpack a record from the kernel, without validation."""
         key, scheduler, engine, flags, timeout, netmask = records.SERVICE.unpack_from(packed)
         self = cls.__new__(cls)
         service_key = ServiceKey.from_packed(key)

@@ -1,7 +1,7 @@
 """Snapshots of the table, and the desired state in the same form. Pure.
 
 Inside, a table is a dictionary from a service's packed key to its :data:`~pyminuteman.ipvs.records.Entry`; objects
-are built only for what somebody looks at.
+are built only on access.
 """
 
 from __future__ import annotations
@@ -28,12 +28,12 @@ from pyminuteman.ipvs.records import (
 from pyminuteman.ipvs.service import Service, ServiceKey
 
 Desired = Mapping[Service, Collection[Destination]]
-"""What the table should hold. A collection that is a tuple or a frozenset is read once: hand the same object over again
+"""The desired table. A collection that is a tuple or a frozenset is read once: hand the same object over again
 next time, and only what changed is packed anew."""
 
 
 class Features(IntFlag):
-    """What the kernel's answers were seen to carry. A feature that is absent with rows there to show it is not in the kernel."""
+    """Kernel features, detected from dumps. One counts as missing only if a row could have shown it."""
 
     NONE = 0
     STATS64 = 1
@@ -48,7 +48,7 @@ class Features(IntFlag):
 
 
 class _Forms:
-    """One table in two forms, by key for Python and flat for C. Either is made of the other when it is first asked for."""
+    """A table in two forms, keyed for Python and flat for C; each is derived lazily from the other."""
 
     __slots__ = ("_entries", "_flat")
 
@@ -93,19 +93,19 @@ class Snapshot(Mapping[Service, tuple[Destination, ...]]):
 
     @classmethod
     def of_flat(cls, flat: Flat, features: Features = Features.ALL) -> Snapshot:
-        """Take a table as C has it."""
+        """Wrap a table in C's layout."""
         self = cls(features=features)
         self._forms = _Forms(None, flat)
         return self
 
     def seen_with(self, features: Features) -> Snapshot:
-        """The very same table, on a kernel with these features."""
+        """A snapshot that shares this table but has other features."""
         other = Snapshot(features=features)
         other._forms = self._forms
         return other
 
     def is_copy(self, other: Snapshot) -> bool:
-        """Whether the two are known to be equal without a look: neither was changed on the way from one to the other."""
+        """Whether both share their data, and so are equal without a comparison."""
         return self._forms is other._forms
 
     @property
@@ -142,11 +142,10 @@ class Snapshot(Mapping[Service, tuple[Destination, ...]]):
 
     @property
     def destination_count(self) -> int:
-        """How many destinations there are behind all services."""
         return sum(len(rows) for _, rows in self.entries.values()) // DESTINATION_SIZE
 
     def restricted(self, keys: Iterable[bytes]) -> Snapshot:
-        """Only the services of these packed keys; those that are not there are passed over."""
+        """The subset with these packed keys; unknown keys are ignored."""
         entries = self.entries
         return Snapshot({key: entries[key] for key in keys if key in entries}, self.features)
 
@@ -165,7 +164,6 @@ class Snapshot(Mapping[Service, tuple[Destination, ...]]):
             yield self._by_key[key]
 
     def __len__(self) -> int:
-        """How many services there are."""
         return len(self._forms)
 
     def __eq__(self, other: object) -> bool:
@@ -190,7 +188,7 @@ def _keys(entry: Entry) -> set[bytes]:
 
 
 def pack_table(services: Sequence[Service], rows: Sequence[Collection[Destination]]) -> Snapshot:
-    """Pack services, each with the destinations in the same place.
+    """Pack parallel sequences of services and their destinations.
 
     Raises:
         InvalidServiceError: Two services have one key.
@@ -210,8 +208,8 @@ def pack_service(service: Service, destinations: Collection[Destination]) -> Ent
     """Pack a service with its destinations, sorted.
 
     Raises:
-        InvalidServiceError: ``service`` is no :class:`Service` (a ServiceKey, perhaps).
-        InvalidDestinationError: Something among ``destinations`` is none; two have one address and port; one is of the other
+        InvalidServiceError: ``service`` is not a :class:`Service` (a ServiceKey, perhaps).
+        InvalidDestinationError: An item is not a Destination; two have one address and port; one is of the other
             family without a tunnel (the kernel can carry an IPv4 service to IPv6 destinations, and the reverse, only so).
     """
     _check_service(service)

@@ -29,7 +29,7 @@ class Counters:
 
 @dataclass(frozen=True, slots=True)
 class Rates:
-    """The kernel's own estimates, a second: it samples every two seconds and smooths (ip_vs_est.c)."""
+    """The kernel's per-second estimates, sampled every two seconds and smoothed (ip_vs_est.c)."""
 
     connections: int = 0
     in_packets: int = 0
@@ -52,7 +52,7 @@ class Connections:
 
 @dataclass(frozen=True, slots=True)
 class DestinationStatistics:
-    """Of one destination."""
+    """The statistics of one destination."""
 
     counters: Counters
     rates: Rates
@@ -60,14 +60,13 @@ class DestinationStatistics:
 
     @classmethod
     def from_packed(cls, packed: bytes) -> Self:
-        """From a record of counters."""
         numbers = COUNTERS.unpack(packed)
         return cls(Counters(*numbers[:5]), Rates(*numbers[5:10]), Connections(*numbers[10:]))
 
 
 @dataclass(frozen=True, slots=True)
 class ServiceStatistics:
-    """Of one service, and of each destination behind it."""
+    """The statistics of a service and its destinations."""
 
     service: Service
     counters: Counters

@@ -9,11 +9,7 @@ U32_MAX: Final = 2**32 - 1
 
 
 def check_number(what: str, value: int, low: int, high: int) -> None:
-    """Refuse what is not a whole number from ``low`` to ``high``.
-
-    Raises:
-        ValueError: It is not; the text names ``what``.
-    """
+    """Raise ValueError, naming ``what``, unless ``value`` is an integer from ``low`` to ``high``."""
     if not isinstance(value, int) or isinstance(value, bool) or not low <= value <= high:
         msg = f"{what} {value!r} is not a whole number from {low} to {high}"
         raise ValueError(msg)

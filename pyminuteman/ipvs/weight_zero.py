@@ -1,12 +1,12 @@
 """Weight 0 under the schedulers that hash. Pure.
 
-Weight 0 says: no new connections here, they go elsewhere. ``mh``, ``sh`` and ``dh`` choose such a destination all the same, and then
+Weight 0 means: no new connections here, they go elsewhere. ``mh``, ``sh`` and ``dh`` choose such a destination all the same, and then
 refuse the client (``ip_vs_mh_get``, ``ip_vs_sh_get`` and ``ip_vs_dh_schedule`` in net/netfilter/ipvs). So the kernel is to hold:
 
 1. With ``mh`` and ``sh`` the fallback flag, for as long as a row of the service has weight 0. It is read at each choice, and changes
-   nothing for clients whose own destination takes connections. ``sh`` then goes through all of its places; ``mh`` tries 4093 at random:
-   that finds somebody, unless less than some thousandths of the weight take connections.
-2. With ``dh``, which has no such flag, no row of weight 0 beside one that takes connections: those it had are cut.
+   nothing for clients whose own destination takes connections. ``sh`` then goes through all of its buckets; ``mh`` tries 4093 at random:
+   that finds a destination, unless less than some thousandths of the weight take connections.
+2. With ``dh``, which has no such flag, no row of weight 0 beside one that takes connections: its connections are cut.
 """
 
 from __future__ import annotations
@@ -31,7 +31,6 @@ from pyminuteman.ipvs.snapshot import Snapshot
 
 _SCHEDULER: Final = slice(SERVICE_KEY_SIZE, SERVICE_KEY_SIZE + 16)
 HASHING: Final = frozenset({"mh", "sh", "dh"})
-"""The schedulers that this is about."""
 _HASHING: Final = {name.encode().ljust(16, b"\0") for name in HASHING}
 _DH: Final = b"dh".ljust(16, b"\0")
 _WEIGHT: Final = slice(DESTINATION_KEY_SIZE, DESTINATION_KEY_SIZE + 4)
@@ -45,7 +44,7 @@ def can_hold_weight_0(entry: Entry) -> bool:
 
 
 def service_to_hold(entry: Entry) -> Entry:
-    """What the kernel is to hold of one service, so that weight 0 refuses nobody."""
+    """Adjust a service so that its destinations of weight 0 refuse no clients."""
     service, destinations = entry
     if service[_SCHEDULER] not in _HASHING or not _has_weight_0(destinations):
         return entry
@@ -56,14 +55,14 @@ def service_to_hold(entry: Entry) -> Entry:
 
 
 def table_to_hold(target: Snapshot) -> Snapshot:
-    """The same for a whole table."""
+    """Apply :func:`service_to_hold` to a whole table."""
     entries = target.entries
     hashing = {key: service_to_hold(entry) for key, entry in entries.items() if entry[0][_SCHEDULER] in _HASHING}
     return Snapshot({**entries, **hashing}, target.features) if hashing else target
 
 
 def in_safe_order(plan: Plan, current: Snapshot, target: Snapshot) -> Plan:
-    """The plan, with a hashing service's settings changed before rows of weight 0 come, or else after they have gone."""
+    """Reorder a plan so that a hashing service is edited before rows of weight 0 appear, or after they are gone."""
     commands = plan.operations[::OPERATION_SIZE]
     if Command.EDIT_SERVICE not in commands:
         return plan

@@ -1,4 +1,4 @@
-"""Errors of the store. Each says who was wrong, whether anything changed, and what is accepted."""
+"""Store errors."""
 
 from __future__ import annotations
 
@@ -6,19 +6,19 @@ from pyminuteman.errors import MinutemanError
 
 
 class StoreError(MinutemanError):
-    """Anything that goes wrong in the store."""
+    """Base class of store errors."""
 
 
 class InvalidKeyError(StoreError, ValueError):
-    """You named a key that cannot be (empty, too long, unprintable). Nothing was changed."""
+    """The key is empty, too long or unprintable. Nothing was changed."""
 
 
 class InvalidOperationError(StoreError, ValueError):
-    """You asked for a change that its kind of value does not know, or a number out of range. Nothing was changed."""
+    """The operation does not apply to this kind of value, or a number is out of range. Nothing was changed."""
 
 
 class StoreLimitError(StoreError, ValueError):
-    """You asked for more than the store holds. Nothing was changed."""
+    """The write would exceed a limit. Nothing was changed."""
 
 
 class ValueTooLarge(StoreLimitError):
@@ -26,7 +26,7 @@ class ValueTooLarge(StoreLimitError):
 
 
 class TooManyKeys(StoreLimitError):
-    """One key more than may be. Nothing was changed; delete some first."""
+    """The write would exceed a limit on keys. Nothing was changed; delete some first."""
 
 
 class StoreClosed(StoreError):
@@ -38,8 +38,8 @@ class StoreUnavailable(StoreError):
 
 
 class StoreDatabaseError(StoreError):
-    """The database on disk cannot be used: written by a newer release, not a database, or the disk refuses. It was not changed."""
+    """The database is from a newer release, is not a store's database, or has a disk error. It was not changed."""
 
 
 class RemoteStoreError(StoreError):
-    """A peer sent what it must not. It was counted and dropped; nothing else changed."""
+    """A peer sent an invalid message. It was counted and dropped; nothing else changed."""

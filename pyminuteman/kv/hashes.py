@@ -16,12 +16,12 @@ def hash_of(data: bytes) -> bytes:
 
 
 def bucket_of(hashed: bytes) -> int:
-    """The bucket (0 to 63) of whatever has this hash or is as good as random, as node ids are."""
+    """The bucket (0 to 63) of a hash or of other random bytes, such as a node id."""
     return hashed[0] * BUCKETS >> 8
 
 
 class BucketHashes:
-    """The hashes of a table whose rows come and go."""
+    """Incrementally updated hashes of a table."""
 
     __slots__ = ("_buckets",)
 
@@ -34,12 +34,12 @@ class BucketHashes:
 
     @property
     def root(self) -> bytes:
-        """One hash over all."""
+        """The hash of the whole table."""
         return hash_of(b"".join(bucket.to_bytes(HASH_BYTES, "big") for bucket in self._buckets))
 
     @property
     def summary(self) -> bytes:
-        """The first four bytes of each bucket's."""
+        """The first four bytes of each bucket's hash."""
         return b"".join((bucket >> 32).to_bytes(4, "big") for bucket in self._buckets)
 
     def differing(self, summary: bytes) -> tuple[int, ...]:

@@ -1,19 +1,7 @@
-"""What stores say to each other.
+"""Messages between replicas.
 
-Pure. A :class:`LogPart` and a :class:`States` travel to all by multicast when something changes, and to one as the answer to a
-comparison; the others go to one neighbour.
-
-===========  ==================================================================================================
- message      says
-===========  ==================================================================================================
- Summary      these are the hashes of all that I have
- Same         so are mine
- Buckets      mine differ; here they are in buckets
- Rows         this is what I have in the buckets that differ
- Want         send me this
- LogPart      what an owner says, between two of its versions
- States       shared values, whole or as deltas
-===========  ==================================================================================================
+Pure. :class:`LogPart` and :class:`States` are multicast on each change, and unicast to repair a difference. The others make up
+the comparison with one neighbour (:mod:`pyminuteman.kv.replication`).
 """
 
 from __future__ import annotations
@@ -26,9 +14,10 @@ from pyminuteman.kv.crdt import State
 from pyminuteman.kv.operations import SharedKey
 
 BUCKETS: Final = 64
-"""Buckets that owners, and shared keys, are cut in: 4 bytes each in a message."""
+"""Hash buckets for owners, and for shared keys. Each takes 4 bytes in a message."""
 HASH_BYTES: Final = 8
-"""Of the hashes of keys, states and whole tables. They find differences between members that trust each other; a collision among
+"""Size of the hashes of keys, states and whole tables. They find differences between members that trust each other; a collision
+among
 10,000 states has a chance of one in 10^11, and lasts until the next change."""
 
 
@@ -42,19 +31,13 @@ class Change(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class LogPart:
-    """What an owner says that dates from versions above ``low``, up to ``high``.
-
-    That is: all that was put then and still stands, and what was deleted then as far as it is remembered.
+    """An owner's surviving puts and remembered deletions with versions above ``low``, up to ``high``.
 
     Attributes:
-        owner: Whose.
-        epoch: Of which life.
-        base: The version at which this life had said all it began with: before that, the life before it counts.
-        low: See above.
-        high: See above.
-        final: How far the transfer goes that this is a part of: entries that it has not named by then are gone. ``high`` or more.
-        changes: In the order of their versions.
-        forgotten: Deletions up to this version may be missing; 0 when none is.
+        base: The version at which the epoch's initial entries end. Until it is reached, the previous epoch is shown.
+        final: The end of the whole transfer, at least ``high``. Entries not listed by then were deleted.
+        changes: In order of version.
+        forgotten: Deletions up to this version may be missing; 0 if none is.
     """
 
     owner: NodeId
@@ -68,7 +51,7 @@ class LogPart:
 
 
 class SharedState(NamedTuple):
-    """A shared value, or what has changed of it."""
+    """A shared value's state, or a delta."""
 
     key: SharedKey
     state: State
@@ -91,19 +74,19 @@ class Summary:
 
 @dataclass(frozen=True, slots=True)
 class Same:
-    """The answer to a Summary that is mine too."""
+    """The reply to a matching Summary."""
 
 
 @dataclass(frozen=True, slots=True)
 class Buckets:
-    """The answer to one that is not: ``BUCKETS`` hashes of four bytes each of own entries and of shared values."""
+    """The reply to a differing Summary: ``BUCKETS`` four-byte hashes each for own entries and shared values."""
 
     own: bytes
     shared: bytes
 
 
 class Row(NamedTuple):
-    """How far somebody has an owner's log."""
+    """The epoch and version that a replica has of an owner's log."""
 
     owner: NodeId
     epoch: int
@@ -119,7 +102,7 @@ class SharedRow(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Rows:
-    """All that I have in these buckets (0 to 63, none twice)."""
+    """All of the sender's rows in these buckets (0 to 63, no duplicates)."""
 
     own_buckets: tuple[int, ...]
     own: tuple[Row, ...]
@@ -128,7 +111,7 @@ class Rows:
 
 
 class LogWant(NamedTuple):
-    """An owner's log from a version on, of that life or a later one."""
+    """A request for an owner's log after ``since``, or for a later epoch of it."""
 
     owner: NodeId
     epoch: int
@@ -137,7 +120,7 @@ class LogWant(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Want:
-    """Send me these."""
+    """A request for logs and shared values."""
 
     own: tuple[LogWant, ...] = ()
     shared: tuple[bytes, ...] = ()

@@ -1,14 +1,14 @@
-"""The store as its users see it, whichever engine is behind: gossip (:mod:`pyminuteman.kv.trio_driver`) or etcd. Pure.
+"""The store's interface, common to the gossip (:mod:`pyminuteman.kv.trio_driver`) and etcd engines. Pure.
 
 Invariants, of every engine:
 
 1. An **own entry** (owner, key) -> value is written by its owner alone, and seen by all. It goes when its owner deletes it, when the
    owner leaves, and when the owner was unreachable for :attr:`StoreLimits.lease_seconds`. A deleted entry never comes back, unless
    its owner puts it again.
-2. A **shared value** may be changed by all at once; the changes are merged as its kind has it (:mod:`pyminuteman.kv.operations`).
-3. Reading never waits and never fails: it is a copy here, as new as the network allows.
+2. A **shared value** may be changed by all nodes concurrently; its kind decides the merge (:mod:`pyminuteman.kv.operations`).
+3. Reading never waits and never fails: it uses a local copy, as fresh as the network allows.
 4. A write that breaks a limit raises a :class:`~pyminuteman.kv.errors.StoreLimitError` where it was called, and changes nothing.
-5. Nothing that a slow reader leaves unread grows without bound: what changed is told as a set of keys, then as "anything".
+5. A slow watcher's backlog is bounded: changes are reported as a set of keys, then as "everything".
 
 Keys are 1 to 255 bytes of printable text, as in ``vips/tcp:11.0.0.1:80``; prefixes are plain beginnings of keys.
 """
@@ -26,11 +26,11 @@ from pyminuteman.kv.operations import Operation, SharedKey, SharedValue
 
 NOT_COMPARED: Final = "not yet compared with a neighbour"
 NO_NEIGHBOUR: Final = "no neighbour is reachable"
-"""What :attr:`Store.problem` is on a node that hears nobody."""
+"""The value of :attr:`Store.problem` on an isolated node."""
 
 
 class Entry(NamedTuple):
-    """What one node says under one key. Ordered by key, then owner."""
+    """One owner's value for one key. Ordered by key, then owner."""
 
     key: str
     owner: NodeId
@@ -39,12 +39,12 @@ class Entry(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Changes:
-    """What may have changed since the last time; read it again. A key may be named although its value is the same once more.
+    """The keys to read again. A key may be listed although its value has changed back.
 
     Attributes:
-        own: Keys of own entries, whosesoever.
+        own: Keys of own entries, of any owner.
         shared: Shared values.
-        everything: Too much has changed to be listed, or this is the first: all that matches may differ. The sets are empty then.
+        everything: Too much has changed to be listed, or the watch is new: reread the whole prefix. The sets are empty then.
     """
 
     own: frozenset[str] = frozenset()
@@ -54,7 +54,7 @@ class Changes:
 
 @dataclass(frozen=True, slots=True)
 class StoreLimits:
-    """What a store holds at most, and for how long. Every node of a cluster should have the same.
+    """Size limits and retention times. They should be the same on every node.
 
     Raises:
         ConfigurationError: A number out of its range.
@@ -63,15 +63,15 @@ class StoreLimits:
     value_max_bytes: int = 4096
     """Largest value of an own entry (1 to 65,536)."""
     own_keys_max: int = 20_000
-    """Most keys of one owner (1 to 1,000,000)."""
+    """Maximum keys per owner (1 to 1,000,000)."""
     entries_max: int = 500_000
-    """Most own entries of all nodes together (1 to 10,000,000). Others' entries beyond it are dropped and counted."""
+    """Maximum own entries of all nodes together (1 to 10,000,000). Others' entries beyond it are dropped and counted."""
     shared_keys_max: int = 10_000
-    """Most shared values (1 to 1,000,000), those lately removed among them."""
+    """Maximum shared values (1 to 1,000,000), including recently removed ones."""
     shared_value_max_bytes: int = 65_536
-    """Largest shared value (256 to 262,144), on the wire, with what is remembered of its writers."""
+    """Largest shared value (256 to 262,144), on the wire, including its metadata."""
     lease_seconds: float = 60.0
-    """How long entries outlive an owner that is down (0 to 86,400). One that leaves takes them with it at once."""
+    """How long entries outlive an owner that is down (0 to 86,400). If the owner leaves, they are dropped immediately."""
     tombstone_seconds: float = 86_400.0
     """How long removals of shared values are remembered (60 to 31,536,000): a node cut off for longer may bring them back."""
     watch_keys_max: int = 10_000
@@ -94,35 +94,35 @@ RANGES: Final[dict[str, tuple[int, int]]] = {
     "tombstone_seconds": (60, 31_536_000),
     "watch_keys_max": (1, 1_000_000),
 }
-"""What each limit may be, from and to."""
+"""Inclusive range of each limit."""
 
 
 class Store(Protocol):
-    """A replicated store, open. For the tasks of one trio loop."""
+    """An open replicated store. Use it from one trio loop."""
 
     @property
     def me(self) -> NodeId:
-        """The owner of the own entries that are put here."""
+        """This node's id, the owner of the entries that it writes."""
 
     @property
     def limits(self) -> StoreLimits:
-        """What it holds at most."""
+        """The store's limits."""
 
     @property
     def problem(self) -> str:
-        """Why what is read here may be old, or what is written may not arrive; empty when all is well."""
+        """Why reads may be stale or writes may not arrive; empty when all is well."""
 
     @property
     def is_complete(self) -> bool:
-        """Whether what is read here has ever been all that there is. Until then, what is missing here is unknown, and not gone.
+        """Whether the initial sync has finished. Until then, a missing key is unknown rather than deleted.
 
-        True from when :meth:`wait_ready` returns, for good: while the others are unreachable, what was known stands.
+        It stays True once :meth:`wait_ready` has returned, even while the other nodes are unreachable.
         """
 
     async def wait_ready(self) -> None:
-        """Return when what others have said before is here.
+        """Wait for the initial sync with a neighbour or the server. A cluster of one is soon ready.
 
-        That is: compared with a node that has it, or read from the server; soon, in a cluster of one. Put a deadline around it.
+        Put a deadline around the call.
 
         Raises:
             StoreClosed: It has ended.
@@ -131,18 +131,18 @@ class Store(Protocol):
     # Own entries
 
     async def put_own(self, key: str, value: bytes) -> None:
-        """:meth:`change_own` of one key."""
+        """Set one own entry, as :meth:`change_own` does."""
 
     async def delete_own(self, key: str) -> bool:
-        """:meth:`change_own` of one key; False when it was not there."""
+        """Delete one own entry, as :meth:`change_own` does. Return False if it did not exist."""
 
     async def change_own(self, changes: Mapping[str, bytes | None]) -> None:
-        """Say, or no longer say (None), all of these. One call for many is cheaper than many calls. What is as it was costs nothing.
+        """Put or delete (None) own entries. Batching is cheaper than many calls, and unchanged values cost nothing.
 
-        The gossip engine has it here and on its way when this returns; etcd has it committed.
+        On return, the gossip engine has applied and sent the changes; etcd has committed them.
 
         Raises:
-            InvalidKeyError: A key is none. Nothing was changed, here and below.
+            InvalidKeyError: A key is invalid. Nothing was changed, here and below.
             ValueTooLarge: A value is above ``value_max_bytes``.
             TooManyKeys: They would be more than ``own_keys_max``, or than ``entries_max`` in all.
             StoreClosed: The store has ended.
@@ -150,23 +150,23 @@ class Store(Protocol):
         """
 
     async def leave(self) -> None:
-        """Take back all that this node says, for all to see at once, and end the store: this node will not be back.
+        """Withdraw this node's entries everywhere immediately, and close the store for good.
 
         Raises:
-            StoreUnavailable: The server is unreachable (etcd): it goes a lease later.
+            StoreUnavailable: The server is unreachable (etcd): the entries expire with the lease.
         """
 
     def own(self) -> dict[str, bytes]:
-        """What this node says, by key."""
+        """This node's entries, by key."""
 
     def get(self, owner: NodeId, key: str) -> bytes | None:
-        """What a node says under a key; None when it does not."""
+        """One owner's value for a key, or None."""
 
     def get_all(self, key: str) -> dict[NodeId, bytes]:
-        """What all nodes say under a key, in the order of their ids."""
+        """Every owner's value for a key, sorted by owner id."""
 
     def entries(self, prefix: str = "") -> Sequence[Entry]:
-        """All own entries of all nodes whose keys begin so, in order, as they are now: a copy."""
+        """A sorted snapshot of all nodes' entries whose keys start with ``prefix``."""
 
     # Shared values
 
@@ -174,35 +174,35 @@ class Store(Protocol):
         """Change a shared value, all operations at once and in order; it need not exist.
 
         Returns:
-            How it reads here now, as :meth:`read` has it.
+            The new local value, as from :meth:`read`.
 
         Raises:
-            InvalidKeyError: The name is none. Nothing was changed, here and below.
-            InvalidOperationError: The kind does not know an operation.
+            InvalidKeyError: The name is invalid. Nothing was changed, here and below.
+            InvalidOperationError: An operation does not apply to this kind.
             ValueTooLarge: The value would be above ``shared_value_max_bytes``.
             TooManyKeys: It would be one more than ``shared_keys_max``.
             StoreClosed: The store has ended.
-            StoreUnavailable: The server is unreachable, or others changed it all the time (etcd).
+            StoreUnavailable: The server is unreachable, or every attempt conflicted (etcd).
         """
 
     def read(self, key: SharedKey) -> SharedValue | None:
-        """A shared value; None when there is none. A flag that is off, an empty set and an empty map are none."""
+        """A shared value, or None. A disabled flag, an empty set and an empty map read as None."""
 
     def shared(self, prefix: str = "") -> dict[SharedKey, SharedValue]:
-        """All shared values whose names begin so, in order, as they are now: a copy."""
+        """A sorted snapshot of the shared values whose names start with ``prefix``."""
 
     # Changes
 
     def watch(self, prefix: str = "") -> AbstractAsyncContextManager[AsyncIterator[Changes]]:
-        """What changes under a prefix, from now on.
+        """Watch for changes under a prefix.
 
-        The first is always "everything", at once::
+        The first item is always "everything", at once::
 
             async with store.watch("vips/") as watch:
                 async for changes in watch:
                     ...
 
-        What changes while nobody reads is gathered into the next one. It ends when the store does.
+        Changes between reads are merged into the next item. Iteration ends when the store does.
         """
 
     def metrics(self) -> dict[str, int | float]:

@@ -1,10 +1,8 @@
-"""Which process may use which node id and name. Pure.
+"""Admission of senders: which process may use which node id. Pure.
 
-Invariants:
-
-1. A datagram without a name is of the neighbour whose process sealed it, or of one that was a neighbour until lately.
-2. An epoch that is over is not listened to, and its owner is shown the later one; an epoch far ahead of our clock is refused.
-3. One life is one process: another one under the same id and epoch, while the first is our neighbour, is an impostor.
+1. A datagram without an identity is attributed by its boot id to a current or recent neighbour.
+2. A sender with an old epoch is ignored and sent the newer record. An epoch far ahead of our clock is rejected.
+3. An epoch belongs to one process: a second process with a neighbour's id and epoch is an impostor.
 """
 
 from __future__ import annotations
@@ -24,7 +22,7 @@ _FORMER_MAX: Final = 64
 
 
 class Admission:
-    """The processes that are known, by their boots: what names a process in the datagrams that it seals."""
+    """Known processes by boot id, the random value that identifies a process in its datagrams."""
 
     def __init__(
         self,
@@ -46,20 +44,18 @@ class Admission:
         self._former: OrderedDict[bytes, Peer] = OrderedDict()
 
     def neighbour(self, boot: bytes) -> NodeId | None:
-        """Which neighbour that process is."""
+        """The current neighbour with this boot id."""
         return self._neighbours.get(boot)
 
     def former(self, boot: bytes) -> Peer | None:
-        """Which neighbour that process was until lately."""
+        """The recent neighbour with this boot id."""
         return self._former.get(boot)
 
     def linked(self, peer: Peer, boot: bytes) -> None:
-        """The process is a neighbour now."""
         self._neighbours[boot] = peer.id
         self._former.pop(boot, None)
 
     def unlinked(self, peer: Peer) -> None:
-        """The peer is no neighbour any more."""
         for boot in [boot for boot, linked in self._neighbours.items() if linked == peer.id]:
             del self._neighbours[boot]
             self._former[boot] = peer
@@ -67,7 +63,7 @@ class Admission:
                 self._former.popitem(last=False)
 
     def admit(self, sender: Peer, boot: bytes, now: float) -> tuple[bool, list[Step]]:
-        """Whether the sender may speak under that name; what it is known by is brought up to date."""
+        """Check that the sender may use this identity, and update its link if so."""
         if sender.id == self._census.me.id:
             self._counters["datagrams_under_our_id"] += 1
             return False, []
@@ -83,10 +79,10 @@ class Admission:
         if link is not None:
             if link.boot == boot:
                 if sender.epoch > link.peer.epoch:
-                    self._views.active.add(link._replace(peer=sender))  # the same process, reborn
+                    self._views.active.add(link._replace(peer=sender))  # same process, new epoch
                 steps += self._detector.heard(sender, now)
             elif sender.epoch == link.peer.epoch:
-                # The same life in another process: a copy of the state directory, or somebody who lies.
+                # Same epoch, different process: a copied state directory, or a forgery.
                 self._counters["datagrams_impersonating"] += 1
                 return False, []
             else:

@@ -1,7 +1,4 @@
-"""What a node asks of its failure detector, wherever that runs.
-
-Pure.
-"""
+"""The interface between a node and its failure detector. Pure."""
 
 from __future__ import annotations
 
@@ -15,7 +12,7 @@ from pyminuteman.membership.steps import DeadlineDue, HeartbeatDue, Step
 
 @dataclass(frozen=True, slots=True)
 class DetectorState:
-    """How it is doing. Times are seconds, one for each neighbour; a round trip only where one was measured."""
+    """Detector statistics. Times are seconds, one per neighbour; unmeasured round trips are omitted."""
 
     health: int
     confirmations: int
@@ -25,35 +22,35 @@ class DetectorState:
 
 
 class Detector(Protocol):
-    """The watches of one node. Rules and details are in :mod:`pyminuteman.membership.failure_detector`.
+    """A failure detector for a node's neighbours. The rules are in :mod:`pyminuteman.membership.failure_detector`.
 
-    One that runs in the node asks for timers and does its part when they are due; one that runs by itself needs none, and has its verdicts told
-    to :meth:`MembershipNode.silent <pyminuteman.membership.node.MembershipNode.silent>`.
+    A detector inside the node is driven by the timers it sets. One in its own thread sets none, and reports failures through
+    :meth:`~pyminuteman.membership.node.MembershipNode.silent`.
     """
 
     def watch(self, peer: Peer, boot: bytes, interval: float, now: float) -> list[Step]:
-        """Begin to watch a neighbour, whose process that boot names."""
+        """Start monitoring a neighbour."""
 
     def unwatch(self, node: NodeId) -> None:
-        """Watch it no longer."""
+        """Stop monitoring a neighbour."""
 
     def neighbour(self, node: NodeId) -> Peer | None:
-        """The neighbour of that id."""
+        """The monitored peer with this id."""
 
     def heard(self, peer: Peer, now: float) -> list[Step]:
-        """A neighbour has spoken, under that epoch and from that endpoint."""
+        """Record a message from a neighbour, and its current epoch and endpoint."""
 
     def heartbeat(self, node: NodeId, message: Heartbeat, now: float) -> list[Step]:
-        """A heartbeat of a neighbour has come."""
+        """Record a neighbour's heartbeat."""
 
     def heard_indirectly(self, node: NodeId, number: int, now: float) -> None:
-        """Somebody else hears the neighbour."""
+        """Record the reply to indirect probe ``number``."""
 
     def asked(self, question: IndirectProbe, asker: Peer, now: float) -> list[Step]:
-        """Somebody else does not hear a neighbour of ours."""
+        """Handle another node's request to probe one of our neighbours."""
 
     def suspect(self, node: NodeId, now: float) -> list[Step]:
-        """Somebody else has cut off a neighbour of ours."""
+        """Start confirming a neighbour that another node reports as failed."""
 
     def is_doubtful(self, node: NodeId) -> bool:
         """Whether a neighbour may be dead."""
@@ -62,22 +59,22 @@ class Detector(Protocol):
         """Seconds since any neighbour was heard; 0 without neighbours."""
 
     def is_unsure(self, node: NodeId) -> bool:
-        """Whether a neighbour may not know us by our boot."""
+        """Whether the neighbour may not recognise our boot id, so that datagrams must carry our identity."""
 
     def introduce(self) -> None:
-        """We go under another epoch."""
+        """Send our identity with the next heartbeats, after an epoch change."""
 
     def forgive(self, seconds: float, now: float) -> None:
-        """The node did not run for so long."""
+        """Extend all deadlines after a local stall of ``seconds``."""
 
     def state(self, now: float) -> DetectorState:
-        """For the metrics."""
+        """A snapshot for metrics."""
 
     def heartbeat_due(self, timer: HeartbeatDue, due: float, now: float, table_hash: int) -> list[Step]:
-        """A timer that it has asked for."""
+        """Send a heartbeat and schedule the next."""
 
     def deadline_due(self, timer: DeadlineDue, now: float) -> list[Step]:
-        """A timer that it has asked for."""
+        """Check a neighbour whose deadline has passed."""
 
     def fresh_deadline(self, timer: DeadlineDue, now: float) -> float | None:
-        """When that timer will have something to do."""
+        """The timer's up-to-date deadline, or None if it is stale."""

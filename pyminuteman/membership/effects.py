@@ -1,8 +1,7 @@
-"""What goes into the core and what comes out: inputs, effects, notifications.
+"""Inputs, effects and notifications of the sans-I/O core.
 
-Pure. The core is told what happened and when, and answers with a list of effects; only a driver touches the world. It keeps its
-own timers: after each call the driver sleeps until :attr:`pyminuteman.membership.node.MembershipNode.next_wake` or until
-something arrives, whichever is first, and calls again.
+Pure. The core takes an input and the time, and returns effects for the driver to perform. After each call the driver sleeps
+until :attr:`pyminuteman.membership.node.MembershipNode.next_wake` or until a message arrives.
 """
 
 from __future__ import annotations
@@ -18,22 +17,22 @@ from pyminuteman.verdict import Verdict
 
 
 class MemberStatus(Enum):
-    """What this node holds a member to be."""
+    """A member's status as this node sees it."""
 
     ALIVE = "alive"
-    """A path of links that both ends agree on reaches it."""
+    """Reachable over links that both ends confirm."""
     SUSPECT = "suspect"
-    """No path reaches it: send it no new work. Undone for free."""
+    """Unreachable: send it no new work. Cheap to undo."""
     DOWN = "down"
-    """And so for longer than a freeze lasts: its work is to be done elsewhere."""
+    """Unreachable for longer than a freeze lasts: move its work elsewhere."""
     LEFT = "left"
-    """It said goodbye."""
+    """Left the cluster on purpose."""
     UNHEARD = "unheard"
-    """No path reaches it, nor anybody else: whether it has gone or this node is cut off, nobody here can tell."""
+    """Unreachable while this node is isolated, so it is unknown which of the two has failed."""
 
     @property
     def verdict(self) -> Verdict:
-        """What that says of the member."""
+        """The status as good, bad or unknown."""
         return Verdict.of(None if self is MemberStatus.UNHEARD else self is MemberStatus.ALIVE)
 
 
@@ -42,9 +41,9 @@ class Received:
     """An authenticated datagram, or a message over TCP.
 
     Attributes:
-        boot: Names the process that sealed it (the keyring's boot id): a later datagram with the same one is from the same process.
-        sender: Who it says it is; None when it does not (heartbeats between neighbours leave it out).
-        messages: What it says, in order.
+        boot: The boot id of the sending process.
+        sender: The claimed sender, or None (heartbeats between neighbours leave it out).
+        messages: The messages, in order.
         size: Bytes on the wire, for the counters.
     """
 
@@ -56,12 +55,9 @@ class Received:
 
 @dataclass(frozen=True, slots=True)
 class Send:
-    """Send these messages, as few datagrams as hold them; one that fits in none goes over TCP.
+    """Send messages, in order, in as few datagrams as possible; one too large for a datagram goes over TCP.
 
-    Attributes:
-        to: Where.
-        messages: What, in order.
-        identify: Whether to say who we are; left out between neighbours, who know.
+    ``identify`` includes our identity, which established neighbours do not need.
     """
 
     to: Endpoint
@@ -71,21 +67,21 @@ class Send:
 
 @dataclass(frozen=True, slots=True)
 class MemberUp:
-    """A member is alive that was not: new, or back."""
+    """A member has joined or become reachable again."""
 
     record: Record
 
 
 @dataclass(frozen=True, slots=True)
 class MemberSuspect:
-    """No path reaches the member any more."""
+    """The member has become unreachable."""
 
     record: Record
 
 
 @dataclass(frozen=True, slots=True)
 class MemberUnheard:
-    """No path reaches the member, and this node hears nobody else either, so that it cannot judge."""
+    """The member is unreachable, but this node is isolated and cannot tell whether it has failed."""
 
     record: Record
 
@@ -106,9 +102,9 @@ class MemberLeft:
 
 @dataclass(frozen=True, slots=True)
 class MemberUpdated:
-    """Tags, addresses, endpoint, name or keys of a member changed, or it lives again under a later epoch.
+    """A member changed its tags, addresses, endpoint, name, keys or epoch.
 
-    Of a restart so quick that nobody missed the member, this is all that is told.
+    This is the only notification of a restart too quick to raise suspicion.
     """
 
     record: Record
@@ -117,7 +113,7 @@ class MemberUpdated:
 
 @dataclass(frozen=True, slots=True)
 class Conflict:
-    """Two living members share a name, or somebody else speaks under our own id."""
+    """Two live members share a name, or another process uses our id."""
 
     record: Record
     other: Record
@@ -133,7 +129,7 @@ class ViewChanged:
 
 @dataclass(frozen=True, slots=True)
 class PartitionSuspected:
-    """Many members became unreachable together: more likely the network than they."""
+    """Many members became unreachable together, which suggests a network partition."""
 
     unreachable: int
     reachable: int
@@ -141,25 +137,21 @@ class PartitionSuspected:
 
 @dataclass(frozen=True, slots=True)
 class LocalStall:
-    """This process did not run for a while; what it was about to hold against others is forgiven."""
+    """This process was stalled; failure deadlines were extended by the time lost."""
 
     seconds: float
 
 
 @dataclass(frozen=True, slots=True)
 class EpochTaken:
-    """Somebody used our id with a later epoch: we went above it. The driver persists ``epoch``."""
+    """Another process used our id with a later epoch, so we took a higher one. The driver persists ``epoch``."""
 
     epoch: int
 
 
 @dataclass(frozen=True, slots=True)
 class Delivered:
-    """A multicast packet arrived, for the first and only time.
-
-    Or a payload for this node alone, whose ``id`` then is its sender, the
-    sender's epoch, and 0.
-    """
+    """A multicast packet, delivered once, or a unicast, whose ``id`` is (sender, epoch, 0)."""
 
     id: PacketId
     topic: str
@@ -185,7 +177,7 @@ Notification: TypeAlias = (
 
 @dataclass(frozen=True, slots=True)
 class Notify:
-    """Tell whoever listens."""
+    """Pass a notification to subscribers."""
 
     notification: Notification
 

@@ -1,4 +1,4 @@
-"""Errors of the membership. Each says who was wrong and whether anything changed. Pure."""
+"""Membership errors. Pure."""
 
 from __future__ import annotations
 
@@ -6,19 +6,19 @@ from pyminuteman.errors import ConfigurationError, MinutemanError
 
 
 class MembershipError(MinutemanError):
-    """Anything that goes wrong in the membership layer."""
+    """Base class of membership errors."""
 
 
 class HostNotReady(MembershipError, ConfigurationError):
-    """The host lacks what the configuration names: a route, an address, a free port, a disk that can be written. It may come: try again."""
+    """The host lacks a route, address, free port or writable disk that the configuration needs. Retrying may help."""
 
 
 class LocalProtocolError(MembershipError, ValueError):
-    """You asked for what the protocol does not allow (too large a payload, a node that has left). Nothing was sent."""
+    """The call violates the protocol (the payload is too large, the node has left). Nothing was sent."""
 
 
 class RemoteProtocolError(MembershipError):
-    """A peer, or somebody who pretends to be one, sent what it must not. It was counted and dropped; nothing else changed."""
+    """A peer sent an invalid message. It was counted and dropped; nothing else changed."""
 
 
 class NoContactAnswered(MembershipError):
@@ -26,8 +26,8 @@ class NoContactAnswered(MembershipError):
 
 
 class KeyringError(MembershipError, ValueError):
-    """A key, or a step of a rotation, that is refused (malformed, unknown, still in use). The keyring is as it was."""
+    """A key or rotation step was rejected (malformed, unknown, still in use). The keyring is unchanged."""
 
 
 class InsecureError(MembershipError, ValueError):
-    """No key, and an address that others can reach: refused. Give a key, or say ``insecure=True`` and mean it."""
+    """Other hosts can reach the address, but there is no key. Set a key, or pass ``insecure=True``."""

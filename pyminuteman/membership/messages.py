@@ -1,7 +1,6 @@
-"""What nodes say to each other, under the papers' names.
+"""Protocol messages, named as in the papers.
 
-Pure. Each message is a frozen dataclass that cannot hold a value out of range as far as types go; sizes and ranges of what
-comes from the network are checked where bytes become messages, in :mod:`pyminuteman.membership.codec`.
+Pure. Sizes and ranges of incoming values are checked in :mod:`pyminuteman.membership.codec`.
 
 =====================  =================================================================================================
  family                 messages
@@ -25,7 +24,7 @@ from pyminuteman.membership.records import EncodedRecord, Version
 
 
 class Peer(NamedTuple):
-    """Whom to talk to: a node, its epoch (which life of it), and where it is reached."""
+    """A node's id, epoch and endpoint."""
 
     id: NodeId
     epoch: int
@@ -33,7 +32,7 @@ class Peer(NamedTuple):
 
 
 class PacketId(NamedTuple):
-    """Which multicast packet: the origin, its epoch, and the number it gave (from 1, without gaps)."""
+    """A multicast packet's id: origin, its epoch, and a sequence number (from 1, without gaps)."""
 
     origin: NodeId
     epoch: int
@@ -41,43 +40,43 @@ class PacketId(NamedTuple):
 
 
 class Priority(IntEnum):
-    """How much a node wants to be a neighbour (HyParView section 4.3)."""
+    """The priority of a Neighbor request (HyParView section 4.3)."""
 
     LOW = 0
-    """Taken only where there is room."""
+    """Accepted only if there is room."""
     HIGH = 1
-    """The asker has no neighbour, or too few: taken always, at the cost of a random link."""
+    """The sender has too few neighbours. Always accepted, evicting a random link if necessary."""
     WALK = 2
-    """The end of a forwarded join's walk offers itself to the joiner: taken where there is room."""
+    """An offer to the joiner from the end of a ForwardJoin walk. Accepted if there is room."""
 
 
 class DisconnectReason(IntEnum):
     """Why a link ends."""
 
     REPLACED = 0
-    """Evicted for somebody who needed the link more."""
+    """Evicted for a higher-priority request."""
     FAILED = 1
-    """Taken for dead. If it reads this, it is not."""
+    """The sender considers the receiver dead."""
     NOT_LINKED = 2
-    """The answer to a heartbeat from somebody who is no neighbour."""
+    """The reply to a heartbeat from a non-neighbour."""
     LEAVING = 3
     """The sender leaves the cluster."""
     FULL = 4
     """An accepted request came too late: there is no room any more."""
     PATH = 5
-    """The peer lives, others say, but not on this path."""
+    """The peer answers indirect probes only."""
 
 
 @dataclass(frozen=True, slots=True)
 class Join:
-    """Let me in."""
+    """A request to join the cluster."""
 
     number: int
 
 
 @dataclass(frozen=True, slots=True)
 class JoinDenied:
-    """Too many joins here: ask one of these."""
+    """The refusal of a rate-limited Join, with other members to try."""
 
     number: int
     peers: tuple[Peer, ...]
@@ -85,7 +84,7 @@ class JoinDenied:
 
 @dataclass(frozen=True, slots=True)
 class ForwardJoin:
-    """Somebody has joined: walk on, and offer it a link where the walk ends."""
+    """A random walk announcing a joiner. Its last node offers the joiner a link."""
 
     joiner: Peer
     time_to_live: int
@@ -93,7 +92,7 @@ class ForwardJoin:
 
 @dataclass(frozen=True, slots=True)
 class Neighbor:
-    """Be my neighbour. ``interval_ms`` is how often the asker will send heartbeats (1 to 60,000)."""
+    """A link request. ``interval_ms`` is the sender's heartbeat interval (1 to 60,000)."""
 
     number: int
     priority: Priority
@@ -102,7 +101,7 @@ class Neighbor:
 
 @dataclass(frozen=True, slots=True)
 class NeighborReply:
-    """The answer to a Join or Neighbor: taken or not, and some members to try besides."""
+    """The reply to a Join or Neighbor, with further members to try."""
 
     number: int
     accepted: bool
@@ -112,7 +111,7 @@ class NeighborReply:
 
 @dataclass(frozen=True, slots=True)
 class Disconnect:
-    """We are neighbours no longer. ``instead`` has room: the place the sender gave away is one more there."""
+    """The end of a link. ``instead`` is the newcomer that caused the eviction, which probably has room."""
 
     reason: DisconnectReason
     instead: Peer | None = None
@@ -120,7 +119,7 @@ class Disconnect:
 
 @dataclass(frozen=True, slots=True)
 class Shuffle:
-    """Some of the origin's contacts, for some of those of whoever ends the walk."""
+    """A random walk offering some of the origin's contacts in exchange for the last node's."""
 
     origin: Peer
     number: int
@@ -138,7 +137,7 @@ class ShuffleReply:
 
 @dataclass(frozen=True, slots=True)
 class Heartbeat:
-    """I live, and this is the last I heard of you (RFC 5880's asynchronous mode, with its echo folded in).
+    """A liveness signal that echoes the last one received (RFC 5880's asynchronous mode, with its echo folded in).
 
     Attributes:
         number: Counts up by one a heartbeat on this link, modulo 65,536.
@@ -155,7 +154,7 @@ class Heartbeat:
 
 @dataclass(frozen=True, slots=True)
 class Probe:
-    """Answer at once."""
+    """A request for an immediate ProbeReply."""
 
     number: int
 
@@ -169,7 +168,7 @@ class ProbeReply:
 
 @dataclass(frozen=True, slots=True)
 class IndirectProbe:
-    """Probe this node for me. Done only for a node that the helper knows, at the address that the helper has for it."""
+    """A request to probe ``target``. The helper probes only known members, at the address in its own table."""
 
     number: int
     target: NodeId
@@ -185,7 +184,7 @@ class IndirectReply:
 
 @dataclass(frozen=True, slots=True)
 class Records:
-    """News: records newer than what the receiver may have. Opened only where they are."""
+    """Gossiped records. The receiver decodes only those newer than its own."""
 
     records: tuple[EncodedRecord, ...]
 
@@ -208,14 +207,14 @@ class TableDigest:
 
 @dataclass(frozen=True, slots=True)
 class RecordRequest:
-    """Send me these nodes' records."""
+    """A request for these nodes' records."""
 
     ids: tuple[NodeId, ...]
 
 
 @dataclass(frozen=True, slots=True)
 class Multicast:
-    """A packet for every member. ``route`` lists who handed it on, when the origin asked for that; else it is None."""
+    """A packet for every member. ``route`` lists the nodes that forwarded it, if the origin asked for that."""
 
     id: PacketId
     topic: str
@@ -226,21 +225,21 @@ class Multicast:
 
 @dataclass(frozen=True, slots=True)
 class MulticastAnnounce:
-    """I have these packets."""
+    """Ids of packets that the sender has."""
 
     ids: tuple[PacketId, ...]
 
 
 @dataclass(frozen=True, slots=True)
 class MulticastRequest:
-    """Send me these packets: they did not come by the tree."""
+    """A request for announced packets that did not arrive through the tree."""
 
     ids: tuple[PacketId, ...]
 
 
 @dataclass(frozen=True, slots=True)
 class Unicast:
-    """A payload for the receiver alone, from whoever sends the datagram. Neither repeated nor acknowledged."""
+    """A payload for the receiver alone. Neither retransmitted nor acknowledged."""
 
     topic: str
     payload: bytes

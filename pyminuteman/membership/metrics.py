@@ -1,4 +1,4 @@
-"""Counters of the membership, under the names of the metrics. Pure."""
+"""Membership metrics. Pure."""
 
 from __future__ import annotations
 

@@ -12,18 +12,17 @@ from pyminuteman.membership.steps import Step
 
 _RELAYS_MAX: Final = 256
 _FIRST_NUMBER: Final = 1 << 31
-"""Above the numbers of our own probes, so that an answer is to one or the other."""
+"""Above the numbers of our own probes, so that replies are unambiguous."""
 
 
 class Relays:
-    """The probes under way for others; when there are too many the oldest goes without an answer."""
+    """Pending indirect probes. When there are too many, the oldest is dropped unanswered."""
 
     def __init__(self) -> None:
         self._number = _FIRST_NUMBER
         self._under_way: OrderedDict[int, tuple[Endpoint, IndirectProbe]] = OrderedDict()
 
     def relay(self, message: IndirectProbe, asker: Peer, target: Endpoint) -> list[Step]:
-        """Probe the target for the asker."""
         self._number += 1
         self._under_way[self._number] = (asker.endpoint, message)
         if len(self._under_way) > _RELAYS_MAX:
@@ -31,7 +30,7 @@ class Relays:
         return [Send(target, (Probe(self._number),))]
 
     def on_reply(self, message: ProbeReply, sender: Peer) -> list[Step]:
-        """An answer: pass it to whoever asked, if somebody did, and if it is the target that answers."""
+        """Forward the target's reply to the node that requested the probe."""
         asked = self._under_way.get(message.number)
         if asked is None or asked[1].target != sender.id:
             return []

@@ -1,7 +1,7 @@
-"""What the parts of the core tell the node that composes them: timers to set, links made and lost, verdicts.
+"""Steps: the internal events that the core's components return to the node.
 
-Pure. These never leave the core; what does is in :mod:`pyminuteman.membership.effects`. A timer carries what makes it stale
-(a serial, a number, a time), so nothing is ever cancelled: one that no longer matters does nothing when it fires.
+Pure. Unlike :mod:`pyminuteman.membership.effects`, these never leave the core. Timers are never cancelled: each carries a
+serial, number or time that shows whether it is stale, and a stale timer does nothing.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from pyminuteman.membership.messages import DisconnectReason, Peer
 
 @dataclass(frozen=True, slots=True)
 class HeartbeatDue:
-    """Time to be heard on a link; stale when the link's ``serial`` is another."""
+    """Send a heartbeat; stale if the link's ``serial`` has changed."""
 
     node: NodeId
     serial: int
@@ -24,7 +24,7 @@ class HeartbeatDue:
 
 @dataclass(frozen=True, slots=True)
 class DeadlineDue:
-    """A neighbour should have been heard by now; stale when the link's ``serial`` is another."""
+    """A neighbour's deadline; stale if the link's ``serial`` has changed."""
 
     node: NodeId
     serial: int
@@ -32,7 +32,7 @@ class DeadlineDue:
 
 @dataclass(frozen=True, slots=True)
 class RequestDue:
-    """A request has had its time; stale when it was answered."""
+    """A request's timeout; stale if it was answered."""
 
     number: int
 
@@ -54,22 +54,22 @@ class ShuffleDue:
 
 @dataclass(frozen=True, slots=True)
 class HealDue:
-    """Try somebody who is unreachable."""
+    """Retry an unreachable member."""
 
 
 @dataclass(frozen=True, slots=True)
 class FlushDue:
-    """Send the gossip that waits."""
+    """Send the queued gossip."""
 
 
 @dataclass(frozen=True, slots=True)
 class RefreshDue:
-    """Recompute who is reachable."""
+    """Recompute reachability."""
 
 
 @dataclass(frozen=True, slots=True)
 class OrphanDue:
-    """A member has been unreachable, unaccused, for its grace; stale when ``since`` is another."""
+    """The end of an unaccused, unreachable member's grace period; stale if ``since`` has changed."""
 
     node: NodeId
     since: float
@@ -77,7 +77,7 @@ class OrphanDue:
 
 @dataclass(frozen=True, slots=True)
 class DownDue:
-    """A suspect has been silent long enough; stale when ``since`` is another."""
+    """Mark a suspect down; stale if ``since`` has changed."""
 
     node: NodeId
     since: float
@@ -85,7 +85,7 @@ class DownDue:
 
 @dataclass(frozen=True, slots=True)
 class ReturnDue:
-    """One that was down has been reachable again for a while; stale when ``since`` is another."""
+    """Mark a returning member up; stale if ``since`` has changed."""
 
     node: NodeId
     since: float
@@ -137,10 +137,7 @@ class SetTimer:
 
 @dataclass(frozen=True, slots=True)
 class LinkMade:
-    """Both ends agreed. ``interval`` is how often the peer will be heard, in seconds.
-
-    ``joined`` says that the peer comes new into the cluster, and wants everything.
-    """
+    """A new link. ``interval`` is the peer's heartbeat interval in seconds; a peer that has just ``joined`` needs all records."""
 
     peer: Peer
     boot: bytes
@@ -150,7 +147,7 @@ class LinkMade:
 
 @dataclass(frozen=True, slots=True)
 class LinkLost:
-    """A link has ended, by us or by the peer. ``accuse`` says that we hold the peer for dead."""
+    """A link was ended by either side. With ``accuse``, we report the peer as failed."""
 
     peer: Peer
     reason: DisconnectReason
@@ -167,28 +164,28 @@ class LinkSilent:
 
 @dataclass(frozen=True, slots=True)
 class Accused:
-    """Somebody has cut off that node as failed: if it is our neighbour too, see to it now."""
+    """Another member reports this node as failed. If it is our neighbour, confirm that now."""
 
     node: NodeId
 
 
 @dataclass(frozen=True, slots=True)
 class UnaccusedLoss:
-    """That node became unreachable and nobody accuses it: the graph may be torn, and somebody should see."""
+    """A node became unreachable without being accused: the overlay may have split."""
 
     node: NodeId
 
 
 @dataclass(frozen=True, slots=True)
 class ContactGone:
-    """That node has left, or is forgotten: it is no contact any more."""
+    """A node has left or was forgotten, and must be removed from the passive view."""
 
     node: NodeId
 
 
 @dataclass(frozen=True, slots=True)
 class EpochChanged:
-    """We go under another epoch from now on."""
+    """This node has taken a new epoch."""
 
     me: Peer
 

@@ -10,7 +10,7 @@ from pyminuteman.membership.steps import Timer
 
 
 class TimerHeap:
-    """What is due when. Setting a timer that is set already moves it, earlier or later."""
+    """A priority queue of timers. Setting a pending timer again reschedules it."""
 
     __slots__ = ("_counter", "_due", "_heap")
 
@@ -23,22 +23,20 @@ class TimerHeap:
         return len(self._due)
 
     def set(self, timer: Timer, due: float) -> None:
-        """Fire ``timer`` at ``due``."""
         self._due[timer] = due
         self._counter += 1
         heappush(self._heap, (due, self._counter, timer))
 
     @property
     def earliest(self) -> float:
-        """A time before which surely nothing is due; cheaper than :meth:`first`, which is exact."""
+        """A lower bound of the next deadline; cheaper than :meth:`first`, which is exact."""
         return self._heap[0][0] if self._heap else inf
 
     def first(self, fresh: Callable[[Timer, float], float | None]) -> float:
-        """When the next timer is due that has something to do; infinity when none.
+        """The next deadline, or infinity.
 
-        Args:
-            fresh: Given a timer and when it is due, when it will really have something to do: later, or never (None). So nobody
-                wakes up just to find that a heartbeat came.
+        ``fresh(timer, due)`` returns a timer's up-to-date deadline, or None to drop it. This avoids waking up only to find that
+        a heartbeat has arrived.
         """
         heap = self._heap
         while heap:
@@ -59,7 +57,7 @@ class TimerHeap:
         return inf
 
     def pop(self, upto: Callable[[Timer], float]) -> Iterator[tuple[Timer, float]]:
-        """Take out, in order, what is due by ``upto(timer)``; timers set meanwhile are seen too."""
+        """Remove and yield, in order, the timers due by ``upto(timer)``, including any set during iteration."""
         heap = self._heap
         while heap:
             due, _, timer = heap[0]

@@ -1,7 +1,6 @@
-"""What the loop of a node hears and says: payloads, opened and sealed below.
+"""The node loop's interface to the network: plaintext payloads and detector events.
 
-Two do this: a transport with a ring, here, for whoever brings a transport of their own; and the pulse
-(:mod:`pyminuteman.membership.pulse`), which does most of the hearing and saying itself.
+Implemented by :class:`SealedTransport` for custom transports, and by :mod:`pyminuteman.membership.pulse` for real sockets.
 """
 
 from __future__ import annotations
@@ -17,7 +16,7 @@ from pyminuteman.membership.transport import Transport, TransportCounters
 
 @dataclass(frozen=True, slots=True)
 class Payload:
-    """Something authentic for the node. ``size`` is that of the datagram."""
+    """An authenticated payload. ``size`` is that of the datagram."""
 
     boot: bytes
     plain: bytes
@@ -26,7 +25,7 @@ class Payload:
 
 @dataclass(frozen=True, slots=True)
 class Refused:
-    """A datagram that was not opened; the ring has counted why."""
+    """A rejected datagram; the ring has counted the reason."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,7 +38,7 @@ class Silent:
 
 @dataclass(frozen=True, slots=True)
 class Differs:
-    """A neighbour's table is not ours, or was not until now."""
+    """A neighbour's table hash differs from ours, or has just stopped differing."""
 
     node: NodeId
     hash: int
@@ -50,17 +49,17 @@ _REFUSED = Refused()
 
 
 class Wire(Protocol):
-    """How a node is connected to the others."""
+    """A source of events and a sink for payloads."""
 
     @property
     def counters(self) -> TransportCounters:
-        """What went over it."""
+        """Traffic counters."""
 
     async def wait(self, until: float) -> None:
         """Return when there may be something to :meth:`take`; at ``until``, in seconds of :func:`trio.current_time`, at the latest."""
 
     def hurry(self, until: float) -> None:
-        """Have the :meth:`wait` that is going on, if one is, end by then."""
+        """Bring the deadline of a pending :meth:`wait` forward."""
 
     def take(self) -> Event | None:
         """The next event; None when there is none just now."""
@@ -70,10 +69,9 @@ class Wire(Protocol):
 
 
 class SealedTransport:
-    """A transport and what seals and opens for it."""
+    """A :class:`Wire` made of a transport and a keyring. It owns neither."""
 
     def __init__(self, transport: Transport, ring: Ring) -> None:
-        """Both stay the caller's."""
         self._transport = transport
         self._ring = ring
         self.wait = transport.wait
@@ -81,11 +79,9 @@ class SealedTransport:
 
     @property
     def counters(self) -> TransportCounters:
-        """Those of the transport."""
         return self._transport.counters
 
     def take(self) -> Event | None:
-        """The next datagram, opened."""
         datagram = self._transport.receive()
         if datagram is None:
             return None
@@ -93,5 +89,4 @@ class SealedTransport:
         return _REFUSED if opened is None else Payload(opened.boot, opened.plain, len(datagram))
 
     def send(self, plain: bytes, to: Endpoint) -> None:
-        """Seal and send."""
         self._transport.send(self._ring.seal(plain), to)

@@ -1,1 +1,1 @@
-"""Plain data, which is what TOML and JSON hold: from text to typed values, with errors that name file, line and key."""
+"""Parses TOML and JSON data into typed values, with errors that name file, line and key."""

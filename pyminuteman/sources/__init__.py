@@ -1,4 +1,4 @@
-"""Sources of desired state: each tells, again and again, all of the VIPs that it wants.
+"""Sources of desired state: each yields its complete set of VIPs whenever that changes.
 
 Programs may import what ``docs/reference/library.md`` names; other modules may change between releases.
 """

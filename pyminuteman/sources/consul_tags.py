@@ -1,7 +1,7 @@
 """Tags of Consul services that ask for VIPs. Pure.
 
-``minuteman.vip=tcp://11.0.0.1:80`` claims a VIP, ``minuteman.drain=30`` and the like are its settings. The prefix and the name may be
-in any case, and blanks beside them say nothing. Labels of containers (:mod:`pyminuteman.sources.docker.labels`) have the same words.
+``minuteman.vip=tcp://11.0.0.1:80`` claims a VIP; tags such as ``minuteman.drain=30`` are its settings. Case and surrounding
+whitespace in names are ignored. Container labels (:mod:`pyminuteman.sources.docker.labels`) use the same names.
 """
 
 from __future__ import annotations
@@ -16,13 +16,13 @@ from pyminuteman.vips.model import VIPKey
 
 TAG_PREFIX: Final = "minuteman."
 FRAMEWORK: Final = "consul"
-"""The framework of names that tags give."""
+"""The framework of named VIPs that come from tags."""
 SETTINGS: Final = ("scheduler", "flags", "persistence", "forward", "drain")
 _ADDRESS_SIGNS: Final = frozenset("0123456789.:[]")
 
 
 def own_tags(tags: Iterable[str]) -> frozenset[str]:
-    """Those of ours, without the prefix."""
+    """Select the ``minuteman.`` tags and strip the prefix."""
     return frozenset(
         _plain(tag.strip()[len(TAG_PREFIX) :]) for tag in tags if tag.strip()[: len(TAG_PREFIX)].lower() == TAG_PREFIX
     )
@@ -34,7 +34,7 @@ def _plain(tag: str) -> str:
 
 
 def is_claim(tag: str) -> bool:
-    """Whether a tag of ours asks for a VIP, or is meant to: ``vip:tcp://11.0.0.1:80`` and ``vpi=tcp://11.0.0.1:80`` are."""
+    """Whether a tag claims a VIP, including typos such as ``vip:tcp://11.0.0.1:80`` and ``vpi=tcp://11.0.0.1:80``."""
     return tag.startswith("vip") or "tcp://" in tag or "udp://" in tag
 
 
@@ -44,11 +44,7 @@ def is_claimed(tags: Iterable[str]) -> bool:
 
 
 def claimed_key(tag: str) -> VIPKey:
-    """The VIP that a tag of ours asks for.
-
-    Raises:
-        SourceError: It cannot be told.
-    """
+    """Return the key of the VIP that a tag claims; raise SourceError if the tag is invalid."""
     name, _, value = tag.partition("=")
     if name != "vip":
         msg = "it is not written minuteman.vip=tcp://ADDRESS:PORT"
@@ -66,14 +62,14 @@ def vip_document(text: str, framework: str = FRAMEWORK) -> dict[str, object]:
 
 
 def setting(name: str, value: str) -> object:
-    """The value of a setting as a document has it, which reads numbers and times in texts, too."""
+    """Convert a tag's value to its document form. Numbers and durations can stay strings."""
     if name == "flags":
         return [flag for flag in value.split(",") if flag]
-    return {"timeout": value} if name == "persistence" else value  # so that an error speaks of a time
+    return {"timeout": value} if name == "persistence" else value  # so that errors mention the timeout
 
 
 def wrong_settings(document: Mapping[str, object], settings: Mapping[str, str]) -> dict[str, str]:
-    """Those that cannot be, each by itself or with those before it, and why."""
+    """Return the error for each setting that is invalid, alone or combined with earlier ones."""
     wrong: dict[str, str] = {}
     right = dict(document)
     for name in SETTINGS:

@@ -1,13 +1,10 @@
 """Watches a directory by inotify(7), without threads.
 
-Invariants:
+No change after :meth:`DirectoryWatch.renew` is missed: the next :meth:`DirectoryWatch.wait` names it, or reports that
+everything may have changed (queue overflow, replaced directory). Memory is bounded.
 
-1. Nothing that happens after :meth:`DirectoryWatch.renew` is missed: it is among what the next :meth:`DirectoryWatch.wait` gives, or that
-   says that everything may have changed (the kernel's queue ran over, the directory is another one now).
-2. Memory is bounded, however much happens.
-
-The directory is watched, not the files in it: a file that is replaced by renaming another over it is a new inode, of which a watch on the
-old one never hears. Its parent is watched too, for the directory itself may be replaced, or a symbolic link to it.
+The directory is watched rather than its files, because a file replaced by a rename is a new inode. The parent is watched too,
+because the directory or a symlink to it may be replaced.
 """
 
 from __future__ import annotations
@@ -42,13 +39,13 @@ IN_ONLYDIR: Final = 0x0100_0000
 
 _INSIDE: Final = IN_ATTRIB | IN_CLOSE_WRITE | IN_MOVED_FROM | IN_MOVED_TO | IN_CREATE | IN_DELETE
 _WHOLE: Final = IN_CLOSE_WRITE | IN_MOVED_TO
-"""After these a file is as its writer wanted it."""
+"""Events after which a file is complete."""
 _BEGUN_OR_GONE: Final = IN_CREATE | IN_MOVED_FROM | IN_DELETE
 _GONE: Final = IN_DELETE_SELF | IN_MOVE_SELF | IN_UNMOUNT | IN_IGNORED
 _HEADER: Final = struct.Struct("=iIII")
 _READ_BYTES: Final = 1 << 16
 _NAMES_MAX: Final = 4096
-"""Names that are remembered between two looks; with more of them, everything is looked at."""
+"""Limit on the names kept between scans; above it, everything counts as changed."""
 _HINTS: Final = {
     errno.EMFILE: "too many programs of this user watch files: raise the sysctl fs.inotify.max_user_instances",
     errno.ENOSPC: "too many files are watched by this user: raise the sysctl fs.inotify.max_user_watches",
@@ -85,18 +82,17 @@ class Inotify:
     """An inotify instance; close it.
 
     Raises:
-        OSError: The kernel has none to give; the text says what to do.
+        OSError: No instance is available; the message has the fix.
     """
 
     def __init__(self) -> None:
-        """Get one, which no child process inherits."""
         self._descriptor = _checked(libc().inotify_init1(os.O_NONBLOCK | os.O_CLOEXEC), "inotify")
 
     def add(self, path: Path, mask: int) -> int:
-        """Watch a path (a symbolic link is followed), or change what is watched of it. Gives the number of the watch.
+        """Add or modify a watch, following symlinks. Return the watch descriptor.
 
         Raises:
-            OSError: It is not there, may not be read, is no directory where the mask has IN_ONLYDIR; or there are too many watches.
+            OSError: The path is missing, unreadable or (with IN_ONLYDIR) not a directory, or there are too many watches.
         """
         return _checked(libc().inotify_add_watch(self._descriptor, os.fsencode(path), ctypes.c_uint32(mask)), str(path))
 
@@ -105,7 +101,7 @@ class Inotify:
         libc().inotify_rm_watch(self._descriptor, watch)
 
     async def read(self) -> list[Event]:
-        """What has happened: one or more events, waiting for the first."""
+        """Wait for one or more events."""
         while True:
             await trio.lowlevel.wait_readable(self._descriptor)
             try:
@@ -123,12 +119,12 @@ class Inotify:
 
 @dataclass(slots=True)
 class Changes:
-    """What may have changed in a directory since the last look.
+    """Possible changes in a directory since the last scan.
 
     Attributes:
-        everything: Anything may have: names were lost, or it is another directory.
-        names: Files that something happened to.
-        whole: Of these, the ones whose writer has finished (closed it, or moved it here).
+        everything: Events were lost, or the directory was replaced.
+        names: Files that had events.
+        whole: The subset that is complete (closed, or moved here).
     """
 
     everything: bool
@@ -145,11 +141,10 @@ class DirectoryWatch:
     Attributes:
         directory: Its path.
         overflows: How often the kernel's queue ran over.
-        unwatched: Why the kernel does not watch it, though it is there; empty when it does. Changes are then found by looking alone.
+        unwatched: The error that prevents watching, so that the caller has to poll; otherwise empty.
     """
 
     def __init__(self, directory: Path) -> None:
-        """Nothing is watched before :meth:`renew`."""
         self.directory = directory
         self.overflows = 0
         self.unwatched = ""
@@ -166,10 +161,10 @@ class DirectoryWatch:
             self._inotify = None
 
     def renew(self) -> bool:
-        """See that the directory that is now at that path is watched; call it before each look. True if it was not.
+        """Watch the directory that is now at the path; call this before each scan. Return True if it was not watched yet.
 
         Raises:
-            SourceError: There is no such directory. If its parent is there, the next :meth:`wait` hears of it when it comes.
+            SourceError: The directory is missing. If its parent exists, :meth:`wait` reports its creation.
         """
         self.unwatched = ""
         try:
@@ -201,13 +196,7 @@ class DirectoryWatch:
         self._inside, self._watched = -1, None
 
     async def wait(self, seconds: float, *, quiet_seconds: float = 0.1, most_seconds: float = 1.0) -> Changes:
-        """Wait until something happens, and then until nothing more does for a moment, so that one look serves for all of it.
-
-        Args:
-            seconds: How long to wait for something to happen.
-            quiet_seconds: How long nothing more has to happen.
-            most_seconds: However much goes on happening, no longer than this after the first.
-        """
+        """Wait up to ``seconds`` for an event, then collect more until ``quiet_seconds`` of silence, or for ``most_seconds``."""
         changes = Changes(everything=False, names=set(), whole=set())
         inotify = self._inotify
         if inotify is None:

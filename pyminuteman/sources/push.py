@@ -17,7 +17,7 @@ _READERS_MAX: Final = 16
 
 
 class PushSource:
-    """Takes states from code, and tells them like any other source. It says nothing before the first one is pushed."""
+    """A source fed by Python code. It yields nothing before the first push."""
 
     def __init__(self, name: str = "push:") -> None:
         self.name = name
@@ -26,7 +26,7 @@ class PushSource:
         self._readers: list[LatestState] = []
 
     def push(self, state: SourceState | Iterable[VIP]) -> bool:
-        """From now on all of this is desired, and nothing else. Call it from within trio; it does not wait.
+        """Replace the desired state. Call this from trio; it does not block.
 
         Returns:
             Whether it differs from what was desired before.
@@ -54,11 +54,7 @@ class PushSource:
 
     @asynccontextmanager
     async def states(self) -> AsyncIterator[AsyncIterator[SourceState]]:
-        """See :class:`~pyminuteman.sources.base.Source`. Up to 16 readers; each begins with the newest state.
-
-        Raises:
-            SourceError: There are as many readers already.
-        """
+        """Yield states, starting with the newest. Raises SourceError if there are already 16 readers."""
         check_trio("a source")
         if len(self._readers) >= _READERS_MAX:
             raise SourceError(f"{self.name} has {_READERS_MAX} readers already")

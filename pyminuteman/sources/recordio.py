@@ -1,10 +1,7 @@
 """RecordIO, the framing of Mesos's streams: the length of a record in decimal, a line feed, the record; and so on.
 
-Pure. Invariants:
-
-1. The records that come out depend on the bytes, and not on how they were cut into pieces.
-2. No more is kept than one record and its length, of which the limits are known beforehand.
-3. After an error nothing more comes out: where a record begins is then unknown, and the stream has to be opened anew.
+Pure. The output does not depend on chunk boundaries, and at most one record is buffered. An error is final, because record
+boundaries are then unknown.
 
 Source: "RecordIO response format" in Mesos's documentation of the scheduler HTTP API.
 """
@@ -17,21 +14,17 @@ from typing import Final
 from pyminuteman.sources.base import SourceError
 
 HEADER_MAX_BYTES: Final = 12
-"""Longest length, in digits: what dcos-net took. It is checked before the record limit, so a flood of digits is not kept."""
+"""Maximum digits of a length, as in dcos-net. Checked before the record limit, so a flood of digits is not buffered."""
 RECORD_MAX_BYTES: Final = 256 << 20
 """Largest record by default: the first one of a stream holds the whole state of the cluster."""
 
 
 class RecordError(SourceError):
-    """The stream is no RecordIO, or a record is too long. Close it and open another."""
+    """The stream is not RecordIO, or a record is too long. Reopen the stream."""
 
 
 class RecordDecoder:
-    """Bytes in, records out.
-
-    Args:
-        record_max: Largest record, in bytes.
-    """
+    """An incremental decoder of records of up to ``record_max`` bytes."""
 
     def __init__(self, record_max: int = RECORD_MAX_BYTES) -> None:
         self._max = record_max
@@ -47,10 +40,10 @@ class RecordDecoder:
         return not self._header and self._left is None and not self._failed
 
     def feed(self, data: bytes) -> Iterator[bytes]:
-        """The records that ``data`` completes, in order; go through all of them. Empty records are skipped: they keep a line open.
+        """Yield the records that ``data`` completes; exhaust the iterator. Empty records are keepalives and are skipped.
 
         Raises:
-            RecordError: As its docstring has it; after the records that came before, and then at every later call.
+            RecordError: After the preceding valid records, and on every later call.
         """
         if self._failed:
             raise RecordError(self._failed)

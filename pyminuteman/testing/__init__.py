@@ -1,4 +1,4 @@
-"""Doubles, and a real kernel, for tests: ours and yours. Nothing that is shipped for production imports this.
+"""Test doubles and real kernels, for our tests and yours. Production code never imports this.
 
 Programs may import what ``docs/reference/library.md`` names; other modules may change between releases.
 """

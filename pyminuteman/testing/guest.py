@@ -104,7 +104,7 @@ class AnyGuest(abc.ABC):
     """One command on one guest kernel: nothing starts before `run`, nothing is left after it.
 
     Attributes:
-        console: What the guest kernel said so far.
+        console: The guest kernel's messages so far.
         timed_out: Whether `run` ended for want of time.
     """
 

@@ -1,6 +1,6 @@
 """A double of Marathon: real HTTP on loopback, apps and their tasks, a stream of events, and the faults that a test asks for.
 
-There is no Marathon to be had where these tests run: what it answers follows its documentation.
+No real Marathon is available to the tests: the responses follow its documentation.
 """
 
 from __future__ import annotations
@@ -20,12 +20,12 @@ class MarathonDouble:
     """One instance of Marathon.
 
     Attributes:
-        apps: What ``/v2/apps`` answers: an object with ``apps``, or anything else to be wrong.
+        apps: The response of ``/v2/apps``: an object with ``apps``, or any invalid value.
         leader: Where requests are redirected to; empty to answer them.
         faults: What goes wrong with the next answers of ``/v2/apps``, one each.
         events_faults: The same for ``/v2/events``.
-        filters: Whether clients may say which events they want, as since 1.3.7.
-        server: What it is served by.
+        filters: Whether clients can filter events, as since 1.3.7.
+        server: The HTTP server.
     """
 
     server: HttpDouble
@@ -40,23 +40,22 @@ class MarathonDouble:
 
     @property
     def listeners(self) -> int:
-        """Streams of events that are open."""
+        """The number of open event streams."""
         return len(self._listeners)
 
     async def tell(self, kind: str, **fields: object) -> None:
-        """An event to all who listen for it, with line ends as Marathon sends them."""
+        """Send an event to its subscribers, with Marathon's line endings."""
         data = json.dumps({"eventType": kind, **fields})
         for listener, wanted in list(self._listeners.items()):
             if not wanted or kind in wanted:
                 await listener.send(f"event: {kind}\r\ndata: {data}\r\n\r\n".encode())
 
     async def tell_bytes(self, data: bytes | None) -> None:
-        """Bytes as they are to all who listen; None ends their streams."""
+        """Send raw bytes to all subscribers; None ends their streams."""
         for listener in list(self._listeners):
             await listener.send(data)
 
     async def handle(self, request: Request, reply: Reply) -> None:
-        """Answer as Marathon does."""
         faults = self.events_faults if request.path == "/v2/events" else self.faults
         fault = faults.popleft() if faults else Fault()
         if fault.hang:

@@ -1,6 +1,6 @@
 """A double of a Mesos master or agent: real HTTP on loopback, with the oddities of the original, and the faults that a test asks for.
 
-There is no Mesos to be had where these tests run. What the double answers was recorded from real ones (``tests/data``), or follows
+No real Mesos is available to the tests. What the double answers was recorded from real ones (``tests/data``), or follows
 their documentation; how it answers (chunks cut anywhere, redirects without a scheme, streams that fall silent) is chosen by the test.
 """
 
@@ -26,7 +26,7 @@ _REQUEST_MAX_BYTES: Final = 1 << 20
 
 @dataclass(frozen=True, slots=True)
 class Request:
-    """What a client asked."""
+    """A received HTTP request."""
 
     method: str
     target: str
@@ -39,12 +39,11 @@ class Request:
 
     @property
     def path(self) -> str:
-        """Without the query."""
         return self.target.partition("?")[0]
 
     @property
     def json(self) -> Any:
-        """The body as JSON; None when it is none."""
+        """The body as JSON; None if it is invalid."""
         try:
             return json.loads(self.body)
         except ValueError:
@@ -53,13 +52,13 @@ class Request:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Fault:
-    """What goes wrong with one answer.
+    """A fault to inject into one response.
 
     Attributes:
-        status: Answer that instead.
-        headers: With it.
-        body: With it.
-        hang: Say nothing at all, until the client goes.
+        status: Respond with this status instead.
+        headers: The headers sent with ``status``.
+        body: The body sent with ``status``.
+        hang: Never respond.
         cut_after: Break the connection after so many bytes of the body.
         end_after: End the body after so many bytes as if that were all.
         pause_seconds: Between the pieces of the body.
@@ -77,7 +76,7 @@ class Fault:
 
 
 class Reply:
-    """An answer on its way. The body goes out in chunks, each as it was written."""
+    """A response writer. Each write is sent as one chunk."""
 
     def __init__(self, stream: trio.SocketStream, connection: h11.Connection) -> None:
         self._stream = stream
@@ -94,13 +93,12 @@ class Reply:
             await self._send(h11.Data(data=data))
 
     async def end(self) -> None:
-        """The answer is complete."""
         await self._send(h11.EndOfMessage())
 
     async def send(
         self, status: int, body: bytes = b"", headers: Mapping[str, str] | None = None, fault: Fault | None = None
     ) -> None:
-        """A whole answer, with what goes wrong with it.
+        """Send a whole response, applying the fault.
 
         Raises:
             ConnectionAbortedError: To break the connection.
@@ -127,12 +125,7 @@ Handler = Callable[[Request, Reply], Awaitable[None]]
 
 
 class HttpDouble:
-    """A server on loopback.
-
-    Attributes:
-        url: Where it is, without a path.
-        requests: What was asked, in order.
-    """
+    """An HTTP server on loopback at the base ``url``, which records its ``requests`` in order."""
 
     def __init__(self, handler: Handler, port: int) -> None:
         self._handler = handler
@@ -141,7 +134,7 @@ class HttpDouble:
         self.requests: list[Request] = []
 
     async def serve(self, stream: trio.SocketStream) -> None:
-        """One connection, until it ends."""
+        """Serve one connection."""
         connection = h11.Connection(h11.SERVER)
         async with stream:
             try:
@@ -202,7 +195,6 @@ class MesosDouble:
     """
 
     def __init__(self) -> None:
-        """Nothing is known yet: set what it answers."""
         self.state: object = {}
         self.get_state: object = {}
         self.get_agent: object = None
@@ -217,45 +209,40 @@ class MesosDouble:
 
     @classmethod
     def master(cls, events: Sequence[object]) -> Self:
-        """A leading master that tells those events to whoever subscribes."""
+        """A leading master that sends these events to each subscriber."""
         double = cls()
         double.history = list(events)
         return double
 
     @property
     def server(self) -> HttpDouble:
-        """What it is served by."""
         assert self._server is not None  # a mistake of the test
         return self._server
 
     @property
     def url(self) -> str:
-        """Where it is."""
         return self.server.url
 
     @property
     def requests(self) -> list[Request]:
-        """What was asked."""
         return self.server.requests
 
     @property
     def subscribers(self) -> int:
-        """Streams that are open."""
         return len(self._subscribers)
 
     async def tell(self, *events: object) -> None:
-        """Events: to those who listen, and to later ones after what they get first."""
+        """Send events to current subscribers, and add them to the history for later ones."""
         self.history += events
         for event in events:
             await self.tell_bytes(encode_record(json.dumps(event).encode()))
 
     async def tell_bytes(self, data: bytes | None) -> None:
-        """Bytes as they are to those who listen; None ends their streams."""
+        """Send raw bytes to all subscribers; None ends their streams."""
         for subscriber in list(self._subscribers):
             await subscriber.send(data)
 
     async def handle(self, request: Request, reply: Reply) -> None:
-        """Answer as Mesos does."""
         fault = self.faults.popleft() if self.faults else Fault()
         if fault.hang:
             await trio.sleep_forever()

@@ -1,4 +1,4 @@
-"""The command line with an interpreter that stands still when it is told to, while its process lives.
+"""The command line, with an interpreter that freezes on a signal while its process stays alive.
 
     python -m pyminuteman.testing.standstill members run ...
 
@@ -16,7 +16,7 @@ from typing import Any
 from pyminuteman.cli import main
 
 SECONDS = {signal.SIGUSR2: 2, signal.SIGWINCH: 60}
-"""Of each signal, for how long."""
+"""The length of the freeze, by signal."""
 
 
 def _stand_still(libc: ctypes.PyDLL, number: int, _frame: Any) -> None:

@@ -1,4 +1,4 @@
-"""VIPs: what they are, what labels say of them, which addresses their names have, and what the kernel should hold for them.
+"""VIPs: the model, labels, address allocation, policy, DNS, and resolution into IPVS services.
 
 Programs may import what ``docs/reference/library.md`` names; other modules may change between releases.
 """

@@ -28,11 +28,11 @@ _ANYWHERE: Final = ("0.0.0.0", "::")  # noqa: S104 - stand for the addresses tha
 
 
 class InvalidVIPError(MinutemanError, ValueError):
-    """A VIP or backend was described that cannot be. Nothing was changed; the text says what is accepted."""
+    """A VIP or backend is invalid. Nothing was changed; the message says what is accepted."""
 
 
 def _check_text(what: str, text: str, *, empty: bool = False) -> None:
-    # Printable first: half of a surrogate pair, which JSON can say, is not, and cannot be encoded.
+    # Test isprintable first: JSON can carry a lone surrogate, which cannot be encoded.
     if not (text or empty) or not text.isprintable() or len(text.encode()) > _TEXT_MAX_BYTES:
         msg = f"{what} {text!r} is not 1 to {_TEXT_MAX_BYTES} bytes of printable text"
         raise InvalidVIPError(msg)
@@ -53,7 +53,7 @@ def _canonical(address: Address) -> str:
 
 @dataclass(frozen=True, slots=True, order=True)
 class VIPName:
-    """The name of a VIP, as its label writes it, and the framework that it is a name in: ``/foo`` of ``marathon``."""
+    """A VIP's name as written in its label, and the framework that scopes it: ``/foo`` of ``marathon``."""
 
     label: str
     framework: str
@@ -63,16 +63,16 @@ class VIPName:
         _check_text("framework", self.framework)
 
     def __str__(self) -> str:
-        """``/foo@marathon``: what it was called. The DNS name is in :mod:`pyminuteman.vips.names`."""
+        """``/foo@marathon``. For the DNS name see :mod:`pyminuteman.vips.names`."""
         return f"{self.label}@{self.framework}"
 
 
 @dataclass(frozen=True, slots=True)
 class VIPKey:
-    """Where clients connect to: TCP or UDP (or SCTP), an address or a name, and a port (1 to 65535).
+    """The endpoint that clients connect to: TCP or UDP (or SCTP), an address or a name, and a port (1 to 65535).
 
     Raises:
-        InvalidVIPError: The protocol, the address or the port is none.
+        InvalidVIPError: The protocol, address or port is invalid.
     """
 
     protocol: Protocol
@@ -80,12 +80,11 @@ class VIPKey:
     """An address in its canonical text, or a name."""
     port: int
 
-    if TYPE_CHECKING:  # what the fields are made of
+    if TYPE_CHECKING:  # the constructor accepts more types than the fields hold
 
         def __init__(self, protocol: Protocol, host: Address | VIPName, port: int) -> None: ...
 
     def __post_init__(self) -> None:
-        """Validate; an address is brought into its canonical form."""
         _check_port(self.port)
         if self.protocol not in Protocol._value2member_map_:
             msg = f"{self.protocol!r} is not a protocol (6, 17 or 132: TCP, UDP, SCTP)"
@@ -96,20 +95,18 @@ class VIPKey:
 
     @classmethod
     def tcp(cls, host: Address | VIPName, port: int) -> Self:
-        """A TCP VIP."""
         return cls(Protocol.TCP, host, port)
 
     @classmethod
     def udp(cls, host: Address | VIPName, port: int) -> Self:
-        """A UDP VIP."""
         return cls(Protocol.UDP, host, port)
 
     @classmethod
     def parse(cls, text: str) -> Self:
-        """Read what ``str`` prints. Of a name with more than one ``@``, the framework is what is behind the last.
+        """Parse the output of ``str``. In a name, the framework follows the last ``@``.
 
         Raises:
-            InvalidVIPError: It is no key.
+            InvalidVIPError: The text is not a VIP key.
         """
         scheme, separator, place = text.partition("://")
         protocol = Protocol.__members__.get(scheme.upper()) if scheme.islower() else None
@@ -128,12 +125,12 @@ class VIPKey:
         return cls(protocol, VIPName(label, framework), port)
 
     def __hash__(self) -> int:
-        """Without the protocol: it tells few keys apart, and hashing an enumeration's member costs more than all the rest."""
+        """Skip the protocol: it rarely differs, and hashing an enum member costs more than all the rest."""
         return hash((self.host, self.port))
 
     @property
     def sort_key(self) -> tuple[int, bool, tuple[str, ...], int]:
-        """For an order that is the same on every node."""
+        """A sort key that is the same on every node."""
         host = self.host
         named = isinstance(host, VIPName)
         return self.protocol, named, (host.label, host.framework) if isinstance(host, VIPName) else (host,), self.port
@@ -147,7 +144,7 @@ class VIPKey:
 
 @dataclass(frozen=True, slots=True, order=True)
 class BackendKey:
-    """What tells the backends of one VIP apart."""
+    """The address and port that identify a backend within a VIP."""
 
     address: str
     port: int
@@ -159,10 +156,10 @@ class BackendKey:
 
 @dataclass(frozen=True, slots=True)
 class Backend:
-    """Where connections of a VIP go to.
+    """A server that receives a VIP's connections.
 
     Raises:
-        InvalidVIPError: An address that is none, a port or weight out of its range.
+        InvalidVIPError: An invalid address, or a port or weight out of range.
     """
 
     address: str
@@ -175,11 +172,10 @@ class Backend:
     """Where the same container is reached on its own host, past the host's port mapping; None where there is none. Connections that
     start on that host do not pass its port mapping a second time."""
     is_halted: bool = False
-    """Whether its source was told that it is being stopped, or paused. Weight 0 for that reason is certainly meant, of however many at once."""
+    """Whether its source knows that it is stopping or paused. Weight 0 for this reason is never held back."""
     key: BackendKey = field(init=False, repr=False, compare=False)
-    """Address and port."""
 
-    if TYPE_CHECKING:  # what the fields are made of
+    if TYPE_CHECKING:  # the constructor accepts more types than the fields hold
 
         def __init__(  # noqa: PLR0917 - as many as there are fields
             self,
@@ -192,7 +188,6 @@ class Backend:
         ) -> None: ...
 
     def __post_init__(self) -> None:
-        """Validate; addresses are brought into their canonical form."""
         object.__setattr__(self, "address", _canonical(self.address))
         object.__setattr__(self, "key", BackendKey(self.address, self.port))
         if self.agent:
@@ -208,17 +203,17 @@ class Backend:
 
 @dataclass(frozen=True, slots=True)
 class VIPSettings:
-    """How a VIP shares its connections. The defaults are what Minuteman did."""
+    """A VIP's load-balancing settings. The defaults are Minuteman's."""
 
     scheduler: str = "wlc"
     flags: ServiceFlags = ServiceFlags.NONE
     persistence: Persistence | None = None
     forward: ForwardingMethod = ForwardingMethod.MASQUERADE
     drain_seconds: float = 0.0
-    """How long a backend that is taken away keeps its connections (weight 0) before it goes; 0 takes it away at once."""
+    """How long a backend that is taken away keeps its connections (weight 0) before it goes. 0 means not set: the daemon
+    uses ``ipvs.drain_seconds``, and ``vips apply`` takes it away at once."""
 
     def __post_init__(self) -> None:
-        """Validate what does not depend on the VIP."""
         seconds = self.drain_seconds
         if isinstance(seconds, bool) or not isinstance(seconds, int | float) or not 0 <= seconds <= _DRAIN_MAX_SECONDS:
             msg = f"{seconds!r} is not a time to drain (0 to {_DRAIN_MAX_SECONDS} seconds)"
@@ -228,10 +223,10 @@ class VIPSettings:
             raise InvalidVIPError(msg)
 
     def service(self, key: ServiceKey) -> Service:
-        """The service that a VIP with these settings is at that place.
+        """The IPVS service with this key and these settings.
 
         Raises:
-            InvalidServiceError: The settings do not go with the place: a netmask of the other family, one-packet scheduling of TCP.
+            InvalidServiceError: They do not fit the key: a netmask of the other family, one-packet scheduling of TCP.
         """
         return Service(key, self.scheduler, self.flags, self.persistence)
 
@@ -251,10 +246,9 @@ class VIP:
     backends: tuple[Backend, ...] = ()
     settings: VIPSettings = field(default_factory=VIPSettings)
     principal: str = ""
-    """On whose behalf the source claims it, such as a Mesos framework; empty for the source itself. The policy goes by it."""
+    """The party for which the source claims it, such as a Mesos framework; empty for the source itself. Used by the policy."""
 
     def __post_init__(self) -> None:
-        """Sort the backends, and validate."""
         if not isinstance(self.key, VIPKey):
             raise InvalidVIPError(f"{self.key!r:.80} is not a VIPKey, such as VIPKey.parse('tcp://11.0.0.1:80')")
         _check_text("principal", self.principal, empty=True)
@@ -272,7 +266,7 @@ class VIP:
             self._check_settings()
 
     def _check_settings(self) -> None:
-        """A named VIP has to be possible in one family at least; whether it is in the other is seen where it gets its address."""
+        """A named VIP's settings must be valid in at least one family; the other is checked at resolution."""
         host, reason = self.key.host, ""
         for address in _ANYWHERE if isinstance(host, VIPName) else (host,):
             try:

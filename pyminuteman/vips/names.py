@@ -1,6 +1,6 @@
-"""Names of VIPs: how a label and its framework become a DNS name, and the two numbers that old clusters made of one.
+"""DNS names of VIPs, and the two hashes from which their addresses are derived.
 
-Pure. The rules are those of Mesos's frameworks and of dcos-net, so that a cluster that moves keeps its names and its addresses.
+Pure. The rules are those of Mesos frameworks and dcos-net, so that a migrating cluster keeps its names and addresses.
 """
 
 from __future__ import annotations
@@ -16,17 +16,17 @@ _DROPPED: Final = re.compile("[^A-Za-z0-9_-]+")
 _MASK: Final = 0xFFFF_FFFF
 _GOLDEN_RATIO: Final = 0x9E37_79B9
 _BINARY_TAG: Final = 13
-"""What Erlang begins the hash of a binary with, times the golden ratio."""
+"""Erlang seeds the hash of a binary with this times the golden ratio."""
 _RANGE_DEFAULT: Final = 1 << 27
 
 
 def dns_label(text: str) -> str:
-    """One label of a DNS name: lower case letters and digits, and hyphens between them; all else is dropped.
+    """Reduce a text to a DNS label: lower-case letters, digits and inner hyphens. May be empty.
 
-    ``-`` and ``_`` become a hyphen once something stands before them; what is beyond 63 bytes is cut off; then a hyphen at the end.
-    Empty when nothing is left. So ``/a/b`` and ``ab`` are one: frameworks that use such names do not tell them apart.
+    ``_`` becomes a hyphen, other characters are dropped, and the result is cut to 63 bytes. So ``/a/b`` and ``ab`` are the
+    same, as they are for the frameworks.
     """
-    kept = _DROPPED.sub("", text)  # before the case is changed: that makes an ASCII letter of the Kelvin sign
+    kept = _DROPPED.sub("", text)  # before lower(), which turns the Kelvin sign into an ASCII letter
     return kept.lstrip("-_").replace("_", "-").lower()[:_LABEL_MAX].rstrip("-")
 
 
@@ -47,12 +47,12 @@ def dns_name(name: VIPName) -> str:
 
 
 def sha1_number(text: str) -> int:
-    """SHA-1 of the name, as a number: what dcos-net makes IPv6 addresses of. No secret hangs on it."""
+    """The SHA-1 of a name as a number, from which dcos-net derives IPv6 addresses. Not used for security."""
     return int.from_bytes(sha1(text.encode(), usedforsecurity=False).digest(), "big")
 
 
 def phash2(text: str, size: int = _RANGE_DEFAULT) -> int:
-    """Erlang's ``phash2(<<"text">>, size)``: what Minuteman and dcos-net make IPv4 addresses of.
+    """Erlang's ``phash2(<<"text">>, size)``, from which Minuteman and dcos-net derive IPv4 addresses.
 
     Bob Jenkins's hash of 1996 ("lookup2", Dr. Dobb's Journal, September 1997), begun as Erlang does for binaries.
     """

@@ -1,4 +1,4 @@
-"""So many samples of so many services, in so much memory."""
+"""The traffic history's limits on samples, services and memory."""
 
 from __future__ import annotations
 

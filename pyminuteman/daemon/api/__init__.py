@@ -1,1 +1,1 @@
-"""Where the API was before :mod:`pyminuteman.api`; programs may go on importing its document from here."""
+"""The old import path of :mod:`pyminuteman.api`, kept for compatibility."""

@@ -1,3 +1,3 @@
-"""Where this was before :mod:`pyminuteman.api.openapi`; programs may go on importing it from here."""
+"""The old import path of :mod:`pyminuteman.api.openapi`, kept for compatibility."""
 
 from pyminuteman.api.openapi import document as document

@@ -1,6 +1,6 @@
 """Keys of a cluster: 32 secret bytes, and an id that may be shown.
 
-Pure but for the entropy, which is handed in by default.
+Pure except for the entropy source, which is injectable.
 """
 
 from __future__ import annotations
@@ -35,11 +35,7 @@ class Key:
     __slots__ = ("_secret", "id")
 
     def __init__(self, secret: bytes) -> None:
-        """Take 32 bytes, which must come from a source of randomness.
-
-        Raises:
-            KeyringError: Another number of them.
-        """
+        """Wrap 32 random bytes. Raises KeyringError for any other length."""
         if len(secret) != _SECRET_BYTES:
             raise KeyringError(f"a key has {_SECRET_BYTES} bytes, not {len(secret)}")
         self._secret: Final = bytes(secret)
@@ -47,15 +43,15 @@ class Key:
 
     @classmethod
     def generate(cls, entropy: Callable[[int], bytes] = os.urandom) -> Self:
-        """A new one; ``entropy`` gives that many random bytes."""
+        """Generate a key. ``entropy(n)`` returns n random bytes."""
         return cls(entropy(_SECRET_BYTES))
 
     @classmethod
     def parse(cls, text: str) -> Self:
-        """Read base64, as :attr:`text` has it.
+        """Parse the base64 form, :attr:`text`.
 
         Raises:
-            KeyringError: Something else. What it was is not repeated: it may be a secret with a typing error.
+            KeyringError: It is invalid. The message does not quote it, since it may be a mistyped secret.
         """
         try:
             return cls(b64decode(text.strip(), validate=True))
@@ -75,7 +71,7 @@ class Key:
         return self.id + self._secret
 
     def derive(self, salt: bytes, info: bytes) -> AESGCM:
-        """A cipher under a key of its own: HKDF-SHA256 (RFC 5869) of this one. Takes ten microseconds."""
+        """Derive a subkey with HKDF-SHA256 (RFC 5869) and return its cipher. Takes ten microseconds."""
         return AESGCM(HKDF(SHA256(), _SECRET_BYTES, salt, info).derive(self._secret))
 
     def __eq__(self, other: object) -> bool:
@@ -92,11 +88,7 @@ class Key:
 
 
 def parse_key_id(text: str) -> bytes:
-    """Read a key's id as it is shown: eight hexadecimal digits.
-
-    Raises:
-        KeyringError: Something else.
-    """
+    """Parse a key id of eight hexadecimal digits, or raise KeyringError."""
     try:
         id_ = bytes.fromhex(text)
     except ValueError:

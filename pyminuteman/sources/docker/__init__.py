@@ -1,5 +1,1 @@
-"""VIPs of the containers of an engine (docs/sources/docker.md).
-
-:mod:`~pyminuteman.sources.docker.containers` reads what the engine says of them, :mod:`~pyminuteman.sources.docker.labels` what they ask for,
-:mod:`~pyminuteman.sources.docker.vips` makes VIPs of that, and :mod:`~pyminuteman.sources.docker.source` asks the engine.
-"""
+"""VIPs from Docker or Podman containers (docs/sources/docker.md). Start reading at :mod:`~pyminuteman.sources.docker.source`."""

@@ -1,4 +1,4 @@
-"""The properties of a cluster, one small module each, for simulations and for whatever else keeps a truth to hold them against."""
+"""Checkers of cluster properties, one per module. They compare the nodes with a simulation's ground truth."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a checker is: one property, told of everything that nodes report, asked when things are quiet and at the end."""
+"""The base class of checkers, which observe notifications and report when the cluster is quiet and at the end."""
 
 from __future__ import annotations
 
@@ -12,38 +12,33 @@ from pyminuteman.testing.simulation.world import Simulation
 
 
 class Checker:
-    """One property of a world. A finding is a sentence that begins with the time, where there is one, and names hosts.
-
-    Args:
-        world: What is watched.
-        bounds: What the protocol is held to.
-    """
+    """Checks one property of a simulation. A finding is a sentence with the time, if any, and the hosts' names."""
 
     def __init__(self, world: Simulation, bounds: Bounds) -> None:
         self.world = world
         self.bounds = bounds
         self.findings: list[str] = []
-        """What was wrong, noted while it happened."""
+        """Violations recorded during the run."""
         self.judged = 0
-        """How often there was something to judge: a checker that never has is worth nothing."""
+        """The number of cases checked, to detect a checker that never applies."""
 
     def notified(self, time: float, process: Process, notification: Notification) -> None:
-        """A node told its user something."""
+        """Observe a node's notification."""
 
     def unsettled(self) -> Iterator[str]:
-        """What is not yet as it must be once the world has been quiet for long enough."""
+        """Report everything that has not converged yet."""
         yield from ()
 
     def concluded(self) -> Iterator[str]:
-        """What was wrong in the whole run. Called once, when the world is quiet."""
+        """Report the violations of the whole run. Called once, when the cluster is quiet."""
         yield from self.findings
 
     def found(self, time: float, process: Process, what: str) -> None:
-        """Note a finding."""
+        """Record a finding."""
         self.findings.append(f"{time:.4f} {process.name} {what}")
 
     def names(self, nodes: object) -> str:
-        """Nodes as the story calls them, in order."""
+        """The nodes' display names, sorted."""
         known = (
             [node for node in nodes if isinstance(node, NodeId)] if isinstance(nodes, tuple | list | set | frozenset) else []
         )

@@ -1,4 +1,4 @@
-"""Keys are changed without loss: nobody ever gets what it holds no key for, and all see which keys each node holds."""
+"""Key rotation loses nothing: every node can open what it receives, and knows which keys the others hold."""
 
 from __future__ import annotations
 
@@ -10,10 +10,9 @@ _LOSS = ("unknown_key", "forged")
 
 
 class KeysRotate(Checker):
-    """Looks at what keyrings refused, and at the keys in the records. Has nothing to judge where nothing is sealed."""
+    """Checks keyring rejections and the key ids in records. Applies only to sealed runs."""
 
     def unsettled(self) -> Iterator[str]:
-        """Each node whose keys somebody has wrong."""
         for community in self.world.truth.communities():
             held = {process.id: process.ring.key_ids for process in community if process.ring is not None}
             for process in community:
@@ -22,7 +21,6 @@ class KeysRotate(Checker):
                         yield f"{process.name} does not know which keys {self.world.name_of(node)} holds"
 
     def concluded(self) -> Iterator[str]:
-        """Each process that could not read something."""
         for host in self.world.hosts:
             for life in host.lives:
                 if life.ring is None:

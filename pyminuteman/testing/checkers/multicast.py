@@ -24,18 +24,16 @@ class MulticastOnce(Checker):
         self._delivered: Counter[tuple[bytes, Process]] = Counter()
 
     def notified(self, time: float, process: Process, notification: Notification) -> None:
-        """Count it."""
         if isinstance(notification, Delivered) and notification.topic == TOPIC:
             key = (notification.payload, process)
             self._delivered[key] += 1
             self.judged += 1
-            if self._delivered[key] == 2:  # noqa: PLR2004 - once is right; of more, the second is told
+            if self._delivered[key] == 2:  # noqa: PLR2004 - report only the first duplicate
                 self.found(time, process, f"got packet {label(notification.payload)} twice")
             if all(packet.payload != notification.payload for packet in self.world.packets):
                 self.found(time, process, "got a packet that nobody sent")
 
     def unsettled(self) -> Iterator[str]:
-        """Each delivery that is missing."""
         truth = self.world.truth
         for packet in self.world.packets:
             until = self.world.now

@@ -1,4 +1,4 @@
-"""Once quiet, links are symmetric: whoever is in my active view has me in its own."""
+"""Once quiet, links are symmetric: two nodes are in each other's active view, or neither is."""
 
 from __future__ import annotations
 
@@ -8,10 +8,9 @@ from pyminuteman.testing.checkers.checker import Checker
 
 
 class LinksSymmetric(Checker):
-    """Compares the active views of all that run."""
+    """Compares the active views of all running nodes."""
 
     def unsettled(self) -> Iterator[str]:
-        """Each link that only one end has."""
         self.judged += 1
         links = self.world.truth.links()
         for node, others in links.items():

@@ -1,4 +1,4 @@
-"""A whole cluster in one process: seeded, on a virtual clock, with faults as options and stories for people to read.
+"""Deterministic simulation of a cluster in one process, with a virtual clock, fault injection and a readable event log.
 
 >>> from pyminuteman.testing.simulation import Faults, Simulation
 >>> world = Simulation(seed=7, nodes=10, faults=Faults(loss=0.05))

@@ -1,4 +1,4 @@
-"""How fast and how sure the protocol has to be, computed from its constants: what the checkers hold it to.
+"""The time bounds that the checkers enforce, computed from the protocol's constants.
 
 Pure. The formulas follow what :mod:`pyminuteman.membership.failure_detector` promises at its top; no figure is a matter of taste.
 With ``T`` the heartbeat interval, ``j`` its jitter, ``t`` an answer's timeout, ``d`` the slowest datagram, ``w`` how late a timer
@@ -22,14 +22,14 @@ from pyminuteman.membership.config import MembershipConfig
 from pyminuteman.testing.simulation.faults import Faults
 
 _DOUBTFUL = 3
-"""From so many neighbours silent at once a node doubts itself."""
+"""The number of neighbours silent at once that makes a node doubt its own health."""
 _FRESH_LINK_SECONDS = 2.0
 """A link younger than this may not have measured a round trip, and goes by the geometric mean of the timeouts' bounds."""
 
 
 @dataclass(frozen=True, slots=True)
 class Bounds:
-    """The bounds for a cluster of so many nodes with these constants, in a world with these faults. All times in seconds."""
+    """The bounds for a configuration, fault model and cluster size, in seconds."""
 
     config: MembershipConfig
     faults: Faults
@@ -47,7 +47,7 @@ class Bounds:
 
     @property
     def fresh_timeout(self) -> float:
-        """The same on a link that has measured none yet."""
+        """The timeout of a link without round-trip samples."""
         return max(self.timeout, math.sqrt(self.config.timeout_min_seconds * self.config.timeout_max_seconds))
 
     @property
@@ -57,7 +57,7 @@ class Bounds:
 
     @property
     def hops(self) -> int:
-        """The longest way of news: twice the diameter of a random graph of that degree, since faults take its shortest paths."""
+        """The longest gossip path: twice the diameter of a random graph of this degree, since faults break shortest paths."""
         degree = min(self.config.active_view_size, max(1, self.nodes - 1))
         if self.nodes <= degree + 1:
             return 2
@@ -65,23 +65,23 @@ class Bounds:
 
     @property
     def news(self) -> float:
-        """How long urgent news takes to everybody, none of it lost."""
+        """The time for an urgent update to reach all nodes without loss."""
         late = self.faults.wake_late_max_seconds
         return self.hops * (self.config.gossip_urgent_seconds + self.faults.slowest_seconds + late)
 
     @property
     def joined(self) -> float:
-        """How long after its start a node counts as a member: two contacts asked in vain, and the news of it everywhere."""
+        """The time to join: two failed contact attempts, then propagation to all nodes."""
         return 3 * self.config.join_timeout_seconds + self.news + self.repair
 
     @property
     def repair(self) -> float:
-        """How long news takes that was lost on the way: tables differ, are compared, and the difference is sent."""
+        """The time for anti-entropy to detect and resend a lost update."""
         beat = self.config.heartbeat_interval_seconds * (1 + self.config.heartbeat_jitter)
         return self.config.repair_after_seconds + 2 * beat + 6 * self.faults.slowest_seconds
 
     def suspected(self, *, dead: int = 1, fresh: bool = False, health: int = 0) -> float:
-        """From a death until everybody suspects the victim.
+        """The time from a death until all nodes suspect the victim.
 
         Args:
             dead: How many died with it.
@@ -98,28 +98,28 @@ class Bounds:
         return heard + 2 * timeout + doubt + 3 * self.faults.wake_late_max_seconds + self.news + lost
 
     def down(self, *, dead: int = 1, fresh: bool = False, health: int = 0) -> float:
-        """From a death until everybody holds the victim for down."""
+        """The time from a death until all nodes mark the victim down."""
         late = self.faults.wake_late_max_seconds
         return self.suspected(dead=dead, fresh=fresh, health=health) + self.config.down_after_seconds + late
 
     @property
     def shortest_suspicion(self) -> float:
-        """From the moment when a process freezes until somebody can suspect it, at the earliest."""
+        """The minimum time from a pause until a suspicion."""
         return 2 * self.config.timeout_min_seconds
 
     @property
     def forgiven_pause(self) -> float:
-        """A process frozen for less than this is never down: the news that it is back must be everywhere before that."""
+        """A shorter pause never gets a node marked down: its refutation reaches all nodes first."""
         return self.config.down_after_seconds + self.shortest_suspicion - self.news
 
     @property
     def recovery(self) -> float:
-        """From a thaw until nobody suspects anybody wrongly: 0.3 s on a local network, in proportion on others."""
+        """The time from a resume until false suspicions clear: 0.3 s on a local network, scaled for others."""
         return 0.3 * max(1.0, self.config.timeout_min_seconds / 0.05)
 
     @property
     def settled(self) -> float:
-        """From the last fault until everything is as it should be: views, tables, states."""
+        """The time from the last fault until views, tables and states have converged."""
         config = self.config
         search = 2 * config.neighbor_retry_max_seconds + 2 * config.neighbor_timeout_seconds
         heal = 4 * max(1.0, config.heal_interval_seconds)

@@ -17,7 +17,7 @@ _OFFSET_MAX = 10_000.0
 
 @dataclass(frozen=True, slots=True)
 class Clock:
-    """Turns the world's time into a node's and back. All in seconds.
+    """Converts between simulation time and a node's time, in seconds.
 
     Attributes:
         offset: What the node's monotonic clock shows when the world's is zero.
@@ -31,7 +31,7 @@ class Clock:
 
     @classmethod
     def drawn(cls, faults: Faults, rng: random.Random) -> Clock:
-        """One of those that the faults allow."""
+        """Draw a random clock within the limits of ``faults``."""
         return cls(
             offset=rng.uniform(0.0, _OFFSET_MAX),
             rate=1.0 + faults.clock_drift * rng.uniform(-1.0, 1.0),
@@ -39,14 +39,14 @@ class Clock:
         )
 
     def local(self, time: float) -> float:
-        """What the node's monotonic clock shows."""
+        """Convert simulation time to the node's monotonic time."""
         return self.offset + self.rate * time
 
     def world(self, local: float) -> float:
-        """When it shows that."""
+        """Convert the node's monotonic time to simulation time."""
         return (local - self.offset) / self.rate
 
     @property
     def wall_offset(self) -> float:
-        """What is added to the node's monotonic clock to get its wall clock (drift is left out: it is too small to matter)."""
+        """The node's wall clock minus its monotonic clock; drift is negligible and ignored."""
         return WALL_START + self.wall_skew - self.offset

@@ -1,4 +1,4 @@
-"""A dict that shares most of its content with others: what differs from a common base is its own."""
+"""A copy-on-write dict over a shared base."""
 
 from __future__ import annotations
 
@@ -14,10 +14,10 @@ class Layered(dict[K, V]):
     """Behaves as a dict of the base's items with changes; the base is never touched.
 
     Args:
-        base: What is shared. It must not change.
-        own: What differs from it or is added.
+        base: The shared items, which must not change.
+        own: Added or overridden items.
         gone: Keys of the base that are not here.
-        copy: Makes a value of the base our own when it is looked up, where values are changed in place.
+        copy: Copies a base value on lookup, for values that are mutated in place.
     """
 
     __slots__ = ("_base", "_copy", "_gone", "_size")
@@ -38,7 +38,7 @@ class Layered(dict[K, V]):
 
     @property
     def differing(self) -> list[K]:
-        """Keys whose values may not be the base's, in an order that does not depend on hashes for those that are here."""
+        """The keys that may differ from the base, in an order independent of hashing."""
         return [*dict.keys(self), *sorted(self._gone, key=repr)]
 
     def __missing__(self, key: K) -> V:
@@ -51,7 +51,6 @@ class Layered(dict[K, V]):
         return value
 
     def get(self, key: K, default: Any = None) -> Any:
-        """As a dict's."""
         try:
             return self[key]
         except KeyError:
@@ -76,7 +75,6 @@ class Layered(dict[K, V]):
         self.pop(key)
 
     def pop(self, key: K, default: Any = _NONE) -> Any:
-        """As a dict's."""
         if key not in self:
             if default is _NONE:
                 raise KeyError(key)
@@ -89,7 +87,6 @@ class Layered(dict[K, V]):
         return value
 
     def setdefault(self, key: K, default: V) -> V:
-        """As a dict's."""
         if key not in self:
             self[key] = default
         return self[key]
@@ -103,13 +100,10 @@ class Layered(dict[K, V]):
                 yield key
 
     def keys(self) -> KeysView[K]:  # type: ignore[override]
-        """Those of the base first."""
         return KeysView(self)
 
     def items(self) -> ItemsView[K, V]:  # type: ignore[override]
-        """In the same order."""
         return ItemsView(self)
 
     def values(self) -> ValuesView[V]:  # type: ignore[override]
-        """In the same order."""
         return ValuesView(self)

@@ -1,4 +1,4 @@
-"""What a scenario does to the world, as data: each says when, can be printed, and knows how to be done."""
+"""The timed operations of a scenario, as printable data."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ class Start:
 
 @dataclass(frozen=True, slots=True)
 class Kill:
-    """End processes at once, with no word to anybody."""
+    """Kill processes without notice."""
 
     time: float
     hosts: tuple[int, ...]
@@ -43,7 +43,7 @@ class Kill:
 
 @dataclass(frozen=True, slots=True)
 class Restart:
-    """End the process if one runs, and start another: the same node with its disk, somebody new without."""
+    """Restart a process: as the same node with its disk, as a new node without."""
 
     time: float
     host: int
@@ -80,7 +80,7 @@ class Upgrade:
 
 @dataclass(frozen=True, slots=True)
 class Pause:
-    """Freeze processes for so many seconds."""
+    """Pause processes for ``seconds``."""
 
     time: float
     hosts: tuple[int, ...]
@@ -110,7 +110,7 @@ class Partition:
 
 @dataclass(frozen=True, slots=True)
 class Cut:
-    """Lose whatever goes from these hosts to those; the other way stays open."""
+    """Drop traffic from ``sources`` to ``targets``, in that direction only."""
 
     time: float
     sources: tuple[int, ...]
@@ -138,7 +138,7 @@ class Heal:
 
 @dataclass(frozen=True, slots=True)
 class Leave:
-    """Say goodbye and end."""
+    """Leave the cluster gracefully and exit."""
 
     time: float
     host: int
@@ -152,7 +152,7 @@ class Leave:
 
 @dataclass(frozen=True, slots=True)
 class Multicast:
-    """Send a payload of so many bytes to everybody."""
+    """Multicast a payload of ``size`` bytes."""
 
     time: float
     host: int
@@ -168,7 +168,7 @@ class Multicast:
 
 @dataclass(frozen=True, slots=True)
 class SetTags:
-    """Change what a node says of itself."""
+    """Change a node's tags."""
 
     time: float
     host: int
@@ -184,7 +184,7 @@ class SetTags:
 
 @dataclass(frozen=True, slots=True)
 class SetKeys:
-    """One step of a change of keys on one node: from now on it holds the keys of these numbers, and seals with the first."""
+    """One step of key rotation: the node holds these numbered keys, and seals with the first."""
 
     time: float
     host: int

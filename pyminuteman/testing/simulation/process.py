@@ -1,4 +1,4 @@
-"""Hosts, and the processes that run on them one after the other: what stays and what a life takes with it."""
+"""Simulated hosts, and the processes that run on them in succession."""
 
 from __future__ import annotations
 
@@ -17,50 +17,41 @@ from pyminuteman.testing.simulation.clock import Clock
 
 
 class MemberLike(Protocol):
-    """What is asked of an entry of a node's table."""
+    """An entry of a node's member table."""
 
     @property
-    def record(self) -> Record:
-        """What the member last said of itself."""
+    def record(self) -> Record: ...
 
     @property
-    def status(self) -> MemberStatus:
-        """What the node holds it to be."""
+    def status(self) -> MemberStatus: ...
 
 
 class Core(Protocol):
-    """What is simulated: :class:`pyminuteman.membership.node.MembershipNode`, or a stand-in for tests of the simulation.
+    """A simulated node: :class:`pyminuteman.membership.node.MembershipNode`, or a stand-in for tests of the simulation.
 
     Times are seconds of the host's monotonic clock.
     """
 
     @property
     def next_wake(self) -> float:
-        """When it wants to be woken; infinity when nothing is due."""
+        """The next timer's deadline; infinity if there is none."""
 
     @property
-    def me(self) -> Record:
-        """What the node says of itself."""
+    def me(self) -> Record: ...
 
     @property
-    def active_view(self) -> tuple[Peer, ...]:
-        """Its links."""
+    def active_view(self) -> tuple[Peer, ...]: ...
 
     @property
-    def passive_view(self) -> tuple[Peer, ...]:
-        """Its spare contacts."""
+    def passive_view(self) -> tuple[Peer, ...]: ...
 
-    def start(self, now: float, *, contacts: Sequence[Endpoint] = (), known: Sequence[Peer] = ()) -> list[Effect]:
-        """Begin."""
+    def start(self, now: float, *, contacts: Sequence[Endpoint] = (), known: Sequence[Peer] = ()) -> list[Effect]: ...
 
-    def handle(self, event: Received, now: float) -> list[Effect]:
-        """Take what arrived."""
+    def handle(self, event: Received, now: float) -> list[Effect]: ...
 
-    def wake(self, now: float) -> list[Effect]:
-        """Do what is due."""
+    def wake(self, now: float) -> list[Effect]: ...
 
-    def multicast(self, topic: str, payload: bytes, now: float, *, record_route: bool = False) -> list[Effect]:
-        """Send a packet to everybody."""
+    def multicast(self, topic: str, payload: bytes, now: float, *, record_route: bool = False) -> list[Effect]: ...
 
     def update(
         self,
@@ -69,21 +60,17 @@ class Core(Protocol):
         tags: Mapping[str, str] | None = None,
         addresses: Sequence[str] | None = None,
         keys: Sequence[bytes] | None = None,
-    ) -> list[Effect]:
-        """Change what the node says of itself."""
+    ) -> list[Effect]: ...
 
-    def leave(self, now: float) -> list[Effect]:
-        """Say goodbye."""
+    def leave(self, now: float) -> list[Effect]: ...
 
-    def members(self) -> Mapping[NodeId, MemberLike]:
-        """Everybody it knows of."""
+    def members(self) -> Mapping[NodeId, MemberLike]: ...
 
-    def route_to(self, node: NodeId) -> tuple[NodeId, ...] | None:
-        """The way to a member."""
+    def route_to(self, node: NodeId) -> tuple[NodeId, ...] | None: ...
 
 
 class Parcel(NamedTuple):
-    """What is on its way.
+    """A datagram or stream message in flight.
 
     Attributes:
         boot: Names the process that sent it.
@@ -99,7 +86,7 @@ class Parcel(NamedTuple):
 
 
 class Packet(NamedTuple):
-    """A multicast packet: when it was sent (seconds), by whom, and what it says."""
+    """A multicast packet, with its send time in seconds."""
 
     time: float
     origin: Process
@@ -108,7 +95,7 @@ class Packet(NamedTuple):
 
 @dataclass(slots=True)
 class Disk:
-    """What a host keeps when its process dies: who it was, and whom it knew."""
+    """The state that survives a restart: the node's identity and known peers."""
 
     id: NodeId
     epoch: int
@@ -144,25 +131,25 @@ class Host:
 
 @dataclass(slots=True, eq=False)
 class Process:
-    """One life of a node. All times are the world's, in seconds.
+    """One run of a node, from start to exit. Times are simulation seconds.
 
     Attributes:
         host: Where it runs.
         name: The host's, with a prime for each time that the host lost its disk.
         node: The core.
-        id: Who it is.
-        epoch: Which life, as its core was told.
+        id: The node's id.
+        epoch: Its epoch at start.
         boot: Names this process to those who receive from it.
-        ring: What it seals with, if it does.
+        ring: Its keyring, if traffic is sealed.
         started_at: When it was started.
         ended_at: When it died or was stopped; None while it lives.
-        left_at: When it said goodbye, if it did.
+        left_at: When it left gracefully, if it did.
         pauses: When it did not run: from and to (infinity while it lasts).
-        inbox: What waits for it while it does not run.
+        inbox: Parcels that arrived while it was paused.
         wake_at: When its valid wake comes up; other entries in the world's heap are stale.
-        wake_for: What the core had asked for then, by the host's clock.
-        wanted: What it asks for now.
-        local: The last time that the core was told.
+        wake_for: The deadline that this wake is for, by the host's clock.
+        wanted: The core's current deadline.
+        local: The last time passed to the core.
         datagrams_sent, bytes_sent, streams_sent: Its traffic; the bytes are those on the wire and include the streams'.
     """
 
@@ -188,11 +175,10 @@ class Process:
 
     @property
     def paused(self) -> bool:
-        """Whether it is frozen now."""
         return bool(self.pauses) and self.pauses[-1][1] == math.inf
 
     def local_time(self, time: float) -> float:
-        """What the core is told of the world's ``time``: never less than before."""
+        """Convert simulation time to the core's time, never going backwards."""
         local = self.host.clock.local(time)
         self.local = max(self.local, local)
         return self.local

@@ -1,4 +1,4 @@
-"""A wire that seals, with the real keyring: for what happens while keys are changed.
+"""A wire that encrypts with the real keyring, to test key rotation.
 
 Streams are sealed under keys of their own, as the driver's are, but in one frame and without the hello.
 """
@@ -22,7 +22,7 @@ _SALT_BYTES = 16
 
 
 def key_of(number: int) -> Key:
-    """The simulated cluster's key of that number: everybody's secret."""
+    """The simulated cluster's key with this number; deterministic, not secret."""
     return Key(blake2b(b"key %d of the simulation" % number, digest_size=32).digest())
 
 
@@ -32,14 +32,12 @@ def ring_of(numbers: Iterable[int], boot: bytes) -> Keyring:
 
 
 class SealedWire(CodecWire):
-    """Messages become bytes, sealed bytes, bytes and messages again. What cannot be opened is counted in the process's keyring."""
+    """A codec wire that also seals. Parcels that cannot be opened are counted in the receiver's keyring."""
 
     def pack(self, process: Process, send: Send, target: Process | None) -> Iterable[Parcel]:
-        """What goes out for one effect."""
         return [parcel._replace(payload=_seal(process, parcel)) for parcel in super().pack(process, send, target)]
 
     def unpack(self, process: Process, parcel: Parcel) -> Received | None:
-        """What a process gets; None when its keyring refuses it."""
         plain = _open(process, parcel)
         if plain is None:
             return None

@@ -1,4 +1,4 @@
-"""Ten thousand nodes in the memory of one machine: what all of them know alike is held once.
+"""Shares identical member tables between nodes, so that ten thousand fit in one machine's memory.
 
 A node of 10,000 knows 10,000 others, a kilobyte and a half each; in one process that would be 150 GB. Nearly all of it is the same
 for everybody. After a warm start one node, the model, is given everybody's record; the tables of all the others become layers over
@@ -6,7 +6,7 @@ its own (:class:`~pyminuteman.testing.simulation.layered.Layered`), and only wha
 is reachable may be rooted anywhere, since links are symmetric: all are rooted at the model, and held as differences.
 
 This reaches into the core, deliberately and only here: it changes where things are kept, and not what is done with them.
-``tests/simulation/test_shared_tables.py`` holds it to clusters that share nothing.
+``tests/simulation/test_shared_tables.py`` compares it with clusters that share nothing.
 """
 # ruff: noqa: SLF001
 
@@ -27,14 +27,14 @@ _TREES_KEPT = 256
 
 
 class _Trees:
-    """Trees that several nodes need, by what their tables hold."""
+    """A cache of spanning trees, keyed by root and table contents."""
 
     def __init__(self, root: NodeId) -> None:
         self.root = root
         self._kept: OrderedDict[tuple[object, ...], dict[NodeId, NodeId]] = OrderedDict()
 
     def of(self, table: AdjacencyTable, root: NodeId) -> dict[NodeId, NodeId]:
-        """The tree rooted there, over the links in that table. Not to be changed: it is everybody's who has the same table."""
+        """The table's spanning tree from ``root``. It is shared: do not modify it."""
         key = (root, table._sum, len(table._included), tuple(sorted(table._void)))
         tree = self._kept.get(key)
         if tree is None:
@@ -45,14 +45,13 @@ class _Trees:
 
 
 class _SharedReachability(Reachability):
-    """Reach by the model's tree instead of one's own."""
+    """Reachability computed from the model's shared tree."""
 
     trees: _Trees
     base_parents: dict[NodeId, NodeId]
     base_depths: dict[NodeId, int]
 
     def refresh(self) -> tuple[list[NodeId], list[NodeId]]:
-        """As the original, over a tree that others have too."""
         before = self._parents
         if not self._stale or not isinstance(before, Layered):
             return super().refresh()
@@ -77,17 +76,16 @@ class _SharedReachability(Reachability):
 
 
 class _SharedRoutes(Routes):
-    """Trees of others' roots, each held once."""
+    """Routes that use the shared tree cache."""
 
     trees: _Trees
 
     def tree(self, root: NodeId) -> dict[NodeId, NodeId]:
-        """As the original."""
         return self.trees.of(self._table, root)
 
 
 def share_tables(model: Process, processes: list[Process]) -> None:
-    """Let all that were given their neighbours' records know what ``model`` knows, which was given everybody's."""
+    """Layer each process's tables over those of ``model``, which has every record."""
     census = _census(model)
     trees = _Trees(model.id)
     tree = trees.of(census.table, model.id)

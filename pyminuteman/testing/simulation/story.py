@@ -1,7 +1,7 @@
-"""The story of a run: a line an event, with when, who and what, for a person to read.
+"""The story of a run: a readable log with one line per event.
 
 A line is ``seconds  who  what``, such as ``12.345 n07  suspects n03``. Who is a host's name; a dash stands for the world, which
-does what the scenario says. A host that came back without its disk is somebody else to the others, and has a prime: ``n07'``.
+does what the scenario says. A host that came back without its disk is a new node, and has a prime: ``n07'``.
 """
 
 from __future__ import annotations
@@ -16,12 +16,7 @@ WORLD = "-"
 
 
 class Story:
-    """Keeps the last lines, and hashes all of them.
-
-    Args:
-        file: Where every line goes besides, as it is told.
-        lines: How many are kept.
-    """
+    """An event log that keeps the last ``lines`` lines, hashes all, and copies them to ``file``."""
 
     def __init__(self, file: TextIO | None = None, lines: int = LINES_KEPT) -> None:
         self._file = file
@@ -40,7 +35,7 @@ class Story:
 
     @property
     def digest(self) -> str:
-        """A hash over all lines told so far: equal stories have equal ones."""
+        """A hash of all lines so far."""
         return self._hash.hexdigest()
 
     def last(self) -> list[str]:

@@ -1,4 +1,4 @@
-"""How messages travel in a simulation: through the codec, held to the datagram's size, counted as on the wire.
+"""Simulated wires: they encode messages, enforce the datagram size and count bytes.
 
 :class:`CodecWire` leaves out only the sealing, which costs more than everything else; :class:`SealedWire` has that too.
 :class:`ObjectWire` hands the messages over as they are, for clusters of ten thousand. Every wire speaks to each node in the highest
@@ -19,7 +19,7 @@ from pyminuteman.packing import packb
 from pyminuteman.testing.simulation.process import Parcel, Process
 
 SEALING_BYTES: Final = 41
-"""What sealing adds to a payload."""
+"""The overhead of sealing a payload."""
 FRAME_BYTES: Final = 42
 """Headers of UDP, IPv4 and Ethernet: 8, 20 and 14 bytes. TCP's are counted as the same, its handshake left out."""
 LATER_MESSAGE: Final = packb((127, "of a later version"))
@@ -27,24 +27,20 @@ LATER_MESSAGE: Final = packb((127, "of a later version"))
 
 
 class WireFault(Exception):
-    """A node sent what must not be sent: a datagram that is too large."""
+    """A node sent an oversized datagram."""
 
 
 class CodecWire:
-    """Messages become bytes and messages again.
-
-    Args:
-        config: Says how large a datagram may be.
-    """
+    """A wire that passes messages through the real codec."""
 
     def __init__(self, config: MembershipConfig) -> None:
         self._limit = config.datagram_max_bytes - SEALING_BYTES
         self._protocols: dict[tuple[Process, Endpoint], tuple[int, int]] = {}
         self.skipped = 0
-        """Messages of a later version that were passed over."""
+        """The number of messages skipped as being of a later version."""
 
     def notified(self, _time: float, process: Process, notification: Notification) -> None:
-        """Learn, as a driver would, which protocol versions the members speak that a process hears of."""
+        """Record the members' protocol versions, as a driver would."""
         if not isinstance(notification, MemberUp | MemberUpdated):
             return
         record = notification.record
@@ -54,7 +50,6 @@ class CodecWire:
             self._protocols.pop((process, record.endpoint), None)
 
     def pack(self, process: Process, send: Send, target: Process | None) -> Iterable[Parcel]:
-        """What goes out for one effect."""
         sender = _identity(process) if send.identify else None
         mine, theirs = process.host.protocol, self._protocols.get((process, send.to), PROTOCOL_VERSIONS)
         version = agree(mine, theirs) or mine[0]
@@ -75,7 +70,6 @@ class CodecWire:
         return Parcel(process.boot, payload, len(payload) + SEALING_BYTES + FRAME_BYTES, stream)
 
     def unpack(self, _process: Process, parcel: Parcel) -> Received | None:
-        """What a process gets of it."""
         payload = parcel.payload
         assert isinstance(payload, bytes)  # this wire made it
         sender, messages, unknown = unpack(payload, stream=parcel.stream is not None)
@@ -97,7 +91,7 @@ class ObjectWire:
         """Nothing to learn: here all speak one version."""
 
     def pack(self, process: Process, send: Send, target: Process | None) -> Iterable[Parcel]:
-        """What goes out for one effect: one parcel, counted as the datagrams that it would be."""
+        """One parcel, sized as the datagrams that it would take."""
         sender = _identity(process) if send.identify else None
         size = sum(map(self._size, send.messages)) + (40 if send.identify else 1)
         datagrams = -(-size // self._limit)
@@ -123,7 +117,6 @@ class ObjectWire:
         return self._sizes[key]
 
     def unpack(self, _process: Process, parcel: Parcel) -> Received | None:
-        """What a process gets of it."""
         sender, messages = cast(tuple[Peer | None, tuple[Message, ...]], parcel.payload)
         return Received(parcel.boot, sender, messages, parcel.size)
 
