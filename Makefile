@@ -1,10 +1,14 @@
 # `make demo` and `make test` do all their own set-up on a fresh Debian or Ubuntu. `make help` lists the rest.
 PYTHON ?= python3
 export PYTHON
+# Container images often set it. Every worker and every guest would then compile all tests again, 15 s each.
+unexport PYTHONDONTWRITEBYTECODE
 VENV := .venv/bin
 # Much of the tests is waiting. A file's tests stay together, and each worker that meets a kernel test boots a guest of its own. Files go in their
 # own order: else those of few and long tests, on a kernel, would be the last ones, and one worker would be left with them.
 PARALLEL := --numprocesses 4 --dist loadfile --no-loadscope-reorder
+# On a fresh checkout, once and not by all workers at the same time. The run itself reports what cannot be collected.
+COMPILE_TESTS := [ -d tests/vips/__pycache__ ] || $(VENV)/python -m pytest --collect-only >/dev/null || true
 
 # What must be covered to the last branch: the modules without clock, socket or C, which call themselves pure.
 PURE = $(shell grep -rlw --include='*.py' --exclude-dir=cli --exclude-dir=testing Pure pyminuteman)
@@ -35,6 +39,7 @@ quick: ## the tests that need no kernel and do not wait, in a minute
 
 test: ## every test; those that need IPVS run in a guest kernel where this one has none
 	@tools/install.sh dev
+	@$(COMPILE_TESTS)
 	@$(VENV)/python -m coverage erase
 	@COVERAGE_PROCESS_START=$(CURDIR)/pyproject.toml $(VENV)/python -m pytest $(PARALLEL) $(ARGS)
 	@$(VENV)/python -m coverage combine -q

@@ -1,10 +1,12 @@
-"""Profiles of Hypothesis, and the root of the tree on the path, so that tests can import what they share."""
+"""Settings of all tests: the import path, profiles of Hypothesis, which tests are slow, and which count for coverage."""
 
 from __future__ import annotations
 
+import gc
 import os
 import signal
 import sys
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -39,6 +41,39 @@ SLOW = (
     "membership/test_trio_driver", "netns", "packaging", "simulation", "soak", "test_output", "testing",
 )  # fmt: skip
 """Folders and files of tests that start programs, or simulate whole clusters."""
+UNMEASURED = (
+    "api/test_openapi",
+    "api/web/test_browser",
+    "benchmarks",
+    "docs",
+    "examples",
+    "packaging",
+    "simulation",
+    "testing",
+)
+"""Tests that do not count for coverage: tracing triples their time, and pure modules have tests of their own."""
+
+
+@pytest.fixture(autouse=True, scope="module")
+def _pause_coverage(request: pytest.FixtureRequest) -> Iterator[None]:
+    tracer = sys.modules["coverage"].Coverage.current() if "coverage" in sys.modules else None
+    if tracer is None or not request.node.nodeid.removeprefix("tests/").startswith(UNMEASURED):
+        yield
+        return
+    tracer.stop()
+    yield
+    tracer.start()
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Iterator[None]:
+    """Hide modules and tests from the garbage collector: they stay to the end, and each pass over them stalls a test."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.freeze()
+        gc.enable()
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
