@@ -164,7 +164,7 @@ class Cluster:
         self.hosts = [f"10.0.{host >> 8}.{host & 255}" for host in range(1, backends // PER_HOST + 1)]
         self.ids = [NodeId(host.encode().ljust(16)) for host in self.hosts]
         limits = StoreLimits(own_keys_max=1_000_000)
-        replica = Replica(Actor(self.ids[0], 1), limits=limits, random=Random(1), wall_offset=0, alone_seconds=0)
+        replica = Replica(Actor(self.ids[0], 1), limits=limits, rng=Random(1), wall_offset=0, alone_seconds=0)
         replica.start(0.0)
         replica.wake(10.0)
         self.store, self.kernel, self.source = ClusterStore(replica), Kernel(), PushSource()
@@ -216,7 +216,7 @@ class Cluster:
                 open_table=lambda scope, drain: IPVSTable(scope=scope, drain=drain, backend=self.kernel),
                 ledger=Ledger(self.directory / "ledger.json"),
                 options=ReconcilerOptions(managed=("11.0.0.0/8",), drain_seconds=0),
-                tell=events.tell,
+                emit=events.emit,
             )
             parts = NodeParts(
                 membership=cast(Any, SimpleNamespace(members=self.members, notifications=Silence, me=records[0])),

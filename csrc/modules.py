@@ -16,11 +16,11 @@ import cffi
 
 CSRC = Path(__file__).resolve().parent
 PACKAGES = "libnl-3-dev libnl-genl-3-dev libnl-route-3-dev libssl-dev"
-"""Of all modules: whoever lacks one lacks the others, and would learn of them one by one."""
+"""The build dependencies of all modules, so that one error names them all."""
 
 
 def library_flags(library: str, header: str, otherwise: str) -> list[str]:
-    """What pkg-config says of a library; without pkg-config ``otherwise``, if its header is where Debian has it."""
+    """A library's flags from pkg-config; without pkg-config ``otherwise``, if its header is where Debian has it."""
     tool = shutil.which("pkg-config") or shutil.which("pkgconf")
     if tool is None:
         if not Path(header).exists():
@@ -70,6 +70,6 @@ host = module(
 membership = module(
     "membership",
     "pmm_pulse",
-    "detector gossip pulse replay ring words",
+    "detector gossip message pulse replay ring",
     [*library_flags("libcrypto", "/usr/include/openssl/evp.h", "-lcrypto"), "-lpthread", "-lm"],
 )

@@ -1,13 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0
- * Who of the neighbours is silent, and whether that is their fault or ours: failure_detector.py again, where the rules are told
- * and explained. One suite holds both to the same answers. No clock, no lock, no socket: the time is an argument. */
+ * The failure detector: a port of failure_detector.py, which explains the rules. One suite checks that both agree.
+ * No clock, no lock, no socket: the time is an argument. */
 #include "pmm_pulse_internal.h"
 
 #include <math.h>
 
 enum {
 	SENT_REMEMBERED = 8,
-	DOUBT_LEAST = 3,
+	SELF_DOUBT_MIN = 3,
 	LATE_HELPERS = 2, /* all neighbours of a dead node doubt it at once */
 	HELD_MAX = 65535,
 	NUMBERS = 65535,
@@ -39,14 +39,14 @@ struct watch {
 	double their_number_at;
 	double *trips; /* a window of round trips; the last one is before `trip` */
 	uint32_t trip_count, trip;
-	double timeout; /* that follows from them; negative when it is to be worked out again */
+	double timeout; /* cached from `trips`; negative when stale */
 	struct sent sent[SENT_REMEMBERED];
 	uint32_t sent_next;
 	uint16_t number, their_number;
 	uint64_t probe;
 	bool reprobe, extended, unsure;
 	bool probing; /* a probe is to be sent just now */
-	bool silent;  /* that has been said */
+	bool silent;  /* PMM_SILENT was reported */
 	struct pmm_endpoint helpers[HELPERS_MAX];
 	uint32_t helper_count, helper, helper_end; /* those from `helper` on are still to be asked */
 	struct asker askers[ASKERS_MAX];
@@ -61,8 +61,8 @@ struct pmm_detector {
 	uint32_t health;
 	double health_at;
 	uint64_t confirmations, false_alarms;
-	/* Answers to those who asked about a neighbour that has been heard since. */
-	struct pmm_said answers[ASKERS_MAX * 4];
+	/* Pending replies to indirect probes whose target has been heard since. */
+	struct pmm_output answers[ASKERS_MAX * 4];
 	uint32_t answer_count;
 };
 
@@ -96,7 +96,7 @@ void pmm_detector_free(struct pmm_detector *d)
 	free(d);
 }
 
-static bool confirms(const struct watch *w)
+static bool is_confirming(const struct watch *w)
 {
 	return w->confirming_until > 0;
 }
@@ -133,7 +133,7 @@ static void trouble(struct pmm_detector *d, double now)
 {
 	uint32_t score = health(d, now) + 1;
 
-	d->health = score < d->options.health_most ? score : d->options.health_most;
+	d->health = score < d->options.health_max ? score : d->options.health_max;
 	d->health_at = now;
 }
 
@@ -143,7 +143,7 @@ static double answer_timeout(const struct pmm_detector *d, struct watch *w)
 	uint32_t i;
 
 	if (!w->trip_count)
-		return sqrt(d->options.timeout_least * d->options.timeout_most);
+		return sqrt(d->options.timeout_min * d->options.timeout_max);
 	if (w->timeout >= 0)
 		return w->timeout;
 	for (i = 0; i < w->trip_count; i++)
@@ -152,24 +152,24 @@ static double answer_timeout(const struct pmm_detector *d, struct watch *w)
 	for (i = 0; i < w->trip_count; i++)
 		square += (w->trips[i] - mean) * (w->trips[i] - mean);
 	timeout = mean + 4 * sqrt(square / w->trip_count);
-	return w->timeout = fmin(d->options.timeout_most, fmax(d->options.timeout_least, timeout));
+	return w->timeout = fmin(d->options.timeout_max, fmax(d->options.timeout_min, timeout));
 }
 
 static double timeout(const struct pmm_detector *d, struct watch *w, double now)
 {
-	return fmin(d->options.timeout_stretched_most, answer_timeout(d, w) * (1 + health(d, now)));
+	return fmin(d->options.timeout_stretched_max, answer_timeout(d, w) * (1 + health(d, now)));
 }
 
-static double judge_at(const struct pmm_detector *d, struct watch *w, double now)
+static double deadline(const struct pmm_detector *d, struct watch *w, double now)
 {
 	if (w->silent)
 		return INFINITY;
-	if (!confirms(w))
+	if (!is_confirming(w))
 		return w->heard_at + w->interval * (1 + d->options.jitter) + timeout(d, w, now);
 	return w->reprobe ? w->confirming_until - timeout(d, w, w->confirming_until) / 2 : w->confirming_until;
 }
 
-/* -- links come and go ------------------------------------------------------------------------------------------------ */
+/* -- adding and removing neighbours ----------------------------------------------------------------------------------- */
 
 int pmm_detector_watch(struct pmm_detector *d, const uint8_t *node, const struct pmm_endpoint *at, double interval, double now)
 {
@@ -191,12 +191,20 @@ int pmm_detector_watch(struct pmm_detector *d, const uint8_t *node, const struct
 	w->interval = interval;
 	w->heard_at = w->heard_directly_at = w->their_number_at = w->beat_at = now;
 	w->timeout = -1;
-	w->unsure = true; /* it may not hold us for a neighbour yet */
+	w->unsure = true; /* it may not know us as a neighbour yet */
 	d->watches[d->count++] = w;
 	return 0;
 }
 
-/* It has moved, or is reborn; no neighbour for that. */
+void pmm_detector_beat_at(struct pmm_detector *d, const uint8_t *node, double at)
+{
+	struct watch *w = find(d, node);
+
+	if (w)
+		w->beat_at = at;
+}
+
+/* Update a neighbour's endpoint after a move or a new epoch. Other nodes are ignored. */
 void pmm_detector_move(struct pmm_detector *d, const uint8_t *node, const struct pmm_endpoint *at)
 {
 	struct watch *w = find(d, node);
@@ -230,11 +238,11 @@ void pmm_detector_helpers(struct pmm_detector *d, const uint8_t *node, const str
 	w->helper = w->helper_end = 0;
 }
 
-/* -- what is heard ---------------------------------------------------------------------------------------------------- */
+/* -- input ------------------------------------------------------------------------------------------------------------ */
 
 static void clear(struct pmm_detector *d, struct watch *w)
 {
-	if (!confirms(w))
+	if (!is_confirming(w))
 		return;
 	w->confirming_until = 0;
 	w->probing = false;
@@ -244,13 +252,13 @@ static void clear(struct pmm_detector *d, struct watch *w)
 
 static void answer(struct pmm_detector *d, const struct watch *w, const struct pmm_endpoint *to, uint64_t number)
 {
-	struct pmm_said *said;
+	struct pmm_output *output;
 
 	if (d->answer_count == sizeof(d->answers) / sizeof(*d->answers))
-		return; /* whoever asked has others to ask */
-	said = &d->answers[d->answer_count++];
-	*said = (struct pmm_said){ .what = PMM_INDIRECT_REPLY, .identify = 1, .to = *to, .number = number };
-	memcpy(said->node, w->node, PMM_NODE_SIZE);
+		return; /* the requester has other helpers */
+	output = &d->answers[d->answer_count++];
+	*output = (struct pmm_output){ .kind = PMM_INDIRECT_REPLY, .identify = 1, .to = *to, .number = number };
+	memcpy(output->node, w->node, PMM_NODE_SIZE);
 }
 
 static void heard(struct pmm_detector *d, struct watch *w, double now)
@@ -316,7 +324,7 @@ void pmm_detector_heard_indirectly(struct pmm_detector *d, const uint8_t *node, 
 {
 	struct watch *w = find(d, node);
 
-	if (w && confirms(w) && w->probe == number) {
+	if (w && is_confirming(w) && w->probe == number) {
 		w->heard_at = now;
 		w->silent = false;
 		clear(d, w);
@@ -328,7 +336,7 @@ static uint32_t helpers_of(const struct pmm_detector *d, const struct watch *w)
 	return d->options.helpers < w->helper_count ? d->options.helpers : w->helper_count;
 }
 
-static void begin(struct pmm_detector *d, struct watch *w, bool is_shared, double now)
+static void begin_confirmation(struct pmm_detector *d, struct watch *w, bool is_shared, double now)
 {
 	w->probe = ++d->probe;
 	d->confirmations++;
@@ -343,8 +351,8 @@ void pmm_detector_suspect(struct pmm_detector *d, const uint8_t *node, double no
 {
 	struct watch *w = find(d, node);
 
-	if (w && !confirms(w) && now - w->heard_directly_at >= d->options.timeout_least)
-		begin(d, w, false, now);
+	if (w && !is_confirming(w) && now - w->heard_directly_at >= d->options.timeout_min)
+		begin_confirmation(d, w, false, now);
 }
 
 void pmm_detector_asked(struct pmm_detector *d, const uint8_t *node, uint64_t number, const struct pmm_endpoint *by, double now)
@@ -353,7 +361,7 @@ void pmm_detector_asked(struct pmm_detector *d, const uint8_t *node, uint64_t nu
 
 	if (!w)
 		return;
-	if (now - w->heard_directly_at < d->options.timeout_least) {
+	if (now - w->heard_directly_at < d->options.timeout_min) {
 		answer(d, w, by, number);
 		return;
 	}
@@ -380,10 +388,10 @@ void pmm_detector_forgive(struct pmm_detector *d, double seconds, double now)
 
 		w->heard_at = fmin(now, w->heard_at + seconds);
 		w->heard_directly_at = fmin(now, w->heard_directly_at + seconds);
-		if (w->silent) { /* said, and not acted upon: it is judged anew */
+		if (w->silent) { /* reported but not yet acted on: start over */
 			w->silent = false;
 			w->confirming_until = 0;
-		} else if (confirms(w)) {
+		} else if (is_confirming(w)) {
 			w->confirming_until += seconds;
 		}
 		w->unsure |= seconds > w->interval;
@@ -391,7 +399,7 @@ void pmm_detector_forgive(struct pmm_detector *d, double seconds, double now)
 	}
 }
 
-/* -- what there is to say --------------------------------------------------------------------------------------------- */
+/* -- output ----------------------------------------------------------------------------------------------------------- */
 
 double pmm_detector_next(struct pmm_detector *d, double now)
 {
@@ -405,19 +413,19 @@ double pmm_detector_next(struct pmm_detector *d, double now)
 
 		if (w->probing || w->helper < w->helper_end)
 			return now;
-		next = fmin(next, fmin(w->beat_at, judge_at(d, w, now)));
+		next = fmin(next, fmin(w->beat_at, deadline(d, w, now)));
 	}
 	return next;
 }
 
-static void beat(struct pmm_detector *d, struct watch *w, double now, struct pmm_said *out)
+static void beat(struct pmm_detector *d, struct watch *w, double now, struct pmm_output *out)
 {
 	double interval = d->options.interval, held = (now - w->their_number_at) / HELD_UNIT;
 
 	w->number = w->number % NUMBERS + 1;
 	w->sent[w->sent_next] = (struct sent){ w->number, now };
 	w->sent_next = (w->sent_next + 1) % SENT_REMEMBERED;
-	out->what = PMM_HEARTBEAT;
+	out->kind = PMM_HEARTBEAT;
 	out->identify = w->unsure;
 	out->number = w->number;
 	out->echo = w->their_number;
@@ -426,32 +434,32 @@ static void beat(struct pmm_detector *d, struct watch *w, double now, struct pmm
 	w->beat_at = fmax(w->beat_at, now - interval) + interval * (1 + d->options.jitter * (2 * draw(d) - 1));
 }
 
-/* Whether more than half of the neighbours, and at least three, are overdue at once: that is rather our own trouble. */
+/* Whether more than half of the neighbours, and at least three, are overdue at once, which suggests a local fault. */
 static bool doubts_itself(const struct pmm_detector *d)
 {
 	uint32_t i, doubtful = 0;
 
 	for (i = 0; i < d->count; i++)
-		doubtful += confirms(d->watches[i]);
-	return doubtful >= DOUBT_LEAST && 2 * doubtful > d->count;
+		doubtful += is_confirming(d->watches[i]);
+	return doubtful >= SELF_DOUBT_MIN && 2 * doubtful > d->count;
 }
 
-/* The neighbour's time has come. Returns whether that is to be said. */
-static bool judge(struct pmm_detector *d, struct watch *w, double now, struct pmm_said *out)
+/* Handle a neighbour's expired deadline. Returns whether `out` has an event. */
+static bool on_deadline(struct pmm_detector *d, struct watch *w, double now, struct pmm_output *out)
 {
-	if (!confirms(w)) {
+	if (!is_confirming(w)) {
 		if (now - w->heard_directly_at > fmax(d->options.direct_failure, 2 * w->interval)) {
 			w->silent = true;
-			*out = (struct pmm_said){ .what = PMM_SILENT, .number = 1 };
+			*out = (struct pmm_output){ .kind = PMM_SILENT, .number = 1 };
 			return true;
 		}
-		begin(d, w, true, now);
+		begin_confirmation(d, w, true, now);
 		return false;
 	}
 	if (w->reprobe) {
 		w->reprobe = false;
 		w->probing = true;
-		if (!w->helper_end) /* who doubts it because of others has asked nobody yet */
+		if (!w->helper_end) /* a second-hand suspicion has asked no helpers yet */
 			w->helper_end = helpers_of(d, w) < LATE_HELPERS ? helpers_of(d, w) : LATE_HELPERS;
 		return false;
 	}
@@ -462,21 +470,21 @@ static bool judge(struct pmm_detector *d, struct watch *w, double now, struct pm
 		return false;
 	}
 	w->silent = true;
-	*out = (struct pmm_said){ .what = PMM_SILENT };
+	*out = (struct pmm_output){ .kind = PMM_SILENT };
 	return true;
 }
 
-static bool say_of(struct pmm_detector *d, struct watch *w, double now, struct pmm_said *out)
+static bool poll_watch(struct pmm_detector *d, struct watch *w, double now, struct pmm_output *out)
 {
-	*out = (struct pmm_said){ .identify = 1, .to = w->at };
+	*out = (struct pmm_output){ .identify = 1, .to = w->at };
 	if (w->probing) {
 		w->probing = false;
-		out->what = PMM_PROBE;
+		out->kind = PMM_PROBE;
 		out->number = w->probe;
 		return true;
 	}
 	if (w->helper < w->helper_end) {
-		out->what = PMM_INDIRECT_PROBE;
+		out->kind = PMM_INDIRECT_PROBE;
 		out->number = w->probe;
 		out->to = w->helpers[w->helper++];
 		return true;
@@ -485,10 +493,10 @@ static bool say_of(struct pmm_detector *d, struct watch *w, double now, struct p
 		beat(d, w, now, out);
 		return true;
 	}
-	return judge_at(d, w, now) <= now && (judge(d, w, now, out) || say_of(d, w, now, out));
+	return deadline(d, w, now) <= now && (on_deadline(d, w, now, out) || poll_watch(d, w, now, out));
 }
 
-int pmm_detector_say(struct pmm_detector *d, double now, struct pmm_said *out)
+int pmm_detector_poll(struct pmm_detector *d, double now, struct pmm_output *out)
 {
 	uint32_t i;
 
@@ -497,7 +505,7 @@ int pmm_detector_say(struct pmm_detector *d, double now, struct pmm_said *out)
 		return 1;
 	}
 	for (i = 0; i < d->count; i++) {
-		if (say_of(d, d->watches[i], now, out)) {
+		if (poll_watch(d, d->watches[i], now, out)) {
 			memcpy(out->node, d->watches[i]->node, PMM_NODE_SIZE);
 			return 1;
 		}
@@ -507,7 +515,7 @@ int pmm_detector_say(struct pmm_detector *d, double now, struct pmm_said *out)
 
 static int doubts(const struct watch *w)
 {
-	return (w->unsure ? 1 : 0) | (confirms(w) && !w->reprobe ? 2 : 0);
+	return (w->unsure ? 1 : 0) | (is_confirming(w) && !w->reprobe ? 2 : 0);
 }
 
 int pmm_detector_doubts(struct pmm_detector *d, const uint8_t *node)
@@ -517,7 +525,7 @@ int pmm_detector_doubts(struct pmm_detector *d, const uint8_t *node)
 	return w ? doubts(w) : -ENOENT;
 }
 
-bool pmm_detector_place(struct pmm_detector *d, const uint8_t *node, struct pmm_endpoint *at)
+bool pmm_detector_endpoint(struct pmm_detector *d, const uint8_t *node, struct pmm_endpoint *at)
 {
 	const struct watch *w = find(d, node);
 

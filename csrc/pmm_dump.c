@@ -9,7 +9,9 @@
  *  - a row that is added in front of them makes the last one come again: a key that is there twice, and the dump is made
  *    again;
  *  - a row among them that is removed hides the next one. That shows in nothing: what is absent here may exist, and who adds
- *    it is told EEXIST. */
+ *    it is told EEXIST;
+ *  - a kernel that resizes its service table reorders the rows, though never within a datagram (svc_resize_sem). Their number
+ *    stays, so for each one that is missed another comes twice, and the dump is made again. */
 #include "pmm_internal.h"
 
 #include <errno.h>

@@ -1,25 +1,27 @@
 /* SPDX-License-Identifier: Apache-2.0
- * Records on their way: gossip.py again, which says how it is meant. One suite holds both to the same answers.
+ * The gossip queue: a port of gossip.py, which explains the rules. One suite checks that both agree.
  *
- * What is new here is the sieve. After a death four of five records that come are known, by another neighbour's word: they are
- * noted (who has a record need not be told) and dropped, so that the interpreter is woken for news alone. No clock, no lock, no
- * socket: the time is an argument. */
+ * This version also filters the loop's input. After a failure, four of five received records are duplicates. Their sender is
+ * noted (it needs no copy) and they are dropped, so only new records wake the interpreter. Just the newest record of each node
+ * is queued, so the backlog never exceeds the table's size. No clock, no lock, no socket: the time is an argument. */
 #include "pmm_pulse_internal.h"
 
 #include <math.h>
 
 enum {
-	SHELVES = 4096,
-	ENTRIES_MAX = 65536, /* of an id beyond these everything passes */
+	BUCKETS = 4096,
+	ENTRIES_MAX = 65536, /* further ids are not filtered */
 	NEIGHBOURS_MAX = 256,
-	RECORDS_A_MESSAGE = 512, /* LIST_MAX of decoding.py */
-	HEADER = 5               /* of a message of records: two bytes, and at most three for how many */
+	RECORDS_PER_MESSAGE = 512, /* LIST_MAX of decoding.py */
+	HEADER = 5,                /* of a message of records: two bytes, and at most three for how many */
+	ELEMENT_MAX = 8900,        /* within codec.py's payload limit; valid records are smaller */
+	NEWS_BYTES_MAX = 4 << 20   /* that wait for the loop */
 };
 
-static const double OFFERED_SECONDS = 0.2; /* what the loop has not taken by then was refused, and may be offered again */
-static const double OWN_PAUSE = 0.1, OWN_PAUSE_PER_MEMBER = 0.002, OWN_PAUSE_MOST = 5;
+static const double ACCEPT_SECONDS = 0.2; /* a delivered record not accepted by then counts as rejected */
+static const double OWN_PAUSE = 0.1, OWN_PAUSE_PER_MEMBER = 0.002, OWN_PAUSE_MAX = 5;
 
-struct neighbours { /* a set of them, by their places */
+struct neighbours { /* a bit set, indexed by slot */
 	uint64_t bits[NEIGHBOURS_MAX / 64];
 };
 
@@ -27,13 +29,22 @@ struct version {
 	uint64_t epoch, version;
 };
 
+struct news {                    /* a record that waits for the loop */
+	struct news *next, **at; /* in its neighbour's queue */
+	struct entry *of;
+	int from;
+	size_t size;
+	uint8_t element[]; /* encoded */
+};
+
 struct entry {
-	struct entry *next; /* on its shelf */
+	struct entry *next; /* in its bucket */
 	uint8_t node[PMM_NODE_SIZE];
-	struct version taken;   /* what the table has */
-	struct version offered; /* what the loop was given */
-	double offered_at;
-	struct neighbours have; /* who has sent what was offered */
+	struct version taken;   /* in the table */
+	struct version offered; /* queued for the loop, or delivered */
+	double delivered_at;
+	struct news *news;      /* the offered record, until delivered */
+	struct neighbours have; /* neighbours that sent the offered version */
 	struct record *waiting;
 };
 
@@ -43,21 +54,23 @@ struct record {
 	struct version version;
 	struct neighbours have;
 	size_t size;
-	uint8_t element[]; /* as it stands in a message */
+	uint8_t element[]; /* encoded */
 };
 
 struct pmm_gossip {
 	double batch, urgent;
-	struct entry *shelves[SHELVES];
+	struct entry *buckets[BUCKETS];
 	uint32_t count;
 	uint8_t self[PMM_NODE_SIZE];
 	uint8_t neighbours[NEIGHBOURS_MAX][PMM_NODE_SIZE];
 	bool present[NEIGHBOURS_MAX];
-	struct record *waiting, *own, *leaving; /* the last is being sent */
+	struct news *news[NEIGHBOURS_MAX], **last_news[NEIGHBOURS_MAX]; /* a FIFO per neighbour */
+	size_t news_bytes;
+	struct record *waiting, *own, *sending; /* the last is being sent */
 	double due, own_due, own_sent_at;
-	uint32_t to;         /* whom it is being sent */
-	struct record *from; /* and where to go on */
-	uint64_t known;
+	uint32_t to;         /* slot of the current recipient */
+	struct record *from; /* next record for it */
+	uint64_t known, unread;
 };
 
 int pmm_gossip_new(struct pmm_gossip **out, double batch, double urgent, const uint8_t *self)
@@ -85,6 +98,18 @@ static void free_records(struct record **first)
 	}
 }
 
+static void drop_news(struct pmm_gossip *g, struct news *news)
+{
+	*news->at = news->next;
+	if (news->next)
+		news->next->at = news->at;
+	else
+		g->last_news[news->from] = news->at;
+	news->of->news = NULL;
+	g->news_bytes -= news->size;
+	free(news);
+}
+
 void pmm_gossip_free(struct pmm_gossip *g)
 {
 	struct entry *next;
@@ -92,13 +117,16 @@ void pmm_gossip_free(struct pmm_gossip *g)
 
 	if (!g)
 		return;
+	for (i = 0; i < NEIGHBOURS_MAX; i++)
+		while (g->news[i])
+			drop_news(g, g->news[i]);
 	free_records(&g->waiting);
-	free_records(&g->leaving);
+	free_records(&g->sending);
 	free(g->own);
-	for (i = 0; i < SHELVES; i++) {
-		for (; g->shelves[i]; g->shelves[i] = next) {
-			next = g->shelves[i]->next;
-			free(g->shelves[i]);
+	for (i = 0; i < BUCKETS; i++) {
+		for (; g->buckets[i]; g->buckets[i] = next) {
+			next = g->buckets[i]->next;
+			free(g->buckets[i]);
 		}
 	}
 	free(g);
@@ -106,7 +134,7 @@ void pmm_gossip_free(struct pmm_gossip *g)
 
 /* -- neighbours ------------------------------------------------------------------------------------------------------- */
 
-static int place_of(const struct pmm_gossip *g, const uint8_t *node)
+static int slot_of(const struct pmm_gossip *g, const uint8_t *node)
 {
 	int i;
 
@@ -116,28 +144,28 @@ static int place_of(const struct pmm_gossip *g, const uint8_t *node)
 	return -1;
 }
 
-static void note(struct neighbours *have, int place, bool has)
+static void note(struct neighbours *have, int slot, bool has)
 {
-	uint64_t bit = 1ull << (place & 63);
+	uint64_t bit = 1ull << (slot & 63);
 
-	if (place < 0)
+	if (slot < 0)
 		return;
 	if (has)
-		have->bits[place / 64] |= bit;
+		have->bits[slot / 64] |= bit;
 	else
-		have->bits[place / 64] &= ~bit;
+		have->bits[slot / 64] &= ~bit;
 }
 
-static bool has(const struct neighbours *have, int place)
+static bool has(const struct neighbours *have, int slot)
 {
-	return have->bits[place / 64] >> (place & 63) & 1;
+	return have->bits[slot / 64] >> (slot & 63) & 1;
 }
 
 void pmm_gossip_link(struct pmm_gossip *g, const uint8_t *node)
 {
 	int i;
 
-	if (place_of(g, node) >= 0)
+	if (slot_of(g, node) >= 0)
 		return;
 	for (i = 0; i < NEIGHBOURS_MAX && g->present[i]; i++)
 		;
@@ -145,34 +173,48 @@ void pmm_gossip_link(struct pmm_gossip *g, const uint8_t *node)
 		return;
 	memcpy(g->neighbours[i], node, PMM_NODE_SIZE);
 	g->present[i] = true;
+	g->last_news[i] = &g->news[i];
 }
 
 void pmm_gossip_unlink(struct pmm_gossip *g, const uint8_t *node)
 {
-	int place = place_of(g, node), i;
+	int slot = slot_of(g, node), i;
 	struct record *record;
 	struct entry *entry;
 
-	if (place < 0)
+	if (slot < 0)
 		return;
-	g->present[place] = false;
-	for (record = g->waiting; record; record = record->next) /* who gets its place has none of this */
-		note(&record->have, place, false);
-	for (i = 0; i < SHELVES; i++)
-		for (entry = g->shelves[i]; entry; entry = entry->next)
-			note(&entry->have, place, false);
+	g->present[slot] = false;
+	while (g->news[slot]) { /* the loop would ignore these now; accept them from other neighbours */
+		g->news[slot]->of->offered = g->news[slot]->of->taken;
+		drop_news(g, g->news[slot]);
+	}
+	for (record = g->waiting; record; record = record->next) /* the slot will be reused */
+		note(&record->have, slot, false);
+	for (i = 0; i < BUCKETS; i++)
+		for (entry = g->buckets[i]; entry; entry = entry->next)
+			note(&entry->have, slot, false);
 }
 
-/* -- what is known ---------------------------------------------------------------------------------------------------- */
-
-static struct entry **shelf(struct pmm_gossip *g, const uint8_t *node)
+/* Write the header of a message of `count` records. Returns `length`. */
+static size_t begin_message(uint8_t *out, size_t count, size_t length)
 {
-	return &g->shelves[(node[0] << 8 | node[1]) % SHELVES];
+	memcpy(out, "\x92\x20\xdc", 3);
+	out[3] = (uint8_t)(count >> 8);
+	out[4] = (uint8_t)count;
+	return length;
+}
+
+/* -- duplicate filter ------------------------------------------------------------------------------------------------- */
+
+static struct entry **bucket(struct pmm_gossip *g, const uint8_t *node)
+{
+	return &g->buckets[(node[0] << 8 | node[1]) % BUCKETS];
 }
 
 static struct entry *find(struct pmm_gossip *g, const uint8_t *node)
 {
-	struct entry *entry = *shelf(g, node);
+	struct entry *entry = *bucket(g, node);
 
 	while (entry && memcmp(entry->node, node, PMM_NODE_SIZE))
 		entry = entry->next;
@@ -189,8 +231,8 @@ static struct entry *find_or_make(struct pmm_gossip *g, const uint8_t *node)
 	if (!entry)
 		return NULL;
 	memcpy(entry->node, node, PMM_NODE_SIZE);
-	entry->next = *shelf(g, node);
-	*shelf(g, node) = entry;
+	entry->next = *bucket(g, node);
+	*bucket(g, node) = entry;
 	g->count++;
 	return entry;
 }
@@ -217,11 +259,15 @@ static void drop_waiting(struct pmm_gossip *g, struct entry *entry)
 
 void pmm_gossip_forget(struct pmm_gossip *g, const uint8_t *node)
 {
-	struct entry **at = shelf(g, node), *entry = find(g, node);
+	struct entry **at = bucket(g, node), *entry = find(g, node);
 
 	if (!entry)
 		return;
 	drop_waiting(g, entry);
+	if (entry->news) { /* a new record of the node still waits for the loop */
+		entry->taken = (struct version){ 0 };
+		return;
+	}
 	while (*at != entry)
 		at = &(*at)->next;
 	*at = entry->next;
@@ -229,83 +275,102 @@ void pmm_gossip_forget(struct pmm_gossip *g, const uint8_t *node)
 	g->count--;
 }
 
-void pmm_gossip_has(struct pmm_gossip *g, const uint8_t *node, uint64_t epoch, uint64_t version, const uint8_t *neighbour)
+void pmm_gossip_mark_known(struct pmm_gossip *g, const uint8_t *node, uint64_t epoch, uint64_t version,
+			   const uint8_t *neighbour)
 {
 	const struct entry *entry = find(g, node);
 
 	if (entry && entry->waiting && entry->waiting->version.epoch == epoch && entry->waiting->version.version <= version)
-		note(&entry->waiting->have, place_of(g, neighbour), true);
+		note(&entry->waiting->have, slot_of(g, neighbour), true);
 }
 
-/* Whether the loop is to see a record that a neighbour sends. */
-static bool is_news(struct pmm_gossip *g, const uint8_t *node, struct version version, int place, double now)
+/* Whether a record that a neighbour sends is known. */
+static bool is_known(struct entry *entry, struct version version, int slot, double now)
 {
-	struct entry *entry;
-
-	if (!memcmp(node, g->self, PMM_NODE_SIZE))
-		return true; /* somebody speaks in our name */
-	entry = find_or_make(g, node);
-	if (!entry)
-		return true;
 	if (compare(version, entry->taken) <= 0) {
 		if (entry->waiting && entry->waiting->version.epoch == version.epoch &&
 		    entry->waiting->version.version <= version.version)
-			note(&entry->waiting->have, place, true);
-		return false;
+			note(&entry->waiting->have, slot, true);
+		return true;
 	}
-	if (compare(version, entry->offered) <= 0 && now - entry->offered_at < OFFERED_SECONDS) {
-		if (!compare(version, entry->offered))
-			note(&entry->have, place, true);
+	if (compare(version, entry->offered) > 0 || (!entry->news && now - entry->delivered_at >= ACCEPT_SECONDS))
 		return false;
-	}
-	entry->offered = version;
-	entry->offered_at = now;
-	memset(&entry->have, 0, sizeof(entry->have));
-	note(&entry->have, place, true);
+	if (!compare(version, entry->offered))
+		note(&entry->have, slot, true);
 	return true;
 }
 
-size_t pmm_gossip_sieve(struct pmm_gossip *g, const uint8_t *neighbour, const uint8_t *message, size_t size, uint8_t *out,
-			double now)
+static void offer(struct pmm_gossip *g, struct entry *entry, struct version version, int slot,
+		  const struct pmm_elements *elements)
 {
-	int place = place_of(g, neighbour);
+	struct news *news = g->news_bytes + elements->size > NEWS_BYTES_MAX ? NULL : malloc(sizeof(*news) + elements->size);
+
+	if (!news) {
+		g->unread++; /* anti-entropy repairs the loss */
+		return;
+	}
+	if (entry->news)
+		drop_news(g, entry->news);
+	*news = (struct news){ .at = g->last_news[slot], .of = entry, .from = slot, .size = elements->size };
+	memcpy(news->element, elements->element, elements->size);
+	*g->last_news[slot] = entry->news = news;
+	g->last_news[slot] = &news->next;
+	g->news_bytes += news->size;
+	entry->offered = version;
+	memset(&entry->have, 0, sizeof(entry->have));
+	note(&entry->have, slot, true);
+}
+
+int pmm_gossip_receive(struct pmm_gossip *g, const uint8_t *neighbour, const uint8_t *message, size_t size, double now)
+{
+	int slot = slot_of(g, neighbour);
 	struct pmm_elements elements;
-	size_t kept = 0, length = HEADER;
-	bool all = true;
+	struct version version;
+	struct entry *entry;
 
-	if (!pmm_elements_begin(&elements, message, size))
-		goto whole;
+	if (slot < 0 || !pmm_elements_begin(&elements, message, size))
+		return -EINVAL;
+	while (elements.left)
+		if (!pmm_elements_next(&elements, &version.epoch, &version.version) || elements.size > ELEMENT_MAX ||
+		    !memcmp(elements.node, g->self, PMM_NODE_SIZE))
+			return -EINVAL;
+	pmm_elements_begin(&elements, message, size);
 	while (elements.left) {
-		struct version version;
-
-		if (!pmm_elements_next(&elements, &version.epoch, &version.version))
-			goto whole;
-		if (is_news(g, elements.node, version, place, now)) {
-			memcpy(out + length, elements.element, elements.size);
-			length += elements.size;
-			kept++;
-		} else {
+		pmm_elements_next(&elements, &version.epoch, &version.version);
+		entry = find_or_make(g, elements.node);
+		if (!entry)
+			return -EINVAL;
+		if (is_known(entry, version, slot, now))
 			g->known++;
-			all = false;
-		}
+		else
+			offer(g, entry, version, slot, &elements);
 	}
-	if (!all) {
-		memcpy(out, "\x92\x20\xdc", 3);
-		out[3] = (uint8_t)(kept >> 8);
-		out[4] = (uint8_t)kept;
-		return kept ? length : 0;
-	}
-whole: /* the loop reads what we do not, and says what is wrong with it */
-	memcpy(out, message, size);
-	return size;
+	return g->news[slot] != NULL;
 }
 
-uint64_t pmm_gossip_known(const struct pmm_gossip *g)
+size_t pmm_gossip_news(struct pmm_gossip *g, const uint8_t *neighbour, uint8_t *out, size_t room, double now)
 {
-	return g->known;
+	size_t length = HEADER, count = 0;
+	int slot = slot_of(g, neighbour);
+	struct news *news;
+
+	while (slot >= 0 && (news = g->news[slot]) && length + news->size <= room && count < RECORDS_PER_MESSAGE) {
+		memcpy(out + length, news->element, news->size);
+		length += news->size;
+		count++;
+		news->of->delivered_at = now;
+		drop_news(g, news);
+	}
+	return count ? begin_message(out, count, length) : 0;
 }
 
-/* -- what is passed on ------------------------------------------------------------------------------------------------ */
+void pmm_gossip_count(const struct pmm_gossip *g, struct pmm_pulse_counters *out)
+{
+	out->known = g->known;
+	out->unread += g->unread;
+}
+
+/* -- forwarding ------------------------------------------------------------------------------------------------------- */
 
 static struct record *make_record(struct entry *entry, uint64_t epoch, uint64_t version, const uint8_t *element, size_t size)
 {
@@ -335,8 +400,8 @@ int pmm_gossip_add(struct pmm_gossip *g, const struct pmm_record *given, const u
 	entry->taken = record->version;
 	if (!compare(entry->offered, record->version))
 		record->have = entry->have;
-	note(&record->have, place_of(g, source), true);
-	note(&record->have, place_of(g, given->node), true);
+	note(&record->have, slot_of(g, source), true);
+	note(&record->have, slot_of(g, given->node), true);
 	entry->waiting = record;
 	record->next = g->waiting;
 	g->waiting = record;
@@ -352,7 +417,7 @@ int pmm_gossip_own(struct pmm_gossip *g, const uint8_t *element, size_t size, in
 	if (!record)
 		return -ENOMEM;
 	if (!urgent)
-		due = fmax(now + g->batch, g->own_sent_at + fmin(OWN_PAUSE_MOST, OWN_PAUSE + members * OWN_PAUSE_PER_MEMBER));
+		due = fmax(now + g->batch, g->own_sent_at + fmin(OWN_PAUSE_MAX, OWN_PAUSE + members * OWN_PAUSE_PER_MEMBER));
 	g->own_due = g->own ? fmin(g->own_due, due) : due;
 	free(g->own);
 	g->own = record;
@@ -364,37 +429,37 @@ double pmm_gossip_next(const struct pmm_gossip *g)
 	return fmin(g->due, g->own_due);
 }
 
-/* What waits begins to leave. */
+/* Start sending the queued records. */
 static void flush(struct pmm_gossip *g, double now)
 {
 	struct record *record;
 
-	g->leaving = g->waiting;
+	g->sending = g->waiting;
 	g->waiting = NULL;
 	g->due = INFINITY;
-	for (record = g->leaving; record; record = record->next)
+	for (record = g->sending; record; record = record->next)
 		record->of->waiting = NULL;
 	if (g->own && g->own_due <= now + g->urgent) {
-		g->own->next = g->leaving;
-		g->leaving = g->own;
+		g->own->next = g->sending;
+		g->sending = g->own;
 		g->own = NULL;
 		g->own_due = INFINITY;
 		g->own_sent_at = now;
 	}
 	g->to = 0;
-	g->from = g->leaving;
+	g->from = g->sending;
 }
 
-size_t pmm_gossip_say(struct pmm_gossip *g, double now, uint8_t *neighbour, uint8_t *out, size_t room)
+size_t pmm_gossip_poll(struct pmm_gossip *g, double now, uint8_t *neighbour, uint8_t *out, size_t room)
 {
-	if (!g->leaving && pmm_gossip_next(g) <= now)
+	if (!g->sending && pmm_gossip_next(g) <= now)
 		flush(g, now);
-	for (; g->leaving && g->to < NEIGHBOURS_MAX; g->to++, g->from = g->leaving) {
+	for (; g->sending && g->to < NEIGHBOURS_MAX; g->to++, g->from = g->sending) {
 		size_t length = HEADER, count = 0;
 
 		if (!g->present[g->to])
 			continue;
-		for (; g->from && count < RECORDS_A_MESSAGE; g->from = g->from->next) {
+		for (; g->from && count < RECORDS_PER_MESSAGE; g->from = g->from->next) {
 			if (has(&g->from->have, (int)g->to) || HEADER + g->from->size > room)
 				continue;
 			if (length + g->from->size > room)
@@ -406,11 +471,8 @@ size_t pmm_gossip_say(struct pmm_gossip *g, double now, uint8_t *neighbour, uint
 		if (!count)
 			continue;
 		memcpy(neighbour, g->neighbours[g->to], PMM_NODE_SIZE);
-		memcpy(out, "\x92\x20\xdc", 3);
-		out[3] = (uint8_t)(count >> 8);
-		out[4] = (uint8_t)count;
-		return length;
+		return begin_message(out, count, length);
 	}
-	free_records(&g->leaving);
+	free_records(&g->sending);
 	return 0;
 }

@@ -1,11 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
- * The thread that speaks and listens while the interpreter does something else, as routers have BFD (RFC 5880) in their line
- * cards.
+ * The thread that sends and receives independently of the interpreter, as routers run BFD (RFC 5880) in their line cards.
  *
- * 1. It never takes the interpreter's lock. What both need is behind a mutex that is held for microseconds.
- * 2. It speaks for a process that works: when the loop has not ticked for a while it falls silent, and judges nobody.
- * 3. The loop is woken only for what it has to decide: a silent neighbour, a table that differs, a message that is not the
- * detector's. */
+ * 1. It never takes the GIL. Shared state is behind a mutex that is held for microseconds.
+ * 2. Heartbeats vouch for the whole process: if the loop stops responding, the thread stops sending and detecting failures.
+ * 3. The loop is woken only for decisions: a silent neighbour, a table that differs, a message not meant for the detector. */
 #include "pmm_pulse_internal.h"
 
 #include <math.h>
@@ -22,11 +20,16 @@
 enum {
 	IDENTITY_MAX = 64,
 	LINKS_MAX = 256,
-	DATAGRAMS_A_TURN = 64, /* taken before it is seen what is due: a flood does not stop our heartbeats */
-	UNREAD_MAX = 8192,     /* payloads and bytes that may wait for the loop: it stands still for seconds at most */
+	DATAGRAMS_PER_TURN = 64, /* received between checks of the timers, so that a flood cannot stop our heartbeats */
+	UNREAD_MAX = 8192,       /* payloads and bytes queued for the loop, which stalls for seconds at most */
 	UNREAD_BYTES_MAX = 4 << 20,
+	PAYLOAD_MAX = 9000, /* as codec.py reads it */
 	STACK_SIZE = 256 << 10
 };
+
+/* The longest that gossip waits for a busy loop. */
+static const double HOLD_SECONDS = 0.2;         /* below the default repair_after_seconds, or tables would be compared */
+static const double URGENT_HOLD_SECONDS = 0.03; /* news of a failure */
 
 struct link {
 	uint8_t node[PMM_NODE_SIZE];
@@ -35,12 +38,15 @@ struct link {
 	size_t identity_size;
 	uint32_t hash;
 	bool differed;
-	bool says_silent, says_differs; /* to be taken by the loop */
+	bool is_new;                          /* the loop has not confirmed the link to the peer yet */
+	bool silent_pending, differs_pending; /* events for the loop */
 	uint64_t reason;
+	struct unread *news; /* queue entry for this neighbour's new records */
 };
 
 struct unread {
 	struct unread *next;
+	bool is_news; /* placeholder: the new records of event.node are appended to the version byte on dequeuing */
 	struct pmm_event event;
 	size_t size;
 	uint8_t payload[];
@@ -49,18 +55,19 @@ struct unread {
 struct pmm_pulse {
 	pthread_mutex_t lock;
 	pthread_t thread;
-	int socket, wake, bell;
+	int socket, wake, event_fd;
 	bool v6, mapped; /* IPv6; and IPv4 through it */
-	bool stop, rung, curious;
+	bool stop, notified, report_senders;
+	bool has_urgent; /* among the records that wait to be sent */
 	struct pmm_ring *ring;
 	struct pmm_detector *detector;
 	struct pmm_gossip *gossip;
-	size_t payload_most;
+	size_t payload_max;
 	double stall, tick, silence;
-	double ticked_at, silent_since; /* infinity: it speaks */
-	double planned;                 /* when the thread will look again by itself */
+	double ticked_at, silent_since; /* infinity while sending */
+	double planned;                 /* the thread's next scheduled wake-up */
 	uint8_t self[PMM_NODE_SIZE];
-	uint8_t identified[IDENTITY_MAX + 1]; /* the version, and who we are */
+	uint8_t identified[IDENTITY_MAX + 1]; /* version byte and our identity */
 	size_t identified_size;
 	uint32_t table;
 	struct link links[LINKS_MAX];
@@ -79,12 +86,12 @@ static double clock_now(void)
 	return (double)now.tv_sec + (double)now.tv_nsec * 1e-9;
 }
 
-static void ring_bell(struct pmm_pulse *p)
+static void notify_loop(struct pmm_pulse *p)
 {
 	uint64_t one = 1;
 
-	if (!p->rung && write(p->bell, &one, sizeof(one)) == sizeof(one))
-		p->rung = true;
+	if (!p->notified && write(p->event_fd, &one, sizeof(one)) == sizeof(one))
+		p->notified = true;
 }
 
 static void wake(struct pmm_pulse *p)
@@ -125,7 +132,7 @@ static socklen_t address(const struct pmm_pulse *p, const struct pmm_endpoint *t
 	return sizeof(*v6);
 }
 
-/* With the lock held, or for a moment without others: only the counters need it. */
+/* Call with the lock held; only the counters need it. */
 static int send_payload(struct pmm_pulse *p, const uint8_t *plain, size_t size, const struct pmm_endpoint *to)
 {
 	uint8_t datagram[PMM_DATAGRAM_MAX];
@@ -150,30 +157,30 @@ static int send_payload(struct pmm_pulse *p, const uint8_t *plain, size_t size, 
 	return 0;
 }
 
-static void speak(struct pmm_pulse *p, const struct pmm_said *said)
+static void send_message(struct pmm_pulse *p, const struct pmm_output *output)
 {
-	uint8_t payload[sizeof(p->identified) + PMM_WORDS_MAX];
-	size_t size = said->identify ? p->identified_size : 1;
+	uint8_t payload[sizeof(p->identified) + PMM_MESSAGE_MAX];
+	size_t size = output->identify ? p->identified_size : 1;
 
 	if (!p->identified_size)
-		return; /* nobody has said yet who we are */
+		return; /* our identity is not set yet */
 	memcpy(payload, p->identified, size);
-	size += pmm_words_write(said, p->table, payload + size);
-	send_payload(p, payload, size, &said->to);
+	size += pmm_message_write(output, p->table, payload + size);
+	send_payload(p, payload, size, &output->to);
 }
 
-static void speak_news(struct pmm_pulse *p, double now)
+static void send_gossip(struct pmm_pulse *p, double now)
 {
 	uint8_t payload[PMM_DATAGRAM_MAX], node[PMM_NODE_SIZE];
 	size_t size, head = p->identified_size;
 
 	if (!head)
 		return;
-	while ((size = pmm_gossip_say(p->gossip, now, node, payload + head, p->payload_most - head))) {
+	while ((size = pmm_gossip_poll(p->gossip, now, node, payload + head, p->payload_max - head))) {
 		struct pmm_endpoint to;
 		int doubts = pmm_detector_doubts(p->detector, node);
 
-		if (doubts < 0 || !pmm_detector_place(p->detector, node, &to))
+		if (doubts < 0 || !pmm_detector_endpoint(p->detector, node, &to))
 			continue;
 		memcpy(payload, p->identified, head);
 		if (doubts & 1) {
@@ -185,29 +192,50 @@ static void speak_news(struct pmm_pulse *p, double now)
 	}
 }
 
-/* -- what comes ------------------------------------------------------------------------------------------------------- */
+/* -- receiving -------------------------------------------------------------------------------------------------------- */
 
-static void keep_for_loop(struct pmm_pulse *p, const struct pmm_opened *opened, const uint8_t *plain, size_t size,
-			  size_t datagram)
+static void queue(struct pmm_pulse *p, struct unread *unread)
+{
+	unread->next = NULL;
+	*p->last = unread;
+	p->last = &unread->next;
+	p->unread++;
+	p->unread_bytes += unread->size;
+}
+
+static struct unread *keep_for_loop(struct pmm_pulse *p, const struct pmm_opened *opened, const uint8_t *plain, size_t size,
+				    size_t datagram)
 {
 	struct unread *unread;
 
 	if (p->unread >= UNREAD_MAX || p->unread_bytes + size > UNREAD_BYTES_MAX ||
 	    !(unread = malloc(sizeof(*unread) + size))) {
 		p->counters.unread++;
-		return;
+		return NULL;
 	}
 	memset(unread, 0, sizeof(*unread));
-	unread->event.what = PMM_PAYLOAD;
+	unread->event.kind = PMM_PAYLOAD;
 	unread->event.datagram = (uint32_t)datagram;
 	memcpy(unread->event.boot, opened->boot, PMM_BOOT_SIZE);
 	memcpy(unread->payload, plain, size);
 	unread->size = size;
-	*p->last = unread;
-	p->last = &unread->next;
-	p->unread++;
-	p->unread_bytes += size;
-	ring_bell(p);
+	queue(p, unread);
+	notify_loop(p);
+	return unread;
+}
+
+static void keep_news(struct pmm_pulse *p, struct link *link, const struct pmm_opened *opened, const uint8_t *plain,
+		      size_t datagram)
+{
+	if (link->news) {
+		link->news->event.datagram += (uint32_t)datagram;
+		return;
+	}
+	link->news = keep_for_loop(p, opened, plain, 1, datagram); /* just the version byte */
+	if (link->news) {
+		link->news->is_news = true;
+		memcpy(link->news->event.node, link->node, PMM_NODE_SIZE);
+	}
 }
 
 static struct link *link_of(struct pmm_pulse *p, const uint8_t *name, size_t offset, size_t size)
@@ -225,48 +253,48 @@ static struct link *link_to(struct pmm_pulse *p, const uint8_t *node)
 	return link_of(p, node, offsetof(struct link, node), PMM_NODE_SIZE);
 }
 
-static void on_heartbeat(struct pmm_pulse *p, struct link *link, const struct pmm_words *words, double now)
+static void on_heartbeat(struct pmm_pulse *p, struct link *link, const struct pmm_message *message, double now)
 {
-	bool differs = words->hash != p->table;
+	bool differs = message->hash != p->table;
 
-	pmm_detector_heartbeat(p->detector, link->node, (uint16_t)words->number, words->echo, words->held, now);
+	pmm_detector_heartbeat(p->detector, link->node, (uint16_t)message->number, message->echo, message->held, now);
 	if (differs || link->differed) {
-		link->hash = words->hash;
-		link->says_differs = true;
-		ring_bell(p);
+		link->hash = message->hash;
+		link->differs_pending = true;
+		notify_loop(p);
 	}
 	link->differed = differs;
 }
 
-/* Answer what is the detector's business. Whether that was all there is to the payload. */
-static bool answer(struct pmm_pulse *p, const struct link *link, const struct pmm_words *words, double now)
+/* Handle a message for the detector. Returns false if the loop must see the payload. */
+static bool answer(struct pmm_pulse *p, const struct link *link, const struct pmm_message *message, double now)
 {
-	struct pmm_said reply = { .identify = 1, .to = words->from, .number = words->number };
+	struct pmm_output reply = { .identify = 1, .to = message->from, .number = message->number };
 
-	switch (words->what) {
+	switch (message->kind) {
 	case PMM_PROBE:
-		reply.what = PMM_PROBE_REPLY;
+		reply.kind = PMM_PROBE_REPLY;
 		break;
-	case PMM_PROBE_REPLY: /* it was heard, and that is all; a stranger's is to a probe that the loop has passed on */
-		return link != NULL && words->number < 1u << 31;
+	case PMM_PROBE_REPLY: /* already counted as heard; a non-neighbour's answers a probe that the loop relayed */
+		return link != NULL && message->number < 1u << 31;
 	case PMM_INDIRECT_PROBE:
-		if (!memcmp(words->target, p->self, PMM_NODE_SIZE)) {
-			reply.what = PMM_INDIRECT_REPLY;
+		if (!memcmp(message->target, p->self, PMM_NODE_SIZE)) {
+			reply.kind = PMM_INDIRECT_REPLY;
 			memcpy(reply.node, p->self, PMM_NODE_SIZE);
 			break;
 		}
-		if (!link_to(p, words->target))
+		if (!link_to(p, message->target))
 			return false;
-		pmm_detector_asked(p->detector, words->target, words->number, &words->from, now);
+		pmm_detector_asked(p->detector, message->target, message->number, &message->from, now);
 		return true;
 	case PMM_INDIRECT_REPLY:
-		pmm_detector_heard_indirectly(p->detector, words->target, words->number, now);
+		pmm_detector_heard_indirectly(p->detector, message->target, message->number, now);
 		return true;
 	default:
 		return false;
 	}
 	if (isinf(p->silent_since))
-		speak(p, &reply);
+		send_message(p, &reply);
 	return true;
 }
 
@@ -274,33 +302,33 @@ static void take_payload(struct pmm_pulse *p, const struct pmm_opened *opened, c
 			 size_t datagram, double now)
 {
 	struct link *link = link_of(p, opened->boot, offsetof(struct link, boot), PMM_BOOT_SIZE);
-	struct pmm_words words;
+	struct pmm_message message;
 	bool known;
 
-	pmm_words_read(plain, size, &words);
-	known = link && (!words.identity || (words.identity_size == link->identity_size &&
-					     !memcmp(words.identity, link->identity, link->identity_size)));
-	if (known && words.what == PMM_HEARTBEAT) {
-		on_heartbeat(p, link, &words, now);
+	pmm_message_read(plain, size, &message);
+	known = link && (!message.identity || (message.identity_size == link->identity_size &&
+					       !memcmp(message.identity, link->identity, link->identity_size)));
+	if (known && message.kind == PMM_HEARTBEAT) {
+		on_heartbeat(p, link, &message, now);
 		return;
 	}
 	if (known)
 		pmm_detector_heard(p->detector, link->node, now);
-	if (known && !words.what && !words.identity && size > 1) {
-		uint8_t news[PMM_DATAGRAM_MAX + 8];
-		size_t left = pmm_gossip_sieve(p->gossip, link->node, plain + 1, size - 1, news + 1, now);
+	if (known && !message.kind && !message.identity && size > 1) {
+		int heard = pmm_gossip_receive(p->gossip, link->node, plain + 1, size - 1, now);
 
-		news[0] = plain[0];
-		if (left)
-			keep_for_loop(p, opened, news, left + 1, datagram);
+		if (heard < 0)
+			keep_for_loop(p, opened, plain, size, datagram);
+		else if (heard)
+			keep_news(p, link, opened, plain, datagram);
 		return;
 	}
-	if (!words.identity || !answer(p, known ? link : NULL, &words, now)) {
+	if (!message.identity || !answer(p, known ? link : NULL, &message, now)) {
 		keep_for_loop(p, opened, plain, size, datagram);
 		return;
 	}
-	if (!known && p->curious) /* who spoke, without what was said */
-		keep_for_loop(p, opened, plain, 1 + words.identity_size, datagram);
+	if (!known && p->report_senders) /* the identity only */
+		keep_for_loop(p, opened, plain, 1 + message.identity_size, datagram);
 }
 
 /* Returns whether there may be more. */
@@ -310,7 +338,7 @@ static bool receive(struct pmm_pulse *p, double now)
 	struct pmm_opened opened;
 	int i;
 
-	for (i = 0; i < DATAGRAMS_A_TURN; i++) {
+	for (i = 0; i < DATAGRAMS_PER_TURN; i++) {
 		ssize_t size = recv(p->socket, datagram, sizeof(datagram), MSG_DONTWAIT);
 		int64_t opened_size;
 
@@ -329,49 +357,58 @@ static bool receive(struct pmm_pulse *p, double now)
 
 /* -- the thread ------------------------------------------------------------------------------------------------------- */
 
-static void say_all(struct pmm_pulse *p, double now)
+static void run_detector(struct pmm_pulse *p, double now)
 {
-	struct pmm_said said;
+	struct pmm_output output;
 
-	while (pmm_detector_say(p->detector, now, &said)) {
+	while (pmm_detector_poll(p->detector, now, &output)) {
 		struct link *link;
 
-		if (said.what != PMM_SILENT) {
-			speak(p, &said);
+		if (output.kind != PMM_SILENT) {
+			send_message(p, &output);
 			continue;
 		}
-		link = link_to(p, said.node);
+		link = link_to(p, output.node);
 		if (link) {
-			link->says_silent = true;
-			link->reason = said.number;
-			ring_bell(p);
+			link->silent_pending = true;
+			link->reason = output.number;
+			notify_loop(p);
 		}
 	}
 }
 
-/* A loop that has not come for what rang is not there; then neither are we. */
-static void listen_to_loop(struct pmm_pulse *p, double now)
+/* Ping the loop, and stop sending if it has not responded in time. */
+static void check_watchdog(struct pmm_pulse *p, double now)
 {
 	if (now - p->ticked_at >= p->tick)
-		ring_bell(p);
+		notify_loop(p);
 	if (isinf(p->silent_since) && now - p->ticked_at > p->silence) {
 		p->silent_since = now;
 		p->counters.silences++;
 	}
 }
 
+/* While the loop has unread input, records wait for it: that input adds to them or supersedes them, and each datagram sent
+ * meanwhile is more work for neighbours that may be just as late. */
+static double gossip_due(const struct pmm_pulse *p)
+{
+	double hold = p->has_urgent ? URGENT_HOLD_SECONDS : HOLD_SECONDS;
+
+	return pmm_gossip_next(p->gossip) + (p->notified ? hold : 0);
+}
+
 static double next_wake(struct pmm_pulse *p, double now)
 {
-	double tick = p->rung ? p->ticked_at + p->silence : p->ticked_at + p->tick;
+	double tick = p->notified ? p->ticked_at + p->silence : p->ticked_at + p->tick;
 
 	if (!isinf(p->silent_since))
 		return INFINITY;
-	return fmin(tick + 1e-6, fmin(pmm_gossip_next(p->gossip), pmm_detector_next(p->detector, now)));
+	return fmin(tick + 1e-6, fmin(gossip_due(p), pmm_detector_next(p->detector, now)));
 }
 
-/* With the lock held: what the thread waits for has changed. It is woken only if it would come too late by itself: woken, it
- * takes the processor from the loop at once, and a busy machine gives the loop none again for milliseconds. */
-static void hurry(struct pmm_pulse *p)
+/* Call with the lock held after a deadline changes. Wakes the thread only if it would otherwise be late: it preempts the
+ * loop at once, and on a busy machine the loop then waits milliseconds for a processor. */
+static void reschedule(struct pmm_pulse *p)
 {
 	if (next_wake(p, clock_now()) < p->planned)
 		wake(p);
@@ -380,14 +417,14 @@ static void hurry(struct pmm_pulse *p)
 static void wait_for_more(struct pmm_pulse *p, double seconds)
 {
 	struct pollfd waited[] = { { .fd = p->socket, .events = POLLIN }, { .fd = p->wake, .events = POLLIN } };
-	struct timespec most = { 0 };
+	struct timespec timeout = { 0 };
 	uint64_t count;
 
 	if (seconds > 0 && !isinf(seconds)) {
-		most.tv_sec = (time_t)seconds;
-		most.tv_nsec = (long)((seconds - (double)most.tv_sec) * 1e9);
+		timeout.tv_sec = (time_t)seconds;
+		timeout.tv_nsec = (long)((seconds - (double)timeout.tv_sec) * 1e9);
 	}
-	if (ppoll(waited, 2, isinf(seconds) ? NULL : &most, NULL) > 0 && waited[1].revents & POLLIN) {
+	if (ppoll(waited, 2, isinf(seconds) ? NULL : &timeout, NULL) > 0 && waited[1].revents & POLLIN) {
 		ssize_t ignored = read(p->wake, &count, sizeof(count));
 
 		(void)ignored;
@@ -404,17 +441,20 @@ static void *run(void *argument)
 	pthread_mutex_lock(&p->lock);
 	while (!p->stop) {
 		now = clock_now();
-		if (now - fmax(due, accounted) > p->stall) { /* we did not run: nobody is later for that */
+		if (now - fmax(due, accounted) > p->stall) { /* a local stall must not count against neighbours */
 			pmm_detector_forgive(p->detector, now - fmax(due, accounted), now);
 			p->counters.stalls++;
 			accounted = now;
 		}
-		/* What has arrived comes first: after a stall many are heard who would else be judged. */
+		/* Receive first: after a stall, queued heartbeats clear neighbours that look overdue. */
 		more = receive(p, now);
-		listen_to_loop(p, now);
+		check_watchdog(p, now);
 		if (isinf(p->silent_since)) {
-			say_all(p, now);
-			speak_news(p, now);
+			run_detector(p, now);
+			if (gossip_due(p) <= now) {
+				send_gossip(p, now);
+				p->has_urgent = false;
+			}
 		}
 		due = p->planned = more ? now : next_wake(p, now);
 		pthread_mutex_unlock(&p->lock);
@@ -425,7 +465,7 @@ static void *run(void *argument)
 	return NULL;
 }
 
-/* -- what the loop calls ---------------------------------------------------------------------------------------------- */
+/* -- calls from the loop ---------------------------------------------------------------------------------------------- */
 
 static void release(struct pmm_pulse *p)
 {
@@ -437,8 +477,8 @@ static void release(struct pmm_pulse *p)
 	}
 	if (p->wake >= 0)
 		close(p->wake);
-	if (p->bell >= 0)
-		close(p->bell);
+	if (p->event_fd >= 0)
+		close(p->event_fd);
 	pmm_detector_free(p->detector);
 	pmm_gossip_free(p->gossip);
 	pthread_mutex_destroy(&p->lock);
@@ -463,7 +503,7 @@ static int start_thread(struct pmm_pulse *p, int priority)
 	pthread_attr_destroy(&attributes);
 	if (!error || !priority)
 		return -error;
-	p->counters.realtime = -error; /* there is no thread yet that would look */
+	p->counters.realtime = -error; /* no thread yet, so no lock */
 	return start_thread(p, 0);
 }
 
@@ -483,15 +523,15 @@ int pmm_pulse_start(struct pmm_pulse **out, int socket, struct pmm_ring *ring, c
 	p->socket = socket;
 	p->ring = ring;
 	p->wake = eventfd(0, EFD_NONBLOCK | EFD_CLOEXEC);
-	p->bell = eventfd(0, EFD_NONBLOCK | EFD_CLOEXEC);
+	p->event_fd = eventfd(0, EFD_NONBLOCK | EFD_CLOEXEC);
 	p->stall = options->stall;
-	p->payload_most = options->payload_most;
+	p->payload_max = options->payload_max;
 	p->tick = tick;
 	p->silence = silence;
 	p->ticked_at = clock_now();
 	p->silent_since = INFINITY;
 	memcpy(p->self, self, PMM_NODE_SIZE);
-	error = p->wake < 0 || p->bell < 0 || getsockname(socket, (struct sockaddr *)&bound, &size) ? -errno : 0;
+	error = p->wake < 0 || p->event_fd < 0 || getsockname(socket, (struct sockaddr *)&bound, &size) ? -errno : 0;
 	if (!error && bound.ss_family == AF_INET6) {
 		size = sizeof(only6);
 		p->v6 = true;
@@ -513,9 +553,9 @@ int pmm_pulse_start(struct pmm_pulse **out, int socket, struct pmm_ring *ring, c
 	return 0;
 }
 
-int pmm_pulse_bell(const struct pmm_pulse *p)
+int pmm_pulse_eventfd(const struct pmm_pulse *p)
 {
-	return p->bell;
+	return p->event_fd;
 }
 
 void pmm_pulse_stop(struct pmm_pulse *p)
@@ -530,7 +570,7 @@ void pmm_pulse_stop(struct pmm_pulse *p)
 		return;
 	wake(p);
 	pthread_join(p->thread, NULL);
-	p->socket = -1; /* its number may soon be another's */
+	p->socket = -1; /* the descriptor may soon be reused */
 }
 
 void pmm_pulse_free(struct pmm_pulse *p)
@@ -539,23 +579,23 @@ void pmm_pulse_free(struct pmm_pulse *p)
 	release(p);
 }
 
-void pmm_pulse_introduce(struct pmm_pulse *p, const uint8_t *identified, size_t size, int anew)
+void pmm_pulse_introduce(struct pmm_pulse *p, const uint8_t *identified, size_t size, int new_epoch)
 {
 	pthread_mutex_lock(&p->lock);
 	if (size <= sizeof(p->identified)) {
 		memcpy(p->identified, identified, size);
 		p->identified_size = size;
 	}
-	if (anew)
+	if (new_epoch)
 		pmm_detector_introduce(p->detector);
 	pthread_mutex_unlock(&p->lock);
 }
 
-void pmm_pulse_table(struct pmm_pulse *p, uint32_t hash, int curious)
+void pmm_pulse_table(struct pmm_pulse *p, uint32_t hash, int report_senders)
 {
 	pthread_mutex_lock(&p->lock);
 	p->table = hash;
-	p->curious = curious;
+	p->report_senders = report_senders;
 	pthread_mutex_unlock(&p->lock);
 }
 
@@ -578,9 +618,12 @@ int pmm_pulse_watch(struct pmm_pulse *p, const uint8_t *node, const uint8_t *boo
 		memcpy(link->boot, boot, PMM_BOOT_SIZE);
 		memcpy(link->identity, identity, size);
 		link->identity_size = size;
+		/* Delay the first heartbeat: if it overtook the loop's acceptance, the peer would deny the link. */
+		link->is_new = true;
+		pmm_detector_beat_at(p->detector, node, clock_now() + interval);
 		pmm_gossip_link(p->gossip, node);
 	}
-	hurry(p);
+	reschedule(p);
 	pthread_mutex_unlock(&p->lock);
 	return error;
 }
@@ -624,25 +667,25 @@ void pmm_pulse_suspect(struct pmm_pulse *p, const uint8_t *node)
 {
 	pthread_mutex_lock(&p->lock);
 	pmm_detector_suspect(p->detector, node, clock_now());
-	hurry(p);
+	reschedule(p);
 	pthread_mutex_unlock(&p->lock);
 }
 
 int pmm_pulse_doubts(struct pmm_pulse *p, const uint8_t *node)
 {
-	int done;
+	int result;
 
 	pthread_mutex_lock(&p->lock);
-	done = pmm_detector_doubts(p->detector, node);
+	result = pmm_detector_doubts(p->detector, node);
 	pthread_mutex_unlock(&p->lock);
-	return done;
+	return result;
 }
 
 void pmm_pulse_heartbeat(struct pmm_pulse *p, const uint8_t *node)
 {
 	pthread_mutex_lock(&p->lock);
-	/* How long it has waited here is not known. It measures nothing, and is not echoed: its sender would take our
-	 * loop's delay for the way, and give us so much longer whenever we fall silent. */
+	/* Its queueing delay is unknown, so it is neither measured nor echoed: the sender would count our loop's delay as
+	 * round-trip time, and take that much longer to detect our failure. */
 	pmm_detector_heartbeat(p->detector, node, 0, 0, 0, clock_now());
 	pthread_mutex_unlock(&p->lock);
 }
@@ -659,33 +702,35 @@ uint32_t pmm_pulse_watched(struct pmm_pulse *p, struct pmm_watched *out, uint32_
 
 int pmm_pulse_add(struct pmm_pulse *p, const struct pmm_record *record, const uint8_t *source, int urgent)
 {
-	int done;
+	int result;
 
 	pthread_mutex_lock(&p->lock);
-	done = pmm_gossip_add(p->gossip, record, source, urgent, clock_now());
-	if (!done && record->size + PMM_WORDS_MAX + IDENTITY_MAX > p->payload_most)
-		done = -EMSGSIZE; /* it is noted, and passed over when the others go */
-	hurry(p);
+	p->has_urgent |= urgent;
+	result = pmm_gossip_add(p->gossip, record, source, urgent, clock_now());
+	if (!result && record->size + PMM_MESSAGE_MAX + IDENTITY_MAX > p->payload_max)
+		result = -EMSGSIZE; /* recorded, but skipped when sending */
+	reschedule(p);
 	pthread_mutex_unlock(&p->lock);
-	return done;
+	return result;
 }
 
 int pmm_pulse_own(struct pmm_pulse *p, const uint8_t *element, size_t size, int urgent, uint32_t members)
 {
-	int done = -EMSGSIZE;
+	int result = -EMSGSIZE;
 
 	pthread_mutex_lock(&p->lock);
-	if (size + PMM_WORDS_MAX + IDENTITY_MAX <= p->payload_most)
-		done = pmm_gossip_own(p->gossip, element, size, urgent, members, clock_now());
-	hurry(p);
+	p->has_urgent |= urgent;
+	if (size + PMM_MESSAGE_MAX + IDENTITY_MAX <= p->payload_max)
+		result = pmm_gossip_own(p->gossip, element, size, urgent, members, clock_now());
+	reschedule(p);
 	pthread_mutex_unlock(&p->lock);
-	return done;
+	return result;
 }
 
-void pmm_pulse_has(struct pmm_pulse *p, const uint8_t *node, uint64_t epoch, uint64_t version, const uint8_t *neighbour)
+void pmm_pulse_mark_known(struct pmm_pulse *p, const uint8_t *node, uint64_t epoch, uint64_t version, const uint8_t *neighbour)
 {
 	pthread_mutex_lock(&p->lock);
-	pmm_gossip_has(p->gossip, node, epoch, version, neighbour);
+	pmm_gossip_mark_known(p->gossip, node, epoch, version, neighbour);
 	pthread_mutex_unlock(&p->lock);
 }
 
@@ -698,92 +743,151 @@ void pmm_pulse_forget(struct pmm_pulse *p, const uint8_t *node)
 
 int pmm_pulse_send(struct pmm_pulse *p, const uint8_t *plain, size_t size, const struct pmm_endpoint *to)
 {
-	int done;
+	int result;
 
 	pthread_mutex_lock(&p->lock);
-	done = send_payload(p, plain, size, to);
+	result = send_payload(p, plain, size, to);
 	pthread_mutex_unlock(&p->lock);
-	return done;
+	return result;
 }
 
-/* What a link has to tell. A neighbour that was heard since is silent no longer. */
-static bool take_of_link(struct pmm_pulse *p, struct link *link, struct pmm_event *event)
+/* Take a link's pending event. Silence is dropped if the neighbour was heard since. A hash mismatch waits until the queue is
+ * empty: queued records may resolve it, and comparing tables would only add to the queue. */
+static bool take_link_event(struct pmm_pulse *p, struct link *link, struct pmm_event *event)
 {
-	if (link->says_silent) {
-		link->says_silent = false;
+	if (link->silent_pending) {
+		link->silent_pending = false;
 		if (pmm_detector_is_silent(p->detector, link->node)) {
-			event->what = PMM_SILENT;
+			event->kind = PMM_SILENT;
 			event->number = link->reason;
 			return true;
 		}
 	}
-	if (link->says_differs) {
-		link->says_differs = false;
-		event->what = PMM_DIFFERS;
+	if (link->differs_pending && !p->first) {
+		link->differs_pending = false;
+		event->kind = PMM_DIFFERS;
 		event->number = link->hash;
 		return true;
 	}
 	return false;
 }
 
-static int64_t take(struct pmm_pulse *p, struct pmm_event *event, uint8_t *out, size_t room)
+static struct unread *next_unread(struct pmm_pulse *p)
 {
 	struct unread *unread = p->first;
+
+	if (unread) {
+		p->first = unread->next;
+		if (!p->first)
+			p->last = &p->first;
+		p->unread--;
+		p->unread_bytes -= unread->size;
+	}
+	return unread;
+}
+
+/* The next payload that waits; its size, or -EAGAIN. */
+static int64_t take_unread(struct pmm_pulse *p, struct pmm_event *event, uint8_t *out, double now)
+{
+	struct unread *unread;
+
+	while ((unread = next_unread(p))) {
+		size_t size = unread->size, news;
+		struct link *link;
+
+		*event = unread->event;
+		memcpy(out, unread->payload, size);
+		if (!unread->is_news) {
+			free(unread);
+			return (int64_t)size;
+		}
+		link = link_to(p, event->node);
+		if (link && link->news != unread)
+			link = NULL; /* queued for an earlier epoch or link */
+		news = link ? pmm_gossip_news(p->gossip, event->node, out + size, PAYLOAD_MAX - size, now) : 0;
+		if (news) { /* there may be more: requeue at the tail */
+			unread->event.datagram = 0;
+			queue(p, unread);
+			return (int64_t)(size + news);
+		}
+		if (link)
+			link->news = NULL;
+		free(unread);
+	}
+	return -EAGAIN;
+}
+
+static int64_t take(struct pmm_pulse *p, struct pmm_event *event, uint8_t *out, size_t room, double now)
+{
 	uint64_t count;
-	int64_t size;
 	uint32_t i;
 
-	memset(event, 0, sizeof(*event));
-	for (i = 0; i < p->link_count; i++) {
-		if (take_of_link(p, &p->links[i], event)) {
-			memcpy(event->node, p->links[i].node, PMM_NODE_SIZE);
-			return 0;
-		}
-	}
-	if (!unread) {
-		if (p->rung && read(p->bell, &count, sizeof(count)) == sizeof(count))
-			p->rung = false;
-		return -EAGAIN;
-	}
-	if (unread->size > room)
+	if (room < PMM_DATAGRAM_MAX)
 		return -EMSGSIZE;
-	*event = unread->event;
-	size = (int64_t)unread->size;
-	memcpy(out, unread->payload, unread->size);
-	p->first = unread->next;
-	if (!p->first)
-		p->last = &p->first;
-	p->unread--;
-	p->unread_bytes -= unread->size;
-	free(unread);
-	return size;
+	for (;;) {
+		int64_t size;
+
+		memset(event, 0, sizeof(*event));
+		for (i = 0; i < p->link_count; i++) {
+			if (take_link_event(p, &p->links[i], event)) {
+				memcpy(event->node, p->links[i].node, PMM_NODE_SIZE);
+				return 0;
+			}
+		}
+		if (!p->first)
+			break;
+		size = take_unread(p, event, out, now);
+		if (size >= 0)
+			return size;
+	}
+	if (p->notified && read(p->event_fd, &count, sizeof(count)) == sizeof(count))
+		p->notified = false;
+	return -EAGAIN;
+}
+
+/* The loop polls again, so it has sent its acceptances: new links can start their heartbeats. */
+static void start_heartbeats(struct pmm_pulse *p, double now)
+{
+	bool any = false;
+	uint32_t i;
+
+	for (i = 0; i < p->link_count; i++) {
+		if (!p->links[i].is_new)
+			continue;
+		p->links[i].is_new = false;
+		pmm_detector_beat_at(p->detector, p->links[i].node, now);
+		any = true;
+	}
+	if (any)
+		reschedule(p);
 }
 
 int64_t pmm_pulse_take(struct pmm_pulse *p, struct pmm_event *event, uint8_t *out, size_t room)
 {
 	double now = clock_now();
 	bool was_silent;
-	int64_t done;
+	int64_t result;
 
 	pthread_mutex_lock(&p->lock);
 	p->ticked_at = now;
 	was_silent = !isinf(p->silent_since);
-	if (was_silent) { /* while we said nothing, nobody could know that we listen */
+	if (was_silent) { /* our own silence must not count against neighbours */
 		pmm_detector_forgive(p->detector, now - p->silent_since, now);
 		p->silent_since = INFINITY;
 	}
-	done = take(p, event, out, room);
-	if (was_silent)
-		hurry(p);
+	start_heartbeats(p, now);
+	result = take(p, event, out, room, now);
+	if (was_silent || result == -EAGAIN) /* the loop has caught up: gossip waits no longer */
+		reschedule(p);
 	pthread_mutex_unlock(&p->lock);
-	return done;
+	return result;
 }
 
 void pmm_pulse_count(struct pmm_pulse *p, struct pmm_pulse_counters *out)
 {
 	pthread_mutex_lock(&p->lock);
 	*out = p->counters;
-	out->known = pmm_gossip_known(p->gossip);
+	pmm_gossip_count(p->gossip, out);
 	pmm_detector_count(p->detector, clock_now(), out);
 	pthread_mutex_unlock(&p->lock);
 }

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0
- * What the files of the pulse share among themselves. */
+ * Internal declarations of the pulse. */
 #ifndef PMM_PULSE_INTERNAL_H
 #define PMM_PULSE_INTERNAL_H
 
@@ -21,7 +21,7 @@ enum {
 	PMM_DATAGRAM_MAX = 9216 /* as sealing.py has it */
 };
 
-/* Who waits for a lock gives its holder its priority: the pulse never waits for a thread that nobody lets run. */
+/* Priority inheritance keeps the pulse from waiting for a lock holder that is not scheduled. */
 static inline void pmm_lock_init(pthread_mutex_t *lock)
 {
 	pthread_mutexattr_t attributes;
@@ -32,34 +32,35 @@ static inline void pmm_lock_init(pthread_mutex_t *lock)
 	pthread_mutexattr_destroy(&attributes);
 }
 
-/* pmm_replay.c: what each sender has sent before (RFC 6479) */
+/* pmm_replay.c: anti-replay windows (RFC 6479) */
 struct pmm_windows;
-struct pmm_windows *pmm_windows_new(uint32_t most);
+struct pmm_windows *pmm_windows_new(uint32_t capacity);
 void pmm_windows_free(struct pmm_windows *w);
 int pmm_windows_refusal(struct pmm_windows *w, const uint8_t *boot, uint64_t counter); /* 0, PMM_REPLAYED or PMM_STALE */
 int pmm_windows_add(struct pmm_windows *w, const uint8_t *boot, uint64_t counter);
 uint64_t pmm_windows_forgotten(const struct pmm_windows *w);
 
 /* pmm_detector.c, beyond what the suite calls */
-bool pmm_detector_is_silent(struct pmm_detector *d, const uint8_t *node);                      /* said, and not heard since */
-int pmm_detector_doubts(struct pmm_detector *d, const uint8_t *node);                          /* as pmm_pulse_doubts */
-bool pmm_detector_place(struct pmm_detector *d, const uint8_t *node, struct pmm_endpoint *at); /* where a neighbour is */
-uint64_t pmm_gossip_known(const struct pmm_gossip *g);
+bool pmm_detector_is_silent(struct pmm_detector *d, const uint8_t *node);          /* reported, not heard since */
+void pmm_detector_beat_at(struct pmm_detector *d, const uint8_t *node, double at); /* its next heartbeat */
+int pmm_detector_doubts(struct pmm_detector *d, const uint8_t *node);              /* as pmm_pulse_doubts */
+bool pmm_detector_endpoint(struct pmm_detector *d, const uint8_t *node, struct pmm_endpoint *at); /* of a neighbour */
+void pmm_gossip_count(const struct pmm_gossip *g, struct pmm_pulse_counters *out);                /* adds to `unread` */
 void pmm_detector_count(const struct pmm_detector *d, double now, struct pmm_pulse_counters *out);
 
-/* pmm_words.c: the few messages that the pulse reads and writes itself; codec.py knows them all */
-struct pmm_words {
-	const uint8_t *identity; /* NULL when it does not say who speaks */
+/* pmm_message.c: the few messages that the pulse reads and writes itself; codec.py handles all */
+struct pmm_message {
+	const uint8_t *identity; /* NULL if the payload has none */
 	size_t identity_size;
 	struct pmm_endpoint from;
-	uint8_t what; /* the type of the only message; 0 for others, or several */
+	uint8_t kind; /* the type of the only message; 0 for others, or several */
 	uint64_t number;
 	uint16_t echo, held;
 	uint32_t hash;
 	const uint8_t *target;
 };
 
-enum { PMM_PROBE_REPLY = 3, PMM_WORDS_MAX = 48 };
+enum { PMM_PROBE_REPLY = 3, PMM_MESSAGE_MAX = 48 };
 
 /* The records of a message [32, [[id, epoch, version, body], ...]], one by one. */
 struct pmm_elements {
@@ -69,10 +70,10 @@ struct pmm_elements {
 	size_t size;
 };
 
-bool pmm_elements_begin(struct pmm_elements *e, const uint8_t *message, size_t size); /* whether it is that and nothing else */
+bool pmm_elements_begin(struct pmm_elements *e, const uint8_t *message, size_t size); /* false for any other message */
 bool pmm_elements_next(struct pmm_elements *e, uint64_t *epoch, uint64_t *version);
 
-void pmm_words_read(const uint8_t *payload, size_t size, struct pmm_words *words);
-size_t pmm_words_write(const struct pmm_said *said, uint32_t hash, uint8_t *out); /* at most PMM_WORDS_MAX bytes */
+void pmm_message_read(const uint8_t *payload, size_t size, struct pmm_message *message);
+size_t pmm_message_write(const struct pmm_output *output, uint32_t hash, uint8_t *out); /* at most PMM_MESSAGE_MAX bytes */
 
 #endif

@@ -1,12 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0
- * Sliding windows of counters, one a sender, in a bounded number: replay.py again. Beyond the bound that of the sender not
- * heard for longest goes. */
+ * Anti-replay windows, one per sender: a port of replay.py. At capacity, the least recently heard sender is evicted. */
 #include "pmm_pulse_internal.h"
 
-enum { SPAN = 1024, SHELVES = 4096 };
+enum { SPAN = 1024, BUCKETS = 4096 };
 
 struct window {
-	struct window *next; /* on its shelf */
+	struct window *next; /* in its bucket */
 	struct window *newer, *older;
 	uint64_t highest;
 	uint64_t seen[SPAN / 64]; /* bit `counter % SPAN` of those not further than SPAN behind the highest */
@@ -14,18 +13,18 @@ struct window {
 };
 
 struct pmm_windows {
-	struct window *shelves[SHELVES];
+	struct window *buckets[BUCKETS];
 	struct window *newest, *oldest;
-	uint32_t count, most;
+	uint32_t count, capacity;
 	uint64_t forgotten;
 };
 
-struct pmm_windows *pmm_windows_new(uint32_t most)
+struct pmm_windows *pmm_windows_new(uint32_t capacity)
 {
 	struct pmm_windows *w = calloc(1, sizeof(*w));
 
 	if (w)
-		w->most = most;
+		w->capacity = capacity;
 	return w;
 }
 
@@ -42,14 +41,14 @@ void pmm_windows_free(struct pmm_windows *w)
 	free(w);
 }
 
-static struct window **shelf(struct pmm_windows *w, const uint8_t *boot)
+static struct window **bucket(struct pmm_windows *w, const uint8_t *boot)
 {
-	return &w->shelves[(boot[0] << 8 | boot[1]) % SHELVES]; /* a boot is random */
+	return &w->buckets[(boot[0] << 8 | boot[1]) % BUCKETS]; /* a boot is random */
 }
 
 static struct window *find(struct pmm_windows *w, const uint8_t *boot)
 {
-	struct window *window = *shelf(w, boot);
+	struct window *window = *bucket(w, boot);
 
 	while (window && memcmp(window->boot, boot, PMM_BOOT_SIZE))
 		window = window->next;
@@ -72,7 +71,7 @@ static void attach(struct pmm_windows *w, struct window *window)
 
 static void forget_oldest(struct pmm_windows *w)
 {
-	struct window *window = w->oldest, **at = shelf(w, window->boot);
+	struct window *window = w->oldest, **at = bucket(w, window->boot);
 
 	while (*at != window)
 		at = &(*at)->next;
@@ -106,8 +105,8 @@ int pmm_windows_add(struct pmm_windows *w, const uint8_t *boot, uint64_t counter
 		if (!window)
 			return -ENOMEM;
 		memcpy(window->boot, boot, PMM_BOOT_SIZE);
-		window->next = *shelf(w, boot);
-		*shelf(w, boot) = window;
+		window->next = *bucket(w, boot);
+		*bucket(w, boot) = window;
 		window->highest = counter;
 		w->count++;
 	}
@@ -121,7 +120,7 @@ int pmm_windows_add(struct pmm_windows *w, const uint8_t *boot, uint64_t counter
 	if (counter > window->highest)
 		window->highest = counter;
 	window->seen[counter % SPAN / 64] |= 1ull << counter % 64;
-	if (w->count > w->most) /* last, for where none may be kept this is the one that goes */
+	if (w->count > w->capacity) /* last: with a capacity of 0, the new window itself is evicted */
 		forget_oldest(w);
 	return 0;
 }

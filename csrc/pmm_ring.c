@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0
- * Sealing and opening datagrams: sealing.py again, with the same cipher by the same library (libcrypto). The layouts are in
+ * Sealing and opening datagrams: a port of sealing.py, with the same cipher and library (libcrypto). The layouts are in
  * docs/internals/wire.md.
  *
  * Nonces (NIST SP 800-38D section 8.2.1, the deterministic construction): keys are derived for each process from the 12 random
@@ -17,7 +17,7 @@ enum {
 	TAG = 16,
 	KEYS_MAX = 16,
 	CLUSTER_MAX = 64,
-	CIPHERS_MAX = 64 /* subkeys kept ready, of those heard last */
+	CIPHERS_MAX = 64 /* LRU cache of subkeys */
 };
 
 static const uint64_t COUNTER_MAX = 1ull << 48;
@@ -219,7 +219,7 @@ static struct cipher *find_cipher(struct pmm_ring *ring, const struct pmm_key *k
 	return NULL;
 }
 
-/* Keep a new one in the place of that not used for longest. */
+/* Cache a cipher, evicting the least recently used. */
 static struct cipher *keep_cipher(struct pmm_ring *ring, const struct cipher *fresh)
 {
 	struct cipher *oldest = &ring->ciphers[0];
@@ -252,7 +252,7 @@ static int refusal(struct pmm_ring *ring, const uint8_t *boot, uint64_t counter)
 	return pmm_windows_refusal(ring->windows, boot, counter);
 }
 
-/* The size of the payload, or why not, negated. */
+/* Returns the size of the payload, or a negated pmm_refusal. */
 static int64_t open_sealed(struct pmm_ring *ring, const uint8_t *sealed, size_t size, uint8_t *out, struct pmm_opened *opened)
 {
 	const struct pmm_key *key = ring->keys, *end = ring->keys + ring->key_count;
@@ -280,7 +280,7 @@ static int64_t open_sealed(struct pmm_ring *ring, const uint8_t *sealed, size_t 
 			EVP_CIPHER_CTX_free(fresh.context);
 		return -PMM_FORGED;
 	}
-	if (!cipher) /* only now: nobody without the key takes a place */
+	if (!cipher) /* only after authentication, so that forgeries cannot evict entries */
 		cipher = keep_cipher(ring, &fresh);
 	cipher->used = ++ring->uses;
 	return (int64_t)size;
@@ -307,28 +307,28 @@ static int64_t open_plain(struct pmm_ring *ring, const uint8_t *sealed, size_t s
 int64_t pmm_ring_open(struct pmm_ring *ring, const uint8_t *sealed, size_t size, uint8_t *out, size_t room,
 		      struct pmm_opened *opened)
 {
-	size_t least = ring->sealed ? SEALED_HEADER + TAG : PLAIN_HEADER;
+	size_t overhead = ring->sealed ? SEALED_HEADER + TAG : PLAIN_HEADER;
 	int64_t done;
 
-	if (size >= least && size <= PMM_DATAGRAM_MAX && room < size - least)
-		return -PMM_SIZE; /* the caller's fault, and counted as nobody's */
+	if (size >= overhead && size <= PMM_DATAGRAM_MAX && room < size - overhead)
+		return -PMM_SIZE; /* the caller's error, so not counted */
 	pthread_mutex_lock(&ring->lock);
-	if (size < least || size > PMM_DATAGRAM_MAX)
+	if (size < overhead || size > PMM_DATAGRAM_MAX)
 		done = -PMM_SIZE;
 	else
 		done = ring->sealed ? open_sealed(ring, sealed, size, out, opened)
 				    : open_plain(ring, sealed, size, out, opened);
 	if (done >= 0 && pmm_windows_add(ring->windows, opened->boot, opened->counter))
-		done = -PMM_REPLAYED; /* without memory for a window it could come again */
+		done = -PMM_REPLAYED; /* without a window, a replay would go undetected */
 	ring->counters[done < 0 ? -done : PMM_OPENED]++;
 	pthread_mutex_unlock(&ring->lock);
 	return done;
 }
 
-void pmm_ring_counters(struct pmm_ring *ring, uint64_t *eleven)
+void pmm_ring_counters(struct pmm_ring *ring, uint64_t *counters)
 {
 	pthread_mutex_lock(&ring->lock);
-	memcpy(eleven, ring->counters, sizeof(ring->counters));
-	eleven[PMM_FORGOTTEN] = pmm_windows_forgotten(ring->windows);
+	memcpy(counters, ring->counters, sizeof(ring->counters));
+	counters[PMM_FORGOTTEN] = pmm_windows_forgotten(ring->windows);
 	pthread_mutex_unlock(&ring->lock);
 }

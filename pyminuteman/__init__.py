@@ -5,23 +5,23 @@
     with IPVSTable(scope=Scope.networks("11.0.0.0/8")) as table:
         table.converge({Service.tcp("11.0.0.1", 80): [Destination("10.0.0.5", 8080)]})
 
-The names of daily use are here. For programs there are, each useful without those below it:
+The most common names are exported here. Each layer can be used without those listed after it:
 
-- :mod:`pyminuteman.ipvs`: the kernel's IPVS table, from what is desired to what is.
-- :mod:`pyminuteman.membership`: who of a cluster is alive; :mod:`pyminuteman.kv`: what its nodes share.
-- :mod:`pyminuteman.vips.model`, :mod:`pyminuteman.sources.options`: VIPs, and where they come from.
-- :mod:`pyminuteman.health.monitor`, :mod:`pyminuteman.host.setup`: which backends work, and what a host needs.
-- :mod:`pyminuteman.api.client`: questions to a daemon.
-- :mod:`pyminuteman.testing.fake_kernel`: a table without a kernel, for your own tests.
+- :mod:`pyminuteman.ipvs`: reads the kernel's IPVS table and converges it to a desired state.
+- :mod:`pyminuteman.membership`: cluster membership; :mod:`pyminuteman.kv`: a replicated key-value store.
+- :mod:`pyminuteman.vips.model`, :mod:`pyminuteman.sources.options`: VIPs and their sources.
+- :mod:`pyminuteman.health.monitor`, :mod:`pyminuteman.host.setup`: health checks and host setup.
+- :mod:`pyminuteman.api.client`: a client of the daemon's API.
+- :mod:`pyminuteman.testing.fake_kernel`: an in-memory table for your own tests.
 
-``docs/reference/library.md`` lists all names that keep their meaning. Whatever else is in the package may change between releases.
+``docs/reference/library.md`` lists the stable names. Everything else may change between releases.
 """
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from pyminuteman.lazy import face
+from pyminuteman.lazy import lazy_exports
 
 __version__ = "0.1.0"  # and in pyproject.toml
 
@@ -41,7 +41,7 @@ if TYPE_CHECKING:
     from pyminuteman.ipvs import TunnelFlags as TunnelFlags
     from pyminuteman.ipvs import TunnelType as TunnelType
 else:
-    __getattr__, __dir__, __all__ = face(
+    __getattr__, __dir__, __all__ = lazy_exports(
         __name__,
         {
             "errors": "ConfigurationError MinutemanError",

@@ -1,7 +1,7 @@
 """IP addresses, endpoints and node ids: parse, print, order.
 
-Pure. Objects of :mod:`ipaddress` are taken wherever a text is. Texts are read by ``inet_pton``, which touches no socket and is eight
-times faster: a table of 100,000 destinations feels that.
+Pure. :mod:`ipaddress` objects are accepted wherever a string is. Strings are parsed by ``inet_pton``, which opens no socket and
+is eight times faster: that matters with 100,000 destinations.
 """
 
 from __future__ import annotations
@@ -12,14 +12,11 @@ from socket import AF_INET, AF_INET6, inet_ntop, inet_pton
 from typing import Final, NamedTuple, Self, TypeAlias
 
 IPV4: Final = int(AF_INET)
-"""Address family number of IPv4, as Linux counts (``AF_INET``, 2)."""
 IPV6: Final = int(AF_INET6)
-"""Address family number of IPv6, as Linux counts (``AF_INET6``, 10)."""
 
 Address: TypeAlias = str | IPv4Address | IPv6Address
-"""An IP address as it may be given."""
 Network: TypeAlias = str | IPv4Network | IPv6Network | IPv4Address | IPv6Address
-"""A network as it may be given; an address is the network of that one address."""
+"""A network; a bare address is a single-address network."""
 
 _PORT_MAX: Final = 65535
 _PACKED_ENDPOINT_SIZES: Final = (6, 18)
@@ -29,7 +26,7 @@ def parse_address(text: Address) -> tuple[int, bytes]:
     """Return the family (:data:`IPV4` or :data:`IPV6`) and the 4 or 16 bytes of an address.
 
     Raises:
-        ValueError: ``text`` is no IP address (names, scope ids and short forms such as ``10.1`` are none).
+        ValueError: Not an IP address. Names, scope ids and short forms such as ``10.1`` are rejected.
     """
     if not isinstance(text, str):
         text = _text_of(text, "an IP address", IPv4Address, IPv6Address)
@@ -42,19 +39,18 @@ def parse_address(text: Address) -> tuple[int, bytes]:
 
 
 def _text_of(value: object, what: str, *kinds: type) -> str:
-    """The text of an object of :mod:`ipaddress`."""
     if not isinstance(value, kinds):
         names = ", ".join(kind.__name__ for kind in kinds)
         msg = f"{value!r:.80} is not {what}: expected a text, or one of {names}"
-        raise ValueError(msg)  # noqa: TRY004 - as for a text that is none
+        raise ValueError(msg)  # noqa: TRY004 - same error as for an invalid string
     return str(value)
 
 
 def canonical_address(address: Address) -> str:
-    """The one text of an address, IPv6 in the short form of RFC 5952.
+    """Return the canonical form of an address (RFC 5952 for IPv6).
 
     Raises:
-        ValueError: It is no IP address.
+        ValueError: Not an IP address.
     """
     return format_address(parse_address(address)[1])
 
@@ -73,7 +69,7 @@ def parse_endpoint(text: str) -> tuple[str, int | None]:
     """Split ``10.0.0.1:80``, ``[fd00::1]:80``, or either without the port (then None).
 
     Raises:
-        ValueError: The address or the port is none, or an IPv6 address with a port has no brackets.
+        ValueError: The address or port is invalid, or an IPv6 address with a port lacks brackets.
     """
     address, port = text, ""
     if text.startswith("["):
@@ -107,8 +103,7 @@ def parse_network(text: Network) -> tuple[int, int, int]:
     An address without ``/`` is the network of that one address.
 
     Raises:
-        ValueError: Not a network, or bits are set beyond the prefix (``10.0.0.1/8``: a typing error more often
-            than not).
+        ValueError: Not a network, or host bits are set (``10.0.0.1/8`` is usually a typo).
     """
     if not isinstance(text, str):
         text = _text_of(text, "a network", IPv4Network, IPv6Network, IPv4Address, IPv6Address)
@@ -135,8 +130,7 @@ class Endpoint(_Endpoint):
     """An IP address in its canonical text, and a UDP or TCP port (0 to 65535).
 
     Raises:
-        ValueError: The port is none, or the address is neither a text nor an object of :mod:`ipaddress`. Whether a text is an address
-            is not looked at: :meth:`parse` does that.
+        ValueError: The port is invalid, or the address has the wrong type. Only :meth:`parse` validates address strings.
     """
 
     __slots__ = ()
@@ -185,11 +179,11 @@ class Endpoint(_Endpoint):
 
 _LABEL: Final = "[a-z0-9_][a-z0-9_-]{0,62}"
 _NAME: Final = re.compile(rf"(?=.{{1,253}}:)((?:{_LABEL}\.)*(?=[0-9_-]*[a-z]){_LABEL})\.?:([0-9]{{1,5}})", re.ASCII)
-"""The last label has a letter (RFC 1123, section 2.1): 11.0.0.256 is a typing error, and no name."""
+"""The last label must contain a letter (RFC 1123, section 2.1): 11.0.0.256 is a typo, not a name."""
 
 
 class HostPort(NamedTuple):
-    """A DNS name, to be looked up by who uses it, and a port."""
+    """An unresolved DNS name and a port."""
 
     host: str
     port: int
@@ -199,21 +193,21 @@ class HostPort(NamedTuple):
         """Read ``gossip.example:61420``; without a port, ``default_port`` is taken.
 
         Raises:
-            ValueError: It is none.
+            ValueError: Not NAME:PORT.
         """
         whole = text if ":" in text or default_port is None else f"{text}:{default_port}"
-        found = _NAME.fullmatch(whole.lower())
-        if found is None or not 0 < int(found[2]) <= _PORT_MAX:  # to port 0 nothing can be sent
+        match = _NAME.fullmatch(whole.lower())
+        if match is None or not 0 < int(match[2]) <= _PORT_MAX:  # nothing can be sent to port 0
             msg = f"{text!r} is not NAME:PORT"
             raise ValueError(msg)
-        return cls(found[1], int(found[2]))
+        return cls(match[1], int(match[2]))
 
     def __str__(self) -> str:
         return f"{self.host}:{self.port}"
 
 
 Contact: TypeAlias = Endpoint | HostPort
-"""Where somebody is said to be."""
+"""A peer's address or DNS name, with its port."""
 
 
 def parse_contact(text: str, *, default_port: int) -> Contact:
@@ -229,7 +223,7 @@ def parse_contact(text: str, *, default_port: int) -> Contact:
 
 
 class NodeId(bytes):
-    """Who a node is, for as long as its state lives: 16 random bytes. Ordered, and printed in hexadecimal.
+    """A node's identity for the lifetime of its state: 16 random bytes. Ordered, and printed in hexadecimal.
 
     A subclass of bytes, because tables of thousands of nodes are keyed by it.
     """
@@ -239,11 +233,7 @@ class NodeId(bytes):
     SIZE: Final = 16
 
     def __new__(cls, value: bytes) -> Self:
-        """Take 16 bytes.
-
-        Raises:
-            ValueError: Another number of them.
-        """
+        """Raise ValueError unless ``value`` has 16 bytes."""
         if len(value) != cls.SIZE:
             msg = f"a node id has {cls.SIZE} bytes, not {len(value)}"
             raise ValueError(msg)
@@ -251,11 +241,7 @@ class NodeId(bytes):
 
     @classmethod
     def parse(cls, text: str) -> Self:
-        """Read 32 hexadecimal digits.
-
-        Raises:
-            ValueError: Something else.
-        """
+        """Parse 32 hexadecimal digits, or raise ValueError."""
         try:
             return cls(bytes.fromhex(text))
         except ValueError:

@@ -1,8 +1,8 @@
-"""Capabilities: what a thread may do, taking rights away from it, and work in a thread of its own for that.
+"""Linux capabilities: read them, drop them, and confine such changes to a temporary thread.
 
-The kernel keeps these sets for each thread (capabilities(7)), and :func:`os.fork` hands on those of the thread that calls it. So a program
-is started with other rights than ours from a thread that was made for it (:func:`in_own_thread`) and changed its own: nothing runs between
-fork and exec, and no other thread sees any of it.
+Capability sets are per thread (capabilities(7)), and a child inherits those of the thread that forked. So to start a program
+with other privileges, a temporary thread (:func:`in_own_thread`) changes its own sets and spawns it. No code runs between fork
+and exec, and other threads are unaffected.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from errno import EAGAIN
 from pathlib import Path
 from typing import Final, Self, TypeVar
 
-from pyminuteman.libc import error_of, libc
+from pyminuteman.libc import errno_error, libc
 
 T = TypeVar("T")
 
@@ -36,7 +36,7 @@ _LOW: Final = 0xFFFF_FFFF
 
 
 class Capability(IntEnum):
-    """Those that this program has a use for, by their number in linux/capability.h."""
+    """The capabilities this package uses, numbered as in linux/capability.h."""
 
     SETPCAP = 8
     NET_BIND_SERVICE = 10
@@ -50,7 +50,7 @@ class Capability(IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class Privileges:
-    """What a thread may do, as its kernel says it. The sets are bit masks: bit 12 is CAP_NET_ADMIN."""
+    """A thread's credentials and capability sets. The sets are bit masks: bit 12 is CAP_NET_ADMIN."""
 
     uid: int
     gid: int
@@ -63,7 +63,7 @@ class Privileges:
 
     @classmethod
     def now(cls) -> Self:
-        """Those of the calling thread."""
+        """Read the calling thread's privileges."""
         lines = Path("/proc/thread-self/status").read_text(encoding="ascii", errors="replace").splitlines()
         fields = {name: value.split() for name, _, value in (line.partition(":") for line in lines)}
 
@@ -82,7 +82,7 @@ class Privileges:
         )
 
     def may(self, capability: Capability) -> bool:
-        """Whether it has the right now."""
+        """Whether the capability is in the effective set."""
         return bool(self.effective & 1 << capability)
 
 
@@ -95,76 +95,76 @@ def numbers(mask: int) -> Iterator[int]:
 
 
 def set_capabilities(effective: int, permitted: int, inheritable: int) -> None:
-    """The three sets; what is no longer permitted or inheritable is no longer ambient either."""
+    """Call capset(2). A capability that is no longer permitted or inheritable also leaves the ambient set."""
     sets = (effective, permitted, inheritable)
-    words = _WORDS.pack(*(one & _LOW for one in sets), *(one >> 32 for one in sets))
-    _done(libc().capset(_HEADER.pack(_VERSION, 0), words), "set capabilities")
+    words = _WORDS.pack(*(mask & _LOW for mask in sets), *(mask >> 32 for mask in sets))
+    _check_result(libc().capset(_HEADER.pack(_VERSION, 0), words), "set capabilities")
 
 
 def set_ambient(before: int, wanted: int) -> None:
-    """Have ``wanted`` in the ambient set, which is what programs get that are started by other users than root."""
+    """Change the ambient set, which programs started by a non-root user inherit."""
     for number in numbers(before ^ wanted):
         how = _PR_CAP_AMBIENT_RAISE if wanted >> number & 1 else _PR_CAP_AMBIENT_LOWER
         _prctl("set an ambient capability", _PR_CAP_AMBIENT, how, number)
 
 
-def take_from_bounding(surplus: int) -> None:
-    """Take these out of the bounding set; takes CAP_SETPCAP."""
+def drop_from_bounding(surplus: int) -> None:
+    """Drop capabilities from the bounding set; needs CAP_SETPCAP."""
     for number in numbers(surplus):
         _prctl("take a capability out of the bounding set", _PR_CAPBSET_DROP, number)
 
 
 def keep_capabilities(*, keep: bool) -> None:
-    """Whether the permitted ones stay when root becomes somebody else."""
+    """Set whether the permitted set survives a switch from root to another user."""
     _prctl("keep capabilities" if keep else "keep no capabilities", _PR_SET_KEEPCAPS, int(keep))
 
 
-def gain_nothing() -> None:
-    """Set ``no_new_privs``: no program gets a right that this thread has not, whoever owns its file. For good, also for what it starts."""
+def set_no_new_privs() -> None:
+    """Stop exec from granting privileges, even for setuid files. Irreversible, and inherited by children."""
     _prctl("set no_new_privs", _PR_SET_NO_NEW_PRIVS, 1)
 
 
 def add_ambient(wanted: Iterable[Capability]) -> None:
-    """Have programs that this thread starts keep these capabilities, as far as we have them.
+    """Pass these capabilities, if permitted, to programs that this thread starts.
 
-    Root's programs have all of root's anyway; then this changes nothing that matters.
+    For root this makes no difference: its programs get all of its capabilities anyway.
     """
     now = Privileges.now()
-    ours = sum(1 << one for one in set(wanted)) & now.permitted
+    ours = sum(1 << capability for capability in set(wanted)) & now.permitted
     if ours & ~now.inheritable:
         set_capabilities(now.effective, now.permitted, now.inheritable | ours)
     set_ambient(now.ambient, now.ambient | ours)
 
 
-def give_up_all() -> None:
-    """Leave this thread, and what it starts, without any capability.
+def drop_all_capabilities() -> None:
+    """Drop every capability of this thread and of the programs it starts.
 
-    The bounding set may stay as it is: with ``no_new_privs``, a program gets none that its starter was not permitted, not even root's.
-    What is so already is not asked for, as a filter of system calls may forbid it.
+    The bounding set can stay: with ``no_new_privs`` not even root's children exceed their parent's permitted set. Redundant
+    calls are skipped, because a seccomp filter may forbid them.
     """
     now = Privileges.now()
     if now.effective or now.permitted or now.inheritable:
         set_capabilities(0, 0, 0)
     if not now.no_new_privs:
-        gain_nothing()
+        set_no_new_privs()
 
 
 def in_own_thread(work: Callable[[], T]) -> T:
-    """What ``work`` returns, or raises, in a thread that is made for it: what it changes of itself (namespace, rights) ends with it.
+    """Run ``work`` in a new thread and wait for it, so that changes to namespaces or privileges end with that thread.
 
     Raises:
-        OSError: Of its own, EAGAIN: there can be no more threads.
+        OSError: EAGAIN if no thread can be started. Exceptions from ``work`` are re-raised.
     """
     results: list[T] = []
     errors: list[BaseException] = []
 
-    def go() -> None:
+    def run() -> None:
         try:
             results.append(work())
         except BaseException as error:  # noqa: BLE001 - raised again in the thread that waits
             errors.append(error)
 
-    thread = threading.Thread(target=go, name="errand", daemon=True)
+    thread = threading.Thread(target=run, name="errand", daemon=True)
     try:
         thread.start()
     except RuntimeError as error:
@@ -177,9 +177,9 @@ def in_own_thread(work: Callable[[], T]) -> T:
 
 def _prctl(what: str, option: int, *arguments: int) -> None:
     words = [ctypes.c_ulong(word) for word in (*arguments, 0, 0, 0, 0)[:4]]
-    _done(libc().prctl(ctypes.c_int(option), *words), what)
+    _check_result(libc().prctl(ctypes.c_int(option), *words), what)
 
 
-def _done(result: int, what: str) -> None:
+def _check_result(result: int, what: str) -> None:
     if result != 0:
-        raise error_of(f"the kernel refuses to {what}")
+        raise errno_error(f"the kernel refuses to {what}")

@@ -1,8 +1,7 @@
 """An HTTP client, with limits on time, size and redirects.
 
-TLS is verified unless told otherwise in so many words; redirects are not followed but handed to the caller, for a leader that has moved
-is news to the source; every wait has a deadline, and every body a limit. What goes wrong is one error, :class:`HttpError`, whose text
-says what and where, and never a secret: neither tokens nor the password of a URL.
+TLS is verified by default. Redirects go to the caller, because a source needs to know that the leader has moved. Every failure
+is an :class:`HttpError`, whose message never contains a token or the password of a URL.
 
 Works on trio and on asyncio. Needs httpx2, from the extras ``client``, ``etcd`` and ``sources``.
 """
@@ -33,7 +32,7 @@ BODY_MAX_BYTES: Final = 256 << 20
 _ERROR_TEXT_MAX: Final = 200
 _REFUSAL_MAX_BYTES: Final = 1 << 16
 _TOKEN_MAX_BYTES: Final = 16384
-"""Larger ones than any server takes in a header."""
+"""More than any server accepts in a header."""
 _RETRY_DIGITS_MAX: Final = 9
 _KEEPALIVE: Final = (
     (socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1),
@@ -41,17 +40,17 @@ _KEEPALIVE: Final = (
     (socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, 5),
     (socket.IPPROTO_TCP, socket.TCP_KEEPCNT, 3),
 )
-"""A stream of events is quiet while nothing happens: the kernel finds out within half a minute that the other host is gone."""
+"""Event streams can be idle for long; TCP keepalive detects a dead peer within 30 seconds."""
 
 
 class HttpError(MinutemanError):
-    """A server did not answer as it should. Nothing was changed here; whether the server took it in is not known.
+    """A request failed. The server may or may not have processed it.
 
     Attributes:
         status: The HTTP status, or None when there was no answer.
         location: Where a redirect leads to; empty without one.
-        retry_after_seconds: What the server asks for, or None.
-        body: The beginning of what came with the status (64 KiB), for APIs that say in it what is wrong. Not for the log.
+        retry_after_seconds: The server's ``Retry-After``, or None.
+        body: The response body (up to 64 KiB), for APIs that put error details there. Do not log it.
     """
 
     def __init__(
@@ -72,16 +71,16 @@ class HttpError(MinutemanError):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class HttpOptions:
-    """How to reach a server.
+    """Connection options: TLS, authentication and timeout.
 
     Attributes:
         ca_file: Certificates of the authorities to trust instead of the system's.
         certificate_file: Our certificate in PEM, for servers that ask for one.
         key_file: Its key; None when it is in the same file.
-        insecure: Do not verify who the server is. For tests, and for those who know.
+        insecure: Do not verify the server's certificate. Meant for tests.
         token_file: Read at each request, so that it can be renewed; sent as ``Authorization: <token_scheme> <token>``.
-        token_scheme: ``Bearer`` unless the server has its own way (None). Mesos takes ``token=``, which is joined without a space; an
-            empty one is left out.
+        token_scheme: None for the default, usually ``Bearer``. Mesos uses ``token=``, which is joined without a space. An empty
+            scheme sends the bare token.
         headers: Sent with every request.
         timeout_seconds: For each wait: to connect, for the answer to begin, for its next bytes.
         unix_socket: Connect to this socket instead; the URL's host is then only a name.
@@ -97,7 +96,7 @@ class HttpOptions:
     timeout_seconds: float = 10.0
     unix_socket: Path | None = None
 
-    if TYPE_CHECKING:  # what the fields are made of
+    if TYPE_CHECKING:  # the constructor also accepts strings as paths
 
         def __init__(
             self,
@@ -119,36 +118,36 @@ class HttpOptions:
                 object.__setattr__(self, name, Path(path))
 
     def ssl_context(self) -> ssl.SSLContext:
-        """The TLS side of it.
+        """Build the TLS context.
 
         Raises:
-            ConfigurationError: A file cannot be read, or is no certificate or key.
+            ConfigurationError: A certificate or key file is unreadable or invalid.
         """
         try:
             cafile = None if self.ca_file is None else str(self.ca_file)
             context = ssl.create_default_context(cafile=cafile)
         except (OSError, ssl.SSLError) as error:
-            raise ConfigurationError(self.ca_file, "TLS", f"no certificates to trust can be read: {_said(error)}") from None
+            raise ConfigurationError(self.ca_file, "TLS", f"cannot load the CA certificates: {_strerror(error)}") from None
         if self.insecure:
             context.check_hostname = False
             context.verify_mode = ssl.CERT_NONE
         if self.certificate_file is not None:
             try:
-                # A password, though there is none: OpenSSL would ask for it on the terminal, and wait.
+                # Without an explicit password OpenSSL would prompt on the terminal and block.
                 context.load_cert_chain(self.certificate_file, self.key_file, password=b"")
             except (OSError, ssl.SSLError) as error:
                 at = f"{self.certificate_file}" + (f" and {self.key_file}" if self.key_file else "")
-                said = f"no certificate with its key, which has no password, can be read: {_said(error)}"
-                raise ConfigurationError(at, "TLS", said) from None
+                reason = f"cannot load the certificate and its key (which must have no password): {_strerror(error)}"
+                raise ConfigurationError(at, "TLS", reason) from None
         return context
 
 
-def _said(error: OSError) -> str:
+def _strerror(error: OSError) -> str:
     return error.strerror or str(error)
 
 
 def without_secrets(url: str) -> str:
-    """The URL without user, password, query and fragment, which may hold tokens; and with nothing that cannot be printed."""
+    """Strip user, password, query and fragment, which may hold tokens, and mask unprintable characters."""
     try:
         parts = urlsplit(url)
         host, number = parts.hostname or "", parts.port
@@ -163,7 +162,7 @@ def _printable(text: str) -> str:
 
 
 class HttpResponse:
-    """An answer whose body is still to come."""
+    """A response whose body has not been read yet."""
 
     def __init__(self, response: httpx2.Response, url: str, secrets: tuple[str, ...] = ()) -> None:
         self._response = response
@@ -173,19 +172,19 @@ class HttpResponse:
 
     @property
     def status(self) -> int:
-        """Below 300: the others are raised."""
+        """Always 2xx: other statuses raise HttpError."""
         return self._response.status_code
 
     @property
     def headers(self) -> Mapping[str, str]:
-        """Names in any case."""
+        """The headers; names are case-insensitive."""
         return self._response.headers
 
     def chunks(self) -> Self:
-        """The body as it arrives; it is for the caller to bound. A second call goes on where the first one stopped.
+        """Iterate over the body; the caller must limit its size. A second call resumes where the first stopped.
 
         Raises:
-            HttpError: It breaks off, or nothing comes for as long as the timeout.
+            HttpError: The connection broke or timed out.
         """
         return self
 
@@ -199,10 +198,10 @@ class HttpResponse:
             raise HttpError(f"{self._url}: {_reason(error)}") from None
 
     async def aclose(self) -> None:
-        """Read no more; :meth:`HttpClient.stream` does this at its end.
+        """Close the response; :meth:`HttpClient.stream` does this on exit.
 
-        httpx2 reads through a chain of generators, and one of them does not close the next (httpx2 2.16): it would be left to the
-        garbage collector, and trio warns of that. So they are run on, without waiting for anything, which ends them all.
+        One generator in httpx2 2.16's chain does not close the next, and trio warns when that is garbage-collected. Iterating
+        in a cancelled scope finishes them all without blocking.
         """
         with anyio.CancelScope(shield=True) as scope, suppress(httpx2.HTTPError, httpx2.StreamError):
             scope.cancel()
@@ -210,36 +209,36 @@ class HttpResponse:
                 pass
         await self._response.aclose()
 
-    async def read(self, most: int = BODY_MAX_BYTES) -> bytes:
-        """The whole body.
+    async def read(self, max_bytes: int = BODY_MAX_BYTES) -> bytes:
+        """Read the whole body.
 
         Raises:
-            HttpError: It breaks off, or has more than ``most`` bytes.
+            HttpError: The connection broke, or the body exceeds ``max_bytes`` bytes.
         """
-        found = bytearray()
+        body = bytearray()
         async for chunk in self.chunks():
-            found += chunk
-            if len(found) > most:
-                raise HttpError(f"{self._url}: the answer has more than {most} bytes")
-        return bytes(found)
+            body += chunk
+            if len(body) > max_bytes:
+                raise HttpError(f"{self._url}: the answer has more than {max_bytes} bytes")
+        return bytes(body)
 
 
 class HttpClient:
-    """Requests to one server, over connections that are kept. An async context manager."""
+    """A client of one server, with persistent connections. An async context manager."""
 
     def __init__(self, base_url: str, options: HttpOptions | None = None) -> None:
         """Take the URL that all paths are relative to.
 
         Raises:
-            ConfigurationError: The URL is none of http or https, or a file of the options is no good.
+            ConfigurationError: The URL is not http or https, or a TLS file is invalid.
         """
         self.options = HttpOptions() if options is None else options
         try:
             parts = urlsplit(base_url)
-            fine = parts.scheme in {"http", "https"} and bool(parts.hostname) and parts.port != 0
+            is_valid = parts.scheme in {"http", "https"} and bool(parts.hostname) and parts.port != 0
         except ValueError:
-            fine = False
-        if not fine or not base_url.isprintable():
+            is_valid = False
+        if not is_valid or not base_url.isprintable():
             raise ConfigurationError(None, without_secrets(base_url), "is not a URL such as https://host:1234")
         user, password = unquote(parts.username or ""), unquote(parts.password or "")
         basic = b64encode(f"{user}:{password}".encode()).decode()  # as it goes over the wire
@@ -248,7 +247,7 @@ class HttpClient:
         verify: ssl.SSLContext | bool = self.options.ssl_context() if parts.scheme == "https" else False
         path = self.options.unix_socket
         self._client = httpx2.AsyncClient(
-            # Whoever asks knows how often: a limit here would let the hundred and first blocking query wait for the others.
+            # Callers limit their own concurrency: the default pool size would stall the 101st blocking query.
             transport=httpx2.AsyncHTTPTransport(
                 verify=verify,
                 uds=None if path is None else str(path),
@@ -256,7 +255,7 @@ class HttpClient:
                 limits=httpx2.Limits(max_connections=None, max_keepalive_connections=20),
             ),
             timeout=self.options.timeout_seconds,
-            # Not compressed: a kilobyte that unfolds to a gigabyte is none of our worries then.
+            # No compression, so no decompression bombs.
             headers={"user-agent": "pyminuteman", "accept-encoding": "identity", **self.options.headers},
             follow_redirects=False,
             trust_env=False,
@@ -281,10 +280,10 @@ class HttpClient:
         headers: Mapping[str, str] | None = None,
         timeout_seconds: float | None = None,
     ) -> AsyncIterator[HttpResponse]:
-        """Send a request, with ``body`` as JSON unless it is None, and give the answer once its head is there.
+        """Send a request, with ``body`` as JSON unless it is None, and yield the response once its headers arrive.
 
         Raises:
-            HttpError: It cannot be reached in time, or answers with another status than 2xx.
+            HttpError: The server is unreachable, times out, or returns a status other than 2xx.
         """
         url = self.base_url + path
         shown = without_secrets(url)
@@ -301,8 +300,8 @@ class HttpClient:
             response = await self._client.send(request, stream=True)
         except httpx2.HTTPError as error:
             raise HttpError(f"{shown}: {_reason(error)}") from None
-        except (httpx2.InvalidURL, UnicodeEncodeError):  # the latter of headers
-            raise HttpError(f"{shown}: the URL, or a header, is none that can be sent") from None
+        except (httpx2.InvalidURL, UnicodeEncodeError):  # the latter comes from headers
+            raise HttpError(f"{shown}: the URL or a header is invalid") from None
         answer = HttpResponse(response, shown, (*self._secrets, *filter(None, [token])))
         try:
             if not response.is_success:
@@ -315,18 +314,18 @@ class HttpClient:
             with anyio.CancelScope(shield=True, deadline=anyio.current_time() + 1):
                 await answer.aclose()
 
-    async def json(self, method: str, path: str, *, most: int = BODY_MAX_BYTES, **request: Any) -> Any:
+    async def json(self, method: str, path: str, *, max_bytes: int = BODY_MAX_BYTES, **request: Any) -> Any:
         """Send a request as :meth:`stream` does, and read the answer as JSON.
 
         Raises:
-            HttpError: As for :meth:`stream`; or the answer is too long, or no JSON.
+            HttpError: As for :meth:`stream`, or the body is too long or not JSON.
         """
         async with self.stream(method, path, **request) as response:
-            body = await response.read(most)
+            body = await response.read(max_bytes)
         try:
             return json.loads(body)
         except (ValueError, RecursionError) as error:
-            raise HttpError(f"{without_secrets(self.base_url + path)}: the answer is no JSON: {error}") from None
+            raise HttpError(f"{without_secrets(self.base_url + path)}: the answer is not JSON: {error}") from None
 
     def _token(self) -> str:
         path = self.options.token_file
@@ -336,11 +335,11 @@ class HttpClient:
             with path.open("rb") as file:
                 token = decode(file.read(_TOKEN_MAX_BYTES + 1)).strip()
         except OSError as error:
-            raise HttpError(f"the token in {path} cannot be read: {_said(error)}") from None
+            raise HttpError(f"the token in {path} cannot be read: {_strerror(error)}") from None
         except UnicodeDecodeError:
             token = ""
         if not token.isprintable() or not token.isascii() or not 0 < len(token) <= _TOKEN_MAX_BYTES:
-            raise HttpError(f"the token in {path} is none: expected one line of up to {_TOKEN_MAX_BYTES} ASCII characters")
+            raise HttpError(f"the token in {path} is invalid: expected one line of up to {_TOKEN_MAX_BYTES} ASCII characters")
         return token
 
     def _authorization(self, token: str) -> dict[str, str]:
@@ -351,7 +350,7 @@ class HttpClient:
 
 
 def _reason(error: httpx2.HTTPError) -> str:
-    """The kind of error, and the first thing that any of its causes says: a certificate is refused far down."""
+    """Return the error's type and the first message in its chain of causes: certificate errors are deeply nested."""
     text, cause = str(error), error.__cause__ or error.__context__
     while not text and cause is not None and not isinstance(error, httpx2.TimeoutException):
         text, cause = str(cause), cause.__cause__ or cause.__context__
@@ -364,7 +363,7 @@ async def _refusal(answer: HttpResponse) -> HttpError:
     with suppress(HttpError), anyio.move_on_after(1):
         text = (await answer.read(_REFUSAL_MAX_BYTES)).decode(errors="replace").strip()
     for secret in answer._secrets:  # noqa: SLF001 - of this module
-        text = text.replace(secret, "***")  # servers do say whom they do not let in
+        text = text.replace(secret, "***")  # servers may echo rejected credentials
     shown = _printable(" ".join(text.split()))[:_ERROR_TEXT_MAX]
     return HttpError(
         f"{answer._url}: answered {answer.status}{': ' if shown else ''}{shown}",  # noqa: SLF001
@@ -376,11 +375,11 @@ async def _refusal(answer: HttpResponse) -> HttpError:
 
 
 def _retry_after(headers: Mapping[str, str]) -> float | None:
-    """Seconds, or a date (RFC 9110, section 10.2.3), which counts from the server's own: its clock may not be ours."""
+    """Parse seconds or a date (RFC 9110, section 10.2.3). A date is relative to the ``Date`` header, as clocks may differ."""
     text = headers.get("retry-after", "")
     if text.isascii() and text.isdigit():
         return float(text[:_RETRY_DIGITS_MAX])
     try:
         return max(0.0, (parsedate_to_datetime(text) - parsedate_to_datetime(headers.get("date", ""))).total_seconds())
-    except (TypeError, ValueError):  # one of them is none, or is not of any zone
+    except (TypeError, ValueError):  # a date is invalid or has no time zone
         return None

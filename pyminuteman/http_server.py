@@ -1,17 +1,13 @@
-"""HTTP/1.1 for an ASGI application: h11 does the protocol, trio the waiting, and this module the limits.
+"""An HTTP/1.1 server for an ASGI application, on h11 and trio, with a deadline on every wait.
 
-hypercorn and anycorn were tried. Both send under a shield from cancellation and without a deadline, so that one client that reads nothing
-keeps the process from ending (hypercorn 0.18, anycorn 0.20); neither lets the application know who is at the other end of a unix socket;
-and both take upgrades to protocols that nothing here speaks.
+hypercorn 0.18 and anycorn 0.20 do not fit. Their sends are shielded from cancellation and have no deadline, so a client that
+does not read blocks shutdown; they hide the peer of a unix socket; and they accept upgrades that nothing here supports.
 
-1. A connection is one task: it reads a request, runs the application, and reads the next.
-2. Every wait has a deadline: for the head of a request, for the next piece of its body, for the client to take what is sent.
-3. The number of connections has a limit, and so has the share of one peer in it. Beyond it the connection that has waited longest for its
-   client to say something is closed, so that clients which say nothing keep nobody out; where none waits the newcomer is let go, and counted.
-4. At the end idle connections are closed at once, the others get a while for what they are at, and then are cut.
-5. What is wrong with a request is answered in the application's form of errors, and never with a traceback.
+Connections are limited in total and per peer. At a limit the longest-idle connection is evicted, so silent clients cannot lock
+others out; if none is idle, the new one is refused. Shutdown closes idle connections at once, and the rest after a grace
+period. Bad requests get the application's error format, never a traceback.
 
-A subclass of :class:`HttpServer` may do otherwise with connections that are too many or too slow.
+Subclasses of :class:`HttpServer` can override how excess and slow connections are handled.
 
 Needs h11, from the extras ``sources`` and ``daemon``.
 """
@@ -42,11 +38,11 @@ Receive: TypeAlias = Callable[[], Awaitable[Message]]
 Send: TypeAlias = Callable[[Message], Awaitable[None]]
 ASGIApplication: TypeAlias = Callable[[Message, Receive, Send], Awaitable[None]]
 ErrorBody: TypeAlias = Callable[[int, str, str, str], bytes]
-"""What an error looks like: of its status, its word for programs, its text, and what to do."""
+"""Renders an error body from the status, error code, message and hint."""
 
 _PIECE_BYTES: Final = 65536
 _ABSOLUTE: Final = re.compile(rb"https?://(?:[^/?#@]*@)?([^/?#@]+)", re.IGNORECASE)
-"""How a request for a proxy begins; a server takes it, too (RFC 9112, section 3.2.2)."""
+"""The absolute form of a request target, which servers must accept (RFC 9112, section 3.2.2)."""
 _COUNTERS: Final = (
     "connections",
     "refused_connections",
@@ -60,24 +56,24 @@ _COUNTERS: Final = (
 
 
 class PeerGone(OSError):
-    """The client went away, or takes nothing: what is sent to it has no reader."""
+    """The client disconnected or stopped reading."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ServerLimits:
-    """What a server bears.
+    """A server's size limits and timeouts.
 
     Attributes:
         connections: Open at a time.
-        connections_of_a_peer: Of these, those of one user or one address. Root is not counted: an operator always gets in.
+        connections_of_a_peer: Open per user or address. Root is exempt, so an operator always gets in.
         head_bytes: Request line and headers.
         head_seconds: From the first byte of a request, or from the connection, to the end of its head.
         idle_seconds: From one request to the next.
         body_seconds: For each next piece of a body.
         send_seconds: For the client to take a piece of at most 64 KiB.
         handshake_seconds: For TLS.
-        linger_seconds: For a client to finish sending what was answered before its end.
-        end_seconds: What is under way at the end gets so long.
+        linger_seconds: For a client to finish sending a request that was answered early.
+        end_seconds: Grace period for requests in progress at shutdown.
     """
 
     connections: int = 64
@@ -96,8 +92,8 @@ class HttpServer:
     """Serves one application on any number of listeners.
 
     Attributes:
-        counters: What has happened since the start, by name.
-        closing: Set when the end has begun: streams of events say goodbye then.
+        counters: Event counts since the start, by name.
+        closing: Set when shutdown begins, so that event streams can end cleanly.
     """
 
     def __init__(self, app: ASGIApplication, error_body: ErrorBody, limits: ServerLimits | None = None) -> None:
@@ -107,22 +103,20 @@ class HttpServer:
         self.closing = trio.Event()
         self._peers: Counter[str] = Counter()
         self._idle: dict[trio.CancelScope, str] = {}
-        """Connections that wait for a request, the longest first, and whose they are."""
+        """Idle connections, oldest first, with their peer keys."""
 
     @property
     def open_connections(self) -> int:
-        """How many there are just now."""
         return self._peers.total()
 
     def count(self, event: str) -> None:
-        """Something happened, of what :attr:`counters` names."""
         self.counters[event] += 1
 
     async def turn_away(self, connection: HttpConnection) -> None:
-        """There is no room for this one. It is closed next, without a word."""
+        """Hook: called before a connection over the limit is closed."""
 
     async def too_slow(self, connection: HttpConnection) -> None:
-        """No head of a request came in time. It is closed next, without a word."""
+        """Hook: called before a connection is closed because its request head timed out."""
 
     async def serve(
         self,
@@ -130,7 +124,7 @@ class HttpServer:
         *,
         task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED,
     ) -> None:
-        """Serve until :attr:`closing` is set, or until cancelled. For each listener it is asked with each connection what its TLS is, if any."""
+        """Serve until :attr:`closing` is set. Each listener's callable returns the TLS context, or None, per connection."""
         async with trio.open_nursery() as connections:
             async with trio.open_nursery() as accepting:
                 for listener, context in listeners:
@@ -147,19 +141,18 @@ class HttpServer:
     def _handler(self, context: Callable[[], ssl.SSLContext | None]) -> Callable[[trio.SocketStream], Awaitable[None]]:
         async def handle(stream: trio.SocketStream) -> None:
             try:
-                await self._take(stream, context())
+                await self._admit(stream, context())
             except (OSError, trio.BrokenResourceError, trio.ClosedResourceError, ssl.SSLError):
-                pass  # the client's affair
-            except Exception:  # noqa: BLE001 - one connection is not the daemon
+                pass  # the client's problem
+            except Exception:  # noqa: BLE001 - one connection must not crash the daemon
                 self.count("failures")
-                _log.exception("a connection ended by an error of ours")
+                _log.exception("internal error while serving a connection")
             finally:
                 await trio.aclose_forcefully(stream)
 
         return handle
 
-    async def _take(self, stream: trio.SocketStream, context: ssl.SSLContext | None) -> None:
-        """Serve a connection, if there is room for it."""
+    async def _admit(self, stream: trio.SocketStream, context: ssl.SSLContext | None) -> None:
         peer = peer_of(stream.socket)
         if not self.make_room(peer):
             self.count("refused_connections")
@@ -176,16 +169,16 @@ class HttpServer:
                 del self._peers[peer.key]
 
     def make_room(self, peer: Peer) -> bool:
-        """Whether there is room for one more connection, if need be in the place of an idle one."""
+        """Return whether another connection fits, evicting an idle one if necessary."""
         own = self._peers[peer.key]
         if own >= self.limits.connections_of_a_peer and not peer.is_root:
-            whose = peer.key
+            evicted_peer = peer.key
         elif self.open_connections >= self.limits.connections and not (peer.is_root and not own):
-            whose = max(self._idle.values(), key=Counter(self._idle.values()).__getitem__, default="")
+            evicted_peer = max(self._idle.values(), key=Counter(self._idle.values()).__getitem__, default="")
         else:
             return True
         for scope, key in self._idle.items():
-            if key == whose:
+            if key == evicted_peer:
                 del self._idle[scope]
                 scope.cancel()
                 self.count("idle_closed")
@@ -209,7 +202,7 @@ class HttpServer:
 
     @contextmanager
     def idle(self, peer: Peer, seconds: float) -> Iterator[trio.CancelScope]:
-        """For connections that wait for their client to begin: what is within is cancelled when the time is up, or the room is needed."""
+        """Mark a connection as idle: the block is cancelled on timeout, eviction or shutdown."""
         with trio.move_on_after(seconds) as scope:
             if self.closing.is_set():
                 scope.cancel()
@@ -235,28 +228,27 @@ class HttpConnection:
         self.http = h11.Connection(h11.SERVER, max_incomplete_event_size=self.limits.head_bytes)
         self.body_read = self.head_only = False
         self.early: Any = None
-        """The end of a request without a body, for which no application asks."""
+        """The EndOfMessage of a request without a body, read early because the application may never ask for it."""
 
     async def run(self) -> None:
-        """Serve requests until one of both sides has enough."""
         while await self._serve_request():
             self.http.start_next_cycle()
             self.early = None
-            if not await self._is_asked():
+            if not await self._await_next_request():
                 return
         is_answered = self.http.our_state in {h11.DONE, h11.MUST_CLOSE}
         if is_answered and self.http.their_state in {h11.IDLE, h11.SEND_BODY, h11.ERROR}:
-            await self._take_the_rest()
+            await self._discard_input()
 
-    async def _is_asked(self) -> bool:
-        """Whether a further request begins: for its first byte a client may take longer than for the rest."""
+    async def _await_next_request(self) -> bool:
+        """Wait for the first byte of another request, under the longer idle timeout."""
         if not self.http.trailing_data[0]:
             with self.server.idle(self.peer, self.limits.idle_seconds):
                 self.http.receive_data(bytes(await self.stream.receive_some(_PIECE_BYTES)))
         return bool(self.http.trailing_data[0])
 
     async def _serve_request(self) -> bool:
-        """Serve one; whether another may follow."""
+        """Serve one request; return whether the connection can be reused."""
         try:
             request = None
             with self.server.idle(self.peer, self.limits.head_seconds) as scope:
@@ -275,13 +267,13 @@ class HttpConnection:
         return self.http.our_state is h11.DONE and self.http.their_state is h11.DONE and not self.server.closing.is_set()
 
     def _check_size(self, request: h11.Request) -> None:
-        """h11 looks at heads that are not complete yet; one that came at once it takes."""
+        """Enforce the head limit, which h11 applies only to incomplete heads."""
         size = len(request.target) + sum(len(name) + len(value) + 4 for name, value in request.headers)
         if size > self.limits.head_bytes:
             raise h11.RemoteProtocolError("the headers are too large", HTTPStatus.REQUEST_HEADER_FIELDS_TOO_LARGE)
 
     def _look_ahead(self, request: h11.Request) -> None:
-        """Of a body nothing is looked at before the application asks: it may refuse who sends it."""
+        """Finish a request without a body. A body is read only on demand: the application may reject the sender."""
         if not any(
             name == b"transfer-encoding" or (name == b"content-length" and int(value)) for name, value in request.headers
         ):
@@ -302,30 +294,30 @@ class HttpConnection:
     async def _answer(self, request: h11.Request) -> None:
         self.body_read, self.head_only = False, request.method == b"HEAD"
         try:
-            await self.server.app(self._scope(request), self._receive, self._tell)
+            await self.server.app(self._scope(request), self._receive, self._send_message)
         except PeerGone:
             return
         except Exception:  # noqa: BLE001 - it is in the log, and the next request may do better
             self.server.count("failures")
             _log.exception("could not answer %s %s", request.method.decode(), _shown(request.target))
-            await self.send_error(500, "internal", "an error of ours; it is in the log", "report it, with the log")
+            await self.send_error(500, "internal", "internal error; see the log", "report it, with the log")
             return
         await self.send_error(500, "internal", "there was no answer", "report it")
 
-    async def _take_the_rest(self) -> None:
-        """Throw away what is still being sent: its client would find the connection reset, and not the answer."""
+    async def _discard_input(self) -> None:
+        """Discard remaining input, or the client would see a connection reset instead of the response."""
         with trio.move_on_after(self.limits.linger_seconds):
             if isinstance(self.stream, trio.SocketStream):
-                await self.stream.send_eof()  # the answer is complete: who waits for the end has it now
+                await self.stream.send_eof()  # for clients that read until EOF
             while await self.stream.receive_some(_PIECE_BYTES):
                 pass
 
     def _scope(self, request: h11.Request) -> MutableMapping[str, Any]:
         target, headers = request.target, [(name, value) for name, value in request.headers]
         absolute = _ABSOLUTE.match(target)
-        if absolute is not None:  # then the header says nothing: who is asked for is who stands there
+        if absolute is not None:  # the target's authority overrides the Host header
             target = target[absolute.end() :]
-            headers = [(b"host", absolute[1]), *(one for one in headers if one[0] != b"host")]
+            headers = [(b"host", absolute[1]), *(header for header in headers if header[0] != b"host")]
         path, _, query = target.partition(b"?")
         path = path or b"/"
         return {
@@ -345,7 +337,7 @@ class HttpConnection:
         }
 
     async def _receive(self) -> Message:
-        """The next piece of the body; after its end, that the client is gone."""
+        """ASGI receive: return the next chunk of the body; after the last one, wait for a disconnect."""
         if not self.body_read:
             with trio.move_on_after(self.limits.body_seconds):
                 try:
@@ -375,12 +367,12 @@ class HttpConnection:
             self.http.receive_data(received)
         return await trio.sleep_forever()
 
-    async def _tell(self, message: Message) -> None:
+    async def _send_message(self, message: Message) -> None:
         match message["type"]:
             case "http.response.start":
                 headers = [*message.get("headers", []), (b"date", formatdate(usegmt=True).encode())]
                 if self.http.their_state is not h11.DONE:
-                    # A body is left unread: whatever is wrong with it, the connection is of no use after.
+                    # The body was not fully read, so the connection cannot be reused.
                     headers.append((b"connection", b"close"))
                 await self._send(h11.Response(status_code=message["status"], headers=headers))
             case "http.response.body":
@@ -390,7 +382,7 @@ class HttpConnection:
                 if not message.get("more_body", False):
                     await self._send(h11.EndOfMessage())
             case other:
-                raise ValueError(f"{other!r} is no message of a response")
+                raise ValueError(f"{other!r} is not an ASGI response message")
 
     async def _send(self, event: h11.Event) -> None:
         data = self.http.send(event)
@@ -406,7 +398,7 @@ class HttpConnection:
             raise PeerGone
 
     async def _refuse(self, error: h11.RemoteProtocolError) -> None:
-        """Answer what is no HTTP, or too much of it."""
+        """Answer a malformed or oversized request."""
         self.server.count("malformed")
         if error.error_status_hint == HTTPStatus.REQUEST_HEADER_FIELDS_TOO_LARGE:
             hint = f"send at most {self.limits.head_bytes} bytes of headers"
@@ -415,7 +407,7 @@ class HttpConnection:
             await self.send_error(error.error_status_hint, "bad_request", str(error), "send a request of HTTP/1.1")
 
     async def send_error(self, status: int, code: str, text: str, hint: str, *more: tuple[bytes, bytes]) -> None:
-        """Answer with an error, with ``more`` headers. The connection is of no use after."""
+        """Send an error response with the extra headers ``more``. The connection cannot be reused."""
         if self.http.our_state not in {h11.IDLE, h11.SEND_RESPONSE}:
             return
         body = self.server.error_body(status, code, text, hint)

@@ -1,6 +1,6 @@
-"""Packages whose names are imported when they are asked for.
+"""Lazy imports of a package's public names.
 
-Making the classes of a whole package takes Python some 0.1 s, which each ``minuteman status`` would pay for a handful of them.
+Importing a whole package takes about 0.1 s, and ``minuteman status`` needs only a few of its classes.
 """
 
 from __future__ import annotations
@@ -11,21 +11,21 @@ from importlib import import_module
 from typing import Any
 
 
-def face(package: str, names: Mapping[str, str]) -> tuple[Callable[[str], Any], Callable[[], list[str]], list[str]]:
-    """What a package is to have as ``__getattr__``, ``__dir__`` and ``__all__``.
+def lazy_exports(package: str, names: Mapping[str, str]) -> tuple[Callable[[str], Any], Callable[[], list[str]], list[str]]:
+    """Return ``__getattr__``, ``__dir__`` and ``__all__`` for a package.
 
-    Type checkers are not to see them, or they would take any name for one of the package: they read the imports beside.
+    Hide them from type checkers, which would otherwise accept any name; give those plain imports instead.
 
     Args:
         package: Its ``__name__``.
-        names: Each module or package in it to the names that it gives, with spaces between.
+        names: The exports of each submodule, separated by spaces.
     """
     where = {name: module for module, given in names.items() for name in given.split()}
 
     def get(name: str) -> Any:
         module = where.get(name, name)
         try:
-            if name.startswith("__"):  # Python asks for some, and no module is called so
+            if name.startswith("__"):  # Python probes for these; they are not modules
                 raise ModuleNotFoundError(name=f"{package}.{module}")
             value = import_module(f"{package}.{module}")
         except ModuleNotFoundError as error:
@@ -34,7 +34,7 @@ def face(package: str, names: Mapping[str, str]) -> tuple[Callable[[str], Any], 
             raise AttributeError(f"module {package!r} has no attribute {name!r}", name=name) from None
         if name in where:
             value = getattr(value, name)
-            setattr(sys.modules[package], name, value)  # so it is asked for once
+            setattr(sys.modules[package], name, value)  # cache it
         return value
 
     return get, lambda: sorted({*vars(sys.modules[package]), *where}), sorted(where)

@@ -9,14 +9,14 @@ from functools import cache
 
 @cache
 def libc() -> ctypes.CDLL:
-    """Its functions, which leave errno for :func:`error_of`.
+    """Load libc, saving errno for :func:`errno_error`.
 
-    One for all: with every other there come some classes, 5 KiB in all, that only the garbage collector's rare full round takes away.
+    Cached: each CDLL creates 5 KiB of classes that only a rare full garbage collection frees.
     """
     return ctypes.CDLL(None, use_errno=True)
 
 
-def error_of(what: str) -> OSError:
-    """Why this thread's last call has failed; ``what`` begins the text."""
+def errno_error(what: str) -> OSError:
+    """Build an OSError from this thread's errno; ``what`` starts the message."""
     code = ctypes.get_errno()
     return OSError(code, f"{what}: {os.strerror(code)}")

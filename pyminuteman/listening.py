@@ -1,8 +1,7 @@
-"""Sockets that listen: at a path, or at an address and a port.
+"""Listening unix and TCP sockets. Nothing here blocks.
 
-1. Nobody connects to a unix socket before its group and its mode are set: only then does it listen.
-2. A socket that a dead process left is replaced; one that somebody answers at is left alone, and so is whatever is no socket.
-3. Nothing here waits, so that it may be called in a loop of events.
+A unix socket listens only after its group and mode are set. A stale socket is replaced; a live socket or any other file is left
+alone.
 """
 
 from __future__ import annotations
@@ -20,8 +19,8 @@ BACKLOG: Final = 64
 SOCKET_MODE: Final = 0o660
 
 
-class CannotTell(OSError):
-    """There is a socket, and whether anybody listens at it cannot be told."""
+class SocketProbeError(OSError):
+    """A socket exists, but probing it for a listener failed."""
 
 
 @contextmanager
@@ -29,8 +28,8 @@ def listening_unix(path: Path, group: int | None = None, *, backlog: int = BACKL
     """A unix socket that listens at ``path``, for its owner and its group; removed at the end if it is still ours.
 
     Raises:
-        FileExistsError: There is something that is no socket.
-        CannotTell: This process may not connect to the socket that is there, for one.
+        FileExistsError: The path exists and is not a socket.
+        SocketProbeError: The existing socket cannot be probed, for example for lack of permission.
         OSError: It cannot be made. ``EADDRINUSE``: another process listens there.
     """
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as listener:
@@ -56,7 +55,7 @@ def _remove_stale(path: Path) -> None:
     except FileNotFoundError:
         return
     if not stat.S_ISSOCK(mode):
-        raise FileExistsError(errno.EEXIST, "there is something that is no socket", str(path))
+        raise FileExistsError(errno.EEXIST, "the path exists and is not a socket", str(path))
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as probe:
         probe.setblocking(False)
         try:
@@ -65,18 +64,18 @@ def _remove_stale(path: Path) -> None:
             path.unlink(missing_ok=True)
             return
         except BlockingIOError:
-            pass  # somebody listens, who has much to do
+            pass  # a live listener with a full backlog
         except OSError as error:
-            raise CannotTell(error.errno, error.strerror, str(path)) from None
+            raise SocketProbeError(error.errno, error.strerror, str(path)) from None
     raise OSError(errno.EADDRINUSE, os.strerror(errno.EADDRINUSE), str(path))
 
 
 @contextmanager
 def listening_tcp(address: str, port: int, *, backlog: int = BACKLOG) -> Iterator[socket.socket]:
-    """A TCP socket that listens there. Port 0 takes a free one.
+    """A listening TCP socket. Port 0 picks a free port.
 
     Raises:
-        OSError: The place is taken, or no address of this host yet.
+        OSError: The port is in use, or this host does not have the address yet.
     """
     family = socket.AF_INET6 if ":" in address else socket.AF_INET
     with socket.socket(family, socket.SOCK_STREAM) as listener:

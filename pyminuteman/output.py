@@ -1,8 +1,7 @@
 """Standard output and standard error that never block the daemon, even when their reader hangs.
 
-What is written while the loop runs goes through a queue to a thread. What finds no room there is dropped and counted, and when there is room
-again the log says how much that was. Before the loop runs nobody is held up, and there must be no threads yet: see
-:mod:`pyminuteman.daemon.privileges`.
+While the event loop runs, writes are queued for a thread. Lines that do not fit are dropped, and their number is logged later.
+Before that, writes are direct, because no thread may exist yet: see :mod:`pyminuteman.daemon.privileges`.
 """
 
 from __future__ import annotations
@@ -21,18 +20,19 @@ import trio
 
 QUEUE_BYTES: Final = 1 << 20
 """Some ten thousand lines."""
+_STDERR: Final = 2
 _END_SECONDS: Final = 1.0
-"""How long the end of the process waits for whoever reads."""
+"""Time allowed for flushing the queue at exit."""
 
 _log = logging.getLogger("pyminuteman.daemon")
 
 
 class QueuedOutput(io.RawIOBase):
-    """A file that is written to without waiting.
+    """A file whose writes never block.
 
     Args:
-        descriptor: Where it goes. Stays its owner's to close.
-        queue_bytes: How much may wait.
+        descriptor: The destination; the caller closes it.
+        queue_bytes: Capacity of the queue.
 
     Attributes:
         dropped: Lines that found no room, or could not be written.
@@ -45,42 +45,38 @@ class QueuedOutput(io.RawIOBase):
         self._queue_bytes = queue_bytes
         self._queue: deque[bytes] = deque()
         self._waiting = 0
-        self._told = 0
+        self._reported = 0
         self._changed = threading.Condition()
         self._thread: threading.Thread | None = None
 
     def fileno(self) -> int:
-        """Of the file itself."""
         return self._descriptor
 
     def isatty(self) -> bool:
-        """Whether somebody looks at it."""
         return os.isatty(self._descriptor)
 
     def writable(self) -> bool:
-        """Always."""
         return True
 
     def write(self, data: bytes | bytearray | memoryview, /) -> int:  # type: ignore[override]
-        """Have it written, or drop it."""
-        taken = bytes(data)
+        chunk = bytes(data)
         if self._thread is None and not trio.lowlevel.in_trio_run() and threading.current_thread() is threading.main_thread():
-            _write_all(self._descriptor, taken)
-            return len(taken)
+            _write_all(self._descriptor, chunk)
+            return len(chunk)
         with self._changed:
-            if self._waiting + len(taken) > self._queue_bytes:
-                self.dropped += taken.count(b"\n")
-                return len(taken)
-            self._queue.append(taken)
-            self._waiting += len(taken)
+            if self._waiting + len(chunk) > self._queue_bytes:
+                self.dropped += chunk.count(b"\n")
+                return len(chunk)
+            self._queue.append(chunk)
+            self._waiting += len(chunk)
             if self._thread is None:
                 self._thread = threading.Thread(target=self._keep_writing, name="output", daemon=True)
                 self._thread.start()
             self._changed.notify_all()
-        return len(taken)
+        return len(chunk)
 
     def finish(self, seconds: float = _END_SECONDS) -> None:
-        """Wait until all is written, but no longer than that."""
+        """Wait up to ``seconds`` for the queue to drain."""
         with self._changed:
             self._changed.wait_for(lambda: not self._waiting, seconds)
 
@@ -89,17 +85,19 @@ class QueuedOutput(io.RawIOBase):
             with self._changed:
                 while not self._queue:
                     self._changed.wait()
-                # All at once: for each write the interpreter's lock has to be waited for, 5 ms of a loop that is busy logging.
-                taken = b"".join(self._queue)
+                # One batch: each write has to reacquire the GIL, which takes 5 ms while the loop is busy logging.
+                chunk = b"".join(self._queue)
                 self._queue.clear()
+            may_report = True
             try:
-                _write_all(self._descriptor, taken)
+                _write_all(self._descriptor, chunk)
             except OSError:  # a full disk, a reader that is gone
-                self.dropped += taken.count(b"\n")
+                self.dropped += chunk.count(b"\n")
+                may_report = self._descriptor != _STDERR  # the report would fail too, and cause the next
             with self._changed:
-                self._waiting -= len(taken)
-                lost = self.dropped - self._told if self._waiting <= self._queue_bytes // 2 else 0
-                self._told += lost
+                self._waiting -= len(chunk)
+                lost = self.dropped - self._reported if may_report and self._waiting <= self._queue_bytes // 2 else 0
+                self._reported += lost
                 self._changed.notify_all()
             if lost:
                 _log.warning("%d lines are missing here: their reader was too slow, or they could not be written", lost)
@@ -110,7 +108,7 @@ def _write_all(descriptor: int, data: bytes) -> None:
     while left:
         try:
             left = left[os.write(descriptor, left) :]
-        except BlockingIOError:  # somebody else who has this file made it so
+        except BlockingIOError:  # another holder of the file made it non-blocking
             select.select((), (descriptor,), ())
 
 
@@ -118,7 +116,7 @@ _outputs: list[QueuedOutput] = []
 
 
 def queue_output() -> None:
-    """Put queues before this process's standard output and standard error. More than once does no harm, and leaves other streams alone."""
+    """Queue stdout and stderr. Idempotent; streams that were already replaced are left alone."""
     for name in ("stdout", "stderr"):
         stream = getattr(sys, name)
         if stream is None or stream is not getattr(sys, f"__{name}__"):
@@ -132,5 +130,5 @@ def queue_output() -> None:
 
 
 def lines_dropped() -> int:
-    """Lines of this process that nobody will read."""
+    """Return the number of output lines that this process has dropped."""
     return sum(output.dropped for output in _outputs)

@@ -1,6 +1,6 @@
-"""Long work as a generator that yields wherever others may have their turn, and returns its result. Pure.
+"""Long computations as generators that yield wherever they can be paused. Pure.
 
-So pure code can be carried out at once, or by a loop that must not stand still: see :func:`pyminuteman.controller.time_slice.in_slices`.
+Run one with :func:`at_once` or, on an event loop, with :func:`pyminuteman.time_slice.in_slices`.
 """
 
 from __future__ import annotations
@@ -13,10 +13,10 @@ Pieces: TypeAlias = Generator[None, None, T]
 
 
 def at_once(pieces: Pieces[T]) -> T:
-    """All of it, without a pause."""
+    """Run the generator to completion and return its result."""
     while True:
         try:
             next(pieces)
         except StopIteration as done:
-            found: T = done.value
-            return found
+            result: T = done.value
+            return result

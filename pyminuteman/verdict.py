@@ -1,8 +1,7 @@
-"""What is known of a backend, and the one rule for what is not: ``docs/health.md#what-is-not-known``. Pure.
+"""Three-valued health: good, bad or unknown (``docs/health.md#what-is-not-known``). Pure.
 
-1. What is known is good, bad or unknown. *Not heard*, *not read*, *not checked yet* and *described wrongly* are unknown.
-2. Unknown changes nothing that works: what was known last stands (:meth:`Verdict.or_last`).
-3. Of several that were asked, one good word keeps a backend; it is bad when somebody says so and nobody says otherwise (:func:`joined`).
+No report, an unreadable source, a pending check and an invalid description all count as unknown. Unknown never changes what
+works: the last known verdict is kept.
 """
 
 from __future__ import annotations
@@ -12,28 +11,26 @@ from enum import StrEnum
 
 
 class Verdict(StrEnum):
-    """What is known of a backend, a host or a VIP."""
+    """The health of a backend, a host or a VIP."""
 
     GOOD = "good"
     """It takes connections."""
     BAD = "bad"
-    """It was seen not to, by somebody who would have seen it do so."""
+    """It failed, as seen by an observer that would have seen it succeed."""
     UNKNOWN = "unknown"
-    """Nobody can tell."""
 
     @classmethod
     def of(cls, answer: bool | None) -> Verdict:
-        """From an answer that may be missing."""
         return cls.UNKNOWN if answer is None else cls.GOOD if answer else cls.BAD
 
     def or_last(self, last: Verdict) -> Verdict:
-        """What counts now, after ``last`` did."""
+        """Return this verdict, or ``last`` if this one is unknown."""
         return last if self is Verdict.UNKNOWN else self
 
 
 def joined(verdicts: Iterable[Verdict]) -> Verdict:
-    """What several verdicts on one thing come to."""
-    found = set(verdicts)
-    if Verdict.GOOD in found:
+    """Combine verdicts: good if any is good, else bad if any is bad, else unknown."""
+    distinct = set(verdicts)
+    if Verdict.GOOD in distinct:
         return Verdict.GOOD
-    return Verdict.BAD if Verdict.BAD in found else Verdict.UNKNOWN
+    return Verdict.BAD if Verdict.BAD in distinct else Verdict.UNKNOWN

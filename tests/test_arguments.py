@@ -118,12 +118,12 @@ async def test_a_membership_refuses_what_it_cannot_use(arguments: dict, error: t
         lambda: HostSetup(NOTHING).before_ipvs("11.0.0.1", ()),
     ],
 )
-def test_one_text_is_no_list(give: Callable[[], object]) -> None:
+def test_a_string_is_rejected_where_a_list_is_expected(give: Callable[[], object]) -> None:
     with pytest.raises(TypeError, match=r"expected a list, such as \['[/.:\w]+'\], not one text$"):
         give()
 
 
-def test_what_is_no_key_is_not_repeated() -> None:
+def test_an_invalid_key_is_not_echoed() -> None:
     for given in ("secret", ["secret"]):
         with pytest.raises(TypeError, match=r"^keys: expected a list of Key, as load_key_file\(path\) gives it, not str$"):
             Keyring(given, cluster="minuteman")

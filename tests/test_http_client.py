@@ -19,6 +19,7 @@ from pathlib import Path
 
 import pytest
 import trio
+import trio.testing
 import trustme
 
 from pyminuteman.errors import ConfigurationError
@@ -90,7 +91,7 @@ async def test_requests_are_what_they_should_be() -> None:
 
 
 @pytest.mark.trio
-async def test_the_server_is_who_it_should_be(authority: Authority) -> None:
+async def test_the_server_certificate_is_verified(authority: Authority) -> None:
     async with web_server(OK, tls=authority.server) as server:
         assert await ask(server.url, HttpOptions(ca_file=authority.ca_file)) == {"fine": True}
         seen = len(server.requests)
@@ -101,7 +102,7 @@ async def test_the_server_is_who_it_should_be(authority: Authority) -> None:
 
 
 @pytest.mark.trio
-async def test_a_certificate_for_another_name_is_none(authority: Authority) -> None:
+async def test_a_certificate_for_another_name_is_rejected(authority: Authority) -> None:
     async with web_server(OK, tls=authority.stranger) as server:
         error = await refusal(server.url, HttpOptions(ca_file=authority.ca_file))
         assert "IP address mismatch" in str(error)
@@ -144,18 +145,18 @@ def encrypted_key(authority: Authority, directory: Path) -> Path:
     return path
 
 
-def test_files_of_tls_that_are_no_good_are_named_at_once(authority: Authority, tmp_path: Path) -> None:
+def test_invalid_tls_files_are_named_at_once(authority: Authority, tmp_path: Path) -> None:
     certificate, _ = authority.client(tmp_path)
     locked = encrypted_key(authority, tmp_path)
     empty, missing = tmp_path / "empty.pem", tmp_path / "missing.pem"
     empty.write_text("")
     for options, at, said in (
         (HttpOptions(ca_file=missing), missing, "No such file"),
-        (HttpOptions(ca_file=empty), empty, "no certificates to trust"),
+        (HttpOptions(ca_file=empty), empty, "cannot load the CA certificates"),
         (HttpOptions(certificate_file=missing), missing, "No such file"),
-        (HttpOptions(ca_file=authority.ca_file, certificate_file=empty), empty, "no certificate with its key"),
-        (HttpOptions(certificate_file=certificate), certificate, "no certificate with its key"),
-        (HttpOptions(certificate_file=certificate, key_file=locked), certificate, "which has no password"),
+        (HttpOptions(ca_file=authority.ca_file, certificate_file=empty), empty, "cannot load the certificate and its key"),
+        (HttpOptions(certificate_file=certificate), certificate, "cannot load the certificate and its key"),
+        (HttpOptions(certificate_file=certificate, key_file=locked), certificate, "which must have no password"),
     ):
         with pytest.raises(ConfigurationError) as caught:
             HttpClient("https://127.0.0.1:1", options)
@@ -190,7 +191,7 @@ except ValueError as error:
     finally:
         os.close(ours)
         os.close(theirs)
-    assert "which has no password, can be read" in done.stdout
+    assert "and its key (which must have no password)" in done.stdout
 
 
 @pytest.mark.trio
@@ -222,7 +223,7 @@ async def test_a_redirect_is_news_for_the_caller_and_is_not_followed() -> None:
         ({"retry-after": "Wed, 21 Oct 2015 07:27:00 -0000", "date": "Wed, 21 Oct 2015 07:28:00 GMT"}, None),
     ],
 )
-async def test_when_to_come_back(headers: dict[str, str], seconds: float | None) -> None:
+async def test_retry_after_is_parsed(headers: dict[str, str], seconds: float | None) -> None:
     async with web_server(Answer(503, headers, [b"later"])) as server:
         error = await refusal(server.url)
         assert (error.status, error.retry_after_seconds) == (503, seconds)
@@ -231,7 +232,7 @@ async def test_when_to_come_back(headers: dict[str, str], seconds: float | None)
 
 
 @pytest.mark.trio
-async def test_a_refusal_is_told_in_a_line_and_not_in_a_book() -> None:
+async def test_error_bodies_are_shortened_to_one_line() -> None:
     flood = Answer(400, {}, [b"\x1b[31mred\r\n\x00" + b"x" * 60_000, b"y" * 60_000, 30.0])
     async with web_server(flood) as server:
         error = await refusal(server.url)
@@ -257,7 +258,7 @@ async def test_limits_hold_whatever_the_headers_say() -> None:
             async with client.stream("GET", "/") as response:
                 await response.read(1199)
         with pytest.raises(HttpError, match="more than 5 bytes"):
-            await client.json("GET", "/", most=5)
+            await client.json("GET", "/", max_bytes=5)
         async with client.stream("GET", "/") as response:  # and the connection, or another one, is still good
             assert b"".join([chunk async for chunk in response.chunks()]) == b"x" * 1200
 
@@ -269,14 +270,14 @@ async def test_limits_hold_whatever_the_headers_say() -> None:
         (Answer(silent_seconds=60), "ReadTimeout"),
         (Answer(200, {}, [b"[", 60.0]), "ReadTimeout"),
         (Answer(200, {}, [b"[", CUT]), "RemoteProtocolError"),
-        (Answer(200, {}, [b"{"]), "the answer is no JSON"),
-        (Answer(200, {}, [b"\xff"]), "the answer is no JSON"),
-        (Answer(200, {}, [b"1" * 5000]), "the answer is no JSON"),
-        (Answer(200, {}, [b"[" * 100_000]), "the answer is no JSON"),
+        (Answer(200, {}, [b"{"]), "the answer is not JSON"),
+        (Answer(200, {}, [b"\xff"]), "the answer is not JSON"),
+        (Answer(200, {}, [b"1" * 5000]), "the answer is not JSON"),
+        (Answer(200, {}, [b"[" * 100_000]), "the answer is not JSON"),
         (Answer(200, {"content-encoding": "gzip"}, [gzip.compress(b"1" * 10_000_000)]), "the answer is in encoding 'gzip'"),
     ],
 )
-async def test_what_goes_wrong_is_one_error_and_soon(answer: Answer, said: str) -> None:
+async def test_transport_failures_raise_http_error_promptly(answer: Answer, said: str) -> None:
     async with web_server(answer) as server:
         error = await refusal(server.url, HttpOptions(timeout_seconds=0.2))
         assert str(error).startswith(f"{server.url}/x: {said}")
@@ -284,7 +285,8 @@ async def test_what_goes_wrong_is_one_error_and_soon(answer: Answer, said: str) 
 
 
 @pytest.mark.trio
-async def test_a_request_may_wait_longer_than_the_others() -> None:
+async def test_a_request_may_wait_longer_than_the_others(mock_clock: trio.testing.MockClock) -> None:
+    mock_clock.autojump_threshold = 0.1  # time passes only while all tasks wait, so a slow host cannot time out the connect
     hasty = HttpOptions(timeout_seconds=0.05)
     async with web_server(Answer(200, {}, [b"1"], silent_seconds=0.5)) as server, HttpClient(server.url, hasty) as client:
         with pytest.raises(HttpError, match="ReadTimeout"):
@@ -293,7 +295,7 @@ async def test_a_request_may_wait_longer_than_the_others() -> None:
 
 
 @pytest.mark.trio
-async def test_nobody_is_there_or_speaks_something_else() -> None:
+async def test_a_closed_port_or_another_protocol_is_an_error() -> None:
     async def nonsense(stream: trio.SocketStream) -> None:
         async with stream:
             await stream.send_all(b"SSH-2.0-OpenSSH_9.2\r\n" * 3)
@@ -331,12 +333,12 @@ async def test_tokens_are_read_anew_for_each_request(tmp_path: Path) -> None:
 
 @pytest.mark.trio
 @pytest.mark.parametrize("content", [b"", b"\n", b"s3cret\nmore", "s3cr\u00e9t".encode(), b"s3cret\x00", b"s3cret" * 5000])
-async def test_a_token_that_is_none_is_not_sent_and_not_told(tmp_path: Path, content: bytes) -> None:
+async def test_an_invalid_token_is_neither_sent_nor_shown(tmp_path: Path, content: bytes) -> None:
     path = tmp_path / "token"
     path.write_bytes(content)
     async with web_server(OK) as server:
         error = await refusal(server.url, HttpOptions(token_file=path))
-        assert str(error).startswith(f"the token in {path} is none: expected one line")
+        assert str(error).startswith(f"the token in {path} is invalid: expected one line")
         assert "s3c" not in str(error)
         assert server.requests == []
         path.unlink()
@@ -392,7 +394,7 @@ async def test_a_body_that_is_left_in_the_middle_is_left_for_good() -> None:
 
 
 @pytest.mark.trio
-async def test_as_many_requests_as_somebody_makes_wait_at_once() -> None:
+async def test_concurrent_requests_are_not_limited() -> None:
     async with web_server(Answer(200, {}, [b"1"], silent_seconds=1.0)) as server, HttpClient(server.url) as client:
         async with trio.open_nursery() as nursery:
             for _ in range(150):
@@ -420,7 +422,7 @@ async def test_a_socket_in_the_file_system(tmp_path: Path) -> None:
 
 
 @pytest.mark.trio
-async def test_the_environment_sends_nobody_elsewhere(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_proxy_variables_are_ignored(monkeypatch: pytest.MonkeyPatch) -> None:
     for name in ("HTTP_PROXY", "http_proxy", "ALL_PROXY", "HTTPS_PROXY"):
         monkeypatch.setenv(name, "http://127.0.0.1:1")
     async with web_server(OK) as server:
@@ -430,7 +432,7 @@ async def test_the_environment_sends_nobody_elsewhere(monkeypatch: pytest.Monkey
 @pytest.mark.trio
 async def test_a_path_that_no_url_has() -> None:
     error = await refusal("http://127.0.0.1:1", path="/\x00")
-    assert "the URL, or a header, is none that can be sent" in str(error)
+    assert "the URL or a header is invalid" in str(error)
 
 
 @pytest.mark.trio
@@ -455,7 +457,7 @@ async def test_giving_up_does_not_hang() -> None:
 @pytest.mark.parametrize(
     "url", ["", "x", "ftp://h", "http://", "https:///x", "http://[::1", "http://h:0", "http://h:70000", "http://h\n/"]
 )
-def test_what_is_no_url(url: str) -> None:
+def test_invalid_base_urls_are_rejected(url: str) -> None:
     with pytest.raises(ConfigurationError, match="is not a URL such as https://host:1234"):
         HttpClient(url)
 

@@ -140,7 +140,7 @@ async def test_bodies_have_a_limit_however_they_are_sent(tmp_path: Path) -> None
 
 
 @pytest.mark.trio
-async def test_who_says_nothing_more_is_let_go(tmp_path: Path) -> None:
+async def test_idle_connections_time_out(tmp_path: Path) -> None:
     async with opened(tmp_path, limits=SOON) as (path, _):
         for sent in (b"", b"GET /v1/status HT", http("GET", "/healthz", Connection="keep-alive")):
             async with await trio.open_unix_socket(str(path)) as stream:
@@ -156,7 +156,7 @@ async def test_who_says_nothing_more_is_let_go(tmp_path: Path) -> None:
 
 
 @pytest.mark.trio
-async def test_what_takes_too_long_is_given_up(tmp_path: Path) -> None:
+async def test_slow_requests_time_out(tmp_path: Path) -> None:
     double = Double(stuck=True)
     async with opened(tmp_path, double, guard=GuardLimits(seconds=0.1, at_once=1)) as (path, _):
         async with await trio.open_unix_socket(str(path)) as stream, await trio.open_unix_socket(str(path)) as other:
@@ -223,7 +223,7 @@ async def test_clients_that_say_nothing_keep_nobody_out(tmp_path: Path, limits: 
 
 
 @pytest.mark.trio
-async def test_who_has_most_silent_connections_loses_one(tmp_path: Path) -> None:
+async def test_the_peer_with_most_idle_connections_loses_one(tmp_path: Path) -> None:
     token = tmp_path / "token"
     token.write_text("t" * 40)
     token.chmod(0o600)
@@ -333,7 +333,7 @@ async def test_an_answer_before_the_end_of_a_body_is_not_lost(tmp_path: Path) ->
         (b"POST /v1/drain HTTP/1.1\r\nHost: x\r\nContent-Type: application/json\r\nContent-Length: 3000000\r\n\r\n", 413),
     ],
 )
-async def test_who_sends_too_much_without_a_pause_has_the_answer(tmp_path: Path, begin: bytes, status: int) -> None:
+async def test_a_client_that_keeps_sending_too_much_still_gets_the_response(tmp_path: Path, begin: bytes, status: int) -> None:
     async with opened(tmp_path) as (path, _), await trio.open_unix_socket(str(path)) as stream:
         await stream.send_all(begin + b"x" * 3_000_000)  # fails where the other end is closed
         assert (await answered(stream))[0] == status
@@ -351,7 +351,7 @@ async def test_a_further_request_has_its_own_time(tmp_path: Path) -> None:
 
 
 @pytest.mark.trio
-async def test_who_leaves_in_the_middle_is_the_clients_affair(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+async def test_a_client_disconnect_is_not_a_server_failure(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     async with opened(tmp_path) as (path, api):
         for sent in (
             b"GET / HT",
@@ -379,7 +379,7 @@ async def test_an_error_beside_the_api_comes_out_as_it_is(tmp_path: Path) -> Non
 @pytest.mark.trio
 async def test_what_cannot_be_opened_leaves_nothing_behind(tmp_path: Path) -> None:
     (tmp_path / "api.sock").mkdir()
-    with pytest.raises(ConfigurationError, match="no socket"):
+    with pytest.raises(ConfigurationError, match="not a socket"):
         async with opened(tmp_path):
             raise AssertionError
 
@@ -407,7 +407,7 @@ async def test_a_trouble_with_a_peer_is_not_the_end_of_the_server(
 
 
 @pytest.mark.trio
-async def test_messages_that_are_none() -> None:
+async def test_invalid_asgi_messages_are_rejected() -> None:
     async def app(_scope: Any, _receive: Any, send: Any) -> None:
         await send({"type": "http.response.push"})
 
@@ -443,7 +443,7 @@ NOISE = st.one_of(
 
 
 @given(st.lists(NOISE, max_size=4))
-def test_no_bytes_get_at_the_server(sent: list[bytes]) -> None:
+def test_arbitrary_bytes_do_not_crash_the_server(sent: list[bytes]) -> None:
     """Whatever is sent is no error of ours, and the next client is served."""
 
     async def talk() -> None:

@@ -15,7 +15,7 @@ from tests.test_public_api import PACKAGE, reexported
 LAZY = [
     ".".join(path.parent.relative_to(PACKAGE.parent).parts)
     for path in sorted(PACKAGE.rglob("__init__.py"))
-    if "import face" in path.read_text()
+    if "import lazy_exports" in path.read_text()
 ]
 
 
@@ -24,7 +24,7 @@ def package(request: pytest.FixtureRequest) -> ModuleType:
     return importlib.import_module(request.param)
 
 
-def test_what_type_checkers_read_is_what_there_is(package: ModuleType) -> None:
+def test_lazy_exports_match_the_typed_imports(package: ModuleType) -> None:
     assert package.__all__ == sorted(reexported(package))
     assert set(package.__all__) <= set(dir(package))
     for name in package.__all__:
@@ -33,7 +33,7 @@ def test_what_type_checkers_read_is_what_there_is(package: ModuleType) -> None:
             assert pickle.loads(pickle.dumps(value)) is value  # noqa: S301 - our own
 
 
-def test_what_is_not_there(package: ModuleType) -> None:
+def test_an_unknown_name_raises_attribute_error(package: ModuleType) -> None:
     for name in ("nonsense", "__nonsense__"):
         with pytest.raises(AttributeError, match=f"module '{package.__name__}' has no attribute '{name}'"):
             getattr(package, name)

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from pyminuteman.listening import CannotTell, listening_tcp, listening_unix
+from pyminuteman.listening import SocketProbeError, listening_tcp, listening_unix
 
 
 def test_a_dead_processes_socket_is_replaced(tmp_path: Path) -> None:
@@ -36,7 +36,7 @@ def test_the_socket_is_for_owner_and_group_whatever_the_umask(tmp_path: Path, um
         os.umask(before)
 
 
-def test_a_socket_whose_owner_has_much_to_do_is_taken(tmp_path: Path) -> None:
+def test_a_socket_with_a_full_backlog_is_in_use(tmp_path: Path) -> None:
     path = tmp_path / "socket"
     with ExitStack() as stack:
         busy = stack.enter_context(socket.socket(socket.AF_UNIX))
@@ -51,11 +51,11 @@ def test_a_socket_whose_owner_has_much_to_do_is_taken(tmp_path: Path) -> None:
         assert path.exists()
 
 
-def test_what_cannot_be_asked_is_left_alone(tmp_path: Path) -> None:
+def test_a_socket_that_cannot_be_probed_is_left_alone(tmp_path: Path) -> None:
     path = tmp_path / "socket"
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as another:
         another.bind(str(path))
-        with pytest.raises(CannotTell), listening_unix(path):
+        with pytest.raises(SocketProbeError), listening_unix(path):
             pass
     assert path.exists()
 
@@ -78,7 +78,7 @@ def test_the_socket_of_a_successor_is_left_alone(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("address", ["127.0.0.1", "::1"])
-def test_a_port_is_had_by_one(address: str) -> None:
+def test_a_port_cannot_be_bound_twice(address: str) -> None:
     with listening_tcp(address, 0) as listener:
         port = listener.getsockname()[1]
         with pytest.raises(OSError, match="in use"), listening_tcp(address, port):

@@ -8,8 +8,12 @@ import subprocess
 import sys
 import time
 from pathlib import Path
+from queue import SimpleQueue
 
 import pytest
+import trio
+
+from pyminuteman.output import QueuedOutput
 
 PROGRAM = """
 import logging, signal, sys, threading, warnings
@@ -68,7 +72,7 @@ def test_a_reader_that_hangs_holds_up_neither_the_loop_nor_the_end(tmp_path: Pat
             process.communicate()
 
 
-def test_what_is_missing_is_told_when_somebody_reads_again(tmp_path: Path) -> None:
+def test_dropped_lines_are_reported_when_the_reader_resumes(tmp_path: Path) -> None:
     process = begin(50_000, tmp_path / "told", stderr=subprocess.PIPE, stdout=subprocess.DEVNULL)
     try:
         dropped = dropped_when_all_is_written(tmp_path / "told")
@@ -109,3 +113,23 @@ def test_a_reader_that_reads_gets_every_line_in_order(tmp_path: Path, *, blockin
     assert numbers == list(range(3000))
     assert lines[-1].endswith("the last line")
     assert any("a warning, 2000" in line for line in lines)
+
+
+def test_failed_writes_are_reported_only_once_writing_works(monkeypatch: pytest.MonkeyPatch) -> None:
+    stderr = QueuedOutput(2)
+    attempts: SimpleQueue[bytes] = SimpleQueue()
+
+    def write_all(_descriptor: int, data: bytes) -> None:
+        attempts.put(data)
+        if data == b"first\n":
+            stderr.write(b"second\n")
+            raise OSError("the disk is full")
+
+    async def begin_writing() -> None:
+        stderr.write(b"first\n")
+
+    monkeypatch.setattr("pyminuteman.output._write_all", write_all)
+    monkeypatch.setattr("pyminuteman.output._log.warning", lambda _text, lost: stderr.write(b"%d missing\n" % lost))
+    trio.run(begin_writing)
+    for expected in (b"first\n", b"second\n", b"1 missing\n"):
+        assert attempts.get(timeout=30) == expected

@@ -28,12 +28,12 @@ def test_a_message_takes_a_small_buffer() -> None:
 
 
 @pytest.mark.parametrize("size", [0, 4000, 5000, 1_000_000])
-def test_what_is_larger_is_written_all_the_same(size: int) -> None:
+def test_messages_larger_than_the_buffer_are_packed(size: int) -> None:
     plain = [size, b"x" * size, "y" * size]
     assert packb(plain) == msgpack.packb(plain)
 
 
-def test_nothing_is_written_past_it() -> None:
+def test_no_module_bypasses_packb() -> None:
     package = Path(pyminuteman.__file__).parent
     writers = {str(path.relative_to(package)) for path in package.rglob("*.py") if "msgpack.pack" in path.read_text()}
     assert writers == {"packing.py"}

@@ -22,11 +22,11 @@ def test_unknown_changes_nothing() -> None:
 @pytest.mark.parametrize(
     ("several", "one"), [([], UNKNOWN), ([UNKNOWN, BAD], BAD), ([BAD, UNKNOWN, GOOD], GOOD), ([UNKNOWN, UNKNOWN], UNKNOWN)]
 )
-def test_one_good_word_is_enough(several: list[Verdict], one: Verdict) -> None:
+def test_one_good_verdict_is_enough(several: list[Verdict], one: Verdict) -> None:
     assert joined(several) is one
 
 
-def test_who_is_not_heard_is_neither_good_nor_bad() -> None:
+def test_a_missing_answer_is_unknown() -> None:
     assert {status.value: status.verdict.value for status in MemberStatus} == {
         "alive": "good",
         "suspect": "bad",

@@ -1,16 +1,16 @@
 """How soon do all kernels know of a container that starts, and of one that is told to stop? And what does a restart of the engine cost?
 
-README.md has the method and the figures. Six minutes, as root. Prints a table; ``--save`` also writes ``results/containers.json`` and the figures in README.md.
+README.md has the method and the figures. Ten minutes, as root. Prints a table; ``--save`` also writes ``results/containers.json`` and the figures in README.md.
 """
 
 from __future__ import annotations
 
 import argparse
+import json
 import os
 import sys
 import time
 from collections.abc import Callable, Iterator, Mapping
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
 from random import Random
@@ -27,6 +27,8 @@ from benchmarks.sources.spread import spread  # noqa: E402
 from benchmarks.stopping import stop_cleanly  # noqa: E402
 from benchmarks.tables import fill, keep, table  # noqa: E402
 from pyminuteman.testing.docker_engine import why_no_dockerd  # noqa: E402
+from pyminuteman.testing.guest import MODULES  # noqa: E402
+from pyminuteman.testing.kernel_guest import Guest  # noqa: E402
 
 NODES: Final = 5
 RESULTS: Final = HERE / "results" / "containers.json"
@@ -34,9 +36,6 @@ PAGE: Final = HERE / "README.md"
 MARKS: Final = ("<!-- container figures -->", "<!-- /container figures -->")
 SERVER: Final = "trap 'sleep 1; exit' TERM; httpd -f -p 80 -h /www & wait"
 """It goes on for a second after its signal, so that its weight and its end are two things."""
-RATE: Final = 40
-"""Requests a second while the engine restarts."""
-FIRST_PORT: Final = 8000
 RESTARTS: Final = {"host": "`--network host`", "published": "`-p`"}
 TITLES: Final = {
     "run": "`docker run` has returned, until the last kernel balances to it",
@@ -92,44 +91,15 @@ def measure(changes: int) -> dict[str, Any]:
     return data
 
 
-def restart(containers: int, network: str) -> dict[str, int]:
-    """End an engine that has so many, and start it again, while a client of another host asks them."""
-    with open_stage(3) as stage:
-        (engine,) = stage.engines
-
-        def start(number: int) -> str:
-            name, port = f"web{number}", FIRST_PORT + number
-            if network == "published":
-                engine.run(name, LABELS, "-p", "80")
-                return stage.at(name)
-            labels = LABELS | {"minuteman.port": str(port)}
-            engine.run(name, labels, "--network", "host", command=f"exec httpd -f -p {port} -h /www")
-            return f"{stage.cluster.address(0)}:{port}"
-
-        with ThreadPoolExecutor(4) as pool:
-            places = dict.fromkeys(pool.map(start, range(containers)), 1)
-        stage.wait_for(places)
-        client = stage.cluster.size - 1
-        before = stage.cluster.log(client).count(" sync: ")
-        stage.order(begin=client, rate=RATE)
-        engine.end()
-        time.sleep(1)
-        begun = time.perf_counter()
-        engine.launch()
-        took = time.perf_counter() - begun
-        stage.cluster.wait_until(
-            lambda: stage.cluster.ask(0, "/v1/status")["sources"][0]["state"] == "good", "it is read again"
-        )
-        time.sleep(5)  # until the last health check has noticed
-        stage.wait_for(places)
-        found = stage.order(end=client)
-        return {
-            "containers": containers,
-            "starting_seconds": round(took, 1),
-            "writes": stage.cluster.log(client).count(" sync: ") - before,
-            "requests": sum(found["answers"].values()) + len(found["failures"]),
-            "failed": len(found["failures"]),
-        }
+def restart(containers: int, network: str) -> dict[str, Any]:
+    """End an engine that has so many, and start it again, while a client of another host asks them: all in a guest, where IPVS is."""
+    out, talk = bytearray(), bytearray()
+    command = [sys.executable, "-m", "benchmarks.sources.engine_restart", str(containers), network]
+    guest = Guest(command, mem="8G", rw=[], cwd=str(HERE.parents[1]), modules=MODULES, timeout=3600)
+    if guest.run(out.extend, talk.extend):
+        raise RuntimeError(f"the guest ended early: {talk[-2000:].decode(errors='replace')}")
+    found: dict[str, Any] = json.loads(out)
+    return found
 
 
 def aims(data: Mapping[str, Any]) -> Iterator[Aim]:
@@ -140,7 +110,7 @@ def aims(data: Mapping[str, Any]) -> Iterator[Aim]:
     yield Aim("stop, median", 0.3, stop["median"], "s")
     yield Aim("stop, worst", 0.3, stop["most"], "s")
     for network, found in data["restarts"].items():
-        yield Aim(f"writes to a kernel while the engine restarts, {RESTARTS[network]}", 0, found["writes"])
+        yield Aim(f"writes to the kernels while the engine restarts, {RESTARTS[network]}", 0, found["writes"])
 
 
 def markdown(data: Mapping[str, Any]) -> str:
@@ -159,7 +129,7 @@ def markdown(data: Mapping[str, Any]) -> str:
     ]
     return (
         f"{table(['seconds from when', 'n', 'least', 'median', 'p95', 'most'], rows)}\n\nBelow 0: before the command had returned.\n\n"
-        f"{table(['engine restarted with containers', 'network', 'its start, s', 'writes to a kernel', 'requests', 'failed'], costs)}\n\n"
+        f"{table(['engine restarted with containers', 'network', 'its start, s', 'writes to the kernels', 'requests', 'failed'], costs)}\n\n"
         f"{aims_table(aims(data))}\n\n"
         f"{measured_on(data['machine'])}, Docker {data['docker']}; IPVS of Linux {data['kernel']} in a user-mode-linux guest. "
         f"Load of the machine before {data['load_before']}, after {data['load_after']}.\n"
@@ -169,7 +139,12 @@ def markdown(data: Mapping[str, Any]) -> str:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--changes", type=int, default=30, help="containers that start and stop (default %(default)s)")
-    parser.add_argument("--containers", type=int, default=200, help="how many a restarted engine has (default %(default)s)")
+    parser.add_argument(
+        "--containers",
+        type=int,
+        default=40,
+        help="how many a restarted engine has (default %(default)s; 200 take half an hour)",
+    )
     parser.add_argument("--save", action="store_true", help="write results/ and the figures in README.md")
     options = parser.parse_args()
     if reason := why_no_dockerd():

@@ -7,7 +7,7 @@ address. The IPVS tables are in a guest kernel (:mod:`benchmarks.headline.relay`
 from __future__ import annotations
 
 import tempfile
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any, Final
@@ -22,7 +22,7 @@ from pyminuteman.testing.docker_engine import Dockerd, open_dockerd
 
 LABELS: Final = {"minuteman.vip": f"tcp://{VIP}:{PORT}", "minuteman.scheduler": "wlc"}
 _SECONDS: Final = 120.0
-_SETTINGS: Final = {"ipvs.max_loss_percent": "50", "health.check": "tcp"}
+SETTINGS: Final = {"ipvs.max_loss_percent": "50", "health.check": "tcp"}
 """As by default, which a cluster for tests has not."""
 _SOURCE: Final = """
 [[source]]
@@ -76,6 +76,13 @@ class DockerStage:
         return self.kernels.hear()
 
 
+def have_read(cluster: DaemonCluster, engines: Sequence[Dockerd]) -> None:
+    """Have the first daemons read these engines, when they start."""
+    for node in range(cluster.size):
+        with (cluster.directory(node) / "config.toml").open("a") as file:
+            file.write(_POLICY + (_SOURCE.format(engines[node].socket) if node < len(engines) else ""))
+
+
 @contextmanager
 def open_stage(size: int = 5, engines: int = 1) -> Iterator[DockerStage]:
     """All daemons know each other, and no container runs.
@@ -86,13 +93,12 @@ def open_stage(size: int = 5, engines: int = 1) -> Iterator[DockerStage]:
     with ExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="minuteman-", dir=MEMORY)))
         starter = (*RELAYED, "pyminuteman.testing.warm_starter")
-        cluster = stack.enter_context(DaemonCluster(size, directory, settings=_SETTINGS, starter=starter))
+        cluster = stack.enter_context(DaemonCluster(size, directory, settings=SETTINGS, starter=starter))
         running = [stack.enter_context(open_dockerd(cluster.netns(node))) for node in range(engines)]
         for node in range(size):
             with Links(cluster.netns(node)) as links:  # where daemons would make a dummy, which not every machine has
                 links.add(DEVICE, "bridge")
-            with (cluster.directory(node) / "config.toml").open("a") as file:
-                file.write(_POLICY + (_SOURCE.format(running[node].socket) if node < engines else ""))
+        have_read(cluster, running)
         kernels = stack.enter_context(booted(cluster.namespaces, "benchmarks.sources.docker_guest", size))
         cluster.start(range(size))
         for node in range(size):

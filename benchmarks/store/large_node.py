@@ -14,7 +14,7 @@ from pyminuteman.addresses import Endpoint, NodeId
 from pyminuteman.controller.event_log import EventLog
 from pyminuteman.controller.kernel_status import KernelStatus
 from pyminuteman.controller.outcomes import Outcome
-from pyminuteman.controller.status import Moment, Observation, StoreObserved
+from pyminuteman.controller.status import Moment, Observation, StoreSummary
 from pyminuteman.ipvs import Connections, Counters, DestinationStatistics, Rates, ServiceKey, ServiceStatistics
 from pyminuteman.membership import Member, MemberStatus, Record
 from pyminuteman.vips.claims import Claim
@@ -83,7 +83,7 @@ class LargeNode:
             me=records[0],
             members={record.id: Member(record, MemberStatus.ALIVE, trio.current_time()) for record in records[1:]},
             neighbours=tuple(nodes[1:6]),
-            store=StoreObserved("gossip", ready=True, entries=self.backends),
+            store=StoreSummary("gossip", ready=True, entries=self.backends),
             desired=desired,
             judgement=Judgement(tuple(self._claims.values())),
             kernels=(KernelStatus(services=len(desired.services), destinations=self.backends, last_sync_at=_wall()),),
@@ -101,7 +101,7 @@ class LargeNode:
         self._table.put(one.vip.key, [one])
         desired = self._table.refresh(lambda _: Reach.UP)
         self._seen = replace(self._seen, desired=desired, judgement=Judgement(tuple(self._claims.values())))
-        self.events.tell("backend_in", f"{one.vip.key}: a backend is in")
+        self.events.emit("backend_in", f"{one.vip.key}: a backend is in")
 
     async def observe(self, *, statistics: bool = False) -> Observation:
         await trio.lowlevel.checkpoint()

@@ -51,13 +51,13 @@ def preload(cores: Sequence[StoreCore], backends: int, now: float) -> None:
     for number, core in enumerate(cores):
         me = core.replica.me
         base.restore(log(me.node, me.epoch, number, backends))
-    lives = copy(cores[0].replica._lives)
-    lives._lives = {}
+    liveness = copy(cores[0].replica._liveness)
+    liveness._members = {}
     for core in cores:
-        lives.notice(core.replica.me.node, core.replica.me.epoch, Presence.ALIVE, now)
+        liveness.notice(core.replica.me.node, core.replica.me.epoch, Presence.ALIVE, now)
     for core in cores:
         _share(core, base)
-        core.replica._lives._lives = dict(lives._lives)
+        core.replica._liveness._members = dict(liveness._members)
 
 
 def _share(core: StoreCore, base: OwnerTable) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import platform
+import select
 import signal
 import sys
 import tempfile
@@ -17,7 +18,7 @@ from demo import load
 from demo.processes import Channel, Children, now
 from demo.relay import Relay
 from demo.scenario import Scenario
-from demo.stage import CLIENT, NAMES, SIZE, ClaimFailed, Stage
+from demo.stage import CLIENT, NAMES, SIZE, TICK_SECONDS, ClaimFailed, Stage
 from demo.tasks import Containers, Tasks
 from pyminuteman.api.client_errors import DaemonError
 from pyminuteman.errors import MinutemanError
@@ -46,7 +47,7 @@ def _terminate(number: int, _: object) -> None:
     sys.exit(128 + number)
 
 
-def play(seconds_per_step: float, rate: float, channel: str, *, stay: bool, in_guest: bool) -> int:
+def play(seconds_per_step: float, rate: float, channel: str, *, stay: bool, pause: bool, in_guest: bool) -> int:
     """Set up, play, clear up; returns the exit code.
 
     Args:
@@ -54,6 +55,7 @@ def play(seconds_per_step: float, rate: float, channel: str, *, stay: bool, in_g
         rate: Likewise.
         channel: To the web pages' server: a terminal's path, or the number of a descriptor.
         stay: Whether to go on until somebody ends it, once all is said.
+        pause: Whether to wait for Enter after each change.
         in_guest: Whether this is a guest kernel.
     """
     die_with_parent(os.getppid())
@@ -65,8 +67,8 @@ def play(seconds_per_step: float, rate: float, channel: str, *, stay: bool, in_g
     with ExitStack() as stack:
         try:
             terminal = int(channel) if channel.isdigit() else os.open(channel, os.O_RDWR | os.O_NOCTTY)
-            stage = _set_up(stack, rate, terminal, in_guest=in_guest)
-            scenario = Scenario(stage, seconds_per_step, stays=stay)
+            stage, keyboard = _set_up(stack, rate, terminal, in_guest=in_guest)
+            scenario = Scenario(stage, seconds_per_step, stays=stay, pause=partial(_pause, stage, keyboard) if pause else None)
             scenario.play()
         except ClaimFailed as error:
             reason = str(error)
@@ -81,18 +83,26 @@ def play(seconds_per_step: float, rate: float, channel: str, *, stay: bool, in_g
     return 1 if reason else 0
 
 
-def _set_up(stack: ExitStack, rate: float, descriptor: int, *, in_guest: bool) -> Stage:
-    """Five nodes that see each other, and nothing to balance yet."""
+def _pause(stage: Stage, keyboard: Channel) -> None:
+    stage.note("paused: press Enter to go on")
+    emit("paused")
+    while not select.select([keyboard], [], [], 0)[0]:
+        stage.play(TICK_SECONDS)
+    keyboard.wait()
+
+
+def _set_up(stack: ExitStack, rate: float, descriptor: int, *, in_guest: bool) -> tuple[Stage, Channel]:
+    """Five nodes that see each other, with nothing to balance yet; and a channel with a message for each Enter."""
     began = now()
     directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="demo-")))
     sockets = {name: directory / name / "api.sock" for name in NAMES}
 
-    def relay(_: Channel) -> None:
-        Relay(descriptor, sockets).run()
+    def relay(parent: Channel) -> None:
+        Relay(descriptor, sockets, on_enter=parent.send).run()
 
     children = stack.enter_context(Children())
     client = children.fork("client", partial(load.generate, rate=rate))
-    children.fork("page", relay)
+    page = children.fork("page", relay)
     cluster = stack.enter_context(DaemonCluster(SIZE, directory))
     tasks = stack.enter_context(Tasks(_containers(stack, cluster, in_guest=in_guest)))
     client.channel.send(netns=cluster.netns(CLIENT))
@@ -101,7 +111,7 @@ def _set_up(stack: ExitStack, rate: float, descriptor: int, *, in_guest: bool) -
         cluster.wait_until(partial(_is_up, cluster, node), f"{NAMES[node]} sees all", _UP_SECONDS)
     stage = stack.enter_context(Stage(cluster, client, tasks, emit))
     emit("ready", seconds=round(now() - began, 2), kernel=platform.release(), nodes=SIZE, rate=rate)
-    return stage
+    return stage, page.channel
 
 
 def _containers(stack: ExitStack, cluster: DaemonCluster, *, in_guest: bool) -> Containers | None:

@@ -44,6 +44,7 @@ class Show:
         self.summary: Event | None = None
         self.reason = ""
         self.page_url = ""
+        self.send_enter: Callable[[], None] = lambda: None
         self.stderr: Final = bytearray()
         self._partial = b""
         self._asked_at = 0.0
@@ -67,10 +68,19 @@ class Show:
                     self.screen.show({"event": "place", "text": "all is said; it goes on until Ctrl-C"})
             elif event["event"] == "broken":
                 self.reason = event["reason"]
+            elif event["event"] == "paused":
+                threading.Thread(target=self._wait_for_enter, daemon=True).start()
             else:
                 self.screen.show(event)
                 if event["event"] == "ready":
                     self.screen.show({"event": "page", "url": self.page_url})
+
+    def _wait_for_enter(self) -> None:
+        # Not sys.stdin: Python aborts at exit while a daemon thread holds its lock.
+        with contextlib.suppress(OSError):  # without standard input there is nobody to wait for
+            while os.read(0, 1) not in {b"\n", b""}:
+                pass
+        self.send_enter()
 
 
 def _now() -> float:
@@ -87,7 +97,12 @@ def main(arguments: list[str] | None = None) -> int:
         from demo import inside  # noqa: PLC0415 - the outside does without its imports, and the inside without this one's
 
         return inside.play(
-            options.seconds_per_step, options.rate, options.channel, stay=options.stay, in_guest=options.channel == CHANNEL
+            options.seconds_per_step,
+            options.rate,
+            options.channel,
+            stay=options.stay,
+            pause=options.pause,
+            in_guest=options.channel == CHANNEL,
         )
     for number in (signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, _terminate)
@@ -138,6 +153,7 @@ def _parser() -> argparse.ArgumentParser:
         "--page-port", type=int, default=0, metavar="N", help="port of the web page on loopback (default: a free one)"
     )
     parser.add_argument("--stay", action="store_true", help="go on after the last step, until Ctrl-C")
+    parser.add_argument("--pause", action="store_true", help="wait for Enter after each change, with traffic flowing")
     parser.add_argument("--inside", action="store_true", help=argparse.SUPPRESS)
     parser.add_argument("--channel", default="", help=argparse.SUPPRESS)
     return parser
@@ -172,6 +188,7 @@ def _run(options: argparse.Namespace, show: Show) -> int:
     command = [sys.executable, str(_HERE), "--inside"]
     command += ["--seconds-per-step", str(options.seconds_per_step), "--rate", str(options.rate)]
     command += ["--stay"] if options.stay else []
+    command += ["--pause"] if options.pause else []
     reason = None
     if options.kernel != "guest":
         reason = why_no_host_ipvs()
@@ -192,7 +209,7 @@ def _page(show: Show, port: int, send: Callable[[bytes], object]) -> Iterator[Pa
         server = PageServer(send, _NODES, port)
     except OSError as error:
         raise Nowhere(f"port {port} cannot be had for the web page: {error.strerror}") from None
-    show.page_url = server.url
+    show.page_url, show.send_enter = server.url, server.send_enter
     try:
         yield server
     finally:
@@ -202,7 +219,7 @@ def _page(show: Show, port: int, send: Callable[[bytes], object]) -> Iterator[Pa
 def _in_guest(command: list[str], port: int, show: Show) -> int:
     # In a guest nothing needs to be written but what is in memory anyway.
     environment = forwarded_environment(PYTHONDONTWRITEBYTECODE="1")
-    limit = None if "--stay" in command else _LIMIT_SECONDS
+    limit = None if {"--stay", "--pause"} & {*command} else _LIMIT_SECONDS
     guest = Guest([*command, "--channel", CHANNEL], rw=[], cwd=str(_REPOSITORY), env=environment, timeout=limit)
     try:
         with _page(show, port, guest.send) as server:

@@ -92,6 +92,11 @@ class PageServer(ThreadingHTTPServer):
             if not ended:
                 self._forget(number)
 
+    def send_enter(self) -> None:
+        """Report to the inner end that the user has pressed Enter."""
+        with contextlib.suppress(OSError):  # the cluster has ended
+            self._send(frame(0, b""))
+
     def _send(self, data: bytes) -> None:
         with self._sending:
             self._send_to(data)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import selectors
 import socket
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Final
 
@@ -18,13 +18,14 @@ _READ_BYTES: Final = 1 << 16
 class Relay:
     """A stream begins with a node's name, a space and a whole request; it ends when the daemon has answered, or does not run.
 
-    Number 0 is said once, without a stream: from then on there is somebody who hears.
+    Number 0 is no stream. Outwards it means that the relay is ready, inwards that the user has pressed Enter.
     """
 
-    def __init__(self, descriptor: int, sockets: Mapping[str, Path]) -> None:
+    def __init__(self, descriptor: int, sockets: Mapping[str, Path], on_enter: Callable[[], None] = lambda: None) -> None:
         """The channel's descriptor, read and written; and where each node's API is."""
         self._descriptor: Final = descriptor
         self._sockets: Final = sockets
+        self._on_enter: Final = on_enter
         self._streams: Final[dict[int, socket.socket]] = {}
         self._frames: Final = Frames()
         self._selector: Final = selectors.DefaultSelector()
@@ -44,7 +45,9 @@ class Relay:
                     return
 
     def _hear(self, number: int, piece: bytes) -> None:
-        if number in self._streams:
+        if number == 0:
+            self._on_enter()
+        elif number in self._streams:
             self._end(number)  # nothing but the end is ever said after the request
         elif piece:
             name, _, request = piece.partition(b" ")

@@ -31,11 +31,12 @@ _DRAINED, _ASKED, _LOST = 2, 1, 3
 class Scenario:
     """The steps, in their order."""
 
-    def __init__(self, stage: Stage, seconds: float, *, stays: bool = False) -> None:
-        """Each step plays for so many seconds after what it does. Who stays to look is left with a whole cluster."""
+    def __init__(self, stage: Stage, seconds: float, *, stays: bool = False, pause: Callable[[], None] | None = None) -> None:
+        """Each change is watched for ``seconds``, then ``pause`` is called. With ``stays`` all nodes are alive at the end."""
         self.stage: Final = stage
         self.seconds: Final = seconds
         self._stays: Final = stays
+        self._pause: Final = pause
         self._lost: Final[set[int]] = set()
         """Nodes whose tasks have died at some time."""
 
@@ -199,6 +200,8 @@ class Scenario:
         text = percentages(seen)
         stage.claim(fair, f"the load is shared equally, within {TOLERANCE * 100:g} points: {text}", f"it is not: {text}")
         stage.step.seen.append(f"shares: {text}")
+        if self._pause:
+            self._pause()
 
     def _verb(self, *words: str) -> float:
         """An operator's words, said to one node that they do not concern; returns when the operator had typed them."""

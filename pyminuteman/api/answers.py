@@ -1,4 +1,4 @@
-"""What the API answers with: JSON with an ETag, and errors that all look alike."""
+"""HTTP responses: JSON with an ETag, and a uniform error format."""
 
 from __future__ import annotations
 
@@ -20,27 +20,27 @@ JSON: Final = "application/json"
 
 
 class ErrorText(Struct):
-    """What is wrong."""
+    """The details of an error."""
 
-    code: Annotated[str, schema.described("For programs.")]
+    code: Annotated[str, schema.described("Machine-readable.")]
     message: str
     hint: str
 
 
 class Error(Struct):
-    """Why a request was not carried out."""
+    """The body of an error response."""
 
     error: ErrorText
 
 
 class ApiError(MinutemanError):
-    """A request that is not carried out. Nothing was changed.
+    """A rejected request. Nothing was changed.
 
     Attributes:
         status: The HTTP status.
-        code: A word for programs.
+        code: Machine-readable error code.
         hint: What to do; may be empty.
-        headers: To be sent with it.
+        headers: Extra response headers.
     """
 
     def __init__(self, status: int, code: str, message: str, hint: str = "", headers: Mapping[str, str] | None = None) -> None:
@@ -55,7 +55,7 @@ def error_body(code: str, message: str, hint: str = "") -> bytes:
 
 
 def error_response(error: ApiError) -> Response:
-    """The answer that an error is."""
+    """The HTTP response for an error."""
     body = error_body(error.code, error.message, error.hint)
     return Response(body, error.status, headers=error.headers, media_type=JSON)
 
@@ -64,7 +64,7 @@ _encode: Final = msgspec.json.Encoder().encode
 
 
 def _json(plain: object) -> bytes:
-    """Compact JSON, in UTF-8. Text that is none (half of a surrogate pair) is escaped rather than refused."""
+    """Encode as compact UTF-8 JSON. Lone surrogates are escaped rather than rejected."""
     try:
         return _encode(plain)
     except UnicodeEncodeError:
@@ -72,30 +72,30 @@ def _json(plain: object) -> bytes:
 
 
 def dump(plain: object) -> bytes:
-    """An answer as a line of JSON."""
+    """Encode as one line of JSON."""
     return _json(plain) + b"\n"
 
 
-def dumped(plain: object) -> Iterator[bytes]:
-    """The same piece by piece: the rows of a generator, which is a list to who reads it, are made and written one by one."""
+def dump_chunks(plain: object) -> Iterator[bytes]:
+    """Like :func:`dump`, in chunks. A generator is encoded lazily, as a list."""
     yield from _pieces(plain)
     yield b"\n"
 
 
 def _pieces(plain: object) -> Iterator[bytes]:
     if isinstance(plain, GeneratorType):
-        mark = b"["
+        separator = b"["
         for row in plain:
-            yield mark
+            yield separator
             yield from _pieces(row)
-            mark = b","
-        yield b"]" if mark == b"," else b"[]"
+            separator = b","
+        yield b"]" if separator == b"," else b"[]"
     elif isinstance(plain, Struct) and GeneratorType in map(type, values := msgspec.structs.astuple(plain)):
-        mark = b"{"
+        separator = b"{"
         for name, value in zip(plain.__struct_encode_fields__, values, strict=True):
-            yield mark + _json(name) + b":"
+            yield separator + _json(name) + b":"
             yield from _pieces(value)
-            mark = b","
+            separator = b","
         yield b"}"
     else:
         yield _json(plain)
@@ -110,19 +110,18 @@ def entity_tag(body: bytes) -> str:
 
 
 class Body(NamedTuple):
-    """What is sent, in pieces, and its ETag."""
+    """A response body in chunks, with its ETag."""
 
     pieces: tuple[bytes, ...] = ()
     tag: str = ""
 
     @classmethod
     def of(cls, whole: bytes) -> Self:
-        """In one piece."""
         return cls((whole,), entity_tag(whole))
 
 
-class _InPieces(Response):
-    """A large answer: others have their turn between any two pieces of it."""
+class _ChunkedResponse(Response):
+    """A large response that lets other tasks run between its chunks."""
 
     def __init__(self, pieces: Iterable[bytes], size: int | None, headers: Mapping[str, str], media_type: str) -> None:
         super().__init__(headers=headers, media_type=media_type)
@@ -138,24 +137,24 @@ class _InPieces(Response):
         await send({"type": "http.response.body", "body": b"", "more_body": False})
 
 
-def response_in_pieces(pieces: Iterable[bytes], media_type: str, headers: Mapping[str, str] | None = None) -> Response:
-    """An answer of these pieces; they may be made as they are sent."""
+def chunked_response(pieces: Iterable[bytes], media_type: str, headers: Mapping[str, str] | None = None) -> Response:
+    """A response sent in chunks, which may be generated lazily."""
     size = sum(map(len, pieces)) if isinstance(pieces, tuple) else None
-    return _InPieces(pieces, size, headers or {}, media_type)
+    return _ChunkedResponse(pieces, size, headers or {}, media_type)
 
 
-def is_known(request: Request, tag: str) -> bool:
-    """Whether the client has it already (RFC 9110, section 13.1.2: weak comparison)."""
-    asked = request.headers.get("if-none-match", "")
-    return asked.strip() == "*" or tag in [one.strip().removeprefix("W/") for one in asked.split(",")]
+def etag_matches(request: Request, tag: str) -> bool:
+    """Whether ``If-None-Match`` matches the tag (RFC 9110, section 13.1.2: weak comparison)."""
+    header = request.headers.get("if-none-match", "")
+    return header.strip() == "*" or tag in [candidate.strip().removeprefix("W/") for candidate in header.split(",")]
 
 
 def response_with_tag(request: Request, body: Body, media_type: str) -> Response:
     """The body with its ETag, or 304 where the client has it."""
     headers = {"etag": body.tag, "cache-control": "no-cache"}
-    if is_known(request, body.tag):
+    if etag_matches(request, body.tag):
         return Response(status_code=304, headers=headers)
-    return response_in_pieces(body.pieces, media_type, headers)
+    return chunked_response(body.pieces, media_type, headers)
 
 
 def json_response(request: Request, plain: object) -> Response:

@@ -1,4 +1,4 @@
-"""The API: its routes behind its guard, on its sockets, for as long as it is open."""
+"""Assembles the API from its routes, guard and sockets."""
 
 from __future__ import annotations
 
@@ -29,12 +29,12 @@ from pyminuteman.http_server import ASGIApplication, HttpServer, ServerLimits
 
 
 class Api:
-    """The API, open.
+    """A running API server.
 
     Attributes:
-        tcp: Where it listens besides the unix socket; None when it does not.
-        tls: What connections by TCP get from now on; None for no TLS.
-        routes: What can be asked for.
+        tcp: The TCP endpoint, if any.
+        tls: The context for new TCP connections; None without TLS.
+        routes: All routes served.
     """
 
     def __init__(
@@ -67,54 +67,47 @@ class Api:
         }
 
     def renewal(self, options: ApiOptions) -> Callable[[], None]:
-        """Read tokens and certificates anew. Blocks; may be called in a thread.
+        """Reread tokens and certificates. Blocks; may be called in a thread.
 
         Args:
-            options: Of these, the names that it goes by and the labels of metrics are taken, too. Where it listens stays.
+            options: Supplies new host names and metric labels. The sockets do not change.
 
         Returns:
-            What makes it count; it neither waits nor fails. Connections that are open keep their certificates; a token that is gone is
-            good for nothing from then on.
+            A function that applies the result and neither blocks nor fails. Open connections keep their certificates; removed
+            tokens stop working at once.
 
         Raises:
-            ConfigurationError: A file is no good.
+            ConfigurationError: A file is invalid.
         """
-        asked = replace(self._options, hosts=options.hosts, metrics_labels=options.metrics_labels)
-        tokens = None if asked.token_file is None else load_tokens(asked.token_file)
-        tls = tls_context(asked)
+        updated = replace(self._options, hosts=options.hosts, metrics_labels=options.metrics_labels)
+        tokens = None if updated.token_file is None else load_tokens(updated.token_file)
+        tls = tls_context(updated)
 
-        def take() -> None:
-            self._options, self.tls = asked, tls
-            self._guard.tokens, self._guard.hosts = tokens, _names(asked)
-            self._own_routes.labels = asked.metrics_labels
+        def apply() -> None:
+            self._options, self.tls = updated, tls
+            self._guard.tokens, self._guard.hosts = tokens, _host_names(updated)
+            self._own_routes.labels = updated.metrics_labels
 
-        return take
+        return apply
 
     def close(self) -> None:
-        """Say goodbye to the streams, finish what is under way, and take nothing more."""
+        """End the event streams, finish running requests and accept no more."""
         self._server.closing.set()
 
 
 @asynccontextmanager
 async def open_api(
-    subject: NodeAPI,
+    node: NodeAPI,
     options: ApiOptions,
     *,
     page: WebPage | None = None,
     server_limits: ServerLimits | None = None,
     guard_limits: GuardLimits | None = None,
 ) -> AsyncIterator[Api]:
-    """Serve the API of a node for as long as the block lasts.
-
-    Args:
-        subject: The node.
-        options: How it is reached.
-        page: What is at ``/``; None for nothing.
-        server_limits: Of connections.
-        guard_limits: Of requests.
+    """Serve a node's API for the duration of the block, with ``page``, if given, at ``/``.
 
     Raises:
-        ConfigurationError: A socket cannot be made, or a file of tokens or certificates is no good. Nothing is open.
+        ConfigurationError: A socket cannot be created, or a token or certificate file is invalid. Nothing is left open.
     """
     with ExitStack() as stack:
         tokens = None if options.token_file is None else load_tokens(options.token_file)
@@ -130,13 +123,15 @@ async def open_api(
             listener = stack.enter_context(listening_tcp(options.tcp))
             tcp = Endpoint(*listener.getsockname()[:2])
             listeners.append((trio.SocketListener(trio.socket.from_stdlib_socket(listener)), lambda: api.tls))
-        streams = EventStreams(subject.events, server.closing, options.streams)
-        own_routes = Routes(subject, streams, options.metrics_labels, lambda: api.metrics())  # noqa: PLW0108 - made below
+        streams = EventStreams(node.events, server.closing, options.streams)
+        own_routes = Routes(node, streams, options.metrics_labels, lambda: api.metrics())  # noqa: PLW0108 - made below
         routes = own_routes.routes()
         if page is not None:
-            routes += page_routes(subject, page)
+            routes += page_routes(node, page)
         application = _application(routes)
-        guard = Guard(application, group=group, owner=os.geteuid(), tokens=tokens, hosts=_names(options), limits=guard_limits)
+        guard = Guard(
+            application, group=group, owner=os.geteuid(), tokens=tokens, hosts=_host_names(options), limits=guard_limits
+        )
         server.app = guard
         failure: Exception | None = None
         api = Api(server, guard, streams, options=options, tls=tls, own_routes=own_routes, routes=tuple(routes), tcp=tcp)
@@ -144,14 +139,14 @@ async def open_api(
             await nursery.start(lambda *, task_status: server.serve(listeners, task_status=task_status))
             try:
                 yield api
-            except Exception as error:  # noqa: BLE001 - it is raised below, and not in a group of errors
+            except Exception as error:  # noqa: BLE001 - re-raised below, outside an exception group
                 failure = error
             api.close()
         if failure is not None:
             raise failure
 
 
-def _names(options: ApiOptions) -> frozenset[str]:
+def _host_names(options: ApiOptions) -> frozenset[str]:
     return frozenset(map(str.lower, options.hosts))
 
 
@@ -164,11 +159,11 @@ def _application(routes: Iterable[Route]) -> ASGIApplication:
         assert isinstance(error, HTTPException)
         path = request.url.path[:200]
         headers = dict(error.headers or {})
-        if "Allow" in headers:  # a set, to starlette
+        if "Allow" in headers:  # starlette builds it from a set
             headers["Allow"] = ", ".join(sorted(headers["Allow"].split(", ")))
         texts = {
             404: ("not_found", f"there is nothing at {path}", "see /v1/openapi.json"),
-            405: ("wrong_method", f"{request.method[:20]} is not for {path}", f"use {headers.get('Allow', '')}"),
+            405: ("wrong_method", f"{request.method[:20]} is not allowed for {path}", f"use {headers.get('Allow', '')}"),
         }
         code, text, hint = texts.get(error.status_code, ("bad_request", str(error.detail), ""))
         return error_response(ApiError(error.status_code, code, text, hint, headers))
@@ -177,6 +172,6 @@ def _application(routes: Iterable[Route]) -> ASGIApplication:
         assert isinstance(error, ApiError)
         return error_response(error)
 
-    # Without starlette's own answer to errors of ours, which is no JSON: the guard sees to these.
+    # No ServerErrorMiddleware, whose response is not JSON: the guard handles internal errors.
     router = Router(routes=list(routes), redirect_slashes=False)
     return ExceptionMiddleware(router, handlers={HTTPException: not_routed, ApiError: refused})

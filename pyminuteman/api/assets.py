@@ -21,26 +21,26 @@ _TYPES: Final[Mapping[str, str]] = {
 
 @dataclass(frozen=True, slots=True)
 class Asset:
-    """One file, as it is to be sent."""
+    """A static file."""
 
     content: bytes
     media_type: str
     """For the header ``Content-Type``; send ``X-Content-Type-Options: nosniff`` with it."""
     etag: str
-    """Strong and quoted, of the content alone. With ``Cache-Control: no-cache`` a browser asks once a load and is told 304."""
+    """Strong, quoted hash of the content. With ``Cache-Control: no-cache`` a browser revalidates once per page load."""
 
 
 def _read(directory: Traversable, prefix: str) -> dict[str, Asset]:
-    found = {}
+    assets = {}
     for entry in sorted(directory.iterdir(), key=lambda entry: entry.name):
         if entry.is_dir():
-            found.update(_read(entry, f"{prefix}{entry.name}/"))
+            assets.update(_read(entry, f"{prefix}{entry.name}/"))
             continue
         _, dot, ending = entry.name.rpartition(".")
         content = entry.read_bytes()
         etag = f'"{hashlib.sha256(content).hexdigest()[:32]}"'
-        found[f"{prefix}{entry.name}"] = Asset(content, _TYPES[dot + ending if dot else ""], etag)
-    return found
+        assets[f"{prefix}{entry.name}"] = Asset(content, _TYPES[dot + ending if dot else ""], etag)
+    return assets
 
 
 def load_assets() -> Mapping[str, Asset]:

@@ -1,6 +1,6 @@
-"""A client of the daemon's API for programs on trio or asyncio: what it gives is typed (:mod:`~pyminuteman.api.schema`).
+"""A client of the daemon's API for trio and asyncio, with typed results (:mod:`~pyminuteman.api.schema`).
 
-Needs httpx2 and msgspec, from the extra ``client``. For programs that block there is :mod:`pyminuteman.api.client`.
+Needs httpx2 and msgspec, from the extra ``client``. The blocking client is :mod:`pyminuteman.api.client`.
 """
 
 from __future__ import annotations
@@ -16,34 +16,34 @@ import msgspec
 
 from pyminuteman.api import schema
 from pyminuteman.api.client import DEFAULT_SOCKET
-from pyminuteman.api.client_errors import DaemonError, DaemonUnreachable, broken_off, no_connection, refusal
+from pyminuteman.api.client_errors import DaemonError, DaemonUnreachable, no_connection, refusal, request_failed
 from pyminuteman.http_client import HttpClient, HttpError, HttpOptions, HttpResponse
 from pyminuteman.sources.sse import EventDecoder, ServerEvent
 
 _VERSION: Final = 1
 _EVENT_SILENCE_SECONDS: Final = 60.0
-"""The daemon says something every 15 s, if only that it is there."""
+"""The daemon sends a keepalive every 15 s."""
 T = TypeVar("T")
-Answered = TypeVar("Answered", bound=schema.Answer)
+AnswerT = TypeVar("AnswerT", bound=schema.Answer)
 
 
 class AsyncDaemonClient:
-    """Asks one daemon. An async context manager; any number of requests at a time.
+    """A client of one daemon. An async context manager; requests may run concurrently.
 
-    Each call raises one of these:
+    Any call may raise:
 
-    - ``DaemonUnreachable``: nobody answers, or not in time. Whether a change was made is not known when the text says so.
-    - ``DaemonForbidden``: this user may not ask, or change anything.
-    - ``DaemonRefused``: the daemon says no, and nothing was changed.
+    - ``DaemonUnreachable``: no answer, or a timeout. The message notes if a change may have been made.
+    - ``DaemonForbidden``: this user lacks read or write permission.
+    - ``DaemonRefused``: the daemon rejected the request; nothing was changed.
 
     Args:
-        path: Of the daemon's socket.
-        timeout_seconds: How long a call may take in all.
+        path: The daemon's socket.
+        timeout_seconds: Total time limit for each call.
     """
 
     def __init__(self, path: Path | str = DEFAULT_SOCKET, *, timeout_seconds: float = 15.0) -> None:
         self._path, self._timeout_seconds = Path(path), timeout_seconds
-        # A connection for each request: one that was kept may be closed by the daemon just when it is used again.
+        # No keep-alive: the daemon might close an idle connection just as it is reused.
         options = HttpOptions(unix_socket=self._path, headers={"connection": "close"}, timeout_seconds=timeout_seconds)
         self._http = HttpClient("http://minuteman", options)
 
@@ -55,7 +55,7 @@ class AsyncDaemonClient:
         await self._http.__aexit__(*error)
 
     async def status(self) -> schema.Status:
-        """How the node is: its state and problems, sources, kernel tables, and what is held back."""
+        """The node's state, problems, sources, kernel tables and held-back changes."""
         return await self._get("/v1/status", schema.Status)
 
     async def members(self) -> list[schema.Member]:
@@ -63,19 +63,19 @@ class AsyncDaemonClient:
         return (await self._get("/v1/members", schema.Members)).members
 
     async def vips(self) -> list[schema.VIP]:
-        """All VIPs with their backends, and why one of these is out."""
+        """All VIPs with their backends, including why a backend is out."""
         return (await self.backends()).vips
 
     async def backends(self, *, since: str = "") -> schema.Backends:
-        """The same with what was refused. With the ``at`` of an earlier answer as ``since`` only VIPs that have changed are in it."""
+        """VIPs and refused claims. Pass the ``at`` of an earlier result as ``since`` to get only changed VIPs."""
         return await self._get("/v1/backends", schema.Backends, **({"since": since} if since else {}))
 
     async def history(self) -> schema.History:
-        """Connections and bytes a second of each VIP, in the last quarter of an hour."""
+        """Connections and bytes per second for each VIP over the last 15 minutes."""
         return await self._get("/v1/history", schema.History)
 
     async def drains(self) -> list[schema.Drain]:
-        """What is drained, and which nodes still have connections to it."""
+        """Current drains, with the nodes that still have connections to each target."""
         return (await self._get("/v1/drains", schema.Drains)).drains
 
     async def drain(self, *, node: str = "", backend: str = "", vip: str | None = None, reason: str = "") -> None:
@@ -83,26 +83,26 @@ class AsyncDaemonClient:
 
         Args:
             node: Name, label or id.
-            backend: Or address and port: ``10.0.0.5:8080``.
+            backend: Instead of a node, an address and port: ``10.0.0.5:8080``.
             vip: Only behind this VIP: ``tcp://11.0.0.1:80``; None for all.
-            reason: Shown with it to everybody.
+            reason: Shown with the drain on all nodes.
         """
         await self._post("/v1/drain", schema.Done, _target(node, backend, vip), reason=reason)
 
     async def undrain(self, *, node: str = "", backend: str = "", vip: str | None = None, reason: str = "") -> None:
-        """Put it back, by the words that it was drained with."""
+        """Undo a drain. Name the target as in :meth:`drain`."""
         await self._post("/v1/undrain", schema.Done, _target(node, backend, vip), reason=reason)
 
     async def set_weight(self, backend: str, weight: int | None, *, vip: str | None = None, reason: str = "") -> None:
-        """Give a backend this weight (0 to 65535) on all nodes, in place of its source's; None leaves it to the source again."""
+        """Override a backend's weight (0 to 65535) on all nodes; None restores the source's weight."""
         await self._post("/v1/weight", schema.Done, _target("", backend, vip), weight=weight, reason=reason)
 
     async def confirm(self, held_back: schema.HeldBack, *, namespace: str = "") -> None:
-        """Have carried out what is held back (``kernel[...].held_back`` of the status), unless it has changed since."""
+        """Apply a held-back plan (``kernel[...].held_back`` in the status), unless it has changed since."""
         await self._post("/v1/confirm", schema.Done, {"id": held_back.id, "namespace": namespace})
 
     async def reload(self) -> schema.Reloaded:
-        """Have the configuration read again. An invalid one changes nothing, and the error says what is wrong with it."""
+        """Reload the configuration. An invalid one raises and changes nothing."""
         return await self._post("/v1/reload", schema.Reloaded, {})
 
     @asynccontextmanager
@@ -110,49 +110,48 @@ class AsyncDaemonClient:
         """Events as they happen: ``async with client.events() as events``, then ``async for event in events``.
 
         Args:
-            since: Begin after this number; None begins now.
-            life: Of which life of the daemon that number is: if it has been started since, all that it keeps is told.
+            since: Start after this event id; None starts now.
+            life: The daemon run that ``since`` belongs to. After a restart, all retained events are sent.
         """
         query = {} if since is None else {"since": str(since), **({"life": life} if life else {})}
         async with AsyncExitStack() as stack:
-            with self._asking(is_change=False):
+            with self._deadline_and_errors(is_change=False):
                 stream = self._http.stream("GET", "/v1/events", query=query, timeout_seconds=_EVENT_SILENCE_SECONDS)
                 events = Events(await stack.enter_async_context(stream), self._path)
                 await events._begin()  # noqa: SLF001 - of this module
             yield events
 
-    async def _get(self, route: str, answer: type[Answered], **query: str) -> Answered:
-        return await self._ask("GET", route, answer, query=query)
+    async def _get(self, route: str, answer: type[AnswerT], **query: str) -> AnswerT:
+        return await self._request("GET", route, answer, query=query)
 
-    async def _post(self, route: str, answer: type[Answered], body: dict[str, Any], **more: Any) -> Answered:
-        return await self._ask("POST", route, answer, body=body | more)
+    async def _post(self, route: str, answer: type[AnswerT], body: dict[str, Any], **more: Any) -> AnswerT:
+        return await self._request("POST", route, answer, body=body | more)
 
-    async def _ask(self, method: str, route: str, answer: type[Answered], **request: Any) -> Answered:
-        with self._asking(is_change=method != "GET"):
+    async def _request(self, method: str, route: str, answer: type[AnswerT], **request: Any) -> AnswerT:
+        with self._deadline_and_errors(is_change=method != "GET"):
             async with self._http.stream(method, route, **request) as response:
-                found = _decoded(await response.read(), answer, self._path)
-        if found.version != _VERSION:
-            raise _of_another_release(self._path, f"version {found.version} of the API")
-        return found
+                result = _decode(await response.read(), answer, self._path)
+        if result.version != _VERSION:
+            raise _version_mismatch(self._path, f"version {result.version} of the API")
+        return result
 
     @contextmanager
-    def _asking(self, *, is_change: bool) -> Iterator[None]:
-        """The deadline, and errors that say what to do."""
+    def _deadline_and_errors(self, *, is_change: bool) -> Iterator[None]:
         try:
             with anyio.fail_after(self._timeout_seconds):
                 yield
         except TimeoutError:
-            raise broken_off(f"no answer within {self._timeout_seconds:g} s", self._path, is_change=is_change) from None
+            raise request_failed(f"no answer within {self._timeout_seconds:g} s", self._path, is_change=is_change) from None
         except HttpError as error:
-            raise _explained(error, self._path, is_change=is_change) from None
+            raise _daemon_error(error, self._path, is_change=is_change) from None
 
 
 class Events:
     """An async iterator of events, which ends when the daemon does.
 
     Attributes:
-        life: Of the daemon: each start of it counts events anew.
-        last: The number of the last event. To go on from there later: ``client.events(events.last, life=events.life)``.
+        life: Identifies the daemon run; event ids restart with each run.
+        last: The id of the last event. To resume: ``client.events(events.last, life=events.life)``.
     """
 
     def __init__(self, response: HttpResponse, path: Path) -> None:
@@ -162,7 +161,7 @@ class Events:
         self.life, self.last = "", 0
 
     async def _begin(self) -> None:
-        hello = _decoded((await self._next()).data, _Hello, self._path)
+        hello = _decode((await self._next()).data, _Hello, self._path)
         self.life, self.last = hello.life, hello.id
 
     def __aiter__(self) -> Self:
@@ -170,12 +169,12 @@ class Events:
 
     async def __anext__(self) -> schema.Event:
         try:
-            found = await self._next()
+            message = await self._next()
         except HttpError as error:
-            raise _explained(error, self._path, is_change=False) from None
-        if found.event == "bye":
+            raise _daemon_error(error, self._path, is_change=False) from None
+        if message.event == "bye":
             raise StopAsyncIteration
-        event = _decoded(found.data, schema.Event, self._path)
+        event = _decode(message.data, schema.Event, self._path)
         self.last = event.id
         return event
 
@@ -184,7 +183,7 @@ class Events:
             try:
                 self._waiting = self._decoder.feed(await anext(self._response))
             except StopAsyncIteration:
-                raise DaemonUnreachable("the daemon has ended without a word; see its log") from None
+                raise DaemonUnreachable("the daemon closed the event stream unexpectedly; see its log") from None
         return self._waiting.pop(0)
 
 
@@ -194,24 +193,24 @@ class _Hello(msgspec.Struct):
 
 
 def _target(node: str, backend: str, vip: str | None) -> dict[str, str]:
-    """Those that are given: the daemon says what goes together."""
+    """The arguments that are set; the daemon validates the combination."""
     return {key: value for key, value in {"node": node, "backend": backend, "vip": vip}.items() if value}
 
 
-def _decoded(body: bytes | str, shape: type[T], path: Path) -> T:
+def _decode(body: bytes | str, shape: type[T], path: Path) -> T:
     try:
         return msgspec.json.decode(body, type=shape)
     except msgspec.ValidationError as error:
-        raise _of_another_release(path, str(error)) from None
+        raise _version_mismatch(path, str(error)) from None
     except (msgspec.DecodeError, RecursionError):
-        raise DaemonUnreachable(f"what answers at {path} is no minuteman: its answer is no JSON") from None
+        raise DaemonUnreachable(f"the server at {path} is not minuteman: its response is not JSON") from None
 
 
-def _of_another_release(path: Path, what: str) -> DaemonUnreachable:
-    return DaemonUnreachable(f"the daemon at {path} answers as this library does not know ({what}): have both of one release")
+def _version_mismatch(path: Path, what: str) -> DaemonUnreachable:
+    return DaemonUnreachable(f"unsupported response from the daemon at {path} ({what}): use the same release for both")
 
 
-def _explained(error: HttpError, path: Path, *, is_change: bool) -> DaemonError:
+def _daemon_error(error: HttpError, path: Path, *, is_change: bool) -> DaemonError:
     if error.status is not None:
         return refusal(error.status, error.body.encode(), path)
     cause = error.__context__
@@ -220,4 +219,4 @@ def _explained(error: HttpError, path: Path, *, is_change: bool) -> DaemonError:
         cause = cause.__cause__ or cause.__context__
     if is_connecting and cause is not None:
         return no_connection(cause, path)
-    return broken_off(str(error), path, is_change=is_change)
+    return request_failed(str(error), path, is_change=is_change)

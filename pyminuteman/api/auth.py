@@ -1,16 +1,15 @@
-"""Who may ask what: before a request reaches its route, and around it.
+"""Access control and request limits.
 
-1. Over the unix socket whoever can connect may read; root, the daemon's own user and the members of the socket's group may write.
-2. Over TCP a token or a verified certificate is needed for everything but ``/healthz``, and the name that the client calls us by has to
-   be an address, ``localhost`` or one of ours: the page of another site that has its own name lead here is turned away.
-3. What a browser sends on behalf of another site is turned away (``Origin``, ``Sec-Fetch-Site``), and there is no CORS. Writes have to be
-   JSON, and over TCP to come from the page itself or to carry the header ``X-Minuteman``: no form and no image can send that.
-4. Each request has a deadline, its body a limit, and every answer the headers that keep a browser careful.
+1. Over the unix socket anyone who can connect may read; root, the daemon's user and the socket's group may write.
+2. Over TCP everything but ``/healthz`` needs a token or a verified certificate. Against DNS rebinding, ``Host`` must be an address,
+   ``localhost`` or a configured name.
+3. Cross-site requests are rejected (``Origin``, ``Sec-Fetch-Site``), and there is no CORS. Writes must be JSON, and over TCP must be
+   same-origin or carry the header ``X-Minuteman``, which forms and images cannot send.
+4. Every request has a deadline and a body size limit; every response has browser security headers.
 """
 
 from __future__ import annotations
 
-import binascii
 import logging
 from base64 import b64decode
 from collections import Counter
@@ -41,21 +40,20 @@ _HEADERS: Final = {
     "cross-origin-resource-policy": "same-origin",
     "cross-origin-opener-policy": "same-origin",
 }
-_SAFE: Final = frozenset({"GET", "HEAD", "OPTIONS"})
+_SAFE_METHODS: Final = frozenset({"GET", "HEAD", "OPTIONS"})
 _OPEN_PATHS: Final = frozenset({"/healthz"})
 UNLIMITED_PATHS: Final = frozenset({"/v1/events"})
-"""Routes that see to their deadlines themselves."""
-_SENT_BY_US: Final = "x-minuteman"
+"""Routes that manage their own deadlines."""
+_CSRF_HEADER: Final = "x-minuteman"
 
 
 @dataclass(frozen=True, slots=True)
 class Access:
-    """What a peer may do.
+    """A peer's permissions.
 
     Attributes:
-        peer: Who.
         write: Whether it may change anything.
-        who: What it is called where that does not take asking anybody: ``token``, a certificate's name; empty for a user.
+        who: The caller's name, from its token or certificate; empty for a unix user, whose name needs a lookup.
     """
 
     peer: Peer
@@ -65,13 +63,13 @@ class Access:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GuardLimits:
-    """What a request may take.
+    """Request limits.
 
     Attributes:
-        seconds: For the whole of it.
-        body_bytes: Of its body; a pushed source's has a limit of its own.
-        pushed_bytes: Of the body of a pushed source.
-        at_once: Requests under way at a time.
+        seconds: Deadline for a whole request.
+        body_bytes: Maximum body size, except for pushed sources.
+        pushed_bytes: Maximum body size for a pushed source.
+        at_once: Maximum number of concurrent requests.
     """
 
     seconds: float = 10.0
@@ -81,21 +79,21 @@ class GuardLimits:
 
 
 class Guard:
-    """Around the routes.
+    """ASGI middleware that enforces the rules above.
 
     Args:
-        app: What is guarded.
+        app: The wrapped application.
         group: Id of the socket's group, whose members may write; None for none.
         owner: The daemon's own user.
-        tokens: What clients over TCP have to know; None: no token is good.
-        hosts: Names that we go by, in lower case, besides ``localhost``.
-        limits: What a request may take.
+        tokens: Tokens accepted over TCP; None accepts none.
+        hosts: Accepted ``Host`` names besides ``localhost``, in lower case.
+        limits: Request limits.
 
     Attributes:
         tokens: May be replaced at any time.
-        hosts: And so may these.
-        answers: How many there were of each status.
-        refused: What was turned away, by the code of the error.
+        hosts: May be replaced at any time.
+        answers: Response counts by status.
+        refused: Rejection counts by error code.
     """
 
     def __init__(
@@ -119,23 +117,23 @@ class Guard:
     async def __call__(self, scope: Message, receive: Receive, send: Send) -> None:
         started = False
 
-        async def tell(message: Message) -> None:
+        async def send_with_headers(message: Message) -> None:
             nonlocal started
             if message["type"] == "http.response.start":
                 started = True
-                self._complete(message)
+                self._start_response(message)
             await send(message)
 
-        failure = await self._attempt(scope, receive, tell)
+        failure = await self._attempt(scope, receive, send_with_headers)
         if failure is None:
             return
         self.refused[failure.code] += failure.code in _COUNTED
-        if started:  # nothing sensible can be said any more; the connection is closed in the middle
+        if started:  # too late for an error response: drop the connection
             raise PeerGone
-        await error_response(failure)(scope, receive, tell)
+        await error_response(failure)(scope, receive, send_with_headers)
 
-    def _complete(self, message: Message) -> None:
-        """Add the headers that every answer has."""
+    def _start_response(self, message: Message) -> None:
+        """Count the response and add the common headers."""
         self.answers[message["status"]] += 1
         headers = MutableHeaders(scope=message)
         for name, value in _HEADERS.items():
@@ -143,14 +141,14 @@ class Guard:
         headers.setdefault("cache-control", "no-store")
 
     async def _attempt(self, scope: Message, receive: Receive, send: Send) -> ApiError | None:
-        """Have it answered; or say why it is not.
+        """Handle the request; return the error if it fails.
 
         Raises:
-            PeerGone: Nobody is there to be answered.
+            PeerGone: The client disconnected.
         """
         try:
             scope["state"]["access"] = self._admit(scope)
-            scope["app"] = self  # without one, starlette's router says no in plain text, and does not raise
+            scope["app"] = self  # otherwise starlette's router sends plain-text errors instead of raising
             if scope["path"] in UNLIMITED_PATHS:
                 await self._app(scope, receive, send)
             else:
@@ -159,28 +157,28 @@ class Guard:
             return error
         except (PeerGone, ClientDisconnect):
             raise PeerGone from None
-        except Exception:  # noqa: BLE001 - whoever asks gets an answer, and the log the traceback
+        except Exception:  # noqa: BLE001 - the client gets a 500, and the log the traceback
             _log.exception("the API could not answer %s %s", scope["method"], scope["path"])
-            return ApiError(500, "internal", "an error of ours; it is in the log", "report it, with the log")
+            return ApiError(500, "internal", "internal error; see the daemon's log", "report it, with the log")
         return None
 
     async def _within_limits(self, scope: Message, receive: Receive, send: Send) -> None:
         if self._running >= self._limits.at_once:
-            text = f"{self._running} requests are under way already"
-            raise ApiError(503, "busy", text, "ask again in a second", {"retry-after": "1"})
-        most = self._limits.pushed_bytes if scope["path"].startswith("/v1/sources/") else self._limits.body_bytes
-        large = ApiError(413, "too_large", f"the body has more than {most} bytes", "send less")
+            text = f"{self._running} requests are already in progress"
+            raise ApiError(503, "busy", text, "retry in a second", {"retry-after": "1"})
+        max_bytes = self._limits.pushed_bytes if scope["path"].startswith("/v1/sources/") else self._limits.body_bytes
+        too_large = ApiError(413, "too_large", f"the body has more than {max_bytes} bytes", "send less")
         announced = Headers(scope=scope).get("content-length", "0")
-        if announced.isdigit() and int(announced) > most:
-            raise large
-        taken = 0
+        if announced.isdigit() and int(announced) > max_bytes:
+            raise too_large
+        received = 0
 
         async def limited() -> Message:
-            nonlocal taken
+            nonlocal received
             message = await receive()
-            taken += len(message.get("body", b""))
-            if taken > most:
-                raise large
+            received += len(message.get("body", b""))
+            if received > max_bytes:
+                raise too_large
             return message
 
         self._running += 1
@@ -190,18 +188,14 @@ class Guard:
         finally:
             self._running -= 1
         if deadline.cancelled_caught:
-            text = f"this took longer than {self._limits.seconds:g} s, and was given up"
-            raise ApiError(503, "too_long", text, "ask again; if it was a change, look first whether it was made")
+            text = f"the request timed out after {self._limits.seconds:g} s"
+            raise ApiError(503, "too_long", text, "retry; for a change, check first whether it was made")
 
     def _admit(self, scope: Message) -> Access:
-        """Who asks, and whether that is in order.
-
-        Raises:
-            ApiError: It is not.
-        """
+        """Authenticate and authorise a request, or raise :class:`ApiError`."""
         headers, peer = Headers(scope=scope), scope["state"]["peer"]
         over_tcp = peer.uid is None
-        writes = scope["method"] not in _SAFE
+        writes = scope["method"] not in _SAFE_METHODS
         if over_tcp:
             self._check_host(headers.get("host", ""))
         same_origin = _check_origin(headers, scope["scheme"], writes=writes)
@@ -214,13 +208,13 @@ class Guard:
             raise ApiError(401, "unauthorized", "a token or a certificate is needed", hint, challenge)
         if writes:
             if not access.write:
-                hint = "ask as root, as a member of the socket's group, or with a token that may write"
-                raise ApiError(403, "forbidden", "you may read, and not change anything", hint)
+                hint = "connect as root, as a member of the socket's group, or with a token that may write"
+                raise ApiError(403, "forbidden", "you have read-only access", hint)
             kind = headers.get("content-type", "").partition(";")[0].strip().lower()
             empty = "transfer-encoding" not in headers and headers.get("content-length", "0") == "0"
             if kind != "application/json" and not (empty and not kind):
                 raise ApiError(415, "not_json", "the body has to be JSON", "send Content-Type: application/json")
-            if over_tcp and not same_origin and _SENT_BY_US not in headers:
+            if over_tcp and not same_origin and _CSRF_HEADER not in headers:
                 raise ApiError(403, "no_header", "a change has to carry the header X-Minuteman", "send X-Minuteman: 1")
         return access
 
@@ -230,8 +224,8 @@ class Guard:
             parse_endpoint(host)
         except ValueError:
             if name not in {"localhost", *self.hosts}:
-                text = f"this host does not go by the name {host[:100]!r}"
-                raise ApiError(421, "wrong_host", text, "ask by address, or add the name to api.hosts") from None
+                text = f"unknown host name {host[:100]!r}"
+                raise ApiError(421, "wrong_host", text, "connect by address, or add the name to api.hosts") from None
 
     def _access(self, peer: Peer, headers: Headers) -> Access | None:
         if peer.uid is not None:
@@ -252,21 +246,17 @@ _COUNTED: Final = frozenset(
 
 
 def _check_origin(headers: Headers, scheme: str, *, writes: bool) -> bool:
-    """Whether a page of ours asks; refuses what a page of another site does.
-
-    Raises:
-        ApiError: One does.
-    """
+    """Return whether the request is same-origin; raise :class:`ApiError` if it is cross-site."""
     origin, site = headers.get("origin"), headers.get("sec-fetch-site")
     ours = origin is not None and origin.lower() == f"{scheme}://{headers.get('host', '').lower()}"
     foreign = (origin is not None and not ours) or (writes and site not in {None, "same-origin", "none"})
     if foreign:
-        raise ApiError(403, "wrong_origin", "this was sent by the page of another site", "open the page of this daemon")
+        raise ApiError(403, "wrong_origin", "cross-site requests are not allowed", "open the page of this daemon")
     return ours or site == "same-origin"
 
 
 def _token(authorization: str) -> str:
-    """Of ``Bearer TOKEN``; or the password of ``Basic``, which is what a browser asks its user for."""
+    """The ``Bearer`` token, or the ``Basic`` password, which browsers prompt for."""
     scheme, _, value = authorization.partition(" ")
     match scheme.lower():
         case "bearer":
@@ -274,7 +264,7 @@ def _token(authorization: str) -> str:
         case "basic":
             try:
                 return b64decode(value, validate=True).decode().partition(":")[2]
-            except (binascii.Error, UnicodeDecodeError):
+            except ValueError:  # not ASCII, not base64, or not UTF-8 inside
                 return ""
         case _:
             return ""

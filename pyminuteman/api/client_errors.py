@@ -1,4 +1,4 @@
-"""What can go wrong between a program and the daemon, and what to do. Pure."""
+"""Errors of the API clients. Pure."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ _PRINTED_MAX: Final = 300
 
 
 class DaemonError(MinutemanError):
-    """The daemon did not do what was asked. The text says what to do."""
+    """A request to the daemon failed. The message suggests a remedy."""
 
 
 class DaemonUnreachable(DaemonError):
-    """Nobody answers at the socket, or not in time. Whether a change was made is not known when it broke off; the text says which."""
+    """The daemon did not answer, or timed out. The message notes if a change may have been made."""
 
 
 class DaemonForbidden(DaemonError):
@@ -25,11 +25,11 @@ class DaemonForbidden(DaemonError):
 
 
 class DaemonRefused(DaemonError):
-    """The daemon said no. Nothing was changed.
+    """The daemon rejected the request. Nothing was changed.
 
     Attributes:
         status: The HTTP status.
-        code: A word for programs, as in ``docs/reference/api.md``.
+        code: Machine-readable error code, as in ``docs/reference/api.md``.
     """
 
     def __init__(self, status: int, code: str, message: str, hint: str = "") -> None:
@@ -38,9 +38,9 @@ class DaemonRefused(DaemonError):
 
 
 def no_connection(error: OSError, path: Path) -> DaemonError:
-    """Why there is none to the socket."""
+    """The error for a failed connect."""
     if isinstance(error, PermissionError):
-        return DaemonForbidden(f"{path} is not for this user: run this as root, or as a member of the socket's group")
+        return DaemonForbidden(f"permission denied for {path}: run this as root, or as a member of the socket's group")
     if isinstance(error, FileNotFoundError):
         return DaemonUnreachable(
             f"no daemon runs here: there is no {path}; start it (systemctl start minuteman), or name its socket"
@@ -50,19 +50,19 @@ def no_connection(error: OSError, path: Path) -> DaemonError:
     return DaemonUnreachable(f"{path} cannot be reached: {error}")
 
 
-def broken_off(why: str, path: Path, *, is_change: bool) -> DaemonError:
-    """The daemon was asked, and gave no whole answer."""
-    what = "it may have been done all the same; look first" if is_change else "ask again, and look at its log"
-    return DaemonUnreachable(f"the daemon at {path} broke off ({why}): {what}")
+def request_failed(why: str, path: Path, *, is_change: bool) -> DaemonError:
+    """The error for a missing or incomplete response."""
+    hint = "the change may have been made; check before retrying" if is_change else "retry, and check its log"
+    return DaemonUnreachable(f"request to the daemon at {path} failed ({why}): {hint}")
 
 
 def refusal(status: int, body: bytes, path: Path) -> DaemonError:
-    """What the daemon says no with."""
+    """The error for an HTTP error response."""
     try:
-        said: Any = json.loads(body)
+        document: Any = json.loads(body)
     except (ValueError, RecursionError):
-        said = {}
-    error = said.get("error") if isinstance(said, dict) else None
+        document = {}
+    error = document.get("error") if isinstance(document, dict) else None
     row = error if isinstance(error, dict) else {}
     code, message, hint = (str(row.get(key, ""))[:_PRINTED_MAX] for key in ("code", "message", "hint"))
     message = message or f"it answered {status}"

@@ -1,9 +1,9 @@
 """Events as a stream (``text/event-stream``) and as a list.
 
-A reader has a place in the log, and no queue of its own: what it has not read stays in the log, which has a limit. One that takes nothing
-for as long as the server waits is cut and counted there; one that is so slow that the log has moved on is told so, by an event ``missed``.
+A reader has a position in the bounded event log, not a queue of its own. The server disconnects and counts readers that stop reading;
+a reader that falls behind the log gets a ``missed`` event.
 
-A place is a life of the daemon and a number. Who comes back with a place of another life is told all that is kept of this one.
+A position is a daemon run (``life``) and an event id. A position from another run replays all retained events.
 """
 
 from __future__ import annotations
@@ -21,41 +21,41 @@ from pyminuteman.api.views import event_view, events_view, missed_view
 from pyminuteman.controller.event_log import EventLog
 from pyminuteman.http_server import PeerGone, Receive, Send
 
-_BREATH_SECONDS: Final = 15.0
-"""A comment so often: proxies and clients find out that the other end is there."""
+_KEEPALIVE_SECONDS: Final = 15.0
+"""Interval of the comment lines that keep proxies and clients from timing out."""
 _RETRY_MILLISECONDS: Final = 2000
 _LIFE: Final = re.compile("[0-9a-f]{16}")
 _NUMBER_MAX: Final = 2**63 - 1
 
 
 class EventStreams:
-    """The streams that are open.
+    """The open event streams.
 
     Args:
         events: The log.
-        closing: When it is set, all are told ``bye`` and end.
-        most: How many there may be.
+        closing: When set, all streams send ``bye`` and end.
+        max_streams: Limit on concurrent streams.
 
     Attributes:
-        open: How many there are.
-        refused: How many there were too many.
+        open: Number of open streams.
+        refused: Streams refused because of the limit.
         missed: Events that readers were too slow for.
     """
 
-    def __init__(self, events: EventLog, closing: trio.Event, most: int) -> None:
-        self._events, self._closing, self._most = events, closing, most
+    def __init__(self, events: EventLog, closing: trio.Event, max_streams: int) -> None:
+        self._events, self._closing, self._max_streams = events, closing, max_streams
         self.open = self.refused = self.missed = 0
 
     async def answer(self, request: Request) -> Response:
         """``GET /v1/events``.
 
         Raises:
-            ApiError: Too many streams, or a number that is none.
+            ApiError: Too many streams, or an invalid parameter.
         """
         form = request.query_params.get("format", "stream")
         if form not in {"stream", "json"}:
             raise ApiError(
-                400, "bad_parameter", f"format {form[:40]!r} is none", "set format=json, or leave it out for a stream"
+                400, "bad_parameter", f"invalid format {form[:40]!r}", "set format=json, or leave it out for a stream"
             )
         events = self._events
         since = _number(request.query_params.get("since"), "since")
@@ -63,31 +63,31 @@ class EventStreams:
         if life not in {"", events.life}:
             since = 0
         if form == "json":
-            found = events.since(since or 0)
-            view = events_view(found, life=events.life, oldest=events.oldest, newest=events.newest)
+            batch = events.since(since or 0)
+            view = events_view(batch, life=events.life, oldest=events.oldest, newest=events.newest)
             return json_response(request, view)
         if request.method == "HEAD":
             return Response(media_type="text/event-stream")
-        last = self._place(request.headers.get("last-event-id"))
-        if self.open >= self._most:
+        last = self._parse_last_event_id(request.headers.get("last-event-id"))
+        if self.open >= self._max_streams:
             self.refused += 1
             text = f"there are {self.open} streams of events already"
             raise ApiError(503, "too_many_streams", text, "close one, or poll with format=json", {"retry-after": "5"})
         position = since if last is None else last
         if position is None:
             position = events.newest
-        elif position > events.newest:  # of an earlier life of the daemon, which counted for itself
+        elif position > events.newest:  # an id from an earlier run of the daemon
             position = 0
         return _Stream(self, position)
 
-    def _place(self, text: str | None) -> int | None:
-        """The number of a ``Last-Event-ID``: with the life that it is of, as a stream says it, or without."""
+    def _parse_last_event_id(self, text: str | None) -> int | None:
+        """Parse ``LIFE-ID`` or a bare ``ID``."""
         life, dash, number = (text or "").rpartition("-")
-        found = _number(number, "Last-Event-ID")
-        return 0 if dash and _life(life) != self._events.life else found
+        event_id = _number(number, "Last-Event-ID")
+        return 0 if dash and _life(life) != self._events.life else event_id
 
     async def run(self, position: int, send: Callable[[bytes], Awaitable[None]]) -> None:
-        """Tell one reader all that comes after ``position``, until the end."""
+        """Send one reader all events after ``position``, until shutdown."""
         events = self._events
         hello = {"life": events.life, "id": position, "oldest": events.oldest, "newest": events.newest}
         await send(f"retry: {_RETRY_MILLISECONDS}\n\n".encode() + self._frame("hello", dump(hello), position))
@@ -98,38 +98,38 @@ class EventStreams:
                 missed = missed_view(position + 1, oldest - 1, events.since(oldest - 1)[0].time)
                 await send(self._frame("missed", dump(missed), oldest - 1))
                 position = oldest - 1
-            found = events.since(position)
-            for event in found:
+            batch = events.since(position)
+            for event in batch:
                 await send(self._frame(event.kind, dump(event_view(event)), event.id))
                 position = event.id
-            if not found:
-                await self._news(position, send)
+            if not batch:
+                await self._wait_or_keep_alive(position, send)
         await send(b"event: bye\ndata: {}\n\n")
 
     def _frame(self, kind: str, data: bytes, number: int) -> bytes:
-        """JSON has no line breaks, so it is one line of data."""
+        """Format a server-sent event. The JSON is one line, so one ``data`` field is enough."""
         return f"id: {self._events.life}-{number}\nevent: {kind}\n".encode() + b"data: " + data + b"\n"
 
-    async def _news(self, position: int, send: Callable[[bytes], Awaitable[None]]) -> None:
-        """Wait for an event, the end, or the time to breathe."""
-        came = False
+    async def _wait_or_keep_alive(self, position: int, send: Callable[[bytes], Awaitable[None]]) -> None:
+        """Wait for an event or shutdown; send a keepalive if neither comes in time."""
+        woken = False
 
         async def until(wait: Callable[[], Awaitable[None]]) -> None:
-            nonlocal came
+            nonlocal woken
             await wait()
-            came = True
+            woken = True
             nursery.cancel_scope.cancel()
 
-        with trio.move_on_after(_BREATH_SECONDS):
+        with trio.move_on_after(_KEEPALIVE_SECONDS):
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(until, lambda: self._events.wait_beyond(position))
                 nursery.start_soon(until, self._closing.wait)
-        if not came:
+        if not woken:
             await send(b": still here\n\n")
 
 
 class _Stream(Response):
-    """The answer that goes on. Its end is that of the log's reader, of the client, or of the server."""
+    """A streaming response that lasts until the client disconnects or the server closes."""
 
     media_type = "text/event-stream"
 
@@ -156,7 +156,7 @@ class _Stream(Response):
                 try:
                     await self._streams.run(self._position, piece)
                     await send({"type": "http.response.body", "body": b"", "more_body": False})
-                except PeerGone as error:  # not in a group of errors: whoever called knows what it means
+                except PeerGone as error:  # re-raised below, outside an exception group
                     failure = error
                 nursery.cancel_scope.cancel()
         finally:
@@ -168,7 +168,7 @@ class _Stream(Response):
 def _life(text: str | None) -> str:
     if text and not _LIFE.fullmatch(text):
         raise ApiError(
-            400, "bad_parameter", f"life {text[:40]!r} is none", "use the one from /v1/events: 16 hexadecimal digits"
+            400, "bad_parameter", f"invalid life {text[:40]!r}", "use the one from /v1/events: 16 hexadecimal digits"
         )
     return text or ""
 

@@ -1,6 +1,6 @@
-"""The text that Prometheus reads (exposition format 0.0.4), written without a registry of objects: rows come from tables we have anyway.
+"""The Prometheus text format (0.0.4), written straight from existing tables without a registry.
 
-Pure. Names end in the unit, counters in ``_total``; what a label holds is escaped, so that a service's name cannot add rows.
+Pure. Names end in the unit, counters in ``_total``; label values are escaped, so that a service's name cannot add rows.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ _ESCAPES: Final = str.maketrans({"\\": r"\\", '"': r"\"", "\n": r"\n"})
 Row: TypeAlias = tuple[str, float]
 """Labels, as :func:`labelled` writes them, with their value."""
 Values: TypeAlias = float | Mapping[str, float] | Mapping[tuple[str, ...], float] | Mapping[str, Histogram] | None
-"""What a metric is now: by the value of its label, or by those of several; a number where it has none, or None for no row."""
+"""A metric's samples by label value (or tuple of values); a number if it has no labels; None for no sample."""
 F = TypeVar("F")
 
 
@@ -32,9 +32,9 @@ class Metric(Generic[F]):
     Attributes:
         name: Counters end in ``_total``.
         kind: ``counter``, ``gauge`` or ``histogram``.
-        text: What it means, in one line.
-        value: The function that it is made with.
-        labels: Their names, with spaces between.
+        text: The help line.
+        value: The function that computes it.
+        labels: Label names, separated by spaces.
     """
 
     name: str
@@ -44,24 +44,24 @@ class Metric(Generic[F]):
     labels: str = ""
 
     def family(self, rows: Iterable[Row]) -> Iterator[bytes]:
-        """It with these rows."""
         return family(self.name, self.kind, self.text, rows)
 
     def exposition(self, values: Values) -> Iterator[bytes]:
-        """It with these values."""
         if not isinstance(values, Mapping):
             return self.family([] if values is None else [("", values)])
         names = self.labels.split()
-        found = [
+        samples = [
             (dict(zip(names, (key,) if isinstance(key, str) else key, strict=True)), value) for key, value in values.items()
         ]
         if self.kind == HISTOGRAM:
-            return histogram(self.name, self.text, [(labels, one) for labels, one in found if isinstance(one, Histogram)])
-        return self.family([(labelled(labels), one) for labels, one in found if not isinstance(one, Histogram)])
+            return histogram(
+                self.name, self.text, [(labels, sample) for labels, sample in samples if isinstance(sample, Histogram)]
+            )
+        return self.family([(labelled(labels), sample) for labels, sample in samples if not isinstance(sample, Histogram)])
 
 
 def escaped(value: str) -> str:
-    """The value of a label, as it stands between quotes."""
+    """Escape a label value."""
     return value.translate(_ESCAPES)
 
 
@@ -71,7 +71,7 @@ def labelled(labels: Mapping[str, str]) -> str:
 
 
 def family(name: str, kind: str, text: str, rows: Iterable[Row]) -> Iterator[bytes]:
-    """One family; without rows it is left out. Each piece is some whole lines."""
+    """Yield a metric family in chunks of whole lines; nothing if it has no rows."""
     lines = [f"# HELP {name} {text}\n# TYPE {name} {kind}\n"]
     for labels, value in rows:
         lines.append(f"{name}{labels} {value if type(value) is int else number(value)}\n")  # one call less for each backend
@@ -83,7 +83,7 @@ def family(name: str, kind: str, text: str, rows: Iterable[Row]) -> Iterator[byt
 
 
 def histogram(name: str, text: str, rows: Iterable[tuple[Mapping[str, str], Histogram | Latency]]) -> Iterator[bytes]:
-    """One family of histograms, by their labels; each piece is one of them."""
+    """Yield a histogram family, one chunk per label set."""
     heading = f"# HELP {name} {text}\n# TYPE {name} histogram\n"
     for labels, buckets in rows:
         total, lines = 0, [heading]
@@ -96,7 +96,7 @@ def histogram(name: str, text: str, rows: Iterable[tuple[Mapping[str, str], Hist
 
 
 def number(value: float) -> str:
-    """A value; whole numbers as such."""
+    """Format a sample value; integers have no decimal point."""
     return str(value) if isinstance(value, int) else repr(float(value))
 
 

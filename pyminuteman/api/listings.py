@@ -11,8 +11,8 @@ import trio
 from starlette.requests import Request
 from starlette.responses import Response
 
-from pyminuteman.api.answers import JSON, dumped, response_with_tag
-from pyminuteman.api.rendered import Rendered, in_thread
+from pyminuteman.api.answers import JSON, dump_chunks, response_with_tag
+from pyminuteman.api.rendered import CachedBody, in_thread
 from pyminuteman.api.traffic_views import statistics_view
 from pyminuteman.api.vip_changes import VIPChanges
 from pyminuteman.api.vip_views import backends_view
@@ -26,41 +26,43 @@ class Listings:
     """``/v1/backends`` and ``/v1/statistics``.
 
     Args:
-        subject: The node.
-        changed: Differs when anything may be otherwise than it was.
+        node: The node.
+        changed: Returns a version that changes whenever the state may have.
     """
 
-    def __init__(self, subject: NodeAPI, changed: Callable[[], object]) -> None:
-        self._subject = subject
-        self._changes, self._looking = VIPChanges(subject.events.life), threading.Lock()
+    def __init__(self, node: NodeAPI, changed: Callable[[], object]) -> None:
+        self._node = node
+        self._changes, self._lock = VIPChanges(node.events.life), threading.Lock()
         self._threads = trio.CapacityLimiter(_THREADS)
-        observe = partial(subject.observe, statistics=True)
-        self._backends = Rendered(observe, self._write_backends, version=changed)
-        self._statistics = Rendered(observe, lambda seen: dumped(statistics_view(seen)))
+        observe = partial(node.observe, statistics=True)
+        self._backends = CachedBody(observe, self._write_backends, version=changed)
+        self._statistics = CachedBody(observe, lambda observation: dump_chunks(statistics_view(observation)))
 
     async def backends(self, request: Request) -> Response:
-        """All VIPs; with ``since`` those that are otherwise than they were then, as far as that is known."""
+        """List all VIPs, or only those changed since ``since`` if that version is known."""
         since = request.query_params.get("since")
         if since is None:
             return response_with_tag(request, await self._backends.get(), JSON)
         write = partial(self._write_backends, since=since)
-        return response_with_tag(request, await in_thread(write, await self._subject.observe(), self._threads), JSON)
+        return response_with_tag(request, await in_thread(write, await self._node.observe(), self._threads), JSON)
 
     async def statistics(self, request: Request) -> Response:
-        """All services; with ``of`` the backends of these VIPs alone."""
+        """List all services; ``of`` limits which VIPs have their backends listed."""
         if "of" not in request.query_params:
             return response_with_tag(request, await self._statistics.get(), JSON)
-        # An empty one is none, and not that of services without a VIP.
+        # An empty value must not match the services without a VIP.
         of = frozenset(filter(None, request.query_params.getlist("of")))
-        seen = await self._subject.observe(statistics=True)
+        observation = await self._node.observe(statistics=True)
         return response_with_tag(
-            request, await in_thread(lambda seen: dumped(statistics_view(seen, of)), seen, self._threads), JSON
+            request,
+            await in_thread(lambda observation: dump_chunks(statistics_view(observation, of)), observation, self._threads),
+            JSON,
         )
 
-    def _write_backends(self, seen: Observation, since: str = "") -> Iterator[bytes]:
-        resolutions = seen.desired.resolutions
-        with self._looking:  # which threads do
-            at = self._changes.look(resolutions)
+    def _write_backends(self, observation: Observation, since: str = "") -> Iterator[bytes]:
+        resolutions = observation.desired.resolutions
+        with self._lock:  # runs in worker threads
+            at = self._changes.update(resolutions)
             changed = self._changes.since(since) if since else None
         gone = [str(key) for key in changed or () if key not in resolutions]
-        return dumped(backends_view(seen, changed, at=at, since=None if changed is None else since, gone=gone))
+        return dump_chunks(backends_view(observation, changed, at=at, since=None if changed is None else since, gone=gone))

@@ -15,13 +15,11 @@ Plain = dict[str, Any]
 
 _REF: Final = "#/components/schemas/"
 
-# What may be sent. requests.py reads it, and says what is wrong with it.
+# Request bodies, for the document only: requests.py does the validation.
 
 GivenReason = Annotated[
     str,
-    schema.described(
-        "Why; shown to everybody. On one line.", maxLength=500, pattern=r"^[^\u0000-\u001f\u007f-\u009f\u2028\u2029]*$"
-    ),
+    schema.described("One line, shown on all nodes.", maxLength=500, pattern=r"^[^\u0000-\u001f\u007f-\u009f\u2028\u2029]*$"),
 ]
 
 
@@ -45,24 +43,24 @@ class WeightRequest(Struct, forbid_unknown_fields=True, kw_only=True):
 
     backend: schema.BackendText
     vip: schema.VIPText | None = None
-    weight: Annotated[schema.Weight, schema.described("null leaves it to the source.")] | None
+    weight: Annotated[schema.Weight, schema.described("null restores the source's weight.")] | None
     reason: GivenReason = ""
 
 
 class ConfirmRequest(Struct, forbid_unknown_fields=True):
-    """What, and where."""
+    """The held-back plan to apply."""
 
     id: Annotated[
         str,
         schema.described(
-            "held_back.id of the namespace in /v1/status. If something else is held back by now: 409.", pattern=schema.DIGEST
+            "held_back.id of the namespace in /v1/status. 409 if the plan has changed since.", pattern=schema.DIGEST
         ),
     ]
     namespace: Annotated[str, schema.described("Empty, the default, is the host's own.")] = ""
 
 
 class Nothing(Struct, forbid_unknown_fields=True):
-    """Nothing."""
+    """An empty object."""
 
 
 _NAMED: Final = (
@@ -72,12 +70,12 @@ _NAMED: Final = (
     *(schema.Events, schema.Event, schema.Config, schema.Done, schema.Reloaded, schema.Pushed),
     *(WeightRequest, ConfirmRequest, Nothing),
 )
-"""Those that the document refers to by their name; the others stand where they are used."""
+"""Schemas referenced by name; all others are inlined."""
 
 
 _DOCUMENT: Final[Plain] = {
     "type": "object",
-    "description": "VIPs as a file has them: see docs/sources/file.md. All of it is checked, and all of it counts or none.",
+    "description": "VIPs in the file format: see docs/sources/file.md. Accepted or rejected as a whole.",
     "properties": {
         "version": {"type": "integer", "const": 1},
         "vip": {"type": "array", "items": {"type": "object"}, "maxItems": 100000},
@@ -87,28 +85,28 @@ _DOCUMENT: Final[Plain] = {
 
 
 def _schemas() -> Plain:
-    """What msgspec makes of the classes; but all fields of an answer are always there, and what has no name stands in its place."""
+    """The schemas from msgspec, with all response fields required and unnamed schemas inlined."""
     listed = (list[LegacyVIP], NodeDrainRequest, BackendDrainRequest)
-    (*_, legacy, node, backend), found = msgspec.json.schema_components([*_NAMED, *listed], ref_template="{name}")
-    names = [one.__name__ for one in _NAMED]
+    (*_, legacy, node, backend), components = msgspec.json.schema_components([*_NAMED, *listed], ref_template="{name}")
+    names = [item.__name__ for item in _NAMED]
 
-    def put(part: Any) -> Any:
+    def convert(part: Any) -> Any:
         if isinstance(part, list):
-            return [put(one) for one in part]
+            return [convert(item) for item in part]
         if not isinstance(part, dict):
             return part
         if name := part.get("$ref"):
-            return {"$ref": _REF + name} if name in names else put(found[name])
-        made = {key: put(value) for key, value in part.items() if key not in {"title", "default", "anyOf"}}
+            return {"$ref": _REF + name} if name in names else convert(components[name])
+        converted = {key: convert(value) for key, value in part.items() if key not in {"title", "default", "anyOf"}}
         if "anyOf" in part:  # with null last, whichever version of msgspec wrote it
-            made["oneOf"] = sorted(put(part["anyOf"]), key=lambda one: bool(one == {"type": "null"}))
-        is_answer = "properties" in made and "additionalProperties" not in made
-        return {**made, "required": list(made["properties"])} if is_answer else made
+            converted["oneOf"] = sorted(convert(part["anyOf"]), key=lambda item: bool(item == {"type": "null"}))
+        is_answer = "properties" in converted and "additionalProperties" not in converted
+        return {**converted, "required": list(converted["properties"])} if is_answer else converted
 
     return {
-        **{name: put(found[name]) for name in names},
-        "LegacyVIPs": put(legacy),
-        "DrainRequest": {"oneOf": [put(node), put(backend)]},
+        **{name: convert(components[name]) for name in names},
+        "LegacyVIPs": convert(legacy),
+        "DrainRequest": {"oneOf": [convert(node), convert(backend)]},
         "Document": _DOCUMENT,
         "OpenAPI": {"type": "object", "required": ["openapi", "paths"]},
     }
@@ -117,18 +115,18 @@ def _schemas() -> Plain:
 _ERRORS: Final = {
     "400": "The request is invalid.",
     "401": "Over TCP: a token or a certificate is needed.",
-    "403": "Not for you to change, or not from where it was sent.",
-    "404": "It is about something that is not there.",
-    "405": "The method is not for this path.",
+    "403": "No write access, or a cross-site request.",
+    "404": "The target does not exist.",
+    "405": "The method is not allowed for this path.",
     "408": "The body came too slowly.",
-    "409": "It cannot be done as things are.",
+    "409": "The request conflicts with the current state.",
     "413": "The body is too large.",
     "415": "The body has to be JSON.",
-    "421": "Over TCP: this host does not go by that name.",
+    "421": "Over TCP: unknown host name.",
     "422": "The document, or the configuration, is invalid.",
     "431": "The headers are too large.",
-    "500": "An error of ours.",
-    "503": "Too much at a time, or it took too long.",
+    "500": "Internal error.",
+    "503": "Too many requests, or a timeout.",
 }
 _READ_ERRORS: Final = ("400", "401", "403", "405", "421", "500", "503")
 _WRITE_ERRORS: Final = ("400", "401", "403", "404", "405", "408", "409", "413", "415", "421", "500", "503")
@@ -138,13 +136,13 @@ _SINCE: Final[Plain] = {
     "name": "since",
     "in": "query",
     "schema": {"type": "string"},
-    "description": "at of an earlier answer: only VIPs that are otherwise now are listed, without connections. All are where it is not known.",
+    "description": "The `at` of an earlier response: list only VIPs changed since, without connections. An unknown value lists all.",
 }
 _OF: Final[Plain] = {
     "name": "of",
     "in": "query",
     "schema": {"type": "array", "items": {"type": "string"}},
-    "description": "vip of /v1/backends, any number of times: only these services have their backends listed. An empty one is none.",
+    "description": "A `vip` from /v1/backends, repeatable: list backends only for these services. An empty value matches none.",
 }
 
 
@@ -159,9 +157,9 @@ def _json(answer: str, description: str) -> Plain:
 
 def _get(name: str, summary: str, shape: str, *parameters: Plain) -> Plain:
     """A read route that has an ETag."""
-    answer = _json(shape, "As it is now.")
+    answer = _json(shape, "The current state.")
     answer["headers"] = {"ETag": {"schema": {"type": "string"}, "description": "Send it back as If-None-Match."}}
-    unchanged = {"description": "You have it already.", "headers": answer["headers"]}
+    unchanged = {"description": "Not modified.", "headers": answer["headers"]}
     parameter = {"name": "If-None-Match", "in": "header", "required": False, "schema": {"type": "string"}}
     return {
         "get": {
@@ -174,7 +172,7 @@ def _get(name: str, summary: str, shape: str, *parameters: Plain) -> Plain:
 
 
 def _plain(name: str, summary: str, media_type: str, *, errors: tuple[str, ...] = _READ_ERRORS) -> Plain:
-    answer = {"description": "As it is now.", "content": {media_type: {"schema": {"type": "string"}}}}
+    answer = {"description": "The current state.", "content": {media_type: {"schema": {"type": "string"}}}}
     return {"get": {"operationId": name, "summary": summary, "responses": {"200": answer, **_errors(errors)}}}
 
 
@@ -195,7 +193,7 @@ def _events() -> Plain:
     life = {"type": "string", "pattern": "^[0-9a-f]{16}$"}
     place = {"type": "string", "pattern": "^([0-9a-f]{16}-)?[0-9]{1,18}$"}
     answer = {
-        "description": "A stream that goes on, or with format=json a list.",
+        "description": "An event stream, or a list with format=json.",
         "content": {
             "text/event-stream": {"schema": {"type": "string"}},
             "application/json": {"schema": {"$ref": f"{_REF}Events"}},
@@ -204,13 +202,13 @@ def _events() -> Plain:
     return {
         "get": {
             "operationId": "events",
-            "summary": "What happens, as it happens",
+            "summary": "Stream or list events",
             "description": (
                 "Each event has id (life and number, as Last-Event-ID takes it), event (its kind) and data (JSON as in the schema "
-                "Event). The first, `hello`, says {life, id, oldest, newest}: which life of the daemon it is, and after which number the "
+                "Event). The first, `hello`, has {life, id, oldest, newest}: the run of the daemon, and the number after which the "
                 "stream begins. With Last-Event-ID or since that is the number given, and 0 if it is of another life; without, the "
-                "newest. An event `missed` has data {from, to}: numbers that are not kept any more; `bye` says that the daemon ends. "
-                "Every 15 s a comment shows that the other end is there."
+                "newest. An event `missed` has data {from, to}: numbers no longer retained; `bye` announces shutdown. "
+                "A keepalive comment is sent every 15 s."
             ),
             "parameters": [
                 {
@@ -219,12 +217,17 @@ def _events() -> Plain:
                     "schema": {"type": "string", "enum": ["stream", "json"], "default": "stream"},
                 },
                 {"name": "since", "in": "query", "schema": number, "description": "Only events with a higher id."},
-                {"name": "life", "in": "query", "schema": life, "description": "Of which life of the daemon since is."},
+                {
+                    "name": "life",
+                    "in": "query",
+                    "schema": life,
+                    "description": "The run of the daemon that `since` belongs to.",
+                },
                 {"name": "Last-Event-ID", "in": "header", "schema": place, "description": "As browsers send it."},
             ],
             "responses": {
                 "200": answer,
-                "304": {"description": "You have it already (format=json, If-None-Match)."},
+                "304": {"description": "Not modified (format=json, If-None-Match)."},
                 **_errors(_READ_ERRORS),
             },
         }
@@ -247,7 +250,7 @@ def _push() -> Plain:
 
 
 def _reload() -> Plain:
-    path = _post("reload", "Read the configuration anew", "Nothing", "Reloaded", required=False)
+    path = _post("reload", "Reload the configuration", "Nothing", "Reloaded", required=False)
     path["post"]["responses"].update(_errors(("422",)))
     return path
 
@@ -268,23 +271,23 @@ def document() -> Plain:
             "/healthz": _plain(
                 "healthz", "Whether the daemon answers", "text/plain", errors=("403", "405", "421", "500", "503")
             ),
-            "/metrics": _plain("metrics", "For Prometheus", "text/plain"),
+            "/metrics": _plain("metrics", "Prometheus metrics", "text/plain"),
             "/v1/status": _get("status", "The node, its sources, its kernel tables, its problems", "Status"),
             "/v1/members": _get("members", "All members", "Members"),
             "/v1/topology": _get("topology", "Nodes and links", "Topology"),
-            "/v1/drains": _get("drains", "What is drained, and who has connections to it still", "Drains"),
+            "/v1/drains": _get("drains", "Drains, and the nodes that still have connections", "Drains"),
             "/v1/backends": _get("backends", "VIPs with their backends, and why one is out", "Backends", _SINCE),
             "/v1/vips": _get("vips", "VIPs in the shape of dcos-net", "LegacyVIPs"),
             "/v1/statistics": _get("statistics", "Connections, packets and bytes", "Statistics", _OF),
-            "/v1/history": _get("history", "What went through each VIP in the last quarter of an hour", "History"),
+            "/v1/history": _get("history", "Traffic of each VIP over the last 15 minutes", "History"),
             "/v1/events": _events(),
             "/v1/config": _get("config", "The configuration, without secrets", "Config"),
             "/v1/openapi.json": _get("openapi", "This document", "OpenAPI"),
             "/v1/drain": _post("drain", "Take a node or a backend out of service, on all nodes", "DrainRequest"),
-            "/v1/undrain": _post("undrain", "Put it back", "DrainRequest"),
+            "/v1/undrain": _post("undrain", "Undo a drain", "DrainRequest"),
             "/v1/weight": _post("weight", "Set a backend's weight, or leave it to its source", "WeightRequest"),
             "/v1/reload": _reload(),
-            "/v1/confirm": _post("confirm", "Carry out what is held back", "ConfirmRequest"),
+            "/v1/confirm": _post("confirm", "Apply a held-back plan", "ConfirmRequest"),
             "/v1/sources/{name}": _push(),
         },
         "components": {

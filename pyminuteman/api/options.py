@@ -19,12 +19,12 @@ if TYPE_CHECKING:
     import ssl
 
 API_PORT: Final = 61421
-"""Where the API listens, when it is given an address without a port."""
+"""The default TCP port."""
 METRICS_LABELS: Final = ("local_address", "local_port", "remote_address", "remote_port", "proto", "local_mark")
 """The labels that rows of ``minuteman_ipvs_backend_*`` may have, as node_exporter calls them."""
-_TOKEN_LEAST: Final = 16
-_TOKEN_MOST: Final = 4096
-_FILE_MOST_BYTES: Final = 65536
+_MIN_TOKEN_LENGTH: Final = 16
+_MAX_TOKEN_LENGTH: Final = 4096
+_MAX_FILE_BYTES: Final = 65536
 _READ: Final = "read"
 _PREFIX_V4_LOOPBACK: Final = 127
 
@@ -34,7 +34,7 @@ class ApiOptions:
     """``[api]``: who may query and control the daemon.
 
     Raises:
-        ConfigurationError: TCP that anybody could use, or overhear.
+        ConfigurationError: TCP without authentication, or without TLS beyond loopback.
     """
 
     socket: Path | None = setting(Path("/run/minuteman/api.sock"), path(optional=True))
@@ -57,12 +57,12 @@ class ApiOptions:
     metrics_labels: tuple[str, ...] = setting(METRICS_LABELS, many(word(*METRICS_LABELS)))
     """Labels of backends' rows in ``/metrics``; fewer rows without ``remote_address`` and ``remote_port``."""
     streams: int = 32
-    """Most streams of events at a time."""
+    """Maximum number of concurrent event streams."""
 
     def __post_init__(self) -> None:
         check_pair(self, "cert", "key")
         if self.client_ca is not None and self.cert is None:
-            raise ConfigurationError(None, "client_ca", "needs cert and key: clients show certificates by TLS only")
+            raise ConfigurationError(None, "client_ca", "needs cert and key: client certificates require TLS")
         if self.tcp is None:
             return
         if self.token_file is None and self.client_ca is None:
@@ -79,16 +79,16 @@ def is_loopback(address: str) -> bool:
 
 
 class Tokens:
-    """The tokens that are good, and for what. Compared in constant time."""
+    """The valid tokens and their permissions. Compared in constant time."""
 
     def __init__(self, tokens: Sequence[tuple[str, bool]]) -> None:
         """Take tokens, each with whether it may write."""
         self._tokens = [(token.encode(), write) for token, write in tokens]
 
     def allows(self, token: str) -> bool | None:
-        """Whether it may write; None when it is not good for anything."""
+        """Whether the token may write; None if it is unknown."""
         given, verdict = token.encode("utf-8", "surrogateescape"), None
-        for known, write in self._tokens:  # all of them, always: how long it takes says nothing
+        for known, write in self._tokens:  # no early exit, so that timing reveals nothing
             if hmac.compare_digest(known, given):
                 verdict = write
         return verdict
@@ -98,17 +98,17 @@ def load_tokens(path: Path) -> Tokens:
     """Read a file of tokens: one a line, 16 characters or more. ``read TOKEN`` may only read. ``#`` begins a comment.
 
     Raises:
-        ConfigurationError: It cannot be read, others can read it, or it holds no good token.
+        ConfigurationError: It cannot be read, others can read it, or it holds no valid token.
     """
     try:
         descriptor = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC | os.O_NONBLOCK)
         try:
             status = os.fstat(descriptor)
             if not stat.S_ISREG(status.st_mode):
-                raise ConfigurationError(path, "", "is no plain file")
+                raise ConfigurationError(path, "", "is not a regular file")
             if status.st_mode & 0o077:
                 raise ConfigurationError(path, "", f"can be read or written by others; do: chmod 600 {path}")
-            text = decode(os.read(descriptor, _FILE_MOST_BYTES))
+            text = decode(os.read(descriptor, _MAX_FILE_BYTES))
         finally:
             os.close(descriptor)
     except OSError as error:
@@ -124,10 +124,12 @@ def load_tokens(path: Path) -> Tokens:
             continue
         write = words[0] != _READ
         token = words[-1]
-        if len(words) != (1 if write else 2) or not _TOKEN_LEAST <= len(token) <= _TOKEN_MOST or not token.isprintable():
-            reason = (
-                f"expected a token of {_TOKEN_LEAST} to {_TOKEN_MOST} characters, with 'read' before it if it may only read"
-            )
+        if (
+            len(words) != (1 if write else 2)
+            or not _MIN_TOKEN_LENGTH <= len(token) <= _MAX_TOKEN_LENGTH
+            or not token.isprintable()
+        ):
+            reason = f"expected a token of {_MIN_TOKEN_LENGTH} to {_MAX_TOKEN_LENGTH} characters, with 'read' before it if it may only read"
             raise ConfigurationError(path, f"line {number}", reason)
         tokens.append((token, write))
     if not tokens:
@@ -136,10 +138,10 @@ def load_tokens(path: Path) -> Tokens:
 
 
 def tls_context(options: ApiOptions) -> ssl.SSLContext | None:
-    """The TLS side; None without a certificate.
+    """The server's TLS context; None without a certificate.
 
     Raises:
-        ConfigurationError: A file cannot be read, or is no certificate or key.
+        ConfigurationError: A file cannot be read, or is not a certificate or key.
     """
     if options.cert is None:
         return None
@@ -148,16 +150,16 @@ def tls_context(options: ApiOptions) -> ssl.SSLContext | None:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     context.set_alpn_protocols(["http/1.1"])
-    at = options.cert
+    current_file = options.cert
     try:
-        # A password, though there is none: OpenSSL would ask for it on the terminal, and wait.
-        context.load_cert_chain(at, options.key, password=b"")
+        # Without the empty password OpenSSL would prompt on the terminal for an encrypted key.
+        context.load_cert_chain(current_file, options.key, password=b"")
         if options.client_ca is not None:
-            at = options.client_ca
+            current_file = options.client_ca
             context.load_verify_locations(options.client_ca)
             # With tokens besides, a client may do without a certificate.
             context.verify_mode = ssl.CERT_REQUIRED if options.token_file is None else ssl.CERT_OPTIONAL
     except (OSError, ssl.SSLError) as error:
-        reason = f"no certificate or key without a password can be read: {error.strerror or error}"
-        raise ConfigurationError(at, "TLS", reason) from None
+        reason = f"cannot read a certificate or unencrypted key: {error.strerror or error}"
+        raise ConfigurationError(current_file, "TLS", reason) from None
     return context

@@ -1,11 +1,10 @@
 """The web page, rendered from the answers of the API; complete without JavaScript.
 
-``page.html`` is its template, and ``page.json`` the description of its tables, shapes and events that the template and the scripts share. Whatever is
-a state is said by a word, by a shape and by a colour, so that whoever sees no colours, or no shapes, misses nothing.
+``page.html`` is the template; ``page.json`` describes the tables, shapes and events shared with the scripts. For accessibility, every
+state is shown as a word, a shape and a colour.
 
-Names, labels and reasons come from other machines. They are shown as the text that they are: markup in them is escaped, and characters that
-would act on the reader's screen instead of being read become U+FFFD (:func:`shown`). The content security policy forbids inline scripts and
-styles besides: a name that found its way into the markup would still do nothing.
+Names, labels and reasons come from other machines: markup is escaped and control characters become U+FFFD (:func:`sanitize`). As a second
+defence, the content security policy forbids inline scripts and styles.
 """
 
 from __future__ import annotations
@@ -28,24 +27,25 @@ if TYPE_CHECKING:
     from jinja2 import Template
 
 OPEN_MAX: Final = 60
-"""Members up to which their table stands open."""
+"""The member table starts expanded up to this many members."""
 OPEN_BACKENDS_MAX: Final = 15
-"""Backends, of all VIPs, up to which their tables stand open. Above, the lines of the VIPs come first and each table is a click away."""
+"""Backend tables start expanded up to this many backends in total."""
 ROWS_MAX: Final = 2_000
-"""Backends and members in one document. What is more is counted; the API has it. (2,000 rows
-are some 0.8 MB of HTML and 0.1 s of one core; render it in a thread.)"""
+"""Limit on backends and on members in the page; the rest are only counted. 2,000 rows take about 0.8 MB and 0.1 s, so render in a thread."""
 TEXT_MAX: Final = 500
-"""Characters of one text that are shown. Longer ones end in an ellipsis: a reason of a megabyte is nobody's to read here."""
+"""Longer texts are cut to this many characters, ending in an ellipsis."""
 _TWO_DIGITS: Final = 10
-_UNSEEN: Final = re.compile("[\x00-\x08\x0b-\x1f\x7f-\x9f\u200e\u200f\u2028-\u202e\u2066-\u2069\ufeff\ud800-\udfff]")
+_CONTROL_CHARACTERS: Final = re.compile(
+    "[\x00-\x08\x0b-\x1f\x7f-\x9f\u200e\u200f\u2028-\u202e\u2066-\u2069\ufeff\ud800-\udfff]"
+)
 _DIGITS: Final = re.compile(r"(\d+)")
 
 
 class WebPage:
-    """For :func:`pyminuteman.api.open_api`.
+    """The page and its static files, for :func:`pyminuteman.api.open_api`.
 
     Attributes:
-        files: What the page fetches, by name.
+        files: Static files by name.
 
     Raises:
         OSError: A file of the installation cannot be read.
@@ -59,23 +59,23 @@ class WebPage:
 
     @cached_property
     def _template(self) -> Template:
-        """Made for the first who looks: most daemons are never looked at."""
+        """Compile on first use: most daemons never serve the page."""
         from jinja2 import Environment, StrictUndefined  # noqa: PLC0415 - see above
 
         environment = Environment(
-            autoescape=True, finalize=shown, undefined=StrictUndefined, trim_blocks=True, lstrip_blocks=True
+            autoescape=True, finalize=sanitize, undefined=StrictUndefined, trim_blocks=True, lstrip_blocks=True
         )
         modules = [name for name in self.files if name.endswith(".js") and name not in {"app.js", "theme.js"}]
         environment.globals |= {"look": self._look, "modules": modules, "open_max": OPEN_MAX, "rows_max": ROWS_MAX}
         environment.globals["columns"] = {
-            table: [(one["title"], one["key"], one.get("as"), one.get("class")) for one in columns]
+            table: [(column["title"], column["key"], column.get("as"), column.get("class")) for column in columns]
             for table, columns in self._look["columns"].items()
         }
         environment.filters |= {"value": _value, "counted": counted, "fragment": fragment, "event_mark": self._event_mark}
         return environment.from_string(self._source)
 
     def _event_mark(self, event: schema.Event) -> str:
-        """The word whose shape an event has: see ``markOf`` in web/events.js."""
+        """The name of an event's icon; mirrors ``markOf`` in web/events.js."""
         if event.kind == "backend_out" and event.data.get("reason") in self._look["meant"]:
             return "drained"
         if event.kind == "backend_out" and event.data.get("held"):
@@ -93,19 +93,10 @@ class WebPage:
         events: schema.Events,
         at: datetime,
     ) -> str:
-        """The HTML document for these answers of the API.
+        """Render the HTML document from API responses taken at ``at`` (timezone-aware).
 
-        Args:
-            status: As of ``/v1/status``.
-            members: As of ``/v1/members``.
-            backends: As of ``/v1/backends``.
-            topology: As of ``/v1/topology``.
-            events: As of ``/v1/events?format=json``, as many as are to be shown without JavaScript; any order.
-            at: When that was. Aware.
-
-        Returns:
-            To be sent in UTF-8 as ``text/html``. Its links are relative: the static files are
-            expected under ``web/``, the API under ``v1/``, wherever a proxy puts the whole.
+        ``events``, in any order, are those shown without JavaScript. Send the result as UTF-8 ``text/html``. Links are relative
+        (``web/``, ``v1/``), so that the page works under any proxy prefix.
         """
         vips = sorted(backends.vips, key=lambda vip: (vip.name or vip.vip, vip.vip))
         numbers = status.members
@@ -121,7 +112,7 @@ class WebPage:
             events=events,
             at=at.astimezone(UTC),
             today=at.astimezone(UTC).date().isoformat(),
-            member_counts=_listed(numbers, "alive", "suspect", "unheard", "down", "left"),
+            member_counts=_format_counts(numbers, "alive", "suspect", "unheard", "down", "left"),
             backend_counts=counted(total),
             vips=vips,
             vips_open=total.in_ + total.held + total.out <= OPEN_BACKENDS_MAX,
@@ -137,7 +128,7 @@ def _rows(vips: Sequence[schema.VIP]) -> Iterator[tuple[schema.VIP, list[schema.
         number = vip.counts.in_ + vip.counts.held + vip.counts.out
         size = min(number, room)
         room -= size
-        yield vip, sorted(islice(vip.backends, size), key=lambda row: natural(_place(row))), number - size
+        yield vip, sorted(islice(vip.backends, size), key=lambda row: natural(_endpoint(row))), number - size
 
 
 def _refused(backends: schema.Backends) -> list[str]:
@@ -148,22 +139,22 @@ def _refused(backends: schema.Backends) -> list[str]:
     return refused + backends.conflicts
 
 
-def shown(value: object) -> object:
-    """A value as it may be shown: what is unseen is made visible, what is endless is cut. What is HTML already is left as it is."""
+def sanitize(value: object) -> object:
+    """Replace control characters and truncate long text. Values that are already HTML pass unchanged."""
     if hasattr(value, "__html__"):
         return value
     text = str(value)
     if len(text) > TEXT_MAX:
         text = text[: TEXT_MAX - 1] + "…"
-    if text.isprintable():  # nearly always, and far sooner known
+    if text.isprintable():  # fast path
         return text
-    return _UNSEEN.sub("\ufffd", text)
+    return _CONTROL_CHARACTERS.sub("\ufffd", text)
 
 
 @lru_cache(maxsize=4096)  # a node has many backends
 def fragment(name: str) -> str:
-    """As it stands behind the ``#`` of a link."""
-    return quote(str(shown(name)), safe="/:@,;()")
+    """Quote a name for a URL fragment."""
+    return quote(str(sanitize(name)), safe="/:@,;()")
 
 
 def duration(seconds: float | None) -> str:
@@ -179,22 +170,22 @@ def natural(text: str) -> list[tuple[int, int | str]]:
     return [(0, int(part)) if part.isdecimal() and part.isascii() else (1, part) for part in _DIGITS.split(text) if part]
 
 
-def _listed(numbers: object, *names: str) -> str:
-    """``3 alive, 1 down``, without those that are none."""
+def _format_counts(numbers: object, *names: str) -> str:
+    """``3 alive, 1 down``, omitting zeros."""
     return ", ".join(f"{getattr(numbers, name)} {name.rstrip('_')}" for name in names if getattr(numbers, name))
 
 
 def counted(counts: schema.BackendCounts) -> str:
-    """``3 in, 1 out`` of the backends that are counted by state."""
-    return _listed(counts, "in_", "held", "out") or "no backends"
+    """Format backend counts: ``3 in, 1 out``."""
+    return _format_counts(counts, "in_", "held", "out") or "no backends"
 
 
-def _place(backend: schema.Backend) -> str:
+def _endpoint(backend: schema.Backend) -> str:
     return format_endpoint(backend.address, backend.port)
 
 
 def why(backend: schema.Backend) -> str:
-    """Why a backend is as it is, in one line; empty when there is nothing to say."""
+    """The reason for a backend's state, in one line; may be empty."""
     drain, check = backend.drain, backend.last_check
     reason = "" if drain is not None and backend.cause == "drained" else backend.reason
     parts = [reason, "" if backend.detail == backend.agent else backend.detail]  # the node is named beside it
@@ -206,7 +197,7 @@ def why(backend: schema.Backend) -> str:
 
 
 def _source_problems(source: schema.Source) -> str:
-    return "; ".join(filter(None, [source.reason, *(f"{one.where}: {one.reason}" for one in source.problems)]))
+    return "; ".join(filter(None, [source.reason, *(f"{problem.where}: {problem.reason}" for problem in source.problems)]))
 
 
 def _table_problems(kernel: schema.Kernel) -> str:
@@ -216,23 +207,23 @@ def _table_problems(kernel: schema.Kernel) -> str:
 
 _VALUES: Final[Mapping[type, Mapping[str, Callable[[Any], object]]]] = {
     schema.Backend: {
-        "address": _place,
+        "address": _endpoint,
         "reason": why,
-        "connections": lambda one: "-" if one.connections is None else one.connections.active,
+        "connections": lambda row: "-" if row.connections is None else row.connections.active,
     },
-    schema.Member: {"neighbours": lambda one: "-" if one.status in {"down", "left"} else len(one.neighbours)},
+    schema.Member: {"neighbours": lambda row: "-" if row.status in {"down", "left"} else len(row.neighbours)},
     schema.Source: {
-        "age_seconds": lambda one: "-" if one.age_seconds is None else f"{one.age_seconds:.0f} s",
+        "age_seconds": lambda row: "-" if row.age_seconds is None else f"{row.age_seconds:.0f} s",
         "reason": _source_problems,
     },
     schema.Kernel: {
-        "namespace": lambda one: one.namespace or "the host's own",
-        "state": lambda one: "failed" if one.error else "held" if one.held_back else "done",
-        "last_sync_seconds": lambda one: duration(one.last_sync_seconds),
+        "namespace": lambda row: row.namespace or "the host's own",
+        "state": lambda row: "failed" if row.error else "held" if row.held_back else "done",
+        "last_sync_seconds": lambda row: duration(row.last_sync_seconds),
         "error": _table_problems,
     },
 }
-"""Columns whose cells say more than the field of that name, or say it otherwise."""
+"""Formatters for columns that do not just show the field of the same name."""
 
 
 def _value(row: object, key: str) -> object:

@@ -13,7 +13,7 @@ from starlette.routing import Route
 from pyminuteman.api.answers import ApiError, Body, response_with_tag
 from pyminuteman.api.assets import Asset
 from pyminuteman.api.page import WebPage
-from pyminuteman.api.rendered import Rendered
+from pyminuteman.api.rendered import CachedBody
 from pyminuteman.api.views import events_view, members_view, status_view, topology_view
 from pyminuteman.api.vip_views import backends_view
 from pyminuteman.controller.event_log import Event
@@ -23,29 +23,29 @@ from pyminuteman.controller.status import Observation
 _EVENTS_SHOWN: Final = 100
 
 
-_Look = tuple[Observation, Sequence[Event], int, int]
+_PageData = tuple[Observation, Sequence[Event], int, int]
 
 
-def page_routes(subject: NodeAPI, page: WebPage) -> list[Route]:
+def page_routes(node: NodeAPI, page: WebPage) -> list[Route]:
     """``/`` and ``/web/NAME``."""
 
-    async def look() -> _Look:
-        seen = await subject.observe(statistics=True)
-        events = subject.events
-        return seen, events.since(max(0, events.newest - _EVENTS_SHOWN)), events.oldest, events.newest
+    async def observe() -> _PageData:
+        observation = await node.observe(statistics=True)
+        events = node.events
+        return observation, events.since(max(0, events.newest - _EVENTS_SHOWN)), events.oldest, events.newest
 
-    def render(look: _Look) -> Iterator[bytes]:
-        seen, events, oldest, newest = look
+    def render(data: _PageData) -> Iterator[bytes]:
+        observation, events, oldest, newest = data
         yield page.render(
-            status=status_view(seen),
-            members=members_view(seen),
-            backends=backends_view(seen),
-            topology=topology_view(seen),
-            events=events_view(events, life=subject.events.life, oldest=oldest, newest=newest),
-            at=datetime.fromtimestamp(seen.moment.wall, UTC),
+            status=status_view(observation),
+            members=members_view(observation),
+            backends=backends_view(observation),
+            topology=topology_view(observation),
+            events=events_view(events, life=node.events.life, oldest=oldest, newest=newest),
+            at=datetime.fromtimestamp(observation.moment.wall, UTC),
         ).encode(errors="replace")
 
-    rendered = Rendered(look, render, version=lambda: subject.events.newest)
+    rendered = CachedBody(observe, render, version=lambda: node.events.newest)
 
     async def document(request: Request) -> Response:
         return response_with_tag(request, await rendered.get(), "text/html; charset=utf-8")
@@ -55,9 +55,9 @@ def page_routes(subject: NodeAPI, page: WebPage) -> list[Route]:
 
 def _files(files: Mapping[str, Asset]) -> Callable[[Request], Awaitable[Response]]:
     async def answer(request: Request) -> Response:
-        found = files.get(request.path_params["name"])
-        if found is None:
+        asset = files.get(request.path_params["name"])
+        if asset is None:
             raise ApiError(404, "not_found", "the page has no such file", "load the page again")
-        return response_with_tag(request, Body((found.content,), found.etag), found.media_type)
+        return response_with_tag(request, Body((asset.content,), asset.etag), asset.media_type)
 
     return answer

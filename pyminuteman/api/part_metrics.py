@@ -1,4 +1,4 @@
-"""What parts of the daemon count by themselves: a meaning for each of their own names. Pure."""
+"""Metric names and help texts for the counters that the daemon's components keep. Pure."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ class Part:
     """The counters of one part, each of which is a metric without labels.
 
     Attributes:
-        title: What the part is called.
-        prefix: Of the metrics' names, before the part's own.
-        texts: By the part's own name: what it means. Counters end in ``_total``.
-        names: Metrics that are called otherwise.
-        elsewhere: How names begin that other metrics tell of, with labels.
+        title: The component's name.
+        prefix: Prepended to a counter's key to form the metric name.
+        texts: Help texts by key. Counters end in ``_total``.
+        names: Exceptions to that naming, by key.
+        elsewhere: Prefixes of keys that are exported elsewhere, with labels.
     """
 
     title: str
@@ -28,17 +28,17 @@ class Part:
     elsewhere: tuple[str, ...] = ()
 
     def name(self, key: str) -> str:
-        """The metric's; of what is not known here, too."""
+        """The metric name for a key, known or not."""
         if key in self.texts:
             return self.names.get(key, self.prefix + key)
         return f"minuteman_{self.title}_{key.removeprefix(f'{self.title}_')}"
 
     def exposition(self, numbers: Mapping[str, float]) -> Iterator[bytes]:
-        """All of them, those without a meaning included."""
+        """Yield all counters, including those without a help text."""
         for key, value in numbers.items():
             if not key.startswith(self.elsewhere):
                 name = self.name(key)
-                text = self.texts.get(key, f"What the {self.title} counts under this name.")
+                text = self.texts.get(key, f"Undocumented {self.title} counter.")
                 yield from family(name, COUNTER if name.endswith("_total") else GAUGE, text, [("", value)])
 
 
@@ -86,7 +86,7 @@ MEMBERSHIP: Final = Part(
         "datagrams_malformed_total": "Sealed datagrams without a message.",
         "datagrams_under_our_id_total": "Datagrams of another node with this one's id.",
         "datagrams_epoch_ahead_total": "Datagrams of an epoch too far ahead.",
-        "datagrams_old_epoch_total": "Datagrams of an earlier life of a node.",
+        "datagrams_old_epoch_total": "Datagrams from an earlier run of a node.",
         "datagrams_impersonating_total": "Datagrams of a second process under one id.",
         "bulk_queued_bytes": "Bytes waiting to be sent over TCP.",
         "bulk_connections": "Open TCP connections of others.",

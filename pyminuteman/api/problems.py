@@ -1,4 +1,4 @@
-"""The words for how a node, its sources and its kernels are, and for what an operator should look at. Pure."""
+"""States of a node, its sources and its kernel tables, and the problem list. Pure."""
 
 from __future__ import annotations
 
@@ -10,9 +10,9 @@ from pyminuteman.controller.status import Observation, RunnerStatus
 from pyminuteman.kv.store import NO_NEIGHBOUR, NOT_COMPARED
 
 KERNEL_STATES: Final = ("waiting", "running", "held", "failing")
-_PROBLEMS_MOST: Final = 100
-_KERNELS_MOST: Final = 10
-"""Of network namespaces: what is wrong with one of many containers is wrong with most, and is not to hide all else."""
+_MAX_PROBLEMS: Final = 100
+_MAX_KERNELS: Final = 10
+"""Limit on namespaces listed: containers tend to fail together and would crowd out other problems."""
 
 
 def source_state(runner: RunnerStatus) -> str:
@@ -33,60 +33,62 @@ def kernel_state(kernel: KernelStatus) -> str:
     return "waiting" if kernel.last_sync_at is None else "running"
 
 
-def node_state(seen: Observation) -> str:
+def node_state(observation: Observation) -> str:
     """``held`` while a plan is held back, ``degraded`` while something fails, ``waiting`` until the first sync of the host's own table, else ``running``."""
-    if any(kernel.held for kernel in seen.kernels):
+    if any(kernel.held for kernel in observation.kernels):
         return "held"
-    own = [kernel for kernel in seen.kernels if not kernel.namespace]
-    if not seen.kernels or any(kernel_state(kernel) == "waiting" for kernel in own):
+    own = [kernel for kernel in observation.kernels if not kernel.namespace]
+    if not observation.kernels or any(kernel_state(kernel) == "waiting" for kernel in own):
         return "waiting"
-    return "degraded" if problems(seen) else "running"
+    return "degraded" if problems(observation) else "running"
 
 
-def problems(seen: Observation) -> list[schema.Problem]:
-    """What an operator should look at, the worst first; each with a kind for programs and a text for people."""
-    found: list[tuple[str, str]] = []
-    troubled = [kernel for kernel in seen.kernels if kernel.held or kernel.error]
-    for kernel in troubled[:_KERNELS_MOST]:
+def problems(observation: Observation) -> list[schema.Problem]:
+    """The node's problems, worst first."""
+    entries: list[tuple[str, str]] = []
+    troubled = [kernel for kernel in observation.kernels if kernel.held or kernel.error]
+    for kernel in troubled[:_MAX_KERNELS]:
         where = f"namespace {kernel.namespace}: " if kernel.namespace else ""
         if kernel.held:
-            found.append(("held_back", f"{where}held back, for it would take away {kernel.held}"))
+            entries.append(("held_back", f"{where}held back: the plan would remove {kernel.held}"))
         if kernel.error:
-            found.append(("sync_failed", f"{where}{kernel.error}"))
-    if (more := len(troubled) - _KERNELS_MOST) > 0:
-        found.append(("sync_failed", f"{more} more network namespaces fail, or hold changes back"))
-    found += [("failed_open", str(one)) for one in seen.desired.failed_open]
-    if seen.isolation:
-        found.append(("isolated", f"this node hears nobody: {seen.isolation}"))
-    if seen.store.problem and not (seen.isolation and seen.store.problem in {NOT_COMPARED, NO_NEIGHBOUR}):
-        found.append(("store", seen.store.problem))
-    for runner in seen.runners:
+            entries.append(("sync_failed", f"{where}{kernel.error}"))
+    if (more := len(troubled) - _MAX_KERNELS) > 0:
+        entries.append(("sync_failed", f"{more} more network namespaces fail, or hold changes back"))
+    entries += [("failed_open", str(service)) for service in observation.desired.failed_open]
+    if observation.isolation:
+        entries.append(("isolated", f"this node hears nobody: {observation.isolation}"))
+    if observation.store.problem and not (observation.isolation and observation.store.problem in {NOT_COMPARED, NO_NEIGHBOUR}):
+        entries.append(("store", observation.store.problem))
+    for runner in observation.runners:
         state = source_state(runner)
         if state in {"stale", "failing"}:
-            found.append((f"source_{state}", f"source {runner.name}: {runner.status.reason or 'it does not answer'}"))
+            entries.append((f"source_{state}", f"source {runner.name}: {runner.status.reason or 'it does not answer'}"))
         left_out = 0 if runner.state is None else len(runner.state.problems)
         if left_out:
-            found.append(("source_problem", f"source {runner.name}: {left_out} left out, as {_first_problem(runner)}"))
-    found += [("host", f"{step.step}: {step.reason}") for step in seen.host if not step.ok]
-    found += _problems_of_saying(seen)
-    found += [("unaddressed", f"{name} has no address: {why}") for name, why in seen.desired.unaddressed.items()]
-    return [schema.Problem(kind, text) for kind, text in found[:_PROBLEMS_MOST]]
+            entries.append(("source_problem", f"source {runner.name}: {left_out} left out, such as {_first_problem(runner)}"))
+    entries += [("host", f"{step.step}: {step.reason}") for step in observation.host if not step.ok]
+    entries += _publishing_problems(observation)
+    entries += [("unaddressed", f"{name} has no address: {why}") for name, why in observation.desired.unaddressed.items()]
+    return [schema.Problem(kind, text) for kind, text in entries[:_MAX_PROBLEMS]]
 
 
-def _problems_of_saying(seen: Observation) -> list[tuple[str, str]]:
-    """Between nodes: what cannot be read, and what could not be told. That of health is left out, for it passes while a host is new."""
-    found: list[tuple[str, str]] = []
-    names = seen.names()
+def _publishing_problems(observation: Observation) -> list[tuple[str, str]]:
+    """Unreadable entries and unpublished VIPs. Health faults are omitted: they are transient while a host is new."""
+    entries: list[tuple[str, str]] = []
+    names = observation.names()
     for kind in ("claim", "mark"):
-        first = next((one for one in seen.faults.shown if one.kind == kind), None)
+        first = next((fault for fault in observation.faults.shown if fault.kind == kind), None)
         if first is not None:
             whose = f" of {names(first.node)}" if first.node else ""
-            text = f"{seen.faults.counts[kind]} {kind}s cannot be read, as {first.key}{whose}: {first.reason}"
-            found.append(("unreadable", text))
-    if seen.faults.unpublished:
-        vip, reason = next(iter(seen.faults.unpublished.items()))
-        found.append(("untold", f"{len(seen.faults.unpublished)} VIPs are not published completely, such as {vip}: {reason}"))
-    return found
+            text = f"{observation.faults.counts[kind]} {kind}s cannot be read, such as {first.key}{whose}: {first.reason}"
+            entries.append(("unreadable", text))
+    if observation.faults.unpublished:
+        vip, reason = next(iter(observation.faults.unpublished.items()))
+        entries.append(
+            ("untold", f"{len(observation.faults.unpublished)} VIPs are not published completely, such as {vip}: {reason}")
+        )
+    return entries
 
 
 def _first_problem(runner: RunnerStatus) -> str:

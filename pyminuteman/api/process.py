@@ -16,7 +16,7 @@ from pyminuteman.output import lines_dropped
 _PROC: Final = Path("/proc/self")
 _TICKS: Final = os.sysconf("SC_CLK_TCK")
 _PAGE: Final = os.sysconf("SC_PAGE_SIZE")
-# Of the fields after the command's name in /proc/self/stat; see proc(5), which counts from 1 and has two before.
+# Indexes of the fields after the command name in /proc/self/stat; proc(5) numbers them 3 higher.
 _UTIME, _STIME, _THREADS, _STARTTIME, _VSIZE, _RSS = 11, 12, 17, 19, 20, 21
 
 
@@ -24,14 +24,14 @@ def _open_files() -> int:
     return sum(1 for _ in (_PROC / "fd").iterdir()) - 1  # the directory itself
 
 
-def _most_files() -> int | None:
+def _max_files() -> int | None:
     soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     return None if soft == resource.RLIM_INFINITY else soft
 
 
 @lru_cache(maxsize=1)
 def _booted_at() -> float:
-    """Once: taken anew each time it would waver, and the process would seem to start again and again."""
+    """The boot time, cached because its jitter would look like process restarts."""
     return time.time() - time.clock_gettime(time.CLOCK_BOOTTIME)  # noqa: TID251 - of the host, not of any protocol
 
 
@@ -41,15 +41,15 @@ PROCESS: Final[Sequence[Metric[Callable[[Sequence[str]], float | None]]]] = (
     Metric("process_virtual_memory_bytes", GAUGE, "Virtual memory.", lambda stat: int(stat[_VSIZE])),
     Metric("process_cpu_seconds_total", COUNTER, "User and system CPU time.", lambda stat: (int(stat[_UTIME]) + int(stat[_STIME])) / _TICKS),
     Metric("process_open_fds", GAUGE, "Open file descriptors.", lambda _: _open_files()),
-    Metric("process_max_fds", GAUGE, "Most open file descriptors.", lambda _: _most_files()),
+    Metric("process_max_fds", GAUGE, "Limit on open file descriptors.", lambda _: _max_files()),
     Metric("process_start_time_seconds", GAUGE, "Start of the process, in seconds of the epoch.", lambda stat: _booted_at() + int(stat[_STARTTIME]) / _TICKS),
     Metric("process_threads", GAUGE, "Threads.", lambda stat: int(stat[_THREADS])),
 )  # fmt: skip
-"""Each of what ``/proc/self/stat`` has."""
+"""Each function takes the fields of ``/proc/self/stat``."""
 
 
 def process_exposition() -> Iterator[bytes]:
-    """All of them, now."""
+    """Yield the current process metrics."""
     stat = (_PROC / "stat").read_text().rpartition(")")[2].split()
     for metric in PROCESS:
         yield from metric.exposition(metric.value(stat))

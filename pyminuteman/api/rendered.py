@@ -1,4 +1,4 @@
-"""Answers that are rendered once for all who ask at about the same time, in a thread."""
+"""Response bodies rendered in a thread and cached briefly."""
 
 from __future__ import annotations
 
@@ -13,9 +13,9 @@ from pyminuteman.api.answers import TAG_BYTES, Body
 
 _THREADS: Final = 2
 _FRESH_SECONDS: Final = 0.25
-"""Views are made anew when anything has happened, and else so often."""
+"""Cache lifetime while the version is unchanged."""
 _TURN_SECONDS: Final = 0.001
-"""After so long a thread gives up the interpreter by itself: else it keeps it until somebody has asked for it, and waited."""
+"""A rendering thread releases the GIL this often; otherwise the event loop waits out the switch interval."""
 _PAUSE_SECONDS: Final = 0.0001
 _PIECE_BYTES: Final = 256 * 1024
 """Large enough to be mapped by itself (:mod:`pyminuteman.daemon.heap`), small enough to be copied in no time."""
@@ -24,16 +24,16 @@ _PIECE_BYTES: Final = 256 * 1024
 T = TypeVar("T")
 
 
-def gathered(pieces: Iterable[bytes]) -> Body:
-    """All of them, in fewer and larger ones. To be called in a thread."""
-    found: list[bytes] = []
+def gather(pieces: Iterable[bytes]) -> Body:
+    """Join small pieces into larger chunks and compute the ETag. Call in a thread."""
+    chunks: list[bytes] = []
     waiting: list[bytes] = []
     size = 0
     digest = blake2b(digest_size=TAG_BYTES)
 
-    def put() -> None:
-        found.append(b"".join(waiting))
-        digest.update(found[-1])
+    def flush() -> None:
+        chunks.append(b"".join(waiting))
+        digest.update(chunks[-1])
         waiting.clear()
 
     ends_at = time.perf_counter() + _TURN_SECONDS
@@ -41,32 +41,32 @@ def gathered(pieces: Iterable[bytes]) -> Body:
         waiting.append(piece)
         size += len(piece)
         if size >= _PIECE_BYTES:
-            put()
+            flush()
             size = 0
         if time.perf_counter() >= ends_at:
             time.sleep(_PAUSE_SECONDS)
             ends_at = time.perf_counter() + _TURN_SECONDS
-    put()
-    return Body(tuple(found), f'"{digest.hexdigest()}"')
+    flush()
+    return Body(tuple(chunks), f'"{digest.hexdigest()}"')
 
 
-async def in_thread(make: Callable[[T], Iterable[bytes]], seen: T, limiter: trio.CapacityLimiter) -> Body:
-    """What is made of that look."""
+async def in_thread(make: Callable[[T], Iterable[bytes]], observation: T, limiter: trio.CapacityLimiter) -> Body:
+    """Render ``make(observation)`` in a worker thread."""
 
     def work() -> Body:
-        return gathered(make(seen))
+        return gather(make(observation))
 
     return await trio.to_thread.run_sync(work, limiter=limiter, abandon_on_cancel=True)
 
 
-class Rendered(Generic[T]):
-    """One kind of answer.
+class CachedBody(Generic[T]):
+    """The cached body of one route.
 
     Args:
-        observe: Takes the look at the node.
-        make: Makes the body of it, piece by piece; runs in a thread, and touches nothing else.
-        fresh_seconds: For how long an answer serves those who come after.
-        version: While this is the same, that is; whatever changes it makes older answers useless.
+        observe: Takes a snapshot of the node.
+        make: Renders the snapshot in chunks; runs in a thread and must touch nothing else.
+        fresh_seconds: Cache lifetime.
+        version: A change in its result invalidates the cache.
     """
 
     def __init__(
@@ -83,15 +83,15 @@ class Rendered(Generic[T]):
         self._threads = trio.CapacityLimiter(_THREADS)
         self._answer = Body()
         self._made_at = -float("inf")
-        self._of: object = None
+        self._cached_version: object = None
 
     async def get(self) -> Body:
-        """The body. Those who ask while one is being made wait for it, and take it only if it is fresh."""
+        """Return the body, rendering it if stale. Concurrent callers wait, then check freshness again."""
         async with self._lock:
             version = self._version()
-            if trio.current_time() - self._made_at >= self._fresh_seconds or version != self._of:
+            if trio.current_time() - self._made_at >= self._fresh_seconds or version != self._cached_version:
                 began = trio.current_time()
-                self._answer, self._made_at = Body(), -float("inf")  # the old one makes room for the new
+                self._answer, self._made_at = Body(), -float("inf")  # free the old body first
                 self._answer = await in_thread(self._make, await self._observe(), self._threads)
-                self._made_at, self._of = began, version
+                self._made_at, self._cached_version = began, version
             return self._answer

@@ -16,10 +16,10 @@ from pyminuteman.api.answers import (
     JSON,
     ApiError,
     Body,
+    chunked_response,
     dump,
-    dumped,
+    dump_chunks,
     json_response,
-    response_in_pieces,
     response_with_tag,
 )
 from pyminuteman.api.auth import Access
@@ -27,7 +27,7 @@ from pyminuteman.api.event_stream import EventStreams
 from pyminuteman.api.listings import Listings
 from pyminuteman.api.openapi import document
 from pyminuteman.api.process import process_exposition
-from pyminuteman.api.rendered import Rendered
+from pyminuteman.api.rendered import CachedBody
 from pyminuteman.api.requests import read_body, read_confirm, read_mark, read_nothing, read_weight
 from pyminuteman.api.traffic_views import history_view
 from pyminuteman.api.views import drains_view, members_view, status_view, topology_view
@@ -41,65 +41,61 @@ from pyminuteman.sources.document import parse_document
 
 _METRICS_SECONDS: Final = 1.0
 _HISTORY_SECONDS: Final = 5.0
-_PLACES_MAX: Final = 20
-"""Places of a pushed document that an answer names."""
+_MAX_PROBLEMS: Final = 20
+"""Limit on the problems listed when a push is rejected."""
 
 
 class Routes:
     """The routes of one node's API.
 
     Args:
-        subject: The node.
-        streams: Its streams of events.
-        labels: Of the rows of backends in ``/metrics``.
-        counted: What the API counts, for them too.
-
-    Attributes:
-        labels: May be replaced at any time.
+        node: The node.
+        streams: Its event streams.
+        labels: Labels of backend rows in ``/metrics``. The attribute may be replaced at any time.
+        counters: Returns the API's own counters.
     """
 
     def __init__(
-        self, subject: NodeAPI, streams: EventStreams, labels: tuple[str, ...], counted: Callable[[], Mapping[str, float]]
+        self, node: NodeAPI, streams: EventStreams, labels: tuple[str, ...], counters: Callable[[], Mapping[str, float]]
     ) -> None:
-        self._subject, self._streams, self.labels = subject, streams, labels
-        changed = self._happened
-        self._listings = Listings(subject, changed)
-        self._members = Rendered(subject.observe, _dumping(members_view), version=changed)
-        self._topology = Rendered(subject.observe, _dumping(topology_view), version=changed)
-        self._history = Rendered(subject.observe, _dumping(history_view), fresh_seconds=_HISTORY_SECONDS)
-        self._legacy = Rendered(subject.observe, _dumping(legacy_vips_view), version=changed)
+        self._node, self._streams, self.labels = node, streams, labels
+        changed = self._version
+        self._listings = Listings(node, changed)
+        self._members = CachedBody(node.observe, _json_renderer(members_view), version=changed)
+        self._topology = CachedBody(node.observe, _json_renderer(topology_view), version=changed)
+        self._history = CachedBody(node.observe, _json_renderer(history_view), fresh_seconds=_HISTORY_SECONDS)
+        self._legacy = CachedBody(node.observe, _json_renderer(legacy_vips_view), version=changed)
 
-        async def look() -> tuple[Observation, Mapping[str, float]]:
-            return await subject.observe(statistics=True), counted()
+        async def observe() -> tuple[Observation, Mapping[str, float]]:
+            return await node.observe(statistics=True), counters()
 
-        def write(seen: tuple[Observation, Mapping[str, float]]) -> Iterator[bytes]:
-            yield from metrics.exposition(*seen, self.labels)
+        def write(observation: tuple[Observation, Mapping[str, float]]) -> Iterator[bytes]:
+            yield from metrics.exposition(*observation, self.labels)
             yield from process_exposition()
 
-        self._metrics = Rendered(look, write, fresh_seconds=_METRICS_SECONDS)
+        self._metrics = CachedBody(observe, write, fresh_seconds=_METRICS_SECONDS)
         self._writes = 0
 
     @cached_property
     def _document(self) -> Body:
         return Body.of(dump(document()))
 
-    def _happened(self) -> object:
-        """Differs when anything may be otherwise than it was."""
-        return self._subject.events.newest, self._writes
+    def _version(self) -> object:
+        """A value that changes whenever the state may have."""
+        return self._node.events.newest, self._writes
 
     def routes(self) -> list[Route]:
-        """For starlette."""
         return [
             Route("/healthz", self._healthz),
             Route("/metrics", self._get_metrics),
             Route("/v1/status", self._status),
-            Route("/v1/members", _rendered(self._members)),
-            Route("/v1/topology", _rendered(self._topology)),
+            Route("/v1/members", _cached_route(self._members)),
+            Route("/v1/topology", _cached_route(self._topology)),
             Route("/v1/drains", self._drains),
             Route("/v1/backends", self._listings.backends),
-            Route("/v1/vips", _rendered(self._legacy)),
+            Route("/v1/vips", _cached_route(self._legacy)),
             Route("/v1/statistics", self._listings.statistics),
-            Route("/v1/history", _rendered(self._history)),
+            Route("/v1/history", _cached_route(self._history)),
             Route("/v1/events", self._streams.answer),
             Route("/v1/config", self._config),
             Route("/v1/openapi.json", self._openapi),
@@ -114,24 +110,24 @@ class Routes:
     # Reading
 
     async def _status(self, request: Request) -> Response:
-        return json_response(request, status_view(await self._subject.observe()))
+        return json_response(request, status_view(await self._node.observe()))
 
     async def _drains(self, request: Request) -> Response:
-        return json_response(request, drains_view(await self._subject.observe()))
+        return json_response(request, drains_view(await self._node.observe()))
 
     async def _healthz(self, _request: Request) -> Response:
-        """This loop runs, and answers; how the node is besides, ``/v1/status`` tells."""
+        """Report only that the event loop runs; ``/v1/status`` has the node's state."""
         return Response(b"ok\n", media_type="text/plain; charset=utf-8")
 
     async def _get_metrics(self, request: Request) -> Response:
         pieces = (await self._metrics.get()).pieces
         if metrics.OPEN_METRICS in request.headers.get("accept", ""):
             media_type = f"{metrics.OPEN_METRICS}; version=1.0.0; charset=utf-8"
-            return response_in_pieces(metrics.as_open_metrics(pieces), media_type)
-        return response_in_pieces(pieces, "text/plain; version=0.0.4; charset=utf-8")
+            return chunked_response(metrics.as_open_metrics(pieces), media_type)
+        return chunked_response(pieces, "text/plain; version=0.0.4; charset=utf-8")
 
     async def _config(self, request: Request) -> Response:
-        return json_response(request, schema.Config(config=dict(self._subject.plain_config())))
+        return json_response(request, schema.Config(config=dict(self._node.plain_config())))
 
     async def _openapi(self, request: Request) -> Response:
         return response_with_tag(request, self._document, JSON)
@@ -139,27 +135,27 @@ class Routes:
     # Writing
 
     async def _drain(self, request: Request) -> Response:
-        asked = await read_mark(request, await self._subject.observe())
-        await self._carry_out(self._subject.drain(asked.target, by=await _who(request), reason=asked.reason))
+        change = await read_mark(request, await self._node.observe())
+        await self._apply(self._node.drain(change.target, by=await _caller(request), reason=change.reason))
         return _done(schema.Done())
 
     async def _undrain(self, request: Request) -> Response:
-        asked = await read_mark(request, await self._subject.observe())
-        await self._carry_out(self._subject.undrain(asked.target, by=await _who(request), reason=asked.reason))
+        change = await read_mark(request, await self._node.observe())
+        await self._apply(self._node.undrain(change.target, by=await _caller(request), reason=change.reason))
         return _done(schema.Done())
 
     async def _weight(self, request: Request) -> Response:
-        asked, who = await read_weight(request, await self._subject.observe()), await _who(request)
-        if asked.weight is None:
-            await self._carry_out(self._subject.clear_weight(asked.target, by=who, reason=asked.reason))
+        change, who = await read_weight(request, await self._node.observe()), await _caller(request)
+        if change.weight is None:
+            await self._apply(self._node.clear_weight(change.target, by=who, reason=change.reason))
         else:
-            await self._carry_out(self._subject.set_weight(asked.target, asked.weight, by=who, reason=asked.reason))
+            await self._apply(self._node.set_weight(change.target, change.weight, by=who, reason=change.reason))
         return _done(schema.Done())
 
     async def _reload(self, request: Request) -> Response:
         await read_nothing(request)
         try:
-            reloaded: Reloaded = await self._carry_out(self._subject.reload())
+            reloaded: Reloaded = await self._apply(self._node.reload())
         except MinutemanError as error:
             hint = "nothing was changed; 'minuteman check-config' shows whether it is valid"
             raise ApiError(422, "bad_configuration", str(error), hint) from None
@@ -168,40 +164,36 @@ class Routes:
         )
 
     async def _confirm(self, request: Request) -> Response:
-        await self._carry_out(self._subject.confirm(*await read_confirm(request)))
+        await self._apply(self._node.confirm(*await read_confirm(request)))
         return _done(schema.Done())
 
     async def _push(self, request: Request) -> Response:
         name = request.path_params["name"]
-        if name not in self._subject.pushed_sources:
-            there = ", ".join(self._subject.pushed_sources) or "none"
-            hint = f"there are: {there}; one is made with place = 'push:' in the configuration"
-            raise ApiError(404, "no_such_source", f"there is no source {name[:100]!r} that takes what is pushed", hint)
+        if name not in self._node.pushed_sources:
+            names = ", ".join(self._node.pushed_sources) or "none"
+            hint = f"push sources: {names}; define one with place = 'push:' in the configuration"
+            raise ApiError(404, "no_such_source", f"there is no push source {name[:100]!r}", hint)
         body = await read_body(request)
         try:
             state = await trio.to_thread.run_sync(partial(parse_document, body, ""), abandon_on_cancel=True)
         except SourceError as error:
             raise ApiError(422, "no_vips", str(error), "see docs/sources/file.md for the document") from None
         problems = [{"where": problem.where.removeprefix(": "), "reason": problem.reason} for problem in state.problems]
-        if problems:  # whoever pushes can put it right at once; a file cannot be answered
-            places = "; ".join(f"{problem['where']}: {problem['reason']}" for problem in problems[:_PLACES_MAX])
-            more = f"; and {len(problems) - _PLACES_MAX} more" if len(problems) > _PLACES_MAX else ""
+        if problems:  # unlike a file, a client can be given the error and fix it at once
+            places = "; ".join(f"{problem['where']}: {problem['reason']}" for problem in problems[:_MAX_PROBLEMS])
+            more = f"; and {len(problems) - _MAX_PROBLEMS} more" if len(problems) > _MAX_PROBLEMS else ""
             text = f"{len(problems)} {'is' if len(problems) == 1 else 'are'} wrong: {places}{more}"
             raise ApiError(422, "no_vips", text, "nothing was changed; correct all of it")
         return _done(schema.Pushed(changed=self._push_now(name, state), vips=len(state.vips)))
 
     def _push_now(self, name: str, state: SourceState) -> bool:
         self._writes += 1
-        return self._subject.push(name, state)
+        return self._node.push(name, state)
 
-    async def _carry_out(self, doing: Awaitable[Any]) -> Any:
-        """Wait for it, and say what is wrong in the words of the API.
-
-        Raises:
-            ApiError: It is not there, or cannot be done.
-        """
+    async def _apply(self, operation: Awaitable[Any]) -> Any:
+        """Await a change, translating its errors to :class:`ApiError`."""
         try:
-            return await doing
+            return await operation
         except NoSuchThing as error:
             raise ApiError(404, "no_such_thing", str(error), "nothing was changed") from None
         except NotNow as error:
@@ -210,11 +202,11 @@ class Routes:
             self._writes += 1
 
 
-def _dumping(view: Callable[[Observation], object]) -> Callable[[Observation], Iterator[bytes]]:
-    return lambda seen: dumped(view(seen))
+def _json_renderer(view: Callable[[Observation], object]) -> Callable[[Observation], Iterator[bytes]]:
+    return lambda observation: dump_chunks(view(observation))
 
 
-def _rendered(rendered: Rendered[Observation]) -> Callable[[Request], Awaitable[Response]]:
+def _cached_route(rendered: CachedBody[Observation]) -> Callable[[Request], Awaitable[Response]]:
     async def answer(request: Request) -> Response:
         return response_with_tag(request, await rendered.get(), JSON)
 
@@ -225,8 +217,8 @@ def _done(answer: schema.Done) -> Response:
     return Response(dump(answer), media_type=JSON)
 
 
-async def _who(request: Request) -> str:
-    """Who asks, for the record."""
+async def _caller(request: Request) -> str:
+    """The caller's name, recorded with an override."""
     access: Access = request.state.access
     if access.who or access.peer.uid is None:
         return access.who

@@ -1,7 +1,7 @@
-"""The answers of the API: what the daemon encodes, what its OpenAPI document says, and what a client of it gets. Pure.
+"""The API's response types, shared by the daemon, the OpenAPI document and the async client. Pure.
 
-All fields of an answer are always there, in this order. They are promised: one may be added, with a default, for a daemon of before does
-not have it. What a text or a number may be is only described, and not checked: a daemon of later may have another word.
+Fields are stable and always present, in this order. A new field needs a default, because older daemons do not send it. Constraints on
+values are documented but not checked, because newer daemons may send new values.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from msgspec import Meta, Struct, field
 
 
 def described(description: str = "", /, **keywords: object) -> Meta:
-    """Keywords of JSON schema, which nothing is checked against."""
+    """JSON Schema keywords for documentation only; they are not validated."""
     return Meta(extra_json_schema={**({"description": description} if description else {}), **keywords})
 
 
@@ -25,17 +25,15 @@ Port = Annotated[int, described(minimum=0, maximum=65535)]
 Weight = Annotated[int, described(minimum=0, maximum=65535)]
 Time = Annotated[str, described(format="date-time")]
 Id = Annotated[str, described(pattern="^[0-9a-f]{32}$")]
-Label = Annotated[
-    str, described("What other answers call a node: its name, and where several have it the first digits of its id as well.")
-]
+Label = Annotated[str, described("A node's display name: its name, plus the first digits of its id if the name is not unique.")]
 MemberState = Annotated[str, described(enum=["alive", "suspect", "down", "left", "unheard"])]
-Cause = Annotated[str, described("The same for programs: a word, as events and metrics have it; more may be added.")]
+Cause = Annotated[str, described("Machine-readable reason, as in events and metrics; more values may be added.")]
 BackendText = Annotated[str, described("Address and port.", examples=["10.0.0.5:8080", "[fd00::5]:8080"])]
 VIPText = Annotated[str, described("Behind this VIP only; null for all.", examples=["tcp://11.0.0.1:80"])]
 
 
 class Answer(Struct, kw_only=True):
-    """What a route answers with."""
+    """The base of all responses."""
 
     version: Version = 1
 
@@ -63,21 +61,21 @@ class ThisNode(Struct):
 
 
 class Problem(Struct):
-    """What to look at."""
+    """A problem that needs an operator's attention."""
 
     kind: str
     text: str
 
 
 class SourceProblem(Struct):
-    """Something that was left out."""
+    """An entry that a source skipped."""
 
     where: str
     reason: str
 
 
 class Source(Struct):
-    """Where VIPs come from."""
+    """A source of VIPs."""
 
     name: str
     place: str
@@ -98,7 +96,7 @@ class Store(Struct):
 
 
 class MemberCounts(Struct):
-    """How many, this node among the alive. unheard: this node hears nobody, and cannot tell how they are."""
+    """Members by state; this node counts as alive. unheard: state unknown, because this node is isolated."""
 
     alive: Count
     suspect: Count
@@ -108,7 +106,7 @@ class MemberCounts(Struct):
 
 
 class HeldBack(Struct):
-    """What is held back, and which services would lose it."""
+    """A held-back plan, and the services that it affects."""
 
     id: Annotated[str, described(pattern=DIGEST)]
     text: str
@@ -139,7 +137,7 @@ class HostStep(Struct):
 
 
 class Fault(Struct):
-    """One of them, 100 of a kind at most."""
+    """An unreadable or ignored entry; at most 100 of each kind are listed."""
 
     kind: str
     node: str
@@ -148,30 +146,30 @@ class Fault(Struct):
 
 
 class Faults(Struct):
-    """Entries of nodes that cannot be read, or do not count."""
+    """Entries of nodes that are unreadable or ignored."""
 
     counts: Annotated[dict[str, Count], described("By kind: claim, mark, health.")]
     shown: list[Fault]
 
 
 class UntoldVIP(Struct):
-    """A VIP of this node of which the store does not take all; 100 at most."""
+    """A VIP of this node that does not fit into the store completely; at most 100 are listed."""
 
     vip: str
     reason: str
 
 
 class Finding(Struct):
-    """A node or a VIP that is not well, a problem, or what an operator drains."""
+    """An unhealthy node or VIP, a problem, or a drain."""
 
     state: Annotated[
         str,
         described(
-            "That of the node or of the VIP; problem: one of the node that answers; more: others, which are counted.",
+            "The state of the node or VIP; problem: a problem of this node; more: a count of omitted findings.",
             enum=["down", "suspect", "unheard", "out", "degraded", "problem", "drained", "more"],
         ),
     ]
-    text: Annotated[str, described("For people.", examples=["n3 down", "web: 4 of 5 backends"])]
+    text: Annotated[str, described("Human-readable.", examples=["n3 down", "web: 4 of 5 backends"])]
     since: Time | None
     node: Label | None
     vip: VIPText | None
@@ -189,7 +187,7 @@ class Summary(Struct):
     ] = "unknown"
     text: Annotated[str, described("In a sentence.", examples=["All is well: 12 VIPs, 5 nodes"])] = ""
     findings: Annotated[list[Finding], described("The worst first.")] = []
-    drained: Annotated[list[Finding], described("Which is no problem.")] = []
+    drained: Annotated[list[Finding], described("Drains, which do not count as problems.")] = []
 
 
 class Status(Answer, kw_only=True):
@@ -202,7 +200,7 @@ class Status(Answer, kw_only=True):
     state: Annotated[
         str,
         described(
-            "waiting for the first sync; held: a plan is held back that would take away too much; degraded: see problems",
+            "waiting for the first sync; held: a plan is held back that would remove too much; degraded: see problems",
             enum=["waiting", "running", "held", "degraded"],
         ),
     ]
@@ -224,7 +222,7 @@ class Member(Struct):
     """A member."""
 
     id: Id
-    name: Annotated[str, described("As it calls itself; several may have one name.")]
+    name: Annotated[str, described("Chosen by the node; not necessarily unique.")]
     label: Label
     status: MemberState
     since: Time
@@ -277,12 +275,12 @@ class Drain(Struct):
     connected: Annotated[list[Label], described("Nodes that have connections to it.")]
     unknown: Annotated[
         list[Label],
-        described("Nodes that have not said yet. Those of the first release never do; nor does any after a day."),
+        described("Nodes that have not reported yet. Nodes of the first release never report, and none does after a day."),
     ]
 
 
 class Drains(Answer, kw_only=True):
-    """What operators drain."""
+    """All drains."""
 
     drains: list[Drain]
 
@@ -299,12 +297,12 @@ class Health(Struct):
 
 
 class LastCheck(Struct):
-    """The last health check of a backend that is known of."""
+    """The last known health check of a backend."""
 
     passed: bool
-    reason: Annotated[str, described("Why not, or why it could not be made.")]
-    at: Annotated[Time | None, described("null: another node has made it, which says only that backends fail.")]
-    node: Annotated[Label, described("Who has made it.")]
+    reason: Annotated[str, described("Why the check failed or could not run.")]
+    at: Annotated[Time | None, described("null if another node ran the check; nodes report only failures.")]
+    node: Annotated[Label, described("The node that ran the check.")]
 
 
 class SetWeight(Struct):
@@ -317,7 +315,7 @@ class SetWeight(Struct):
 
 
 class Connections(Struct):
-    """In the kernel."""
+    """Connection counts in the kernel."""
 
     active: Count
     inactive: Count
@@ -339,7 +337,7 @@ class Backend(Struct, kw_only=True):
     port: Port
     agent: Annotated[str, described("Address of the host that it runs on.")]
     node: Label
-    weight: Annotated[Weight, described("As the source has it.")]
+    weight: Annotated[Weight, described("The source's weight.")]
     effective_weight: Annotated[Count, described("In the kernel.")]
     state: Annotated[
         str,
@@ -347,7 +345,7 @@ class Backend(Struct, kw_only=True):
             "in: it takes connections; held: it keeps those it has; out: it is not in the kernel", enum=["in", "held", "out"]
         ),
     ]
-    reason: Annotated[str, described("Why it is not in, for people: the words may change.")]
+    reason: Annotated[str, described("Why it is not in. Human-readable; the wording may change.")]
     cause: Cause = ""
     detail: str
     health: Health | None
@@ -355,12 +353,12 @@ class Backend(Struct, kw_only=True):
     weight_set: SetWeight | None
     connections: Connections | None
     outcomes: Outcomes | None
-    since: Annotated[Time | None, described("Since when it is in this state, as far as this daemon has seen it.")] = None
+    since: Annotated[Time | None, described("When this daemon first saw it in this state.")] = None
     last_check: LastCheck | None = None
 
 
 class BackendCounts(Struct):
-    """How many backends are in which state."""
+    """Backend counts by state."""
 
     in_: Count = field(name="in")
     held: Count
@@ -370,7 +368,7 @@ class BackendCounts(Struct):
 class VIP(Struct):
     """A VIP."""
 
-    vip: Annotated[str, described("What requests name it by: tcp://11.0.0.1:80, or tcp:///foo@marathon:80 of a named one.")]
+    vip: Annotated[str, described("Its key in requests: tcp://11.0.0.1:80, or tcp:///foo@marathon:80 for a named VIP.")]
     name: Annotated[str, described("The DNS name of a named VIP, without its zone.")]
     addresses: list[str]
     port: Port
@@ -385,7 +383,7 @@ class VIP(Struct):
     state: Annotated[
         str,
         described(
-            "in: all backends are; partial: some are not, as is meant (drained, weight 0); degraded: some cannot; out: none is in; empty: its "
+            "in: all backends are in; partial: some are out on purpose (drained, weight 0); degraded: some fail; out: none is in; empty: its "
             "source gives none",
             enum=["in", "partial", "degraded", "out", "empty", ""],
         ),
@@ -393,19 +391,19 @@ class VIP(Struct):
 
 
 class Claimant(Struct):
-    """On whose behalf."""
+    """The origin of a claim."""
 
     source: str
     principal: str
 
 
 class Refusal(Struct, kw_only=True):
-    """A claim, or a backend of one, that does not count."""
+    """A refused claim, or a refused backend of a claim."""
 
     vip: str
     claimant: Claimant
     node: Label
-    reason: Annotated[str, described("For people: the words may change.")]
+    reason: Annotated[str, described("Human-readable; the wording may change.")]
     cause: Cause = ""
     detail: str
     backend: str | None
@@ -426,7 +424,7 @@ class Backends(Answer, kw_only=True):
 
 
 class Rates(Struct):
-    """The kernel's own estimates, a second: smoothed over some eight seconds."""
+    """The kernel's per-second estimates, smoothed over about eight seconds."""
 
     connections: Count
     in_bytes: Count
@@ -436,7 +434,7 @@ class Rates(Struct):
 
 
 class Destination(Struct):
-    """A destination of it."""
+    """A destination of a service."""
 
     address: str
     port: Port
@@ -466,14 +464,14 @@ class Service(Struct):
 
 
 class Statistics(Answer, kw_only=True):
-    """What goes through the kernel's services."""
+    """Traffic counters of the kernel's services."""
 
     time: Time
     services: list[Service]
 
 
 class Curve(Struct):
-    """The rates of a VIP, a second; null where there was no sample."""
+    """The rates of a VIP per second; null where there was no sample."""
 
     vip: str
     connections: list[Count | None]
@@ -481,18 +479,18 @@ class Curve(Struct):
 
 
 class History(Answer, kw_only=True):
-    """What went through the VIPs in the last quarter of an hour."""
+    """Traffic of the VIPs over the last 15 minutes."""
 
-    times: Annotated[list[Time], described("Of the samples, the oldest first.")]
+    times: Annotated[list[Time], described("Sample times, oldest first.")]
     vips: list[Curve]
     left_out: Annotated[Count, described("Services that are beyond the limit, and have no curve.")]
 
 
-# Events, and what was done
+# Events and results of changes
 
 
 class Event(Struct):
-    """What happened."""
+    """An entry of the event log."""
 
     id: Count
     time: Time
@@ -504,7 +502,7 @@ class Event(Struct):
 class Events(Answer, kw_only=True):
     """Events, the oldest first."""
 
-    life: Annotated[str, described("Another one after each start.", pattern=DIGEST)]
+    life: Annotated[str, described("Identifies the run of the daemon; changes at each start.", pattern=DIGEST)]
     events: list[Event]
     oldest: Count
     newest: Count
@@ -517,21 +515,21 @@ class Config(Answer, kw_only=True):
 
 
 class Done(Answer, kw_only=True):
-    """It is on its way."""
+    """The change was accepted."""
 
     done: Yes = True
 
 
 class Reloaded(Done, kw_only=True):
-    """The configuration was read anew."""
+    """The configuration was reloaded."""
 
-    changes: list[Annotated[str, described("What counts now.")]]
-    restart: list[Annotated[str, described("What differs as well, and counts after a restart.")]]
-    remarks: list[Annotated[str, described("What is odd, and yet no error.")]]
+    changes: list[Annotated[str, described("A change now in effect.")]]
+    restart: list[Annotated[str, described("A change that needs a restart.")]]
+    remarks: list[Annotated[str, described("A warning.")]]
 
 
 class Pushed(Done, kw_only=True):
-    """The source has this state now."""
+    """The pushed VIPs were accepted."""
 
     changed: bool
     vips: Count

@@ -1,7 +1,7 @@
-"""What an operator asks first: is anything wrong, since when, and whom does it affect? Pure.
+"""The status summary: what is wrong, since when, and what is affected. Pure.
 
-1. A drain is no problem, nor is a backend that its source gives no weight; a VIP of which no backend takes connections is one, whoever meant it.
-2. Unknown is neither good nor bad: a node that hears nobody, or has only begun, says so.
+Drains and backends of weight 0 are not problems, but a VIP left without a usable backend is, even on purpose. An isolated or starting
+node reports ``unknown``.
 """
 
 from __future__ import annotations
@@ -10,77 +10,77 @@ from collections.abc import Sequence
 from typing import Final
 
 from pyminuteman.api import schema
-from pyminuteman.api.vip_words import MEANT, vip_name, vip_state
+from pyminuteman.api.vip_words import INTENDED_REASONS, vip_name, vip_state
 from pyminuteman.controller.status import Observation, rfc3339
 from pyminuteman.membership import MemberStatus
 from pyminuteman.vips.model import VIPKey
 from pyminuteman.vips.resolution import Reason, Resolution
 
-_SHOWN: Final = 5
-"""Of a kind; the others are counted."""
+_MAX_FINDINGS: Final = 5
+"""Findings listed per kind; the rest are counted."""
 _TROUBLED: Final = (MemberStatus.DOWN, MemberStatus.SUSPECT, MemberStatus.UNHEARD)
-_KEPT: Final = {
+_FAILED_OPEN_TEXTS: Final = {
     Reason.UNHEALTHY: "all backends fail their health checks, and are kept in use",
     Reason.DOWN: "all backends are on unreachable hosts, and are kept in use",
     Reason.SUSPECT: "all backends are on hosts that have fallen silent, and are kept in use",
 }
 
 
-def summary_view(seen: Observation, state: str, problems: Sequence[schema.Problem]) -> schema.Summary:
-    """What is to be said first.
-
-    Args:
-        seen: The node.
-        state: Its state, as its status has it.
-        problems: Likewise.
-    """
-    vips, is_out = _vips(seen)
-    others = [_problem(seen, one) for one in problems if one.kind != "failed_open"]  # of which the VIPs tell
-    findings = [*_first(_nodes(seen), "node"), *vips, *_first(others, "problem")]
-    if is_out or any(one.kind == "sync_failed" for one in problems):
+def summary_view(observation: Observation, state: str, problems: Sequence[schema.Problem]) -> schema.Summary:
+    """Summarise a node, given the state and problems from its status."""
+    vips, is_out = _vips(observation)
+    others = [
+        _problem(observation, problem) for problem in problems if problem.kind != "failed_open"
+    ]  # those are reported with the VIPs
+    findings = [*_truncate(_nodes(observation), "node"), *vips, *_truncate(others, "problem")]
+    if is_out or any(problem.kind == "sync_failed" for problem in problems):
         verdict = "bad"
-    elif not vips and (state == "waiting" or seen.isolation):
+    elif not vips and (state == "waiting" or observation.isolation):
         verdict = "unknown"
     else:
         verdict = "degraded" if findings else "good"
-    text = "; ".join(one.text for one in findings)
+    text = "; ".join(finding.text for finding in findings)
     if verdict == "good":
-        there = 1 + sum(member.status is not MemberStatus.LEFT for member in seen.members.values())
-        text = f"All is well: {_counted(len(seen.desired.resolutions), 'VIP')}, {_counted(there, 'node')}"
-    return schema.Summary(verdict, text or "Starting: the kernel's table is not up to date yet", findings, _drained(seen))
+        nodes = 1 + sum(member.status is not MemberStatus.LEFT for member in observation.members.values())
+        text = f"All is well: {_counted(len(observation.desired.resolutions), 'VIP')}, {_counted(nodes, 'node')}"
+    return schema.Summary(
+        verdict, text or "Starting: the kernel's table is not up to date yet", findings, _drained(observation)
+    )
 
 
-def _counted(number: int, what: str) -> str:
-    return f"{number:,} {what}{'' if number == 1 else 's'}"
+def _counted(number: int, noun: str) -> str:
+    return f"{number:,} {noun}{'' if number == 1 else 's'}"
 
 
-def _first(found: Sequence[schema.Finding], what: str, total: int = 0) -> list[schema.Finding]:
-    more = max(total, len(found)) - _SHOWN
-    rest = [schema.Finding("more", f"{more:,} more {what}{'' if more == 1 else 's'}", None, None, None)] if more > 0 else []
-    return [*found[:_SHOWN], *rest]
+def _truncate(findings: Sequence[schema.Finding], noun: str, total: int = 0) -> list[schema.Finding]:
+    more = max(total, len(findings)) - _MAX_FINDINGS
+    rest = [schema.Finding("more", f"{more:,} more {noun}{'' if more == 1 else 's'}", None, None, None)] if more > 0 else []
+    return [*findings[:_MAX_FINDINGS], *rest]
 
 
-def _problem(seen: Observation, problem: schema.Problem) -> schema.Finding:
+def _problem(observation: Observation, problem: schema.Problem) -> schema.Finding:
     if problem.kind != "isolated":
         return schema.Finding("problem", problem.text, None, None, None)
-    since = min((member.since for member in seen.members.values() if member.status is MemberStatus.UNHEARD), default=None)
-    return schema.Finding("unheard", problem.text, seen.moment.text(since), None, None)
+    since = min(
+        (member.since for member in observation.members.values() if member.status is MemberStatus.UNHEARD), default=None
+    )
+    return schema.Finding("unheard", problem.text, observation.moment.text(since), None, None)
 
 
-def _nodes(seen: Observation) -> list[schema.Finding]:
-    """Those that are not alive. That a node hears nobody is said once, and not of each of the others."""
+def _nodes(observation: Observation) -> list[schema.Finding]:
+    """Findings for nodes that are not alive. Isolation is reported once, not for each unheard member."""
     troubled = [
         member
-        for member in seen.members.values()
-        if member.status in _TROUBLED and not (seen.isolation and member.status is MemberStatus.UNHEARD)
+        for member in observation.members.values()
+        if member.status in _TROUBLED and not (observation.isolation and member.status is MemberStatus.UNHEARD)
     ]
     troubled.sort(key=lambda member: (_TROUBLED.index(member.status), member.since))
-    names = seen.names()
+    names = observation.names()
     return [
         schema.Finding(
             state := member.status.value,
             f"{(name := names(member.record.id))} {state}",
-            seen.moment.text(member.since),
+            observation.moment.text(member.since),
             name,
             None,
         )
@@ -88,39 +88,41 @@ def _nodes(seen: Observation) -> list[schema.Finding]:
     ]
 
 
-def _vips(seen: Observation) -> tuple[list[schema.Finding], bool]:
-    """Those that have fewer backends than they should; whether one has none."""
-    found: dict[str, list[tuple[VIPKey, Resolution]]] = {"out": [], "degraded": []}
-    for key, resolution in seen.desired.resolutions.items():
-        if (resolution.exclusions or resolution.failed_open) and (state := vip_state(resolution)) in found:
-            found[state].append((key, resolution))
-    listed = [(state, *row) for state, rows in found.items() for row in rows[:_SHOWN]]
-    return _first([_vip(seen, *row) for row in listed[:_SHOWN]], "VIP", sum(map(len, found.values()))), bool(found["out"])
+def _vips(observation: Observation) -> tuple[list[schema.Finding], bool]:
+    """Findings for VIPs that lack backends, and whether any VIP has none."""
+    by_state: dict[str, list[tuple[VIPKey, Resolution]]] = {"out": [], "degraded": []}
+    for key, resolution in observation.desired.resolutions.items():
+        if (resolution.exclusions or resolution.failed_open) and (state := vip_state(resolution)) in by_state:
+            by_state[state].append((key, resolution))
+    listed = [(state, *row) for state, rows in by_state.items() for row in rows[:_MAX_FINDINGS]]
+    return _truncate(
+        [_vip(observation, *row) for row in listed[:_MAX_FINDINGS]], "VIP", sum(map(len, by_state.values()))
+    ), bool(by_state["out"])
 
 
-def _vip(seen: Observation, state: str, key: VIPKey, resolution: Resolution) -> schema.Finding:
+def _vip(observation: Observation, state: str, key: VIPKey, resolution: Resolution) -> schema.Finding:
     total = len(resolution.vip.backends)
     text = f"{total - len(resolution.exclusions) or 'none'} of {_counted(total, 'backend')}"
     if resolution.failed_open:
-        text = _KEPT[resolution.failed_open[0].reason]
-    return schema.Finding(state, f"{vip_name(key) or key}: {text}", _since(seen, key, resolution), None, str(key))
+        text = _FAILED_OPEN_TEXTS[resolution.failed_open[0].reason]
+    return schema.Finding(state, f"{vip_name(key) or key}: {text}", _since(observation, key, resolution), None, str(key))
 
 
-def _since(seen: Observation, vip: VIPKey, resolution: Resolution) -> str | None:
-    """When the first of the backends went that are missing."""
-    times = seen.state_times.get(vip)
-    missing = [one.backend for one in resolution.exclusions if one.reason not in MEANT]
+def _since(observation: Observation, vip: VIPKey, resolution: Resolution) -> str | None:
+    """The time when the first of the missing backends went out."""
+    times = observation.state_times.get(vip)
+    missing = [exclusion.backend for exclusion in resolution.exclusions if exclusion.reason not in INTENDED_REASONS]
     return None if times is None or not missing else rfc3339(min(map(times.of, missing)))
 
 
-def _drained(seen: Observation) -> list[schema.Finding]:
-    names = seen.names()
-    nodes = [(names(node), "", names(node), None, drain) for node, drain in seen.node_drains.items()]
+def _drained(observation: Observation) -> list[schema.Finding]:
+    names = observation.names()
+    nodes = [(names(node), "", names(node), None, drain) for node, drain in observation.node_drains.items()]
     backends = [
         (str(backend), "" if vip is None else f" of {vip_name(vip) or vip}", None, None if vip is None else str(vip), drain)
-        for (vip, backend), drain in seen.backend_drains.items()
+        for (vip, backend), drain in observation.backend_drains.items()
     ]
-    found = [
+    findings = [
         schema.Finding(
             "drained",
             f"{name}{where} drained by {drain.by}" + (f": {drain.reason}" if drain.reason else ""),
@@ -130,4 +132,4 @@ def _drained(seen: Observation) -> list[schema.Finding]:
         )
         for name, where, node, vip, drain in (*nodes, *backends)
     ]
-    return _first(found, "drain")
+    return _truncate(findings, "drain")

@@ -1,6 +1,6 @@
-"""Metrics of the kernel's services and backends, and of what became of connections. Pure.
+"""Metrics of the kernel's services and backends, and of connection outcomes. Pure.
 
-Rows of backends are written from the tables, without an object for each: that is what makes them cheap. What is yielded empty lets others in.
+For speed, backend rows are written without an object each. Empty chunks let other threads run.
 """
 
 from __future__ import annotations
@@ -22,61 +22,56 @@ _ROWS_AT_ONCE: Final = 256
 _Numbers: TypeAlias = tuple[int, ...]
 
 SERVICES: Final[Sequence[Metric[Callable[[ServiceStatistics], int]]]] = (
-    Metric("minuteman_ipvs_service_connections_total", COUNTER, "Connections of a service.", lambda one: one.counters.connections),
-    Metric("minuteman_ipvs_service_incoming_packets_total", COUNTER, "Packets from clients of a service.", lambda one: one.counters.in_packets),
-    Metric("minuteman_ipvs_service_outgoing_packets_total", COUNTER, "Packets to clients of a service; only with masquerading.", lambda one: one.counters.out_packets),
-    Metric("minuteman_ipvs_service_incoming_bytes_total", COUNTER, "Bytes from clients of a service.", lambda one: one.counters.in_bytes),
-    Metric("minuteman_ipvs_service_outgoing_bytes_total", COUNTER, "Bytes to clients of a service; only with masquerading.", lambda one: one.counters.out_bytes),
+    Metric("minuteman_ipvs_service_connections_total", COUNTER, "Connections of a service.", lambda stats: stats.counters.connections),
+    Metric("minuteman_ipvs_service_incoming_packets_total", COUNTER, "Packets from clients of a service.", lambda stats: stats.counters.in_packets),
+    Metric("minuteman_ipvs_service_outgoing_packets_total", COUNTER, "Packets to clients of a service; only with masquerading.", lambda stats: stats.counters.out_packets),
+    Metric("minuteman_ipvs_service_incoming_bytes_total", COUNTER, "Bytes from clients of a service.", lambda stats: stats.counters.in_bytes),
+    Metric("minuteman_ipvs_service_outgoing_bytes_total", COUNTER, "Bytes to clients of a service; only with masquerading.", lambda stats: stats.counters.out_bytes),
 )  # fmt: skip
 BACKENDS: Final[Sequence[Metric[Callable[[Destination, DestinationStatistics], int]]]] = (
-    Metric("minuteman_ipvs_backend_connections_total", COUNTER, "Connections of a backend.", lambda _, one: one.counters.connections),
-    Metric("minuteman_ipvs_backend_incoming_packets_total", COUNTER, "Packets from clients to a backend.", lambda _, one: one.counters.in_packets),
-    Metric("minuteman_ipvs_backend_outgoing_packets_total", COUNTER, "Packets from a backend to clients; only with masquerading.", lambda _, one: one.counters.out_packets),
-    Metric("minuteman_ipvs_backend_incoming_bytes_total", COUNTER, "Bytes from clients to a backend.", lambda _, one: one.counters.in_bytes),
-    Metric("minuteman_ipvs_backend_outgoing_bytes_total", COUNTER, "Bytes from a backend to clients; only with masquerading.", lambda _, one: one.counters.out_bytes),
-    Metric("minuteman_ipvs_backend_connections_active", GAUGE, "Established connections.", lambda _, one: one.connections.active),
-    Metric("minuteman_ipvs_backend_connections_inactive", GAUGE, "Connections in any other state, and all UDP.", lambda _, one: one.connections.inactive),
+    Metric("minuteman_ipvs_backend_connections_total", COUNTER, "Connections of a backend.", lambda _, stats: stats.counters.connections),
+    Metric("minuteman_ipvs_backend_incoming_packets_total", COUNTER, "Packets from clients to a backend.", lambda _, stats: stats.counters.in_packets),
+    Metric("minuteman_ipvs_backend_outgoing_packets_total", COUNTER, "Packets from a backend to clients; only with masquerading.", lambda _, stats: stats.counters.out_packets),
+    Metric("minuteman_ipvs_backend_incoming_bytes_total", COUNTER, "Bytes from clients to a backend.", lambda _, stats: stats.counters.in_bytes),
+    Metric("minuteman_ipvs_backend_outgoing_bytes_total", COUNTER, "Bytes from a backend to clients; only with masquerading.", lambda _, stats: stats.counters.out_bytes),
+    Metric("minuteman_ipvs_backend_connections_active", GAUGE, "Established connections.", lambda _, stats: stats.connections.active),
+    Metric("minuteman_ipvs_backend_connections_inactive", GAUGE, "Connections in any other state, and all UDP.", lambda _, stats: stats.connections.inactive),
     Metric("minuteman_ipvs_backend_weight", GAUGE, "Weight in the kernel.", lambda row, _: row.weight),
 )  # fmt: skip
 OUTCOMES: Final[Sequence[Metric[Callable[[Outcome], int]]]] = (
-    Metric("minuteman_connections_opened_total", COUNTER, "Connections from this host that were established.", lambda one: one.opened),
-    Metric("minuteman_connections_failed_total", COUNTER, "Connections from this host that were never established, or cut when their backend was removed.", lambda one: one.failed),
-    Metric("minuteman_connections_reset_total", COUNTER, "Connections from this host that were refused, or ended by a RST between two readings.", lambda one: one.reset),
+    Metric("minuteman_connections_opened_total", COUNTER, "Connections from this host that were established.", lambda outcome: outcome.opened),
+    Metric("minuteman_connections_failed_total", COUNTER, "Connections from this host that were never established, or cut when their backend was removed.", lambda outcome: outcome.failed),
+    Metric("minuteman_connections_reset_total", COUNTER, "Connections from this host that were refused, or ended by a RST between two readings.", lambda outcome: outcome.reset),
 )  # fmt: skip
 LATENCY: Final[Metric[Callable[[Outcome], Latency | None]]] = Metric(
     "minuteman_connection_latency_seconds",
     HISTOGRAM,
     "Estimated latency of new connections: round trip and three deviations.",
-    lambda one: one.latency,
+    lambda outcome: outcome.latency,
 )
 
 
-def traffic(seen: Observation, labels: tuple[str, ...]) -> Iterator[bytes]:
-    """All of them.
-
-    Args:
-        seen: The node.
-        labels: Which labels rows of backends have, besides ``service``; rows that have become alike are summed.
-    """
-    vips = vips_by_service(seen)
-    named = {key: {"service": _service_name(key, vips)} for key in seen.statistics}
-    services = [(labelled({**named[key], **_service_labels(key)}), one) for key, one in seen.statistics.items()]
+def traffic(observation: Observation, labels: tuple[str, ...]) -> Iterator[bytes]:
+    """Yield all traffic metrics. Backend rows have ``service`` and ``labels``; rows with equal labels are summed."""
+    vips = vips_by_service(observation)
+    named = {key: {"service": _service_name(key, vips)} for key in observation.statistics}
+    services = [(labelled({**named[key], **_service_labels(key)}), stats) for key, stats in observation.statistics.items()]
     for service in SERVICES:
-        yield from service.family([(text, service.value(one)) for text, one in services])
-    backends = yield from _backends(seen, named, labels)
+        yield from service.family([(text, service.value(stats)) for text, stats in services])
+    backends = yield from _backends(observation, named, labels)
     yield from _families(BACKENDS, backends)
-    yield from _outcomes(seen, vips)
+    yield from _outcomes(observation, vips)
 
 
 def _service_name(key: ServiceKey, vips: Mapping[ServiceKey, VIPKey]) -> str:
-    """``foo.marathon:80`` of a named VIP; ``tcp://11.0.0.1:80`` of others."""
+    """``foo.marathon:80`` for a named VIP, otherwise ``tcp://11.0.0.1:80``."""
     vip = vips.get(key)
     name = "" if vip is None else vip_name(vip)
     return f"{name}:{key.port}" if name else service_text(key)
 
 
 def _service_labels(key: ServiceKey) -> dict[str, str]:
-    """As node_exporter has them."""
+    """The labels that node_exporter uses."""
     proto = "FWM" if key.mark else key.protocol.name if isinstance(key.protocol, Protocol) else str(key.protocol)
     return {
         "local_address": key.address,
@@ -87,36 +82,36 @@ def _service_labels(key: ServiceKey) -> dict[str, str]:
 
 
 def _backends(
-    seen: Observation, named: Mapping[ServiceKey, dict[str, str]], labels: tuple[str, ...]
+    observation: Observation, named: Mapping[ServiceKey, dict[str, str]], labels: tuple[str, ...]
 ) -> Generator[bytes, None, dict[str, _Numbers]]:
-    """The numbers of :data:`BACKENDS`, by labels: one row of all that have the same."""
+    """The values of :data:`BACKENDS`, summed by label set."""
     rows: dict[str, _Numbers] = {}
     values = [metric.value for metric in BACKENDS]
     remote = "remote_address" in labels, "remote_port" in labels
-    for key, service in seen.statistics.items():
+    for key, service in observation.statistics.items():
         yield b""
         kept = {name: value for name, value in _service_labels(key).items() if name in labels}
         head = labelled({**named[key], **kept})[:-1]
-        for row, one in service.destinations.items():
+        for row, stats in service.destinations.items():
             # Addresses have nothing to escape.
             address = f',remote_address="{row.address}"' if remote[0] else ""
             port = f',remote_port="{row.port}"' if remote[1] else ""
-            _add(rows, f"{head}{address}{port}}}", tuple([value(row, one) for value in values]))
+            _add(rows, f"{head}{address}{port}}}", tuple([value(row, stats) for value in values]))
     return rows
 
 
-def _outcomes(seen: Observation, vips: Mapping[ServiceKey, VIPKey]) -> Iterator[bytes]:
+def _outcomes(observation: Observation, vips: Mapping[ServiceKey, VIPKey]) -> Iterator[bytes]:
     rows: dict[str, _Numbers] = {}
     latencies: dict[str, Histogram | Latency] = {}
     names: dict[ServiceKey, str] = {}
-    for at, ((service, backend), one) in enumerate(seen.outcomes.items()):
+    for at, ((service, backend), outcome) in enumerate(observation.outcomes.items()):
         if not at % _ROWS_AT_ONCE:
             yield b""
         if service not in names:
             names[service] = _service_name(service, vips)
         head = labelled({"service": names[service]})[:-1]
-        _add(rows, f'{head},backend="{backend}"}}', tuple([metric.value(one) for metric in OUTCOMES]))
-        latency = LATENCY.value(one)
+        _add(rows, f'{head},backend="{backend}"}}', tuple([metric.value(outcome) for metric in OUTCOMES]))
+        latency = LATENCY.value(outcome)
         if latency is not None:
             before = latencies.get(names[service])
             latencies[names[service]] = latency if before is None else _joined(before, latency)
@@ -135,7 +130,7 @@ def _joined(one: Histogram | Latency, other: Latency) -> Histogram:
 
 
 def _families(metrics: Sequence[Metric[Callable[..., int]]], rows: dict[str, _Numbers]) -> Iterator[bytes]:
-    """Those of these rows, which are gone then: freed all at once they would take 17 ms for 100,000, in which nobody else has a turn."""
+    """Yield the families, then empty ``rows`` in steps: freeing 100,000 at once would hold the GIL for 17 ms."""
     for at, metric in enumerate(metrics):
         yield from metric.family((text, numbers[at]) for text, numbers in rows.items())
     while rows:

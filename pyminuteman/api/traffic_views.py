@@ -1,4 +1,4 @@
-"""The answer about the kernel's services: what they count. Pure."""
+"""Responses with the kernel's traffic counters. Pure."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import Final
 
 from pyminuteman.addresses import IPV6
 from pyminuteman.api import schema
-from pyminuteman.api.views import one_by_one
+from pyminuteman.api.views import lazy_list
 from pyminuteman.controller.status import Observation, rfc3339
 from pyminuteman.ipvs import Counters, Destination, DestinationStatistics, Rates, ServiceKey
 from pyminuteman.vips.model import VIPKey
@@ -22,40 +22,40 @@ def service_text(key: ServiceKey) -> str:
     return "://".join(str(key).rsplit(" ", 1))
 
 
-def vips_by_service(seen: Observation) -> dict[ServiceKey, VIPKey]:
-    """Which VIP each service of the desired table is for."""
-    return {service.key: key for key, resolution in seen.desired.resolutions.items() for service, _ in resolution.services}
+def vips_by_service(observation: Observation) -> dict[ServiceKey, VIPKey]:
+    """Map each desired service to its VIP."""
+    return {
+        service.key: key for key, resolution in observation.desired.resolutions.items() for service, _ in resolution.services
+    }
 
 
-def statistics_view(seen: Observation, of: Container[str] | None = None) -> schema.Statistics:
-    """What ``/v1/statistics`` tells.
-
-    Args:
-        seen: The node.
-        of: The VIPs whose backends are told; None for all. Services are always all told.
-    """
-    return schema.Statistics(time=seen.moment.now, services=one_by_one(_services(seen, of)))
+def statistics_view(observation: Observation, of: Container[str] | None = None) -> schema.Statistics:
+    """Build ``/v1/statistics``: all services, with backends only for the VIPs in ``of`` (None for all)."""
+    return schema.Statistics(time=observation.moment.now, services=lazy_list(_services(observation, of)))
 
 
-def history_view(seen: Observation) -> schema.History:
-    """What ``/v1/history`` tells."""
+def history_view(observation: Observation) -> schema.History:
+    """Build ``/v1/history``."""
     return schema.History(
-        times=[rfc3339(sample.at) for sample in seen.traffic],
-        vips=one_by_one(_curves(seen)),
-        left_out=seen.traffic[-1].left_out if seen.traffic else 0,
+        times=[rfc3339(sample.at) for sample in observation.traffic],
+        vips=lazy_list(_curves(observation)),
+        left_out=observation.traffic[-1].left_out if observation.traffic else 0,
     )
 
 
-def _curves(seen: Observation) -> Iterator[schema.Curve]:
-    places = {id(one.services): {service: at for at, service in enumerate(one.services)} for one in seen.traffic}
-    for vip, resolution in seen.desired.resolutions.items():
+def _curves(observation: Observation) -> Iterator[schema.Curve]:
+    places = {
+        id(sample.services): {service: at for at, service in enumerate(sample.services)} for sample in observation.traffic
+    }
+    for vip, resolution in observation.desired.resolutions.items():
         # Nearly always the same for all samples: which of a sample's services are this VIP's.
-        found = {
-            one: [at[service.key] for service, _ in resolution.services if service.key in at] for one, at in places.items()
+        indexes = {
+            layout: [at[service.key] for service, _ in resolution.services if service.key in at]
+            for layout, at in places.items()
         }
-        if not any(found.values()):
+        if not any(indexes.values()):
             continue
-        rows = [(sample, found[id(sample.services)]) for sample in seen.traffic]
+        rows = [(sample, indexes[id(sample.services)]) for sample in observation.traffic]
         connections = [_sum(sample.connections, at) for sample, at in rows]
         yield schema.Curve(str(vip), connections, [_sum(sample.bytes, at) for sample, at in rows])
 
@@ -66,29 +66,29 @@ def _sum(rates: Sequence[float], places: Sequence[int]) -> int | None:
     return int(sum(rates[at] for at in places)) if places else None
 
 
-def _services(seen: Observation, of: Container[str] | None) -> Iterator[schema.Service]:
-    vips = vips_by_service(seen)
-    for key, service in seen.statistics.items():
+def _services(observation: Observation, of: Container[str] | None) -> Iterator[schema.Service]:
+    vips = vips_by_service(observation)
+    for key, service in observation.statistics.items():
         vip = str(vips.get(key, ""))
         yield schema.Service(
             service=service_text(key),
             vip=vip,
             **_totals(service.counters),
             rates=_rates(service.rates),
-            backends=one_by_one(_backends(service.destinations if of is None or vip in of else {})),
+            backends=lazy_list(_backends(service.destinations if of is None or vip in of else {})),
         )
 
 
 def _backends(rows: Mapping[Destination, DestinationStatistics]) -> Iterator[schema.Destination]:
-    for row, one in rows.items():
+    for row, stats in rows.items():
         yield schema.Destination(
             address=row.address,
             port=row.port,
             weight=row.weight,
-            active=one.connections.active,
-            inactive=one.connections.inactive,
-            **_totals(one.counters),
-            rates=_rates(one.rates),
+            active=stats.connections.active,
+            inactive=stats.connections.inactive,
+            **_totals(stats.counters),
+            rates=_rates(stats.rates),
         )
 
 

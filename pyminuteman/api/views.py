@@ -1,6 +1,6 @@
-"""The answers about the node and its cluster, made of its status. Pure.
+"""Responses about the node and its cluster, built from its status. Pure.
 
-Times are RFC 3339 in UTC; ids are 32 hexadecimal digits. Long lists are generators (:func:`one_by_one`).
+Times are RFC 3339 in UTC; ids are 32 hexadecimal digits. Long lists are generators (:func:`lazy_list`).
 """
 
 from __future__ import annotations
@@ -19,56 +19,56 @@ from pyminuteman.controller.status import Names, Observation, Override, RunnerSt
 from pyminuteman.membership import MemberStatus, Record
 
 T = TypeVar("T")
-_UNTOLD_MOST: Final = 100
+_MAX_UNPUBLISHED: Final = 100
 
 
-def one_by_one(made: Iterator[T]) -> list[T]:
-    """A list to whoever reads the answer. Here its rows are made one by one, as they are written down, and some of them never."""
-    return cast("list[T]", made)
+def lazy_list(rows: Iterator[T]) -> list[T]:
+    """Pass a generator off as a list field, so that rows are built only when they are encoded."""
+    return cast("list[T]", rows)
 
 
 def mark_view(mark: Override | None) -> schema.Mark | None:
-    """Who laid it down, when, and why."""
+    """An override's author, time and reason."""
     return None if mark is None else schema.Mark(mark.by, rfc3339(mark.at), mark.reason)
 
 
 # Status
 
 
-def status_view(seen: Observation) -> schema.Status:
-    """What ``/v1/status`` tells."""
-    me, names, store = seen.me, seen.names(), seen.store
-    state, wrong = node_state(seen), problems(seen)
-    faults = [schema.Fault(one.kind, names(one.node), one.key, one.reason) for one in seen.faults.shown]
+def status_view(observation: Observation) -> schema.Status:
+    """Build ``/v1/status``."""
+    me, names, store = observation.me, observation.names(), observation.store
+    state, node_problems = node_state(observation), problems(observation)
+    faults = [schema.Fault(fault.kind, names(fault.node), fault.key, fault.reason) for fault in observation.faults.shown]
     return schema.Status(
-        software=seen.software,
-        time=seen.moment.now,
+        software=observation.software,
+        time=observation.moment.now,
         node=schema.ThisNode(
             id=str(me.id),
             name=me.name,
             endpoint=str(me.endpoint),
             addresses=list(me.addresses),
             epoch=me.epoch,
-            started_at=rfc3339(seen.started_at),
+            started_at=rfc3339(observation.started_at),
         ),
-        cluster=seen.cluster,
+        cluster=observation.cluster,
         state=state,
-        problems=wrong,
-        sources=[_source(runner) for runner in seen.runners],
+        problems=node_problems,
+        sources=[_source(runner) for runner in observation.runners],
         store=schema.Store(store.engine, store.ready, store.problem, store.entries),
-        members=schema.MemberCounts(**member_counts(seen)),
-        kernel=[_kernel(kernel) for kernel in seen.kernels],
-        host=[schema.HostStep(step.step, step.ok, step.reason) for step in seen.host],
-        faults=schema.Faults(dict(seen.faults.counts), faults),
-        untold=[schema.UntoldVIP(*row) for row in list(seen.faults.unpublished.items())[:_UNTOLD_MOST]],
-        summary=summary_view(seen, state, wrong),
+        members=schema.MemberCounts(**member_counts(observation)),
+        kernel=[_kernel(kernel) for kernel in observation.kernels],
+        host=[schema.HostStep(step.step, step.ok, step.reason) for step in observation.host],
+        faults=schema.Faults(dict(observation.faults.counts), faults),
+        untold=[schema.UntoldVIP(*row) for row in list(observation.faults.unpublished.items())[:_MAX_UNPUBLISHED]],
+        summary=summary_view(observation, state, node_problems),
     )
 
 
-def member_counts(seen: Observation) -> dict[str, int]:
-    """How many members are in which state."""
-    counts = Counter(member.status for member in seen.members.values())
-    # This node is alive as well, and no member that it knows of itself.
+def member_counts(observation: Observation) -> dict[str, int]:
+    """Count members by state."""
+    counts = Counter(member.status for member in observation.members.values())
+    # This node is alive but not in its own member table.
     return {status.value: counts[status] + (status is MemberStatus.ALIVE) for status in MemberStatus}
 
 
@@ -82,7 +82,7 @@ def _source(runner: RunnerStatus) -> schema.Source:
         age_seconds=None if runner.age_seconds is None else round(runner.age_seconds, 3),
         reason=runner.status.reason,
         vips=0 if state is None else len(state.vips),
-        problems=[schema.SourceProblem(one.where, one.reason) for one in problems],
+        problems=[schema.SourceProblem(problem.where, problem.reason) for problem in problems],
     )
 
 
@@ -105,33 +105,33 @@ def _kernel(kernel: KernelStatus) -> schema.Kernel:
 # Members
 
 
-class _Known(NamedTuple):
-    """What is worked out once for all nodes."""
+class _MemberIndex(NamedTuple):
+    """Lookups computed once for all members."""
 
     backends: Counter[NodeId]
     names: Names
 
 
-def _records(seen: Observation) -> Iterator[tuple[Record, MemberStatus, float]]:
+def _records(observation: Observation) -> Iterator[tuple[Record, MemberStatus, float]]:
     """This node first, the others by name; each with its state, and since when in seconds of the epoch."""
-    yield seen.me, MemberStatus.ALIVE, seen.started_at
-    for one in sorted(seen.members.values(), key=lambda member: (member.record.name, member.record.id)):
-        yield one.record, one.status, seen.moment.wall_of(one.since)
+    yield observation.me, MemberStatus.ALIVE, observation.started_at
+    for member in sorted(observation.members.values(), key=lambda member: (member.record.name, member.record.id)):
+        yield member.record, member.status, observation.moment.wall_of(member.since)
 
 
-def members_view(seen: Observation) -> schema.Members:
-    """What ``/v1/members`` tells."""
-    known = _Known(_backends_by_node(seen), seen.names())
-    return schema.Members(members=one_by_one(_member(seen, *row, known) for row in _records(seen)))
+def members_view(observation: Observation) -> schema.Members:
+    """Build ``/v1/members``."""
+    index = _MemberIndex(_backends_by_node(observation), observation.names())
+    return schema.Members(members=lazy_list(_member(observation, *row, index) for row in _records(observation)))
 
 
-def _member(seen: Observation, record: Record, status: MemberStatus, since: float, known: _Known) -> schema.Member:
-    drain = seen.node_drains.get(record.id)
-    neighbours = seen.neighbours if record.id == seen.me.id else record.neighbours
+def _member(observation: Observation, record: Record, status: MemberStatus, since: float, index: _MemberIndex) -> schema.Member:
+    drain = observation.node_drains.get(record.id)
+    neighbours = observation.neighbours if record.id == observation.me.id else record.neighbours
     return schema.Member(
         id=str(record.id),
         name=record.name,
-        label=known.names(record.id),
+        label=index.names(record.id),
         status=status.value,
         since=rfc3339(since),
         endpoint=str(record.endpoint),
@@ -139,19 +139,19 @@ def _member(seen: Observation, record: Record, status: MemberStatus, since: floa
         tags=dict(record.tags),
         keys=[key.hex() for key in record.keys],
         epoch=record.epoch,
-        neighbours=[str(one) for one in neighbours],
+        neighbours=[str(neighbour) for neighbour in neighbours],
         drained=drain is not None,
         drain=mark_view(drain),
-        backends=known.backends[record.id],
-        me=record.id == seen.me.id,
+        backends=index.backends[record.id],
+        me=record.id == observation.me.id,
     )
 
 
-def drains_view(seen: Observation) -> schema.Drains:
-    """What ``/v1/drains`` tells: what is drained, and which members have connections to it."""
-    names = seen.names()
+def drains_view(observation: Observation) -> schema.Drains:
+    """Build ``/v1/drains``."""
+    names = observation.names()
     drains = []
-    for target, progress in seen.drain_progress.items():
+    for target, progress in observation.drain_progress.items():
         node, (vip, backend) = (target, (None, None)) if isinstance(target, NodeId) else (None, target)
         drains.append(
             schema.Drain(
@@ -168,9 +168,9 @@ def drains_view(seen: Observation) -> schema.Drains:
     return schema.Drains(drains=drains)
 
 
-def topology_view(seen: Observation) -> schema.Topology:
-    """What ``/v1/topology`` tells: nodes, and each link once, as either of its ends says."""
-    backends, names = _backends_by_node(seen), seen.names()
+def topology_view(observation: Observation) -> schema.Topology:
+    """Build ``/v1/topology``. A link is listed once if either end reports it."""
+    backends, names = _backends_by_node(observation), observation.names()
     nodes = [
         schema.Node(
             id=str(record.id),
@@ -178,35 +178,35 @@ def topology_view(seen: Observation) -> schema.Topology:
             label=names(record.id),
             status=status.value,
             backends=backends[record.id],
-            drained=record.id in seen.node_drains,
+            drained=record.id in observation.node_drains,
         )
-        for record, status, _ in _records(seen)
+        for record, status, _ in _records(observation)
     ]
-    known = {seen.me.id, *seen.members}
-    links = {_link(seen.me.id, other) for other in seen.neighbours}
-    for member in seen.members.values():
-        # Of a node that is down, the last it said of its links is not so any more.
+    known = {observation.me.id, *observation.members}
+    links = {_link(observation.me.id, other) for other in observation.neighbours}
+    for member in observation.members.values():
+        # The links last reported by a down node are stale.
         if member.status in {MemberStatus.ALIVE, MemberStatus.SUSPECT}:
-            links |= {_link(member.record.id, other) for other in member.record.neighbours if other != seen.me.id}
+            links |= {_link(member.record.id, other) for other in member.record.neighbours if other != observation.me.id}
     shown = [[str(one), str(other)] for one, other in sorted(links) if one in known and other in known]
-    return schema.Topology(me=str(seen.me.id), nodes=nodes, links=shown)
+    return schema.Topology(me=str(observation.me.id), nodes=nodes, links=shown)
 
 
 def _link(one: NodeId, other: NodeId) -> tuple[NodeId, NodeId]:
     return (one, other) if one < other else (other, one)
 
 
-def _backends_by_node(seen: Observation) -> Counter[NodeId]:
-    """How many backends run on each node; one that stands behind several VIPs counts once."""
-    nodes, found = seen.nodes_by_address(), Counter[NodeId]()
-    placed: defaultdict[str, set[str]] = defaultdict(set)  # of texts, which cost the search for garbage nothing
-    for resolution in seen.desired.resolutions.values():
+def _backends_by_node(observation: Observation) -> Counter[NodeId]:
+    """Count the backends on each node; one behind several VIPs counts once."""
+    nodes, counts = observation.nodes_by_address(), Counter[NodeId]()
+    placed: defaultdict[str, set[str]] = defaultdict(set)  # strings, which the garbage collector does not track
+    for resolution in observation.desired.resolutions.values():
         for backend in resolution.vip.backends:
             if backend.agent in nodes:
                 placed[backend.agent].add(f"{backend.address}/{backend.port}")
     for agent in list(placed):
-        found[nodes[agent].id] += len(placed.pop(agent))  # freed one by one, for nobody else has a turn while all are
-    return found
+        counts[nodes[agent].id] += len(placed.pop(agent))  # freeing all at once would hold the GIL too long
+    return counts
 
 
 # Events
@@ -218,11 +218,11 @@ def event_view(event: Event) -> schema.Event:
 
 
 def events_view(events: Sequence[Event], *, life: str, oldest: int, newest: int) -> schema.Events:
-    """What ``/v1/events?format=json`` tells; ``oldest`` and ``newest`` are the numbers of those still kept, 0 when there are none."""
+    """Build ``/v1/events?format=json``. ``oldest`` and ``newest`` are the range of retained ids, or 0 for none."""
     return schema.Events(life=life, events=list(map(event_view, events)), oldest=oldest, newest=newest)
 
 
 def missed_view(first: int, last: int, at: float) -> schema.Event:
-    """That events of these numbers are not kept any more. ``at``, in seconds of the epoch: of the first event that is."""
+    """The event that stands in for dropped events. ``at`` is the Unix time of the first retained one."""
     text = f"event {first} is not kept any more" if first == last else f"events {first} to {last} are not kept any more"
     return schema.Event(id=last, time=rfc3339(at), kind="missed", text=text, data={"from": first, "to": last})

@@ -1,7 +1,7 @@
-"""Which VIPs have changed since a client last asked, so that it is sent these alone. Pure.
+"""Change tracking for VIPs, so that clients can fetch only differences. Pure.
 
-The desired state hands out the very object of before for a VIP that has not changed, so that to compare two states is to compare references.
-What is counted all the time (connections, their outcomes, the time of a health check) is no change.
+The desired state reuses the object of an unchanged VIP, so states are compared by identity. Counters (connections, their outcomes, the
+time of a health check) are not changes.
 """
 
 from __future__ import annotations
@@ -14,14 +14,14 @@ from pyminuteman.vips.resolution import Resolution
 from pyminuteman.vips.sorted_map import differing
 
 _GONE_KEPT: Final = 1000
-"""VIPs that are no more, and are remembered besides as many as there are."""
+"""Removed VIPs to remember, in addition to one per current VIP."""
 
 
 class VIPChanges:
-    """Numbers what the VIPs come to, from 1, and knows of each VIP with which number it became as it is.
+    """Versions of the desired state, from 1, and the version in which each VIP last changed.
 
     Args:
-        life: What names these numbers, among those of other starts.
+        life: Distinguishes these versions from those of other runs of the daemon.
     """
 
     def __init__(self, life: str) -> None:
@@ -30,20 +30,20 @@ class VIPChanges:
         self._changed: dict[VIPKey, int] = {}
         self._oldest = self._newest = 0
 
-    def look(self, resolutions: Mapping[VIPKey, Resolution]) -> str:
-        """How things stand now, in a word that :meth:`since` takes."""
+    def update(self, resolutions: Mapping[VIPKey, Resolution]) -> str:
+        """Record the current state and return a cursor for :meth:`since`."""
         if resolutions is not self._known:
-            were, are = differing(self._known, resolutions)
-            self._known, changed = resolutions, were | are
+            old, new = differing(self._known, resolutions)
+            self._known, changed = resolutions, old | new
             self._newest += bool(changed)
             self._changed |= dict.fromkeys(changed, self._newest)
             if len(self._changed) > 2 * len(resolutions) + _GONE_KEPT:
                 self._changed, self._oldest = {}, self._newest
         return f"{self._life}-{self._newest}"
 
-    def since(self, word: str) -> list[VIPKey] | None:
-        """What has changed since, or is gone. None when that is not known, or the word none of ours."""
-        life, _, number = word.rpartition("-")
+    def since(self, cursor: str) -> list[VIPKey] | None:
+        """The VIPs changed or removed since the cursor; None if it is invalid or too old."""
+        life, _, number = cursor.rpartition("-")
         if life != self._life or not (number.isascii() and number.isdigit() and len(number) < len(str(1 << 62))):
             return None
         if not self._oldest <= int(number) <= self._newest:

@@ -8,7 +8,7 @@ from typing import Annotated, NamedTuple
 from msgspec import Struct
 
 from pyminuteman.api import schema
-from pyminuteman.api.views import mark_view, one_by_one
+from pyminuteman.api.views import lazy_list, mark_view
 from pyminuteman.api.vip_words import vip_name, vip_state
 from pyminuteman.controller.outcomes import Outcome
 from pyminuteman.controller.status import Names, Observation, Override, rfc3339
@@ -23,29 +23,29 @@ from pyminuteman.vips.resolution import Exclusion, Reason, Resolution
 
 
 def backends_view(
-    seen: Observation,
+    observation: Observation,
     keys: Iterable[VIPKey] | None = None,
     *,
     at: str = "",
     since: str | None = None,
     gone: Sequence[str] = (),
 ) -> schema.Backends:
-    """What ``/v1/backends`` tells.
+    """Build ``/v1/backends``.
 
     Args:
-        seen: The node.
-        keys: Of these VIPs, as far as they are there; None for all.
-        at: What this answer is known by.
-        since: By what the one is known that ``keys`` have changed since.
-        gone: Which VIPs have gone since then.
+        observation: The node's state.
+        keys: The VIPs to list, if they exist; None for all.
+        at: The cursor of this response.
+        since: The cursor since which ``keys`` have changed.
+        gone: The VIPs removed since then.
     """
-    looking, resolutions = _Looking(seen), seen.desired.resolutions
-    # Not key by key, where all are meant: that takes three times as long.
+    builder, resolutions = _ViewBuilder(observation), observation.desired.resolutions
+    # Looking up all VIPs by key would take three times as long.
     shown = resolutions.items() if keys is None else [(key, resolutions[key]) for key in keys if key in resolutions]
     return schema.Backends(
-        vips=one_by_one(looking.vip(key, resolution) for key, resolution in shown),
-        refused=one_by_one(_refusal(looking.names, refusal) for refusal in seen.judgement.refusals),
-        conflicts=[str(conflict) for conflict in seen.desired.conflicts],
+        vips=lazy_list(builder.vip(key, resolution) for key, resolution in shown),
+        refused=lazy_list(_refusal(builder.names, refusal) for refusal in observation.judgement.refusals),
+        conflicts=[str(conflict) for conflict in observation.desired.conflicts],
         at=at,
         since=since,
         gone=list(gone),
@@ -65,7 +65,7 @@ def _refusal(names: Names, refusal: Refusal) -> schema.Refusal:
 
 
 class _Kernel(NamedTuple):
-    """What the kernel has, or should have, of one VIP, and why."""
+    """One VIP's desired kernel rows and their connections."""
 
     services: Sequence[ServiceKey]
     rows: Mapping[BackendKey, tuple[ServiceKey, Destination]]
@@ -74,15 +74,15 @@ class _Kernel(NamedTuple):
     """No backend passes its health check."""
 
 
-class _Looking:
-    """What is looked up for each backend, put in order once."""
+class _ViewBuilder:
+    """Builds the views of VIPs and backends from indexes computed once."""
 
-    def __init__(self, seen: Observation) -> None:
-        self.seen = seen
-        self.nodes = seen.nodes_by_address()
-        self.names = seen.names()
+    def __init__(self, observation: Observation) -> None:
+        self.observation = observation
+        self.nodes = observation.nodes_by_address()
+        self.names = observation.names()
         self.claims: dict[VIPKey, list[Claim]] = {}
-        for claim in seen.judgement.accepted:
+        for claim in observation.judgement.accepted:
             self.claims.setdefault(claim.vip.key, []).append(claim)
 
     def vip(self, key: VIPKey, resolution: Resolution) -> schema.VIP:
@@ -99,9 +99,9 @@ class _Looking:
             principal=resolution.vip.principal,
             sources=sorted({claim.source for claim in claims}),
             claimed_by=sorted({self.names(claim.node) for claim in claims}),
-            failed_open=[str(one.reason) for one in resolution.failed_open],
+            failed_open=[str(failure.reason) for failure in resolution.failed_open],
             counts=schema.BackendCounts(len(resolution.vip.backends) - len(excluded), held, len(excluded) - held),
-            backends=one_by_one(self.backends(key, resolution, excluded)),
+            backends=lazy_list(self.backends(key, resolution, excluded)),
             state=vip_state(resolution),
         )
 
@@ -110,19 +110,21 @@ class _Looking:
     ) -> Iterator[schema.Backend]:
         services = [service.key for service, _ in resolution.services]
         rows = {
-            BackendKey(row.address, row.port): (service.key, row) for service, found in resolution.services for row in found
+            BackendKey(row.address, row.port): (service.key, row)
+            for service, destinations in resolution.services
+            for row in destinations
         }
-        # By address and port: the weight of a row may be another by now.
+        # Keyed by address and port, because a row's weight may have changed.
         connections = {
-            (service, BackendKey(row.address, row.port)): one.connections
+            (service, BackendKey(row.address, row.port)): stats.connections
             for service in services
-            if service in self.seen.statistics
-            for row, one in self.seen.statistics[service].destinations.items()
+            if service in self.observation.statistics
+            for row, stats in self.observation.statistics[service].destinations.items()
         }
-        all_fail = any(one.reason is Reason.UNHEALTHY for one in resolution.failed_open)
+        all_fail = any(failure.reason is Reason.UNHEALTHY for failure in resolution.failed_open)
         kernel = _Kernel(services, rows, connections, all_fail)
-        for one in resolution.vip.backends:
-            yield self.backend(vip, one, excluded.get(one.key), kernel)
+        for backend in resolution.vip.backends:
+            yield self.backend(vip, backend, excluded.get(backend.key), kernel)
 
     def backend(
         self,
@@ -131,22 +133,29 @@ class _Looking:
         exclusion: Exclusion | None,
         kernel: _Kernel,
     ) -> schema.Backend:
-        seen, key = self.seen, backend.key
+        observation, key = self.observation, backend.key
         rows, services = kernel.rows, kernel.services
-        where, found = key, rows.get(key)
-        if found is None and backend.local is not None:
-            where, found = backend.local, rows.get(backend.local)
+        where, row = key, rows.get(key)
+        if row is None and backend.local is not None:
+            where, row = backend.local, rows.get(backend.local)
         left_out = exclusion is not None and not exclusion.held
-        if left_out:  # of two at one place the row is the other's
-            found = None
-        drain = seen.backend_drains.get((vip, key)) or seen.backend_drains.get((None, key)) or self.host_drain(backend)
-        mark = seen.weights.get((vip, key)) or seen.weights.get((None, key))
-        service = None if found is None else found[0]
+        if left_out:  # a row at this address belongs to a duplicate backend
+            row = None
+        drain = (
+            observation.backend_drains.get((vip, key))
+            or observation.backend_drains.get((None, key))
+            or self.host_drain(backend)
+        )
+        mark = observation.weights.get((vip, key)) or observation.weights.get((None, key))
+        service = None if row is None else row[0]
         connections = None if service is None else kernel.connections.get((service, where))
-        # The kernel has no row of one that is out, and yet the connections that it failed are of interest.
+        # A backend that is out has no kernel row, but its failed connections still matter.
         services = services if service is None else [service]
-        outcomes = next((seen.outcomes[one, where] for one in services if (one, where) in seen.outcomes), None)
-        times = seen.state_times.get(vip)
+        outcomes = next(
+            (observation.outcomes[candidate, where] for candidate in services if (candidate, where) in observation.outcomes),
+            None,
+        )
+        times = observation.state_times.get(vip)
         agent: Record | None = self.nodes.get(backend.agent) if backend.agent else None
         return schema.Backend(
             address=key.address,
@@ -154,12 +163,12 @@ class _Looking:
             agent=backend.agent,
             node="" if agent is None else self.names(agent.id),
             weight=backend.weight,
-            effective_weight=0 if found is None else found[1].weight,
+            effective_weight=0 if row is None else row[1].weight,
             state="in" if exclusion is None else "held" if exclusion.held else "out",
             reason="" if exclusion is None else str(exclusion.reason),
             cause="" if exclusion is None else exclusion.reason.name.lower(),
             detail="" if exclusion is None else exclusion.detail,
-            health=self.health(seen.health.get(key)),
+            health=self.health(observation.health.get(key)),
             drain=mark_view(drain),
             weight_set=None if mark is None else _set_weight(*mark),
             connections=None if connections is None else schema.Connections(connections.active, connections.inactive),
@@ -172,21 +181,21 @@ class _Looking:
 
     def host_drain(self, backend: Backend) -> Override | None:
         agent = self.nodes.get(backend.agent) if backend.agent else None
-        return None if agent is None else self.seen.node_drains.get(agent.id)
+        return None if agent is None else self.observation.node_drains.get(agent.id)
 
     def last_check(self, backend: BackendKey, *, others: bool) -> schema.LastCheck | None:
-        """This node's own, or what another one says of it, if that counts."""
-        own = self.seen.health.get(backend)
+        """This node's last check or, with ``others``, a failure reported by another node."""
+        own = self.observation.health.get(backend)
         if own is not None and own.checked_at is not None:
-            at = self.seen.moment.text(own.checked_at)
-            return schema.LastCheck(not own.reason, own.reason, at, self.names(self.seen.me.id))
-        said = self.seen.failed_checks.get(backend) if others else None
-        return None if said is None else schema.LastCheck(passed=False, reason=said[1], at=None, node=self.names(said[0]))
+            at = self.observation.moment.text(own.checked_at)
+            return schema.LastCheck(not own.reason, own.reason, at, self.names(self.observation.me.id))
+        report = self.observation.failed_checks.get(backend) if others else None
+        return None if report is None else schema.LastCheck(passed=False, reason=report[1], at=None, node=self.names(report[0]))
 
     def health(self, health: Health | None) -> schema.Health | None:
         if health is None:
             return None
-        return schema.Health(health.healthy, health.reason, self.seen.moment.text(health.checked_at))
+        return schema.Health(health.healthy, health.reason, self.observation.moment.text(health.checked_at))
 
 
 def _set_weight(weight: int, mark: Override) -> schema.SetWeight:
@@ -200,30 +209,30 @@ def _outcomes(outcomes: Outcome) -> schema.Outcomes:
     )
 
 
-# The predecessor's shape
+# The dcos-net format
 
 
 class LegacyBackend(Struct):
-    """Where it leads."""
+    """A backend in the format of dcos-net."""
 
     ip: str
     port: schema.Port
 
 
 class LegacyVIP(Struct):
-    """In the form of dcos-net."""
+    """A VIP in the format of dcos-net."""
 
     vip: Annotated[str, schema.described("Full name or address, and port. An IPv6 address has no brackets.")]
     protocol: str
     backend: list[LegacyBackend]
 
 
-def legacy_vips_view(seen: Observation) -> Iterator[LegacyVIP]:
-    """What dcos-net's ``GET /v1/vips`` told: one row a VIP, named ones with their full name, backends without weights.
+def legacy_vips_view(observation: Observation) -> Iterator[LegacyVIP]:
+    """Build dcos-net's ``GET /v1/vips``: a row per VIP, full DNS names, no weights.
 
-    As there, an IPv6 address has no brackets. Backends that take no new connections are told as well: dcos-net did not know of them.
+    As in dcos-net, IPv6 addresses have no brackets, and backends that take no new connections are listed too.
     """
-    for key, resolution in seen.desired.resolutions.items():
-        host = key.host if isinstance(key.host, str) else f"{vip_name(key)}.{seen.zone}"
-        backends = [LegacyBackend(ip=one.address, port=one.port) for one in resolution.vip.backends]
+    for key, resolution in observation.desired.resolutions.items():
+        host = key.host if isinstance(key.host, str) else f"{vip_name(key)}.{observation.zone}"
+        backends = [LegacyBackend(ip=backend.address, port=backend.port) for backend in resolution.vip.backends]
         yield LegacyVIP(vip=f"{host}:{key.port}", protocol=key.protocol.name.lower(), backend=backends)

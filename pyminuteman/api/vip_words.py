@@ -1,4 +1,4 @@
-"""What people call a VIP, and its state in one word. Pure."""
+"""A VIP's display name and state. Pure."""
 
 from __future__ import annotations
 
@@ -9,12 +9,18 @@ from pyminuteman.vips.names import dns_name
 from pyminuteman.vips.resolution import Reason, Resolution
 
 _NOT_WANTED: Final = frozenset({Reason.SOURCE, Reason.HALTED})
-MEANT: Final = _NOT_WANTED | {Reason.OPERATOR, Reason.DRAINED, Reason.DUPLICATE, Reason.OTHER_FAMILY, Reason.NO_ADDRESS}
-"""Why a backend takes no connections although nothing fails. (Of names without an address the node's problems tell.)"""
+INTENDED_REASONS: Final = _NOT_WANTED | {
+    Reason.OPERATOR,
+    Reason.DRAINED,
+    Reason.DUPLICATE,
+    Reason.OTHER_FAMILY,
+    Reason.NO_ADDRESS,
+}
+"""Reasons for exclusion that are not failures. Names without an address are reported among the node's problems."""
 
 
 def vip_name(key: VIPKey) -> str:
-    """The DNS name, without its zone, of a named VIP; as it was called where that makes none; empty for an address."""
+    """A named VIP's DNS name without the zone, or its raw name if that is invalid in DNS; empty for an address."""
     if isinstance(key.host, str):
         return ""
     try:
@@ -25,9 +31,9 @@ def vip_name(key: VIPKey) -> str:
 
 def vip_state(resolution: Resolution) -> str:
     """``in``, ``partial``, ``degraded``, ``out`` or ``empty``: see :class:`pyminuteman.api.schema.VIP`."""
-    reasons = {one.reason for one in resolution.exclusions}
+    reasons = {exclusion.reason for exclusion in resolution.exclusions}
     if len(resolution.exclusions) == len(resolution.vip.backends):
         return "empty" if reasons <= _NOT_WANTED else "out"
-    if resolution.failed_open or not reasons <= MEANT:
+    if resolution.failed_open or not reasons <= INTENDED_REASONS:
         return "degraded"
     return "partial" if reasons else "in"

@@ -1,4 +1,4 @@
-"""The command ``minuteman``: a table of verb groups, each loaded when it is called for.
+"""The ``minuteman`` command. Subcommands are imported on demand.
 
 Importing this needs neither click nor rich; they come with the extra ``cli``, and :func:`main` says so when they are missing.
 """
@@ -23,23 +23,22 @@ GROUPS: Final = {
     "watch": ("pyminuteman.cli.watch", "Events, as they happen."),
     "drain": ("pyminuteman.cli.drain", "No new connections for a node or a backend, on all nodes."),
     "undrain": ("pyminuteman.cli.drain", "Undo a drain."),
-    "weight": ("pyminuteman.cli.drain", "Give a backend another weight than its source does."),
-    "confirm": ("pyminuteman.cli.orders", "Have the daemon apply changes that it holds back."),
+    "weight": ("pyminuteman.cli.drain", "Override a backend's weight."),
+    "confirm": ("pyminuteman.cli.orders", "Apply changes that the daemon holds back."),
     "run": ("pyminuteman.cli.run", "Run the daemon: balance VIPs, and publish this host's own."),
-    "reload": ("pyminuteman.cli.orders", "Have the daemon read its configuration again."),
+    "reload": ("pyminuteman.cli.orders", "Reload the daemon's configuration."),
     "leave": ("pyminuteman.cli.leave", "Remove this node from the cluster, and end its daemon."),
     "ipvs": ("pyminuteman.cli.ipvs", "The kernel's IPVS table: list, plan, apply, drain, watch."),
-    "dump": ("pyminuteman.cli.dump", "All that a diagnosis needs, in one archive."),
+    "dump": ("pyminuteman.cli.dump", "Collect diagnostics in one archive."),
     "doctor": ("pyminuteman.cli.doctor", "Check what this host lacks for VIPs, and repair it."),
     "check-config": ("pyminuteman.cli.check_config", "Check the daemon's configuration."),
     "keys": ("pyminuteman.cli.keys", "The cluster's keys: generate, see who uses which, rotate."),
 }
-"""Name of a group or of a single verb to the module that has it, and its line of help, which is shown without loading it.
+"""Each subcommand's module, and the help line shown without importing it.
 
-A group is the module's ``group``. A single verb is what is called as it is, with dashes as underscores and ``_command`` behind:
-``check-config`` is ``check_config_command`` of its module. To add one, write the module, a line here, and its name in :data:`SECTIONS`. A
-verb that reads the daemon's configuration takes ``--config`` and ``--set`` from :mod:`pyminuteman.cli.config_options`. ``vips`` and
-``members`` are groups: what the daemon says of them is a verb of theirs, added in their modules."""
+The module defines ``group``, or a command such as ``check_config_command`` for ``check-config``. List new names in :data:`SECTIONS` too.
+Commands that read the daemon's configuration take ``--config`` and ``--set`` from :mod:`pyminuteman.cli.config_options`.
+"""
 
 SECTIONS: Final = {
     "Look at the cluster": ("status", "backends", "vips", "members", "watch"),
@@ -47,7 +46,7 @@ SECTIONS: Final = {
     "This host": ("run", "reload", "leave", "ipvs", "dump"),
     "Set up": ("doctor", "check-config", "keys"),
 }
-"""Where each of them stands in the help."""
+"""The sections of the help text."""
 
 
 def version_text() -> str:
@@ -56,16 +55,9 @@ def version_text() -> str:
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Run the command; ``--help`` tells what it can.
-
-    Args:
-        arguments: Those after the program's name; None for the process's own.
-
-    Returns:
-        The exit code (:mod:`pyminuteman.cli.exit_codes`).
-    """
+    """Run the command with ``arguments`` (default ``sys.argv[1:]``) and return one of :mod:`~pyminuteman.cli.exit_codes`."""
     for name, mode in (("stdin", "r"), ("stdout", "w"), ("stderr", "w")):
-        if getattr(sys, name) is None:  # closed by whoever started us: also, no socket of ours shall be number 1
+        if getattr(sys, name) is None:  # closed by the parent; reopening also keeps our sockets off descriptor 1
             setattr(sys, name, open(os.devnull, mode, encoding="utf-8"))  # noqa: SIM115, PTH123 - for the whole process
     missing = [name for name in ("click", "rich") if find_spec(name) is None]
     if missing:

@@ -14,7 +14,7 @@ import click
 from pyminuteman.cli.exit_codes import Refused
 from pyminuteman.cli.terminal import clean
 
-if TYPE_CHECKING:  # every verb is handed one, and few of them touch the table
+if TYPE_CHECKING:  # imported lazily: few commands touch the table
     from pyminuteman.ipvs import IPVSTable, TableBackend
 
 _SHOWN = 20
@@ -42,7 +42,7 @@ class Application:
 
     @contextmanager
     def backend(self) -> Iterator[TableBackend]:
-        """The table's holder, closed at the end; several :class:`IPVSTable` may use it one after the other."""
+        """Open the table backend; several :class:`IPVSTable` may use it in turn."""
         backend = self.open_backend(self.netns)
         try:
             yield backend
@@ -58,15 +58,15 @@ class Application:
             yield IPVSTable(scope=Scope.services(()), backend=backend)
 
     def confirm(self, what: Sequence[str], question: str, *, yes: bool) -> None:
-        """Ask, unless ``yes`` was said already or there is nothing to ask about.
+        """Ask for confirmation, unless ``yes`` is set or ``what`` is empty.
 
         Args:
-            what: What is about to go, a line each.
+            what: The items to be removed, one per line.
             question: Without its question mark.
             yes: ``--yes``.
 
         Raises:
-            Refused: Nobody to ask, or the answer was no.
+            Refused: There is no terminal, or the answer was no.
         """
         if yes or not what:
             return
@@ -87,4 +87,3 @@ class Application:
 
 
 pass_application = click.make_pass_decorator(Application, ensure=True)
-"""Hands a verb its :class:`Application`."""

@@ -15,8 +15,8 @@ from pyminuteman.addresses import format_endpoint, parse_endpoint
 from pyminuteman.api.client import DaemonClient
 from pyminuteman.cli import completion
 from pyminuteman.cli.amounts import age
-from pyminuteman.cli.asking import ask, socket_option
 from pyminuteman.cli.columns import Plain, aligned, because
+from pyminuteman.cli.daemon_api import ask, socket_option
 from pyminuteman.cli.exit_codes import Stopped
 from pyminuteman.cli.options import examples, output
 from pyminuteman.cli.terminal import clean, out
@@ -24,7 +24,7 @@ from pyminuteman.cli.terminal import clean, out
 
 @click.command("backends", epilog=examples("minuteman backends tcp://11.0.0.1:80", "minuteman backends --out"))
 @click.argument("vip", required=False, shell_complete=completion.vip)
-@click.option("--out", "out_only", is_flag=True, help="Only those that take no new connections: held and out.")
+@click.option("--out", "out_only", is_flag=True, help="Only backends that take no new connections: held and out.")
 @socket_option
 @output("table", "json")
 def backends_command(*, vip: str | None, out_only: bool, path: Path, form: str) -> None:
@@ -35,7 +35,7 @@ def backends_command(*, vip: str | None, out_only: bool, path: Path, form: str) 
     """
 
     def view(answer: Any) -> tuple[dict[str, Any], list[str]]:
-        chosen = narrowed(answer, vip, out_only=out_only)
+        chosen = filter_backends(answer, vip, out_only=out_only)
         return chosen, list(backend_lines(chosen, datetime.now(UTC), out_only=out_only))
 
     with DaemonClient(path) as client:
@@ -43,28 +43,28 @@ def backends_command(*, vip: str | None, out_only: bool, path: Path, form: str) 
     out(json.dumps(chosen, indent=2) if form == "json" else "".join(f"{clean(line)}\n" for line in lines))
 
 
-def narrowed(answer: dict[str, Any], vip: str | None, *, out_only: bool) -> dict[str, Any]:
-    """The answer with just that VIP and what concerns it, and just those backends that take nothing new.
+def filter_backends(answer: dict[str, Any], vip: str | None, *, out_only: bool) -> dict[str, Any]:
+    """Filter the response to one VIP and, with ``out_only``, to backends that take no new connections.
 
     Raises:
         Stopped: There is no such VIP.
     """
     vips, refused = answer["vips"], answer["refused"]
     if vip is not None:
-        vip = as_named(vip)
-        vips = [one for one in vips if vip in names_of(one)]
-        refused = [one for one in refused if vip == one["vip"] or any(one["vip"] == found["vip"] for found in vips)]
+        vip = normalize_vip(vip)
+        vips = [entry for entry in vips if vip in names_of(entry)]
+        refused = [entry for entry in refused if vip == entry["vip"] or any(entry["vip"] == match["vip"] for match in vips)]
         if not vips and not refused:
             msg = f"there is no VIP {vip}; see 'minuteman vips list'"
             raise Stopped(msg)
     if out_only:
-        vips = [one | {"backends": [row for row in one["backends"] if row["state"] != "in"]} for one in vips]
-        vips = [one for one in vips if one["backends"]]
+        vips = [entry | {"backends": [row for row in entry["backends"] if row["state"] != "in"]} for entry in vips]
+        vips = [entry for entry in vips if entry["backends"]]
     return answer | {"vips": vips, "refused": refused, "conflicts": answer["conflicts"] if vip is None else []}
 
 
-def as_named(vip: str) -> str:
-    """As answers have it: ``[FD00::1]:80``, ``TCP://11.0.0.1:80`` and ``Web`` are written in another way there."""
+def normalize_vip(vip: str) -> str:
+    """Normalise ``[FD00::1]:80``, ``TCP://11.0.0.1:80`` or ``Web`` to the API's spelling."""
     scheme, separator, place = vip.strip().rpartition("://")
     try:
         address, port = parse_endpoint(place)
@@ -75,7 +75,7 @@ def as_named(vip: str) -> str:
 
 
 def names_of(vip: dict[str, Any]) -> set[str]:
-    """All that people may call a VIP."""
+    """All names that select a VIP on the command line."""
     places = {format_endpoint(address, vip["port"]) for address in vip["addresses"]}
     names = {vip["vip"], *places, *(f"{vip['protocol']}://{place}" for place in places)}
     if label := re.fullmatch(r"\w+:///?(.+)@[^@]*:\d+", vip["vip"]):
@@ -84,21 +84,21 @@ def names_of(vip: dict[str, Any]) -> set[str]:
 
 
 def backend_lines(backends: Plain, now: datetime, *, out_only: bool = False) -> Iterator[str]:
-    """Each VIP, and below it its backends with the reason why one is not in; then claims that do not count, and conflicts."""
+    """Format each VIP with its backends, then refused claims and conflicts."""
     for vip in backends["vips"]:
-        rows = [one for one in vip["backends"] if not out_only or one["state"] != "in"]
+        rows = [backend for backend in vip["backends"] if not out_only or backend["state"] != "in"]
         if out_only and not rows:
             continue
         at = f" at {', '.join(vip['addresses']) or 'no address'}" if vip["name"] else ""
         yield f"{vip['vip']}{at}  {vip['scheduler']}"
-        yield from (f"  ! all are taken all the same: {reason}" for reason in vip["failed_open"])
-        yield from (f"  {line}" for line in aligned(_backend_row(one, now) for one in rows))
+        yield from (f"  ! all backends are kept in use: {reason}" for reason in vip["failed_open"])
+        yield from (f"  {line}" for line in aligned(_backend_row(backend, now) for backend in rows))
         if not vip["backends"]:
             yield "  (no backends)"
-    for one in backends["refused"]:
-        what = f"backend {one['backend']} of {one['vip']}" if one["backend"] else one["vip"]
-        claimant = one["claimant"]
-        yield f"refused: {what}, from {claimant['source']} at {one['node']}: {one['reason']} ({one['detail']})"
+    for refusal in backends["refused"]:
+        what = f"backend {refusal['backend']} of {refusal['vip']}" if refusal["backend"] else refusal["vip"]
+        claimant = refusal["claimant"]
+        yield f"refused: {what}, from {claimant['source']} at {refusal['node']}: {refusal['reason']} ({refusal['detail']})"
     yield from (f"conflict: {text}" for text in backends["conflicts"])
 
 
@@ -113,7 +113,7 @@ def _backend_row(backend: Plain, now: datetime) -> tuple[str, ...]:
 
 
 def why_out(backend: Plain, now: datetime) -> str:
-    """All that is known of why a backend is out, or has another weight: reason, detail, operators' marks, health."""
+    """Explain a backend's exclusion or changed weight: reason, detail, overrides, health."""
     words = [": ".join(filter(None, (backend["reason"], backend["detail"])))]
     if drain := backend["drain"]:
         words.append(f"drained by {drain['by']} {age(drain['at'], now)} ago{because(drain['reason'])}")

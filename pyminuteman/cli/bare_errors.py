@@ -1,4 +1,4 @@
-"""Errors of tasks that ran side by side, as one that has a text for people and an exit code."""
+"""Unwraps exception groups, so that errors keep their message and exit code."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from contextlib import contextmanager
 
 @contextmanager
 def bare_errors() -> Iterator[None]:
-    """An error comes out of the group it is in; of several of one kind, the first: tasks may meet the same trouble at once."""
+    """Raise a group's first error if all are of its type: concurrent tasks often fail alike."""
     try:
         yield
     except BaseExceptionGroup as group:

@@ -12,13 +12,12 @@ _COLONS = re.compile(r":+")
 
 
 class ColonComplete(BashComplete):
-    """As click's, with words put together that bash has split at their colons (``COMP_WORDBREAKS``)."""
+    """Bash completion that rejoins words split at colons (``COMP_WORDBREAKS``)."""
 
     _typed = ""
-    """Of the word that is completed, what bash leaves as it is."""
+    """The prefix of the current word that bash does not replace."""
 
     def get_completion_args(self) -> tuple[list[str], str]:
-        """The words before the one that is completed, and that one."""
         pieces = os.environ["COMP_WORDS"].split("\n")
         at = int(os.environ["COMP_CWORD"])
         if len(pieces) <= at or not any(map(_COLONS.fullmatch, pieces[: at + 1])):
@@ -35,11 +34,10 @@ class ColonComplete(BashComplete):
         return [" ".join(split_arg_string(word)) for word in words[:-1]], words[-1]
 
     def format_completion(self, item: CompletionItem[Any]) -> str:
-        """Without what stays."""
         item.value = str(item.value).removeprefix(self._typed)
         return super().format_completion(item)
 
 
 def register() -> None:
-    """Have click use it."""
+    """Replace click's bash completion."""
     add_completion_class(ColonComplete)

@@ -12,7 +12,7 @@ from pyminuteman.cli.amounts import counted
 from pyminuteman.cli.application import Application
 from pyminuteman.cli.desired import to_plain
 from pyminuteman.cli.files import Source
-from pyminuteman.cli.terminal import clean, is_terminal, out, out_json, progress_bar, say
+from pyminuteman.cli.terminal import clean, err, is_terminal, out, out_json, progress_bar
 from pyminuteman.errors import ConfigurationError
 from pyminuteman.ipvs import (
     ApplyError,
@@ -38,25 +38,21 @@ Progress = Callable[[int, int], object] | None
 
 
 def refuse_empty(source: Source, *, allowed: bool) -> None:
-    """Refuse a file without services, which would empty the scope, unless that is meant.
-
-    Raises:
-        ConfigurationError: It is empty, and that was not said to be meant.
-    """
+    """Raise :class:`ConfigurationError` for a file without services, which would empty the scope, unless ``allowed``."""
     if not source.table.services and not allowed:
         reason = "it describes no service, so everything in scope would be removed; use --allow-empty to confirm"
         raise ConfigurationError(source.path, "", reason)
 
 
 def refuse_unreachable(source: Source, snapshot: Callable[[], Snapshot]) -> None:
-    """Refuse a destination whose port nobody would reach. One that is so in the kernel already stays as it is.
+    """Refuse destinations with an unreachable port, unless the kernel already has them.
 
     Args:
-        source: What is desired.
-        snapshot: Reads the table; asked only when there is such a destination.
+        source: The desired table.
+        snapshot: Reads the kernel's table; called only if there is such a destination.
 
     Raises:
-        ConfigurationError: It is routed to, or tunnelled, on another port than its service's: packets arrive as they were sent.
+        ConfigurationError: A routed or tunnelled destination's port differs from its service's; these modes do not rewrite ports.
     """
     for service, rows in source.table.services.items():
         key = service.key
@@ -64,39 +60,41 @@ def refuse_unreachable(source: Source, snapshot: Callable[[], Snapshot]) -> None
             try:
                 check_port(row.forward, row.port, key.port, ())
             except Invalid as error:
-                if any(one.key == row.key and one.forward == row.forward for one in snapshot().destinations(key)):
+                if any(
+                    existing.key == row.key and existing.forward == row.forward for existing in snapshot().destinations(key)
+                ):
                     continue
                 line = source.line(key, row)
                 raise ConfigurationError(source.path, f"line {line}" if line else str(key), error.reason) from None
 
 
-def doomed(snapshot: Snapshot, desired: Desired, scope: Scope) -> list[ServiceKey]:
+def undesired_services(snapshot: Snapshot, desired: Desired, scope: Scope) -> list[ServiceKey]:
     """The services that are there, in scope, and not desired."""
     wanted = {service.key for service in desired}
     return [service.key for service in snapshot if service.key not in wanted and service.key in scope]
 
 
-def in_words(keys: Iterable[ServiceKey], snapshot: Snapshot) -> list[str]:
-    """Services that would be removed, for a question."""
+def describe_removals(keys: Iterable[ServiceKey], snapshot: Snapshot) -> list[str]:
+    """Describe services to be removed, for a confirmation prompt."""
     rows = [(key, len(snapshot.destinations(key))) for key in keys]
     return [f"{key}, with {counted(count, 'destination')}" for key, count in rows]
 
 
-def narrowed(desired: Desired, confirmed: Iterable[ServiceKey]) -> Scope:
-    """Only what was desired or confirmed: a service that appears in scope meanwhile was never asked about, and stays."""
+def confirmed_scope(desired: Desired, confirmed: Iterable[ServiceKey]) -> Scope:
+    """A scope of the desired and confirmed services only, so that one created meanwhile is not removed unconfirmed."""
     return Scope.services([*(service.key for service in desired), *confirmed])
 
 
 def show_plan(plan: Plan, form: str, *, everything: bool) -> None:
-    """The operations on standard output, as ipvsadm lines or JSON."""
+    """Print the operations as ipvsadm lines or JSON."""
     if form == "json":
         summary = {command.name.lower(): count for command, count in plan.tally().items()}
         out_json({"version": 1, "changes": bool(plan), "summary": summary}, "operations", map(_plain_operation, plan))
         return
-    most = len(plan) if everything or not is_terminal(sys.stdout) else _SHOWN
-    out("".join(f"{clean(str(operation))}\n" for operation in plan[:most]))
-    if len(plan) > most:
-        say(f"and {len(plan) - most} more")
+    limit = len(plan) if everything or not is_terminal(sys.stdout) else _SHOWN
+    out("".join(f"{clean(str(operation))}\n" for operation in plan[:limit]))
+    if len(plan) > limit:
+        err(f"and {len(plan) - limit} more")
 
 
 def _plain_operation(operation: Operation) -> dict[str, Any]:
@@ -110,17 +108,17 @@ def _plain_operation(operation: Operation) -> dict[str, Any]:
     return plain
 
 
-def carry_out(
+def apply_and_report(
     application: Application, plan: Plan, action: Callable[[Progress], ApplyReport], *, form: str, source: Source | None = None
 ) -> tuple[int, ApplyReport | None]:
-    """Run ``action`` with a progress bar, and tell every failure.
+    """Run ``action`` with a progress bar, and print every failure.
 
     Args:
-        application: For its settings.
-        plan: What it is expected to do: its length decides on the bar.
+        application: Supplies the colour setting.
+        plan: The expected operations; sizes the bar.
         action: Takes a callback for progress.
         form: ``json`` prints the report as data, too.
-        source: To name the lines of what failed.
+        source: Supplies line numbers for failures.
 
     Returns:
         The exit code, and the report, if there is one.
@@ -134,18 +132,18 @@ def carry_out(
     except ApplyError as error:
         report, failed, code = error.report, error.report.failed, exit_codes.PARTIAL
     except NotConverged as error:
-        say(str(error))
+        err(str(error))
         report, code = error.report, exit_codes.PARTIAL
         failed = report.failed if report else ()
     where = [_where(source, report, at) for at in sorted(report.errors)] if report and failed else []
     for failure, place in zip(failed, where, strict=True):
-        say(f"failed: {place}{failure}")
+        err(f"failed: {place}{failure}")
     if failed and all(isinstance(failure, NotPermitted) for failure in failed):
         code = exit_codes.NOT_PERMITTED
     if report is not None and report.plan:
         done = len(report.plan) - len(failed)
         rest = f"; {len(failed)} failed" if failed else ""
-        say(f"{done} of {counted(len(report.plan), 'operation')} done in {report.elapsed_seconds:.2f} s{rest}")
+        err(f"{done} of {counted(len(report.plan), 'operation')} done in {report.elapsed_seconds:.2f} s{rest}")
     if form == "json" and report is not None:
         out(json.dumps(_plain_report(report, where), indent=2))
     return code, report

@@ -10,7 +10,7 @@ import click
 from pyminuteman.cli import exit_codes
 from pyminuteman.cli.config_options import config_file, load, settings
 from pyminuteman.cli.options import examples, output
-from pyminuteman.cli.terminal import clean, out, say
+from pyminuteman.cli.terminal import clean, err, out
 from pyminuteman.daemon.config.description import describe
 from pyminuteman.daemon.config.load import all_remarks
 
@@ -22,15 +22,15 @@ from pyminuteman.daemon.config.load import all_remarks
 def check_config_command(path: Path, overrides: dict[str, str], form: str) -> int:
     """Check the daemon's configuration; -o json shows all of it with its defaults, without secrets.
 
-    Nothing that it names is opened. Files with secrets must not be readable by others.
+    Nothing that it refers to is opened. Files with secrets must not be readable by others.
     """
     config = load(path, overrides)
-    odd = all_remarks(config)
+    remarks = all_remarks(config)
     if form == "json":
-        plain = {"version": 1, "config": describe(config), "remarks": [remark._asdict() for remark in odd]}
+        plain = {"version": 1, "config": describe(config), "remarks": [remark._asdict() for remark in remarks]}
         out(json.dumps(plain, indent=2))
         return exit_codes.OK
-    say(f"{path}: {remark}" for remark in odd)
+    err(f"{path}: {remark}" for remark in remarks)
     sources = ", ".join(source.name for source in config.sources) or "none"
     out(
         f"{clean(str(path))}: all is well (node {clean(config.node.name) or 'named as the host'} at {config.node.bind}; sources: {sources})"

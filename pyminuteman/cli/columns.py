@@ -1,7 +1,4 @@
-"""Answers of the daemon's API in columns, for people. Pure.
-
-What each verb prints is in its own module. Lines may hold control characters of others' names; whoever prints them cleans them.
-"""
+"""Column layout for API responses. Pure."""
 
 from __future__ import annotations
 
@@ -15,7 +12,7 @@ Plain = Mapping[str, Any]
 
 
 def aligned(rows: Iterable[Sequence[object]]) -> Iterator[str]:
-    """Cells, cleaned, in columns that are as wide as they need be; the last of a row is not filled up."""
+    """Align cells in columns, removing control characters; lines have no trailing padding."""
     table = [[clean(str(cell)) for cell in row] for row in rows]
     widths = [max(map(len, column)) for column in zip_longest(*table, fillvalue="")]
     for row in table:
@@ -23,5 +20,5 @@ def aligned(rows: Iterable[Sequence[object]]) -> Iterator[str]:
 
 
 def because(reason: str) -> str:
-    """Behind what an operator did."""
+    """An operator's reason as a parenthesised suffix, if there is one."""
     return f" ({reason})" if reason else ""

@@ -1,6 +1,6 @@
-"""What shells complete besides verbs and options: names of nodes, VIPs and backends, asked of this host's daemon.
+"""Shell completion of nodes, VIPs and backends from the local daemon.
 
-The daemon has half a second in all. Where it does not answer, or not to this user, nothing is completed and nothing is said.
+If the daemon denies access or does not answer within half a second, completion is silently empty.
 """
 
 from __future__ import annotations
@@ -19,44 +19,44 @@ _PLAIN: Final = re.compile(r"[\w@%+=:,./\[\]-]+")
 
 
 def node(ctx: click.Context, _parameter: click.Parameter, incomplete: str) -> list[str]:
-    """Nodes by name; those that share one by their ids."""
-    members = _asked(ctx, "/v1/members", "members")
-    found = [one["name"] if one["name"] == one["label"] else one["id"] for one in members]
-    return _beginning(found, incomplete)
+    """Complete node names, or ids where a name is ambiguous."""
+    members = _fetch(ctx, "/v1/members", "members")
+    names = [member["name"] if member["name"] == member["label"] else member["id"] for member in members]
+    return _matching(names, incomplete)
 
 
 def vip(ctx: click.Context, _parameter: click.Parameter, incomplete: str) -> list[str]:
-    """VIPs as they are listed; or, when another of their names has been begun, by that."""
-    from pyminuteman.cli.backends import names_of  # noqa: PLC0415 - it completes with this
+    """Complete VIP keys, falling back to their other names."""
+    from pyminuteman.cli.backends import names_of  # noqa: PLC0415 - circular import
 
-    vips = _asked(ctx, "/v1/backends", "vips")
-    return _beginning([one["vip"] for one in vips], incomplete) or _beginning(
-        [name for one in vips for name in names_of(one)], incomplete
+    vips = _fetch(ctx, "/v1/backends", "vips")
+    return _matching([entry["vip"] for entry in vips], incomplete) or _matching(
+        [name for entry in vips for name in names_of(entry)], incomplete
     )
 
 
 def backend(ctx: click.Context, _parameter: click.Parameter, incomplete: str) -> list[str]:
     """Backends of all VIPs."""
-    rows = (row for one in _asked(ctx, "/v1/backends", "vips") for row in one["backends"])
-    return _beginning([format_endpoint(row["address"], row["port"]) for row in rows], incomplete)
+    rows = (row for entry in _fetch(ctx, "/v1/backends", "vips") for row in entry["backends"])
+    return _matching([format_endpoint(row["address"], row["port"]) for row in rows], incomplete)
 
 
-def _beginning(words: list[str], incomplete: str) -> list[str]:
-    """Those that begin so. Names are others' words, and shells insert them as they are: none that means something to a shell."""
+def _matching(words: list[str], incomplete: str) -> list[str]:
+    """Filter by prefix. Names come from other hosts and are inserted unquoted, so drop those with shell metacharacters."""
     return sorted({word for word in words if word.startswith(incomplete) and _PLAIN.fullmatch(word)})
 
 
-def _asked(ctx: click.Context, route: str, name: str) -> list[dict[str, Any]]:
-    """A list of the daemon's answer; empty without one. In a thread, since the client's time limit is for each part of an answer."""
+def _fetch(ctx: click.Context, route: str, name: str) -> list[dict[str, Any]]:
+    """Fetch a list from the daemon; empty on failure. A thread bounds the total time, since the client's timeout is per read."""
     from pyminuteman.api.client import DaemonClient  # noqa: PLC0415 - only when a shell asks
 
-    found: list[dict[str, Any]] = []
+    rows: list[dict[str, Any]] = []
 
     def ask() -> None:
         with suppress(Exception), DaemonClient(ctx.params["path"], timeout_seconds=_SECONDS) as client:
-            found.extend(client.get(route)[name])
+            rows.extend(client.get(route)[name])
 
     thread = Thread(target=ask, daemon=True)
     thread.start()
     thread.join(_SECONDS)
-    return list(found)
+    return list(rows)

@@ -15,7 +15,6 @@ if TYPE_CHECKING:
     from pyminuteman.daemon.config.settings import DaemonConfig
 
 CONFIG: Final = Path("/etc/minuteman/config.toml")
-"""Where the daemon's configuration usually is."""
 
 _NO_FILE: Final = """there is no such file; --config names another. A minimal one ('man minuteman.toml' has all keys):
 
@@ -39,13 +38,13 @@ config_file = click.option(
 
 
 def _pairs(_context: click.Context, _parameter: click.Parameter, texts: tuple[str, ...]) -> dict[str, str]:
-    found: dict[str, str] = {}
+    pairs: dict[str, str] = {}
     for text in texts:
         key, equals, value = text.partition("=")
         if not equals or "." not in key:
             raise click.BadParameter(f"{text!r} is not SECTION.KEY=VALUE, as in node.name=web1")
-        found[key] = value
-    return found
+        pairs[key] = value
+    return pairs
 
 
 def settings(verb: Verb) -> Verb:
@@ -65,7 +64,7 @@ def load(path: Path, overrides: dict[str, str]) -> DaemonConfig:
     """The daemon's configuration.
 
     Raises:
-        ConfigurationError: It is invalid. Where there is no file, the text has a minimal one.
+        ConfigurationError: It is invalid. For a missing file, the message shows a minimal example.
     """
     from pyminuteman.daemon.config.load import load_config  # noqa: PLC0415 - not for --help
 

@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from pyminuteman.cli import exit_codes
 from pyminuteman.cli.amounts import counted
 from pyminuteman.cli.application import Application
-from pyminuteman.cli.terminal import say, status_line
+from pyminuteman.cli.terminal import err, status_line
 from pyminuteman.ipvs import (
     ApplyReport,
     Connections,
@@ -28,21 +28,14 @@ def connections_of(table: IPVSTable, key: ServiceKey, destination: Destination) 
         (service,) = table.statistics(key).values()
     except NoSuchService:
         return None
-    found = ((row, one.connections) for row, one in service.destinations.items() if row.key == destination.key)
-    return next(found, None)
+    matches = ((row, stats.connections) for row, stats in service.destinations.items() if row.key == destination.key)
+    return next(matches, None)
 
 
 def wait_until_drained(application: Application, table: IPVSTable, desired: Desired, report: ApplyReport) -> int:
-    """Converge again and again until nothing drains any more.
+    """Converge until nothing is draining, and return the exit code.
 
-    Args:
-        application: For its clock.
-        table: With a drain policy.
-        desired: What is desired.
-        report: Of the first time.
-
-    Returns:
-        The exit code.
+    ``table`` must have a drain policy; ``report`` is the result of its first convergence.
     """
     left = report.draining
     before: set[tuple[ServiceKey, bytes]] = set()
@@ -59,14 +52,14 @@ def wait_until_drained(application: Application, table: IPVSTable, desired: Desi
                 application.sleep(max(0.05, min(_POLL_SECONDS, *(seconds for _, _, seconds in left))))
                 left = table.converge(desired).draining
     except KeyboardInterrupt:
-        say("interrupted; these are still there with weight 0, and the same command goes on with them:")
-        say(_lines(left))
+        err("interrupted; these are still there with weight 0; repeat the command to resume:")
+        err(_lines(left))
         return exit_codes.INTERRUPTED
     except IPVSError:
-        say("these are still there with weight 0:")
-        say(_lines(left))
+        err("these are still there with weight 0:")
+        err(_lines(left))
         raise
-    say("drained")
+    err("drained")
     return exit_codes.OK
 
 
@@ -75,5 +68,5 @@ def _lines(left: Iterable[tuple[ServiceKey, Destination, float]]) -> list[str]:
 
 
 def _count(table: IPVSTable, key: ServiceKey, destination: Destination) -> int:
-    found = connections_of(table, key, destination)
-    return found[1].active + found[1].inactive if found else 0
+    current = connections_of(table, key, destination)
+    return current[1].active + current[1].inactive if current else 0

@@ -1,8 +1,7 @@
 """Services and destinations as plain data (JSON, TOML), both ways. Pure.
 
-The format is described in docs/desired-state.md and desired.schema.json. What the kernel can hold, it can say; and what
-:func:`to_plain` makes, :func:`from_plain` takes again. ``statistics`` and ``kernel`` are for readers only: input passes over
-them.
+The format (docs/desired-state.md, desired.schema.json) covers everything the kernel can hold, and :func:`to_plain` round-trips through
+:func:`from_plain`. ``statistics`` and ``kernel`` are ignored on input.
 """
 
 from __future__ import annotations
@@ -54,7 +53,7 @@ KEYS: Final[Mapping[str, frozenset[str]]] = {
     ),
     "tunnel": frozenset({"type", "port", "checksum"}),
 }
-"""The keys of each kind of table; no others are taken."""
+"""The allowed keys of each kind of table."""
 
 _CHECKSUMS: Final = {
     "none": TunnelFlags.NONE,
@@ -68,15 +67,15 @@ _U32_MAX: Final = 2**32 - 1
 
 @dataclass(frozen=True)
 class DesiredTable:
-    """What a file says."""
+    """The contents of a desired-state file."""
 
     services: Mapping[Service, tuple[Destination, ...]]
     scope: tuple[str, ...] = ()
-    """In the words of ``--scope``; empty when the file says nothing of it."""
+    """In the syntax of ``--scope``; empty if the file sets none."""
 
 
 def to_plain(services: Iterable[tuple[Service, Collection[Destination]]]) -> Iterator[dict[str, Any]]:
-    """The elements of ``service``. Keys are always the same ones, whatever the service: absent things are None."""
+    """Convert to the elements of ``service``. Unset settings are None, not omitted."""
     return (_plain_service(service, destinations) for service, destinations in services)
 
 
@@ -115,7 +114,7 @@ def _plain_destination(destination: Destination) -> dict[str, Any]:
 
 
 def from_plain(data: object) -> DesiredTable:
-    """Read what a JSON or TOML file holds.
+    """Parse decoded JSON or TOML.
 
     Raises:
         Invalid: A key, its place or its value is wrong.
@@ -165,16 +164,16 @@ def _key(row: Mapping[str, Any], place: Place) -> ServiceKey:
 
 
 def _destinations(row: Mapping[str, Any], key: ServiceKey, place: Place) -> tuple[Destination, ...]:
-    found: dict[bytes, Destination] = {}
+    destinations: dict[bytes, Destination] = {}
     for index, item in enumerate(get(row, "destination", place, list, [])):
         here: Place = (*place, "destination", index)
         destination = _destination(as_table(item, here, KEYS["destination"]), here, key.port)
-        if destination.key in found:
+        if destination.key in destinations:
             raise Invalid(here, f"{key} has destination {destination} twice")
         if destination.family != key.family and destination.forward != ForwardingMethod.TUNNEL:
             raise Invalid(here, f"{key} reaches {destination}, of the other address family, only by a tunnel")
-        found[destination.key] = destination
-    return tuple(found.values())
+        destinations[destination.key] = destination
+    return tuple(destinations.values())
 
 
 def _destination(row: Mapping[str, Any], place: Place, port: int) -> Destination:

@@ -17,9 +17,16 @@ from pyminuteman.cli import exit_codes
 from pyminuteman.cli.amounts import counted
 from pyminuteman.cli.application import Application, pass_application
 from pyminuteman.cli.config_options import config_file, settings
-from pyminuteman.cli.doctor_config import check_configuration, options_of, patient_of, read, suggest_sources, unless_missing
+from pyminuteman.cli.doctor_config import (
+    check_configuration,
+    host_check_options,
+    options_of,
+    read,
+    suggest_sources,
+    unless_missing,
+)
 from pyminuteman.cli.options import PATH, Number, Seconds, examples, netns, output
-from pyminuteman.cli.terminal import clean, out, out_json, say, wants_color
+from pyminuteman.cli.terminal import clean, err, out, out_json, wants_color
 from pyminuteman.daemon.config.settings import DaemonConfig
 from pyminuteman.errors import ConfigurationError
 from pyminuteman.host.announcements import DEVICE
@@ -33,7 +40,7 @@ _COLORS: Final = {Severity.OK: "green", Severity.INFO: "blue", Severity.WARNING:
 def _endpoint(_context: click.Context, _parameter: click.Parameter, text: Any) -> Any:
     try:
         if isinstance(text, tuple):
-            return tuple(parse_contact(one, default_port=_PORT) for one in text)
+            return tuple(parse_contact(contact, default_port=_PORT) for contact in text)
         return None if text is None else Endpoint.parse(text, default_port=_PORT)
     except ValueError as error:
         raise click.BadParameter(str(error)) from error
@@ -45,16 +52,16 @@ def _endpoint(_context: click.Context, _parameter: click.Parameter, text: Any) -
 @click.option("--no-config", is_flag=True, help="Ignore the daemon's configuration.")
 @click.option("--fix", "fixing", is_flag=True, help="Repair what can be repaired.")
 @click.option("--undo", "undoing", is_flag=True, help="Undo what --fix and the daemon have changed on this host.")
-@click.option("--all", "everything", is_flag=True, help="Show what is in order, too.")
+@click.option("--all", "everything", is_flag=True, help="Also show checks that passed.")
 @netns
 @click.option("--device", default=DEVICE, show_default=True, metavar="NAME", help="The device of VIP addresses.")
 @click.option("--announce", type=click.Choice(["address", "route", "none"]), default="address", show_default=True,
               help="How VIPs become addresses of this host.")  # fmt: skip
 @click.option("--masquerade", type=click.Choice(["auto", "nft", "iptables", "none"]), default="auto", show_default=True,
               help="The tool that masquerades connections.")  # fmt: skip
-@click.option("--guard/--no-guard", default=True, show_default=True, help="Keep ports of the host from VIP addresses.")
+@click.option("--guard/--no-guard", default=True, show_default=True, help="Block the host's own ports on VIP addresses.")
 @click.option(
-    "--bypass/--no-bypass", default=True, show_default=True, help="Keep host-port rules of others from VIP addresses."
+    "--bypass/--no-bypass", default=True, show_default=True, help="Exempt VIP addresses from other programs' host-port rules."
 )
 @click.option("--sysctls/--no-sysctls", default=True, show_default=True, help="Set the kernel's settings that VIPs need.")
 @click.option("--forward", is_flag=True, help="This host serves other machines or containers.")
@@ -69,7 +76,7 @@ def _endpoint(_context: click.Context, _parameter: click.Parameter, text: Any) -
 @click.option("--key-file", type=PATH, metavar="FILE", help="The cluster's key.")
 @click.option("--insecure", is_flag=True, help="The cluster has no key.")
 @click.option("--state-directory", type=PATH, metavar="DIR", default="/var/lib/minuteman", show_default=True,
-              help="The daemon's; --fix keeps there what it changed.")  # fmt: skip
+              help="The daemon's state directory; --fix records its changes there.")  # fmt: skip
 @click.option(
     "--api-socket",
     type=PATH,
@@ -80,45 +87,45 @@ def _endpoint(_context: click.Context, _parameter: click.Parameter, text: Any) -
 )
 @click.option("--nodes", type=Number(0, 100_000), default=0, metavar="N", help="How many nodes the cluster has.")
 @click.option("--timeout", "timeout_seconds", type=Seconds(0.05, 60), default=1.0, show_default=True, metavar="SECONDS",
-              help="For each attempt to reach a member.")  # fmt: skip
+              help="Timeout for each attempt to reach a member.")  # fmt: skip
 @output("text", "json")
 @pass_application
 def doctor_command(application: Application, /, **options: Any) -> int:
     """Check this host for all that VIPs need; with --fix, repair it.
 
-    The daemon's configuration and options determine what they need.
+    The requirements follow from the daemon's configuration and these options.
     """
     if options["fixing"] and options["undoing"]:
         raise click.UsageError("give --fix or --undo, not both")
     if options["insecure"] and options["key_file"]:
-        raise click.UsageError("a cluster has a key, or is run --insecure")
+        raise click.UsageError("give --key-file or --insecure, not both")
     path, configuration = _configuration(options)
     if isinstance(configuration, ConfigurationError) and (options["fixing"] or options["undoing"]):
         raise configuration
-    patient = patient_of(_merged(options, configuration if isinstance(configuration, DaemonConfig) else None))
+    check_options = host_check_options(_merged(options, configuration if isinstance(configuration, DaemonConfig) else None))
     if options["undoing"]:
-        undone = undo(patient)
-        say([f"taken back: {name}" for name in undone] or "there was nothing to take back")
+        undone = undo(check_options)
+        err([f"undone: {name}" for name in undone] or "there was nothing to undo")
         return exit_codes.OK
-    done = fix(patient) if options["fixing"] else []
-    findings = [*check_configuration(path, configuration), *suggest_sources(configuration), *examine(patient)]
+    done = fix(check_options) if options["fixing"] else []
+    findings = [*check_configuration(path, configuration), *suggest_sources(configuration), *examine(check_options)]
     if options["form"] == "json":
-        out_json({"version": 1, "fixed": done}, "findings", (found.plain() for found in findings))
+        out_json({"version": 1, "fixed": done}, "findings", (finding.plain() for finding in findings))
     else:
-        say([f"done: {line}" for line in done])
-        is_visitor = _is_visitor(patient.state_directory)
+        err([f"done: {line}" for line in done])
+        is_other_user = _is_other_user(check_options.state_directory)
         _show(
-            [found for found in findings if found.ok or not (is_visitor and found.id.startswith("files."))],
+            [finding for finding in findings if finding.ok or not (is_other_user and finding.id.startswith("files."))],
             everything=options["everything"],
             color=wants_color(sys.stdout, no_color=application.no_color),
         )
-        if is_visitor:
-            say("this user may not look at everything, such as the daemon's files: sudo minuteman doctor")
-    return _code(findings)
+        if is_other_user:
+            err("this user cannot check everything, such as the daemon's files: sudo minuteman doctor")
+    return _exit_code(findings)
 
 
-def _is_visitor(directory: Path | None) -> bool:
-    """Neither root nor the daemon's user. Its files are closed to them, as they should be, and no reason to ``chown`` them."""
+def _is_other_user(directory: Path | None) -> bool:
+    """Whether this user is neither root nor the daemon's, so that unreadable daemon files are no reason to ``chown``."""
     try:
         return directory is not None and os.geteuid() not in {0, directory.stat().st_uid}
     except OSError:
@@ -126,50 +133,50 @@ def _is_visitor(directory: Path | None) -> bool:
 
 
 def _configuration(options: dict[str, Any]) -> tuple[Path | None, DaemonConfig | ConfigurationError | None]:
-    """Where the configuration is, and what was read; the usual place counts only if something is there."""
-    usual = click.get_current_context().get_parameter_source("path") is ParameterSource.DEFAULT
+    """The configuration's path and the result of reading it. A missing default file is ignored."""
+    is_default = click.get_current_context().get_parameter_source("path") is ParameterSource.DEFAULT
     path: Path | None = options["path"]
     if options["no_config"]:
-        if not usual or options["overrides"]:
+        if not is_default or options["overrides"]:
             raise click.UsageError("--no-config goes with neither --config nor --set")
         path = None
-    elif usual and path is not None:
+    elif is_default and path is not None:
         path = unless_missing(path)
     return path, read(path, options["overrides"])
 
 
 def _merged(options: dict[str, Any], config: DaemonConfig | None) -> dict[str, Any]:
-    """What was said on the command line, above what the configuration says, above what is usual."""
+    """Merge options: the command line wins over the configuration, which wins over defaults."""
     merged = {"api_tcp": None, "dns_bind": None, "namespaces": None} | options
     if config is not None:
         context = click.get_current_context()
         given = {name for name in options if context.get_parameter_source(name) is not ParameterSource.DEFAULT}
-        if given & {"key_file", "insecure"}:  # one of the two says all
+        if given & {"key_file", "insecure"}:  # either option overrides both settings
             given |= {"key_file", "insecure"}
         merged |= {name: value for name, value in options_of(config).items() if name not in given}
     return merged
 
 
-def _code(findings: Sequence[Finding]) -> int:
-    wrong = [found for found in findings if found.severity is Severity.ERROR or (found.fixable and not found.ok)]
+def _exit_code(findings: Sequence[Finding]) -> int:
+    wrong = [finding for finding in findings if finding.severity is Severity.ERROR or (finding.fixable and not finding.ok)]
     if not wrong:
         return exit_codes.OK
-    if any(found.id == "rights.net_admin" for found in wrong):
+    if any(finding.id == "rights.net_admin" for finding in wrong):
         return exit_codes.NOT_PERMITTED
-    return exit_codes.CHANGES if all(found.fixable for found in wrong) else exit_codes.FAILED
+    return exit_codes.CHANGES if all(finding.fixable for finding in wrong) else exit_codes.FAILED
 
 
 def _show(findings: Sequence[Finding], *, everything: bool, color: bool) -> None:
-    for found in findings:
-        if found.ok and not everything and not (found.severity is Severity.INFO and found.fix):
+    for finding in findings:
+        if finding.ok and not everything and not (finding.severity is Severity.INFO and finding.fix):
             continue
-        word = click.style(f"{found.severity.value:<7}", fg=_COLORS[found.severity], bold=None if found.ok else True)
-        lines = [f"{word}  {clean(found.what)}  [{found.id}]"]
-        if not found.ok or everything:
-            lines.append(f"         why: {clean(found.why)}")
-        if found.fix:
-            lines.append(f"         fix: {clean(found.fix)}{'  (--fix does it)' if found.fixable else ''}")
+        word = click.style(f"{finding.severity.value:<7}", fg=_COLORS[finding.severity], bold=None if finding.ok else True)
+        lines = [f"{word}  {clean(finding.what)}  [{finding.id}]"]
+        if not finding.ok or everything:
+            lines.append(f"         why: {clean(finding.why)}")
+        if finding.fix:
+            lines.append(f"         fix: {clean(finding.fix)}{'  (--fix does it)' if finding.fixable else ''}")
         out("\n".join(lines), color=color)
-    counts = Counter(found.severity for found in findings)
+    counts = Counter(finding.severity for finding in findings)
     parts = [f"{counts[severity]} {severity.value}" for severity in reversed(Severity) if counts[severity]]
-    say(f"{counted(len(findings), 'finding')}: {', '.join(parts)}" + ("" if everything else "; --all shows what is well, too"))
+    err(f"{counted(len(findings), 'finding')}: {', '.join(parts)}" + ("" if everything else "; --all shows passed checks too"))

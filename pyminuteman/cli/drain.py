@@ -15,25 +15,25 @@ from pyminuteman.api.client import DaemonClient
 from pyminuteman.cli import completion, exit_codes
 from pyminuteman.cli.amounts import counted
 from pyminuteman.cli.application import Application, pass_application
-from pyminuteman.cli.asking import ask, socket_option
-from pyminuteman.cli.backends import as_named, names_of
+from pyminuteman.cli.backends import names_of, normalize_vip
+from pyminuteman.cli.daemon_api import ask, socket_option
 from pyminuteman.cli.drains.list import list_command
-from pyminuteman.cli.drains.waiting import carry_out_and_undrain, wait_until_unused
+from pyminuteman.cli.drains.waiting import run_and_undrain, wait_until_unused
 from pyminuteman.cli.exit_codes import Stopped
 from pyminuteman.cli.groups import TargetGroup
 from pyminuteman.cli.options import Number, Seconds, Verb, dry_run, examples, output, yes
-from pyminuteman.cli.terminal import clean, out, say
+from pyminuteman.cli.terminal import clean, err, out
 
 _WEIGHT_MAX: Final = 65535
 
 
 @dataclass(frozen=True, slots=True)
-class _Order:
-    """One change: what is posted, in words, and the backends that it is about as ``/v1/backends`` has them."""
+class _Change:
+    """A change request, its description, and the affected (VIP, backend) rows of ``/v1/backends``."""
 
     route: str
     body: dict[str, Any]
-    words: str
+    description: str
     backends: Sequence[tuple[dict[str, Any], dict[str, Any]]]
 
 
@@ -53,7 +53,7 @@ _vip = click.option(
     "--vip",
     metavar="VIP",
     shell_complete=completion.vip,
-    callback=lambda _context, _parameter, text: None if text is None else as_named(text),
+    callback=lambda _context, _parameter, text: None if text is None else normalize_vip(text),
     help="Only behind this VIP, such as tcp://11.0.0.1:80.",
 )
 _wait = click.option(
@@ -62,22 +62,22 @@ _wait = click.option(
     metavar="SECONDS",
     help="Wait until no node has connections to it; exit code 5 when the time is up.",
 )
-_place = click.argument("backend", metavar="ADDRESS:PORT", callback=_backend, shell_complete=completion.backend)
+_backend_argument = click.argument("backend", metavar="ADDRESS:PORT", callback=_backend, shell_complete=completion.backend)
 _node = click.argument("node", metavar="NAME|ID", shell_complete=completion.node)
 
 
 def _common(verb: Verb) -> Callable[..., int]:
-    found: Callable[..., int] = verb
+    command: Callable[..., int] = verb
     for option in (pass_application, output("table", "json"), socket_option, yes, dry_run, _reason):
-        found = option(found)
-    return found
+        command = option(command)
+    return command
 
 
-@click.group("drain", cls=TargetGroup, usual="list")
+@click.group("drain", cls=TargetGroup, default_verb="list")
 def drain_command() -> None:
     """No new connections for a node's backends or for one backend, on all nodes, until 'minuteman undrain'.
 
-    Open connections continue, for as long as their VIP allows. Without a command: what is drained, and who has connections to it.
+    Open connections continue, for as long as their VIP allows. Without a command: list drains and their remaining connections.
     """
 
 
@@ -93,95 +93,98 @@ def undrain_command() -> None:
 @_node
 @_wait
 @_common
-def drain_node_command(application: Application, *, node: str, reason: str, **how: Any) -> int:
+def drain_node_command(application: Application, *, node: str, reason: str, **extra: Any) -> int:
     """Drain all backends of a node. Shows which, and asks first."""
     body = {"node": node, "reason": reason}
-    return _carry_out(application, lambda client: _node_order(client, "/v1/drain", body), taking=True, **how)
+    return _submit(application, lambda client: _node_change(client, "/v1/drain", body), removes_traffic=True, **extra)
 
 
 @undrain_command.command("node")
 @_node
 @_common
-def undrain_node_command(application: Application, *, node: str, reason: str, **how: Any) -> int:
+def undrain_node_command(application: Application, *, node: str, reason: str, **extra: Any) -> int:
     """Undo the drain of a node. Backends that were drained one by one stay drained."""
     body = {"node": node, "reason": reason}
-    return _carry_out(application, lambda client: _node_order(client, "/v1/undrain", body), taking=False, **how)
+    return _submit(application, lambda client: _node_change(client, "/v1/undrain", body), removes_traffic=False, **extra)
 
 
 @drain_command.command("backend", epilog=examples("minuteman drain backend 10.0.0.5:32774 --wait 60s -- docker stop web"))
-@_place
+@_backend_argument
 @click.argument("command", nargs=-1, type=click.UNPROCESSED, metavar="[-- COMMAND...]")
 @_vip
 @_wait
 @_common
-def drain_backend_command(application: Application, *, backend: str, vip: str | None, reason: str, **how: Any) -> int:
-    """Drain one backend. Asks first where it is the last one of a VIP.
+def drain_backend_command(application: Application, *, backend: str, vip: str | None, reason: str, **extra: Any) -> int:
+    """Drain one backend. Asks first if it is the last one of a VIP.
 
     With --wait and a COMMAND: when no node has connections to it, run that, and undo the drain.
     """
-    if how["command"] and how["wait"] is None:
+    if extra["command"] and extra["wait"] is None:
         raise click.UsageError("a COMMAND goes with --wait")
     body = {"backend": backend, "vip": vip, "reason": reason}
-    return _carry_out(application, lambda client: _backend_order(client, "/v1/drain", body, "drain"), taking=True, **how)
+    return _submit(
+        application, lambda client: _backend_change(client, "/v1/drain", body, "drain"), removes_traffic=True, **extra
+    )
 
 
 @undrain_command.command("backend")
-@_place
+@_backend_argument
 @_vip
 @_common
-def undrain_backend_command(application: Application, *, backend: str, vip: str | None, reason: str, **how: Any) -> int:
+def undrain_backend_command(application: Application, *, backend: str, vip: str | None, reason: str, **extra: Any) -> int:
     """Undo the drain of one backend; with the same --vip."""
     body = {"backend": backend, "vip": vip, "reason": reason}
-    return _carry_out(application, lambda client: _backend_order(client, "/v1/undrain", body, "undrain"), taking=False, **how)
+    return _submit(
+        application, lambda client: _backend_change(client, "/v1/undrain", body, "undrain"), removes_traffic=False, **extra
+    )
 
 
 @click.command("weight", epilog=examples("minuteman weight 10.0.0.5:8080 5", "minuteman weight 10.0.0.5:8080 --clear"))
-@_place
+@_backend_argument
 @click.argument("weight", required=False, type=Number(0, _WEIGHT_MAX))
 @click.option("--clear", is_flag=True, help="Use the source's weight again.")
 @_vip
 @_common
 def weight_command(
-    application: Application, *, backend: str, weight: int | None, clear: bool, vip: str | None, reason: str, **how: Any
+    application: Application, *, backend: str, weight: int | None, clear: bool, vip: str | None, reason: str, **extra: Any
 ) -> int:
     """Set the weight of a backend on all nodes, instead of its source's, until --clear. Asks before 0 for the last one of a VIP."""
     if (weight is None) != clear:
         raise click.UsageError("give either a weight or --clear")
     body = {"backend": backend, "vip": vip, "weight": weight, "reason": reason}
-    verb = "leave to its source the weight of" if clear else f"give weight {weight} to"
-    return _carry_out(application, lambda client: _backend_order(client, "/v1/weight", body, verb), taking=weight == 0, **how)
+    verb = "restore the source's weight for" if clear else f"give weight {weight} to"
+    return _submit(
+        application, lambda client: _backend_change(client, "/v1/weight", body, verb), removes_traffic=weight == 0, **extra
+    )
 
 
-# What it is about
-
-
-def _node_order(client: DaemonClient, route: str, body: dict[str, Any]) -> _Order:
-    """As the daemon finds a node: an id beats a name or label. What is not found is left to it, for marks of the forgotten can be taken back."""
-    asked = body["node"]
+def _node_change(client: DaemonClient, route: str, body: dict[str, Any]) -> _Change:
+    """Resolve a node as the daemon does, ids first. Undrain passes unknown nodes on: a forgotten node may still be drained."""
+    name = body["node"]
 
     def members(answer: Any) -> list[tuple[str, str, str]]:
-        return [(one["id"], one["label"], one["name"]) for one in answer["members"]]
+        return [(member["id"], member["label"], member["name"]) for member in answer["members"]]
 
     def backends(answer: Any) -> list[tuple[dict[str, Any], dict[str, Any]]]:
         return [(vip, row) for vip in answer["vips"] for row in vip["backends"]]
 
     _, known = ask(client, "/v1/members", members)
-    chosen = [one for one in known if one[0] == asked.lower()] or [one for one in known if asked in one[1:]]
+    chosen = [member for member in known if member[0] == name.lower()] or [member for member in known if name in member[1:]]
     if len(chosen) > 1:
-        msg = f"{len(chosen)} nodes are called {asked}: use its id: {', '.join(one for one, *_ in chosen)}"
+        msg = f"{len(chosen)} nodes are called {name}: use its id: {', '.join(member for member, *_ in chosen)}"
         raise Stopped(msg)
     if not chosen and route == "/v1/drain":
-        msg = f"there is no node {asked}; see 'minuteman members list'"
+        msg = f"there is no node {name}; see 'minuteman members list'"
         raise Stopped(msg)
-    node, label = chosen[0][:2] if chosen else (asked, asked)
+    node, label = chosen[0][:2] if chosen else (name, name)
     _, rows = ask(client, "/v1/backends", backends)
-    about = [(vip, row) for vip, row in rows if row["node"] == label]
-    words = f"{'drain' if route == '/v1/drain' else 'undrain'} node {label} with {counted(len(about), 'backend')}"
-    return _Order(route, body | {"node": node}, words, about)
+    affected = [(vip, row) for vip, row in rows if row["node"] == label]
+    description = f"{'drain' if route == '/v1/drain' else 'undrain'} node {label} with {counted(len(affected), 'backend')}"
+    return _Change(route, body | {"node": node}, description, affected)
 
 
-def _backend_order(client: DaemonClient, route: str, body: dict[str, Any], verb: str) -> _Order:
-    def about(answer: Any) -> list[tuple[dict[str, Any], dict[str, Any]]]:
+def _backend_change(client: DaemonClient, route: str, body: dict[str, Any], verb: str) -> _Change:
+    def affected(answer: Any) -> list[tuple[dict[str, Any], dict[str, Any]]]:
         return [
             (vip, row)
             for vip in answer["vips"]
@@ -190,26 +193,26 @@ def _backend_order(client: DaemonClient, route: str, body: dict[str, Any], verb:
             and (body["vip"] is None or body["vip"] in names_of(vip))
         ]
 
-    _, found = ask(client, "/v1/backends", about)
+    _, rows = ask(client, "/v1/backends", affected)
     where = "" if body["vip"] is None else f" behind {body['vip']}"
-    # What went with its source may still have its mark, which can be taken back: the daemon knows.
-    if not found and (route == "/v1/drain" or (route == "/v1/weight" and body["weight"] is not None)):
+    # An override can outlive its backend, so leave it to the daemon to validate a removal.
+    if not rows and (route == "/v1/drain" or (route == "/v1/weight" and body["weight"] is not None)):
         msg = f"there is no backend {body['backend']}{where}; see 'minuteman backends'"
         raise Stopped(msg)
-    if body["vip"] is not None and found:
-        body = body | {"vip": found[0][0]["vip"]}
-    return _Order(route, body, f"{verb} backend {body['backend']}{where}", found)
+    if body["vip"] is not None and rows:
+        body = body | {"vip": rows[0][0]["vip"]}
+    return _Change(route, body, f"{verb} backend {body['backend']}{where}", rows)
 
 
-def _lines(order: _Order) -> list[str]:
-    """Each backend that it is about, with a word where it is the last of its VIP that takes connections."""
-    concerned = {(vip["vip"], row["address"], row["port"]) for vip, row in order.backends}
+def _lines(change: _Change) -> list[str]:
+    """A line per affected backend, flagged if its VIP would have no other that takes connections."""
+    concerned = {(vip["vip"], row["address"], row["port"]) for vip, row in change.backends}
     lines = []
-    for vip, row in order.backends:
+    for vip, row in change.backends:
         others = [
-            one
-            for one in vip["backends"]
-            if one["state"] == "in" and (vip["vip"], one["address"], one["port"]) not in concerned
+            other
+            for other in vip["backends"]
+            if other["state"] == "in" and (vip["vip"], other["address"], other["port"]) not in concerned
         ]
         last = "" if others or row["state"] != "in" else _LAST
         lines.append(f"{vip['vip']} -> {format_endpoint(row['address'], row['port'])} ({row['state']}){last}")
@@ -219,11 +222,11 @@ def _lines(order: _Order) -> list[str]:
 _LAST: Final = ": no other takes connections"
 
 
-def _carry_out(
+def _submit(
     application: Application,
-    find: Callable[[DaemonClient], _Order],
+    find: Callable[[DaemonClient], _Change],
     *,
-    taking: bool,
+    removes_traffic: bool,
     dry_run: bool,
     yes: bool,
     path: Path,
@@ -231,26 +234,26 @@ def _carry_out(
     wait: float | None = None,
     command: Sequence[str] = (),
 ) -> int:
-    """Find what it is about, ask when it takes something away, and have it done."""
+    """Resolve the target, ask for confirmation if it loses traffic, and post the change."""
     with DaemonClient(path) as client:
-        order = find(client)
-        lines = _lines(order) if taking else []
-        doubtful = lines if "node" in order.body else [line for line in lines if line.endswith(_LAST)]
+        change = find(client)
+        lines = _lines(change) if removes_traffic else []
+        to_confirm = lines if "node" in change.body else [line for line in lines if line.endswith(_LAST)]
         if not dry_run:
-            application.confirm(doubtful, order.words, yes=yes or not taking)
-            client.post(order.route, order.body)
-        _show(order, lines, as_json=form == "json", dry_run=dry_run)
+            application.confirm(to_confirm, change.description, yes=yes or not removes_traffic)
+            client.post(change.route, change.body)
+        _show(change, lines, as_json=form == "json", dry_run=dry_run)
         if dry_run or wait is None:
             return exit_codes.OK
-        code = wait_until_unused(application, client, order.body, wait)
-        return carry_out_and_undrain(application, client, order.body, command) if command and code == exit_codes.OK else code
+        code = wait_until_unused(application, client, change.body, wait)
+        return run_and_undrain(application, client, change.body, command) if command and code == exit_codes.OK else code
 
 
-def _show(order: _Order, lines: Sequence[str], *, as_json: bool, dry_run: bool) -> None:
+def _show(change: _Change, lines: Sequence[str], *, as_json: bool, dry_run: bool) -> None:
     if as_json:
-        about = [{"vip": vip["vip"], "address": row["address"], "port": row["port"]} for vip, row in order.backends]
-        out(json.dumps({"version": 1, "done": not dry_run, "request": order.body, "backends": about}, indent=2))
+        affected = [{"vip": vip["vip"], "address": row["address"], "port": row["port"]} for vip, row in change.backends]
+        out(json.dumps({"version": 1, "done": not dry_run, "request": change.body, "backends": affected}, indent=2))
         return
-    out(f"{'would ' if dry_run else 'done: '}{clean(order.words)}")
+    out(f"{'would ' if dry_run else 'done: '}{clean(change.description)}")
     if dry_run:
-        say([f"  {line}" for line in lines])
+        err([f"  {line}" for line in lines])

@@ -18,21 +18,21 @@ from click.core import ParameterSource
 
 from pyminuteman.cli import exit_codes, version_text
 from pyminuteman.cli.application import Application, pass_application
-from pyminuteman.cli.asking import socket_option
 from pyminuteman.cli.config_options import CONFIG
-from pyminuteman.cli.doctor_config import options_of, patient_of, read, unless_missing
-from pyminuteman.cli.dump_parts import Collected, Part, collect
+from pyminuteman.cli.daemon_api import socket_option
+from pyminuteman.cli.doctor_config import host_check_options, options_of, read, unless_missing
+from pyminuteman.cli.dump_parts import Part, PartResult, collect
 from pyminuteman.cli.dump_sources import API_GATE, api_parts, findings, host_parts
 from pyminuteman.cli.options import PATH, Number, Seconds
-from pyminuteman.cli.terminal import out, say
+from pyminuteman.cli.terminal import err, out
 from pyminuteman.daemon.config.settings import DaemonConfig
 from pyminuteman.errors import ConfigurationError
 from pyminuteman.host.announcements import DEVICE
 
 _MODE: Final = 0o600
 _STATE: Final = Path("/var/lib/minuteman")
-_SAID: Final = {"device": "device", "api_socket": "path"}
-"""What the command line can say in place of the configuration: doctor's option, and our parameter."""
+_OVERRIDES: Final = {"device": "device", "api_socket": "path"}
+"""Doctor options that this command line can override, with their parameter names here."""
 
 
 @click.command("dump")
@@ -49,7 +49,7 @@ _SAID: Final = {"device": "device", "api_socket": "path"}
     default=10_000,
     show_default=True,
     metavar="N",
-    help="Connections of the kernel's table, at most.",
+    help="Maximum number of kernel connections to include.",
 )
 @click.option(
     "--timeout",
@@ -57,7 +57,7 @@ _SAID: Final = {"device": "device", "api_socket": "path"}
     default=10.0,
     show_default=True,
     metavar="SECONDS",
-    help="For each part; doctor has 30.",
+    help="Timeout for each part; at least 30 for doctor.",
 )
 @click.option("--device", default=DEVICE, show_default=True, metavar="NAME", help="The device of VIP addresses.")
 @click.option(
@@ -73,7 +73,7 @@ _SAID: Final = {"device": "device", "api_socket": "path"}
     default=CONFIG,
     show_default=True,
     metavar="FILE",
-    help="The daemon's configuration: what doctor looks at.",
+    help="The daemon's configuration, for doctor's checks.",
 )
 @socket_option
 @pass_application
@@ -90,32 +90,32 @@ def dump_command(
 ) -> int:
     """Write an archive for a diagnosis: the status of daemon, kernel and host.
 
-    It has no secrets, but addresses and names of this network. It works without the daemon and without root, as far as that goes:
-    MANIFEST.json has the outcome of each part. The exit code is 4 when a part failed; what this host lacks is no failure.
+    It contains no secrets, but does contain this network's addresses and names. Without the daemon or root it collects what it can:
+    MANIFEST.json has the outcome of each part. The exit code is 4 if a part failed; parts that this host lacks do not count.
     """
     now = datetime.now(UTC)
     directory = f"minuteman-dump-{_safe(socket.gethostname())}-{now:%Y%m%dT%H%M%SZ}"
     target = target or Path(f"{directory}.tar.gz")
-    place = unless_missing(configured) if _is_usual("configured") else configured
-    config = read(place, {})
+    config_path = unless_missing(configured) if _is_default("configured") else configured
+    config = read(config_path, {})
     options: dict[str, Any] = {"device": device, "api_socket": path, "state_directory": _STATE}
     if isinstance(config, DaemonConfig):
-        given = {name for name, parameter in _SAID.items() if not _is_usual(parameter)}
+        given = {name for name, parameter in _OVERRIDES.items() if not _is_default(parameter)}
         options |= {name: value for name, value in options_of(config).items() if name not in given}
-    look = partial(findings, place, config, patient_of(options))
-    host = host_parts(application, device=options["device"], doctor=look, log=log, connections=connections, seconds=timeout)
+    doctor = partial(findings, config_path, config, host_check_options(options))
+    host = host_parts(application, device=options["device"], doctor=doctor, log=log, connections=connections, seconds=timeout)
     rows: list[dict[str, Any]] = []
-    with _created(target) as file, tarfile.open(fileobj=file, mode="w:gz") as archive:
-        for one in _collected([*api_parts(path, timeout), *host]):
-            if one.state == "ok":
-                _add(archive, f"{directory}/{one.name}", one.content, now)
-            rows.append(one.plain())
+    with _create(target) as file, tarfile.open(fileobj=file, mode="w:gz") as archive:
+        for part in _collect_all([*api_parts(path, timeout), *host]):
+            if part.state == "ok":
+                _add(archive, f"{directory}/{part.name}", part.content, now)
+            rows.append(part.plain())
         _add(archive, f"{directory}/MANIFEST.json", _manifest(rows, now), now)
-    return _told(rows, target)
+    return _report(rows, target)
 
 
-def _is_usual(parameter: str) -> bool:
-    """Whether this was not said on the command line, nor by the environment."""
+def _is_default(parameter: str) -> bool:
+    """Whether neither the command line nor the environment set this parameter."""
     return click.get_current_context().get_parameter_source(parameter) is ParameterSource.DEFAULT
 
 
@@ -123,30 +123,26 @@ def _safe(name: str) -> str:
     return "".join(c if c.isascii() and (c.isalnum() or c in "-.") else "_" for c in name) or "host"
 
 
-def _created(target: Path) -> io.BufferedWriter:
-    """A new file, its owner's alone.
-
-    Raises:
-        ConfigurationError: It cannot be made, or is there already.
-    """
+def _create(target: Path) -> io.BufferedWriter:
+    """Create a private file; raise :class:`ConfigurationError` if that fails or it exists."""
     try:
         return os.fdopen(os.open(target, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, _MODE), "wb")
     except OSError as error:
         raise ConfigurationError(str(target), "", f"cannot be written: {error.strerror}; name another with --output") from error
 
 
-def _collected(parts: list[Part]) -> Iterator[Collected]:
-    """Each part; when the daemon does not answer once, it is not asked again and again."""
-    silent = ""
+def _collect_all(parts: list[Part]) -> Iterator[PartResult]:
+    """Collect each part, skipping the rest of the API if the daemon does not answer."""
+    api_error = ""
     for part in parts:
-        if silent and part.name.startswith("api/"):
-            yield Collected(part.name, "failed", f"not asked for: {silent}")
+        if api_error and part.name.startswith("api/"):
+            yield PartResult(part.name, "failed", f"not asked for: {api_error}")
             continue
-        found = collect(part)
-        if part.name == API_GATE and found.state != "ok":
-            silent = found.reason
-            say(f"without the daemon's part: {silent}")
-        yield found
+        result = collect(part)
+        if part.name == API_GATE and result.state != "ok":
+            api_error = result.reason
+            err(f"without the daemon's part: {api_error}")
+        yield result
 
 
 def _add(archive: tarfile.TarFile, name: str, content: bytes, now: datetime) -> None:
@@ -156,24 +152,24 @@ def _add(archive: tarfile.TarFile, name: str, content: bytes, now: datetime) -> 
 
 
 def _manifest(rows: list[dict[str, Any]], now: datetime) -> bytes:
-    silent = next((row["reason"] for row in rows if row["name"] == API_GATE and row["state"] != "ok"), "")
+    api_error = next((row["reason"] for row in rows if row["name"] == API_GATE and row["state"] != "ok"), "")
     plain = {
         "version": 1,
         "software": version_text(),
         "host": socket.gethostname(),
         "made_at": now.isoformat(timespec="milliseconds").replace("+00:00", "Z"),
-        "daemon": {"answers": not silent, "reason": silent},
+        "daemon": {"answers": not api_error, "reason": api_error},
         "parts": rows,
     }
     return (json.dumps(plain, indent=2) + "\n").encode()
 
 
-def _told(rows: list[dict[str, Any]], target: Path) -> int:
-    """Say how it went; the path is the data."""
+def _report(rows: list[dict[str, Any]], target: Path) -> int:
+    """Print a summary to stderr and the path to stdout; return the exit code."""
     failed = [row for row in rows if row["state"] == "failed"]
-    say(f"{row['name']}: {row['reason']}" for row in failed if not row["reason"].startswith("not asked for"))
-    say(f"cut: {row['name']}" for row in rows if row["truncated"])
+    err(f"{row['name']}: {row['reason']}" for row in failed if not row["reason"].startswith("not asked for"))
+    err(f"cut: {row['name']}" for row in rows if row["truncated"])
     absent = sum(row["state"] == "absent" for row in rows)
-    say(f"{len(rows) - len(failed) - absent} of {len(rows)} parts; {len(failed)} failed, {absent} are not on this host")
+    err(f"{len(rows) - len(failed) - absent} of {len(rows)} parts; {len(failed)} failed, {absent} are not on this host")
     out(str(target))
     return exit_codes.PARTIAL if failed else exit_codes.OK

@@ -1,4 +1,4 @@
-"""The parts of a dump, and collecting them: each with its own deadline and its own limit, and none that keeps the others from being there."""
+"""Collects the parts of a dump independently, each with its own deadline and size limit."""
 
 from __future__ import annotations
 
@@ -12,23 +12,23 @@ from typing import Any, Final
 
 from pyminuteman.errors import MinutemanError
 
-BYTES_MOST: Final = 16 << 20
-"""Of one part; what is more is cut, and that is said."""
+MAX_PART_BYTES: Final = 16 << 20
+"""Size limit of one part; the manifest notes truncation."""
 _USERINFO: Final = re.compile(r"://[^/\s@\"']+@")
 _ABSENT_ERRNOS: Final = frozenset({errno.ENOENT, errno.ENODEV, errno.EOPNOTSUPP})
 
 
 class Absent(Exception):
-    """This host does not have what was looked for."""
+    """The part does not exist on this host."""
 
 
 @dataclass(frozen=True, slots=True)
 class Part:
-    """Something to collect.
+    """One file of the dump.
 
     Attributes:
         name: Its file in the archive.
-        read: Its text. Runs in a thread of its own, which is left alone when its time is up.
+        read: Returns its text. Runs in its own thread, which is abandoned at the deadline.
         deadline_seconds: How long it may take.
     """
 
@@ -38,8 +38,8 @@ class Part:
 
 
 @dataclass(frozen=True, slots=True)
-class Collected:
-    """What became of a part.
+class PartResult:
+    """The result of collecting a part.
 
     Attributes:
         name: Its file.
@@ -58,7 +58,7 @@ class Collected:
     content: bytes = b""
 
     def plain(self) -> dict[str, Any]:
-        """For the manifest."""
+        """The manifest entry."""
         return {
             "name": self.name,
             "state": self.state,
@@ -70,20 +70,20 @@ class Collected:
 
 
 def scrubbed(text: str) -> str:
-    """Without user names and passwords in URLs. The daemon tells no secrets; what others wrote into rules is not known."""
+    """Mask credentials in URLs. The daemon reveals no secrets, but other programs' rules might."""
     return _USERINFO.sub("://***@", text)
 
 
-def limited(lines: Iterable[str], most: int) -> Iterator[str]:
-    """The first lines, and a last one that says so when there are more."""
+def limited(lines: Iterable[str], max_lines: int) -> Iterator[str]:
+    """The first lines, followed by a note if there are more."""
     for number, line in enumerate(lines):
-        if number == most:
-            yield f"# cut after {most} lines\n"
+        if number == max_lines:
+            yield f"# cut after {max_lines} lines\n"
             return
         yield line
 
 
-def collect(part: Part, *, clock: Callable[[], float] = time.monotonic) -> Collected:  # noqa: TID251 - this is the driver
+def collect(part: Part, *, clock: Callable[[], float] = time.monotonic) -> PartResult:  # noqa: TID251 - this is the driver
     """Read a part, for as long as its deadline allows."""
     began = clock()
     results: list[str] = []
@@ -92,7 +92,7 @@ def collect(part: Part, *, clock: Callable[[], float] = time.monotonic) -> Colle
     def read() -> None:
         try:
             results.append(part.read())
-        except BaseException as error:  # noqa: BLE001 - a bug in one part is told in the manifest, and the others are there
+        except BaseException as error:  # noqa: BLE001 - recorded in the manifest; the other parts continue
             errors.append(error)
 
     thread = threading.Thread(target=read, name=f"dump-{part.name}", daemon=True)
@@ -101,10 +101,10 @@ def collect(part: Part, *, clock: Callable[[], float] = time.monotonic) -> Colle
     seconds = clock() - began
     if results:
         content = scrubbed(results[0]).encode("utf-8", "replace")
-        return Collected(part.name, "ok", "", seconds, len(content) > BYTES_MOST, content[:BYTES_MOST])
+        return PartResult(part.name, "ok", "", seconds, len(content) > MAX_PART_BYTES, content[:MAX_PART_BYTES])
     if not errors:
-        return Collected(part.name, "failed", f"not done within {part.deadline_seconds:g} s", seconds)
+        return PartResult(part.name, "failed", f"not done within {part.deadline_seconds:g} s", seconds)
     error = errors[0]
     absent = isinstance(error, Absent) or (isinstance(error, OSError) and error.errno in _ABSENT_ERRNOS)
     known = isinstance(error, MinutemanError | OSError | Absent)
-    return Collected(part.name, "absent" if absent else "failed", str(error) if known else repr(error), seconds)
+    return PartResult(part.name, "absent" if absent else "failed", str(error) if known else repr(error), seconds)

@@ -1,4 +1,4 @@
-"""Where the parts of a dump come from: the daemon's API, the kernel, files of /proc, programs, and what doctor finds."""
+"""The parts of a dump: the daemon's API, the kernel, /proc, external programs and doctor's findings."""
 
 from __future__ import annotations
 
@@ -20,12 +20,12 @@ from pyminuteman.cli.dump_parts import Absent, Part, limited
 from pyminuteman.daemon.config.settings import DaemonConfig
 from pyminuteman.errors import ConfigurationError, MinutemanError
 from pyminuteman.host import diagnosis
-from pyminuteman.host.diagnosis import Patient
+from pyminuteman.host.diagnosis import HostCheckOptions
 from pyminuteman.host.tools import find, run
 
 PROC: Final = Path("/proc")
 API_GATE: Final = "api/status.json"
-"""When this one fails, the others of the API are not asked for."""
+"""If this part fails, the other API parts are skipped."""
 _API: Final = {
     "members": "/v1/members",
     "topology": "/v1/topology",
@@ -72,13 +72,13 @@ _PACKAGES: Final = (
     "httpx2",
     "dnspython",
 )
-_READ_MOST: Final = 1 << 20
+_MAX_READ_BYTES: Final = 1 << 20
 
 
 def api_parts(path: Path, seconds: float) -> Iterator[Part]:
-    """What the daemon tells; :data:`API_GATE` first."""
+    """The parts from the daemon's API, :data:`API_GATE` first."""
 
-    def asked(route: str, query: dict[str, str] | None = None) -> str:
+    def fetch(route: str, query: dict[str, str] | None = None) -> str:
         with DaemonClient(path, timeout_seconds=seconds) as client:
             return json.dumps(client.get(route, query), indent=2) + "\n"
 
@@ -86,25 +86,25 @@ def api_parts(path: Path, seconds: float) -> Iterator[Part]:
         with DaemonClient(path, timeout_seconds=seconds) as client:
             return client.text("/metrics")
 
-    yield Part(API_GATE, lambda: asked("/v1/status"), seconds)
+    yield Part(API_GATE, lambda: fetch("/v1/status"), seconds)
     for name, route in _API.items():
-        yield Part(f"api/{name}.json", partial(asked, route), seconds)
-    yield Part("api/events.json", lambda: asked("/v1/events", {"format": "json", "since": "0"}), seconds)
+        yield Part(f"api/{name}.json", partial(fetch, route), seconds)
+    yield Part("api/events.json", lambda: fetch("/v1/events", {"format": "json", "since": "0"}), seconds)
     yield Part("api/metrics.txt", metrics, seconds)
 
 
 def host_parts(
     application: Application, *, device: str, doctor: Callable[[], str], log: Path | None, connections: int, seconds: float
 ) -> Iterator[Part]:
-    """What can be had without the daemon.
+    """The parts that need no daemon.
 
     Args:
         application: Opens the kernel's table.
-        device: That of VIP addresses.
-        doctor: What doctor finds: see :func:`findings`.
-        log: The daemon's log, where that is a file.
-        connections: How many lines of connections at most.
-        seconds: For each part.
+        device: The device with the VIP addresses.
+        doctor: Returns :func:`findings`.
+        log: The daemon's log file, if any.
+        connections: Maximum number of connection lines.
+        seconds: Deadline for each part.
     """
     yield Part("versions.json", _versions, seconds)
     yield Part("ipvs/rules.txt", lambda: _rules(application), seconds)
@@ -131,31 +131,31 @@ def host_parts(
     yield Part("doctor.json", doctor, max(seconds, 30.0))
 
 
-def _lines(path: Path, most: int) -> str:
+def _lines(path: Path, max_lines: int) -> str:
     with path.open(encoding="utf-8", errors="replace") as lines:
-        return "".join(limited(lines, most))
+        return "".join(limited(lines, max_lines))
 
 
 def _tail(path: Path) -> str:
     with path.open("rb") as file:
-        left_out = max(0, file.seek(0, os.SEEK_END) - _READ_MOST)
+        left_out = max(0, file.seek(0, os.SEEK_END) - _MAX_READ_BYTES)
         file.seek(left_out)
-        text = file.read(_READ_MOST).decode("utf-8", "replace")
+        text = file.read(_MAX_READ_BYTES).decode("utf-8", "replace")
     return f"# without its first {left_out} bytes\n{text}" if left_out else text
 
 
 def _settings(directory: str, pattern: str) -> str:
-    """As ``sysctl`` prints them; one that cannot be read says why."""
-    found = sorted(path for path in (PROC / "sys" / directory).glob(pattern) if path.is_file())
-    if not found:
+    """Format settings like ``sysctl``; an unreadable one becomes a comment with the error."""
+    paths = sorted(path for path in (PROC / "sys" / directory).glob(pattern) if path.is_file())
+    if not paths:
         msg = f"there is no {PROC / 'sys' / directory / pattern}"
         raise Absent(msg)
     lines = []
-    for path in found:
+    for path in paths:
         name = f"{directory}/{path.name}".replace("/", ".")
         try:
             with path.open(encoding="utf-8", errors="replace") as file:
-                lines.append(f"{name} = {' '.join(file.read(_READ_MOST).split())}\n")
+                lines.append(f"{name} = {' '.join(file.read(_MAX_READ_BYTES).split())}\n")
         except OSError as error:
             lines.append(f"# {name}: {error.strerror}\n")
     return "".join(lines)
@@ -180,21 +180,18 @@ def _rules(application: Application) -> str:
 
 
 def _statistics(application: Application) -> str:
-    from pyminuteman.cli.ipvs.list import plain_listing  # noqa: PLC0415 - what is not here may fail by itself
+    from pyminuteman.cli.ipvs.list import plain_information, plain_listing  # noqa: PLC0415 - an import error fails only this part
 
     with application.table() as table:
         statistics, information = table.statistics(), table.information()
-    kernel = {
-        "ipvs_version": ".".join(map(str, information.version)),
-        "connection_table_size": information.connection_table_size,
-    }
+    kernel = plain_information(information)
     return json.dumps({"version": 1, "kernel": kernel, "service": list(plain_listing(statistics.values()))}, indent=1) + "\n"
 
 
-def findings(path: Path | None, config: DaemonConfig | ConfigurationError | None, patient: Patient) -> str:
-    """What doctor finds: in the configuration, which is there or not, and in the host."""
-    found = [*check_configuration(path, config), *diagnosis.examine(patient)]
-    return json.dumps({"version": 1, "findings": [one.plain() for one in found]}, indent=2) + "\n"
+def findings(path: Path | None, config: DaemonConfig | ConfigurationError | None, options: HostCheckOptions) -> str:
+    """Doctor's findings on the configuration and the host, as JSON."""
+    results = [*check_configuration(path, config), *diagnosis.examine(options)]
+    return json.dumps({"version": 1, "findings": [finding.plain() for finding in results]}, indent=2) + "\n"
 
 
 def _versions() -> str:
@@ -205,8 +202,8 @@ def _versions() -> str:
         "python": sys.version,
         "kernel": {"release": system.release, "version": system.version, "machine": system.machine, "host": system.nodename},
         "uid": os.geteuid(),
-        "packages": {name: found for name in _PACKAGES if (found := _package(name))},
-        "programs": {name: run((name, option)).output.strip() for name, option in _ASKED.items() if find(name)},
+        "packages": {name: release for name in _PACKAGES if (release := _package(name))},
+        "programs": {name: run((name, option)).output.strip() for name, option in _VERSION_FLAGS.items() if find(name)},
     }
     try:
         plain["system"] = platform.freedesktop_os_release().get("PRETTY_NAME", "")
@@ -215,7 +212,7 @@ def _versions() -> str:
     return json.dumps(plain, indent=2) + "\n"
 
 
-_ASKED: Final = {"nft": "--version", "iptables": "--version", "ip": "-Version", "ipset": "--version"}
+_VERSION_FLAGS: Final = {"nft": "--version", "iptables": "--version", "ip": "-Version", "ipset": "--version"}
 
 
 def _package(name: str) -> str:

@@ -1,6 +1,6 @@
 """Exit codes. Pure.
 
-Below 64 each number has one meaning of ours; the others are those of ``sysexits.h`` and of shells.
+Codes below 64 are our own; the others follow ``sysexits.h`` and the shells.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ CHANGES: Final = 3
 PARTIAL: Final = 4
 TIME_UP: Final = 5
 LEFT: Final = 6
-"""Of ``minuteman run`` alone: it was told to leave the cluster, so nobody is to start it again."""
+"""Only for ``minuteman run``: the node has left the cluster and must not be restarted."""
 UNAVAILABLE: Final = 69
 NOT_PERMITTED: Final = 77
 CONFIGURATION: Final = 78
@@ -37,26 +37,26 @@ HELP: Final = """\b
 Exit codes:
   0    done, or nothing to do
   1    something else failed
-  2    wrong usage, or a question that nobody could answer
+  2    wrong usage, or not confirmed
   3    there is something to do: ipvs plan; doctor, when --fix would do it
   4    partly failed; the rest is done
   5    drain: the time is up, with connections left or cut
   6    run: this node has left the cluster for good
-  69   no daemon answers; or the kernel lacks IPVS, or what was asked of it
+  69   no daemon answers; or the kernel lacks IPVS or a requested feature
   77   not permitted: run it as root, or as a member of the group minuteman
   78   a file, key or address is invalid; nothing was changed
   130  interrupted
-  141  the reader of the output has gone
+  141  broken pipe
 """
-"""Of all verbs; in the help of the command itself."""
+"""The epilog of the top-level help."""
 
 
 class Refused(MinutemanError):
-    """Nobody was there to confirm it, or they did not. Nothing was changed."""
+    """The user declined, or there was no terminal to ask on. Nothing was changed."""
 
 
 class Stopped(MinutemanError):
-    """What was asked for cannot be done as the table is; the text says why."""
+    """The command cannot proceed in the current state."""
 
 
 def code_for(error: BaseException) -> int:

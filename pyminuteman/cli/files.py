@@ -23,24 +23,24 @@ from pyminuteman.plain.text import decode, key_with_line, lines_of, parse
 FORMATS: Final = ("toml", "json", "ipvsadm")
 _EXTENSIONS: Final = {".toml": "toml", ".json": "json", ".rules": "ipvsadm", ".ipvsadm": "ipvsadm"}
 _STDIN: Final = "standard input"
-_MOST_BYTES: Final = 256 << 20
+_MAX_BYTES: Final = 256 << 20
 """Room for a million destinations; a device that never ends is refused before it takes all memory."""
 
 
 @dataclass(frozen=True)
 class Source:
-    """A file that has been read and understood."""
+    """A parsed desired-state file."""
 
     path: str
-    """For errors: ``standard input`` when it was that."""
+    """For error messages; may be ``standard input``."""
     format: str
     text: str
     table: DesiredTable
 
     def line(self, service: ServiceKey, destination: Destination | None = None) -> int | None:
-        """Where a service or a destination is described, if it is. The first call goes through the text once more."""
-        found = self._lines.get((service.packed, destination.key if destination else b""))
-        return found or (self.line(service) if destination else None)
+        """The line that defines a service or destination, if any. The first call scans the text again."""
+        number = self._lines.get((service.packed, destination.key if destination else b""))
+        return number or (self.line(service) if destination else None)
 
     @cached_property
     def _lines(self) -> Mapping[tuple[bytes, bytes], int | None]:
@@ -55,10 +55,10 @@ class Source:
         return lines
 
     def scope(self, words: tuple[str, ...]) -> tuple[Scope, str]:
-        """The scope to work in, and why: that of ``--scope``, else the file's, else just the services that it names.
+        """The scope and its description: ``--scope``, else the file's scope, else just the file's services.
 
         Raises:
-            ConfigurationError: The file's scope says nothing, or a service is outside the scope.
+            ConfigurationError: The file's scope is invalid, or a service is outside the scope.
         """
         if words:
             scope, why = parse_scope(words), " ".join(words)
@@ -71,7 +71,7 @@ class Source:
         for service in self.table.services:
             if service.key not in scope:
                 line = self.line(service.key)
-                reason = f"{service.key} is outside the scope ({why}): it would be added, and never looked after again"
+                reason = f"{service.key} is outside the scope ({why}): it would be added, and never managed again"
                 raise ConfigurationError(self.path, f"line {line}" if line else str(service.key), reason) from OutsideScope(
                     reason
                 )
@@ -85,15 +85,15 @@ class Source:
 
 
 def read_source(path: str, kind: str | None = None, *, allow_empty: bool = False) -> Source:
-    """Read and understand a file.
+    """Read and parse a file.
 
     Args:
         path: Its path; ``-`` for standard input.
-        kind: One of :data:`FORMATS`; None to go by the extension, else by the looks of the text.
-        allow_empty: Whether rules may be comments alone, as a listing with a prompt before each line is.
+        kind: One of :data:`FORMATS`; None detects it from the extension or content.
+        allow_empty: Accept a rules file of only comments, such as a listing pasted with ``#`` prompts.
 
     Raises:
-        ConfigurationError: It cannot be read, or does not say what it must.
+        ConfigurationError: The file is unreadable or invalid.
     """
     shown = _STDIN if path == "-" else path
     text = _read(path, shown)
@@ -114,12 +114,12 @@ def read_source(path: str, kind: str | None = None, *, allow_empty: bool = False
 def _read(path: str, shown: str) -> str:
     try:
         with nullcontext(sys.stdin.buffer) if path == "-" else Path(path).open("rb") as file:
-            raw = file.read(_MOST_BYTES + 1)
+            raw = file.read(_MAX_BYTES + 1)
     except (OSError, ValueError) as error:
         reason = getattr(error, "strerror", None) or str(error)
         raise ConfigurationError(shown, "", f"cannot be read: {reason}") from error
-    if len(raw) > _MOST_BYTES:
-        raise ConfigurationError(shown, "", f"it has more than {_MOST_BYTES >> 20} MiB, which no table takes")
+    if len(raw) > _MAX_BYTES:
+        raise ConfigurationError(shown, "", f"it has more than {_MAX_BYTES >> 20} MiB, too large for a table")
     return decode(raw, shown)
 
 

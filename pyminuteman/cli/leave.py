@@ -15,10 +15,10 @@ import click
 
 from pyminuteman.api.client_errors import DaemonForbidden, DaemonUnreachable
 from pyminuteman.cli import exit_codes
-from pyminuteman.cli.asking import socket_option
+from pyminuteman.cli.daemon_api import socket_option
 from pyminuteman.cli.exit_codes import Stopped
 from pyminuteman.cli.options import Seconds
-from pyminuteman.cli.terminal import say
+from pyminuteman.cli.terminal import err
 
 _CONNECT_SECONDS: Final = 5.0
 _CREDENTIALS: Final = struct.Struct("3i")
@@ -47,19 +47,19 @@ def leave_command(*, seconds: float, path: Path) -> int:
         msg = f"only root and the daemon's user may end the daemon at {path}"
         raise DaemonForbidden(msg) from None
     except ProcessLookupError:
-        msg = f"the daemon at {path} ended before it was told"
+        msg = f"the daemon at {path} ended before it could be signalled"
         raise DaemonUnreachable(msg) from None
     poll = select.poll()
     poll.register(process, select.POLLIN)
     if not poll.poll(seconds * 1000):
         msg = f"the daemon was asked to leave, and has not ended after {seconds:g} s: see its log"
         raise Stopped(msg)
-    say("this node has left the cluster, and its daemon has ended")
+    err("this node has left the cluster, and its daemon has ended")
     return exit_codes.OK
 
 
 def _daemon(path: Path) -> int:
-    """A descriptor of the process that listens there.
+    """A pidfd of the process that listens on the socket.
 
     Raises:
         DaemonUnreachable: There is none.
@@ -79,5 +79,5 @@ def _daemon(path: Path) -> int:
         with suppress(OSError):
             if pid:
                 return os.pidfd_open(pid)
-    msg = f"the daemon at {path} runs where this command cannot see its process: give it in the same container"
+    msg = f"the daemon at {path} runs where this command cannot see its process: run it in the same container"
     raise DaemonUnreachable(msg)

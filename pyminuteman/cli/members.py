@@ -15,10 +15,10 @@ from pyminuteman.cli.options import PATH, examples, output
 _DEFAULT_PORT: Final = 61420  # of pyminuteman.membership.transport, which --help need not load
 _HELP: Final = f"""{examples("minuteman members run --bind 10.0.0.1 --contact 10.0.0.2 --key-file cluster.key")}
 \b
-With -o json, a line an event:
+With -o json, one line per event:
   {{"time_ns": 1700000000000000000, "event": "suspect", "node": "32 hexadecimal digits",
    "name": "web1", "address": "10.0.0.1:{_DEFAULT_PORT}"}}
-event is up, suspect, down, left, updated or conflict; the first line is this node's own up.
+event is up, suspect, unheard, down, left, updated or conflict; the first line is this node's own up.
 \b
 Signals, once the node runs; before that, HUP and USR1 wait or are ignored:
   TERM, INT   leave the cluster, and end; the second time, end at once
@@ -28,12 +28,11 @@ Signals, once the node runs; before that, HUP and USR1 wait or are ignored:
 
 
 class EndpointType(click.ParamType[Endpoint]):
-    """ADDRESS:PORT, or an address with the usual port."""
+    """ADDRESS:PORT, or an address with the default port."""
 
     name = "ADDRESS:PORT"
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Endpoint:
-        """Parse it, or say what is accepted."""
         if isinstance(value, Endpoint):
             return value
         try:
@@ -52,7 +51,6 @@ class ContactType(click.ParamType[Contact]):
     name = "ADDRESS:PORT"
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Contact:
-        """Parse it, or say what is accepted."""
         if not isinstance(value, str):
             return cast("Contact", value)
         try:
@@ -67,7 +65,6 @@ class TagType(click.ParamType[tuple[str, str]]):
     name = "NAME=VALUE"
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> tuple[str, str]:
-        """Split it, or say what is accepted."""
         if isinstance(value, tuple):
             return value
         name, equals, text = str(value).partition("=")
@@ -78,14 +75,13 @@ class TagType(click.ParamType[tuple[str, str]]):
 
 VERBS: Final = {
     "list": ("pyminuteman.cli.members_list", "The members of the cluster that the daemon is in."),
-    "run": ("pyminuteman.cli.members", "Be a node of a cluster, and print what becomes of the others."),
+    "run": ("pyminuteman.cli.members", "Join a cluster and print membership events."),
 }
-"""Verb to its module, which has it as ``VERB_command``, and its line of help."""
 
 
-@click.group(cls=LazyGroup, table=VERBS, usual="list")
+@click.group(cls=LazyGroup, table=VERBS, default_verb="list")
 def group() -> None:
-    """The members of the cluster, which are listed without a command."""
+    """The members of the cluster. Without a command: list them."""
 
 
 @click.command("run", epilog=_HELP)
@@ -96,7 +92,7 @@ def group() -> None:
     required=True,
     help=f"Where to listen, UDP and TCP; port {_DEFAULT_PORT} by default, 0 for a free one.",
 )
-@click.option("--advertise", type=EndpointType(), help="Where others reach this node, if not there.")
+@click.option("--advertise", type=EndpointType(), help="Where others reach this node, if not at --bind.")
 @click.option("--dual-stack", is_flag=True, help="With --bind [::]: IPv4 as well.")
 @click.option("--contact", "contacts", type=ContactType(), multiple=True, help="A member to join; repeatable.")
 @click.option(
@@ -113,7 +109,7 @@ def group() -> None:
     type=click.Choice(["lan", "wan", "local"]),
     default="lan",
     show_default=True,
-    help="The constants of the protocol.",
+    help="The protocol's timing profile.",
 )
 @click.option("--tag", "tags", type=TagType(), multiple=True, help="Published to the others; repeatable.")
 @click.option("--address", "addresses", multiple=True, metavar="ADDRESS", help="Another address of this host; repeatable.")
@@ -122,16 +118,16 @@ def group() -> None:
     type=click.Choice(["normal", "realtime"]),
     default="normal",
     show_default=True,
-    help="realtime: be on time on a busy machine, if CAP_SYS_NICE is there.",
+    help="realtime keeps heartbeats on time on a busy machine; needs CAP_SYS_NICE.",
 )
 @output("text", "json")
 def run_command(*, form: str, tags: tuple[tuple[str, str], ...], priority: str, **options: Any) -> int:
-    """Join a cluster without balancing, and print what becomes of its members."""
-    # Until the node obeys these, and again once it is no more: asking for the state, as monitoring does, must not end it.
+    """Join a cluster without balancing, and print membership events."""
+    # Ignore these before and after the node handles them: a state request from monitoring must not kill the process.
     for number in (signal.SIGHUP, signal.SIGUSR1):
         signal.signal(number, signal.SIG_IGN)
 
-    import trio  # noqa: PLC0415 - slow to import, and --help needs it not
+    import trio  # noqa: PLC0415 - slow to import, and --help does not need it
 
     from pyminuteman.cli.members_run import NodeProgram  # noqa: PLC0415
 

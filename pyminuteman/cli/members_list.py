@@ -12,8 +12,8 @@ import click
 
 from pyminuteman.api.client import DaemonClient
 from pyminuteman.cli.amounts import age
-from pyminuteman.cli.asking import ask, socket_option
 from pyminuteman.cli.columns import Plain, aligned, because
+from pyminuteman.cli.daemon_api import ask, socket_option
 from pyminuteman.cli.options import output
 from pyminuteman.cli.terminal import out
 
@@ -36,21 +36,21 @@ def list_command(*, path: Path, form: str) -> None:
 
 
 def member_lines(members: Plain, now: datetime, *, wide: bool) -> Iterator[str]:
-    """A line a member; the one that was asked has a star. The wide ones also have its tags and its id."""
+    """A line per member, with a star on the local node. ``wide`` adds ids and tags."""
     rows: list[Sequence[object]] = [
         ("NAME", "STATUS", "FOR", "ENDPOINT", "BACKENDS", *(("ID", "TAGS") if wide else ()), "DRAINED")
     ]
-    for one in members["members"]:
-        drain = one["drain"]
-        tags = ",".join(f"{key}={value}" for key, value in one["tags"].items()) or "-"
+    for member in members["members"]:
+        drain = member["drain"]
+        tags = ",".join(f"{key}={value}" for key, value in member["tags"].items()) or "-"
         rows.append(
             (
-                one["name"] + ("*" if one["me"] else ""),
-                one["status"],
-                age(one["since"], now),
-                one["endpoint"],
-                one["backends"],
-                *((one["id"], tags) if wide else ()),
+                member["name"] + ("*" if member["me"] else ""),
+                member["status"],
+                age(member["since"], now),
+                member["endpoint"],
+                member["backends"],
+                *((member["id"], tags) if wide else ()),
                 "" if drain is None else f"by {drain['by']} {age(drain['at'], now)} ago{because(drain['reason'])}",
             )
         )

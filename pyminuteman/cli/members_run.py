@@ -23,7 +23,7 @@ import trio
 from pyminuteman.addresses import Contact, Endpoint
 from pyminuteman.cli import exit_codes
 from pyminuteman.cli.bare_errors import bare_errors
-from pyminuteman.cli.terminal import clean, say
+from pyminuteman.cli.terminal import clean, err
 from pyminuteman.errors import ConfigurationError, MinutemanError
 from pyminuteman.membership.config import MembershipConfig
 from pyminuteman.membership.effects import (
@@ -55,47 +55,43 @@ _EVENTS: Final[dict[type[Any], str]] = {
 }
 
 
-_STALL_TOLD_SECONDS: Final = 1.0
-"""Shorter stalls are everyday on a busy machine, and none of the operator's business; metrics count them."""
+_MIN_REPORTED_STALL_SECONDS: Final = 1.0
+"""Shorter stalls are normal on a busy machine and only counted in metrics."""
 
 
 class LineWriter:
-    """Writes lines to a descriptor without ever keeping the node from its work: a reader that is slow makes only the writing wait."""
+    """Writes lines to a descriptor without blocking the event loop on a slow reader."""
 
     def __init__(self, descriptor: int) -> None:
         self._descriptor = descriptor
         self._lock = trio.Lock()
         kind = os.fstat(descriptor).st_mode
         self._is_pipe = stat.S_ISFIFO(kind)
-        # No others: epoll refuses files, for a disk makes nobody wait in its sense.
+        # epoll rejects regular files.
         self._waits = self._is_pipe or stat.S_ISSOCK(kind) or os.isatty(descriptor)
 
     async def write(self, line: str) -> None:
-        """One line, whole.
-
-        Raises:
-            BrokenPipeError: Nobody reads any more.
-        """
+        """Write the text and a newline, uninterrupted; raise :class:`BrokenPipeError` if the reader has gone."""
         rest = memoryview(f"{line}\n".encode(errors="backslashreplace"))
         async with self._lock:
             while rest:
                 if self._waits:
                     await trio.lowlevel.wait_writable(self._descriptor)
-                # So much, a pipe that is ready takes without blocking; the descriptor itself may be others' too, and stays as it is.
+                # A writable pipe takes PIPE_BUF bytes without blocking. O_NONBLOCK would affect others who share the descriptor.
                 rest = rest[os.write(self._descriptor, rest[: select.PIPE_BUF]) :]
 
-    async def wait_unread(self) -> None:
+    async def wait_reader_closed(self) -> None:
         """Return when the reader of a pipe has gone; for other outputs, never."""
         if not self._is_pipe:
             await trio.sleep_forever()
-        await trio.lowlevel.wait_readable(self._descriptor)  # of a pipe's writing end, only its error is ever readable
+        await trio.lowlevel.wait_readable(self._descriptor)  # a pipe's write end becomes readable only on error
 
 
-class _Talk(logging.Handler):
-    """What the library has to say goes where the command talks."""
+class _StderrHandler(logging.Handler):
+    """Prints the library's log records to standard error."""
 
     def emit(self, record: logging.LogRecord) -> None:
-        say(f"minuteman: {self.format(record)}")
+        err(f"minuteman: {self.format(record)}")
 
 
 @dataclass
@@ -119,17 +115,14 @@ class NodeProgram:
     keyring: Keyring | None = field(default=None, init=False)
 
     async def run(self) -> int:
-        """Until a signal ends it.
-
-        Returns:
-            The exit code.
+        """Run until a signal stops the node; return the exit code.
 
         Raises:
-            MinutemanError: It could not be had; the text says why.
+            MinutemanError: The node could not be started.
             OSError: Likewise.
         """
-        logging.getLogger("pyminuteman.membership").addHandler(_Talk())
-        gc.freeze()  # what was imported stays: without this, a collection would look through all of it, for 10 ms
+        logging.getLogger("pyminuteman.membership").addHandler(_StderrHandler())
+        gc.freeze()  # saves collections 10 ms of scanning imported objects
         try:
             with bare_errors():
                 return await self._run()
@@ -140,11 +133,11 @@ class NodeProgram:
     async def _run(self) -> int:
         writer = LineWriter(sys.stdout.fileno())
         stop = trio.Event()
-        # One that waits is enough: it will be answered with how things are then.
-        ask, asked = trio.open_memory_channel[None](1)
+        # One pending request is enough: the state is read when it is printed.
+        request_state, state_requests = trio.open_memory_channel[None](1)
         numbers = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGUSR1)
         code = exit_codes.INTERRUPTED
-        # Before anything is read or said: what comes from here on is obeyed as soon as there is a node.
+        # Install first, so that signals during start-up are handled once the node exists.
         with trio.open_signal_receiver(*numbers) as signals:
             if self.key_file is not None:
                 try:
@@ -153,11 +146,11 @@ class NodeProgram:
                     raise ConfigurationError(None, "--key-file", str(error)) from error
             async with trio.open_nursery() as outer:
                 async with self._open() as membership, trio.open_nursery() as inner:
-                    if self.realtime and not (had := membership.priority).granted:
-                        say(f"minuteman: at normal priority, for real-time priority is {had.reason}")
-                    outer.start_soon(self._obey, signals, stop, ask, outer.cancel_scope, membership)
-                    inner.start_soon(self._print, membership, writer, asked)
-                    inner.start_soon(_end_unread, writer)
+                    if self.realtime and not (priority := membership.priority).granted:
+                        err(f"minuteman: at normal priority, because real-time priority is {priority.reason}")
+                    outer.start_soon(self._handle_signals, signals, stop, request_state, outer.cancel_scope, membership)
+                    inner.start_soon(self._print, membership, writer, state_requests)
+                    inner.start_soon(_stop_on_broken_pipe, writer)
                     await stop.wait()
                     inner.cancel_scope.cancel()
                 code = exit_codes.OK
@@ -181,57 +174,59 @@ class NodeProgram:
             realtime=self.realtime,
         )
 
-    async def _obey(
+    async def _handle_signals(
         self,
         signals: AsyncIterator[int],
         stop: trio.Event,
-        ask: trio.MemorySendChannel[None],
-        at_once: trio.CancelScope,
+        request_state: trio.MemorySendChannel[None],
+        abort: trio.CancelScope,
         membership: Membership,
     ) -> None:
-        """Do what signals ask for, also while the node leaves; never wait for whoever reads the output."""
+        """Handle signals, also while the node leaves, without ever waiting on the output."""
         async for number in signals:
             match number:
                 case signal.SIGHUP:
                     self._reload_keys(membership)
                 case signal.SIGUSR1:
                     with suppress(trio.WouldBlock):
-                        ask.send_nowait(None)
+                        request_state.send_nowait(None)
                 case _ if stop.is_set():
-                    at_once.cancel()
+                    abort.cancel()
                 case _:
                     stop.set()
 
     def _reload_keys(self, membership: Membership) -> None:
         keyring = self.keyring
         if keyring is None or self.key_file is None:
-            say("minuteman: asked to read the key file again, but the node was started without one")
+            err("minuteman: asked to read the key file again, but the node was started without one")
             return
         try:
             kept = membership.change_keys(load_key_file(self.key_file))
         except MinutemanError as error:
-            say(f"minuteman: {error}; the keys that were used before still are")
+            err(f"minuteman: {error}; keeping the previous keys")
             return
-        say(f"minuteman: holding the keys {', '.join(key.hex() for key in keyring.key_ids)}; the first seals")
+        err(f"minuteman: holding the keys {', '.join(key.hex() for key in keyring.key_ids)}; the first seals")
         for key in kept:
-            say(
+            err(
                 f"minuteman: {key.hex()} is not in the file, but others still seal with it: read the file again when they do not"
             )
 
-    async def _print(self, membership: Membership, writer: LineWriter, asked: trio.MemoryReceiveChannel[None]) -> None:
+    async def _print(self, membership: Membership, writer: LineWriter, state_requests: trio.MemoryReceiveChannel[None]) -> None:
         with membership.notifications() as notifications:
             me = membership.me
             if not self.as_json:
                 keys = "no keys" if not me.keys else f"keys {', '.join(key.hex() for key in me.keys)}"
-                say(
+                err(
                     f"minuteman: {me.name} ({me.id}) in cluster {self.cluster}, epoch {me.epoch}, {keys}; reached at {me.endpoint}"
                 )
             await writer.write(self._line("up", me, {}))
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(_print_states, membership, writer, asked)
-                async for notification in notifications:
-                    if (line := self._line_of(notification)) is not None:
-                        await writer.write(line)
+                nursery.start_soon(_print_states, membership, writer, state_requests)
+                async for first in notifications:
+                    # All that wait, in one write: each await gives a busy node a whole turn, and single lines would fall behind.
+                    batch = [first, *(notifications.receive_nowait() for _ in range(len(notifications)))]
+                    if lines := list(filter(None, map(self._line_of, batch))):
+                        await writer.write("\n".join(lines))
 
     def _line_of(self, notification: Notification) -> str | None:
         match notification:
@@ -243,9 +238,9 @@ class NodeProgram:
                 more = {"other": str(notification.other.id), "reason": notification.reason}
                 return self._line("conflict", notification.record, more)
             case PartitionSuspected():
-                say(f"minuteman: {notification.unreachable} members became unreachable together: is the network split?")
-            case LocalStall() if notification.seconds >= _STALL_TOLD_SECONDS:
-                say(f"minuteman: this process did not run for {notification.seconds:.3f} s")
+                err(f"minuteman: {notification.unreachable} members became unreachable together: is the network split?")
+            case LocalStall() if notification.seconds >= _MIN_REPORTED_STALL_SECONDS:
+                err(f"minuteman: this process did not run for {notification.seconds:.3f} s")
             case _:
                 pass
         return None
@@ -266,18 +261,18 @@ class NodeProgram:
         return clean(f"{clock}  {event:<8}  {record.name}  {record.endpoint}  {record.id.short}{words}")
 
 
-async def _print_states(membership: Membership, writer: LineWriter, asked: trio.MemoryReceiveChannel[None]) -> None:
-    async for _ in asked:
+async def _print_states(membership: Membership, writer: LineWriter, state_requests: trio.MemoryReceiveChannel[None]) -> None:
+    async for _ in state_requests:
         await writer.write(json.dumps(state_of(membership)))
 
 
-async def _end_unread(writer: LineWriter) -> None:
-    await writer.wait_unread()
+async def _stop_on_broken_pipe(writer: LineWriter) -> None:
+    await writer.wait_reader_closed()
     raise BrokenPipeError
 
 
 def state_of(membership: Membership) -> dict[str, Any]:
-    """What ``SIGUSR1`` prints: views, members (this node included) and metrics."""
+    """The state that ``SIGUSR1`` prints: views, members (this node included) and metrics."""
     me = membership.me
     members = {str(me.id): {"name": me.name, "status": "alive", "address": str(me.endpoint)}}
     for node, member in sorted(membership.members().items()):

@@ -1,4 +1,4 @@
-"""Options that all kinds of verbs share. They need nothing but click: every verb has one of them."""
+"""Shared options. Every verb imports this module, so it must stay quick to import."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ from pyminuteman.plain import typed
 Verb = TypeVar("Verb", bound=Callable[..., Any])
 
 PATH: Final = click.Path(readable=False, path_type=Path)
-"""A path. Whether this user may read it is told by whoever opens it, with what to do about that."""
+"""A path that click does not check for readability: the code that opens it gives a better error."""
 
 
 def examples(*lines: str) -> str:
-    """What stands at the end of a verb's help: what to type, a line each."""
+    """Format example command lines as a help epilog."""
     return "\n".join(["\b", "Example:" if len(lines) == 1 else "Examples:", *(f"  {line}" for line in lines)])
 
 
@@ -27,7 +27,7 @@ yes = click.option("--yes", is_flag=True, help="Do not ask.")
 
 
 def _namespace(_context: click.Context, _parameter: click.Parameter, text: str | None) -> str | None:
-    """A name is one of ``ip netns``, unless there is a file of that name here."""
+    """Resolve a bare name under /run/netns, unless only a local file has that name."""
     if text is None or "/" in text:
         return text
     named = Path("/run/netns", text)
@@ -38,7 +38,7 @@ netns = click.option(
     "--netns",
     metavar="NAME|PATH",
     callback=_namespace,
-    help="Work in this network namespace, such as blue; takes CAP_SYS_ADMIN.",
+    help="Work in this network namespace, such as blue; needs CAP_SYS_ADMIN.",
 )
 
 
@@ -48,12 +48,11 @@ class Number(click.IntRange):
     name = "n"
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> int:
-        """Take it, or tell what is accepted."""
         try:
             return int(super().convert(value, param, ctx))
         except click.BadParameter:
-            most = "" if self.max is None else f" to {self.max}"
-            self.fail(f"{value!r:.40} is not a number from {self.min}{most}", param, ctx)
+            upper = "" if self.max is None else f" to {self.max}"
+            self.fail(f"{value!r:.40} is not a number from {self.min}{upper}", param, ctx)
 
 
 class Seconds(click.FloatRange):
@@ -62,11 +61,10 @@ class Seconds(click.FloatRange):
     name = "SECONDS"
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> float:
-        """Take it in seconds, or say what is accepted."""
-        found = math.inf if value == "inf" else typed.seconds(value)
-        if found is None:
+        seconds = math.inf if value == "inf" else typed.seconds(value)
+        if seconds is None:
             self.fail(f"{value!r:.40} is not a time in seconds, such as 5, 5s or 5m", param, ctx)
-        return float(super().convert(found, param, ctx))
+        return float(super().convert(seconds, param, ctx))
 
 
 def output(*choices: str) -> Callable[[Verb], Verb]:

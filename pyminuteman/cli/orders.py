@@ -11,11 +11,11 @@ import click
 from pyminuteman.api.client import DaemonClient
 from pyminuteman.cli import exit_codes
 from pyminuteman.cli.application import Application, pass_application
-from pyminuteman.cli.asking import ask, socket_option
+from pyminuteman.cli.daemon_api import ask, socket_option
 from pyminuteman.cli.exit_codes import Stopped
 from pyminuteman.cli.options import dry_run, output, yes
 from pyminuteman.cli.status import held_back
-from pyminuteman.cli.terminal import clean, out, say
+from pyminuteman.cli.terminal import clean, err, out
 
 
 @click.command("confirm")
@@ -32,21 +32,21 @@ def confirm_command(application: Application, *, namespace: str | None, dry_run:
     """
 
     def view(status: Any) -> tuple[list[dict[str, Any]], set[str]]:
-        return held_back(status), {one["namespace"] for one in status["kernel"]}
+        return held_back(status), {kernel["namespace"] for kernel in status["kernel"]}
 
     with DaemonClient(path) as client:
         _, (held, known) = ask(client, "/v1/status", view)
         if namespace is not None and namespace not in known:
             msg = f"the daemon has no network namespace {namespace!r}; it has {', '.join(map(repr, sorted(known))) or 'none'}"
             raise Stopped(msg)
-        held = [one for one in held if namespace in {None, one["namespace"]}]
-        lines = [line for one in held for line in _told(one)]
+        held = [plan for plan in held if namespace in {None, plan["namespace"]}]
+        lines = [line for plan in held for line in _describe(plan)]
         if not held:
-            say("nothing is held back")
+            err("nothing is held back")
         elif not dry_run:
-            application.confirm(lines, "have this carried out", yes=yes)
-            for one in held:
-                client.post("/v1/confirm", {"namespace": one["namespace"], "id": one["id"]})
+            application.confirm(lines, "apply these changes", yes=yes)
+            for plan in held:
+                client.post("/v1/confirm", {"namespace": plan["namespace"], "id": plan["id"]})
     if form == "json":
         out(json.dumps({"version": 1, "dry_run": dry_run, "confirmed": [] if dry_run else held, "held_back": held}, indent=2))
     else:
@@ -54,9 +54,9 @@ def confirm_command(application: Application, *, namespace: str | None, dry_run:
     return exit_codes.OK
 
 
-def _told(held: dict[str, Any]) -> list[str]:
+def _describe(held: dict[str, Any]) -> list[str]:
     where = held["namespace"] or "this host"
-    return [f"{where}: it takes away {held['text']}", *(f"{where}: {service}" for service in held["services"])]
+    return [f"{where}: removes {held['text']}", *(f"{where}: {service}" for service in held["services"])]
 
 
 @click.command("reload")
@@ -77,7 +77,7 @@ def reload_command(*, path: Path, form: str) -> int:
         for name in ("changes", "restart", "remarks")
     )
     out("".join(f"{line}\n" for line in (*changes, *(f"{line} (takes a restart)" for line in restart))))
-    say(remarks)
+    err(remarks)
     if not (changes or restart):
-        say("nothing has changed")
+        err("nothing has changed")
     return exit_codes.OK

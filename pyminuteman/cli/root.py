@@ -1,4 +1,4 @@
-"""The command itself: errors turned into one line and an exit code."""
+"""The top-level command, which turns errors into one line and an exit code."""
 
 from __future__ import annotations
 
@@ -12,14 +12,12 @@ import click
 from pyminuteman.cli import GROUPS, SECTIONS, exit_codes, version_text
 from pyminuteman.cli.application import Application
 from pyminuteman.cli.groups import LazyGroup
-from pyminuteman.cli.terminal import say
+from pyminuteman.cli.terminal import err
 from pyminuteman.errors import MinutemanError
 from pyminuteman.ipvs import NoSuchService
 
 
 class _Root(LazyGroup):
-    """Where errors end."""
-
     def main(
         self,
         args: Sequence[str] | None = None,
@@ -28,7 +26,7 @@ class _Root(LazyGroup):
         standalone_mode: bool = True,
         **extra: Any,
     ) -> Any:
-        """As click's, but that what a verb returns is the exit code, and usage errors are 2 in both modes."""
+        """Use a verb's return value as the exit code; usage errors give 2 in both modes."""
         for stream in (sys.stdout, sys.stderr):
             # Whatever the locale: an odd character in a name is shown as an escape, not as a traceback.
             if hasattr(stream, "reconfigure"):
@@ -50,14 +48,14 @@ class _Root(LazyGroup):
         return code
 
     def invoke(self, ctx: click.Context) -> Any:
-        """Run the verb; here and not in :meth:`main`, which has a mind of its own about broken pipes and interrupts."""
+        """Run the verb and handle errors here, before click's ``main`` intercepts broken pipes and interrupts."""
         try:
             code = super().invoke(ctx)
             sys.stdout.flush()
         except KeyboardInterrupt:
             code = exit_codes.INTERRUPTED
         except BrokenPipeError:
-            # Nobody reads any more (| head). The interpreter must not find that out once again when it flushes at its end.
+            # The reader has gone (| head). Keep the flush at exit from failing again.
             os.dup2(os.open(os.devnull, os.O_WRONLY), 1)
             code = exit_codes.BROKEN_PIPE
         except (MinutemanError, OSError) as error:
@@ -67,14 +65,14 @@ class _Root(LazyGroup):
 
 
 def _explain(error: BaseException, *, verbose: bool) -> None:
-    # ESRCH reads "No such process", which says nothing to whoever mistyped a port.
+    # ESRCH reads "No such process", which misleads a user who mistyped a port.
     text = f"{error.operation}: {error.hint}" if isinstance(error, NoSuchService) else str(error)
-    say(f"minuteman: {text}")
+    err(f"minuteman: {text}")
     seen: set[int] = {id(error)}
     cause = error.__cause__ or error.__context__
     while verbose and cause is not None and id(cause) not in seen:
         seen.add(id(cause))
-        say(f"  because of {type(cause).__name__}: {cause}")
+        err(f"  because of {type(cause).__name__}: {cause}")
         cause = cause.__cause__ or cause.__context__
 
 

@@ -1,4 +1,4 @@
-"""In which line of an ipvsadm rules file each service and destination is described. Pure.
+"""Line numbers of the services and destinations in an ipvsadm rules file. Pure.
 
 For messages after the fact; :func:`pyminuteman.ipvs.parse_table` has already accepted the text.
 """
@@ -12,22 +12,22 @@ from pyminuteman.ipvs import Destination, ServiceKey, parse_table
 
 
 def rules_lines(text: str) -> Mapping[tuple[bytes, bytes], int]:
-    """Packed keys of a service and a destination (empty: the service itself) to the line that adds it."""
+    """Map packed (service, destination) keys to line numbers; an empty destination means the service itself."""
     lines: dict[tuple[bytes, bytes], int] = {}
     headers: list[str] = []
     last = ""
     for number, line in enumerate(text.splitlines(), 1):
         try:
-            found = parse_table(line)
+            services = parse_table(line)
         except ConfigurationError:
-            # A destination, which cannot be read without the line of its service: the last one's, nearly always.
+            # A destination parses only together with its service's line, which is nearly always the latest.
             for header in [last, *reversed(headers)]:
                 if row := _destination(f"{header}\n{line}"):
                     lines[row[0].packed, row[1].key] = number
                     last = header
                     break
             continue
-        for service in found:
+        for service in services:
             lines[service.key.packed, b""] = number
             last = line
             headers.append(line)
@@ -36,7 +36,7 @@ def rules_lines(text: str) -> Mapping[tuple[bytes, bytes], int]:
 
 def _destination(lines: str) -> tuple[ServiceKey, Destination] | None:
     try:
-        found = parse_table(lines)
+        services = parse_table(lines)
     except ConfigurationError:
         return None  # it is behind another service
-    return next(((service.key, rows[0]) for service, rows in found.items() if rows), None)
+    return next(((service.key, rows[0]) for service, rows in services.items() if rows), None)

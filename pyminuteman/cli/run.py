@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from pyminuteman.daemon.config.settings import DaemonConfig
 
 _PACKAGES: Final = ("starlette", "h11", "jinja2", "msgspec")
-"""What the extra ``daemon`` has beyond libraries and command line; imported by these names, too."""
+"""Packages that only the extra ``daemon`` installs; these are also their import names."""
 _HELP: Final = f"""{examples("minuteman run --config /etc/minuteman/config.toml --set node.name=web1")}
 \b
 Signals:
@@ -41,7 +41,7 @@ def run_command(path: Path, overrides: dict[str, str], user: str | None) -> int:
 
     'minuteman check-config' checks the configuration, 'minuteman doctor' the host.
     """
-    # What is imported here takes long, and --help needs none of it.
+    # Slow imports that --help does not need.
     from pyminuteman.daemon.config.description import describe  # noqa: PLC0415
     from pyminuteman.daemon.config.load import all_remarks, load_config  # noqa: PLC0415
     from pyminuteman.daemon.heap import keep_heap_dense  # noqa: PLC0415
@@ -55,7 +55,7 @@ def run_command(path: Path, overrides: dict[str, str], user: str | None) -> int:
     log_remarks(all_remarks(config))
     keep_heap_dense()
 
-    # The daemon itself: by now, whoever made a mistake in the configuration has been told.
+    # Import the daemon only now, so that configuration errors appear quickly.
     import trio  # noqa: PLC0415
 
     from pyminuteman.cli.bare_errors import bare_errors  # noqa: PLC0415
@@ -65,7 +65,7 @@ def run_command(path: Path, overrides: dict[str, str], user: str | None) -> int:
     except ModuleNotFoundError as error:  # without the extra `daemon`
         if (error.name or "pyminuteman").startswith("pyminuteman"):
             raise
-        # All that are missing, and not only the one that was met first.
+        # Report all missing packages, not just the first.
         missing = [name for name in _PACKAGES if find_spec(name) is None] or [error.name or ""]
         msg = f"the daemon needs {', '.join(missing)}: pip install {' '.join(missing)}"
         raise MinutemanError(msg) from error
@@ -78,10 +78,10 @@ def run_command(path: Path, overrides: dict[str, str], user: str | None) -> int:
             allow_realtime()
         drop(rights_of(config), User.named(user))
     # Shells allow 1,024 files, for the sake of programs that use select(2).
-    most = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
-    resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
-    gc.freeze()  # what was imported stays: without this, a collection would look through all of it, for 10 ms
-    sys.setswitchinterval(0.001)  # for so long, and not for 5 ms, a thread that works holds up each datagram that is sent
+    hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
+    resource.setrlimit(resource.RLIMIT_NOFILE, (hard_limit, hard_limit))
+    gc.freeze()  # saves collections 10 ms of scanning imported objects
+    sys.setswitchinterval(0.001)  # a busy thread then delays each outgoing datagram by 1 ms instead of 5
     with bare_errors():
         has_left = trio.run(run, config, load_again, describe)
     return exit_codes.LEFT if has_left else exit_codes.OK

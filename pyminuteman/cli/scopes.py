@@ -1,4 +1,4 @@
-"""Scopes in words, as ``--scope`` and the ``scope`` of a file have them. Pure."""
+"""Parsing of ``--scope`` and of a file's ``scope``. Pure."""
 
 from __future__ import annotations
 
@@ -13,10 +13,10 @@ _MARKS = re.compile(r"(0x[0-9a-fA-F]{1,8}|[0-9]{1,10})(?:-(0x[0-9a-fA-F]{1,8}|[0
 
 
 def parse_scope(words: Sequence[str]) -> Scope:
-    """The union of what the words say: ``11.0.0.0/8``, ``fwmark:7``, ``fwmark:1-9``, ``everything``.
+    """The union of scopes such as ``11.0.0.0/8``, ``fwmark:7``, ``fwmark:1-9``, ``everything``.
 
     Raises:
-        ValueError: One of them says nothing of the kind, or there is none.
+        ValueError: One is invalid, or there are none.
     """
     scopes = [_parse(word) for word in words]
     if not scopes:
@@ -30,9 +30,9 @@ def _parse(word: str) -> Scope:
         return Scope.everything()
     kind, colon, rest = word.partition(":")
     if kind == "fwmark" and colon:
-        found = _MARKS.fullmatch(rest)
-        first = int(found[1], 0 if found[1].startswith("0x") else 10) if found else 0
-        last = int(found[2], 0 if found[2].startswith("0x") else 10) if found and found[2] else first
+        match = _MARKS.fullmatch(rest)
+        first = int(match[1], 0 if match[1].startswith("0x") else 10) if match else 0
+        last = int(match[2], 0 if match[2].startswith("0x") else 10) if match and match[2] else first
         if not 1 <= first <= last <= 2**32 - 1:
             msg = f"scope {word!r}: expected fwmark:N or fwmark:FIRST-LAST, with numbers from 1 to {2**32 - 1}"
             raise ValueError(msg)
@@ -40,5 +40,5 @@ def _parse(word: str) -> Scope:
     try:
         return Scope.networks(word)
     except ValueError as error:
-        msg = f"scope {word!r} is no network (11.0.0.0/8), fwmark:N, fwmark:A-B or everything: {error}"
+        msg = f"scope {word!r} is not a network (11.0.0.0/8), fwmark:N, fwmark:A-B or everything: {error}"
         raise ValueError(msg) from None

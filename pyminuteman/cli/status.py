@@ -16,8 +16,8 @@ import click
 
 from pyminuteman.api.client import DaemonClient
 from pyminuteman.cli.amounts import age, counted, duration
-from pyminuteman.cli.asking import ask, socket_option
 from pyminuteman.cli.columns import Plain, aligned
+from pyminuteman.cli.daemon_api import ask, socket_option
 from pyminuteman.cli.options import output
 from pyminuteman.cli.terminal import clean, is_terminal, out
 
@@ -32,29 +32,29 @@ def status_command(*, path: Path, form: str) -> None:
     """
     with DaemonClient(path) as client:
         answer, lines = ask(client, "/v1/status", lambda status: status_lines(status, datetime.now(UTC)))
-    if is_terminal(sys.stdout):  # programs that read these lines know what follows which
-        lines.append(f"web page: {_way_to_the_page(path)}")
+    if is_terminal(sys.stdout):  # scripts depend on the line layout
+        lines.append(f"web page: {_tunnel_hint(path)}")
     out(json.dumps(answer, indent=2) if form == "json" else "\n".join(map(clean, lines)))
 
 
-def _way_to_the_page(socket: Path) -> str:
-    """From the desk of whoever asks, as the user and to the host that they have just reached."""
+def _tunnel_hint(socket: Path) -> str:
+    """An ssh tunnel command for reaching the page as this user on this host."""
     forward = shlex.quote(f"8080:{socket.absolute()}")
-    there = shlex.quote(f"{os.environ.get('USER', 'root')}@{gethostname()}")
-    return f"from your desk, ssh -L {forward} {there}, then http://localhost:8080/"
+    login = shlex.quote(f"{os.environ.get('USER', 'root')}@{gethostname()}")
+    return f"from your desk, ssh -L {forward} {login}, then http://localhost:8080/"
 
 
 def status_lines(status: Plain, now: datetime) -> list[str]:
-    """How the daemon is: first what is wrong, then its parts."""
+    """Format the status: problems first, then components."""
     node = status["node"]
     lines = [f"{status['state']}: node {node['name']} of cluster {status['cluster']}, at {node['endpoint']}"]
     lines.append(f"{status['software']}, up for {age(node['started_at'], now)}")
-    lines += [f"  ! {one['kind']}: {one['text']}" for one in status["problems"] if one["kind"] != "held_back"]
+    lines += [f"  ! {problem['kind']}: {problem['text']}" for problem in status["problems"] if problem["kind"] != "held_back"]
     for held in held_back(status):
         lines += [
-            f"held back{_within(held['namespace'])}, for it would take away {held['text']}:",
+            f"held back{_within(held['namespace'])}: the plan would remove {held['text']}:",
             *(f"  {service}" for service in held["services"]),
-            f"  if that is meant: minuteman confirm --namespace {shlex.quote(held['namespace'])}",
+            f"  to apply it: minuteman confirm --namespace {shlex.quote(held['namespace'])}",
         ]
     members = ", ".join(f"{count} {name}" for name, count in status["members"].items() if count or name != "unheard")
     store = status["store"]
@@ -70,32 +70,41 @@ def status_lines(status: Plain, now: datetime) -> list[str]:
 
 def _tables(status: Plain, now: datetime) -> Iterator[str]:
     sources = [
-        (one["name"], one["state"], counted(one["vips"], "VIP"), _read(one["age_seconds"]), one["place"], one["reason"])
-        for one in status["sources"]
+        (
+            source["name"],
+            source["state"],
+            counted(source["vips"], "VIP"),
+            _source_age(source["age_seconds"]),
+            source["place"],
+            source["reason"],
+        )
+        for source in status["sources"]
     ]
     yield "sources:" if sources else "sources: none"
     yield from (f"  {line}" for line in aligned(sources))
     for source in status["sources"]:
-        yield from (f"  {source['name']}: left out: {one['where']}: {one['reason']}" for one in source["problems"])
+        yield from (f"  {source['name']}: left out: {problem['where']}: {problem['reason']}" for problem in source["problems"])
     kernels = [
         (
-            one["namespace"] or "this host",
-            counted(one["services"], "service"),
-            counted(one["destinations"], "destination"),
-            "not yet brought up to date" if one["last_sync_at"] is None else f"synced {age(one['last_sync_at'], now)} ago",
-            f"{one['draining']} draining",
-            f"{len(one['foreign'])} of others",
-            one["error"],
+            kernel["namespace"] or "this host",
+            counted(kernel["services"], "service"),
+            counted(kernel["destinations"], "destination"),
+            "not yet brought up to date"
+            if kernel["last_sync_at"] is None
+            else f"synced {age(kernel['last_sync_at'], now)} ago",
+            f"{kernel['draining']} draining",
+            f"{len(kernel['foreign'])} of others",
+            kernel["error"],
         )
-        for one in status["kernel"]
+        for kernel in status["kernel"]
     ]
     yield "kernel:" if kernels else "kernel: none"
     yield from (f"  {line}" for line in aligned(kernels))
     yield "host:" if status["host"] else "host: not set up by the daemon"
-    yield from (f"  {line}" for line in aligned(_step(one) for one in status["host"]))
+    yield from (f"  {line}" for line in aligned(_step(step) for step in status["host"]))
 
 
-def _read(seconds: float | None) -> str:
+def _source_age(seconds: float | None) -> str:
     return "never" if seconds is None else f"{duration(seconds)} ago"
 
 
@@ -104,8 +113,12 @@ def _step(step: Plain) -> tuple[str, str, str]:
 
 
 def held_back(status: Plain) -> list[dict[str, Any]]:
-    """What is held back: of each such network namespace ``namespace``, ``id``, ``text`` and ``services``."""
-    return [{"namespace": one["namespace"], **one["held_back"]} for one in status["kernel"] if one["held_back"] is not None]
+    """The held-back plans, each with ``namespace``, ``id``, ``text`` and ``services``."""
+    return [
+        {"namespace": kernel["namespace"], **kernel["held_back"]}
+        for kernel in status["kernel"]
+        if kernel["held_back"] is not None
+    ]
 
 
 def _within(namespace: str) -> str:

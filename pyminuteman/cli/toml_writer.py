@@ -11,7 +11,7 @@ from typing import Any
 
 
 def format_toml(services: Iterable[Mapping[str, Any]]) -> str:
-    """Write what :func:`pyminuteman.cli.desired.to_plain` gives."""
+    """Format the result of :func:`pyminuteman.cli.desired.to_plain`."""
     lines: list[str] = []
     for service in services:
         lines += ["[[service]]", *_pairs(service, ""), ""]

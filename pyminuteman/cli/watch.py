@@ -16,18 +16,18 @@ from pyminuteman.api.client import DaemonClient
 from pyminuteman.api.client_errors import DaemonRefused, DaemonUnreachable
 from pyminuteman.cli import exit_codes
 from pyminuteman.cli.application import Application, pass_application
-from pyminuteman.cli.asking import ask, socket_option
 from pyminuteman.cli.columns import Plain
+from pyminuteman.cli.daemon_api import ask, socket_option
 from pyminuteman.cli.options import Number, Seconds, examples, output
-from pyminuteman.cli.terminal import clean, out, say
+from pyminuteman.cli.terminal import clean, err, out
 
 _PAUSE_SECONDS: Final = 0.5
 
 
 @click.command("watch", epilog=examples("minuteman watch --since 0 --kind member_down --count 10"))
-@click.option("--since", type=Number(0), metavar="ID", help="Begin after this number; 0: with all that are kept.")
+@click.option("--since", type=Number(0), metavar="ID", help="Start after this event id; 0 for all retained events.")
 @click.option("--kind", "kinds", multiple=True, metavar="KIND", help="Only events of this kind; repeatable.")
-@click.option("--count", type=Number(1), metavar="N", help="Stop after so many.")
+@click.option("--count", type=Number(1), metavar="N", help="Stop after N events.")
 @click.option(
     "--wait",
     type=Seconds(0, 3600),
@@ -53,7 +53,7 @@ def watch_command(
 
     It waits for a daemon that restarts; exit code 69 if it does not come back.
     """
-    events = (one for one in _events(application, path, since, wait) if not kinds or one["kind"] in {*kinds, "missed"})
+    events = (event for event in _events(application, path, since, wait) if not kinds or event["kind"] in {*kinds, "missed"})
     with suppress(KeyboardInterrupt):
         for event in islice(events, count):
             out(json.dumps(event) if form == "json" else event_line(event))
@@ -62,10 +62,10 @@ def watch_command(
 
 
 def _events(application: Application, path: Path, since: int | None, wait: float) -> Iterator[dict[str, Any]]:
-    """Events of the daemon, and of those after it; each has to bring one before the next is waited for."""
+    """Yield events across daemon restarts. Give up if a reconnection ends without any event."""
     with DaemonClient(path) as client:
-        _see(client)
-    life, heard = "", True  # the first has shown that it is there
+        _check_daemon(client)
+    life, received = "", True  # the first connection has just been checked
     while True:
         with DaemonClient(path) as client:
             try:
@@ -73,39 +73,35 @@ def _events(application: Application, path: Path, since: int | None, wait: float
                     since = event.get("id", since)
                     if event["kind"] == "hello":
                         if life and life != event.get("life"):
-                            say("the daemon has started anew: its events are counted from 1 again")
+                            err("the daemon has restarted: its events are counted from 1 again")
                         life = str(event.get("life", ""))
                         continue
-                    heard = True
+                    received = True
                     yield event
                 why = "the daemon has ended"
             except DaemonUnreachable as error:
                 why = str(error)
-        if not heard or not wait:
+        if not received or not wait:
             raise DaemonUnreachable(why)
-        say(f"{why}; waiting up to {wait:g} s for it to be back")
+        err(f"{why}; waiting up to {wait:g} s for it to be back")
         _wait_for(application, path, wait)
-        heard = False
+        received = False
 
 
-def _see(client: DaemonClient) -> None:
-    """Whether it is a daemon that we understand."""
+def _check_daemon(client: DaemonClient) -> None:
+    """Raise unless a compatible daemon answers."""
     ask(client, "/v1/status", lambda status: status["node"]["id"])
 
 
 def _wait_for(application: Application, path: Path, wait: float) -> None:
-    """Wait until it answers again.
-
-    Raises:
-        DaemonUnreachable: It does not, in that time.
-    """
+    """Wait up to ``wait`` seconds for the daemon to answer, then raise the last error."""
     end = application.clock() + wait
     while True:
         try:
             with DaemonClient(path, timeout_seconds=max(0.1, min(5.0, wait))) as client:
-                _see(client)
+                _check_daemon(client)
                 return
-        except (DaemonUnreachable, DaemonRefused):  # refused: busy with its start
+        except (DaemonUnreachable, DaemonRefused):  # refused: still starting
             if application.clock() >= end:
                 raise
         application.sleep(_PAUSE_SECONDS)

@@ -1,11 +1,7 @@
-"""Events about what has changed of what is desired, told once the kernels have been changed.
+"""Events about changes of the desired state, emitted after the kernels have been programmed.
 
-Each backend that goes out is an event, and each event a line of the log: a hundred of them cost milliseconds, for which connections would
-go on to hosts that are dead. So kernels come first. Invariants:
-
-1. Nothing is told twice, nothing is left out, and all in the order in which it happened, with the time when it did.
-2. Kernels are waited for no longer than :data:`KERNEL_SECONDS`: what holds one up is no reason to be silent.
-3. Between a few events whatever else is due has its turn: heartbeats, above all.
+Logging a hundred removed backends takes milliseconds, during which connections would still go to dead hosts; so kernels come
+first. Events keep their order and the time of the change.
 """
 
 from __future__ import annotations
@@ -18,22 +14,22 @@ from typing import Any, Final, Protocol
 import trio
 
 from pyminuteman.controller.event_messages import vip_events
-from pyminuteman.controller.time_slice import in_slices
+from pyminuteman.time_slice import in_slices
 from pyminuteman.vips.desired import DesiredState
 from pyminuteman.vips.policy import Refusal
 from pyminuteman.vips.state_times import StateTimes
 
-KERNEL_SECONDS: Final = 1.0
-_EVENTS_AT_A_TIME: Final = 16
+KERNEL_SECONDS: Final = 1.0  # a stuck kernel delays events no longer than this
+_EVENTS_AT_A_TIME: Final = 16  # then other tasks run, heartbeats above all
 _CHANGES_KEPT: Final = 64
-"""Beyond, the newest one takes in what follows: what came and went meanwhile is not told."""
+"""Further changes are merged into the newest one, so short-lived states cause no events."""
 
 
-class CatchesUp(Protocol):
-    """Who carries out what is desired: a :class:`pyminuteman.controller.reconciler.Reconciler`."""
+class SyncWaiter(Protocol):
+    """The part of :class:`pyminuteman.controller.reconciler.Reconciler` that is used here."""
 
     async def caught_up(self) -> None:
-        """Wait until the newest desire was tried."""
+        """Wait until a sync of the newest desired state has been attempted."""
 
 
 @dataclass(slots=True)
@@ -45,32 +41,32 @@ class _Change:
 
 
 class ChangeEvents:
-    """Of one trio loop.
+    """A queue of changes waiting to become events. For use in one trio loop.
 
     Args:
-        tell: Tells an event: kind, text, data, and when it happened in seconds of the epoch.
-        kernels: Who is to be waited for.
+        emit: Emits an event: kind, text, data, and its time in seconds of the epoch.
+        kernels: Returns the reconcilers to wait for.
         clock: Seconds of the epoch.
 
     Attributes:
-        state_times: Since when each backend is in its state.
+        state_times: The time of each backend's last state change.
     """
 
     def __init__(
         self,
-        tell: Callable[[str, str, dict[str, Any], float], object],
-        kernels: Callable[[], Iterable[CatchesUp]],
+        emit: Callable[[str, str, dict[str, Any], float], object],
+        kernels: Callable[[], Iterable[SyncWaiter]],
         clock: Callable[[], float],
     ) -> None:
-        self._tell = tell
+        self._emit = emit
         self._kernels = kernels
         self._clock = clock
         self.state_times = StateTimes()
         self._changes: deque[_Change] = deque()
-        self._come = trio.Event()
+        self._wake = trio.Event()
 
     def note(self, before: DesiredState, after: DesiredState, refusals: Collection[Refusal]) -> None:
-        """This has changed now. Does not wait."""
+        """Queue a change."""
         if before is after and not refusals:
             return
         now = self._clock()
@@ -80,27 +76,27 @@ class ChangeEvents:
         else:
             self._changes[-1].after = after
             self._changes[-1].refusals += refusals
-        self._come.set()
+        self._wake.set()
 
     async def run(self) -> None:
-        """Until cancelled; what is still to be told is told then."""
+        """Emit events until cancelled, then flush the queue."""
         try:
             while True:
-                await self._come.wait()
-                self._come = trio.Event()
+                await self._wake.wait()
+                self._wake = trio.Event()
                 with trio.move_on_after(KERNEL_SECONDS):
                     for kernel in tuple(self._kernels()):
                         await kernel.caught_up()
                 await in_slices(self.state_times.catch_up())
                 while self._changes:
                     for count, event in enumerate(_events(self._changes.popleft()), 1):
-                        self._tell(*event)
+                        self._emit(*event)
                         if count % _EVENTS_AT_A_TIME == 0:
                             await trio.lowlevel.cancel_shielded_checkpoint()
         finally:
             while self._changes:
                 for event in _events(self._changes.popleft()):
-                    self._tell(*event)
+                    self._emit(*event)
 
 
 def _events(change: _Change) -> Iterable[tuple[str, str, dict[str, Any], float]]:

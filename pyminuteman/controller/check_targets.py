@@ -1,11 +1,8 @@
-"""The backends that this node checks.
+"""Selects the backends that this node health-checks.
 
-1. Those on its host that its sources want; and as ``[health]`` has it, those there that only sources of other nodes want.
-2. Those that its sources want on hosts without a daemon, where nobody else would.
-3. Only of TCP VIPs: UDP has no answer that all servers give. One that several sources want is asked once, as the first of them has it that
-   has its backends checked.
-
-Sources tell complete states. Of each, only the VIPs that are not the same objects as before are looked at.
+These are the backends on its own host, and those that its sources list on hosts without a daemon. Only TCP VIPs are checked:
+UDP has no reply that all servers give. A backend of several sources is checked once, with the settings of the first source that
+has checks enabled.
 """
 
 from __future__ import annotations
@@ -23,70 +20,59 @@ from pyminuteman.pieces import Pieces
 from pyminuteman.vips.model import VIP, Backend, BackendKey
 
 _PIECE: Final = 256
-"""VIPs that are looked at without a pause: of those that are as before it takes 50 us."""
+"""VIPs examined between two yields: 50 us if they are unchanged."""
 _HERE: Final = ""
-"""In place of an address, this host."""
+"""Stands for this host in place of an address."""
 
 
 class CheckTargets:
-    """Of one node.
-
-    Args:
-        own_addresses: Those of its host.
-    """
+    """The health check targets of one node."""
 
     def __init__(self, own_addresses: Collection[str]) -> None:
         self._own = own_addresses
         self._sources = Sources()
-        self._wanted: dict[str, _Wanted] = {}
+        self._wanted: dict[str, _SourceBackends] = {}
 
     def follow(self, sources: Sources) -> Pieces[None]:
-        """These are the sources, and what they want."""
+        """Update from the sources' states. VIPs that are the same objects as before are skipped."""
         wanted = self._wanted
-        if sources is not self._sources:  # how they are checked may be different, too
-            wanted = {runner.name: _Wanted(self._own, partial(sources.target, runner.name)) for runner in sources.runners}
+        if sources is not self._sources:  # the check settings may have changed too
+            wanted = {
+                runner.name: _SourceBackends(self._own, partial(sources.target, runner.name)) for runner in sources.runners
+            }
         for runner in sources.runners:
             yield from wanted[runner.name].follow(() if runner.state is None else runner.state.vips)
         self._sources, self._wanted = sources, wanted
 
     def own(self) -> dict[BackendKey, Target]:
-        """What to ask of those on this host that its sources want."""
-        return self._targets(_Wanted.here)
+        """Targets on this host that this node's sources list."""
+        return self._targets(_SourceBackends.here)
 
     def elsewhere(self, has_daemon: Callable[[str], bool]) -> dict[BackendKey, Target]:
-        """What to ask of those that nobody else asks.
-
-        Args:
-            has_daemon: Whether the host of that address takes part in the cluster.
-        """
+        """Targets on hosts without a daemon, which no other node would check."""
         return self._targets(lambda wanted: wanted.elsewhere(has_daemon))
 
     def of_others(self, here: Iterable[Backend], make_target: Callable[[Backend], Target | None]) -> dict[BackendKey, Target]:
-        """What to ask of those of these backends, all on this host, that only sources of other nodes want.
+        """Targets on this host that only other nodes' sources list.
 
         Args:
-            here: The backends.
-            make_target: How one is asked. After a reload that may be known before the sources have been followed.
+            here: All backends on this host.
+            make_target: Builds a backend's target. After a reload it may be newer than the last :meth:`follow`.
         """
-        others = (one for one in here if not any(wanted.has(one.key) for wanted in self._wanted.values()))
-        return {one.key: target for one in others if (target := make_target(one)) is not None}
+        others = (backend for backend in here if not any(wanted.has(backend.key) for wanted in self._wanted.values()))
+        return {backend.key: target for backend in others if (target := make_target(backend)) is not None}
 
-    def _targets(self, backends_of: Callable[[_Wanted], Iterable[Backend]]) -> dict[BackendKey, Target]:
-        found: dict[BackendKey, Target] = {}
+    def _targets(self, backends_of: Callable[[_SourceBackends], Iterable[Backend]]) -> dict[BackendKey, Target]:
+        targets: dict[BackendKey, Target] = {}
         for wanted in self._wanted.values():
             for backend in backends_of(wanted):
-                if backend.key not in found and (target := wanted.target(backend)) is not None:
-                    found[backend.key] = target
-        return found
+                if backend.key not in targets and (target := wanted.target(backend)) is not None:
+                    targets[backend.key] = target
+        return targets
 
 
-class _Wanted:
-    """The backends that one source wants, found by where they run.
-
-    Args:
-        own_addresses: Those of this node's host.
-        make_target: How a backend is asked; None when it is not.
-    """
+class _SourceBackends:
+    """The backends of one source, indexed by host. ``make_target`` returns None for an unchecked backend."""
 
     def __init__(self, own_addresses: Collection[str], make_target: Callable[[Backend], Target | None]) -> None:
         self._own = own_addresses
@@ -95,13 +81,13 @@ class _Wanted:
         self._vips: dict[int, VIP] = {}
         self._uses: Counter[BackendKey] = Counter()
         self._by_host: dict[str, dict[int, list[Backend]]] = {}
-        """Those of TCP VIPs, by host (empty for ours) and VIP. VIPs are told apart by identity, for one that changes is here twice."""
+        """Backends of TCP VIPs, by host and ``id`` of the VIP: during an update both versions of a VIP are here."""
 
     def has(self, backend: BackendKey) -> bool:
         return backend in self._uses
 
     def target(self, backend: Backend) -> Target | None:
-        """The same object each time, for a check is validated when it is made."""
+        """Cached, because building a check validates it."""
         if backend.key not in self._targets:
             self._targets[backend.key] = self._make_target(backend)
         return self._targets[backend.key]
@@ -115,18 +101,18 @@ class _Wanted:
                 yield from chain.from_iterable(backends.values())
 
     def follow(self, vips: Collection[VIP]) -> Pieces[None]:
-        """What is new comes before what is gone, so that whoever asks in between misses nothing."""
+        """Add new VIPs before dropping old ones, so that a reader in between misses nothing."""
         before, now = self._vips, dict[int, VIP]()
         for count, vip in enumerate(vips):
             now[id(vip)] = vip
             if count % _PIECE == 0:
                 yield
         self._vips = now
-        for which in now.keys() - before.keys():
-            self._add(now[which])
+        for vip_id in now.keys() - before.keys():
+            self._add(now[vip_id])
             yield
-        for which in before.keys() - now.keys():
-            self._drop(before[which])
+        for vip_id in before.keys() - now.keys():
+            self._drop(before[vip_id])
             yield
 
     def _add(self, vip: VIP) -> None:

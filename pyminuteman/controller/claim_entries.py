@@ -1,13 +1,11 @@
-"""Claims as entries of the store, in pieces so small that a change of one backend moves tens of bytes. Pure.
+"""Encodes claims as store entries so small that a change of one backend moves tens of bytes. Pure.
 
-A claim is a head, ``vip/ID``, and an entry for each backend, ``vip/ID/ADDRESS/PORT``; ID is 16 hexadecimal digits of a hash of the
-VIP, the source and the principal, so that it is the same whoever makes it. A backend that is being stopped has ``halted/ID/ADDRESS/PORT`` as well. Invariants:
+A claim is a head, ``vip/ID``, and an entry for each backend, ``vip/ID/ADDRESS/PORT``. ID is 16 hexadecimal digits of a hash of
+the VIP, source and principal, so it is the same on every node. A backend being stopped also has ``halted/ID/ADDRESS/PORT``.
 
-1. What a :class:`ClaimTable` holds depends on the entries that are there now, not on the order in which they came: a backend that comes
-   before its head waits for it, and one whose head goes is no claim any more.
-2. Whatever another node writes, nothing is raised: what cannot be read is left out, counted, and named with its owner. Fields behind those
-   that are known are of a later version: they are passed over, and the entry is counted (:attr:`ClaimTable.newer`).
-3. Each change names the places (:func:`pyminuteman.vips.policy.place_of`) that it bears on, so that nobody looks at the others.
+1. Entries may arrive in any order: a backend is part of a claim only while its head is present.
+2. No entry raises: malformed ones are skipped, counted and reported with their owner. Extra trailing fields come from a later
+   version: they are ignored, and the entry is listed in :attr:`ClaimTable.newer`.
 """
 
 from __future__ import annotations
@@ -30,14 +28,14 @@ from pyminuteman.vips.policy import place_of
 
 PREFIX: Final = "vip/"
 HALTED: Final = "halted/"
-"""What follows is that of a backend's entry. An entry of its own, since nodes of the first release drop a backend with another field."""
+"""A separate entry, because nodes of the first release drop a backend that has an extra field."""
 PREFIXES: Final = (PREFIX, HALTED)
 FAULTS_KEPT: Final = 100
-"""Entries that cannot be read and are named; beyond, they are only counted."""
+"""Malformed entries reported individually; further ones are only counted."""
 ENTRY_MAX_BYTES: Final = 4096
-"""Largest entry that is read, however much the store lets others say: more than twice the longest that :func:`encode` makes."""
+"""Largest entry that is decoded, whatever the store allows: more than twice the longest that :func:`encode` makes."""
 FIELDS_MAX: Final = 64
-"""Fields of an entry that later versions may come to."""
+"""Limit on the fields of an entry, with room for later versions."""
 _ID_DIGITS: Final = 16
 _HEAD_FIELDS: Final = 7
 _SETTINGS_FIELDS: Final = 6
@@ -48,7 +46,7 @@ _DEFAULTS: Final = VIPSettings()
 
 
 class _Head(NamedTuple):
-    """What a claim says besides its backends."""
+    """A claim without its backends."""
 
     key: VIPKey
     settings: VIPSettings
@@ -56,11 +54,11 @@ class _Head(NamedTuple):
     source: str
     order: int
     is_newer: bool = False
-    """Whether it says more than we know of, as later versions may."""
+    """Whether it has extra fields from a later version."""
 
 
 class _Row(NamedTuple):
-    """A backend, and whether the source has its addresses from its own records."""
+    """A backend, and whether the source vouches for its addresses."""
 
     backend: Backend
     vouched: bool
@@ -76,7 +74,7 @@ class Fault:
     reason: str
 
 
-# As entries
+# Encoding
 
 
 def encode(claims: Iterable[Claim]) -> dict[str, bytes]:
@@ -99,12 +97,12 @@ def encode(claims: Iterable[Claim]) -> dict[str, bytes]:
 
 
 def head_of(claim: Claim) -> str:
-    """The key of its head."""
+    """The store key of a claim's head."""
     return f"{PREFIX}{_identity(claim.vip.key, claim.source, claim.vip.principal)}"
 
 
 def changes(before: Mapping[str, bytes], after: Mapping[str, bytes]) -> dict[str, bytes | None]:
-    """What has to be written to make one of the other; None deletes."""
+    """The writes that turn ``before`` into ``after``; None deletes."""
     written: dict[str, bytes | None] = {key: value for key, value in after.items() if before.get(key) != value}
     written.update(dict.fromkeys(before.keys() - after.keys()))
     return written
@@ -115,7 +113,7 @@ def _identity(key: VIPKey, source: str, principal: str) -> str:
 
 
 def plain_key(key: VIPKey) -> list[Any]:
-    """A VIP's key as MessagePack takes it."""
+    """A VIP's key as plain values for MessagePack."""
     host = key.host if isinstance(key.host, str) else [key.host.label, key.host.framework]
     return [int(key.protocol), host, key.port]
 
@@ -133,19 +131,15 @@ def _addresses(backend: Backend) -> frozenset[str]:
     return frozenset(filter(None, (backend.address, backend.agent, local)))
 
 
-# And back
+# Decoding
 
 
 def decode_head(value: bytes) -> _Head:
-    """What a head says.
-
-    Raises:
-        ValueError: It is none.
-    """
+    """Decode a head entry, or raise ValueError."""
     fields = _unpack(value, _HEAD_FIELDS)
     protocol, host, port, settings, principal, source, order = fields[:_HEAD_FIELDS]
     if not isinstance(principal, str) or not isinstance(source, str) or isinstance(order, bool) or not isinstance(order, int):
-        raise ValueError("a text or a number is none")  # noqa: TRY004 - whatever is wrong, it is a fault of the entry
+        raise ValueError("invalid principal, source or order")  # noqa: TRY004 - any malformed entry is a ValueError
     if not source.isprintable() or len(source.encode()) > _SOURCE_MAX_BYTES:
         raise ValueError(f"the source is not {_SOURCE_MAX_BYTES} bytes of printable text at most")
     if not 0 <= order <= _ORDER_MAX:
@@ -153,43 +147,34 @@ def decode_head(value: bytes) -> _Head:
     key, known = parse_key(protocol, host, port), _settings(settings)
     is_newer = len(fields) > _HEAD_FIELDS or (settings is not None and len(settings) > _SETTINGS_FIELDS)
     head = _Head(key, known, principal, source, order, is_newer)
-    VIP(head.key, (), head.settings, head.principal)  # which checks that they go together
+    VIP(head.key, (), head.settings, head.principal)  # validates the combination
     return head
 
 
 def decode_backend(key: str, value: bytes) -> _Row:
-    """What the entry of a backend says.
-
-    Raises:
-        ValueError: It is none.
-    """
+    """Decode a backend entry, or raise ValueError."""
     _, _, place = key.removeprefix(PREFIX).partition("/")
     address, _, port = place.rpartition("/")
     fields = _unpack(value, _BACKEND_FIELDS)
     weight, agent, local, vouched = fields[:_BACKEND_FIELDS]
     if not isinstance(agent, str) or not isinstance(vouched, bool) or not (port.isascii() and port.isdigit()):
-        raise ValueError("a text, a number or a truth is none")
+        raise ValueError("invalid agent, port or vouched flag")
     inside = None
     if local is not None:
         at, inside_port = local
         inside = BackendKey(at, inside_port)
     backend = Backend(address, int(port), weight, agent, inside)
     if (backend.address, str(backend.port)) != (address, port):
-        raise ValueError(f"{address} or {port} is not written as it is everywhere")  # or two keys would be one backend
+        raise ValueError(f"{address} or {port} is not in canonical form")  # or two keys would be one backend
     return _Row(backend, vouched, len(fields) > _BACKEND_FIELDS)
 
 
 def parse_key(protocol: Any, host: Any, port: Any) -> VIPKey:
-    """The inverse of :func:`plain_key`, of its three fields.
-
-    Raises:
-        ValueError: They are no key.
-        TypeError: Likewise.
-    """
+    """The inverse of :func:`plain_key`. Raises ValueError or TypeError for invalid fields."""
     if isinstance(host, list):
         label, framework = host
         if not isinstance(label, str) or not isinstance(framework, str):
-            raise TypeError("a label or a framework is no text")
+            raise TypeError("label and framework must be strings")
         host = VIPName(label, framework)
     elif not isinstance(host, str):
         raise TypeError("a host is neither an address nor a name")
@@ -200,27 +185,27 @@ def _settings(plain: object) -> VIPSettings:
     if plain is None:
         return _DEFAULTS
     if not isinstance(plain, list) or len(plain) < _SETTINGS_FIELDS:
-        raise ValueError("settings that are none")
+        raise ValueError("invalid settings")
     scheduler, flags, timeout, netmask, forward, drain_seconds = plain[:_SETTINGS_FIELDS]
     if not isinstance(scheduler, str) or not isinstance(netmask, str | None):
-        raise ValueError("a scheduler or a netmask is none")  # noqa: TRY004 - whatever is wrong, it is a fault of the entry
+        raise ValueError("invalid scheduler or netmask")  # noqa: TRY004 - any malformed entry is a ValueError
     persistence = None if timeout is None else Persistence(timeout, netmask or "")
     return VIPSettings(scheduler, ServiceFlags(flags), persistence, ForwardingMethod(forward), drain_seconds)
 
 
-def _unpack(value: bytes, least: int) -> list[Any]:
+def _unpack(value: bytes, min_fields: int) -> list[Any]:
     if len(value) > ENTRY_MAX_BYTES:
         raise ValueError(f"{len(value)} bytes: {ENTRY_MAX_BYTES} are read at most")
     plain = msgpack.unpackb(value, max_array_len=FIELDS_MAX, **MSGPACK_CAPS)
-    if not isinstance(plain, list) or len(plain) < least:
-        raise ValueError(f"fewer than {least} fields")
+    if not isinstance(plain, list) or len(plain) < min_fields:
+        raise ValueError(f"fewer than {min_fields} fields")
     return plain
 
 
-# All of them
+# The table
 
 K = TypeVar("K")
-_Place = tuple[NodeId, str]
+_ClaimId = tuple[NodeId, str]
 """An owner and the id of a claim."""
 
 
@@ -229,21 +214,21 @@ class ClaimTable:
 
     Attributes:
         faults_total: How many entries could not be read since the start.
-        newer: Entries of which only a part is understood: later versions of us say more.
+        newer: Entries from later versions, understood only in part.
     """
 
     def __init__(self) -> None:
-        self._heads: dict[_Place, _Head] = {}
-        self._rows: dict[_Place, dict[str, _Row]] = {}
-        self._halted: dict[_Place, set[str]] = {}
+        self._heads: dict[_ClaimId, _Head] = {}
+        self._rows: dict[_ClaimId, dict[str, _Row]] = {}
+        self._halted: dict[_ClaimId, set[str]] = {}
         """Keys of rows."""
-        self._by_place: dict[str, set[_Place]] = {}
+        self._by_place: dict[str, set[_ClaimId]] = {}
         self._at: dict[str, tuple[Claim, ...]] = {}
-        self._by_owner: dict[NodeId, set[_Place]] = {}
-        self._claims: dict[_Place, Claim] = {}
+        self._by_owner: dict[NodeId, set[_ClaimId]] = {}
+        self._claims: dict[_ClaimId, Claim] = {}
         self._touched: set[str] = set()
         self._faults: dict[tuple[NodeId, str], Fault] = {}
-        self._unnamed: set[tuple[NodeId, str]] = set()
+        self._unlisted_faults: set[tuple[NodeId, str]] = set()
         self.faults_total = 0
         self.newer: set[tuple[NodeId, str]] = set()
 
@@ -252,33 +237,33 @@ class ClaimTable:
 
     @property
     def faults(self) -> tuple[Fault, ...]:
-        """Entries that cannot be read, as they are now; :data:`FAULTS_KEPT` at most."""
+        """The entries that are malformed now, at most :data:`FAULTS_KEPT`."""
         return tuple(self._faults.values())
 
     @property
     def faults_now(self) -> int:
-        """How many entries there are that cannot be read."""
-        return len(self._faults) + len(self._unnamed)
+        """The number of entries that are malformed now."""
+        return len(self._faults) + len(self._unlisted_faults)
 
     def update(self, owner: NodeId, key: str, value: bytes | None) -> None:
-        """The owner says this under that key, or no longer says anything (None). Keys that are no claims are passed over."""
+        """Set an owner's entry, or delete it with None. Keys outside the claim prefixes are ignored."""
         if key.startswith(HALTED):
             self._put_halted(owner, key.removeprefix(HALTED), is_halted=value is not None)
         if not key.startswith(PREFIX):
             return
         identity, slash, _ = key.removeprefix(PREFIX).partition("/")
-        place = (owner, identity)
+        claim_id = (owner, identity)
         self._faults.pop((owner, key), None)
-        self._unnamed.discard((owner, key))
+        self._unlisted_faults.discard((owner, key))
         self.newer.discard((owner, key))
         try:
             if slash:
                 row = None if value is None else decode_backend(key, value)
-                self._put_row(place, key, row)
+                self._put_row(claim_id, key, row)
                 is_newer = row is not None and row.is_newer
             else:
                 head = None if value is None else decode_head(value)
-                self._put_head(place, head)
+                self._put_head(claim_id, head)
                 is_newer = head is not None and head.is_newer
             if is_newer:
                 self.newer.add((owner, key))
@@ -287,25 +272,25 @@ class ClaimTable:
             if len(self._faults) < FAULTS_KEPT:
                 self._faults[owner, key] = Fault(owner, key, str(error)[:200])
             else:
-                self._unnamed.add((owner, key))
+                self._unlisted_faults.add((owner, key))
             if slash:
-                self._put_row(place, key, None)
+                self._put_row(claim_id, key, None)
             else:
-                self._put_head(place, None)
+                self._put_head(claim_id, None)
 
     def take_touched(self) -> set[str]:
-        """The places that changes bear on since the last call."""
+        """The places (:func:`pyminuteman.vips.policy.place_of`) that changed since the last call."""
         touched, self._touched = self._touched, set()
         return touched
 
     def places(self) -> tuple[str, ...]:
-        """Where there are claims."""
+        """The places that have claims."""
         return tuple(self._by_place)
 
     def claims_at(self, place: str) -> tuple[Claim, ...]:
         """All claims on a place, in the order of owner and id; the same object for as long as nothing changes there."""
         if place not in self._at and place in self._by_place:
-            self._at[place] = tuple(self._claim(one) for one in sorted(self._by_place[place]))
+            self._at[place] = tuple(self._claim(claim_id) for claim_id in sorted(self._by_place[place]))
         return self._at.get(place, ())
 
     def claims(self, key: VIPKey) -> list[Claim]:
@@ -313,67 +298,66 @@ class ClaimTable:
         return [claim for claim in self.claims_at(place_of(key)) if claim.vip.key == key]
 
     def all(self) -> list[Claim]:
-        """All there are."""
-        return [self._claim(one) for one in sorted(self._heads)]
+        return [self._claim(claim_id) for claim_id in sorted(self._heads)]
 
-    def said_by(self, owner: NodeId, source: str | None = None) -> list[Claim]:
-        """What one node says, on behalf of one source or (None) of all."""
+    def claims_by(self, owner: NodeId, source: str | None = None) -> list[Claim]:
+        """One node's claims from one source, or with None from all."""
         places = [place for place in self._by_owner.get(owner, ()) if source in {None, self._heads[place].source}]
-        return [self._claim(one) for one in sorted(places)]
+        return [self._claim(claim_id) for claim_id in sorted(places)]
 
-    def _put_head(self, place: _Place, head: _Head | None) -> None:
-        before = self._heads.pop(place, None)
+    def _put_head(self, claim_id: _ClaimId, head: _Head | None) -> None:
+        before = self._heads.pop(claim_id, None)
         if before is not None:
-            at = place_of(before.key)
-            self._touch(place, at)
-            _drop(self._by_place, at, place)
-            _drop(self._by_owner, place[0], place)
+            place = place_of(before.key)
+            self._touch(claim_id, place)
+            _drop(self._by_place, place, claim_id)
+            _drop(self._by_owner, claim_id[0], claim_id)
         if head is not None:
-            self._heads[place] = head
-            at = place_of(head.key)
-            self._by_place.setdefault(at, set()).add(place)
-            self._by_owner.setdefault(place[0], set()).add(place)
-            self._touch(place, at)
+            self._heads[claim_id] = head
+            place = place_of(head.key)
+            self._by_place.setdefault(place, set()).add(claim_id)
+            self._by_owner.setdefault(claim_id[0], set()).add(claim_id)
+            self._touch(claim_id, place)
 
-    def _put_row(self, place: _Place, key: str, row: _Row | None) -> None:
-        rows = self._rows.setdefault(place, {})
+    def _put_row(self, claim_id: _ClaimId, key: str, row: _Row | None) -> None:
+        rows = self._rows.setdefault(claim_id, {})
         if row is None:
             rows.pop(key, None)
             if not rows:
-                del self._rows[place]
+                del self._rows[claim_id]
         else:
             rows[key] = row
-        head = self._heads.get(place)
+        head = self._heads.get(claim_id)
         if head is not None:
-            self._touch(place, place_of(head.key))
+            self._touch(claim_id, place_of(head.key))
 
     def _put_halted(self, owner: NodeId, backend: str, *, is_halted: bool) -> None:
-        place = (owner, backend.partition("/")[0])
-        halted = self._halted.setdefault(place, set())
+        claim_id = (owner, backend.partition("/")[0])
+        halted = self._halted.setdefault(claim_id, set())
         (halted.add if is_halted else halted.discard)(PREFIX + backend)
         if not halted:
-            del self._halted[place]
-        if head := self._heads.get(place):
-            self._touch(place, place_of(head.key))
+            del self._halted[claim_id]
+        if head := self._heads.get(claim_id):
+            self._touch(claim_id, place_of(head.key))
 
-    def _touch(self, place: _Place, at: str) -> None:
-        self._claims.pop(place, None)
-        self._at.pop(at, None)
-        self._touched.add(at)
+    def _touch(self, claim_id: _ClaimId, place: str) -> None:
+        self._claims.pop(claim_id, None)
+        self._at.pop(place, None)
+        self._touched.add(place)
 
-    def _claim(self, place: _Place) -> Claim:
-        claim = self._claims.get(place)
+    def _claim(self, claim_id: _ClaimId) -> Claim:
+        claim = self._claims.get(claim_id)
         if claim is None:
-            head, by_key, halted = self._heads[place], self._rows.get(place, {}), self._halted.get(place, ())
+            head, by_key, halted = self._heads[claim_id], self._rows.get(claim_id, {}), self._halted.get(claim_id, ())
             rows = by_key.values()
             backends = [replace(row.backend, is_halted=True) if key in halted else row.backend for key, row in by_key.items()]
             vip = VIP(head.key, tuple(backends), head.settings, head.principal)
             vouched = frozenset(address for row in rows if row.vouched for address in _addresses(row.backend))
-            claim = self._claims[place] = Claim(vip, head.source, str(place[0]), head.order, vouched)
+            claim = self._claims[claim_id] = Claim(vip, head.source, str(claim_id[0]), head.order, vouched)
         return claim
 
 
-def _drop(index: dict[K, set[_Place]], at: K, place: _Place) -> None:
-    index[at].discard(place)
+def _drop(index: dict[K, set[_ClaimId]], at: K, claim_id: _ClaimId) -> None:
+    index[at].discard(claim_id)
     if not index[at]:
         del index[at]

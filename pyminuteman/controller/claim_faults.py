@@ -1,4 +1,4 @@
-"""Claims, overrides and health reports that do not count, gathered for the API. Pure."""
+"""Collects invalid claims, overrides and health reports for the API. Pure."""
 
 from __future__ import annotations
 
@@ -8,21 +8,21 @@ from typing import Final
 from pyminuteman.controller.claim_entries import FAULTS_KEPT, ClaimTable
 from pyminuteman.controller.health_reports import HealthReports
 from pyminuteman.controller.overrides import Overrides
-from pyminuteman.controller.status import FaultObserved, Faults
+from pyminuteman.controller.status import EntryFault, Faults
 
 _CLAIM: Final = "claim"
-_MARK: Final = "mark"
+_OVERRIDE: Final = "mark"
 _HEALTH: Final = "health"
 
 
 def gather(claims: ClaimTable, overrides: Overrides, reports: HealthReports, unpublished: Mapping[str, str]) -> Faults:
-    """All of it, as it is now."""
+    """The current faults of all three kinds."""
     return Faults(
-        counts={_CLAIM: claims.faults_now, _MARK: overrides.malformed, _HEALTH: len(reports.faults)},
+        counts={_CLAIM: claims.faults_now, _OVERRIDE: overrides.malformed, _HEALTH: len(reports.faults)},
         shown=(
-            *(FaultObserved(_CLAIM, str(fault.owner), fault.key, fault.reason) for fault in claims.faults),
-            *(FaultObserved(_MARK, "", name, reason) for name, reason in overrides.faults),
-            *(FaultObserved(_HEALTH, str(owner), key, reason) for owner, key, reason in reports.faults[:FAULTS_KEPT]),
+            *(EntryFault(_CLAIM, str(fault.owner), fault.key, fault.reason) for fault in claims.faults),
+            *(EntryFault(_OVERRIDE, "", name, reason) for name, reason in overrides.faults),
+            *(EntryFault(_HEALTH, str(owner), key, reason) for owner, key, reason in reports.faults[:FAULTS_KEPT]),
         ),
         claims_total=claims.faults_total,
         unpublished=unpublished,

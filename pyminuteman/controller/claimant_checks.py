@@ -1,10 +1,10 @@
 """Health of backends on hosts without a daemon, which are checked by the nodes that claim them. Pure.
 
-The verdicts are own entries of the store: ``checked/good/BACKEND`` and ``checked/bad/BACKEND``, with the reason.
+Verdicts are own entries of the store: ``checked/good/BACKEND``, or ``checked/bad/BACKEND`` with the reason.
 
-1. A verdict is given only of a backend that has answered once: who never did is unknown, and stays as it is.
-2. It stands until another one follows, over a restart of the node too.
-3. It counts behind the VIPs that its node claims. Of several claimants one good word keeps a backend.
+1. A backend that has never answered gets no verdict, and stays as it is.
+2. A verdict holds until the next one, even across a restart of the node.
+3. It applies to the VIPs that its node claims. One good verdict from any claimant keeps a backend in service.
 """
 
 from __future__ import annotations
@@ -26,22 +26,17 @@ BAD: Final = f"{PREFIX}bad/"
 _REASON_MAX_BYTES: Final = 200
 
 
-def verdicts(health: Mapping[BackendKey, Health], said: Mapping[str, bytes]) -> dict[str, bytes]:
-    """The entries of this node.
-
-    Args:
-        health: What is known of the backends that it checks for others.
-        said: Its entries until now.
-    """
+def verdicts(health: Mapping[BackendKey, Health], previous: Mapping[str, bytes]) -> dict[str, bytes]:
+    """This node's verdict entries, from its check results and its previous entries."""
     entries: dict[str, bytes] = {}
     for backend, known in health.items():
         good, bad = f"{GOOD}{backend}", f"{BAD}{backend}"
-        last = Verdict.GOOD if good in said else Verdict.BAD if bad in said else Verdict.UNKNOWN
+        last = Verdict.GOOD if good in previous else Verdict.BAD if bad in previous else Verdict.UNKNOWN
         verdict = known.verdict.or_last(last)
         if verdict is Verdict.GOOD:
             entries[good] = b""
         elif last is not Verdict.UNKNOWN:
-            entries[bad] = known.reason.encode()[:_REASON_MAX_BYTES] if known.confirmed else said[bad]
+            entries[bad] = known.reason.encode()[:_REASON_MAX_BYTES] if known.confirmed else previous[bad]
     return entries
 
 
@@ -50,22 +45,22 @@ def failing(
     good: Callable[[str], Iterable[NodeId]],
     claimants: Callable[[BackendKey], Mapping[VIPKey, frozenset[str]]],
 ) -> frozenset[Target]:
-    """The backends that their claimants hold for bad.
+    """The backends that their claimants report as unhealthy.
 
     Args:
         bad: The entries under :data:`BAD`.
-        good: Who has an entry with that key.
+        good: Returns the owners of a key.
         claimants: The nodes that claim a backend, by VIP.
     """
-    found: set[Target] = set()
-    words: dict[BackendKey, dict[str, Verdict]] = {}
+    unhealthy: set[Target] = set()
+    reports: dict[BackendKey, dict[str, Verdict]] = {}
     for entry in bad:
         backend = backend_of(entry.key, BAD)
         if backend is not None:
-            words.setdefault(backend, {})[str(entry.owner)] = Verdict.BAD
-    for backend, said in words.items():
-        said.update((str(node), Verdict.GOOD) for node in good(f"{GOOD}{backend}"))
+            reports.setdefault(backend, {})[str(entry.owner)] = Verdict.BAD
+    for backend, by_node in reports.items():
+        by_node.update((str(node), Verdict.GOOD) for node in good(f"{GOOD}{backend}"))
         for vip, nodes in claimants(backend).items():
-            if joined(said.get(node, Verdict.UNKNOWN) for node in nodes) is Verdict.BAD:
-                found.add((vip, backend))
-    return frozenset(found)
+            if joined(by_node.get(node, Verdict.UNKNOWN) for node in nodes) is Verdict.BAD:
+                unhealthy.add((vip, backend))
+    return frozenset(unhealthy)

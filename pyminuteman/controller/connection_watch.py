@@ -1,8 +1,7 @@
-"""Reads the kernel's connection table from time to time, and keeps the outcomes of connections.
+"""Reads the kernel's connection table periodically, and counts the outcomes of connections.
 
-The kernel makes reading dear: each 4 KiB of ``/proc/net/ip_vs_conn`` it finds again from the start, so that twice the connections cost
-four times as much (docs/internals/connection-outcomes.md has figures). So a table longer than ``lines_max`` is left alone: the reading ends there,
-counts nothing, and is counted as skipped.
+Reading takes quadratic time: the kernel rescans ``/proc/net/ip_vs_conn`` from the start for each 4 KiB (figures are in
+docs/internals/connection-outcomes.md). So a reading is abandoned after ``lines_max`` lines, and counted as skipped.
 """
 
 from __future__ import annotations
@@ -25,48 +24,46 @@ from pyminuteman.ipvs.tcp_metrics import TCPMetric
 
 _log = logging.getLogger("pyminuteman.daemon")
 
-_CLOSE_SECONDS: Final = 1.5
-"""How long to look closely: a host that has fallen silent is down, and its backends are removed, within that."""
-_BETWEEN_SECONDS: Final = 0.2
-_REST: Final = 4
-"""So many times as long as a reading takes nothing is read: a long table costs a fifth of a core at most."""
+_FAST_POLL_SECONDS: Final = 1.5
+"""Duration of fast polling: long enough for a silent host to be marked down and its backends removed."""
+_FAST_INTERVAL_SECONDS: Final = 0.2
+_PAUSE_FACTOR: Final = 4
+"""Pause after a reading, as a multiple of its duration: a long table costs at most a fifth of a core."""
 _FOLLOW_UP_SECONDS: Final = 2.5
 _FOLLOWED_SECONDS: Final = 10.0
 """By then it is known whether clients got another backend."""
 _LINES_PER_CHECK: Final = 1000
-"""How often a thread that reads asks whether it is still wanted: every few milliseconds."""
+"""Lines between two checks for cancellation: a few milliseconds."""
 
 
 class ConnectionReader(Protocol):
-    """Where tables are read; :class:`pyminuteman.ipvs.netlink.NetlinkBackend` is one. Used by one thread at a time."""
+    """A reader of kernel tables, such as :class:`pyminuteman.ipvs.netlink.NetlinkBackend`. Used by one thread at a time."""
 
     def connection_lines(self) -> Iterable[str]:
         """The lines of ``/proc/net/ip_vs_conn``."""
         ...
 
     def tcp_metrics(self) -> Mapping[str, TCPMetric]:
-        """What the kernel remembers of TCP connections, by the address at the other end."""
+        """The kernel's cached TCP metrics, by peer address."""
         ...
 
 
 @dataclass(frozen=True, slots=True)
 class WatchStatus:
-    """How the last reading went."""
+    """The result of the last reading."""
 
     read_at: float | None = None
     """When the table was last read to its end, in seconds of trio's clock; None for never."""
     took_seconds: float = 0.0
-    """How long the last reading took, of whatever end."""
+    """Duration of the last reading, successful or not."""
     reason: str = ""
     """Why outcomes are not counted; empty when they are."""
     latency_reason: str = ""
-    """Why they come without latencies; empty when they come with them."""
+    """Why latencies are missing; empty when they are not."""
 
 
 @dataclass(frozen=True, slots=True)
 class _Tables:
-    """What one reading brought."""
-
     lines: list[str] | None
     """None: too many."""
     metrics: Mapping[str, TCPMetric]
@@ -77,11 +74,11 @@ class ConnectionWatch:
     """Counts the outcomes of the connections of one network namespace.
 
     Args:
-        reader: Of that namespace, and for this alone: a long reading must not hold up who programs the table. Stays its owner's to close,
-            after :meth:`run` has ended.
+        reader: A dedicated reader for the namespace, so that a long reading does not delay programming. The caller closes
+            it after :meth:`run` has ended.
         interval_seconds: From the start of one reading to that of the next.
         jitter_seconds: A random time of up to this much is added, so that many hosts do not read at once.
-        lines_max: Most connections, of all protocols, that are read. Time and memory of a reading are bounded by it alone.
+        lines_max: Limit on connections of all protocols; the only bound on a reading's time and memory.
         dice: For the jitter.
 
     Raises:
@@ -103,7 +100,7 @@ class ConnectionWatch:
         self._jitter_seconds = jitter_seconds
         self._lines_max = lines_max
         self._rng = Random() if dice is None else dice  # noqa: S311 - jitter, no secret
-        self._alone = trio.Lock()
+        self._lock = trio.Lock()
         self._threads = trio.CapacityLimiter(1)
         self._keep: Collection[ServiceKey] | None = None
         self._reading = OutcomesReading()
@@ -112,16 +109,15 @@ class ConnectionWatch:
 
     @property
     def reading(self) -> OutcomesReading:
-        """What is counted, as of the last reading that counted."""
+        """The counts as of the last successful reading."""
         return self._reading
 
     @property
     def status(self) -> WatchStatus:
-        """How the last reading went."""
         return self._status
 
     def metrics(self) -> dict[str, float]:
-        """What is held, and what has happened since the start (``_total``)."""
+        """Gauges, and counters since the start (``_total``)."""
         own = {"readings_skipped_total": self._skipped, "readings_failed_total": self._failed}
         return {**self._reading.metrics, **own, "reading_seconds": self._status.took_seconds}
 
@@ -130,34 +126,34 @@ class ConnectionWatch:
         self._keep = frozenset(services)
 
     async def run(self) -> NoReturn:
-        """Read, now and from then on, until cancelled. A reading under way is cut short then, within some milliseconds or the counting."""
+        """Read now and then periodically. Cancellation takes a few milliseconds, or waits for counting to finish."""
         while True:
             began = trio.current_time()
             await self.look()
             await trio.sleep_until(began + self._interval_seconds + self._jitter_seconds * self._rng.random())
 
     async def follow(self, events: EventLog) -> NoReturn:
-        """Look more often while backends are taken out, until cancelled.
+        """Poll faster while backends are being removed, until cancelled.
 
-        The kernel throws away the connections to a backend with it, so that the next regular reading would know nothing of them.
+        The kernel drops a backend's connections along with it, so the next regular reading would miss them.
         """
-        newest, close_until, until = events.newest, -math.inf, -math.inf
+        newest, fast_until, until = events.newest, -math.inf, -math.inf
         while True:
             with trio.move_on_after(_FOLLOW_UP_SECONDS if trio.current_time() < until else math.inf):
                 await events.wait_beyond(newest)
             fresh, newest = events.since(newest), events.newest
             if any(event.kind == "backend_out" for event in fresh):
-                close_until, until = trio.current_time() + _CLOSE_SECONDS, trio.current_time() + _FOLLOWED_SECONDS
+                fast_until, until = trio.current_time() + _FAST_POLL_SECONDS, trio.current_time() + _FOLLOWED_SECONDS
             if trio.current_time() >= until:
                 continue
             await self.look()
-            while trio.current_time() < close_until:
-                await trio.sleep(max(_BETWEEN_SECONDS, _REST * self._status.took_seconds))
+            while trio.current_time() < fast_until:
+                await trio.sleep(max(_FAST_INTERVAL_SECONDS, _PAUSE_FACTOR * self._status.took_seconds))
                 await self.look()
 
     async def look(self) -> OutcomesReading:
-        """Read once, at once. What goes wrong is in :attr:`status`, and logged when it is new."""
-        async with self._alone:
+        """Read once, now. Errors go to :attr:`status`, and are logged when new."""
+        async with self._lock:
             began = trio.current_time()
             reason, latency_reason, read_at = "", self._status.latency_reason, self._status.read_at
             try:
@@ -173,12 +169,12 @@ class ConnectionWatch:
                 else:
                     keep, self._keep = self._keep, None
                     lines, metrics = tables.lines, tables.metrics
-                    with trio.CancelScope(shield=True):  # what is counted is to be shown
+                    with trio.CancelScope(shield=True):  # never lose a result that was counted
                         self._reading = await trio.to_thread.run_sync(
                             self._count, lines, metrics, began, keep, limiter=self._threads
                         )
                     read_at = began
-            self._note(WatchStatus(read_at, trio.current_time() - began, reason, latency_reason))
+            self._set_status(WatchStatus(read_at, trio.current_time() - began, reason, latency_reason))
             return self._reading
 
     def _read(self) -> _Tables:
@@ -186,7 +182,7 @@ class ConnectionWatch:
         lines: list[str] = []
         for line in self._reader.connection_lines():
             lines.append(line)
-            if len(lines) > self._lines_max + 1:  # the heading is no connection
+            if len(lines) > self._lines_max + 1:  # plus the header line
                 return _Tables(None, {}, self._status.latency_reason)
             if len(lines) % _LINES_PER_CHECK == 0:
                 trio.from_thread.check_cancelled()
@@ -203,7 +199,7 @@ class ConnectionWatch:
             self._outcomes.keep_only(keep)
         return self._outcomes.observe(parse_connections(lines), metrics, now)
 
-    def _note(self, status: WatchStatus) -> None:
+    def _set_status(self, status: WatchStatus) -> None:
         before, self._status = self._status, status
         if status.reason and status.reason != before.reason:
             _log.warning("outcomes of connections are not counted: %s", status.reason)

@@ -1,14 +1,14 @@
-"""The decisions of a node: what it publishes, which backends it asks, and what its kernel is to hold. Pure.
+"""A node's decisions: what it publishes, which backends it probes, and what its kernel should hold. Pure.
 
     sources -> own claims -> store -> all claims x policy x reach x health x overrides -> desired state
 
-The rule of :mod:`pyminuteman.verdict` is kept here, for all paths:
+Missing information changes nothing (:mod:`pyminuteman.verdict`):
 
-1. What a source does not say because it cannot be read, or describes in a way that cannot be understood, stands as this node said it last.
-2. Services that the kernel had when the node began stay, though nobody wants them, while somebody cannot be asked who may. Until the
-   store has been read once, they stay exactly as they are.
-3. Whose host nobody can tell of is asked (:mod:`pyminuteman.controller.probes`); who runs no daemon is checked by those who claim it
-   (:mod:`pyminuteman.controller.claimant_checks`).
+1. If a source is unreadable, or its description of a VIP is invalid, this node's last claims stay.
+2. Unclaimed services found in the kernel at startup stay while an unreadable source may want them. Until the store has been
+   read once, services found at startup are not changed at all.
+3. Backends on hosts of unknown state are probed (:mod:`pyminuteman.controller.probes`); those on hosts without a daemon are
+   checked by their claimants (:mod:`pyminuteman.controller.claimant_checks`).
 """
 
 from __future__ import annotations
@@ -41,24 +41,12 @@ from pyminuteman.vips.desired import DesiredState
 from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey
 
 RESTARTING: Final = "restarting/daemon"
-"""The key under which a node says that its daemon ends to begin again."""
+"""The key by which a node announces that its daemon is restarting."""
 _REASON_MAX_BYTES: Final = 200
 
 
 class Controller:
-    """One node's decisions.
-
-    Args:
-        store: Where nodes tell each other.
-        outlook: What all claims come to.
-        own_addresses: This host's.
-        probes: Who is asked by this node for itself.
-
-    Attributes:
-        marks: What operators want.
-        reports: What nodes say of the health of backends on their hosts.
-        hosts: Who is heard, as of the last look.
-    """
+    """One node's decisions. ``overrides``, ``reports`` and ``hosts`` hold the inputs as last read."""
 
     def __init__(self, store: StoreReader, builder: DesiredStateBuilder, own_addresses: frozenset[str], probes: Probes) -> None:
         self.overrides = Overrides()
@@ -69,22 +57,22 @@ class Controller:
         self._builder = builder
         self._own = own_addresses
         self._reader = ClaimReader(store, builder.claims)
-        self._spoken = ClaimCache()
+        self._claim_cache = ClaimCache()
         self._known: tuple[dict[NodeId, Member], frozenset[NodeId], tuple[str, ...]] | None = None
         self._agents: dict[NodeId, tuple[str, ...]] = {}
         self._in_kernel: frozenset[ServiceKey] = frozenset()
-        self._remembers = False
+        self._has_old_claims = False
         self._inherited: set[tuple[str, VIPKey]] = set()
         self._described: dict[str, SourceState] = {}
-        """By source, the state that was last looked through for them: one that is wanted no more is among them to the end."""
-        self._hosts_of_before: frozenset[str] = frozenset()
+        """By source, the state last scanned for inherited claims. Saves rescans: ``_inherited`` may never become empty."""
+        self._previous_hosts: frozenset[str] = frozenset()
         self._began_cut_off = False
         self._answered: set[BackendKey] = set()
 
-    # What this node says
+    # Publishing
 
     def own_claims(self, sources: Sequence[SourceSnapshot], members: Mapping[NodeId, Member]) -> Pieces[OwnClaims]:
-        """What this node has to tell all, and what counts here alone."""
+        """This node's published and local-only claims."""
         for source in sources if self._inherited else ():
             if source.state is None or source.state is self._described.get(source.name):
                 continue
@@ -92,7 +80,7 @@ class Controller:
                 self._inherited.discard((source.name, vip.key))
                 yield
             self._described[source.name] = source.state
-        hosts = self._hosts_of_before | {address for member in members.values() for address in addresses_of(member.record)}
+        hosts = self._previous_hosts | {address for member in members.values() for address in addresses_of(member.record)}
         return (
             yield from own_claims(
                 sources,
@@ -101,12 +89,11 @@ class Controller:
                 own_addresses=self._own,
                 hosts=hosts,
                 inherited=self._inherited,
-                memory=self._spoken,
+                memory=self._claim_cache,
             )
         )
 
     def set_local(self, entries: Mapping[str, bytes], published: Collection[str]) -> bool:
-        """Take in what counts on this node alone: see :meth:`ClaimReader.set_local`."""
         return self._reader.set_local(entries, published)
 
     def has_daemon(self, host: str) -> bool:
@@ -114,7 +101,6 @@ class Controller:
         return host in self._own or host in self.hosts.heard or host in self.hosts.unheard
 
     def runs_no_daemon(self, backend: Backend) -> bool:
-        """Whether the host of a backend takes no part in it."""
         return backend.address not in self._own and not self.has_daemon(backend.agent or backend.address)
 
     def backends_here(self) -> list[Backend]:
@@ -125,14 +111,14 @@ class Controller:
     def health_entries(
         self, known: Mapping[BackendKey, Health], own: Collection[BackendKey], here: Collection[BackendKey] = ()
     ) -> dict[str, bytes]:
-        """What is to be said of the backends that this node checks. What it said last stands until checks have decided, over a restart too.
+        """Store entries for the backends that this node checks. Old entries stay until checks decide, even across a restart.
 
         Args:
-            known: What it knows of each.
-            own: Those on its host that its own sources want.
-            here: Those that others want there: of these, one that never answered is unknown.
+            known: The check results.
+            own: Backends on this host from this node's sources.
+            here: Backends on this host from other nodes' sources; unknown until they have answered once.
         """
-        said = self._said_of(key for key, health in known.items() if health.verdict is not Verdict.GOOD)
+        published = self._published_health(key for key, health in known.items() if health.verdict is not Verdict.GOOD)
         self._answered = {key for key in here if key in known and (key in self._answered or known[key].verdict is Verdict.GOOD)}
         entries: dict[str, bytes] = {}
         others: dict[BackendKey, Health] = {}
@@ -140,27 +126,29 @@ class Controller:
             if key not in own and key not in here:
                 others[key] = health
                 continue
-            word = report_key(key)
-            if health.verdict is Verdict.UNKNOWN and word in said:
-                entries[word] = said[word]
-            elif health.verdict is Verdict.BAD and (key in own or key in self._answered or word in said):
-                entries[word] = health.reason.encode()[:_REASON_MAX_BYTES]
-        return entries | claimant_checks.verdicts(others, said)
+            entry_key = report_key(key)
+            if health.verdict is Verdict.UNKNOWN and entry_key in published:
+                entries[entry_key] = published[entry_key]
+            elif health.verdict is Verdict.BAD and (key in own or key in self._answered or entry_key in published):
+                entries[entry_key] = health.reason.encode()[:_REASON_MAX_BYTES]
+        return entries | claimant_checks.verdicts(others, published)
 
-    def _said_of(self, backends: Iterable[BackendKey]) -> dict[str, bytes]:
-        """What this node says of the health of these."""
+    def _published_health(self, backends: Iterable[BackendKey]) -> dict[str, bytes]:
+        """This node's current health entries for these backends."""
         me = self._store.me
         keys = (
-            key for one in backends for key in (report_key(one), f"{claimant_checks.GOOD}{one}", f"{claimant_checks.BAD}{one}")
+            key
+            for backend in backends
+            for key in (report_key(backend), f"{claimant_checks.GOOD}{backend}", f"{claimant_checks.BAD}{backend}")
         )
         return {key: value for key in keys if (value := self._store.get_all(key).get(me)) is not None}
 
     def has_connections(self, drained: OverrideTarget, tables: Tables) -> bool:
-        """Whether the kernel counts connections to what is drained."""
+        """Whether the kernel still has connections to a drained target."""
         return has_connections(self._drained(drained), self._builder.state, tables)
 
     def _drained(self, target: OverrideTarget) -> Iterator[tuple[VIP, Backend]]:
-        """What a drain covers."""
+        """The backends that a drain covers."""
         if isinstance(target, NodeId):
             for address in self._agents.get(target, ()):
                 yield from self._builder.backends_on(address)
@@ -170,33 +158,35 @@ class Controller:
             if only in {None, vip} and (resolution := self._builder.state.resolutions.get(vip)) is not None:
                 yield from ((resolution.vip, backend) for backend in resolution.vip.backends if backend.key == key)
 
-    # What it hears
+    # Reading the store
 
-    def update(self, found: Changes) -> Pieces[Overrides | None]:
-        """Take in what has changed in the store; the marks of before when these did."""
-        yield from self._reader.update(found)
-        if not found.everything and not any(key.name.startswith((DRAIN, WEIGHT)) for key in found.shared):
+    def update(self, changes: Changes) -> Pieces[Overrides | None]:
+        """Apply changes of the store. Return the previous overrides if they were re-read, else None."""
+        yield from self._reader.update(changes)
+        if not changes.everything and not any(key.name.startswith((DRAIN, WEIGHT)) for key in changes.shared):
             return None
         before = self.overrides
         self.overrides = read_overrides({**self._store.shared(DRAIN), **self._store.shared(WEIGHT)})
         return before
 
-    # What it comes to
+    # The desired state
 
     def begin(self, kernel: KernelTable, members: Mapping[NodeId, Member]) -> Pieces[None]:
-        """The first look is next, and this is in the kernel of what was ours."""
+        """Prepare the first :meth:`look`, given our services as found in the kernel."""
         self._in_kernel = frozenset(kernel)
         yield from self._builder.judge_changes()
-        own = self._builder.claims.said_by(self._store.me)
+        own = self._builder.claims.claims_by(self._store.me)
         self._inherited = {(claim.source, claim.vip.key) for claim in own}
-        self._remembers = bool(own)
-        # A host that was a member's when this node last spoke is so still, though this life has not heard of it yet.
+        self._has_old_claims = bool(own)
+        # Hosts that were members before the restart still are, even if not heard from yet.
         backends = chain.from_iterable(claim.vip.backends for claim in own)
-        self._hosts_of_before = frozenset(one.agent for one in backends if one.agent and one.agent == one.address)
+        self._previous_hosts = frozenset(
+            backend.agent for backend in backends if backend.agent and backend.agent == backend.address
+        )
         hosts = hosts_of_members(members, self._restarting())
         self._began_cut_off = hosts.alone and len(own) < len(self._builder.claims)
         lost = [agent for agent in self._builder.agents if agent not in hosts.heard and agent not in self._own]
-        self.probes.begin(kernel, (one for agent in lost for one in self._builder.backends_on(agent)))
+        self.probes.begin(kernel, (backend for agent in lost for backend in self._builder.backends_on(agent)))
 
     def look(
         self,
@@ -206,21 +196,21 @@ class Controller:
         answer_of: Callable[[BackendKey], Answer | None],
         now: float,
     ) -> Pieces[DesiredState]:
-        """The desired state now.
+        """Compute the desired state.
 
         Args:
             members: All but this node.
-            me: The addresses of this one.
-            sources: What they want.
-            answer_of: What is known of backends that :attr:`probes` asks.
+            me: This node's addresses.
+            sources: The sources' current states.
+            answer_of: Returns a backend's probe result.
             now: On the clock of the answers.
         """
-        self._know(members, me)
+        self._update_hosts(members, me)
         hosts, agents, builder = self.hosts, self._agents, self._builder
         yield from builder.judge_changes()
         self.reports = read_reports(self._store.entries(UNHEALTHY), lambda node: agents.get(node, ()), builder.placed)
         failing = claimant_checks.failing(self._store.entries(claimant_checks.BAD), self._store.get_all, builder.claimants)
-        # Of a drained node that this life has not heard of nobody knows the address, so that an answer puts nothing back.
+        # The address of a drained node not heard from since startup is unknown, so a probe must not put backends back.
         is_hidden = self.probes.was_out if self.overrides.node_drains.keys() - agents.keys() else _never
         silent = self.probes.look(
             self._unheard(hosts),
@@ -237,8 +227,8 @@ class Controller:
         known = {service: rows for service, rows in state.services.items() if service.key not in self._in_kernel}
         return replace(state, services=known, unknown=frozenset((None,)))
 
-    def _know(self, members: Mapping[NodeId, Member], me: Iterable[str]) -> None:
-        """Work out who is where, unless all are as they were at the last look."""
+    def _update_hosts(self, members: Mapping[NodeId, Member], me: Iterable[str]) -> None:
+        """Recompute the hosts' addresses and reachability if the members have changed."""
         known = dict(members), frozenset(self._restarting()), tuple(me)
         if known == self._known:
             return
@@ -251,23 +241,23 @@ class Controller:
         return self._store.get_all(RESTARTING).keys()
 
     def _unheard(self, hosts: Hosts) -> dict[str, int | None]:
-        """The hosts with backends that nobody can tell of."""
-        found: dict[str, int | None] = {agent: port for agent, port in hosts.unheard.items() if agent in self._builder.agents}
+        """The hosts with backends whose reachability is unknown."""
+        unheard: dict[str, int | None] = {agent: port for agent, port in hosts.unheard.items() if agent in self._builder.agents}
         is_cut_off = self._began_cut_off and hosts.alone
-        for agent in self._builder.agents if is_cut_off or self.probes.has_left else ():
+        for agent in self._builder.agents if is_cut_off or self.probes.has_inherited else ():
             if agent in self._own or agent in hosts.heard or agent in hosts.unheard:
                 continue
-            if is_cut_off or any(self.probes.is_left(backend.key) for _, backend in self._builder.backends_on(agent)):
-                found[agent] = None
-        return found
+            if is_cut_off or any(self.probes.is_inherited(backend.key) for _, backend in self._builder.backends_on(agent)):
+                unheard[agent] = None
+        return unheard
 
     def _may_be_wanted(self, sources: Iterable[SourceSnapshot]) -> Iterator[VIPKey | None]:
-        """What somebody may want who cannot be understood or asked; None where it cannot be told what."""
+        """The VIPs that unreadable or invalid sources may want; None means any."""
         for source in sources:
             unknown = {None} if source.state is None else source.state.unknown
             yield from (key for key in unknown if key is not None)
-            # What it was said to want before is in the store, and stands as a claim; without that nobody knows.
-            if None in unknown and (source.publish == "none" or not self._remembers):
+            # Earlier claims in the store stand in for the source; without them it may want anything.
+            if None in unknown and (source.publish == "none" or not self._has_old_claims):
                 yield None
 
 

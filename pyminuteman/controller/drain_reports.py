@@ -1,8 +1,8 @@
-"""Reports of nodes on drains: whether connections are left that a drain lets end. Pure.
+"""Drain reports: whether a node still has connections to a drained target. Pure.
 
-1. A report is an own entry of the store, one for each drain: when that was asked for, and whether this node has connections left.
-2. Without a report on just that drain nobody knows: the node has not heard of it yet, or is of a version that does not report.
-3. A drain stays for as long as operators want; after a day nobody waits for it, and it is reported on no more.
+1. Each node has one own entry per drain: the time of the drain, and whether connections remain.
+2. A node without a report on that very drain is unknown: it has not seen the drain yet, or its version does not report.
+3. Reporting stops after a day; the drain itself stays until it is undone.
 """
 
 from __future__ import annotations
@@ -26,16 +26,16 @@ PREFIX: Final = "draining/"
 REPORTED_SECONDS: Final = 86400.0
 
 Tables = Collection[Mapping[ServiceKey, ServiceStatistics]]
-"""What the kernel counts, by network namespace."""
+"""Kernel statistics, one mapping per network namespace."""
 
 
 def report_key(target: OverrideTarget) -> str:
-    """The key of the reports on a drain: of a fixed length, which the drain's own has not."""
+    """The key of the reports on a drain: its own key, hashed to a fixed length."""
     return PREFIX + blake2b(drain_key(target).name.encode(), digest_size=16).hexdigest()
 
 
 def report(drain: Override, *, connected: bool) -> bytes:
-    """What a node says of a drain."""
+    """Encode a drain report."""
     return packb([drain.at, connected])
 
 
@@ -47,21 +47,21 @@ def has_connections(backends: Iterable[tuple[VIP, Backend]], state: DesiredState
         for service, _ in () if resolution is None else resolution.services:
             places.setdefault(service.key, set()).update(filter(None, (backend.key, backend.local)))
     return any(
-        BackendKey(row.address, row.port) in wanted and (row.weight or one.connections.active)
+        BackendKey(row.address, row.port) in wanted and (row.weight or counters.connections.active)
         for table in tables
         for service, wanted in places.items()
         if service in table
-        for row, one in table[service].destinations.items()
+        for row, counters in table[service].destinations.items()
     )
 
 
 def progress(drain: Override, reports: Mapping[NodeId, bytes], nodes: Iterable[NodeId]) -> DrainProgress:
-    """How far a drain is on these nodes."""
-    said = {node: _read(reports[node], drain) if node in reports else None for node in nodes}
+    """The progress of a drain on these nodes."""
+    by_node = {node: _read(reports[node], drain) if node in reports else None for node in nodes}
     return DrainProgress(
         drain,
-        connected=frozenset(node for node, connected in said.items() if connected),
-        unknown=frozenset(node for node, connected in said.items() if connected is None),
+        connected=frozenset(node for node, connected in by_node.items() if connected),
+        unknown=frozenset(node for node, connected in by_node.items() if connected is None),
     )
 
 

@@ -1,8 +1,6 @@
 """The event log: a ring of numbered events for the API, the page and the log.
 
-1. Each life of the process has a name, so that who comes back with a number can tell whether it is still one of these.
-2. Who reads too slowly sees by the numbers what was missed.
-3. Telling an event never waits and never fails.
+Emitting never blocks. A slow reader can see from the numbers what it missed.
 """
 
 from __future__ import annotations
@@ -52,14 +50,17 @@ KINDS: Final = (
     "host",
     "namespace",
 )
-"""Every kind there is: whoever listens by kind needs the whole list."""
+"""All event kinds, for clients that subscribe by kind."""
+
+Emit = Callable[[str, str, Mapping[str, Any]], object]
+"""An event callback: kind, text, data."""
 
 _log = logging.getLogger("pyminuteman.daemon")
 
 
 @dataclass(frozen=True, slots=True)
 class Event:
-    """One thing that happened.
+    """An entry of the event log.
 
     Attributes:
         id: Its number, from 1.
@@ -77,12 +78,12 @@ class Event:
 
 
 class EventLog:
-    """The ring. For the tasks of one trio loop.
+    """A ring buffer of events. For use in one trio loop.
 
     Args:
         kept: How many events are kept, 1 or more.
         clock: Seconds of the epoch.
-        life: What names this log among those of other starts; else it is made up.
+        life: Identifies this run of the process, so that clients can detect numbers from an earlier one. Default: random.
     """
 
     def __init__(
@@ -109,14 +110,14 @@ class EventLog:
         """Number of the newest event; 0 when there was none yet."""
         return self._newest
 
-    def tell(self, kind: str, text: str, data: Mapping[str, Any] | None = None, at: float | None = None) -> Event:
-        """Something happened, at that time, in seconds of the epoch; None: now.
+    def emit(self, kind: str, text: str, data: Mapping[str, Any] | None = None, at: float | None = None) -> Event:
+        """Add an event. ``at`` is in seconds of the epoch; None means now.
 
         Raises:
-            ValueError: The kind is none of :data:`KINDS`.
+            ValueError: The kind is not in :data:`KINDS`.
         """
         if kind not in KINDS:
-            msg = f"{kind!r} is no kind of event"
+            msg = f"{kind!r} is not an event kind"
             raise ValueError(msg)
         assert not self._events or self._events[-1].id == self._newest, "numbers have no gaps: readers find their place by them"
         self._newest += 1

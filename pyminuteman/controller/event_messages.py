@@ -1,9 +1,4 @@
-"""Events about VIPs, backends, operators' overrides and members, made from what was known before and what is known now. Pure.
-
-1. What two desired states share is not looked at, so that the cost grows with what changed.
-2. Every node tells of an override when it learns of it, with who laid it down or undid it, and why. What was done before this process
-   began is old, and is not told; when that was is by the clock of the node that was asked.
-"""
+"""Builds events about VIPs, backends, overrides and members by comparing old and new state. Pure."""
 
 from __future__ import annotations
 
@@ -33,9 +28,9 @@ from pyminuteman.vips.sorted_map import differing
 EventMessage = tuple[str, str, dict[str, Any]]
 """Kind, text and data of an event."""
 
-_STALL_TOLD_SECONDS: Final = 1.0
+_MIN_REPORTED_STALL_SECONDS: Final = 1.0
 
-_OF_MEMBERS: Final[dict[type[Any], tuple[str, str]]] = {
+_MEMBER_EVENTS: Final[dict[type[Any], tuple[str, str]]] = {
     MemberUp: ("member_up", "is there"),
     MemberSuspect: ("member_suspect", "is suspected: its backends get no new connections"),
     MemberUnheard: ("member_unheard", "is not heard, nor is any other member: its backends are checked by TCP"),
@@ -49,7 +44,7 @@ _EMPTY: dict[BackendKey, Exclusion] = {}
 
 
 def vip_events(before: DesiredState, after: DesiredState) -> Iterator[EventMessage]:
-    """What happened in between, in the order of the VIPs."""
+    """Events for the differences between two states, in VIP order. Shared parts cost nothing."""
     were, are = differing(before.resolutions, after.resolutions)
     for key in were:
         if key not in are:
@@ -68,7 +63,7 @@ def vip_events(before: DesiredState, after: DesiredState) -> Iterator[EventMessa
 
 
 def _backend_events(old: Resolution | None, new: Resolution) -> Iterator[EventMessage]:
-    """Backends that were taken out, or came back; of one that is no longer claimed nothing is to be said."""
+    """Events for backends taken out or put back; none for a backend that is no longer claimed."""
     out = {exclusion.backend: exclusion for exclusion in new.exclusions}
     was = _EMPTY if old is None else {exclusion.backend: exclusion for exclusion in old.exclusions}
     for backend, exclusion in out.items():
@@ -86,8 +81,8 @@ def _backend_events(old: Resolution | None, new: Resolution) -> Iterator[EventMe
         yield "backend_in", f"{new.vip.key}: {backend} takes connections again", data
 
 
-class _Laid(NamedTuple):
-    """An override, or that it was undone; ``weight`` is None for drains, and for what was undone."""
+class _Record(NamedTuple):
+    """An override or its undo record; ``weight`` is None for drains and undo records."""
 
     override: Override
     weight: int | None = None
@@ -97,52 +92,52 @@ class _Laid(NamedTuple):
 def override_events(
     before: Overrides, after: Overrides, *, since: float, names: Callable[[NodeId], str] = str
 ) -> Iterator[EventMessage]:
-    """What happened in between.
+    """Events for overrides that were set or undone, with author and reason.
 
     Args:
         before: The overrides that were known.
         after: The overrides now.
-        since: What is older is not told; seconds of the epoch.
-        names: What people call a node; its id where it is not known.
+        since: Older overrides cause no event. Seconds of the epoch, compared with the clock of the node that wrote them.
+        names: Returns a node's display name, or its id if unknown.
     """
-    was, now = dict(_laid(before)), dict(_laid(after))
-    for place, laid in now.items():
-        if laid.override.at >= since and was.get(place) != laid:
-            yield _override_event(place, laid, names)
-    for place, laid in was.items():
-        if place not in now and not laid.undone:  # who undid it was forgotten before it was heard here
-            yield _override_event(place, _Laid(Override("", 0.0), undone=True), names)
+    was, now = dict(_records(before)), dict(_records(after))
+    for key, record in now.items():
+        if record.override.at >= since and was.get(key) != record:
+            yield _override_event(key, record, names)
+    for key, record in was.items():
+        if key not in now and not record.undone:  # its undo record expired before it reached us
+            yield _override_event(key, _Record(Override("", 0.0), undone=True), names)
 
 
-_Place = tuple[OverrideTarget, bool]
-"""What an override is about, and whether it is a weight's."""
+_OverrideKey = tuple[OverrideTarget, bool]
+"""An override's target, and whether it is a weight rather than a drain."""
 
 
-def _laid(overrides: Overrides) -> Iterator[tuple[_Place, _Laid]]:
+def _records(overrides: Overrides) -> Iterator[tuple[_OverrideKey, _Record]]:
     for node, override in overrides.node_drains.items():
-        yield (node, False), _Laid(override)
+        yield (node, False), _Record(override)
     for target, override in overrides.backend_drains.items():
-        yield (target, False), _Laid(override)
+        yield (target, False), _Record(override)
     for target, (weight, override) in overrides.weights.items():
-        yield (target, True), _Laid(override, weight)
+        yield (target, True), _Record(override, weight)
     for name, (undone, override) in overrides.undone.items():
-        yield (undone, name.startswith(WEIGHT)), _Laid(override, undone=True)
+        yield (undone, name.startswith(WEIGHT)), _Record(override, undone=True)
 
 
-def _override_event(place: _Place, laid: _Laid, names: Callable[[NodeId], str]) -> EventMessage:
-    target, is_weight = place
+def _override_event(key: _OverrideKey, record: _Record, names: Callable[[NodeId], str]) -> EventMessage:
+    target, is_weight = key
     name = _target_name(target)
-    data: dict[str, Any] = {"target": name, "by": laid.override.by, "reason": laid.override.reason}
+    data: dict[str, Any] = {"target": name, "by": record.override.by, "reason": record.override.reason}
     if isinstance(target, NodeId) and (known := names(target)) != str(target):
         name = known
         data |= {"node": str(target), "name": known}
-    by = f" by {laid.override.by}" if laid.override.by else ""
-    because = f": {laid.override.reason}" if laid.override.reason else ""
+    by = f" by {record.override.by}" if record.override.by else ""
+    because = f": {record.override.reason}" if record.override.reason else ""
     if not is_weight:
-        kind, what = ("undrained", "is put back") if laid.undone else ("drained", "is drained")
+        kind, what = ("undrained", "is put back") if record.undone else ("drained", "is drained")
         return kind, f"{name} {what}{by}{because}", data
-    what = "has its source's weight again" if laid.undone else f"is given weight {laid.weight}"
-    return "weight", f"{name} {what}{by}{because}", {**data, "weight": laid.weight}
+    what = "has its source's weight again" if record.undone else f"is given weight {record.weight}"
+    return "weight", f"{name} {what}{by}{because}", {**data, "weight": record.weight}
 
 
 def _target_name(target: OverrideTarget) -> str:
@@ -153,15 +148,15 @@ def _target_name(target: OverrideTarget) -> str:
 
 
 def is_about_member(notification: Notification) -> bool:
-    """Whether it tells how a member is, which bears on what is desired."""
-    return type(notification) in _OF_MEMBERS
+    """Whether a notification changes a member's state, and so may change the desired state."""
+    return type(notification) in _MEMBER_EVENTS
 
 
 def member_event(notification: Notification) -> EventMessage | None:
-    """The event that it is; None for what is no news to people."""
+    """The event for a membership notification; None if it is of no interest to operators."""
     match notification:
         case MemberUp() | MemberSuspect() | MemberUnheard() | MemberDown() | MemberLeft() | MemberUpdated():
-            kind, verdict = _OF_MEMBERS[type(notification)]
+            kind, verdict = _MEMBER_EVENTS[type(notification)]
             record = notification.record
             return kind, f"{record.name} {verdict}", {"node": str(record.id), "name": record.name}
         case Conflict():
@@ -170,7 +165,7 @@ def member_event(notification: Notification) -> EventMessage | None:
         case PartitionSuspected():
             text = f"{notification.unreachable} members became unreachable together: is the network split?"
             return "partition", text, {"unreachable": notification.unreachable, "reachable": notification.reachable}
-        case LocalStall() if notification.seconds >= _STALL_TOLD_SECONDS:
+        case LocalStall() if notification.seconds >= _MIN_REPORTED_STALL_SECONDS:
             text = f"this process did not run for {notification.seconds:.1f} s"
             return "stall", text, {"seconds": notification.seconds}
         case _:

@@ -1,10 +1,9 @@
-"""Reports of nodes on the health of backends, and which of them count. Pure.
+"""Health reports of nodes, and the rules for accepting them. Pure.
 
-1. A backend is checked by the host that it runs on, and that node's word counts for all. Another's does not: a node that is wrong, or lies,
-   can take its own backends out of service and nobody else's.
-2. It is on a node's host when it is at one of the node's addresses, or when the claims that count say so (their agent); then it is
-   unhealthy behind those VIPs only, for an address of containers may be in use on several hosts.
-3. A word of a backend that no VIP has is no fault: the claim may be on its way.
+1. Only the node on a backend's host may report on it, so a faulty or lying node can take out only its own backends.
+2. A backend is on a node's host if it has one of the node's addresses, or if accepted claims name that host as its agent. In
+   the second case the report applies only to those VIPs: container addresses may repeat across hosts.
+3. A report on a backend of no VIP is not a fault: the claim may still be on its way.
 """
 
 from __future__ import annotations
@@ -25,11 +24,11 @@ _NO_BACKEND: Final = "it names no backend"
 
 
 class HealthReports(NamedTuple):
-    """What counts, and what does not.
+    """Accepted and rejected health reports.
 
     Attributes:
         unhealthy: Backends that fail their checks, behind one VIP or (None) all.
-        faults: Owner, key and reason of each word that does not count.
+        faults: Owner, key and reason of each rejected report.
     """
 
     unhealthy: frozenset[Target] = frozenset()
@@ -37,7 +36,7 @@ class HealthReports(NamedTuple):
 
 
 def report_key(backend: BackendKey) -> str:
-    """The key of the entry that says that this backend fails its checks."""
+    """The key of the entry that reports a backend as unhealthy."""
     return f"{PREFIX}{backend}"
 
 
@@ -46,12 +45,12 @@ def read_reports(
     addresses_of: Callable[[NodeId], Collection[str]],
     placed: Callable[[BackendKey], Mapping[VIPKey, str]],
 ) -> HealthReports:
-    """Sort them out; never raises, whatever others wrote.
+    """Accept or reject each report. Never raises, whatever other nodes wrote.
 
     Args:
-        entries: What is in the store under :data:`PREFIX`.
+        entries: The store's entries under :data:`PREFIX`.
         addresses_of: The known addresses of a node's host.
-        placed: The VIPs that have a backend, with the address of the host that it is said to run on.
+        placed: Returns a backend's VIPs, each with the address of the backend's host.
     """
     unhealthy: set[Target] = set()
     faults: list[tuple[NodeId, str, str]] = []
@@ -73,20 +72,16 @@ def read_reports(
 
 
 def reasons(entries: Iterable[Entry]) -> dict[BackendKey, tuple[NodeId, str]]:
-    """Which node says of a backend that its checks fail, and why; whether that counts is another question.
-
-    Args:
-        entries: Whose keys are a prefix that ends in ``/``, and the backend.
-    """
-    found: dict[BackendKey, tuple[NodeId, str]] = {}
+    """The reporting node and reason by backend, from entries keyed ``PREFIX/BACKEND``. Includes rejected reports."""
+    by_backend: dict[BackendKey, tuple[NodeId, str]] = {}
     for entry in entries:
         backend = backend_of(entry.key, entry.key[: entry.key.rfind("/") + 1])
         if backend is not None:
-            found[backend] = entry.owner, entry.value[:_REASON_MAX_BYTES].decode(errors="replace")
-    return found
+            by_backend[backend] = entry.owner, entry.value[:_REASON_MAX_BYTES].decode(errors="replace")
+    return by_backend
 
 
-@lru_cache(maxsize=1 << 14)  # each look reads them all
+@lru_cache(maxsize=1 << 14)  # every refresh parses all keys
 def backend_of(key: str, prefix: str) -> BackendKey | None:
     """The backend that an entry under that prefix is about; None when it names none."""
     address, _, port = key.removeprefix(prefix).rpartition(":")

@@ -1,13 +1,12 @@
-"""The rule for services that stay in the kernel although they are not desired, and for large losses that are held back. Pure.
+"""Rules for keeping undesired services in the kernel, and for holding back large losses. Pure.
 
-1. A service that may be wanted, by somebody who cannot be understood or asked now, stays exactly as it is (:class:`Unsettled`).
-2. What would take away more than the set share of the destinations that work is *held back*: these stay as they are. All else is carried
-   out: what is new, what comes back, and edits that take nothing away.
-3. What was lost within :data:`QUIET_SECONDS` counts with what is to be lost now: a loss in steps is one loss.
-4. What is held back stays so until it is confirmed, or wanted again; or until the sources have asked for just that for
-   :data:`QUIET_SECONDS`, and it is no more than the set share by itself.
-5. What operators, health checks and the membership take out of service is known to be out, and so is what a source was told is stopped or paused:
-   that is no loss, and never held back.
+1. A service that an unreadable or invalid source may want stays unchanged (:class:`Unsettled`).
+2. Removing more than the configured share of working destinations is *held back*. Additions, and edits that remove nothing, are
+   still applied.
+3. Losses within :data:`QUIET_SECONDS` add up: a loss in steps is one loss.
+4. A hold ends when it is confirmed, when the destinations are wanted again, or when the request has not changed for
+   :data:`QUIET_SECONDS` and is by itself within the share.
+5. Backends taken out by operators, health checks or membership, or reported as stopped or paused, never count as a loss.
 """
 
 from __future__ import annotations
@@ -26,18 +25,17 @@ from pyminuteman.vips.model import BackendKey
 from pyminuteman.vips.resolution import Reason, Resolution
 
 QUIET_SECONDS: Final = 60.0
-"""Whoever loses his entries and registers them anew does so within seconds, or a lease; a backend that has really gone is asked for that
-much longer where nothing checks it."""
+"""A registry that loses its entries gets them back within seconds, or one lease. The price: an unchecked backend that is
+really gone gets connections for this much longer."""
 _KNOWN_OUT: Final = frozenset({Reason.HALTED, Reason.OPERATOR, Reason.DRAINED, Reason.UNHEALTHY, Reason.SUSPECT, Reason.DOWN})
 
 
 class Unsettled:
-    """The services of which nobody knows whether they are wanted (:attr:`DesiredState.unknown`), and that nobody desires otherwise.
+    """The services that are not desired but may still be wanted (:attr:`DesiredState.unknown`).
 
     Args:
-        state: What is desired.
-        named: Services that were desired since the process began. When one of these is not any more, somebody has said so: it is settled,
-            whatever else cannot be understood.
+        state: The desired state.
+        named: Services desired at some time since startup. If one is no longer desired, it was withdrawn on purpose.
     """
 
     def __init__(self, state: DesiredState | None = None, named: Container[ServiceKey] = ()) -> None:
@@ -53,22 +51,22 @@ class Unsettled:
 
 @dataclass(frozen=True, slots=True)
 class Losses:
-    """What is to be known of losses from one look at the kernel's table to the next."""
+    """Loss tracking, carried from one sync to the next."""
 
     held: Shrinkage | None = None
-    """What is held back."""
+    """The loss that is held back."""
     spared: Mapping[bytes, Entry] = field(default_factory=dict)
-    """What the services that it concerns are to be meanwhile, by packed key."""
+    """The entries that affected services keep meanwhile, by packed key."""
     asked: Mapping[bytes, Entry | None] = field(default_factory=dict)
-    """What was desired of these services."""
+    """The desired entries of those services."""
     again_at: float = inf
-    """When it is to be judged anew, if nothing changes before."""
-    most_percent: float = 0.0
+    """When to judge again if nothing changes."""
+    max_percent: float = 0.0
     recent: Mapping[bytes, tuple[int, float]] = field(default_factory=dict)
-    """How many destinations worked of services that have lost some, and until when that counts."""
+    """For services with recent losses: the earlier number of working destinations, and when this record expires."""
 
     def due_after(self, now: float) -> float:
-        """When to look again for the sake of this; later than that."""
+        """The next time after ``now`` at which to judge again; infinity for never."""
         return self.again_at if self.again_at > now else inf
 
     def judge(
@@ -78,24 +76,24 @@ class Losses:
         scope: Scope,
         *,
         now: float,
-        most_percent: float,
+        max_percent: float,
         known_out: KnownOut,
         confirmed: Shrinkage | None = None,
         besides: Callable[[], int] = int,
     ) -> Losses:
-        """What of the way to ``wanted`` is to be held back now.
+        """Decide which part of the change to ``wanted`` to hold back.
 
         Args:
             current: The kernel's table.
-            wanted: What is desired, all of it in scope.
-            scope: What may be changed.
-            now: Seconds on any clock that does not jump.
-            most_percent: The share of what works that may be lost without a question.
-            known_out: What is out of service for a known reason.
-            confirmed: What may be lost after all, or any part of it.
-            besides: Counts the destinations that work in services that are in neither table, for nothing changes there.
+            wanted: The desired table, all of it in scope.
+            scope: The services that may be changed.
+            now: Monotonic seconds.
+            max_percent: The share of working destinations that may be lost without confirmation.
+            known_out: Destinations out of service for a known reason.
+            confirmed: A confirmed loss; any part of it is allowed too.
+            besides: Counts the working destinations of unchanged services, which are in neither table.
         """
-        recent = {packed: one for packed, one in self.recent.items() if one[1] > now}
+        recent = {packed: record for packed, record in self.recent.items() if record[1] > now}
         loss = shrinkage(current, wanted, scope, known_out)
         if not loss.lost:
             return Losses(recent=recent)
@@ -107,16 +105,16 @@ class Losses:
             there, left = (working(table.entries.get(packed, nothing)) for table in (current, wanted))
             loss = loss._replace(before=loss.before + max(0, count - max(there, left)))
         asked = {key.packed: wanted.entries.get(key.packed) for key, _ in loss.losses}
-        is_known = self.held is not None and self.most_percent == most_percent
+        is_known = self.held is not None and self.max_percent == max_percent
         again_at = self.again_at if is_known and self.asked == asked else now + QUIET_SECONDS
-        if loss.exceeds(most_percent) or (is_known and now < again_at):
-            return Losses(loss, sparing(loss, current, wanted, known_out), asked, again_at, most_percent, recent)
+        if loss.exceeds(max_percent) or (is_known and now < again_at):
+            return Losses(loss, sparing(loss, current, wanted, known_out), asked, again_at, max_percent, recent)
         had = {key.packed: (working(current.entries[key.packed]), now + QUIET_SECONDS) for key, _ in loss.losses}
         return Losses(recent=had | recent)
 
 
 def with_names_of(before: DesiredState, state: DesiredState, kept: Collection[ServiceKey]) -> DesiredState:
-    """A state with the names that it had before and has no address for now, as far as they lead to services that stay."""
+    """Add to ``state`` the old DNS names that have lost their address but lead to kept services."""
     names = {
         name: record
         for name, record in (before.names.items() if kept else ())
@@ -126,24 +124,24 @@ def with_names_of(before: DesiredState, state: DesiredState, kept: Collection[Se
     return replace(state, names={**state.names, **names}) if names else state
 
 
-def in_words(loss: Shrinkage, most_percent: float) -> str:
-    """What is said of what is held back."""
-    if loss.exceeds(most_percent):
-        return f"held back: {loss} would be lost, more than {most_percent:g} %; they stay until that is confirmed, or they are wanted again"
+def describe_loss(loss: Shrinkage, max_percent: float) -> str:
+    """The event text for a held-back loss."""
+    if loss.exceeds(max_percent):
+        return f"held back: {loss} would be lost, more than {max_percent:g} %; they stay until that is confirmed, or they are wanted again"
     return (
-        f"held back: {loss} would be lost after more was to be; they stay until that is confirmed, or they are wanted again, or nothing else "
+        f"held back: {loss} would be lost, the rest of a larger loss; they stay until that is confirmed, or they are wanted again, or nothing else "
         f"has been asked for in {QUIET_SECONDS:g} s"
     )
 
 
 def known_out(state: DesiredState) -> KnownOut:
-    """What is out of service for a reason that is known, and not because a source says so or says nothing any more."""
+    """A look-up of the destinations that are out of service for a known reason (rule 5)."""
     concerned: dict[bytes, Resolution] = {}
     is_read = False
 
     def of_service(packed: bytes) -> Collection[bytes]:
         nonlocal is_read
-        if not is_read:  # nobody asks as long as nothing is lost
+        if not is_read:  # lazy: needed only when there is a loss
             is_read = True
             for resolution in state.resolutions.values():
                 if resolution.exclusions:
@@ -154,14 +152,20 @@ def known_out(state: DesiredState) -> KnownOut:
 
 
 def _places(resolution: Resolution) -> frozenset[bytes]:
-    """Where the backends that are known to be out are reached: from their own host that may be another place."""
+    """The packed endpoints of backends known to be out, including their host-local ones."""
     out = {exclusion.backend for exclusion in resolution.exclusions if exclusion.reason in _KNOWN_OUT}
-    places = [place for one in resolution.vip.backends if one.key in out for place in (one.key, one.local) if place is not None]
+    places = [
+        place
+        for backend in resolution.vip.backends
+        if backend.key in out
+        for place in (backend.key, backend.local)
+        if place is not None
+    ]
     return frozenset(_packed(place) for place in places)
 
 
 def _packed(place: BackendKey) -> bytes:
-    """As :attr:`Destination.key`, of places too that the kernel would not take."""
+    """Like :attr:`Destination.key`, but also for endpoints that the kernel would reject."""
     family, address = parse_address(place.address)
     return bytes((family, 0)) + address.ljust(16, b"\0") + place.port.to_bytes(2, "big")
 

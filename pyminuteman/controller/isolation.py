@@ -1,6 +1,6 @@
-"""Detects that this node hears no other although there should be some, and names what to look at. Pure.
+"""Detects that this node is isolated, and suggests what to check. Pure.
 
-There should be some where contacts are configured, or members were known; not for the first node of a cluster, and not when all have left.
+Peers are expected if contacts are configured or members were known; not on a cluster's first node, nor after all have left.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from pyminuteman.membership import Member, MemberStatus, Record
 GRACE_SECONDS: Final = 5.0
 """A node that starts joins within a second or two, and one that was cut off is let in again as fast."""
 _HEARD: Final = frozenset({MemberStatus.ALIVE, MemberStatus.SUSPECT})
-_NAMED_MOST: Final = 5
+_MAX_NAMES: Final = 5
 _CLUES: Final = (
     ("refused_unknown_key_total", "were sealed with a key that this node lacks: compare cluster.key_file"),
     ("refused_cluster_total", "were of another cluster: compare cluster.name"),
@@ -32,12 +32,12 @@ def isolation(
     started_at: float,
     now: float,
 ) -> str:
-    """Why this node is alone, as far as it can tell; empty when it is not, or has not been for long.
+    """The likely reason for this node's isolation; empty if it is not isolated, or only briefly.
 
     Args:
         me: This node.
         members: All others that are known.
-        contacts: Whom it is to join.
+        contacts: The configured contacts.
         metrics: Of the membership.
         started_at: On the clock of ``now`` and :attr:`Member.since`.
         now: Seconds.
@@ -51,15 +51,15 @@ def isolation(
     tried = [str(contact) for contact in dict.fromkeys(contacts) if contact != me.endpoint and contact not in left]
     if not lost and not tried:
         return ""
-    parts = [f"none of {len(lost)} other members is heard: {_some(lost)}" if lost else "no other node answers"]
+    parts = [f"none of {len(lost)} other members is heard: {_abbreviate(lost)}" if lost else "no other node answers"]
     if tried:
-        parts.append(f"contacts that were tried: {_some(tried)}")
+        parts.append(f"contacts that were tried: {_abbreviate(tried)}")
     clues = [f"{metrics[name]:.0f} datagrams came that {text}" for name, text in _CLUES if metrics.get(name)]
     return "; ".join(
         [*parts, *(clues or ["nothing came from other clusters or with other keys: look at addresses, ports and firewalls"])]
     )
 
 
-def _some(names: list[str]) -> str:
-    more = len(names) - _NAMED_MOST
-    return ", ".join(names[:_NAMED_MOST]) + (f" and {more} more" if more > 0 else "")
+def _abbreviate(names: list[str]) -> str:
+    more = len(names) - _MAX_NAMES
+    return ", ".join(names[:_MAX_NAMES]) + (f" and {more} more" if more > 0 else "")

@@ -1,17 +1,13 @@
-"""Brings the IPVS table of a network namespace to the desired state once: the blocking part of a reconciler.
+"""One sync of an IPVS table to the desired state: the blocking part of a reconciler.
 
-1. A service is ours when it is in the managed networks, and in the ledger or adopted. Others are never touched; one that stands where we
-   want ours is told of (*foreign*), and left alone. Whether one stands there the kernel itself says, when ours is added: what was read
-   before may be older than it.
-2. Where the ledger was damaged, a service that stands where we want one is ours if it is exactly as we want it, to the last destination:
-   taking it changes nothing.
-3. What stays although it is not desired, and what is held back, is the rule of :mod:`~pyminuteman.controller.held_back`. Nothing is held back by
-   memory alone: the kernel's table is read first.
-4. A service that goes stays without destinations for as long as the host may lead connections to it: so none ends at a port of the host
-   itself. The host follows beside this (:mod:`~pyminuteman.controller.host_follower`).
-5. When nothing differs nothing is written, after a restart too.
-6. After a good look, the next one is about the services that are desired otherwise since, and those that are leaving or draining. It comes
-   to the same as one at all there are, which follows an audit, a failure and whatever bears on all.
+1. A service is ours if it is in the managed networks, and in the ledger or adopted. Others are never touched; one in the place
+   of ours is reported as *foreign*. The kernel's reply to adding ours decides, since our snapshot may be stale.
+2. After ledger damage, a service that matches the desired one exactly, destinations included, is ours.
+3. :mod:`~pyminuteman.controller.held_back` decides what stays although undesired. The table is re-read before holding back.
+4. A removed service stays, empty, while the host may announce it (:mod:`~pyminuteman.controller.host_follower`).
+5. If nothing differs nothing is written, even after a restart.
+6. After a clean sync, the next covers only changed, leaving and draining services, with the same result as a full one. Audits,
+   failures and global changes cause a full sync.
 """
 
 from __future__ import annotations
@@ -50,21 +46,21 @@ Services = Mapping[Service, tuple[Any, ...]]
 
 
 @dataclass(frozen=True, slots=True)
-class Done:
-    """What one look came to.
+class SyncResult:
+    """The result of one sync.
 
     Attributes:
-        made: Of services that are new.
-        report: Of all else.
-        services: In the kernel, of ours.
-        destinations: Behind these.
+        made: The report on creating new services.
+        report: The report on all other changes.
+        services: The number of our services in the kernel.
+        destinations: The number of their destinations.
         foreign: Services in our networks that are not ours, and left alone.
-        served: Services of ours that take connections, or have some still: the host is to lead to these. The same object as last time if
-            they are the same.
-        kept: Those among them that are not desired, and stay.
-        leaving: Whether services of ours wait for the host to let go of them.
-        losses: What is held back.
-        failure: Why not all was done; None when it was.
+        served: Our services that take or still have connections, for the host to announce. The same object while
+            unchanged.
+        kept: Served services that are not desired.
+        leaving: Whether removed services are waiting for the host to withdraw them.
+        losses: The loss tracking state.
+        failure: The error, if the sync was incomplete.
     """
 
     made: ApplyReport
@@ -80,22 +76,22 @@ class Done:
 
 
 class _Part(NamedTuple):
-    """What a look is about."""
+    """The services that a sync covers."""
 
     desired: Services
     keys: frozenset[ServiceKey] | None = None
-    """These services, desired or not; None: all there are."""
+    """Their keys, desired or not; None for all."""
 
     def of(self, table: Snapshot) -> Snapshot:
         return table if self.keys is None else table.restricted(key.packed for key in self.keys)
 
     def others(self, known: Iterable[ServiceKey]) -> frozenset[ServiceKey]:
-        """Those that it is not about, and that are as they were."""
+        """The keys in ``known`` that are not covered."""
         return frozenset() if self.keys is None else frozenset(known) - self.keys
 
 
 class _Intent(NamedTuple):
-    """What is to be done about a part."""
+    """The planned changes for a part."""
 
     services: Services
     foreign: tuple[ServiceKey, ...]
@@ -105,8 +101,8 @@ class _Intent(NamedTuple):
     losses: Losses
 
 
-class _Last(NamedTuple):
-    """A good look."""
+class _LastSync(NamedTuple):
+    """The last clean sync."""
 
     state: DesiredState
     options: ReconcilerOptions
@@ -115,12 +111,7 @@ class _Last(NamedTuple):
 
 
 class KernelSync:
-    """Programs one table. Calls of :meth:`carry_out` and :meth:`empty` block, and are not to overlap.
-
-    Args:
-        ledger: Which services are ours.
-        options: How the table is kept; to be changed between two calls.
-    """
+    """Programs one table. :meth:`carry_out` and :meth:`empty` block and must not overlap; set ``options`` between calls."""
 
     def __init__(self, ledger: Ledger, options: ReconcilerOptions) -> None:
         self.options = options
@@ -130,32 +121,29 @@ class KernelSync:
         self._unsettled = Unsettled()
         self._losses = Losses()
         self._served: frozenset[ServiceKey] = frozenset()
-        self._last: _Last | None = None
-        # What the last look came to, for what the next one is not about.
+        self._last: _LastSync | None = None
+        # Results of earlier syncs, for the services that a partial sync skips.
         self._ours: dict[ServiceKey, tuple[Service, tuple[Any, ...]]] = {}
         self._foreign: tuple[ServiceKey, ...] = ()
         self._kept: frozenset[ServiceKey] = frozenset()
         self._expected: tuple[float, Mapping[VIPKey, Resolution]] = options.drain_seconds, {}
 
-    # Both are made when they are asked for, for they refer to this programmer: what refers to itself stays in memory for a day.
+    # Built on demand: storing them would make a reference cycle, and old cycles are collected only daily.
 
     @property
     def scope(self) -> Scope:
-        """What a table may remove services from: what is ours, but for what may be wanted."""
+        """The services that may be removed: ours, except the unsettled ones."""
         return Scope(lambda key: self.is_ours(key) and key not in self._unsettled, "what the ledger has, or is adopted")
 
     @property
     def drain_policy(self) -> DrainPolicy:
-        """How long a table is to let destinations finish their connections."""
         return DrainPolicy(timeout_of=self._drain_seconds)
 
     @property
     def ledger_problem(self) -> str:
-        """Why what the ledger said is not known; empty when it is."""
         return self._ledger.problem
 
     def is_ours(self, key: ServiceKey) -> bool:
-        """Whether a service is ours."""
         if key not in self.options.services:
             return False
         return self.options.adopt == "everything" or key in self._ledger or key in self._fresh
@@ -165,7 +153,7 @@ class KernelSync:
         return self._drains.get(key, self.options.drain_seconds if unnamed is None else unnamed)
 
     def expect(self, state: DesiredState) -> None:
-        """How long its services drain is known from now on, for when they go."""
+        """Record the drain times of the state's services, for when they are removed."""
         self._unsettled = Unsettled(state, self._drains)
         default, (was_default, known) = self.options.drain_seconds, self._expected
         _, changed = differing(known if default == was_default else {}, state.resolutions)
@@ -174,12 +162,12 @@ class KernelSync:
             drain = resolution.vip.settings.drain_seconds or default
             self._drains.update((service.key, drain) for service, _ in resolution.services)
 
-    def _forget_others(self, part: _Part, standing: Collection[ServiceKey]) -> None:
-        """How long services drain that are neither desired nor there is of no use."""
+    def _forget_others(self, part: _Part, present: Collection[ServiceKey]) -> None:
+        """Forget the drain times of services that are neither desired nor in the kernel."""
         named = {service.key for service in part.desired}
         about = tuple(self._drains) if part.keys is None else part.keys
         for key in about:
-            if key not in named and key not in standing:
+            if key not in named and key not in present:
                 self._drains.pop(key, None)
 
     def carry_out(
@@ -191,37 +179,37 @@ class KernelSync:
         now: float,
         announced: Collection[Collection[ServiceKey]] | None = (),
         confirmed: Shrinkage | None = None,
-    ) -> Done:
-        """Bring the table up to what is desired.
+    ) -> SyncResult:
+        """Sync the table to the desired state.
 
         Args:
             table: With our scope and drain policy.
-            state: What is desired.
+            state: The desired state.
             audit: Whether to read the kernel's table, instead of taking it to be as we left it.
-            now: Seconds on any clock that does not jump.
-            announced: The services that the host may lead connections to, in any number of parts; None: it may be any.
-            confirmed: What may be lost after all.
+            now: Monotonic seconds.
+            announced: Sets of services that the host may be announcing; None for any.
+            confirmed: A loss that an operator has confirmed.
 
         Raises:
-            IPVSError: The table could not be read, or kept changing under our hands.
+            IPVSError: The table could not be read, or kept changing during the sync.
         """
         if audit and self.options.timeouts != Timeouts():
             table.set_timeouts(self.options.timeouts)
         whole, last, self._last = _Part(state.services), self._last, None
-        looks = [(whole, True)]
+        passes = [(whole, True)]
         if not audit:
             changed = None if last is None or confirmed is not None else self._changed(last, state)
-            looks.insert(0, (changed or whole, False))
+            passes.insert(0, (changed or whole, False))
         self.expect(state)
-        for part, reading in looks:
-            intent = self._intend(table, state, part, reading=reading, now=now, announced=announced, confirmed=confirmed)
+        for part, reading in passes:
+            intent = self._plan(table, state, part, reading=reading, now=now, announced=announced, confirmed=confirmed)
             if intent.losses.held is None:
                 break
         self._losses = intent.losses
         return self._carry_out(table, state, part, intent)
 
-    def _changed(self, last: _Last, state: DesiredState) -> _Part | None:
-        """What there is to be looked at after a good look; None for all there is."""
+    def _changed(self, last: _LastSync, state: DesiredState) -> _Part | None:
+        """The part that changed since the last clean sync; None if a full sync is needed."""
         if last.options is not self.options or last.state.unknown != state.unknown or last.state.is_partial or state.is_partial:
             return None
         old, new = differing(last.state.resolutions, state.resolutions)
@@ -231,7 +219,7 @@ class KernelSync:
         desired.update(self._ours[key] for key in last.open - changed if key in self._ours)
         return _Part(desired, last.open | changed)
 
-    def _intend(
+    def _plan(
         self,
         table: IPVSTable,
         state: DesiredState,
@@ -244,7 +232,7 @@ class KernelSync:
     ) -> _Intent:
         current = part.of(table.snapshot(audit=reading))
         there = {service.key: service for service in current if service.key in self.options.services}
-        services, foreign, fresh = self._sort_out(part.desired, current, there.keys())
+        services, foreign, fresh = self._classify(part.desired, current, there.keys())
         keys = {service.key for service in services}
         leaving: Services = {
             there[key]: ()
@@ -253,7 +241,7 @@ class KernelSync:
             and self.is_ours(key)
             and key not in self._unsettled
         }
-        self._fresh = frozenset(fresh)  # in scope meanwhile; it is written down afterwards
+        self._fresh = frozenset(fresh)  # in scope for now; added to the ledger later
         try:
             losses = self._judge(table, state, part, {**services, **leaving}, now=now, confirmed=confirmed)
         finally:
@@ -263,7 +251,7 @@ class KernelSync:
     def _judge(
         self, table: IPVSTable, state: DesiredState, part: _Part, services: Services, *, now: float, confirmed: Shrinkage | None
     ) -> Losses:
-        """What is to be held back."""
+        """Decide what to hold back."""
         whole = table.snapshot(audit=False)
         besides: Callable[[], int] = int
         current, wanted = whole, table.pack(services) if part.keys is None else Snapshot.of(services)
@@ -277,18 +265,18 @@ class KernelSync:
             wanted,
             self.scope,
             now=now,
-            most_percent=self.options.max_loss_percent,
+            max_percent=self.options.max_loss_percent,
             known_out=known_out(state),
             confirmed=confirmed,
             besides=besides,
         )
 
     def _working(self, table: Snapshot, without: Snapshot) -> int:
-        """How many destinations of ours work in the one table, but for the services of the other."""
+        """Count our working destinations in ``table``, skipping the services in ``without``."""
         ours = (key.packed for key in self._ours)
         return sum(working(table.entries[key]) for key in ours if key in table.entries and key not in without.entries)
 
-    def _carry_out(self, table: IPVSTable, state: DesiredState, part: _Part, intent: _Intent) -> Done:
+    def _carry_out(self, table: IPVSTable, state: DesiredState, part: _Part, intent: _Intent) -> SyncResult:
         services, foreign, fresh, leaving, there, losses = intent
         assert losses.held is not None or not losses.spared, "only what is held back is spared"
         failure: IPVSError | LedgerError | None = None
@@ -297,23 +285,23 @@ class KernelSync:
         except LedgerError as error:
             failure, fresh = error, []
             services = {service: rows for service, rows in services.items() if service.key in self._ledger}
-        assert all(key in self._ledger for key in fresh), "what is ours is written down before it is made"
+        assert all(key in self._ledger for key in fresh), "a service is in the ledger before it is created"
         made = ApplyReport(Plan(), 0.0)
         if self.options.adopt == "no" and (new := frozenset(fresh).difference(there)):
-            made, failure = self._make(table, services, new)
-            unmade = _unmade(made)
-            services = {service: rows for service, rows in services.items() if service.key not in unmade}
-            foreign += tuple(key for key, errno in unmade.items() if errno == EEXIST)
-            struck = self._strike(unmade)
-            failure = failure or struck
+            made, failure = self._create(table, services, new)
+            not_created = _not_created(made)
+            services = {service: rows for service, rows in services.items() if service.key not in not_created}
+            foreign += tuple(key for key, errno in not_created.items() if errno == EEXIST)
+            ledger_error = self._strike(not_created)
+            failure = failure or ledger_error
         try:
             report = table.converge(self._target(table, {**services, **leaving}, losses), audit=False, only=part.keys)
-        except ApplyError as error:  # the rest of it was done, and the host follows that
+        except ApplyError as error:  # the rest was applied, and the host must follow it
             report, failure = error.report, failure or error
         keys = {service.key for service in services}
         whole = table.snapshot(audit=False)
-        standing = {service.key for service in part.of(whole)}
-        ours = {key for key in standing if self.is_ours(key)}
+        present = {service.key for service in part.of(whole)}
+        ours = {key for key in present if self.is_ours(key)}
         kept = {key for key in ours - keys if key in self._unsettled or key.packed in losses.spared}
         draining = {key for key, _, _ in report.draining}
         served = ours - {service.key for service in leaving} | kept | draining
@@ -321,13 +309,13 @@ class KernelSync:
             self._served = part.others(self._served) | served
         self._forget_others(part, ours)
         listed = self._ledger.keys if part.keys is None else self._ledger.keys & part.keys
-        struck = self._strike(key for key in listed if key not in standing and key not in keys)
+        ledger_error = self._strike(key for key in listed if key not in present and key not in keys)
         for key in tuple(self._ours) if part.keys is None else part.keys:
             self._ours.pop(key, None)
         self._ours.update((service.key, (service, rows)) for service, rows in services.items())
         self._foreign = (*sorted({*foreign, *part.others(self._foreign)}),)
         self._kept = part.others(self._kept) | kept
-        done = Done(
+        done = SyncResult(
             made,
             report,
             services=len(self._ours) + len(self._kept),
@@ -338,24 +326,24 @@ class KernelSync:
             kept=self._kept,
             leaving=not ours <= served,
             losses=losses,
-            failure=failure or struck,
+            failure=failure or ledger_error,
         )
         if done.failure is None and losses.held is None and report.attempts == 1:
-            self._last = _Last(state, self.options, frozenset(ours - served | draining))
+            self._last = _LastSync(state, self.options, frozenset(ours - served | draining))
         return done
 
     def _target(self, table: IPVSTable, services: Services, losses: Losses) -> Services | Snapshot:
-        """What is desired, and what is held back as it is."""
+        """The desired services, with held-back entries preserved."""
         if not losses.spared:
             return services
         scope = self.scope
         spared = {packed: entry for packed, entry in losses.spared.items() if ServiceKey.from_packed(packed) in scope}
         return Snapshot({**table.pack(services).entries, **spared})
 
-    def _make(
+    def _create(
         self, table: IPVSTable, services: Iterable[Service], fresh: frozenset[ServiceKey]
     ) -> tuple[ApplyReport, ApplyError | None]:
-        """Make services that are nobody's yet; and what is wrong besides that some of them are there."""
+        """Create new services. One that already exists is not an error."""
         report = table.add_services(service for service in services if service.key in fresh)
         wrong = {at: error for at, error in report.errors.items() if error[0] not in {EEXIST, ENODATA}}
         return report, ApplyError(replace(report, errors=wrong)) if wrong else None
@@ -367,10 +355,10 @@ class KernelSync:
             return error
         return None
 
-    def _sort_out(
+    def _classify(
         self, desired: Services, current: Snapshot, there: Collection[ServiceKey]
     ) -> tuple[Services, tuple[ServiceKey, ...], list[ServiceKey]]:
-        """What of the desired is to be ours, what is somebody else's, and what has yet to be written down."""
+        """Return our desired services, the foreign keys, and the keys to add to the ledger."""
         services: dict[Service, tuple[Any, ...]] = {}
         foreign: list[ServiceKey] = []
         fresh: list[ServiceKey] = []
@@ -390,22 +378,22 @@ class KernelSync:
         return bool(self._ledger.problem) and current.entries[service.key.packed] == pack_service(service, rows)
 
     def empty(self, table: IPVSTable) -> tuple[ApplyReport, frozenset[ServiceKey]]:
-        """Take everything away that is ours, as ``on_exit`` has it: at once, or when it has drained, for which this is called again.
+        """Remove all our services according to ``on_exit``. When draining, call it repeatedly.
 
         Returns:
-            What was done, and what is left.
+            The report, and the remaining services.
 
         Raises:
             IPVSError: It could not be done.
-            LedgerError: The ledger has what is gone still.
+            LedgerError: Removed services are still in the ledger.
         """
-        self._unsettled = Unsettled()  # the end is meant for all that is ours
+        self._unsettled = Unsettled()  # on exit, unsettled services go too
         report = table.flush() if self.options.on_exit == "flush" else table.converge({})
         self._ledger.strike(key for key in self._ledger.keys if not report.draining)
         return report, frozenset(service.key for service in table.snapshot(audit=False) if self.is_ours(service.key))
 
 
-def _unmade(made: ApplyReport) -> dict[ServiceKey, int]:
-    """The services that were not made, with the error number. One whose answer was lost (ENODATA) is held to be made, as it likely was."""
+def _not_created(made: ApplyReport) -> dict[ServiceKey, int]:
+    """The errno of each service that was not created. A lost reply (ENODATA) counts as success, which is likely."""
     failed = {at: errno for at, (errno, _) in made.errors.items() if errno != ENODATA}
     return {operation.service.key: failed[at] for at in failed if isinstance(operation := made.plan[at], AddService)}

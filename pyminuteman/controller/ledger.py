@@ -1,10 +1,9 @@
-"""The ledger of the services in the kernel that are ours: written before they are made, struck out after they are gone.
+"""The ledger: a file that lists which of the kernel's services are ours.
 
-1. A service is in the ledger before it is in the kernel: whoever finds it there after a crash knows whose it is.
-2. A ledger of another boot of this host says nothing: the kernel it was about is no more.
-3. One that cannot be read is set aside under another name, and says so (:attr:`Ledger.problem`). Until the end of this process nobody
-   knows then whose a service is.
-4. When it cannot be written (a full disk), no service is added. What is there already is looked after.
+1. A service is recorded before it is created and struck after it is removed, so ownership survives a crash.
+2. A ledger from another boot is ignored.
+3. A damaged ledger is renamed and reported (:attr:`Ledger.problem`); ownership is then uncertain until the process ends.
+4. While it cannot be written (a full disk), no service is added; existing ones are still maintained.
 """
 
 from __future__ import annotations
@@ -21,16 +20,16 @@ from pyminuteman.whole_file import set_aside, write_whole
 
 _VERSION: Final = 1
 _BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
-_MOST_BYTES: Final = 64 << 20
-_UNKNOWN: Final = "services that are not just as they are wanted are left alone, for they may be somebody else's"
+_MAX_BYTES: Final = 64 << 20
+_UNKNOWN: Final = "services that differ from the desired state are left alone, since they may belong to another program"
 
 
 class LedgerError(MinutemanError):
-    """The ledger cannot be written: no service is added until it can be. Make room, or see to the rights of the state directory."""
+    """The ledger cannot be written, so no service is added. Check the state directory's free space and permissions."""
 
 
 def boot_id() -> str:
-    """What tells this boot of the kernel from others."""
+    """The kernel's unique id for this boot."""
     return _BOOT_ID.read_text().strip()
 
 
@@ -42,7 +41,7 @@ class Ledger:
         boot: This boot; for tests.
 
     Attributes:
-        problem: Why what the file said is not known; empty when it is.
+        problem: Why the file could not be read; empty if it could.
     """
 
     def __init__(self, path: Path | None, *, boot: str | None = None) -> None:
@@ -60,11 +59,10 @@ class Ledger:
 
     @property
     def keys(self) -> frozenset[ServiceKey]:
-        """All of them."""
         return self._keys
 
     def add(self, keys: Iterable[ServiceKey]) -> None:
-        """These are about to be made.
+        """Record services before they are created.
 
         Raises:
             LedgerError: It cannot be written; they are not in it.
@@ -72,10 +70,10 @@ class Ledger:
         self._write(self._keys | frozenset(keys))
 
     def strike(self, keys: Iterable[ServiceKey]) -> None:
-        """These are gone, or were never made: they are not ours from now on.
+        """Remove services that are gone or were never created.
 
         Raises:
-            LedgerError: It cannot be written; the file has them still, until the next change of it.
+            LedgerError: It cannot be written; they stay in the file until the next write.
         """
         keys = self._keys - frozenset(keys)
         try:
@@ -94,7 +92,7 @@ class Ledger:
     def _read(self, path: Path) -> frozenset[ServiceKey]:
         try:
             with path.open("rb") as file:
-                plain: Any = json.loads(file.read(_MOST_BYTES))
+                plain: Any = json.loads(file.read(_MAX_BYTES))
             if plain["version"] != _VERSION:
                 raise ValueError(f"version {plain['version']!r:.20} is not {_VERSION}")
             if plain["boot"] != self._boot:

@@ -1,4 +1,4 @@
-"""Sections of the configuration that the controller goes by: ``[[source]]``, ``[names]``, ``[ipvs]`` and ``[namespaces]``. Pure."""
+"""The controller's configuration sections: ``[[source]]``, ``[names]``, ``[ipvs]`` and ``[namespaces]``. Pure."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ from pyminuteman.plain.readers import (
 from pyminuteman.vips.allocation import IPV4_RANGE, IPV6_RANGE, AddressRange
 
 Publish = Literal["all", "own", "none"]
-"""What of a source is told: everything; the backends on this host; nothing, and everything counts on this node alone."""
+"""How much of a source is published: everything, the backends on this host, or nothing (it applies to this node only)."""
 SILENCE_SECONDS: Final = 300.0
 _DAY: Final = 86_400
 _YEAR: Final = 31_536_000
@@ -58,12 +58,12 @@ class SourceConfig:
 
     @property
     def kind(self) -> str:
-        """What stands before the colon of its place, as :data:`pyminuteman.sources.options.KINDS` has it."""
+        """The part of ``place`` before the colon, spelled as in :data:`pyminuteman.sources.options.KINDS`."""
         return typed.word(self.place.partition(":")[0])
 
     @property
     def is_pushed(self) -> bool:
-        """Whether it is sent to the API, and nothing is to be opened."""
+        """Whether its state is pushed through the API."""
         return self.place == "push:"
 
 
@@ -98,7 +98,6 @@ class NamesConfig:
 
     @property
     def ranges(self) -> tuple[AddressRange, ...]:
-        """Those there are."""
         return tuple(addresses for addresses in (self.ipv4_range, self.ipv6_range) if addresses is not None)
 
 
@@ -145,7 +144,6 @@ class ReconcilerOptions:
 
     @property
     def timeouts(self) -> Timeouts:
-        """The kernel's for connections."""
         return Timeouts(self.tcp_timeout_seconds, self.tcp_fin_timeout_seconds, self.udp_timeout_seconds)
 
     @property

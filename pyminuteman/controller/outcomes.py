@@ -1,13 +1,11 @@
-"""Outcomes of TCP connections by service and backend, from one reading of the kernel's connection table to the next. Pure.
+"""Counts outcomes of TCP connections by service and backend, from readings of the kernel's connection table. Pure.
 
-Invariants:
-
-1. A connection is counted once: as opened, failed or reset. A port that a client uses again is another connection, as far as the
-   table shows it: its state has gone back.
-2. Until it is known what becomes of a half-open one it is undecided, and in no counter.
-3. What did not fit into the limits is counted as such, and nowhere else.
-4. The kernel lists a connection for ten seconds at least after it has ended. One that was listed less long ago, had time left and is gone was
-   thrown away, as its backend was taken out: an open one has failed, and so has a half-open one, unless its client gets another backend.
+1. A connection is counted once: as opened, failed or reset. A state that goes backwards means a new connection on a reused
+   port.
+2. A half-open connection is undecided, and in no counter, until its outcome is known.
+3. Connections beyond the limits are counted only as overflow.
+4. The kernel lists an ended connection for at least ten seconds. One that vanishes sooner, unexpired, was dropped with its
+   backend: it has failed, unless it was half-open and its client gets another backend.
 
 The rules, and what they miss, are in docs/internals/connection-outcomes.md.
 """
@@ -27,7 +25,7 @@ from pyminuteman.ipvs.tcp_metrics import TCPMetric
 from pyminuteman.vips.model import BackendKey
 
 LATENCY_BOUNDS_SECONDS: Final = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0)
-"""Upper bounds of the buckets of a histogram of latencies; a last one is for what is above them."""
+"""Upper bounds of the latency buckets; one more bucket holds larger values."""
 
 _HALF_OPEN, _OPEN, _CLOSING, _ENDED = range(4)
 _STAGES: Final = {
@@ -42,53 +40,52 @@ _STAGES: Final = {
     "TIME_WAIT": _ENDED,
     "CLOSE": _ENDED,
 }
-"""States of ip_vs_proto_tcp.c in the order in which a connection goes through them. It never goes back, but by a new SYN."""
+"""The states of ip_vs_proto_tcp.c, in order. Only a new SYN moves a connection backwards."""
 _RESET: Final = "CLOSE"
-"""What a RST leads to from every state, for the ten seconds that the kernel keeps it then."""
+"""The state after a RST, which the kernel keeps for ten seconds."""
 _RESET_LISTED_SECONDS: Final = 9.0
-"""Of these ten, less what the kernel rounds."""
+"""Those ten seconds, less the kernel's rounding."""
 _RETRY_SECONDS: Final = 5.0
 """A client whose first SYN was thrown away has sent another by then: TCP waits for one second, two, four (RFC 6298)."""
 
 
 @dataclass(frozen=True, slots=True)
 class Latency:
-    """A histogram of latencies, one for each connection opened while something was known of its address. Seconds."""
+    """A latency histogram, in seconds: one sample per opened connection whose address had TCP metrics."""
 
     counts: tuple[int, ...]
     """Estimates (:attr:`TCPMetric.estimate_seconds`) at or below each of ``bounds``, not cumulated; the last count is of those above."""
     sum: float
-    """Of these estimates."""
+    """The sum of the estimates."""
     rtt_sum_seconds: float
-    """Of the smoothed round trips they were made from."""
+    """The sum of the smoothed round-trip times behind them."""
     latest_seconds: float
     """The estimate counted last."""
     bounds: tuple[float, ...] = LATENCY_BOUNDS_SECONDS
 
     @property
     def count(self) -> int:
-        """How many; at least 1."""
+        """The number of samples, at least 1."""
         return sum(self.counts)
 
     @property
     def mean_rtt_seconds(self) -> float:
-        """The plain mean of the round trips."""
         return self.rtt_sum_seconds / self.count
 
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """Of the connections to one backend of one service, since counting began."""
+    """Connection counts for one backend of one service, since counting began."""
 
     opened: int = 0
     """Both ends were seen to be connected, or to have been."""
     failed: int = 0
-    """The handshake was never completed, or the backend was taken out while the connection was open. As a rule nobody answered at the
-    backend's; a client that never answered, as in a flood of SYNs, looks the same. One that was opened and then cut is in both counts."""
+    """The handshake never completed, or the backend was removed while the connection was open (then it is in ``opened``
+    too). Usually the backend did not answer; a client that never answers, as in a SYN flood, looks the same."""
     reset: int = 0
     """First seen ended by a RST, or gone between two readings that are far apart: refused, or opened and cut off. Neither of the others."""
     undecided: int = 0
-    """Half-open just now. No counter: it goes up and down."""
+    """Currently half-open; a gauge."""
     latency: Latency | None = None
     """None: nothing is known of the backend's address."""
 
@@ -100,19 +97,18 @@ class Outcome:
 
 @dataclass(frozen=True, slots=True)
 class OutcomesReading:
-    """What is counted after a reading. Nothing in it changes any more, so that threads may share it."""
+    """The counts after a reading. Immutable, so threads may share it."""
 
     backends: Mapping[tuple[ServiceKey, BackendKey], Outcome] = field(default_factory=dict)
-    """By the address and port that clients connected to, and where the connection went. Of a service by firewall mark the kernel's
-    table tells the address that the packets had, and not the mark."""
+    """By virtual endpoint and backend. For a firewall-mark service the kernel lists the packets' address, not the mark."""
     services: Mapping[ServiceKey, Latency] = field(default_factory=dict)
-    """Latencies as clients on this host see them: what the kernel knows of the virtual address itself, all of its backends together."""
+    """Latencies as clients on this host see them: the TCP metrics of the virtual address, across all backends."""
     metrics: Mapping[str, float] = field(default_factory=dict)
-    """What the tracker holds, and has had to leave out (``_total``)."""
+    """The tracker's sizes and overflow counters (``_total``)."""
 
 
 class _Histogram:
-    """A :class:`Latency` in the making."""
+    """A mutable :class:`Latency`."""
 
     __slots__ = ("counts", "latest", "rtt_sum", "sum")
 
@@ -131,18 +127,18 @@ class _Histogram:
 
 
 class _Row:
-    """An :class:`Outcome` in the making."""
+    """A mutable :class:`Outcome`."""
 
     __slots__ = ("backend", "decided", "failed", "histogram", "opened", "reset", "service", "touched_at")
 
-    def __init__(self, one: Connection) -> None:
-        self.service = ServiceKey(Protocol.TCP, one.virtual, one.virtual_port)
-        self.backend = BackendKey(one.destination, one.destination_port)
+    def __init__(self, connection: Connection) -> None:
+        self.service = ServiceKey(Protocol.TCP, connection.virtual, connection.virtual_port)
+        self.backend = BackendKey(connection.destination, connection.destination_port)
         self.opened = self.failed = self.reset = 0
         self.histogram: _Histogram | None = None
         self.touched_at = 0.0
         self.decided: tuple[_Decided, ...] = tuple((self, stage) for stage in range(_ENDED + 1))
-        """What is remembered of a connection that is decided, by its stage: one object for all of them."""
+        """One record per stage, shared by all decided connections of this row."""
 
     def fail(self, now: float) -> None:
         self.touched_at = now
@@ -154,7 +150,7 @@ class _Row:
 
 
 _Decided: TypeAlias = tuple[_Row | None, int]
-"""Where it is counted, if anywhere, and the stage that it was in."""
+"""A decided connection: its row, if it has one, and its last stage."""
 _UNCOUNTED: Final[tuple[_Decided, ...]] = tuple((None, stage) for stage in range(_ENDED + 1))
 
 
@@ -163,12 +159,12 @@ def _remembered(row: _Row | None, stage: int) -> _Decided:
 
 
 class _HalfOpen(NamedTuple):
-    """One whose end is open.
+    """An undecided connection.
 
     Attributes:
         row: Where it will be counted.
         client: A hash of the client's end and the virtual address.
-        dead_at: When the kernel will have forgotten it; of one that was thrown away, when it has failed.
+        dead_at: When the kernel will expire it; for a dropped one, when it counts as failed.
     """
 
     row: _Row
@@ -176,25 +172,32 @@ class _HalfOpen(NamedTuple):
     dead_at: float
 
 
-def _of_tcp(connections: Iterable[Connection]) -> Iterator[tuple[int, int, Connection]]:
-    """Those that have a handshake, with their key and stage.
+def _tcp_connections(connections: Iterable[Connection]) -> Iterator[tuple[int, int, Connection]]:
+    """Yield the TCP connections with their key and stage.
 
-    A key is a hash of what tells connections apart. Among 100,000 of them two are the same once in a thousand million readings.
+    The key is a hash of the endpoints. With 100,000 connections, about one reading in a billion has a collision.
     """
     stage_of = _STAGES.get
-    for one in connections:
-        stage = stage_of(one.state)
-        if stage is not None and one.client_port and one.protocol == "TCP":
-            ends = one.client, one.client_port, one.virtual, one.virtual_port, one.destination, one.destination_port
-            yield hash(ends), stage, one
+    for connection in connections:
+        stage = stage_of(connection.state)
+        if stage is not None and connection.client_port and connection.protocol == "TCP":
+            ends = (
+                connection.client,
+                connection.client_port,
+                connection.virtual,
+                connection.virtual_port,
+                connection.destination,
+                connection.destination_port,
+            )
+            yield hash(ends), stage, connection
 
 
-def _client_of(one: Connection) -> int:
-    return hash((one.client, one.client_port, one.virtual, one.virtual_port))
+def _client_of(connection: Connection) -> int:
+    return hash((connection.client, connection.client_port, connection.virtual, connection.virtual_port))
 
 
-def _is_news(known: int, stage: int) -> bool:
-    """Whether one that was decided in an earlier stage is to be looked at again: it began anew, or had failed and goes on after all."""
+def _needs_recount(known: int, stage: int) -> bool:
+    """Whether a decided connection must be counted again: it restarted, or it had failed and opened after all."""
     return stage < known or known == _HALF_OPEN < stage
 
 
@@ -206,9 +209,9 @@ class Outcomes:
         jitter_seconds: How much later a reading may come. A half-open connection that the kernel will have forgotten by then, unless
             another SYN comes, has failed.
         connections_max: Most connections remembered from one reading to the next; 90 bytes each, a half-open one 170.
-        backends_max: Most pairs of service and backend that are counted; about 1 KB each. When it is reached, those that nothing was
-            counted for during ``idle_seconds`` make room.
-        idle_seconds: See there.
+        backends_max: Limit on counted pairs of service and backend, about 1 KB each. At the limit, idle pairs are
+            evicted.
+        idle_seconds: How long a pair must go without a count to be idle.
 
     Raises:
         ValueError: A number is negative, or the interval or a limit is 0.
@@ -241,132 +244,136 @@ class Outcomes:
         self._readings = self._unremembered = self._uncounted = 0
 
     def observe(self, connections: Iterable[Connection], metrics: Mapping[str, TCPMetric], now: float) -> OutcomesReading:
-        """Take in one whole reading of the connection table.
+        """Process one complete reading of the connection table.
 
         Args:
-            connections: All there are: half a table would look as if the other half had ended. Templates are passed over, and so are
-                protocols other than TCP, which have no handshake that could fail.
-            metrics: Of tcp_metrics, by address; may be empty.
-            now: Seconds of a clock that does not jump.
+            connections: The whole table: missing connections count as ended. Templates are ignored, and so are protocols
+                other than TCP, which have no handshake that could fail.
+            metrics: The kernel's tcp_metrics, by address; may be empty.
+            now: Monotonic seconds.
         """
         before, half_open = self._decided, self._undecided
         decided: dict[int, _Decided] = {}
         undecided: dict[int, _HalfOpen] = {}
         clients: set[int] = set()
         if len(self._rows) >= self._backends_max:
-            self._make_room(now)
+            self._evict_idle(now)
         free = self._connections_max - len(before) - len(half_open)
-        for key, stage, one in _of_tcp(connections):
+        for key, stage, connection in _tcp_connections(connections):
             if key in decided or key in undecided:  # listed twice, because the table changed meanwhile
                 continue
             known, held = before.get(key), half_open.get(key)
-            clients.add(_client_of(one))
+            clients.add(_client_of(connection))
             if known is None and held is None:
                 if free <= 0:
                     self._unremembered += 1
                     continue
                 free -= 1
-            if known is not None and not _is_news(known[1], stage):
+            if known is not None and not _needs_recount(known[1], stage):
                 decided[key] = _remembered(known[0], stage)
                 continue
-            row = held.row if held is not None else self._row(one)
-            if row is not None and stage == _HALF_OPEN and one.expires_seconds >= self.window_seconds:
-                undecided[key] = _HalfOpen(row, _client_of(one), now + one.expires_seconds)
+            row = held.row if held is not None else self._row(connection)
+            if row is not None and stage == _HALF_OPEN and connection.expires_seconds >= self.window_seconds:
+                undecided[key] = _HalfOpen(row, _client_of(connection), now + connection.expires_seconds)
                 continue
             decided[key] = _remembered(row, stage)
             if row is not None:
-                self._count(row, one, metrics, now, has_failed=known is not None and known[1] == _HALF_OPEN)
+                self._count(row, connection, metrics, now, has_failed=known is not None and known[1] == _HALF_OPEN)
         is_soon = now - self._read_at < _RESET_LISTED_SECONDS
-        gone = [one for key, one in self._undecided.items() if key not in decided and key not in undecided]
+        gone = [connection for key, connection in self._undecided.items() if key not in decided and key not in undecided]
         self._count_unanswered(gone, clients, now, is_soon=is_soon)
         self._count_cut(decided, undecided, now, is_soon=is_soon)
-        assert len(decided) + len(undecided) <= self._connections_max, "what is remembered is bounded"
+        assert len(decided) + len(undecided) <= self._connections_max, "tracked connections stay within the limit"
         self._decided, self._undecided, self._read_at = decided, undecided, now
         self._readings += 1
         return self.reading()
 
     def _count_unanswered(self, gone: Iterable[_HalfOpen], clients: Container[int], now: float, *, is_soon: bool) -> None:
-        """Count those that were half-open and are not there any more."""
+        """Count half-open connections that have vanished."""
         lost = self._lost
-        for one in gone:
-            if is_soon and now < one.dead_at:
-                lost.append(one._replace(dead_at=now + _RETRY_SECONDS))
-            elif now >= one.dead_at:
-                one.row.fail(now)
+        for connection in gone:
+            if is_soon and now < connection.dead_at:
+                lost.append(connection._replace(dead_at=now + _RETRY_SECONDS))
+            elif now >= connection.dead_at:
+                connection.row.fail(now)
             else:
-                one.row.touched_at = now
-                one.row.reset += 1
-        lost = [one for one in lost if one.client not in clients]  # the others are counted where they are now
-        self._lost = [one for one in lost if now < one.dead_at]
-        for one in lost:
-            if now >= one.dead_at:
-                one.row.fail(now)
+                connection.row.touched_at = now
+                connection.row.reset += 1
+        lost = [
+            connection for connection in lost if connection.client not in clients
+        ]  # the others are counted where they are now
+        self._lost = [connection for connection in lost if now < connection.dead_at]
+        for connection in lost:
+            if now >= connection.dead_at:
+                connection.row.fail(now)
 
     def _count_cut(
         self, decided: Mapping[int, _Decided], undecided: Mapping[int, _HalfOpen], now: float, *, is_soon: bool
     ) -> None:
-        """Count those that were open at backends of which the kernel lists nothing any more.
+        """Count open connections as failed if their backend has vanished from the table.
 
-        Of one that is still there a connection may be missing because the table changed while it was read.
+        If the backend is still listed, a connection may be missing only because the table changed during the reading.
         """
         if not is_soon:
             return
-        listed = {id(row) for row, _ in decided.values()} | {id(one.row) for one in undecided.values()}
+        listed = {id(row) for row, _ in decided.values()} | {id(connection.row) for connection in undecided.values()}
         for row, stage in self._decided.values():
             if stage == _OPEN and row is not None and id(row) not in listed:
                 row.fail(now)
 
-    def _count(self, row: _Row, one: Connection, metrics: Mapping[str, TCPMetric], now: float, *, has_failed: bool) -> None:
-        """Count one that is decided now."""
+    def _count(
+        self, row: _Row, connection: Connection, metrics: Mapping[str, TCPMetric], now: float, *, has_failed: bool
+    ) -> None:
+        """Count a newly decided connection."""
         row.touched_at = now
-        if _STAGES[one.state] == _HALF_OPEN:
+        if _STAGES[connection.state] == _HALF_OPEN:
             row.failed += 1
             return
-        if one.state == _RESET:
+        if connection.state == _RESET:
             row.reset += not has_failed
             return
         row.opened += 1
-        metric = metrics.get(one.destination)
+        metric = metrics.get(connection.destination)
         if metric is not None:
             if row.histogram is None:
                 row.histogram = _Histogram()
             row.histogram.add(metric)
-        metric = metrics.get(one.virtual)
+        metric = metrics.get(connection.virtual)
         if metric is not None:
             self._services.setdefault(row.service, _Histogram()).add(metric)
 
-    def _row(self, one: Connection) -> _Row | None:
-        key = (one.virtual, one.virtual_port, one.destination, one.destination_port)
+    def _row(self, connection: Connection) -> _Row | None:
+        key = (connection.virtual, connection.virtual_port, connection.destination, connection.destination_port)
         row = self._rows.get(key)
         if row is None:
             if len(self._rows) >= self._backends_max:
                 self._uncounted += 1
                 return None
-            row = self._rows[key] = _Row(one)
+            row = self._rows[key] = _Row(connection)
         return row
 
-    def _make_room(self, now: float) -> None:
-        held = {id(one.row) for one in (*self._undecided.values(), *self._lost)}
+    def _evict_idle(self, now: float) -> None:
+        held = {id(connection.row) for connection in (*self._undecided.values(), *self._lost)}
         idle = now - self._idle_seconds
         self._rows = {key: row for key, row in self._rows.items() if row.touched_at > idle or id(row) in held}
         self._forget_services()
 
     def _forget_services(self) -> None:
         left = {row.service for row in self._rows.values()}
-        self._services = {key: one for key, one in self._services.items() if key in left}
+        self._services = {key: histogram for key, histogram in self._services.items() if key in left}
 
     def keep_only(self, services: Collection[ServiceKey]) -> None:
-        """Forget what was counted for other services: for when these have gone. Their connections are remembered."""
+        """Forget the counts of all other services. Their connections are still tracked."""
         self._rows = {key: row for key, row in self._rows.items() if row.service in services}
         self._forget_services()
 
     def reading(self) -> OutcomesReading:
-        """What is counted so far, in the order of services and backends."""
+        """The counts so far, sorted by service and backend."""
         rows = sorted(self._rows.values(), key=lambda row: (row.service, row.backend))
-        undecided = Counter(id(one.row) for one in (*self._undecided.values(), *self._lost))
+        undecided = Counter(id(connection.row) for connection in (*self._undecided.values(), *self._lost))
         return OutcomesReading(
             {(row.service, row.backend): row.outcome(undecided[id(row)]) for row in rows},
-            {key: one.latency() for key, one in sorted(self._services.items(), key=lambda pair: pair[0])},
+            {key: histogram.latency() for key, histogram in sorted(self._services.items(), key=lambda pair: pair[0])},
             {
                 "connections": len(self._decided) + len(self._undecided),
                 "connections_undecided": len(self._undecided) + len(self._lost),

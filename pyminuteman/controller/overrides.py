@@ -1,10 +1,9 @@
-"""Overrides of operators: drains and weights, in the store, so that every node obeys them. Pure.
+"""Operator overrides: drains and weights, kept in the store so that every node applies them. Pure.
 
-An override is a register; the later writer wins. Its name says what it is about (``drain/node/ID``, ``drain/backend/ADDRESS/PORT/VIP``,
-``weight/...``); of a VIP whose text is too long for a key there is a hash, and the value has the text. The value also says who laid it
-down, when, and why.
+An override is a last-writer-wins register named after its target (``drain/node/ID``, ``drain/backend/ADDRESS/PORT/VIP``,
+``weight/...``); a VIP too long for a key is hashed. The value holds the full target, and author, time and reason.
 
-Who undoes one writes in its place that it is undone, with the same three, so that every node can tell; :func:`forget` removes that later.
+Undoing writes an undo record in its place, so that every node can report who undid it; :func:`forget` removes that later.
 """
 
 from __future__ import annotations
@@ -33,20 +32,20 @@ _NODE: Final = f"{DRAIN}node/"
 _BACKEND: Final = f"{DRAIN}backend/"
 _TEXT_MAX: Final = 500
 _VALUE_MAX_BYTES: Final = 8192  # more than _packed makes: two texts of 500 characters, and the name of a VIP
-_FORGOTTEN_AT_ONCE: Final = 100
-_AT_END: Final = 253_402_300_800.0  # the year 10000, which no RFC 3339 time has
+_FORGET_BATCH: Final = 100
+_MAX_TIME: Final = 253_402_300_800.0  # the year 10000, which no RFC 3339 time has
 
 
 @dataclass(frozen=True, slots=True)
 class Overrides:
-    """All marks, as they are now.
+    """All current overrides.
 
     Attributes:
         node_drains: Nodes that are drained.
-        backend_drains: Backends that are drained by themselves.
+        backend_drains: Individually drained backends.
         weights: Weights that operators have set.
-        undone: By the name of its key, what was undone not long ago: of what, and by whom. It does not count.
-        malformed: Marks that could not be read, and do not count.
+        undone: Recent undo records, by key name. They have no effect.
+        malformed: The number of unreadable overrides, which are ignored.
         faults: Name and reason of some of these, :data:`FAULTS_KEPT` at most.
     """
 
@@ -59,7 +58,6 @@ class Overrides:
 
     @property
     def drains(self) -> dict[OverrideTarget, Override]:
-        """Of nodes and of backends."""
         return dict(chain(self.node_drains.items(), self.backend_drains.items()))
 
     def adjustments(
@@ -68,12 +66,12 @@ class Overrides:
         unhealthy: frozenset[Target],
         silent: Mapping[BackendKey, Reach] | None = None,
     ) -> Adjustments:
-        """What bears on weights.
+        """Combine the overrides with the results of health checks and probes.
 
         Args:
             agents_of: The addresses of a node's host.
             unhealthy: Backends that fail their health checks.
-            silent: Backends of hosts that are not heard, where they do not answer either.
+            silent: Backends on unheard hosts that fail their probes.
         """
         agents = frozenset(address for node in self.node_drains for address in agents_of(node))
         weights = {target: weight for target, (weight, _) in self.weights.items()}
@@ -81,7 +79,7 @@ class Overrides:
 
 
 def read_overrides(shared: Mapping[SharedKey, SharedValue]) -> Overrides:
-    """The marks among shared values; never raises, whatever others wrote."""
+    """Decode the overrides among shared values. Never raises, whatever other nodes wrote."""
     node_drains: dict[NodeId, Override] = {}
     backend_drains: dict[Target, Override] = {}
     weights: dict[Target, tuple[int, Override]] = {}
@@ -92,21 +90,21 @@ def read_overrides(shared: Mapping[SharedKey, SharedValue]) -> Overrides:
         if key.kind is not Kind.REGISTER or not key.name.startswith((DRAIN, WEIGHT)):
             continue
         try:
-            found = _read(value)
-            target = _target_of(key.name, found)
+            record = _read(value)
+            target = _target_of(key.name, record)
         except (ValueError, TypeError, msgpack.UnpackException) as error:
             malformed += 1
             if malformed <= FAULTS_KEPT:
                 faults.append((key.name, str(error)[:200]))
             continue
-        if found.undone:
-            undone[key.name] = target, found.mark
+        if record.undone:
+            undone[key.name] = target, record.override
         elif isinstance(target, NodeId):
-            node_drains[target] = found.mark
-        elif found.weight is None or key.name.startswith(DRAIN):
-            backend_drains[target] = found.mark
+            node_drains[target] = record.override
+        elif record.weight is None or key.name.startswith(DRAIN):
+            backend_drains[target] = record.override
         else:
-            weights[target] = found.weight, found.mark
+            weights[target] = record.weight, record.override
     return Overrides(node_drains, backend_drains, weights, undone, malformed, tuple(faults))
 
 
@@ -120,7 +118,7 @@ async def drain(store: Store, target: OverrideTarget, *, by: str, reason: str, a
 
 
 async def undrain(store: Store, target: OverrideTarget, *, by: str, reason: str, at: float) -> None:
-    """Undo that; one that is not drained stays so.
+    """Undo a drain, if there is one.
 
     Raises:
         StoreError: The store could not be written to. Nothing was changed.
@@ -135,12 +133,12 @@ async def set_weight(store: Store, target: Target, weight: int, *, by: str, reas
         InvalidVIPError: The weight is out of its range. Nothing was changed.
         StoreError: The store could not be written to. Nothing was changed.
     """
-    Adjustments(weights={target: weight})  # which checks it: nobody would read a mark with any other
+    Adjustments(weights={target: weight})  # validates the weight; readers would reject an invalid one
     await store.update(_weight_key(target), Assign(_packed(target, Override(by, at, reason), weight)))
 
 
 async def clear_weight(store: Store, target: Target, *, by: str, reason: str, at: float) -> None:
-    """Leave its weight to its source again; one that has no other stays so.
+    """Remove a backend's weight override, if there is one.
 
     Raises:
         StoreError: The store could not be written to. Nothing was changed.
@@ -149,29 +147,29 @@ async def clear_weight(store: Store, target: Target, *, by: str, reason: str, at
 
 
 async def forget(store: Store, *, before: float) -> None:
-    """Remove what is left of marks that were undone before that time, in seconds of the epoch; of some, when there are many.
+    """Remove a batch of undo records older than ``before``, in seconds of the epoch.
 
     Raises:
         StoreError: The store could not be written to. Some of it may be removed.
     """
-    found = read_overrides({**store.shared(DRAIN), **store.shared(WEIGHT)})
-    names = [name for name, (_, mark) in found.undone.items() if mark.at < before]
-    for name in names[:_FORGOTTEN_AT_ONCE]:
+    overrides = read_overrides({**store.shared(DRAIN), **store.shared(WEIGHT)})
+    names = [name for name, (_, override) in overrides.undone.items() if override.at < before]
+    for name in names[:_FORGET_BATCH]:
         await store.update(SharedKey.register(name), Remove())
 
 
-async def _undo(store: Store, key: SharedKey, target: OverrideTarget, mark: Override) -> None:
-    there = store.shared(key.name).get(key)
-    if there is not None and not _is_undone(there):
-        await store.update(key, Assign(_packed(target, mark, None, undone=True)))
+async def _undo(store: Store, key: SharedKey, target: OverrideTarget, override: Override) -> None:
+    current = store.shared(key.name).get(key)
+    if current is not None and not _is_undone(current):
+        await store.update(key, Assign(_packed(target, override, None, undone=True)))
 
 
-def _packed(target: OverrideTarget, mark: Override, weight: int | None, *, undone: bool = False) -> bytes:
+def _packed(target: OverrideTarget, override: Override, weight: int | None, *, undone: bool = False) -> bytes:
     place: list[Any] | None = None
     if not isinstance(target, NodeId):
         vip, backend = target
         place = [None if vip is None else plain_key(vip), backend.address, backend.port]
-    fields = [mark.by[:_TEXT_MAX], mark.at, mark.reason[:_TEXT_MAX], weight, place, 1]
+    fields = [override.by[:_TEXT_MAX], override.at, override.reason[:_TEXT_MAX], weight, place, 1]
     return packb([*fields, True] if undone else fields)
 
 
@@ -200,32 +198,28 @@ def _is_undone(value: SharedValue) -> bool:
         return False
 
 
-class _Read(NamedTuple):
-    mark: Override
+class _Record(NamedTuple):
+    override: Override
     weight: int | None
     target: Target | None
     undone: bool
 
 
-def _target_of(name: str, found: _Read) -> OverrideTarget:
-    """What a mark of this name is about.
-
-    Raises:
-        ValueError: The value does not go with it.
-    """
+def _target_of(name: str, record: _Record) -> OverrideTarget:
+    """The target of an override. Raises ValueError if name and value do not match."""
     if name.startswith(_NODE):
         node = NodeId.parse(name.removeprefix(_NODE))
         if name != f"{_NODE}{node}":
-            raise ValueError("an id that is written otherwise")  # or undrain would not find the mark
+            raise ValueError("the node id is not in canonical form")  # or undrain would not find it
         return node
-    if found.target is None or name != _name(_BACKEND if name.startswith(DRAIN) else WEIGHT, found.target):
+    if record.target is None or name != _name(_BACKEND if name.startswith(DRAIN) else WEIGHT, record.target):
         raise ValueError("the value is of another backend")
-    if name.startswith(WEIGHT) and found.weight is None and not found.undone:
+    if name.startswith(WEIGHT) and record.weight is None and not record.undone:
         raise ValueError("no weight")
-    return found.target
+    return record.target
 
 
-def _read(value: SharedValue) -> _Read:
+def _read(value: SharedValue) -> _Record:
     if not isinstance(value, bytes):
         raise TypeError("no register")
     if len(value) > _VALUE_MAX_BYTES:
@@ -233,17 +227,17 @@ def _read(value: SharedValue) -> _Read:
     plain = msgpack.unpackb(value, max_array_len=FIELDS_MAX, **MSGPACK_CAPS)
     by, at, reason, weight, place, _version, *rest = plain
     if not isinstance(by, str) or not isinstance(reason, str) or isinstance(at, bool) or not isinstance(at, int | float):
-        raise TypeError("a text or a time is none")
-    if not 0 <= at < _AT_END:  # nor is a time that is no number
-        raise ValueError("a time that no clock shows")
+        raise TypeError("invalid author, reason or time")
+    if not 0 <= at < _MAX_TIME:  # also rejects NaN
+        raise ValueError("the time is out of range")
     if weight is not None and (isinstance(weight, bool) or not isinstance(weight, int) or not 0 <= weight <= WEIGHT_MAX):
-        raise ValueError("a weight is none")
-    undone = bool(rest) and rest[0] is True  # what is behind is of a later version
+        raise ValueError("invalid weight")
+    undone = bool(rest) and rest[0] is True  # further fields come from later versions
     if rest and not isinstance(rest[0], bool | None):
-        raise ValueError("neither laid down nor undone")
+        raise ValueError("invalid undo flag")
     target = None
     if place is not None:
         vip, address, port = place[:3]
-        # A backend checks its address and port, which a key alone does not.
+        # Backend validates address and port; BackendKey does not.
         target = (None if vip is None else parse_key(*vip), Backend(address, port).key)
-    return _Read(Override(by, float(at), reason), weight, target, undone)
+    return _Record(Override(by, float(at), reason), weight, target, undone)

@@ -1,9 +1,6 @@
-"""The claims of this node as entries of the store, made from what its sources want. Pure.
+"""Builds this node's claims, as store entries, from the states of its sources. Pure.
 
-1. Of a source that has spoken it is what the source wants.
-2. Of one that has not, and of VIPs whose description cannot be understood, it is what this node said before.
-3. What is said of a VIP is worked out again only when it is another object than before, or something has changed that bears on it
-   (:class:`ClaimCache`).
+The previous claims stay for a source that has not been read yet, and for VIPs whose description is invalid.
 """
 
 from __future__ import annotations
@@ -22,21 +19,14 @@ from pyminuteman.vips.model import VIP, Backend, VIPKey
 from pyminuteman.vips.policy import Networks, place_of
 
 Vouch: TypeAlias = bool | Networks
-"""For which backends a source vouches, so that the policy need not allow them: for all, for none, or for those in these networks."""
+"""The backends that a source vouches for, so that the policy need not allow them: all, none, or those in these networks."""
 
 _PIECE: Final = 64
-"""VIPs that are passed over without a pause: of those of which the same is said as before."""
+"""Unchanged VIPs handled between two yields."""
 
 
 class SourceSnapshot(NamedTuple):
-    """What one source wants now.
-
-    Attributes:
-        name: The source's.
-        state: Its last complete state; None before the first.
-        publish: What of it the others are told.
-        vouch: For which addresses it vouches.
-    """
+    """A source's options and its last complete state, which is None before the first."""
 
     name: str
     state: SourceState | None
@@ -48,8 +38,8 @@ class ClaimEntries(NamedTuple):
     """Claims as entries.
 
     Attributes:
-        entries: By key, a claim's one after the other, its head first.
-        names: Of each head's key, the VIP.
+        entries: By key, grouped by claim with the head first.
+        names: The VIP of each head key.
         wrong: VIPs that cannot be written as entries, and why.
     """
 
@@ -58,7 +48,7 @@ class ClaimEntries(NamedTuple):
     wrong: dict[str, str]
 
     def add(self, claim: Claim) -> None:
-        """Say this as well; if it cannot be written down, note why."""
+        """Add a claim, or record why it cannot be encoded."""
         try:
             entries = encode([claim])
         except (ValueError, TypeError, OverflowError) as error:
@@ -68,22 +58,21 @@ class ClaimEntries(NamedTuple):
             self.names[next(iter(entries))] = str(claim.vip.key)
 
     def add_all(self, other: ClaimEntries) -> None:
-        """Say all that as well."""
         self.entries.update(other.entries)
         self.names.update(other.names)
         self.wrong.update(other.wrong)
 
 
 def claim_entries(claims: Iterable[Claim]) -> ClaimEntries:
-    """These claims as entries."""
-    found = ClaimEntries({}, {}, {})
+    """Encode claims as entries."""
+    entries = ClaimEntries({}, {}, {})
     for claim in claims:
-        found.add(claim)
-    return found
+        entries.add(claim)
+    return entries
 
 
 class OwnClaims(NamedTuple):
-    """The claims of a node. What cannot be written down is in both.
+    """The claims of a node. Both parts share one record of encoding errors.
 
     Attributes:
         published: For all nodes.
@@ -94,30 +83,30 @@ class OwnClaims(NamedTuple):
     local: ClaimEntries
 
 
-class _Known(NamedTuple):
-    """What is said of one VIP, and what that depends on besides the source's options."""
+class _CacheEntry(NamedTuple):
+    """The cached entries of one VIP, and their inputs other than the source's options."""
 
     vip: VIP
     place: str
     standing: tuple[Claim, ...]
-    """The claims at that place: who was there before keeps it."""
-    homeless: frozenset[str]
+    """The existing claims on that place, which take precedence."""
+    agentless: frozenset[str]
     """Addresses of its backends that name no host."""
     at_hosts: frozenset[str]
-    """Those among them that are hosts of the cluster."""
+    """The subset that are cluster hosts."""
     entries: ClaimEntries
 
-    def is_as_before(self, claims: ClaimTable, hosts: Collection[str]) -> bool:
+    def is_current(self, claims: ClaimTable, hosts: Collection[str]) -> bool:
         return claims.claims_at(self.place) is self.standing and (
-            not self.homeless or self.at_hosts == self.homeless.intersection(hosts)
+            not self.agentless or self.at_hosts == self.agentless.intersection(hosts)
         )
 
 
 class ClaimCache:
-    """What was said last, for the next time. One for each node."""
+    """A node's encoded claims, reused while a VIP is the same object and its other inputs are unchanged."""
 
     def __init__(self) -> None:
-        self.known: dict[tuple[str, Publish, Vouch], dict[int, _Known]] = {}
+        self.known: dict[tuple[str, Publish, Vouch], dict[int, _CacheEntry]] = {}
         """By the source's name and options, then by the identity of the VIP, which is kept with it."""
 
 
@@ -131,42 +120,42 @@ def own_claims(
     inherited: Container[tuple[str, VIPKey]],
     memory: ClaimCache | None = None,
 ) -> Pieces[OwnClaims]:
-    """All that a node has to say now.
+    """Build all claims of a node.
 
     Args:
-        sources: What they want.
-        claims: What is said already, by whomever.
-        node: Who it is.
-        own_addresses: Its host's.
-        hosts: Those of all hosts of the cluster.
-        inherited: What was said in this node's last life, and no source has described since: with its source's name.
-        memory: Of the last time; None works all out anew.
+        sources: The sources' current states.
+        claims: The existing claims of all nodes.
+        node: This node.
+        own_addresses: This host's addresses.
+        hosts: The addresses of all cluster hosts.
+        inherited: Source and VIP of claims from before the restart that no source has described since.
+        memory: The cache; None recomputes everything.
     """
     wrong: dict[str, str] = {}
-    found = OwnClaims(ClaimEntries({}, {}, wrong), ClaimEntries({}, {}, wrong))
+    result = OwnClaims(ClaimEntries({}, {}, wrong), ClaimEntries({}, {}, wrong))
     before = {} if memory is None else memory.known
-    after: dict[tuple[str, Publish, Vouch], dict[int, _Known]] = {}
+    after: dict[tuple[str, Publish, Vouch], dict[int, _CacheEntry]] = {}
     for source in sources:
-        entries = found.local if source.publish == "none" else found.published
+        entries = result.local if source.publish == "none" else result.published
         state = source.state
-        for claim in _standing(claims, node, source.name, state, inherited):
+        for claim in _retained(claims, node, source.name, state, inherited):
             entries.add(claim)
             yield
         options = source.name, source.publish, source.vouch
         was, now = before.get(options, {}), after.setdefault(options, {})
         for count, vip in enumerate(() if state is None else state.vips):
-            known = was.get(id(vip))
-            if known is None or not known.is_as_before(claims, hosts):
-                known = _describe(source, vip, claims, node=node, own_addresses=own_addresses, hosts=hosts)
+            cached = was.get(id(vip))
+            if cached is None or not cached.is_current(claims, hosts):
+                cached = _describe(source, vip, claims, node=node, own_addresses=own_addresses, hosts=hosts)
                 yield
             elif count % _PIECE == 0:
                 yield
-            now[id(vip)] = known
-            if known.entries.names or known.entries.wrong:
-                entries.add_all(known.entries)
+            now[id(vip)] = cached
+            if cached.entries.names or cached.entries.wrong:
+                entries.add_all(cached.entries)
     if memory is not None:
         memory.known = after
-    return found
+    return result
 
 
 def _describe(
@@ -177,8 +166,7 @@ def _describe(
     node: NodeId,
     own_addresses: Collection[str],
     hosts: Collection[str],
-) -> _Known:
-    """What is said of one VIP on behalf of a source."""
+) -> _CacheEntry:
     place = place_of(vip.key)
     made = claims_of(
         source.name,
@@ -190,25 +178,25 @@ def _describe(
         vouch=source.vouch,
         standing=claims.claims,
     )
-    homeless = frozenset(backend.address for backend in vip.backends if not backend.agent)
-    return _Known(vip, place, claims.claims_at(place), homeless, homeless.intersection(hosts), claim_entries(made))
+    agentless = frozenset(backend.address for backend in vip.backends if not backend.agent)
+    return _CacheEntry(vip, place, claims.claims_at(place), agentless, agentless.intersection(hosts), claim_entries(made))
 
 
-def _standing(
+def _retained(
     claims: ClaimTable, node: NodeId, source: str, state: SourceState | None, inherited: Container[tuple[str, VIPKey]]
 ) -> list[Claim]:
-    """What stands of what was said, though the source does not say it now."""
+    """The previous claims that stay although the source does not list them now."""
     if state is not None and not state.unknown:
         return []
-    said = claims.said_by(node, source)
+    previous = claims.claims_by(node, source)
     if state is None:
-        return said
+        return previous
     known = {vip.key for vip in state.vips}
-    # Of what it has described itself a source keeps the last good description: where it is not told of which VIP that was lost, only
-    # what came from the last life can be meant.
+    # A source keeps the last valid description of every VIP it has seen. So an invalid description of an unidentified VIP
+    # can only concern a claim from before the restart.
     return [
         claim
-        for claim in said
+        for claim in previous
         if claim.vip.key not in known
         and (claim.vip.key in state.unknown or (None in state.unknown and (source, claim.vip.key) in inherited))
     ]
@@ -228,24 +216,24 @@ def claims_of(
     """The claims of one source.
 
     Args:
-        source: What the operators call it.
-        vips: What it wants.
+        source: The source's name.
+        vips: Its VIPs.
         node: This node's id, in text.
         own_addresses: This host's.
         hosts: Addresses of all hosts of the cluster. A backend that names no host, and is at one of these or ours, is on that host: it
             is unreachable, or drained, when the host is.
-        publish: Which backends are in them; with ``own``, a VIP that has none here is not either. Whom they are told is for the caller.
+        publish: With ``own``, only backends on this host are included, and VIPs without any are skipped.
         vouch: For which addresses the source vouches.
-        standing: The claims that are known on a VIP: who was there before keeps it.
+        standing: Returns the existing claims on a VIP, which take precedence.
     """
-    found: list[Claim] = []
+    claims: list[Claim] = []
     for vip in vips:
-        backends = [_placed(backend, own_addresses, hosts) for backend in vip.backends]
+        backends = [_with_agent(backend, own_addresses, hosts) for backend in vip.backends]
         if publish == "own":
             backends = [one for one in backends if one.agent in own_addresses or one.address in own_addresses]
             if not backends:
                 continue
-        said = VIP(vip.key, tuple(backends), vip.settings, vip.principal)
+        claimed = VIP(vip.key, tuple(backends), vip.settings, vip.principal)
         vouched = frozenset(
             address
             for one in backends
@@ -253,11 +241,11 @@ def claims_of(
             if address and (vouch if isinstance(vouch, bool) else address in vouch)
         )
         order = order_of_new_claim(standing(vip.key), (source, vip.principal))
-        found.append(Claim(said, source, node, order, vouched))
-    return found
+        claims.append(Claim(claimed, source, node, order, vouched))
+    return claims
 
 
-def _placed(backend: Backend, own_addresses: Collection[str], hosts: Collection[str]) -> Backend:
+def _with_agent(backend: Backend, own_addresses: Collection[str], hosts: Collection[str]) -> Backend:
     if backend.agent or (backend.address not in own_addresses and backend.address not in hosts):
         return backend
     return replace(backend, agent=backend.address)

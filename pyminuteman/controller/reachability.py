@@ -1,17 +1,15 @@
-"""Which of the hosts that run backends are reachable, worked out from the members and their addresses. Pure.
+"""Derives the reachability of hosts from the members and their addresses. Pure.
 
-A host is named by an address: the one that a member's membership is reached at, or another that it says it has.
-
-1. A host that is a member's is reachable as that member is: alive is UP, suspect is SUSPECT, down and left are DOWN.
-2. Where two members name one address, the better state counts: a host that was set up anew has its old record about.
-3. A host is *unheard* when nobody here can tell: its member is so, or it has said that its daemon restarts and is silent since. Then its
-   backends are asked one by one (:mod:`pyminuteman.controller.probes`).
-4. An address that no member has counts as reachable: its host takes no part in the cluster.
+1. Each address of a member follows its status: alive is UP, suspect is SUSPECT, down and left are DOWN.
+2. If two members share an address, the better state wins: a reinstalled host leaves its old record behind.
+3. A host is *unheard* if its member is, or if it fell silent after announcing a restart. Its backends are then probed
+   (:mod:`pyminuteman.controller.probes`).
+4. An address of no member counts as reachable: its host is not in the cluster.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 
 from pyminuteman.addresses import NodeId
@@ -28,7 +26,7 @@ class Hosts:
 
     Attributes:
         heard: Their reachability, as the membership knows it.
-        unheard: Those of which it cannot, with the port of their daemon.
+        unheard: Hosts of unknown reachability, with the port of their daemon.
         alone: Whether no member at all is heard.
     """
 
@@ -38,17 +36,12 @@ class Hosts:
 
 
 def addresses_of(record: Record) -> tuple[str, ...]:
-    """The addresses of a member's host: where its membership is reached, then the others."""
+    """The addresses of a member's host, the membership endpoint first."""
     return tuple(dict.fromkeys((record.endpoint.address, *record.addresses)))
 
 
 def hosts_of_members(members: Mapping[NodeId, Member], restarting: Collection[NodeId] = ()) -> Hosts:
-    """What is known of the members' hosts.
-
-    Args:
-        members: All but this node.
-        restarting: Those that have said that their daemon restarts.
-    """
+    """Classify the hosts of the other members. ``restarting`` holds the nodes that announced a restart."""
     heard: dict[str, Reach] = {}
     unheard: dict[str, int] = {}
     for member in members.values():
@@ -68,11 +61,3 @@ def hosts_of_members(members: Mapping[NodeId, Member], restarting: Collection[No
             del heard[address]
     alone = not any(member.status in {MemberStatus.ALIVE, MemberStatus.SUSPECT} for member in members.values())
     return Hosts(heard, unheard, alone)
-
-
-def hosts_of(records: Iterable[Record]) -> dict[str, NodeId]:
-    """Whose each address is, for those who show backends with their nodes; of two, the lesser id."""
-    table: dict[str, NodeId] = {}
-    for record in sorted(records, key=lambda one: one.id, reverse=True):
-        table.update(dict.fromkeys(addresses_of(record), record.id))
-    return table

@@ -1,11 +1,9 @@
-"""The sources of a node: each is run, and its last complete state kept, with its age and whether it still counts.
+"""Runs a node's sources, and keeps the last complete state of each.
 
-1. A source that fails keeps its last good state. That it fails is told after seconds, that it is stale after ``silence_seconds`` of failing;
-   each once, and so is that it is read again.
-2. With ``on_silence="withdraw"`` a stale source has the empty state, and its own again with the next good one; also one that was last read
-   before this daemon began.
-3. A source that ends or breaks is opened again after a while: one that is no good takes nobody else with it.
-4. What was last read stands when the source is read elsewhere from now on, until it has spoken there.
+1. A failing source keeps its last good state. It is reported as failing after a few seconds, as stale after
+   ``silence_seconds``, and when it recovers; once each.
+2. With ``on_silence="withdraw"`` a stale source's state is empty until it recovers, even if it was last read before a restart.
+3. A source that ends or raises is reopened after a pause, without affecting the others.
 """
 
 from __future__ import annotations
@@ -26,25 +24,18 @@ from pyminuteman.sources.document import keep_last_good
 from pyminuteman.sources.push import PushSource
 from pyminuteman.vips.model import Backend
 
-_LOOK_SECONDS: Final = 0.5
-"""How often to see whether a source has begun to fail: sources tell of states, and not of failures."""
+_POLL_SECONDS: Final = 0.5
+"""Polling interval for failures, which sources do not signal."""
 _REOPEN_SECONDS: Final = 5.0
-_TELL_SECONDS: Final = 5.0
-"""A source that fails for longer is told of: one lost request is nobody's business."""
+_REPORT_AFTER_SECONDS: Final = 5.0
+"""Shorter failures, such as one lost request, are not reported."""
 _EMPTY: Final = SourceState()
 
 _log = logging.getLogger("pyminuteman.daemon")
 
 
 class SourceRunner:
-    """One source.
-
-    Args:
-        name: What the operators call it, the same on every node.
-        source: Where it is read.
-        events: Where it is told that it fails, and that it is well again.
-        changed: Called with each new state.
-    """
+    """Reads one source, and calls ``changed`` for each new state. ``name`` is the same on every node."""
 
     def __init__(self, name: str, source: Source, *, events: EventLog, changed: Callable[[], None]) -> None:
         self.name = name
@@ -52,19 +43,19 @@ class SourceRunner:
         self.last: SourceState | None = None
         self.stale = False
         self.withdrawn = False
-        self._elsewhere: SourceState | None = None
-        """What was read last where the source was before."""
+        self._before_reopen: SourceState | None = None
+        """The last state from before :meth:`reopen`."""
         self._events = events
         self._changed = changed
-        self._is_told = False
+        self._is_reported = False
         self._silence_seconds = SILENCE_SECONDS
         self._withdraws = False
-        self._opening = trio.CancelScope()
-        self._life = trio.CancelScope()
+        self._read_scope = trio.CancelScope()
+        self._run_scope = trio.CancelScope()
 
     @property
     def state(self) -> SourceState | None:
-        """What is desired now; None before the first complete state."""
+        """The effective state; None before the first complete one."""
         return _EMPTY if self.withdrawn else self.last
 
     @property
@@ -75,130 +66,129 @@ class SourceRunner:
 
     @property
     def is_settled(self) -> bool:
-        """Whether there is nothing to wait for at a start: it has a state, it fails, or it waits for somebody to push."""
+        """Whether startup need not wait for it: it has a state, is failing, or is a push source."""
         return self.last is not None or self.source.status.failures > 0 or isinstance(self.source, PushSource)
 
     def retry(self) -> None:
-        """Try again at once if it fails, with whatever its files hold now."""
+        """Reopen a failing source at once, re-reading its files."""
         if self.source.status.failures:
-            self._opening.cancel()
+            self._read_scope.cancel()
 
     def reopen(self, source: Source) -> None:
-        """Read this one from now on. What was last read stands until it has spoken; what was withdrawn stays so."""
-        self.last = self._elsewhere = self.state
-        self.source, self.stale, self.withdrawn, self._is_told = source, False, False, False
-        self._opening.cancel()
+        """Switch to another source. The effective state, even a withdrawn one, stays until that is read."""
+        self.last = self._before_reopen = self.state
+        self.source, self.stale, self.withdrawn, self._is_reported = source, False, False, False
+        self._read_scope.cancel()
 
     def set_silence(self, seconds: float, *, withdraws: bool) -> None:
-        """It is stale when it has failed for so long, and then keeps what it said or has it withdrawn. At once if they have passed."""
+        """Set after how many seconds of failure it is stale, and whether its VIPs are then withdrawn. Applies at once."""
         self._silence_seconds, self._withdraws = seconds, withdraws
-        self._judge()
+        self._update_status()
 
     def end(self) -> None:
-        """Read no more: :meth:`run` returns."""
-        self._life.cancel()
+        """Make :meth:`run` return."""
+        self._run_scope.cancel()
 
     async def run(self) -> None:
-        """Read, until cancelled or told to end."""
-        with self._life:
+        """Read until cancelled or :meth:`end` is called."""
+        with self._run_scope:
             await self._keep_reading()
 
     async def _keep_reading(self) -> None:
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._look)
+            nursery.start_soon(self._poll_status)
             while True:
-                self._opening = trio.CancelScope()
-                with self._opening:
+                self._read_scope = trio.CancelScope()
+                with self._read_scope:
                     try:
                         await self._read()
-                    except Exception:  # noqa: BLE001 - it is told, and the other sources go on
-                        _log.exception("source %s broke, and is opened again", self.name)
+                    except Exception:  # noqa: BLE001 - logged; the other sources go on
+                        _log.exception("source %s failed, and will be reopened", self.name)
                     await trio.sleep(_REOPEN_SECONDS)
 
     async def _read(self) -> None:
         async with self.source.states() as states:
             async for state in states:
-                self.last = self._with_what_was_read_before(state)
-                self._judge()
+                self.last = self._with_last_good(state)
+                self._update_status()
                 self._changed()
 
-    def _with_what_was_read_before(self, state: SourceState) -> SourceState:
-        """Where the source is read elsewhere now, a mistake there takes nothing away either."""
-        before = self._elsewhere
+    def _with_last_good(self, state: SourceState) -> SourceState:
+        """Keep the VIPs from before :meth:`reopen` whose new description is invalid."""
+        before = self._before_reopen
         if before is None or not state.unknown:
-            self._elsewhere = None
+            self._before_reopen = None
             return state
         return replace(state, vips=keep_last_good(state.vips, state.unknown, before.vips))
 
-    async def _look(self) -> None:
+    async def _poll_status(self) -> None:
         while True:
-            await trio.sleep(_LOOK_SECONDS)
-            self._judge()
+            await trio.sleep(_POLL_SECONDS)
+            self._update_status()
 
-    def _judge(self) -> None:
-        """See whether it fails, and whether that is for so long that what it said no longer counts."""
+    def _update_status(self) -> None:
+        """Update the failing, stale and withdrawn states, and report changes."""
         status, since = self.source.status, self.source.status.failing_since
         silent = 0.0 if since is None else trio.current_time() - since
-        if silent > _TELL_SECONDS and not self._is_told:
-            self._is_told = True
+        if silent > _REPORT_AFTER_SECONDS and not self._is_reported:
+            self._is_reported = True
             stands = "it has never been read" if self.last is None else "what was last read stands"
-            self._tell("source_failing", f"{status.reason}; {stands}")
-        elif since is None and self._is_told:
-            self._is_told = False
-            self._events.tell("source_good", f"{self.name} is read again", {"source": self.name})
+            self._emit("source_failing", f"{status.reason}; {stands}")
+        elif since is None and self._is_reported:
+            self._is_reported = False
+            self._events.emit("source_good", f"{self.name} is read again", {"source": self.name})
         stale, before = silent > self._silence_seconds, self.stale
         self.stale = stale
         withdrawn = stale and self._withdraws
         if stale and not before:
             what = "its VIPs are withdrawn" if withdrawn else "it stays as it was last read"
-            self._tell("source_stale", f"not read for {self._silence_seconds:g} s: {status.reason}; {what}")
+            self._emit("source_stale", f"not read for {self._silence_seconds:g} s: {status.reason}; {what}")
         if withdrawn != self.withdrawn:
             self.withdrawn = withdrawn
             self._changed()
 
-    def _tell(self, kind: str, text: str) -> None:
-        self._events.tell(kind, f"{self.name}: {text}", {"source": self.name})
+    def _emit(self, kind: str, text: str) -> None:
+        self._events.emit(kind, f"{self.name}: {text}", {"source": self.name})
 
 
 @dataclass(frozen=True, slots=True)
 class PublishOptions:
-    """What of a source this node tells the others.
+    """How a source is published.
 
     Attributes:
-        publish: ``all``; ``own``: the backends on this host; ``none``: nothing, and all of it counts here alone.
-        vouch: For which addresses it vouches: for those that are from its own records, and not from labels that anybody may write.
+        publish: ``all``; ``own``: the backends on this host; ``none``: it applies to this node only.
+        vouch: The addresses that come from the source's own records, not from labels that anybody may write.
     """
 
     publish: Publish = "all"
     vouch: Vouch = False
 
 
-def nobody_is_asked(_source: str, _backend: Backend) -> None:
-    """No backend is checked."""
+def no_source_check(_source: str, _backend: Backend) -> None:
+    """The default of :attr:`Sources.target`: no check."""
 
 
-def nobody_here_is_asked(_backend: Backend) -> None:
-    """Nor is one that others want."""
+def no_check(_backend: Backend) -> None:
+    """The default of :attr:`Sources.target_here`: no check."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Sources:
-    """All of them.
+    """All sources of a node.
 
     Attributes:
         runners: In the order of the configuration.
-        options: Of each, by its name.
-        target: How a backend that the source of this name wants is asked whether it would serve; None: it is not.
+        options: By source name.
+        target: Builds the check target for a source's backend; returns None for no check.
     """
 
     runners: Sequence[SourceRunner] = ()
     options: Mapping[str, PublishOptions] = field(default_factory=dict)
-    target: Callable[[str, Backend], Target | None] = nobody_is_asked
-    target_here: Callable[[Backend], Target | None] = nobody_here_is_asked
-    """The same of one on this host that only sources of other nodes want."""
+    target: Callable[[str, Backend], Target | None] = no_source_check
+    target_here: Callable[[Backend], Target | None] = no_check
+    """The same for a backend on this host that only other nodes' sources list."""
 
     def snapshots(self) -> list[SourceSnapshot]:
-        """What each source wants now."""
         options = self.options
         return [
             SourceSnapshot(runner.name, runner.state, options[runner.name].publish, options[runner.name].vouch)

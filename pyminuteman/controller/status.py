@@ -1,7 +1,7 @@
-"""The status of a node at one moment, from which the API, the page and the metrics are made. Pure.
+"""A snapshot of a node's status, from which the API, the page and the metrics are made. Pure.
 
-:func:`observe` runs in the node's loop and only takes references and small copies; what is made of them (:mod:`~pyminuteman.api.views`,
-:mod:`~pyminuteman.api.metrics`) may then run in a thread, where ten thousand backends hold up no heartbeat.
+It is taken in the node's loop, from references and small copies. :mod:`~pyminuteman.api.views` and
+:mod:`~pyminuteman.api.metrics` can then render it in a thread, where ten thousand backends delay no heartbeat.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ def rfc3339(wall: float) -> str:
 
 @dataclass(frozen=True, slots=True)
 class Moment:
-    """Now, on both clocks.
+    """One instant on both clocks.
 
     Attributes:
         wall: Seconds of the epoch.
@@ -47,7 +47,7 @@ class Moment:
     clock: float
 
     def wall_of(self, clock: float) -> float:
-        """When it was by the wall, if the wall clock went as it should since."""
+        """Convert a loop time to wall time, assuming that the wall clock has not jumped since."""
         return self.wall - (self.clock - clock)
 
     def text(self, clock: float | None) -> str | None:
@@ -62,7 +62,7 @@ class Moment:
 
 @dataclass(frozen=True, slots=True)
 class Override:
-    """What an operator has laid down, and who, when and why. ``at`` is in seconds of the epoch."""
+    """The author, time and reason of an override. ``at`` is in seconds of the epoch."""
 
     by: str
     at: float
@@ -74,12 +74,12 @@ OverrideTarget: TypeAlias = NodeId | Target
 
 
 class DrainProgress(NamedTuple):
-    """How far a drain is.
+    """The progress of a drain.
 
     Attributes:
         drain: Who asked for it, when, and why.
-        connected: Nodes that have connections to what is drained.
-        unknown: Nodes that have not said yet; those of earlier versions never do.
+        connected: Nodes that still have connections to the target.
+        unknown: Nodes that have not reported yet; earlier versions never do.
     """
 
     drain: Override
@@ -89,14 +89,14 @@ class DrainProgress(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class RunnerStatus:
-    """One source of this node.
+    """The status of one source.
 
     Attributes:
-        name: What the operators call it.
+        name: Its configured name.
         place: Where it is read, without secrets.
         state: Its last good state; None before the first.
-        status: How it is.
-        stale: It has been silent for longer than it may.
+        status: Its failures and counters.
+        stale: It has been failing for longer than ``silence_seconds``.
         age_seconds: Since it was last known to be good; None for never.
     """
 
@@ -109,13 +109,13 @@ class RunnerStatus:
 
 
 @dataclass(frozen=True, slots=True)
-class FaultObserved:
-    """Something in the store that cannot be read, or does not count.
+class EntryFault:
+    """A malformed or rejected store entry.
 
     Attributes:
         kind: ``claim``, ``mark`` or ``health``.
-        node: The id of the node that says so, in text; empty for marks, which are nobody's own.
-        key: Under which key.
+        node: The owner's id; empty for overrides (``mark``), which are shared.
+        key: The entry's key.
         reason: What is wrong with it.
     """
 
@@ -127,26 +127,26 @@ class FaultObserved:
 
 @dataclass(frozen=True, slots=True)
 class Faults:
-    """What does not count of what nodes say, and what this node could not say.
+    """Invalid store entries, and claims that this node could not publish.
 
     Attributes:
         counts: How many there are now, by kind.
         shown: Some of them, 100 of a kind at most.
         claims_total: Entries of claims that could not be read since the start.
-        unpublished: VIPs of which the store does not take all, and why.
-        newer: Entries of which only a part is understood: they are of later versions.
+        unpublished: VIPs that are not fully published, with the reason.
+        newer: Entries from later versions, understood only in part.
     """
 
     counts: Mapping[str, int] = field(default_factory=dict)
-    shown: tuple[FaultObserved, ...] = ()
+    shown: tuple[EntryFault, ...] = ()
     claims_total: int = 0
     unpublished: Mapping[str, str] = field(default_factory=dict)
     newer: int = 0
 
 
 @dataclass(frozen=True, slots=True)
-class StoreObserved:
-    """How the store is."""
+class StoreSummary:
+    """The status of the store."""
 
     engine: str
     ready: bool
@@ -156,7 +156,7 @@ class StoreObserved:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Observation:
-    """A node at one moment. Not to be changed; nothing in it changes."""
+    """An immutable snapshot of a node."""
 
     moment: Moment
     software: str
@@ -166,11 +166,11 @@ class Observation:
     cluster: str
     me: Record
     members: Mapping[NodeId, Member]
-    """The others."""
+    """All members except this node."""
     neighbours: tuple[NodeId, ...] = ()
     isolation: str = ""
-    """Why this node hears no other; empty when it does, or when there is none to hear."""
-    store: StoreObserved
+    """Why this node is isolated; empty if it is not."""
+    store: StoreSummary
     runners: tuple[RunnerStatus, ...] = ()
     desired: DesiredState = field(default_factory=DesiredState)
     judgement: Judgement = field(default_factory=Judgement)
@@ -178,62 +178,58 @@ class Observation:
     backend_drains: Mapping[Target, Override] = field(default_factory=dict)
     weights: Mapping[Target, tuple[int, Override]] = field(default_factory=dict)
     drain_progress: Mapping[OverrideTarget, DrainProgress] = field(default_factory=dict)
-    """Of all drains."""
     faults: Faults = field(default_factory=Faults)
     health: Mapping[BackendKey, Health] = field(default_factory=dict)
-    """Of the backends that are checked."""
     failed_checks: Mapping[BackendKey, tuple[NodeId, str]] = field(default_factory=dict)
-    """Of backends whose checks fail: a node that says so, and why."""
+    """For each backend that fails its checks, a reporting node and the reason."""
     state_times: Mapping[VIPKey, VIPTimes] = field(default_factory=dict)
-    """Since when backends are in their states."""
     kernels: tuple[KernelStatus, ...] = ()
     """The host's own first, then namespaces by name."""
     statistics: Mapping[ServiceKey, ServiceStatistics] = field(default_factory=dict)
-    """Of the host's own kernel table."""
+    """Counters of the host's own table."""
     outcomes: Mapping[tuple[ServiceKey, BackendKey], Outcome] = field(default_factory=dict)
     traffic: tuple[TrafficSample, ...] = ()
-    """What went through the host's own table lately, the oldest first."""
+    """Recent traffic through the host's own table, oldest first."""
     host: tuple[StepStatus, ...] = ()
     membership_metrics: Mapping[str, float] = field(default_factory=dict)
     store_metrics: Mapping[str, float] = field(default_factory=dict)
     health_metrics: Mapping[str, float] = field(default_factory=dict)
     dns_metrics: Mapping[str, float] = field(default_factory=dict)
     event_counts: Mapping[str, int] = field(default_factory=dict)
-    """How many events of each kind there were."""
     zone: str = "l4lb.minuteman"
     """The DNS zone that named VIPs are in."""
 
     def names(self) -> Names:
-        """What its nodes are called. Made anew for each call, once something is asked of it: keep it while many are asked for."""
+        """Display names of the nodes. Each call builds a new index, so reuse the result."""
         return Names((self.me, *(member.record for member in self.members.values())))
 
     def nodes_by_address(self) -> dict[str, Record]:
-        """Which node has which address: that of its endpoint, and the others that it tells. This node's own come first."""
-        found: dict[str, Record] = {}
+        """The node at each known address. This node wins if an address is shared."""
+        nodes: dict[str, Record] = {}
         for record in (self.me, *(member.record for member in self.members.values())):
             for address in (record.endpoint.address, *record.addresses):
-                found.setdefault(address, record)
-        return found
+                nodes.setdefault(address, record)
+        return nodes
 
 
 class Names:
-    """What people call nodes: by name, and where several have one name, each with the first digits of its id (``web1 (8c0e1a2b)``)."""
+    """Display names of nodes. Duplicates get the first digits of the id: ``web1 (8c0e1a2b)``."""
 
     def __init__(self, records: Iterable[Record]) -> None:
         self._records = tuple(records)
 
     @cached_property
     def _names(self) -> dict[str, str]:
-        """Made when the first is asked for: most of the time nobody asks, and there may be thousands."""
-        found = {record.id: (record.name, f"{record.name} ({record.id.short})") for record in self._records}
-        plain = Counter(name for name, _ in found.values())
-        told_apart = Counter(longer for _, longer in found.values())
+        """Built lazily: it is rarely needed, and there may be thousands of nodes."""
+        candidates = {record.id: (record.name, f"{record.name} ({record.id.short})") for record in self._records}
+        plain = Counter(name for name, _ in candidates.values())
+        with_id = Counter(longer for _, longer in candidates.values())
         names: dict[str, str] = {}
-        for node, (name, longer) in found.items():
-            unique = longer if told_apart[longer] == 1 else f"{name} ({node})"
+        for node, (name, longer) in candidates.items():
+            unique = longer if with_id[longer] == 1 else f"{name} ({node})"
             names[str(node)] = name if plain[name] == 1 else unique
         return names
 
     def __call__(self, node: NodeId | str) -> str:
-        """A node's, by its id; the id where it is not known."""
+        """A node's name, or its id if unknown."""
         return self._names.get(str(node), str(node))

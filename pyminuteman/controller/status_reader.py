@@ -13,7 +13,7 @@ import trio
 from pyminuteman import __version__
 from pyminuteman.controller.node import Node
 from pyminuteman.controller.outcomes import Outcome
-from pyminuteman.controller.status import Moment, Observation, RunnerStatus, StoreObserved
+from pyminuteman.controller.status import Moment, Observation, RunnerStatus, StoreSummary
 from pyminuteman.ipvs import ServiceKey, ServiceStatistics
 from pyminuteman.ipvs.traffic_history import TrafficSample
 from pyminuteman.sources.base import SourceStatus
@@ -40,23 +40,11 @@ async def observe(
     traffic: tuple[TrafficSample, ...] = (),
     dns_metrics: Mapping[str, float] = MappingProxyType({}),
 ) -> Observation:
-    """Take a look. But for the kernel's statistics, nothing is waited for: the parts are as they are at one moment.
-
-    Args:
-        node: Whose parts.
-        cluster: The cluster's name.
-        engine: Of the store: ``gossip`` or ``etcd``.
-        zone: The DNS zone of named VIPs.
-        statistics: Ask the kernel for its counters too.
-        outcomes: Where outcomes of connections are asked for.
-        isolation: Why the node hears no other, if it should.
-        traffic: What went through the kernel's services lately.
-        dns_metrics: What the name server counts.
-    """
-    found: Mapping[ServiceKey, ServiceStatistics] = {}
+    """Take a consistent snapshot of a node. Only the kernel's counters are awaited, and only with ``statistics``."""
+    counters: Mapping[ServiceKey, ServiceStatistics] = {}
     own = node.reconcilers.get("")
     if statistics and own is not None:
-        found = await own.statistics()
+        counters = await own.statistics()
     membership, store, monitor = node.membership, node.store, node.monitor
     store_metrics = store.metrics()
     problem = store.problem
@@ -68,7 +56,7 @@ async def observe(
         me=membership.me,
         members={key: member for key, member in membership.members().items() if key != membership.me.id},
         neighbours=tuple(peer.id for peer in membership.active_view),
-        store=StoreObserved(engine, ready=not problem, problem=problem, entries=int(store_metrics.get("store_entries", 0))),
+        store=StoreSummary(engine, ready=not problem, problem=problem, entries=int(store_metrics.get("store_entries", 0))),
         runners=tuple(
             RunnerStatus(
                 runner.name, runner.source.name, runner.state, _copied(runner.source.status), runner.stale, runner.age_seconds
@@ -86,7 +74,7 @@ async def observe(
         failed_checks=node.failed_checks() if statistics else {},
         state_times=node.state_times(),
         kernels=tuple(node.reconcilers[name].status for name in sorted(node.reconcilers)),
-        statistics=found,
+        statistics=counters,
         outcomes={} if outcomes is None else outcomes(),
         traffic=traffic,
         host=tuple(node.host),
@@ -101,5 +89,5 @@ async def observe(
 
 
 def _copied(status: SourceStatus) -> SourceStatus:
-    """What a thread reads must not change meanwhile."""
+    """Copy a mutable status, so that a thread can read it."""
     return replace(status, counters=dict(status.counters))

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, closing
 from typing import Any
 
 import trio
@@ -13,13 +13,13 @@ from pyminuteman.controller.dns import open_names
 from pyminuteman.controller.event_log import EventLog
 from pyminuteman.controller.node import Node, NodeParts
 from pyminuteman.controller.probes import policy
-from pyminuteman.controller.restart import take_back, telling_the_end
+from pyminuteman.controller.restart import announce_exit, clear_restart
 from pyminuteman.controller.running_node import RunningNode
 from pyminuteman.daemon import composition as make
 from pyminuteman.daemon.config.settings import DaemonConfig
 from pyminuteman.daemon.heap import collect_daily
 from pyminuteman.daemon.notify import Notifier
-from pyminuteman.daemon.reloading import Reloading
+from pyminuteman.daemon.reloading import Reloader
 from pyminuteman.daemon.signals import SIGNALS, SignalHandler
 from pyminuteman.daemon.sole_daemon import be_sole_daemon
 from pyminuteman.daemon.starting import enter, join, serving, set_up
@@ -29,74 +29,71 @@ from pyminuteman.ipvs import NetlinkBackend
 
 
 async def run(config: DaemonConfig, load: Callable[[], DaemonConfig], plain: Callable[[DaemonConfig], dict[str, Any]]) -> bool:
-    """Be a node until a signal ends it (:class:`~pyminuteman.daemon.signals.SignalHandler`). True when it has left the cluster for good.
+    """Run a node until a signal stops it. Return True if it has left the cluster for good.
 
     Args:
-        config: What it is told.
-        load: Reads the configuration anew, for SIGHUP.
+        config: The initial configuration.
+        load: Reloads the configuration, for SIGHUP.
         plain: The configuration without secrets, for the API.
 
     Raises:
-        MinutemanError: It could not be had; the text says why.
+        MinutemanError: The node could not be started.
     """
     notifier, events = Notifier.from_environment(), EventLog()
     with trio.open_signal_receiver(*SIGNALS) as signals:
         async with trio.open_nursery() as outer:
-            orders = SignalHandler(notifier, outer.cancel_scope)
-            outer.start_soon(orders.obey, signals)
+            handler = SignalHandler(notifier, outer.cancel_scope)
+            outer.start_soon(handler.run, signals)
             outer.start_soon(notifier.keep)
             outer.start_soon(collect_daily)
             async with AsyncExitStack() as stack:
-                reader, traffic_reader = NetlinkBackend(), NetlinkBackend()
-                stack.callback(reader.close)
-                stack.callback(traffic_reader.close)
+                reader, traffic_reader = (stack.enter_context(closing(NetlinkBackend())) for _ in range(2))
                 await outer.start(be_sole_daemon, reader)
                 setup = await set_up(config, events)
                 membership = await enter(stack, lambda: make.membership_of(config), notifier)
                 await join(config, membership)
-                own = make.own_addresses(config, membership)
-                watch = ConnectionWatch(reader)
-                names = await stack.enter_async_context(open_names(config.names.dns_bind, config.names.zone, events.tell))
+                own, watch = make.own_addresses(config, membership), ConnectionWatch(reader)
+                names = await stack.enter_async_context(open_names(config.names.dns_bind, config.names.zone, events.emit))
                 store = await enter(stack, lambda: make.store_of(config, membership), notifier)
-                await stack.enter_async_context(telling_the_end(membership, store, lambda: orders.leaves))
+                await stack.enter_async_context(announce_exit(membership, store, lambda: handler.leaves))
+                reconciler = make.reconciler(config, emit=events.emit, host=setup, synced=names.publish if names else None)
                 node = Node(
                     NodeParts(
                         membership=membership,
                         store=store,
-                        builder=(view := make.builder(config, own)),
+                        builder=(builder := make.builder(config, own)),
                         monitor=await stack.enter_async_context(open_monitor(concurrency=config.health.concurrency)),
-                        reconcilers={
-                            "": make.reconciler(config, tell=events.tell, host=setup, synced=names.publish if names else None)
-                        },
+                        reconcilers={"": reconciler},
                         events=events,
                         own_addresses=own,
                         probing=policy(config.membership.timeout_min_seconds),
                         host_status=setup.status if setup is not None else tuple,
-                        namespaces=make.namespaces(config, events.tell),
+                        namespaces=make.namespaces(config, events.emit),
+                        own_ports=make.own_ports(config, events.emit),
                     )
                 )
-                reloading = Reloading(config=config, load=load, node=node, set_policy=view.set_policy)
-                reloading.begin()
-                subject = RunningNode(
+                reloader = Reloader(config=config, load=load, node=node, set_policy=builder.set_policy)
+                reloader.begin()
+                running = RunningNode(
                     node=node,
                     cluster=config.cluster.name,
                     engine=config.store.engine,
                     zone=config.names.zone,
-                    plain=lambda: plain(reloading.config),
-                    reloading=reloading.reload,
+                    plain=lambda: plain(reloader.config),
+                    reloading=reloader.reload,
                     outcomes=lambda: watch.reading.backends,
                     dns_metrics=names.metrics if names else dict,
                 )
-                async with serving(subject, config.api, reloading), trio.open_nursery() as nursery:
-                    orders.started(reloading, nursery.cancel_scope)
+                async with serving(running, config.api, reloader), trio.open_nursery() as nursery:
+                    handler.started(reloader, nursery.cancel_scope)
                     nursery.start_soon(node.run)
                     nursery.start_soon(watch.run)
                     nursery.start_soon(watch.follow, events)
-                    nursery.start_soon(watch_traffic, traffic_reader, subject.traffic, node.reconcilers[""])
-                    nursery.start_soon(subject.watch_isolation)
-                    nursery.start_soon(take_back, store, node.ready)
+                    nursery.start_soon(watch_traffic, traffic_reader, running.traffic, reconciler)
+                    nursery.start_soon(running.watch_isolation)
+                    nursery.start_soon(clear_restart, store, node.ready)
                     await node.ready.wait()
                     notifier.ready(f"{membership.me.name} in {config.cluster.name}")
                 notifier.stopping()
             outer.cancel_scope.cancel()
-    return orders.leaves
+    return handler.leaves

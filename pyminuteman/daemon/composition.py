@@ -15,12 +15,14 @@ import trio
 from pyminuteman.capabilities import Capability
 from pyminuteman.controller.claim_entries import ClaimTable
 from pyminuteman.controller.desired_state import DesiredStateBuilder
+from pyminuteman.controller.event_log import Emit
 from pyminuteman.controller.ledger import Ledger
-from pyminuteman.controller.namespaces import Namespaces, Place, Serving
+from pyminuteman.controller.namespaces import ManagedNamespace, Namespaces, Place
 from pyminuteman.controller.options import SourceConfig
 from pyminuteman.controller.own_claims import Vouch
+from pyminuteman.controller.own_ports import OwnPorts
 from pyminuteman.controller.reconciler import Reconciler
-from pyminuteman.controller.sources import PublishOptions, SourceRunner, Sources, nobody_here_is_asked
+from pyminuteman.controller.sources import PublishOptions, SourceRunner, Sources, no_check
 from pyminuteman.daemon.config.settings import DaemonConfig, NodeConfig
 from pyminuteman.daemon.privileges import needed
 from pyminuteman.health.backends import parse_check
@@ -40,21 +42,20 @@ from pyminuteman.vips.desired import DesiredState, DesiredTable
 from pyminuteman.vips.model import Backend
 from pyminuteman.vips.policy import Networks, Policy, Rule
 
-_ANYWHERE: Final = frozenset({"0.0.0.0", "::"})  # noqa: S104 - what is left out
-_WRITTEN: Final = frozenset({"file", "ipvsadm", "push", "http", "https", "etcd"})
+_ANYWHERE: Final = frozenset({"0.0.0.0", "::"})  # noqa: S104 - only compared, never bound
+_OPERATOR_KINDS: Final = frozenset({"file", "ipvsadm", "push", "http", "https", "etcd"})
 """Kinds of sources in which operators themselves write VIPs and backends."""
-_RECORDED: Final = frozenset({"mesos", "marathon", "docker"})
-"""Kinds that have the addresses of tasks and hosts from records of their own, and not from what tasks say of themselves."""
+_ORCHESTRATOR_KINDS: Final = frozenset({"mesos", "marathon", "docker"})
+"""Kinds that take task and host addresses from their own records, not from the tasks."""
 
 OpenTable = Callable[[Scope, DrainPolicy | None], IPVSTable]
-Tell = Callable[[str, str, Mapping[str, Any]], object]
 
 
 def membership_of(config: DaemonConfig) -> AbstractAsyncContextManager[Membership]:
-    """The membership, to be opened.
+    """A context manager that opens the membership.
 
     Raises:
-        KeyringError: The key file is no good.
+        KeyringError: The key file is invalid.
     """
     node, cluster = config.node, config.cluster
     keyring = None if cluster.key_file is None else Keyring(load_key_file(cluster.key_file), cluster=cluster.name)
@@ -75,7 +76,7 @@ def membership_of(config: DaemonConfig) -> AbstractAsyncContextManager[Membershi
 
 
 def store_of(config: DaemonConfig, membership: Membership) -> AbstractAsyncContextManager[Store]:
-    """The store, to be opened in the membership's block."""
+    """A context manager that opens the store; enter it within the membership's."""
     store = config.store
     if store.engine == "gossip":
         gossip: AbstractAsyncContextManager[GossipStore] = open_store(
@@ -102,22 +103,21 @@ def store_of(config: DaemonConfig, membership: Membership) -> AbstractAsyncConte
 
 def own_addresses(config: DaemonConfig, membership: Membership) -> frozenset[str]:
     """The addresses of this host, as far as they are known."""
-    found = {membership.me.endpoint.address, config.node.bind.address, *membership.me.addresses, *config.node.addresses}
-    return frozenset(found - _ANYWHERE)
+    addresses = {membership.me.endpoint.address, config.node.bind.address, *membership.me.addresses, *config.node.addresses}
+    return frozenset(addresses - _ANYWHERE)
 
 
 def builder(config: DaemonConfig, own: frozenset[str]) -> DesiredStateBuilder:
-    """What this node makes of what all say."""
+    """Make the builder of the desired state."""
     table = DesiredTable(own_addresses=own, book=AddressBook(config.names.ranges))
     return DesiredStateBuilder(ClaimTable(), table, policy_of(config))
 
 
 def policy_of(config: DaemonConfig) -> Policy:
-    """Who may claim what.
+    """The effective policy.
 
-    Where the configuration has no rules, operators who write a source may have VIPs at any managed address; tasks, which say what they
-    like of themselves, only named ones. The ports of the daemon itself are guarded whatever the configuration says: that of the membership,
-    as bound and as advertised, and that of the API over TCP.
+    Without configured rules, operator-written sources may claim any managed address; tasks, whose labels are untrusted, only
+    names. The daemon's own ports are always guarded: membership (bound and advertised) and the API.
     """
     places = (config.node.bind, config.node.advertise, config.api.tcp)
     ports = frozenset(place.port for place in places if place is not None and place.port)
@@ -125,16 +125,16 @@ def policy_of(config: DaemonConfig) -> Policy:
     if policy.rules != Policy().rules:
         return policy
     managed = Networks(*config.ipvs.managed)
-    written = [source.name for source in config.sources if source.kind in _WRITTEN]
+    written = [source.name for source in config.sources if source.kind in _OPERATOR_KINDS]
     rules = tuple(Rule(source=name, vip_networks=managed) for name in written)
     return replace(policy, rules=(*rules, Rule()))
 
 
 def reader_of(source: SourceConfig, node: NodeConfig | None = None) -> Source:
-    """Where a source is read; nothing is opened yet.
+    """Build a source without opening it.
 
     Raises:
-        ConfigurationError: It cannot be.
+        ConfigurationError: Its place is invalid.
     """
     if source.is_pushed:
         return PushSource(f"push:{source.name}")
@@ -142,7 +142,7 @@ def reader_of(source: SourceConfig, node: NodeConfig | None = None) -> Source:
 
 
 def _with_agent(source: SourceConfig, node: NodeConfig) -> str:
-    """The place of a source; where that is this host's container engine, with the address by which others know this host."""
+    """A source's place, with this host's address added as ``agent`` for a local container engine."""
     place, known = source.place, (node.advertise or node.bind).address
     is_local = source.kind == "docker" and not place.partition(":")[2].strip().startswith("http")
     if not is_local or known in _ANYWHERE or "agent=" in place:
@@ -157,13 +157,13 @@ def sources(
     before: Mapping[str, SourceRunner],
     make_runner: Callable[[str, Source], SourceRunner],
 ) -> Sources:
-    """The sources. Those that were there go on; those that are read elsewhere now keep what was last read. Neither waits nor fails.
+    """Build the sources, reusing existing runners. Neither blocks nor fails.
 
     Args:
-        config: All of it, which was read and is good.
-        readers: What is to be opened, by the source's name: see :func:`reader_of`.
-        before: Feeds that are there, by name.
-        make_runner: Makes one more.
+        config: A validated configuration.
+        readers: The new and moved sources by name, from :func:`reader_of`.
+        before: The existing runners by name.
+        make_runner: Builds a runner for a new source.
     """
     runners: list[SourceRunner] = []
     for source in config.sources:
@@ -185,35 +185,31 @@ def sources(
 
 
 def _vouch(config: DaemonConfig, source: SourceConfig) -> Vouch:
-    """For which backends the source vouches.
+    """The backends that a source vouches for.
 
-    Who writes a source may point a VIP anywhere, except where a rule that names the source gives ``backend_networks``.
+    An operator-written source may use any address, unless a rule that names it sets ``backend_networks``.
     """
-    if source.kind not in _WRITTEN:
-        return source.kind in _RECORDED
+    if source.kind not in _OPERATOR_KINDS:
+        return source.kind in _ORCHESTRATOR_KINDS
     bounds = [text for rule in config.policy.rules if rule.source == source.name for text in rule.backend_networks.texts]
     return Networks(*bounds) if bounds else True
 
 
 def _checks_of(health: SourceHealthConfig) -> Callable[[Backend], Target | None]:
-    """How a backend is asked whether it would serve.
-
-    Raises:
-        InvalidCheckError: The check is none.
-    """
+    """A factory of check targets. Raises InvalidCheckError for an invalid check."""
     if not health.check:
-        return nobody_here_is_asked
+        return no_check
     make = parse_check(health.check)
     return lambda backend: Target(make(backend), health)
 
 
 def host_settings(config: DaemonConfig) -> HostSettings:
-    """What of the host is to be set up. Whether it is a router for others is not ours to say."""
+    """The settings for host set-up. Whether the host routes for others is left to its administrator."""
     return replace(config.host, ipv6=config.ipvs.has_ipv6)
 
 
 def rights_of(config: DaemonConfig) -> frozenset[Capability]:
-    """The rights that it takes."""
+    """The capabilities that a configuration needs."""
     host, places = config.host.wanted, (config.node.bind, config.api.tcp, config.names.dns_bind)
     return needed(
         namespaces=config.namespaces.directory is not None,
@@ -222,19 +218,19 @@ def rights_of(config: DaemonConfig) -> frozenset[Capability]:
     )
 
 
-def namespaces(config: DaemonConfig, tell: Tell) -> Namespaces | None:
-    """What serves other namespaces than the host's own; None where none are asked for."""
+def namespaces(config: DaemonConfig, emit: Emit) -> Namespaces | None:
+    """Build the manager of other network namespaces; None if none are configured."""
     if config.namespaces.directory is None:
         return None
     ledgers = config.node.state_directory / "namespaces"
-    return Namespaces(config.namespaces.directory, make=partial(_serving, config, tell), ledgers=ledgers, tell=tell)
+    return Namespaces(config.namespaces.directory, make=partial(_manage_namespace, config, emit), ledgers=ledgers, emit=emit)
 
 
-def _serving(config: DaemonConfig, tell: Tell, place: Place) -> Serving:
-    """What keeps that namespace.
+def _manage_namespace(config: DaemonConfig, emit: Emit, place: Place) -> ManagedNamespace:
+    """Build the reconciler and set-up of a namespace.
 
-    No packet filter is touched in there: connections come from an address of the namespace itself, and it is the way of nobody else. What set-up
-    changes is not remembered on disk: it goes with the namespace.
+    Its packet filter is left alone: connections come from the namespace's own address, and it routes for nobody. Set-up changes
+    are not journalled, since they vanish with the namespace.
     """
     host = config.host
     own = host_settings(config)
@@ -247,15 +243,23 @@ def _serving(config: DaemonConfig, tell: Tell, place: Place) -> Serving:
         return IPVSTable(scope=scope, drain=drain, netns=place.path)
 
     kept = reconciler(
-        config, tell=tell, name=place.name, host=setup, open_table=open_table, ledger=place.ledger, limiter=place.limiter
+        config, emit=emit, name=place.name, host=setup, open_table=open_table, ledger=place.ledger, limiter=place.limiter
     )
-    return Serving(kept, setup)
+    return ManagedNamespace(kept, setup)
+
+
+def own_ports(config: DaemonConfig, emit: Emit) -> OwnPorts:
+    """Build the forwarding of host ports to containers for when their engine is down. VIP networks are out of its scope."""
+    scope = Scope.networks("0.0.0.0/0", "::/0") - config.ipvs.services
+    ledger = config.node.state_directory / "own-ports.json"
+    config = replace(config, ipvs=replace(config.ipvs, scope=scope, adopt="no", max_loss_percent=100.0))
+    return OwnPorts(reconciler(config, emit=emit, name="own ports", ledger=ledger), has_leftovers=ledger.exists())
 
 
 def reconciler(
     config: DaemonConfig,
     *,
-    tell: Tell,
+    emit: Emit,
     name: str = "",
     host: Any = None,
     synced: Callable[[DesiredState], object] | None = None,
@@ -263,13 +267,13 @@ def reconciler(
     ledger: Path | None = None,
     limiter: trio.CapacityLimiter | None = None,
 ) -> Reconciler:
-    """What keeps the table of one namespace: the host's own, unless told otherwise."""
+    """Build the reconciler of a namespace, by default the host's own."""
     return Reconciler(
         name,
         open_table=open_table or (lambda scope, drain: IPVSTable(scope=scope, drain=drain)),
         ledger=Ledger(ledger or config.node.state_directory / "ledger.json"),
         options=config.ipvs,
-        tell=tell,
+        emit=emit,
         host=host,
         synced=synced,
         limiter=limiter,

@@ -1,10 +1,9 @@
 """Reloads the configuration, and the keys and tokens that it names, while the daemon runs.
 
-1. All or nothing: what can fail or has to wait (reading, checking, opening files) comes first. Then all of it is taken in one turn of the
-   loop, which neither waits nor fails.
-2. A new configuration is compared to the one that counts, not to the one that was read last: setting a key back counts, and what takes a
-   restart is said again until it is so.
-3. What has not changed is not touched: a reload that changes nothing writes nothing to the kernel, and tells the others nothing.
+1. A reload is atomic: everything that can fail or block comes first, then the result is applied in one turn of the loop.
+2. The new configuration is compared with the effective one, not the last one read. So reverting a key works, and a pending
+   restart is reported on every reload.
+3. A reload that changes nothing writes nothing to the kernel or the store.
 """
 
 from __future__ import annotations
@@ -20,7 +19,7 @@ from pyminuteman.controller.node import Node
 from pyminuteman.controller.node_api import Reloaded
 from pyminuteman.controller.sources import SourceRunner
 from pyminuteman.daemon import composition as make
-from pyminuteman.daemon.config.changes import in_force, told
+from pyminuteman.daemon.config.changes import describe_changes, in_force
 from pyminuteman.daemon.config.checks import Remark
 from pyminuteman.daemon.config.load import all_remarks
 from pyminuteman.daemon.config.settings import DaemonConfig
@@ -33,31 +32,29 @@ from pyminuteman.vips.policy import Policy
 
 class _Renewable(Protocol):
     def renewal(self, options: ApiOptions) -> Callable[[], None]:
-        """Read its files; what is returned makes them count."""
+        """Read the API's files, and return a function that applies them."""
 
 
 @dataclass(frozen=True, slots=True)
-class _Read:
-    """What was read, and is good."""
+class _PendingReload:
+    """A validated reload. ``loaded`` is the configuration as read; ``config`` is the part that can take effect."""
 
     config: DaemonConfig
-    said: DaemonConfig
+    loaded: DaemonConfig
     remarks: tuple[Remark, ...]
     readers: dict[str, Source]
     keys: tuple[Key, ...]
-    take_api: Callable[[], None]
+    apply_api: Callable[[], None]
 
 
 @dataclass(kw_only=True)
-class Reloading:
-    """What of a running daemon can be changed by its configuration.
+class Reloader:
+    """Applies configurations to a running node.
 
     Attributes:
-        config: What counts.
+        config: The effective configuration.
         load: Reads the configuration; blocks.
-        node: Which daemon.
-        set_policy: Where a policy is handed to.
-        api: Its API, when it is open.
+        api: The API, once it is open.
     """
 
     config: DaemonConfig
@@ -65,54 +62,50 @@ class Reloading:
     node: Node
     set_policy: Callable[[Policy], object]
     api: _Renewable | None = None
-    _turn: trio.Lock = field(default_factory=trio.Lock)
+    _lock: trio.Lock = field(default_factory=trio.Lock)
 
     def begin(self) -> None:
-        """Have the node read its sources.
+        """Give the node its initial sources.
 
         Raises:
-            ConfigurationError: One cannot be.
+            ConfigurationError: A source is invalid.
         """
         readers = {source.name: make.reader_of(source, self.config.node) for source in self.config.sources}
         self.node.set_sources(make.sources(self.config, readers, before={}, make_runner=self._runner))
 
     async def reload(self) -> Reloaded:
-        """Read the configuration, and the files that it names, and have them count.
+        """Read and apply the configuration and the files that it names.
 
         Raises:
-            MinutemanError: Something is no good. It was told, and nothing was changed.
+            MinutemanError: One of them is invalid. An event was emitted, and nothing was changed.
         """
-        async with self._turn:
+        async with self._lock:
             try:
-                read = await trio.to_thread.run_sync(self._read)
-                keys = self._change_keys(read.keys)
+                pending = await trio.to_thread.run_sync(self._read)
+                keys = self._change_keys(pending.keys)
             except MinutemanError as error:
-                self.node.events.tell("reload", f"nothing was changed: {error}", {"error": str(error)})
+                self.node.events.emit("reload", f"nothing was changed: {error}", {"error": str(error)})
                 raise
-            return self._take(read, keys)
+            return self._apply(pending, keys)
 
-    def _read(self) -> _Read:
-        """Everything that can fail; in a thread.
-
-        Raises:
-            MinutemanError: It did.
-        """
-        said = self.load()
-        config = in_force(self.config, said)
+    def _read(self) -> _PendingReload:
+        """Read and validate everything. Blocks."""
+        loaded = self.load()
+        config = in_force(self.config, loaded)
         places = {source.name: source.place for source in self.config.sources}
         moved = [source for source in config.sources if places.get(source.name) != source.place]
         key_file = config.cluster.key_file
-        return _Read(
+        return _PendingReload(
             config,
-            said,
-            all_remarks(said),
+            loaded,
+            all_remarks(loaded),
             readers={source.name: make.reader_of(source, config.node) for source in moved},
             keys=() if key_file is None else tuple(load_key_file(key_file)),
-            take_api=(lambda: None) if self.api is None else self.api.renewal(config.api),
+            apply_api=(lambda: None) if self.api is None else self.api.renewal(config.api),
         )
 
     def _change_keys(self, keys: tuple[Key, ...]) -> list[str]:
-        """What has changed by it, in words."""
+        """Install the cluster keys, and describe what changed."""
         if not keys:
             return []
         membership = self.node.membership
@@ -127,24 +120,23 @@ class Reloading:
             for key in kept
         ]
 
-    def _take(self, read: _Read, keys: list[str]) -> Reloaded:
-        """Have it count."""
-        node, config = self.node, read.config
-        lines, restart = told(self.config, read.said)
+    def _apply(self, pending: _PendingReload, keys: list[str]) -> Reloaded:
+        node, config = self.node, pending.config
+        lines, restart = describe_changes(self.config, pending.loaded)
         lines += keys
         self.config = config
         start_log(config.log)
-        log_remarks(read.remarks)
-        read.take_api()
+        log_remarks(pending.remarks)
+        pending.apply_api()
         self.set_policy(make.policy_of(config))
         before = {runner.name: runner for runner in node.runners}
-        node.set_sources(make.sources(config, read.readers, before=before, make_runner=self._runner))
+        node.set_sources(make.sources(config, pending.readers, before=before, make_runner=self._runner))
         for reconciler in node.reconcilers.values():
             reconciler.set_options(config.ipvs)
-        node.look_again()
+        node.resync()
         text = "; ".join([*lines, *(f"{line} (takes a restart)" for line in restart)])
-        node.events.tell("reload", text or "read again: nothing has changed", {"changes": lines, "restart": restart})
-        return Reloaded(tuple(lines), tuple(restart), tuple(map(str, read.remarks)))
+        node.events.emit("reload", text or "read again: nothing has changed", {"changes": lines, "restart": restart})
+        return Reloaded(tuple(lines), tuple(restart), tuple(map(str, pending.remarks)))
 
     def _runner(self, name: str, source: Source) -> SourceRunner:
         return SourceRunner(name, source, events=self.node.events, changed=self.node.publish)

@@ -1,7 +1,7 @@
 """Makes sure that only one daemon runs in a network namespace: two would remove each other's addresses.
 
-An abstract unix socket is of one network namespace, as IPVS is, and goes with its process. Its name is there for anybody to take, so a
-process that could not program IPVS anyway is passed over.
+The lock is an abstract unix socket, which like IPVS belongs to one namespace, and is released when its process exits. Anyone
+can bind the name, so a holder that could not program IPVS is ignored.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from pyminuteman.errors import MinutemanError
 from pyminuteman.ipvs import NetlinkBackend
 
 _NAME: Final = "\0minuteman/ipvs"
-_PATIENCE_SECONDS: Final = 10.0
+_WAIT_SECONDS: Final = 10.0
 _PAUSE_SECONDS: Final = 0.1
 _BACKLOG: Final = 64
 _CREDENTIALS: Final = struct.Struct("3i")
@@ -34,34 +34,34 @@ class AnotherDaemon(MinutemanError):
 async def be_sole_daemon(
     kernel: object,
     *,
-    patience_seconds: float = _PATIENCE_SECONDS,
+    wait_seconds: float = _WAIT_SECONDS,
     task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED,
 ) -> None:
-    """Be the one daemon of this network namespace until cancelled; it has started when that is so.
+    """Hold the namespace's daemon lock until cancelled. Counts as started once it is acquired.
 
     Args:
-        kernel: What is programmed. One that is not the kernel's own table, as in tests, is of this process alone.
-        patience_seconds: How long another one may take to end, as in a restart.
+        kernel: The IPVS backend. A fake one is private to this process, and needs no lock.
+        wait_seconds: How long to wait for another daemon to exit, as in a restart.
         task_status: For ``nursery.start``.
 
     Raises:
-        AnotherDaemon: It did not.
+        AnotherDaemon: The other daemon did not exit in time.
     """
     if not isinstance(kernel, NetlinkBackend):
         task_status.started()
         return
-    with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK) as mark:
-        is_ours = await _take(mark, patience_seconds)
+    with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK) as lock:
+        is_ours = await _acquire(lock, wait_seconds)
         task_status.started()
         if is_ours:
-            await _answer(mark)
+            await _answer(lock)
 
 
-async def _take(mark: socket.socket, patience_seconds: float) -> bool:
-    """Have the name. False when somebody has it who is no daemon."""
-    until = trio.current_time() + patience_seconds
-    told = False
-    while not _bind(mark):
+async def _acquire(lock: socket.socket, wait_seconds: float) -> bool:
+    """Bind the name. Return False if its holder is not a daemon."""
+    until = trio.current_time() + wait_seconds
+    logged = False
+    while not _bind(lock):
         holder = _holder()
         if trio.current_time() >= until:
             if holder is None or not _may_program(*holder):
@@ -71,24 +71,24 @@ async def _take(mark: socket.socket, patience_seconds: float) -> bool:
                 f"another daemon, process {holder[0]}, programs IPVS in this network namespace:"
                 " stop it, or run this one in a namespace of its own"
             )
-        if not told:
-            told = True
+        if not logged:
+            logged = True
             _log.warning("waiting: another daemon programs IPVS in this network namespace (process, user: %s)", holder)
         await trio.sleep(_PAUSE_SECONDS)
     return True
 
 
-def _bind(mark: socket.socket) -> bool:
+def _bind(lock: socket.socket) -> bool:
     try:
-        mark.bind(_NAME)
+        lock.bind(_NAME)
     except OSError:
         return False
-    mark.listen(_BACKLOG)
+    lock.listen(_BACKLOG)
     return True
 
 
 def _holder() -> tuple[int, int] | None:
-    """Process and user of who listens at the name."""
+    """The pid and uid of the process that holds the name."""
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK) as probe:
         try:
             probe.connect(_NAME)
@@ -99,7 +99,7 @@ def _holder() -> tuple[int, int] | None:
 
 
 def _may_program(pid: int, uid: int) -> bool:
-    """Whether a process may be a daemon: it has the right, or is of a user who can have it."""
+    """Whether a process could be a daemon: it has CAP_NET_ADMIN or, if that is hidden, runs as root or as our user."""
     try:
         lines = Path(f"/proc/{pid}/status").read_text(encoding="ascii", errors="replace").splitlines()
         rights = next(int(line.split()[1], 16) for line in lines if line.startswith("CapEff:"))
@@ -108,13 +108,13 @@ def _may_program(pid: int, uid: int) -> bool:
     return bool(rights & 1 << Capability.NET_ADMIN)
 
 
-async def _answer(mark: socket.socket) -> NoReturn:
-    """Let others see who has the name."""
-    listener = trio.socket.from_stdlib_socket(mark)
+async def _answer(lock: socket.socket) -> NoReturn:
+    """Accept and close connections, so that others can identify the holder."""
+    listener = trio.socket.from_stdlib_socket(lock)
     while True:
         try:
-            found, _ = await listener.accept()
+            connection, _ = await listener.accept()
         except OSError:  # out of descriptors
             await trio.sleep(_PAUSE_SECONDS)
         else:
-            found.close()
+            connection.close()

@@ -1,7 +1,7 @@
-"""Opens parts of the daemon as soon as the host lets us: a route, an address, a free port, a writable disk may come by themselves.
+"""Opens the parts of the daemon, retrying until the host is ready: a route, address, port or writable disk may appear later.
 
-A balancer that gave up in the night is of no use in the morning. So each attempt that fails is told, once, with what is waited for, to
-the log and to the service manager, which is also asked for more time. A wrong configuration is none of these, and comes out.
+An unattended daemon must not give up. Each new reason for waiting goes to the log and to the service manager, which is also
+asked for more time. Configuration errors are raised at once.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from pyminuteman.controller.running_node import RunningNode
 from pyminuteman.daemon.composition import host_settings
 from pyminuteman.daemon.config.settings import DaemonConfig
 from pyminuteman.daemon.notify import Notifier
-from pyminuteman.daemon.reloading import Reloading
+from pyminuteman.daemon.reloading import Reloader
 from pyminuteman.host.errors import HostSetupError
 from pyminuteman.host.journal import Journal
 from pyminuteman.host.setup import HostSetup
@@ -30,69 +30,63 @@ T = TypeVar("T")
 _PAUSES_SECONDS: Final = (0.25, 4.0)
 """The first pause between two attempts, and the longest; each is twice the one before."""
 _JOIN_SECONDS: Final = 5.0
-"""How long to wait for a contact before going on alone: whoever answers later is joined then."""
+"""How long to wait for a contact before going on alone; joining continues in the background."""
 _API_PAUSE_SECONDS: Final = 2.0
 _log = logging.getLogger("pyminuteman.daemon")
 
 
 async def enter(stack: AsyncExitStack, open_part: Callable[[], AbstractAsyncContextManager[T]], notifier: Notifier) -> T:
-    """Open a part of the daemon until the end of the stack, as soon as the host lets us.
-
-    Args:
-        stack: What closes it.
-        open_part: Called for each attempt.
-        notifier: Who is told what is waited for.
-    """
-    pause, most = _PAUSES_SECONDS
-    told = ""
+    """Enter ``open_part()`` on the stack, retrying until the host is ready."""
+    pause, max_pause = _PAUSES_SECONDS
+    logged = ""
     while True:
         try:
             return await stack.enter_async_context(open_part())
         except (HostNotReady, OSError) as error:
             why = f"waiting: {(isinstance(error, OSError) and error.strerror) or error}"
-        if why != told:
+        if why != logged:
             _log.warning("%s", why)
-            told = why
+            logged = why
         notifier.waiting(why)
         await trio.sleep(pause)
-        pause = min(2 * pause, most)
+        pause = min(2 * pause, max_pause)
 
 
 async def join(config: DaemonConfig, membership: Membership) -> None:
-    """Say how punctual this node can be, and wait a while for another member if there should be any."""
-    if config.node.realtime and not membership.priority.granted:  # no error: the unit says whether it may be had
-        _log.info("ordinary priority, for real-time priority is %s", membership.priority.reason)
+    """Log if real-time priority was refused, and wait briefly to join if there are contacts."""
+    if config.node.realtime and not membership.priority.granted:  # not an error: the unit decides
+        _log.info("ordinary priority, because real-time priority is %s", membership.priority.reason)
     if config.cluster.contacts:
         with trio.move_on_after(_JOIN_SECONDS):
             await membership.wait_joined()
 
 
 async def set_up(config: DaemonConfig, events: EventLog) -> HostSetup | None:
-    """Set the host up, if that is asked for. What cannot be is told, and the daemon goes on: IPVS does not depend on it, and audits try again."""
+    """Set the host up, if configured. Failures are only reported: IPVS does not depend on it, and audits retry."""
     if not config.host.setup:
         return None
     setup = HostSetup(host_settings(config), journal=Journal(config.node.state_directory))
     try:
         findings = await trio.to_thread.run_sync(setup.set_up)
     except HostSetupError as error:
-        events.tell("host", str(error))
+        events.emit("host", str(error))
         return setup
     for finding in findings:
         if not finding.ok:
-            events.tell("host", finding.what)
+            events.emit("host", finding.what)
     return setup
 
 
 @asynccontextmanager
-async def serving(subject: RunningNode, options: ApiOptions, reloading: Reloading) -> AsyncIterator[None]:
-    """Serve for as long as the block lasts, which begins after the first attempt, whatever became of that.
+async def serving(node: RunningNode, options: ApiOptions, reloader: Reloader) -> AsyncIterator[None]:
+    """Serve the API during the block, which is entered after the first attempt to open it, successful or not.
 
     Raises:
-        ConfigurationError: What no waiting cures, such as a file of tokens that has none.
+        ConfigurationError: A permanent error, such as an empty token file.
     """
     ending = trio.Event()
     async with trio.open_nursery() as nursery:
-        await nursery.start(_serve, subject, options, reloading, ending)
+        await nursery.start(_serve, node, options, reloader, ending)
         try:
             yield
         finally:
@@ -100,28 +94,28 @@ async def serving(subject: RunningNode, options: ApiOptions, reloading: Reloadin
 
 
 async def _serve(
-    subject: RunningNode,
+    node: RunningNode,
     options: ApiOptions,
-    reloading: Reloading,
+    reloader: Reloader,
     ending: trio.Event,
     *,
     task_status: trio.TaskStatus[None],
 ) -> None:
-    told = ""
+    logged = ""
     while not ending.is_set():
         try:
-            async with open_api(subject, options, page=WebPage()) as api:
-                reloading.api = api
-                if told:
+            async with open_api(node, options, page=WebPage()) as api:
+                reloader.api = api
+                if logged:
                     _log.warning("the API is open now")
                 else:
                     task_status.started()
                 await ending.wait()
         except HostNotReady as error:
-            if not told:
+            if not logged:
                 task_status.started()
-            if told != str(error):
-                told = str(error)
-                _log.error("there is no API yet, and all else goes on: %s", told)
+            if logged != str(error):
+                logged = str(error)
+                _log.error("there is no API yet; the daemon runs without it: %s", logged)
             with trio.move_on_after(_API_PAUSE_SECONDS):
                 await ending.wait()

@@ -1,4 +1,4 @@
-"""Samples the rates of the kernel's services: the web page has a history when it is opened, and a service that others removed is noticed."""
+"""Samples the rates of the kernel's services, for the web page's history and to notice services removed by others."""
 
 from __future__ import annotations
 
@@ -13,28 +13,24 @@ import trio
 from pyminuteman.ipvs import IPVSError, Rates, ServiceKey
 from pyminuteman.ipvs.traffic_history import INTERVAL_SECONDS, TrafficHistory
 
-_REST: Final = 500
-"""The pause after a reading, in times of its length: a large table costs a five-hundredth of a core at most."""
+_PAUSE_FACTOR: Final = 500
+"""Pause after a reading, as a multiple of its duration: a large table costs at most 0.2 % of a core."""
 
 _log = logging.getLogger("pyminuteman.daemon")
 
 
 class RatesReader(Protocol):
-    """Where they are read; :class:`pyminuteman.ipvs.netlink.NetlinkBackend` is one. Used by one thread at a time."""
+    """A reader of rates, such as :class:`pyminuteman.ipvs.netlink.NetlinkBackend`. Used by one thread at a time."""
 
-    def rates(self) -> Mapping[ServiceKey, Rates]:
-        """Of every service."""
-        ...
+    def rates(self) -> Mapping[ServiceKey, Rates]: ...
 
 
 class Table(Protocol):
-    """Whose services they are; :class:`pyminuteman.controller.reconciler.Reconciler` is one."""
+    """The part of :class:`pyminuteman.controller.reconciler.Reconciler` that is used here."""
 
     served: frozenset[ServiceKey]
 
-    def compare(self, there: AbstractSet[ServiceKey], served: frozenset[ServiceKey]) -> None:
-        """The kernel has these."""
-        ...
+    def compare(self, there: AbstractSet[ServiceKey], served: frozenset[ServiceKey]) -> None: ...
 
 
 async def watch_traffic(
@@ -44,7 +40,7 @@ async def watch_traffic(
     *,
     clock: Callable[[], float] = time.time,  # noqa: TID251 - shown to people
 ) -> NoReturn:
-    """Sample them until cancelled. What cannot be read leaves a gap."""
+    """Sample rates until cancelled. A failed reading leaves a gap."""
     while True:
         began, served = trio.current_time(), table.served
         try:
@@ -54,4 +50,4 @@ async def watch_traffic(
         else:
             history.add(rates, clock())
             table.compare(rates.keys(), served)
-        await trio.sleep(max(INTERVAL_SECONDS, _REST * (trio.current_time() - began)))
+        await trio.sleep(max(INTERVAL_SECONDS, _PAUSE_FACTOR * (trio.current_time() - began)))

@@ -1,9 +1,7 @@
-"""The known contents under a prefix. Pure.
+"""The local copy of an etcd prefix. Pure.
 
-1. :attr:`PrefixContents.revision` is the point in the etcd's history up to which everything is known; 0 while nothing is.
-2. Of a key, nothing older ever replaces what is newer: what we have written ourselves is put in *ahead* of the history, and what comes
-   of it later, and came before it, does not undo it.
-3. A whole reading replaces everything; what differs from before is told key by key, as if it had been watched.
+Our own writes are applied *ahead* of the watch, and older events never undo them. Every update, a full read included, returns
+the keys that changed.
 """
 
 from __future__ import annotations
@@ -17,14 +15,14 @@ class PrefixContents(Mapping[bytes, KeyValue]):
     """Keys under a prefix with their values. Orders as a dict does.
 
     Attributes:
-        revision: Up to here the history is known.
-        cluster_id: Whose history it is; 0 while nothing is known.
+        revision: The copy is complete up to this revision; 0 before the first read.
+        cluster_id: The cluster that the revision belongs to; 0 before the first read.
     """
 
     def __init__(self) -> None:
         self._items: dict[bytes, KeyValue] = {}
         self._ahead: dict[bytes, int] = {}
-        """Keys we know something of from beyond :attr:`revision`, and from where."""
+        """Revisions of our own writes that are newer than :attr:`revision`, by key."""
         self.revision = 0
         self.cluster_id = 0
 
@@ -38,33 +36,33 @@ class PrefixContents(Mapping[bytes, KeyValue]):
         return len(self._items)
 
     def replace(self, items: Iterable[KeyValue], revision: int, cluster_id: int) -> set[bytes]:
-        """Everything was read at a revision. Returns the keys that are not as they were."""
-        found = {item.key: item for item in items}
-        if cluster_id != self.cluster_id:  # another history: its revisions say nothing about ours
+        """Replace the contents with a full read at ``revision``."""
+        latest = {item.key: item for item in items}
+        if cluster_id != self.cluster_id:  # revisions of different clusters are not comparable
             self._ahead.clear()
         for key, known_at in self._ahead.items():
             if known_at > revision:
-                found.pop(key, None)
+                latest.pop(key, None)
                 if key in self._items:
-                    found[key] = self._items[key]
-        changed = {key for key in self._items.keys() | found.keys() if self._items.get(key) != found.get(key)}
-        self._items, self.revision, self.cluster_id = found, revision, cluster_id
-        self._settle()
+                    latest[key] = self._items[key]
+        changed = {key for key in self._items.keys() | latest.keys() if self._items.get(key) != latest.get(key)}
+        self._items, self.revision, self.cluster_id = latest, revision, cluster_id
+        self._prune_ahead()
         return changed
 
     def follow(self, events: Iterable[Event], revision: int) -> set[bytes]:
-        """The history went on to a revision with these changes, in order. Returns the keys that are not as they were."""
+        """Apply watch events in order, and advance to ``revision``."""
         changed = set()
         for event in events:
             if event.revision > self.revision and event.revision > self._ahead.get(event.key, 0):
                 self._put(event)
                 changed.add(event.key)
         self.revision = max(self.revision, revision)
-        self._settle()
+        self._prune_ahead()
         return changed
 
     def ahead(self, events: Iterable[Event]) -> set[bytes]:
-        """We know of these changes before the history tells of them, because they are ours. Returns the keys that are not as they were."""
+        """Apply our own writes before the watch reports them."""
         changed = set()
         for event in events:
             if event.revision > max(self.revision, self._ahead.get(event.key, 0)):
@@ -79,6 +77,6 @@ class PrefixContents(Mapping[bytes, KeyValue]):
         else:
             self._items[event.key] = event.item
 
-    def _settle(self) -> None:
+    def _prune_ahead(self) -> None:
         if self._ahead:
             self._ahead = {key: known_at for key, known_at in self._ahead.items() if known_at > self.revision}

@@ -1,9 +1,7 @@
-"""Requests and answers of an etcd, in the JSON of its gRPC gateway. Pure.
+"""Requests and responses of etcd's JSON gRPC gateway. Pure.
 
-1. Keys and values are bytes here, and base64 in JSON.
-2. Revisions, leases and counts are integers here; in JSON they are strings of digits, and left out when they are 0, as everything is
-   that has the default of its protobuf type.
-3. An answer of another form is refused with :class:`~pyminuteman.etcd.errors.EtcdAnswerInvalid`; it never passes for an empty one.
+In JSON, keys and values are base64, integers are strings, and fields with their protobuf default are omitted. A malformed
+response raises :class:`~pyminuteman.etcd.errors.EtcdAnswerInvalid`; it is never treated as empty.
 
 Sources: etcd 3.4, ``api/etcdserverpb/rpc.proto`` and ``mvccpb/kv.proto`` (the messages), "gRPC gateway" of its documentation (the
 mapping), ``google/rpc/code.proto`` (status codes).
@@ -30,20 +28,19 @@ any change of any user or role makes all of them old."""
 _NOT_FOUND: Final = 5
 _OUT_OF_RANGE: Final = 11
 _TRANSIENT: Final = frozenset({1, 4, 13, 14})
-"""CANCELLED, DEADLINE_EXCEEDED, INTERNAL, UNAVAILABLE: of the moment or of one member, so worth asking the next one. INTERNAL is what
-the gateway says when the member behind it goes away."""
+"""CANCELLED, DEADLINE_EXCEEDED, INTERNAL (the gateway lost its member), UNAVAILABLE: worth trying the next member."""
 _TOO_MANY: Final = "too many requests"
-"""Of the moment, too; but its code, RESOURCE_EXHAUSTED, is also that of a full database (``api/v3rpc/rpctypes/error.go``)."""
+"""Also transient, but shares its code RESOURCE_EXHAUSTED with a full database (``api/v3rpc/rpctypes/error.go``)."""
 _SERVER_ERROR: Final = 500
 _INT64_MAX: Final = 2**63 - 1
 
 
-# -- what is known --------------------------------------------------------------------------------------------------------
+# -- response types -------------------------------------------------------------------------------------------------------
 
 
 @dataclass(frozen=True, slots=True)
 class KeyValue:
-    """A key with its value. ``mod_revision`` is that of its last change; ``lease`` is what it lives under, 0 for none."""
+    """A key with its value, the revision of its last change, and its lease (0 for none)."""
 
     key: bytes
     value: bytes
@@ -53,7 +50,7 @@ class KeyValue:
 
 @dataclass(frozen=True, slots=True)
 class Header:
-    """With every answer: who gave it, and at which revision its store was."""
+    """A response header: the cluster and the revision of its store."""
 
     cluster_id: int
     revision: int
@@ -61,9 +58,9 @@ class Header:
 
 @dataclass(frozen=True, slots=True)
 class Range:
-    """Keys with their values, in the order of the keys; ``more`` when there are others after the last one.
+    """A range response, in key order; ``more`` is set if it was truncated.
 
-    ``count`` is how many there are in the range, whatever the limit and the least revision.
+    ``count`` covers the whole range, regardless of the limit and the revision filter.
     """
 
     header: Header
@@ -74,7 +71,7 @@ class Range:
 
 @dataclass(frozen=True, slots=True)
 class Event:
-    """One change: the key, the revision, and what is there now; None where it was deleted."""
+    """A change to a key; ``item`` is None for a deletion."""
 
     key: bytes
     revision: int
@@ -83,7 +80,7 @@ class Event:
 
 @dataclass(frozen=True, slots=True)
 class WatchAnswer:
-    """One message of a watch: that it began (``created``), changes, that all up to the header's revision was told, or that it has ended.
+    """A watch message: creation, events, a progress notification or cancellation.
 
     ``compact_revision`` is above 0 when it ended because the history from the revision asked for is gone.
     """
@@ -98,19 +95,19 @@ class WatchAnswer:
 
 @dataclass(frozen=True, slots=True)
 class Transaction:
-    """Whether all comparisons held, and what the operations of that branch found: a Range for a Get, None for others."""
+    """A transaction's result. ``found`` has an entry per operation that ran: a Range for a Get, otherwise None."""
 
     header: Header
     succeeded: bool
     found: tuple[Range | None, ...]
 
 
-# -- what is asked --------------------------------------------------------------------------------------------------------
+# -- requests -------------------------------------------------------------------------------------------------------------
 
 
 @dataclass(frozen=True, slots=True)
 class Compare:
-    """The key was last changed at this revision; 0: it is not there."""
+    """A condition: the key was last changed at this revision, or (0) does not exist."""
 
     key: bytes
     mod_revision: int
@@ -127,7 +124,7 @@ class Put:
 
 @dataclass(frozen=True, slots=True)
 class Delete:
-    """Delete a key, or all from ``key`` up to and without ``end``."""
+    """Delete a key, or the range ``[key, end)``."""
 
     key: bytes
     end: bytes = b""
@@ -135,7 +132,7 @@ class Delete:
 
 @dataclass(frozen=True, slots=True)
 class Get:
-    """Read a key, or all from ``key`` up to and without ``end``."""
+    """Read a key, or the range ``[key, end)``."""
 
     key: bytes
     end: bytes = b""
@@ -145,18 +142,15 @@ Operation: TypeAlias = Put | Delete | Get
 
 
 def prefix_end(prefix: bytes) -> bytes:
-    """Where the keys with a prefix end: the least key after all of them. A zero byte, "to the end of all keys", when there is none.
-
-    (``clientv3.GetPrefixRangeEnd``)
-    """
+    """Return the first key after a prefix, or a zero byte ("no upper bound"), like ``clientv3.GetPrefixRangeEnd``."""
     kept = prefix.rstrip(b"\xff")
     return kept[:-1] + bytes([kept[-1] + 1]) if kept else b"\0"
 
 
 def range_request(key: bytes, end: bytes = b"", *, limit: int = 0, revision: int = 0, changed_from: int = 0) -> Json:
-    """Read a key, or all from ``key`` up to and without ``end``: at most ``limit``, as things were at ``revision`` (0: now).
+    """Build a request for a key or ``[key, end)``: at most ``limit`` keys, at ``revision`` (0: the latest).
 
-    With ``changed_from`` only what was last changed at that revision or later.
+    ``changed_from`` selects keys that were last changed at that revision or later.
     """
     return _without_defaults(
         key=_encode(key),
@@ -168,7 +162,7 @@ def range_request(key: bytes, end: bytes = b"", *, limit: int = 0, revision: int
 
 
 def transaction_request(compare: Sequence[Compare], success: Sequence[Operation], failure: Sequence[Operation] = ()) -> Json:
-    """If all comparisons hold do the one, else the other; all of it or nothing."""
+    """Build a transaction that runs ``success`` if all comparisons hold, and ``failure`` otherwise."""
     return {
         "compare": [
             {"target": "MOD", "result": "EQUAL", "key": _encode(one.key), "mod_revision": str(one.mod_revision)}
@@ -180,13 +174,13 @@ def transaction_request(compare: Sequence[Compare], success: Sequence[Operation]
 
 
 def watch_request(key: bytes, end: bytes, start_revision: int) -> Json:
-    """Tell of every change from ``start_revision`` (1 or more) on; and now and then, when there is none, how far it has come."""
-    asked = _without_defaults(key=_encode(key), range_end=_encode(end), start_revision=str(start_revision))
-    return {"create_request": {**asked, "progress_notify": True}}
+    """Build a watch from ``start_revision`` (1 or more), with progress notifications."""
+    request = _without_defaults(key=_encode(key), range_end=_encode(end), start_revision=str(start_revision))
+    return {"create_request": {**request, "progress_notify": True}}
 
 
 def lease_request(lease: int, ttl_seconds: int = 0) -> Json:
-    """Grant this lease for a time; or, without one, keep it alive or revoke it."""
+    """Build a lease request: with a TTL to grant, without one to renew or revoke."""
     return _without_defaults(ID=str(lease), TTL=str(ttl_seconds))
 
 
@@ -210,36 +204,32 @@ def _encode(data: bytes) -> str:
     return base64.b64encode(data).decode()
 
 
-# -- what is answered -----------------------------------------------------------------------------------------------------
+# -- response parsing -----------------------------------------------------------------------------------------------------
 
 
 def read_range(answer: object) -> Range:
-    """The answer to ``/v3/kv/range``.
-
-    Raises:
-        EtcdAnswerInvalid: It is none. So for the others below.
-    """
+    """Parse a ``/v3/kv/range`` response."""
     fields = _object(answer, "an answer")
     items = tuple(_key_value(item) for item in _list(fields, "kvs"))
     return Range(_header(fields), items, _flag(fields, "more"), _number(fields, "count"))
 
 
 def read_transaction(answer: object) -> Transaction:
-    """The answer to ``/v3/kv/txn``."""
+    """Parse a ``/v3/kv/txn`` response."""
     fields = _object(answer, "an answer")
     header = _header(fields)
-    found: list[Range | None] = []
+    ranges: list[Range | None] = []
     for response in _list(fields, "responses"):
-        one = _object(response, "a response").get("response_range")
-        found.append(None if one is None else read_range({"header": fields["header"], **_object(one, "response_range")}))
-    return Transaction(header, _flag(fields, "succeeded"), tuple(found))
+        result = _object(response, "a response").get("response_range")
+        ranges.append(None if result is None else read_range({"header": fields["header"], **_object(result, "response_range")}))
+    return Transaction(header, _flag(fields, "succeeded"), tuple(ranges))
 
 
 def read_watch(message: object) -> WatchAnswer:
-    """One message of the stream of ``/v3/watch``.
+    """Parse a ``/v3/watch`` message.
 
     Raises:
-        EtcdError: It says that the watch has failed: as :func:`read_refusal` has it.
+        EtcdError: The message reports a failure; mapped as in :func:`read_refusal`.
     """
     fields = _object(message, "a message of a watch")
     if "error" in fields:
@@ -256,18 +246,18 @@ def read_watch(message: object) -> WatchAnswer:
 
 
 def read_lease(answer: object) -> int:
-    """The answer to ``/v3/lease/grant``: for how many seconds it holds. A server may give more than was asked for."""
+    """Return the TTL in seconds from a ``/v3/lease/grant`` response. It may exceed the requested one."""
     fields = _object(answer, "an answer")
     if _text(fields, "error"):
         raise EtcdRefused(_text(fields, "error"), 0)
     seconds = _number(fields, "TTL")
     if seconds < 1:
-        raise EtcdAnswerInvalid("it grants a lease without a time")
+        raise EtcdAnswerInvalid("the granted lease has no TTL")
     return seconds
 
 
 def read_keep_alive(message: object) -> int:
-    """One message of the stream of ``/v3/lease/keepalive``: for how many seconds more the lease holds; 0 when it is gone."""
+    """Return the TTL in seconds from a ``/v3/lease/keepalive`` message; 0 if the lease is gone."""
     fields = _object(message, "a message")
     if "error" in fields:
         raise _refusal(_object(fields["error"], "error"), 0)
@@ -275,15 +265,15 @@ def read_keep_alive(message: object) -> int:
 
 
 def read_token(answer: object) -> str:
-    """The answer to ``/v3/auth/authenticate``."""
+    """Return the token from a ``/v3/auth/authenticate`` response."""
     token = _text(_object(answer, "an answer"), "token")
     if not token:
-        raise EtcdAnswerInvalid("it authenticates without a token")
+        raise EtcdAnswerInvalid("the authentication response has no token")
     return token
 
 
 def read_refusal(status: int, body: str) -> EtcdError:
-    """What an answer with an HTTP status of 400 and above says."""
+    """Convert an HTTP error response (400 and above) to an exception."""
     try:
         document = json.loads(body)
     except (ValueError, RecursionError):
@@ -292,7 +282,7 @@ def read_refusal(status: int, body: str) -> EtcdError:
 
 
 def is_unauthenticated(error: EtcdError) -> bool:
-    """Whether it asks for a token, or for a newer one."""
+    """Whether the error means that the token is missing or stale."""
     return isinstance(error, EtcdRefused) and (
         error.code == UNAUTHENTICATED or any(text in str(error) for text in TOKEN_REFUSALS)
     )
@@ -300,14 +290,14 @@ def is_unauthenticated(error: EtcdError) -> bool:
 
 def _refusal(fields: Mapping[str, object], status: int) -> EtcdError:
     inner = fields.get("error")
-    if isinstance(inner, dict):  # of a request that is answered by a stream, also when that never began
+    if isinstance(inner, dict):  # streaming calls nest the error, even before the first message
         fields = inner
     code = fields.get("code", fields.get("grpc_code"))
     text = fields.get("error") or fields.get("message")
     if not isinstance(text, str) or isinstance(code, bool) or not isinstance(code, int):
         if status >= _SERVER_ERROR:  # a proxy in between, or a member that is starting
             return EtcdUnavailable(f"it answered {status}")
-        return EtcdAnswerInvalid(f"it answered {status}, as no etcd with the API v3 (3.4 or later) does")
+        return EtcdAnswerInvalid(f"it answered {status}; expected the v3 API of etcd 3.4 or later")
     if code == _OUT_OF_RANGE and "compacted" in text:
         return EtcdCompacted(text)
     if code == _NOT_FOUND and "lease" in text:
@@ -330,21 +320,21 @@ def _event(document: object) -> Event:
     fields = _object(document, "an event")
     item = _key_value(fields.get("kv"))
     kind = fields.get("type", "PUT")
-    if kind not in {"PUT", "DELETE"}:
-        raise EtcdAnswerInvalid(f"there is no event {kind!r}")
+    if not isinstance(kind, str) or kind not in {"PUT", "DELETE"}:
+        raise EtcdAnswerInvalid(f"unknown event type {kind!r}")
     return Event(item.key, item.mod_revision, item if kind == "PUT" else None)
 
 
 def _object(value: object, what: str) -> dict[str, object]:
     if not isinstance(value, dict):
-        raise EtcdAnswerInvalid(f"{what} is no JSON object")
+        raise EtcdAnswerInvalid(f"{what} is not a JSON object")
     return value
 
 
 def _list(fields: Mapping[str, object], name: str) -> list[object]:
     value = fields.get(name, [])
     if not isinstance(value, list):
-        raise EtcdAnswerInvalid(f"{name} is no list")
+        raise EtcdAnswerInvalid(f"{name} is not a list")
     return value
 
 
@@ -358,7 +348,7 @@ def _flag(fields: Mapping[str, object], name: str) -> bool:
 def _text(fields: Mapping[str, object], name: str) -> str:
     value = fields.get(name, "")
     if not isinstance(value, str):
-        raise EtcdAnswerInvalid(f"{name} is no text")
+        raise EtcdAnswerInvalid(f"{name} is not a string")
     return value
 
 
@@ -366,12 +356,12 @@ def _number(fields: Mapping[str, object], name: str) -> int:
     return _digits(fields, name, _INT64_MAX)
 
 
-def _digits(fields: Mapping[str, object], name: str, most: int) -> int:
+def _digits(fields: Mapping[str, object], name: str, maximum: int) -> int:
     value = fields.get(name, 0)
-    if isinstance(value, str) and value.isascii() and value.isdigit() and len(value) <= len(str(most)):
+    if isinstance(value, str) and value.isascii() and value.isdigit() and len(value) <= len(str(maximum)):
         value = int(value)
-    if isinstance(value, bool) or not isinstance(value, int) or not 0 <= value <= most:
-        raise EtcdAnswerInvalid(f"{name} is no number from 0 to {most}")
+    if isinstance(value, bool) or not isinstance(value, int) or not 0 <= value <= maximum:
+        raise EtcdAnswerInvalid(f"{name} is not a number from 0 to {maximum}")
     return value
 
 
@@ -379,16 +369,15 @@ def _bytes(fields: Mapping[str, object], name: str) -> bytes:
     try:
         return base64.b64decode(_text(fields, name), validate=True)
     except (binascii.Error, ValueError):
-        raise EtcdAnswerInvalid(f"{name} is no base64") from None
+        raise EtcdAnswerInvalid(f"{name} is not base64") from None
 
 
 class LineSplitter:
-    """Lines out of a stream that comes in pieces: each message of a watch is one line of JSON."""
+    """Splits a chunked stream into lines: each watch message is one line of JSON."""
 
     def __init__(self, most: int) -> None:
-        """Take lines of up to ``most`` bytes."""
-        self._most = most
-        self._begun = bytearray()
+        self._max_bytes = most
+        self._partial = bytearray()
 
     def feed(self, piece: bytes) -> list[bytes]:
         """The lines that this piece completes, without their ends; empty ones are left out.
@@ -397,11 +386,11 @@ class LineSplitter:
             EtcdAnswerInvalid: A line is too long.
         """
         first, *others = piece.split(b"\n")
-        self._begun += first
+        self._partial += first
         lines = []
         for other in others:
-            lines.append(bytes(self._begun))
-            self._begun = bytearray(other)
-        if max(map(len, (*lines, self._begun))) > self._most:
-            raise EtcdAnswerInvalid(f"a message has more than {self._most} bytes")
+            lines.append(bytes(self._partial))
+            self._partial = bytearray(other)
+        if max(map(len, (*lines, self._partial))) > self._max_bytes:
+            raise EtcdAnswerInvalid(f"a message has more than {self._max_bytes} bytes")
         return [line for line in lines if line.strip()]

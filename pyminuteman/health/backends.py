@@ -16,7 +16,7 @@ _KINDS = "tcp, http, http:/PATH or exec:/PROGRAM"
 
 
 def parse_check(text: str) -> MakeCheck:
-    """What makes the check of a backend: ``tcp``, ``http:/health``, ``exec:/usr/local/bin/check`` (given address and port).
+    """Parse ``tcp``, ``http:/PATH`` or ``exec:/PROGRAM`` (called with address and port) into a factory of checks.
 
     Raises:
         InvalidCheckError: It is none of these.
@@ -24,20 +24,20 @@ def parse_check(text: str) -> MakeCheck:
     kind, colon, rest = text.strip().partition(":")
     kind = kind.strip().lower()
     if kind == "http" and rest.startswith("//"):
-        raise InvalidCheckError(f"{text!r:.80} names a host; each backend is asked itself, so write http:/PATH")
+        raise InvalidCheckError(f"{text!r:.80} names a host; each backend is checked at its own address, so write http:/PATH")
     makers: dict[str, MakeCheck] = {
         "tcp": lambda backend: TCPCheck(backend.address, backend.port),
         "http": lambda backend: HTTPCheck(address=backend.address, port=backend.port, path=rest or "/"),
         "exec": lambda backend: CommandCheck((rest, backend.address, str(backend.port))),
     }
     if kind not in makers or (kind == "tcp" and colon):
-        raise InvalidCheckError(f"{text!r} is no check: {_KINDS}")
-    makers[kind](Backend("192.0.2.1", 1))  # what is wrong with it is said now, and not with the first backend
+        raise InvalidCheckError(f"{text!r} is not a check: {_KINDS}")
+    makers[kind](Backend("192.0.2.1", 1))  # validate now rather than at the first backend
     return makers[kind]
 
 
 def targets(vips: Iterable[VIP], make: MakeCheck, policy: CheckPolicy) -> dict[BackendKey, Target]:
-    """What to check: each backend of a TCP VIP, once. UDP has no answer that all servers give."""
+    """One check target per backend of a TCP VIP. UDP has no reply that all servers give."""
     backends = {backend.key: backend for vip in vips if vip.key.protocol == Protocol.TCP for backend in vip.backends}
     return {key: Target(make(backend), policy) for key, backend in backends.items()}
 

@@ -1,10 +1,10 @@
 """Health checks of a backend: a TCP connection, an HTTP request, or a command.
 
-1. A check passes by returning, and fails by raising :class:`CheckFailed`, whose text says why. Whoever runs it sets the deadline, by
-   cancelling it; nothing of it is left behind then: no socket, no process.
-2. Each check makes a connection of its own: one that was kept would say nothing of whether new ones are taken.
-3. No name is looked up, and no shell is run. What comes back from outside is bounded, and shown without control characters.
-4. When it is we who cannot ask (no free descriptor, port or memory), that is an OSError and no failure: it says nothing of the backend.
+1. A check passes by returning, and fails by raising :class:`CheckFailed`. The caller enforces the deadline by cancelling, which
+   leaves no socket or process behind.
+2. Each check opens a new connection: a reused one would not show whether new ones are accepted.
+3. No name is resolved and no shell is run. Replies are bounded, and shown without control characters.
+4. A local shortage of descriptors, ports or memory raises OSError, and is not the backend's failure.
 """
 
 from __future__ import annotations
@@ -26,68 +26,66 @@ import trio
 
 from pyminuteman.addresses import IPV6, Address, canonical_address, format_endpoint, parse_address
 from pyminuteman.arguments import check_list
-from pyminuteman.capabilities import give_up_all, in_own_thread
+from pyminuteman.capabilities import drop_all_capabilities, in_own_thread
 from pyminuteman.errors import MinutemanError
 from pyminuteman.event_loop import check_trio
 from pyminuteman.health.hysteresis import InvalidCheckError
 
 OUTPUT_MAX_BYTES: Final = 65536
-"""What a command may write; more is a failure."""
+"""A command that writes more than this fails."""
 _HEAD_MAX_BYTES: Final = 4096
-"""What a server may say before its status line is complete."""
-_SHOWN: Final = 120
-_REAP_LOOK_SECONDS: Final = 0.005
+"""Limit on the bytes read while waiting for the status line."""
+_MAX_SHOWN: Final = 120
+_REAP_POLL_SECONDS: Final = 0.005
 _REAP_SECONDS: Final = 1.0
-"""How long to wait for a killed command; one that a broken disk holds outlasts it, and is reaped later."""
+"""How long to wait for a killed command. One stuck on a broken disk is reaped later."""
 _PORT_MAX: Final = 65535
-_OUR_TROUBLE: Final = {EMFILE, ENFILE, ENOBUFS, ENOMEM, EAGAIN, EADDRNOTAVAIL}
+_LOCAL_ERRNOS: Final = {EMFILE, ENFILE, ENOBUFS, ENOMEM, EAGAIN, EADDRNOTAVAIL}
 _STATUS_LINE: Final = re.compile(rb"HTTP/1\.[01] ([1-5][0-9]{2})(?: [^\r\n]*)?\r?\n")
 _ENVIRONMENT: Final = {"PATH": "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "LANG": "C.UTF-8"}
 
 
 class CheckFailed(MinutemanError):
-    """A backend did not pass. It was asked for nothing but an answer; the text says what came instead."""
+    """A backend failed a check; the message gives the reason."""
 
 
 class ConnectionRefused(CheckFailed):
-    """The host is there, and nobody listens at the port."""
+    """The host is reachable, but nothing listens on the port."""
 
 
 class Check(Protocol):
-    """A way to ask. Two that are equal ask the same."""
+    """A health check. Equal checks must test the same thing."""
 
     async def run(self) -> None:
-        """Ask once.
+        """Run the check once.
 
         Raises:
-            CheckFailed: It does not pass.
-            OSError: It could not be asked.
+            CheckFailed: The backend failed it.
+            OSError: The check could not be run.
         """
 
 
 @dataclass(frozen=True, slots=True)
 class TCPCheck:
-    """Passes when a connection is taken.
+    """Passes when a connection is accepted.
 
     Raises:
-        InvalidCheckError: An address that is none, or a port beyond 1 to 65535.
+        InvalidCheckError: An invalid address, or a port outside 1 to 65535.
     """
 
     address: str
     port: int
     refusal_passes: bool = False
-    """Whether a refusal will do: a host that refuses a connection is there."""
+    """Whether a refused connection passes too, since it shows that the host is up."""
 
-    if TYPE_CHECKING:  # what the fields are made of
+    if TYPE_CHECKING:  # the constructor accepts more types than the fields hold
 
         def __init__(self, address: Address, port: int, refusal_passes: bool = False) -> None: ...
 
     def __post_init__(self) -> None:
-        """Validate; the address is brought into its canonical form."""
         object.__setattr__(self, "address", _checked(self.address, self.port))
 
     async def run(self) -> None:
-        """Connect, and close."""
         try:
             async with _connected(self.address, self.port):
                 pass
@@ -101,20 +99,20 @@ class HTTPCheck:
     """Passes when ``GET path`` is answered with an expected status. The body is not read.
 
     Raises:
-        InvalidCheckError: An address, port, path, host or status that is none.
+        InvalidCheckError: An invalid address, port, path, host or status.
     """
 
     address: str
     port: int
     path: str = "/"
     host: str = ""
-    """For the ``Host`` header, and for the server's certificate; empty: address and port, or the address."""
+    """The name for the ``Host`` header and certificate verification. Default: the address (in the header, with the port)."""
     statuses: frozenset[int] = frozenset(range(200, 300))
-    """Those that pass. Redirects are not followed: 302 passes when it is named here."""
+    """The statuses that pass. Redirects are not followed: 302 passes if it is listed."""
     tls: ssl.SSLContext | None = None
-    """With what to trust, for https; None for http."""
+    """The TLS context for HTTPS; None for HTTP."""
 
-    if TYPE_CHECKING:  # what the fields are made of
+    if TYPE_CHECKING:  # the constructor accepts more types than the fields hold
 
         def __init__(
             self,
@@ -128,7 +126,7 @@ class HTTPCheck:
         ) -> None: ...
 
     def __post_init__(self) -> None:
-        """Validate: nothing of it may break out of its line of the request."""
+        """Validate the fields, so that none can inject lines into the request."""
         object.__setattr__(self, "address", _checked(self.address, self.port))
         for what, text, pattern in (("path", self.path, r"/[!-~]{0,2047}"), ("host", self.host, r"[!-~]{0,255}")):
             if re.fullmatch(pattern, text) is None:
@@ -137,7 +135,6 @@ class HTTPCheck:
             raise InvalidCheckError(f"{sorted(self.statuses)!r} are not statuses (100 to 599, at least one)")
 
     async def run(self) -> None:
-        """Ask, and read the status line."""
         place = format_endpoint(self.address, self.port)
         request = (
             f"GET {self.path} HTTP/1.1\r\nHost: {self.host or place}\r\n"
@@ -158,14 +155,13 @@ class HTTPCheck:
 
 @dataclass(frozen=True, slots=True)
 class CommandCheck:
-    """Passes when a command ends with an expected exit code.
+    """Passes when a command exits with an expected code.
 
-    It gets no input and a clean environment (``PATH``, ``LANG`` and ``environment``), and runs in ``/`` and in a session of its own.
-    It has no capability, whichever we have, and gets none (``no_new_privs``): it answers for a backend, and programs no kernel. Nor has it our
-    real-time priority. When it has ended, or its time is up, whatever is left of its process group is killed.
+    It gets no input and a clean environment (``PATH``, ``LANG`` and ``environment``), and runs in ``/`` in its own session,
+    without capabilities (``no_new_privs``) or real-time priority. When it exits or times out, its process group is killed.
 
     Raises:
-        InvalidCheckError: No command, or no path to one; an exit code beyond 0 to 255.
+        InvalidCheckError: No command, a relative path, or an exit code outside 0 to 255.
     """
 
     command: tuple[str, ...]
@@ -173,7 +169,7 @@ class CommandCheck:
     exit_codes: frozenset[int] = frozenset({0})
     environment: tuple[tuple[str, str], ...] = ()
 
-    if TYPE_CHECKING:  # what the fields are made of
+    if TYPE_CHECKING:  # the constructor accepts more types than the fields hold
 
         def __init__(
             self,
@@ -194,12 +190,11 @@ class CommandCheck:
             raise InvalidCheckError(f"{sorted(self.exit_codes)!r} are not exit codes (0 to 255, at least one)")
 
     async def run(self) -> None:
-        """Run it to its end."""
         check_trio("a check")
         name = self.command[0]
         read, write = os.pipe()
         try:
-            # The thread is for the rights, and waited for: from the fork until the program is loaded, this process stands still in any case.
+            # Capabilities are dropped in a throwaway thread. Waiting costs nothing: the process stalls from fork to exec anyway.
             process = in_own_thread(partial(self._start, write))
         except BaseException:
             os.close(read)
@@ -209,7 +204,7 @@ class CommandCheck:
         output = bytearray()
         async with trio.lowlevel.FdStream(read) as pipe:
             await _until_ended(process, pipe, output)
-            with suppress(BlockingIOError):  # what it wrote with its last breath
+            with suppress(BlockingIOError):  # output written just before it exited
                 output += os.read(pipe.fileno(), OUTPUT_MAX_BYTES)
         if len(output) > OUTPUT_MAX_BYTES:
             raise CheckFailed(f"{name} wrote more than {OUTPUT_MAX_BYTES} bytes")
@@ -220,8 +215,8 @@ class CommandCheck:
             raise CheckFailed(f"{name} ended with {code}{_shown(output)}")
 
     def _start(self, output: int) -> subprocess.Popen[bytes]:
-        """Start it without the rights of this thread, which are gone with that."""
-        give_up_all()  # where this is refused, it is our trouble, and nothing is started
+        """Drop this thread's capabilities for good, and start the command."""
+        drop_all_capabilities()  # a failure here is a local error, and nothing is started
         try:
             return subprocess.Popen(  # noqa: S603 - no shell
                 self.command,
@@ -233,13 +228,13 @@ class CommandCheck:
                 start_new_session=True,
             )
         except OSError as error:
-            if error.errno in _OUR_TROUBLE:
+            if error.errno in _LOCAL_ERRNOS:
                 raise
             raise CheckFailed(f"{self.command[0]} cannot be run: {error.strerror}") from None
 
 
 async def _until_ended(process: subprocess.Popen[bytes], pipe: trio.lowlevel.FdStream, output: bytearray) -> None:
-    """Return when the command has ended; in any case, leave nothing of its process group."""
+    """Wait for the command to exit. Always kill its process group."""
     try:
         ended = os.pidfd_open(process.pid)  # fails when too many files are open, and on kernels older than 5.3
         try:
@@ -250,10 +245,10 @@ async def _until_ended(process: subprocess.Popen[bytes], pipe: trio.lowlevel.FdS
         finally:
             os.close(ended)
     finally:
-        _kill_group(process.pid)  # before it is reaped: until then nobody else can have its number
+        _kill_group(process.pid)  # before reaping, while its pid cannot be reused
         with trio.CancelScope(shield=True, deadline=trio.current_time() + _REAP_SECONDS):
-            while process.poll() is None:  # noqa: ASYNC110 - nobody tells; it is a matter of a millisecond
-                await trio.sleep(_REAP_LOOK_SECONDS)
+            while process.poll() is None:  # noqa: ASYNC110 - takes about a millisecond
+                await trio.sleep(_REAP_POLL_SECONDS)
 
 
 async def _collect(group: int, pipe: trio.lowlevel.FdStream, output: bytearray) -> None:
@@ -265,7 +260,7 @@ async def _collect(group: int, pipe: trio.lowlevel.FdStream, output: bytearray) 
 
 
 def _kill_group(group: int) -> None:
-    with suppress(ProcessLookupError, PermissionError):  # a command that changed its user is its administrator's business
+    with suppress(ProcessLookupError, PermissionError):  # a command that changed its user cannot be killed
         os.killpg(group, signal.SIGKILL)
 
 
@@ -277,9 +272,9 @@ def _signal_name(number: int) -> str:
 
 
 def _shown(output: bytearray) -> str:
-    """The first line of what was written, fit to be shown."""
+    """The first line of output, sanitised for a message."""
     text = bytes(output[:1024]).decode(errors="replace").strip()
-    line = "".join(c if c.isprintable() else " " for c in text.split("\n", 1)[0])[:_SHOWN]
+    line = "".join(c if c.isprintable() else " " for c in text.split("\n", 1)[0])[:_MAX_SHOWN]
     return f": {line}" if line else ""
 
 
@@ -305,7 +300,7 @@ async def _connected(address: str, port: int) -> AsyncIterator[trio.socket.Socke
         try:
             await sock.connect((address, port))
         except OSError as error:
-            if error.errno in _OUR_TROUBLE:
+            if error.errno in _LOCAL_ERRNOS:
                 raise
             kind = ConnectionRefused if error.errno == ECONNREFUSED else CheckFailed
             raise kind(f"{format_endpoint(address, port)}: {os.strerror(error.errno or 0)}") from None
@@ -333,7 +328,7 @@ async def _status(stream: trio.abc.ReceiveStream) -> int:
         head += piece
         if len(head) > _HEAD_MAX_BYTES:
             break
-    found = _STATUS_LINE.match(head)
-    if found is None:
-        raise CheckFailed(f"what answers speaks no HTTP/1{_shown(head)}")
-    return int(found[1])
+    match = _STATUS_LINE.match(head)
+    if match is None:
+        raise CheckFailed(f"the reply is not HTTP/1{_shown(head)}")
+    return int(match[1])

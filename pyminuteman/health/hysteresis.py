@@ -1,13 +1,9 @@
-"""Decides when a backend counts as healthy: after several equal results in a row. Also when to check again. Pure.
+"""Decides when a backend counts as healthy, and when to check it again. Pure.
 
-Invariants:
-
-1. A backend becomes unhealthy only by ``fall`` failures in a row, and healthy only by ``rise`` successes in a row.
-2. So two changes are at least ``min(rise, fall)`` checks apart, and one odd result changes nothing.
-3. The next check is due within ``1 - jitter`` to ``1 + jitter`` intervals from the end of the last one: checks that began together do
-   not stay together, and those of one backend never overlap.
-4. While results speak against the state, or too few of them have spoken at all, the shorter interval holds: a change is not put off
-   by the patience that a quiet backend may have.
+1. A backend becomes unhealthy only after ``fall`` failures in a row, and healthy only after ``rise`` successes in a row.
+2. The next check is due ``1 - jitter`` to ``1 + jitter`` intervals after the last one ended, so checks spread out, and those of
+   one backend never overlap.
+3. While the state is unconfirmed or the last result contradicts it, the shorter interval applies.
 """
 
 from __future__ import annotations
@@ -25,12 +21,12 @@ _JITTER_MAX = 0.5
 
 
 class InvalidCheckError(MinutemanError, ValueError):
-    """A check, or how often it is to be made, was described that cannot be. Nothing was changed; the text says what is accepted."""
+    """A check or check policy is invalid. Nothing was changed; the message says what is accepted."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CheckPolicy:
-    """How often to look, and how many results it takes to believe them.
+    """Check intervals, and the number of results that change a backend's state.
 
     An interval begins when the last check has ended. With ``fall=1`` each lost packet costs a backend.
 
@@ -41,7 +37,7 @@ class CheckPolicy:
     interval_seconds: float = setting(2.0, decimal(_INTERVAL_MIN_SECONDS, _INTERVAL_MAX_SECONDS))
     """Between two checks of a backend, 0.05 to 3,600."""
     undecided_interval_seconds: float = 0.5
-    """The same while results speak against the state, or too few have decided it; counts where it is shorter. 0.05 to 3,600."""
+    """The interval, if shorter, while the state is unconfirmed or the last result contradicts it. 0.05 to 3,600."""
     timeout_seconds: float = setting(1.0, decimal(_INTERVAL_MIN_SECONDS, _INTERVAL_MAX_SECONDS))
     """Of one check, 0.05 to 3,600. Choose twice the slowest normal answer."""
     rise: int = setting(2, whole(1, _COUNT_MAX))
@@ -49,10 +45,10 @@ class CheckPolicy:
     fall: int = setting(3, whole(1, _COUNT_MAX))
     """Failures in a row that make it unhealthy, 1 to 100."""
     jitter: float = 0.1
-    """Share of an interval by which it is now longer, now shorter. 0 to 0.5."""
+    """Random variation of an interval, as a fraction: 0 to 0.5."""
     starts_healthy: bool = True
-    """What a backend is taken for until checks have decided. True: our own restart takes nobody out of service. False: nobody is sent
-    connections before it has passed ``rise`` checks."""
+    """The assumed state until checks decide. True: our own restart takes no backend out of service. False: a backend gets no
+    connections until it has passed ``rise`` checks."""
 
     def __post_init__(self) -> None:
         for name in ("interval_seconds", "undecided_interval_seconds", "timeout_seconds"):
@@ -75,34 +71,33 @@ class CheckPolicy:
 
     @property
     def longest_detection_seconds(self) -> float:
-        """From a backend's death to its being unhealthy, at most: a whole interval and ``fall`` checks that hang until their deadline."""
+        """The worst-case time to detect a dead backend: a whole interval, and ``fall`` checks that time out."""
         stretch = 1 + self.jitter
         first = self.interval_seconds * stretch + self.timeout_seconds
         return first + (self.fall - 1) * (self.shorter_interval_seconds * stretch + self.timeout_seconds)
 
 
 class Hysteresis:
-    """What is known of one backend.
+    """The health state machine of one backend.
 
     Args:
-        policy: How many results it takes.
+        policy: Intervals and thresholds.
         dice: For the jitter.
-        now: Seconds on any clock that does not jump. The first check is due within an undecided interval.
+        now: Monotonic seconds. The first check is due within the shorter interval.
     """
 
-    __slots__ = ("_dice", "_last", "_row", "confirmed", "due", "healthy", "policy")
+    __slots__ = ("_last", "_rng", "_streak", "confirmed", "due", "healthy", "policy")
 
     def __init__(self, policy: CheckPolicy, dice: Random, now: float) -> None:
         self.policy = policy
         self.healthy = policy.starts_healthy
-        """What it counts as."""
         self.confirmed = False
-        """Whether checks have decided that; until then it is the policy's guess."""
+        """Whether checks have decided ``healthy``; until then it is ``starts_healthy``."""
         self.due = now + policy.shorter_interval_seconds * dice.random()
         """When to check next."""
-        self._dice = dice
+        self._rng = dice
         self._last: bool | None = None
-        self._row = 0
+        self._streak = 0
 
     @property
     def is_settled(self) -> bool:
@@ -110,21 +105,17 @@ class Hysteresis:
         return self.confirmed and self._last == self.healthy
 
     def record(self, passed: bool, now: float) -> bool:
-        """Take the result of a check that ended ``now``, and set when the next is due.
-
-        Returns:
-            Whether the backend has become healthy or unhealthy by it.
-        """
-        self._row = self._row + 1 if passed == self._last else 1
+        """Record a check that ended ``now``, and schedule the next. Return whether ``healthy`` changed."""
+        self._streak = self._streak + 1 if passed == self._last else 1
         self._last = passed
         before = self.healthy
-        if self._row >= (self.policy.rise if passed else self.policy.fall):
+        if self._streak >= (self.policy.rise if passed else self.policy.fall):
             self.healthy, self.confirmed = passed, True
         self.postpone(now)
         return self.healthy != before
 
     def postpone(self, now: float) -> None:
-        """Have the next check due one interval from ``now``; for a check that says nothing of the backend."""
+        """Schedule the next check one interval from ``now``, without recording a result."""
         policy = self.policy
         interval = policy.interval_seconds if self.is_settled else policy.shorter_interval_seconds
-        self.due = now + interval * (1 + policy.jitter * self._dice.uniform(-1, 1))
+        self.due = now + interval * (1 + policy.jitter * self._rng.uniform(-1, 1))

@@ -1,13 +1,10 @@
 """Runs many health checks at once, and keeps the state of each backend.
 
-1. Of one backend no two checks run at a time, and each has a deadline. So a check that hangs holds up nobody else: those whose last
-   check ran into its deadline have a lane of their own, and cannot use up the places of those that answer.
-2. Only an answer, or a deadline that we were awake for, counts. When this process was stopped for a while, or could not ask (no free
-   descriptor), the check is void: it is counted, and made again.
-3. Whoever listens is told the latest state of each backend whose state changed. The monitor never waits for a reader, and what waits
-   for one is at most one state a backend.
-4. Targets that stay keep what is known of them. One whose check or policy has changed keeps its verdict, until the new one comes to
-   another: how a backend is asked does not make it well.
+1. Each backend has one check at a time, with a deadline. Backends whose last check timed out use a separate concurrency limit,
+   so they cannot starve the others.
+2. A check is *void* if this process was stalled or could not run it (no free descriptor). It is counted and repeated.
+3. The monitor never waits for a subscriber, and queues only the latest state of each backend.
+4. A target keeps its verdict when its check or policy changes, until the new check decides otherwise.
 """
 
 from __future__ import annotations
@@ -27,15 +24,15 @@ from pyminuteman.verdict import Verdict
 
 K = TypeVar("K", bound=Hashable)
 
-_ASLEEP_SHARE: Final = 0.5
-"""A deadline that we notice later than by this share of itself finds us, and not the backend, at fault."""
+_STALL_FRACTION: Final = 0.5
+"""A timeout noticed late by more than this fraction of it is blamed on this process, not the backend."""
 _CONCURRENCY_MAX: Final = 10_000
 _COUNTERS: Final = ("checks", "passed", "failed", "timed_out", "void", "became_healthy", "became_unhealthy", "coalesced")
 
 
 @dataclass(frozen=True, slots=True)
 class Target:
-    """What to ask of a backend, and how often."""
+    """A backend's check and its policy."""
 
     check: Check
     policy: CheckPolicy = field(default_factory=CheckPolicy)
@@ -43,13 +40,13 @@ class Target:
 
 @dataclass(frozen=True, slots=True)
 class Health:
-    """What is known of a backend. Times are seconds of trio's clock."""
+    """The health of a backend. Times are seconds of trio's clock."""
 
     healthy: bool
     confirmed: bool
     """Whether checks have decided that; until then it is the policy's guess."""
     since: float
-    """When it became so."""
+    """When ``healthy`` last changed."""
     reason: str = ""
     """Why the last check failed, or was void; empty when it passed."""
     checked_at: float | None = None
@@ -59,23 +56,23 @@ class Health:
 
     @property
     def verdict(self) -> Verdict:
-        """What checks say; unknown until they have decided."""
+        """The verdict of the checks; unknown until confirmed."""
         return Verdict.of(self.healthy if self.confirmed else None)
 
 
-class _Watched:
-    """One target: what is known of it, and the scope that ends its checks."""
+class _TargetState:
+    """A target's state, and the cancel scope of its checks."""
 
-    def __init__(self, target: Target, dice: Random, now: float, before: Health | None) -> None:
+    def __init__(self, target: Target, rng: Random, now: float, before: Health | None) -> None:
         self.target = target
         self.scope = trio.CancelScope()
-        self.hysteresis = Hysteresis(target.policy, dice, now)
+        self.hysteresis = Hysteresis(target.policy, rng, now)
         self.hung = False
         self.health = before or Health(self.hysteresis.healthy, confirmed=False, since=now)
         self.hysteresis.healthy, self.hysteresis.confirmed = self.health.healthy, self.health.confirmed
 
     def note(self, now: float, reason: str, took_seconds: float) -> bool:
-        """Take down how things are; whether the state has changed, or been confirmed."""
+        """Update ``health``; return whether the state changed or was confirmed."""
         before, state = self.health, self.hysteresis
         changed = state.healthy != before.healthy
         since = now if changed else before.since
@@ -84,7 +81,7 @@ class _Watched:
 
 
 class Changes(Generic[K]):
-    """What changed since it was last asked: :meth:`receive`, or ``async for``. Close it, or use ``with``, to be told no more.
+    """A subscription to health changes: use :meth:`receive` or ``async for``. Close it, or use ``with``, to unsubscribe.
 
     Attributes:
         coalesced: States that a later one replaced because they were not read in time.
@@ -98,7 +95,7 @@ class Changes(Generic[K]):
         readers.add(self)
 
     def put(self, key: K, health: Health) -> bool:
-        """For the monitor; False when an older state of the same backend was still unread."""
+        """Queue a state (called by the monitor). Return False if it replaced an unread one."""
         fresh = self._pending.pop(key, None) is None
         self.coalesced += not fresh
         self._pending[key] = health
@@ -119,11 +116,11 @@ class Changes(Generic[K]):
                 return pending
 
     def forget(self, key: K) -> None:
-        """For the monitor: that target is no more."""
+        """Drop the unread state of a removed target (called by the monitor)."""
         self._pending.pop(key, None)
 
     def close(self) -> None:
-        """Be told no more. A second call does nothing."""
+        """Unsubscribe. A second call does nothing."""
         self._readers.discard(self)
         self._wake.close()
         self._woken.close()
@@ -142,19 +139,18 @@ class Changes(Generic[K]):
 
 
 class Monitor(Generic[K]):
-    """Checks its targets for as long as it is open; get one from :func:`open_monitor`. ``K`` is what you tell backends apart by."""
+    """Checks its targets while it is open; get one from :func:`open_monitor`. ``K`` is the type of your backend keys."""
 
     def __init__(self, nursery: trio.Nursery, dice: Random, concurrency: int) -> None:
-        """Check in ``nursery``; see :func:`open_monitor`."""
         self._nursery = nursery
-        self._dice = dice
+        self._rng = dice
         self._lanes = {hung: trio.CapacityLimiter(concurrency) for hung in (False, True)}
-        self._watched: dict[K, _Watched] = {}
+        self._watched: dict[K, _TargetState] = {}
         self._readers: set[Changes[K]] = set()
         self._counts = dict.fromkeys(_COUNTERS, 0)
 
     def watch(self, targets: Mapping[K, Target]) -> None:
-        """Check these from now on, and no others."""
+        """Replace the set of targets."""
         before: dict[K, Health] = {}
         for key in [key for key, watched in self._watched.items() if targets.get(key) != watched.target]:
             watched = self._watched.pop(key)
@@ -167,16 +163,16 @@ class Monitor(Generic[K]):
         now = trio.current_time()
         for key, target in targets.items():
             if key not in self._watched:
-                self._watched[key] = watched = _Watched(target, self._dice, now, before.get(key))
+                self._watched[key] = watched = _TargetState(target, self._rng, now, before.get(key))
                 self._nursery.start_soon(self._keep_checking, key, watched)
 
     def health(self, key: K) -> Health | None:
-        """What is known of a backend; None when it is not checked."""
+        """A backend's health; None if it is not checked."""
         watched = self._watched.get(key)
         return None if watched is None else watched.health
 
     def known(self) -> dict[K, Health]:
-        """What is known of all backends that are checked, at this moment."""
+        """The current health of all checked backends."""
         return {key: watched.health for key, watched in self._watched.items()}
 
     def effective_weight(self, key: K, weight: int) -> int:
@@ -185,11 +181,11 @@ class Monitor(Generic[K]):
         return 0 if watched is not None and not watched.health.healthy else weight
 
     def changes(self) -> Changes[K]:
-        """Be told, from now on, of each backend that becomes healthy or unhealthy, or is first confirmed to be what it was taken for."""
+        """Subscribe to backends becoming healthy or unhealthy, or being confirmed for the first time."""
         return Changes(self._readers)
 
     def metrics(self) -> dict[str, float]:
-        """How many there are, and what has happened since the start (``_total``)."""
+        """Gauges, and counters since the start (``_total``)."""
         states = [watched.health for watched in self._watched.values()]
         return {
             "targets": len(states),
@@ -200,16 +196,16 @@ class Monitor(Generic[K]):
             **{f"{name}_total": count for name, count in self._counts.items()},
         }
 
-    async def _keep_checking(self, key: K, watched: _Watched) -> None:
+    async def _keep_checking(self, key: K, watched: _TargetState) -> None:
         with watched.scope:
             while True:
                 await trio.sleep_until(watched.hysteresis.due)
                 async with self._lanes[watched.hung]:
-                    passed, reason, took = await self._ask(watched.target)
+                    passed, reason, took = await self._run_check(watched.target)
                 watched.hung = passed is False and took >= watched.target.policy.timeout_seconds
-                self._judge(key, watched, passed, reason, took)
+                self._record(key, watched, passed, reason, took)
 
-    async def _ask(self, target: Target) -> tuple[bool | None, str, float]:
+    async def _run_check(self, target: Target) -> tuple[bool | None, str, float]:
         """Whether the check passed (None: it was void), why not, and how long it took."""
         limit, began = target.policy.timeout_seconds, trio.current_time()
         passed: bool | None = True
@@ -219,19 +215,19 @@ class Monitor(Generic[K]):
                 await target.check.run()
             except CheckFailed as error:
                 passed, reason = False, str(error)
-            except Exception as error:  # noqa: BLE001 - whatever it is, it is not the backend's; the next check may do better
+            except Exception as error:  # noqa: BLE001 - not the backend's fault; the next check may work
                 passed, reason = None, f"the check could not be made: {type(error).__name__}: {error}"
         took = trio.current_time() - began
         if scope.cancelled_caught:
-            if took > limit * (1 + _ASLEEP_SHARE):
+            if took > limit * (1 + _STALL_FRACTION):
                 return None, f"this process did not run for {took - limit:.1f} s", took
             passed, reason = False, f"no answer within {limit:g} s"
             self._counts["timed_out"] += 1
         return passed, reason, took
 
-    def _judge(self, key: K, watched: _Watched, passed: bool | None, reason: str, took: float) -> None:
+    def _record(self, key: K, watched: _TargetState, passed: bool | None, reason: str, took: float) -> None:
         if self._watched.get(key) is not watched:
-            return  # its answer came together with the news that nobody asks any more
+            return  # the target was removed just as its result arrived
         now, state = trio.current_time(), watched.hysteresis
         counts = self._counts
         counts["checks"] += 1
@@ -247,13 +243,13 @@ class Monitor(Generic[K]):
 
 @asynccontextmanager
 async def open_monitor(*, concurrency: int = 64, dice: Random | None = None) -> AsyncIterator[Monitor[Any]]:
-    """A monitor, without targets yet; it ends, and every check with it, when the context does.
+    """Open a monitor without targets. Leaving the context cancels all checks.
 
-    Tell type checkers what you tell backends apart by: ``monitor: Monitor[str]`` before.
+    For type checkers, declare the key type first: ``monitor: Monitor[str]``.
 
     Args:
-        concurrency: Checks that may run at a time, 1 to 10,000; and as many again whose last one ran into its deadline. Each takes a
-            descriptor, those of commands three and a process.
+        concurrency: Concurrent checks, 1 to 10,000, plus as many for backends whose last check timed out. Each uses a
+            descriptor; a command uses three and a process.
         dice: For the jitter of intervals.
 
     Raises:

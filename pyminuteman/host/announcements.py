@@ -1,8 +1,6 @@
-"""Announces VIP addresses on this host, so that their packets come to IPVS.
+"""Announces VIP addresses on this host, so that their packets reach IPVS.
 
-1. Only what is on our own device is looked at or touched; of routes, only those of our protocol number (77).
-2. To announce what is there, or withdraw what is not, is a success.
-3. One call to the kernel a batch, and each failure is told by address.
+Only our own device is read or changed, and only routes with our protocol number (77). Changes are idempotent.
 """
 
 from __future__ import annotations
@@ -12,23 +10,22 @@ import threading
 from collections.abc import Iterable
 from errno import EACCES, EPERM
 from types import TracebackType
-from typing import Final, Self
+from typing import Self
 
 from pyminuteman.host.errors import HostSetupError
+from pyminuteman.host.findings import abbreviate
 from pyminuteman.host.links import Announce, Link, Links
 from pyminuteman.host.options import DEVICE as DEVICE
 from pyminuteman.host.source_address import source_address, with_other_source
 
-_SHOWN: Final = 3
-
 
 class VIPAddresses:
-    """The VIP addresses of one network namespace. Calls block for as long as the kernel does: make them in a worker thread.
+    """The VIP addresses of one network namespace. Calls block on the kernel: use a worker thread.
 
     Args:
-        netns: Path of the namespace; None for ours. Another takes CAP_SYS_ADMIN, for the moment of opening.
+        netns: Path of the namespace; None for ours. Opening another needs CAP_SYS_ADMIN.
         device: The device they are on; it is made by :class:`~pyminuteman.host.device.DummyDevice`, and taken for ours.
-        mode: As addresses, or as local routes of one kind or the other.
+        mode: Whether to use addresses or local routes.
     """
 
     def __init__(self, netns: str | None = None, device: str = DEVICE, mode: Announce = Announce.ADDRESS) -> None:
@@ -39,7 +36,6 @@ class VIPAddresses:
         self._links: Links | None = None
 
     def __enter__(self) -> Self:
-        """Nothing to do: the socket is opened when it is needed."""
         return self
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
@@ -51,7 +47,7 @@ class VIPAddresses:
             self._drop()
 
     def present(self) -> frozenset[str]:
-        """The addresses that are there, by the kernel; none when there is no such device.
+        """The addresses that the kernel has on the device; empty if the device is missing.
 
         Raises:
             HostSetupError: The kernel could not be asked.
@@ -66,34 +62,34 @@ class VIPAddresses:
                 raise
 
     def announce(self, new: Iterable[str]) -> None:
-        """Have packets to these addresses come to this host. Do it last, when IPVS and the firewall know of them.
+        """Make these addresses local. Call it last, after IPVS and the firewall are updated.
 
         Raises:
-            HostSetupError: There is no such device, or the kernel refused some; the others are there. With :attr:`Announce.INSIDE` also that
-                the namespace has no IPv4 address of its own (yet); IPv6 ones are there then.
-            ValueError: One is no address.
+            HostSetupError: The device is missing, the kernel refused some addresses, or (:attr:`Announce.INSIDE`) the namespace
+                has no IPv4 source address yet. Unaffected addresses are announced.
+            ValueError: An address is invalid.
         """
         self._change(new, add=True)
 
     def withdraw(self, gone: Iterable[str]) -> None:
-        """Have packets to these addresses come here no more. Do it first, before IPVS forgets them.
+        """Remove these addresses from the host. Call it first, before IPVS is updated.
 
         Raises:
             HostSetupError: The kernel refused some; the others are gone.
-            ValueError: One is no address.
+            ValueError: An address is invalid.
         """
         self._change(gone, add=False)
 
     def withdraw_stale(self) -> frozenset[str]:
-        """With :attr:`Announce.INSIDE`, withdraw those whose connections come from an address that is no longer the namespace's: which they were.
+        """Withdraw and return the :attr:`Announce.INSIDE` routes whose source address is out of date.
 
         Raises:
             HostSetupError: The kernel could not be asked, or refused.
         """
         if self.mode is not Announce.INSIDE:
             return frozenset()
-        fours = [one for one in self.present() if ":" not in one]
-        stale = with_other_source(self.netns, self.device, fours) if fours else frozenset()
+        ipv4 = [vip for vip in self.present() if ":" not in vip]
+        stale = with_other_source(self.netns, self.device, ipv4) if ipv4 else frozenset()
         self.withdraw(stale)
         return stale
 
@@ -102,9 +98,9 @@ class VIPAddresses:
         if not wanted:
             return
         source, sourceless = None, frozenset[str]()
-        if add and self.mode is Announce.INSIDE and (fours := frozenset(one for one in wanted if ":" not in one)):
+        if add and self.mode is Announce.INSIDE and (ipv4 := frozenset(vip for vip in wanted if ":" not in vip)):
             source = source_address(self.netns, self.device)
-            sourceless = fours if source is None else sourceless
+            sourceless = ipv4 if source is None else sourceless
         with self._lock:
             try:
                 links = self._open()
@@ -114,18 +110,17 @@ class VIPAddresses:
                 self._drop()
                 raise
         if sourceless:
-            hint = "it is tried again; give one of its devices an address, or its entry later"
+            hint = "will retry; give one of its devices an address, or add its entry later"
             raise HostSetupError("addresses", "the namespace has no IPv4 address that connections could come from", hint)
         if failed:
-            some = ", ".join(f"{address}: {os.strerror(errno)}" for address, errno in sorted(failed.items())[:_SHOWN])
-            more = f" and {len(failed) - _SHOWN} more" if len(failed) > _SHOWN else ""
+            reasons = abbreviate([f"{address}: {os.strerror(errno)}" for address, errno in sorted(failed.items())])
             hints = {
                 EPERM: "run as root, or with CAP_NET_ADMIN",
                 EACCES: f"IPv6 is switched off there: sysctl -w net.ipv6.conf.{self.device}.disable_ipv6=0",
             }
             hint = next((text for errno, text in hints.items() if errno in failed.values()), "")
             verb = "announced on" if add else "withdrawn from"
-            msg = f"{len(failed)} of {len(wanted)} addresses could not be {verb} {self.device}: {some}{more}"
+            msg = f"{len(failed)} of {len(wanted)} addresses could not be {verb} {self.device}: {reasons}"
             raise HostSetupError("addresses", msg, hint)
 
     def _device(self, links: Links) -> Link:
@@ -133,7 +128,7 @@ class VIPAddresses:
         if link is None:
             hint = f"ip link add {self.device} type dummy && ip link set {self.device} up; or: minuteman doctor --fix"
             raise HostSetupError("addresses", f"there is no device {self.device}", hint)
-        if not link.is_up:  # without that its addresses are nobody's
+        if not link.is_up:  # addresses of a device that is down are not local
             links.up(link)
         return link
 

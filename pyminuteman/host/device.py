@@ -12,11 +12,11 @@ from pyminuteman.host.links import Announce, Link, Links
 _WHY: Final = (
     "packets to a VIP come to IPVS only where the VIP is an address of this host; this device carries them, and nothing else"
 )
-_WHY_ANNOUNCED: Final = "a VIP that is no address of this host is routed to somewhere else, and its clients time out"
+_WHY_ANNOUNCED: Final = "a VIP that is not an address of this host is routed elsewhere, and its clients time out"
 
 
 class DummyDevice:
-    """A dummy of this name, switched on."""
+    """The set-up step that creates the dummy device and brings it up."""
 
     name = "device"
 
@@ -24,7 +24,6 @@ class DummyDevice:
         self._journal, self._netns, self._device = journal, netns, device
 
     def check(self) -> Finding:
-        """See :class:`~pyminuteman.host.steps.HostStep`."""
         with Links(self._netns) as links:
             link = links.get(self._device)
         make = f"ip link add {self._device} type dummy && ip link set {self._device} up"
@@ -32,11 +31,10 @@ class DummyDevice:
             return self._finding(Severity.ERROR, f"there is no device {self._device}", make)
         if not link.is_up:
             return self._finding(Severity.ERROR, f"the device {self._device} is down", f"ip link set {self._device} up")
-        kind = "" if link.kind == "dummy" else f"; it is a {link.kind or 'real'} device and no dummy, and is used as it is"
+        kind = "" if link.kind == "dummy" else f"; it is a {link.kind or 'real'} device, not a dummy, and is used as it is"
         return Finding("host.device", Severity.OK, f"the device {self._device} is there and up{kind}", _WHY)
 
     def apply(self) -> None:
-        """See :class:`~pyminuteman.host.steps.HostStep`."""
         namespace = namespace_id(self._netns)
         with Links(self._netns) as links:
             link = links.get(self._device)
@@ -48,7 +46,7 @@ class DummyDevice:
                 links.up(link)
 
     def undo(self) -> bool:
-        """See :class:`~pyminuteman.host.steps.HostStep`. A device that was there before us stays, and stays up."""
+        """A device that was there before us stays, and stays up."""
         namespace = namespace_id(self._netns)
         before = self._journal.recall(namespace, self.name)
         removed = False
@@ -66,7 +64,7 @@ class DummyDevice:
 
 
 class AnnouncementStep:
-    """VIP addresses. The device is ours, so whoever keeps it withdraws all that is no VIP; what was there before us is restored at the end."""
+    """The set-up step for VIP addresses. Other addresses on our device are withdrawn, and restored by undo."""
 
     name = "addresses"
 
@@ -74,29 +72,27 @@ class AnnouncementStep:
         self._journal, self._addresses = journal, addresses
 
     def check(self) -> Finding:
-        """See :class:`~pyminuteman.host.steps.HostStep`."""
         how = "as addresses" if self._addresses.mode is Announce.ADDRESS else "by local routes"
         what = f"{len(self._addresses.present())} VIP addresses on {self._addresses.device}, {how}"
         return Finding("host.addresses", Severity.OK, what, _WHY_ANNOUNCED)
 
     def remember(self) -> None:
-        """Remember which are there before our first one."""
+        """Record the addresses that are present before our first change."""
         namespace = namespace_id(self._addresses.netns)
         if self.name not in self._journal.steps(namespace):
             before = dict.fromkeys(sorted(self._addresses.present()), "there")
             self._journal.remember(namespace, self.name, {"mode": self._addresses.mode.name, **before})
 
     def apply(self) -> None:
-        """See :class:`~pyminuteman.host.steps.HostStep`: nothing to do before there are VIPs."""
+        """Nothing to do until there are VIPs."""
 
     def undo(self) -> bool:
-        """See :class:`~pyminuteman.host.steps.HostStep`: just those that were there before us."""
         namespace = namespace_id(self._addresses.netns)
         before = self._journal.recall(namespace, self.name)
         if not before:
             return False
-        there, earlier = self._addresses.present(), before.keys() - {"mode"}
-        self._addresses.withdraw(there - earlier)
-        self._addresses.announce(earlier - there)
+        present, earlier = self._addresses.present(), before.keys() - {"mode"}
+        self._addresses.withdraw(present - earlier)
+        self._addresses.announce(earlier - present)
         self._journal.forget(namespace, self.name)
-        return there != earlier
+        return present != earlier

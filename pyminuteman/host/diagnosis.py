@@ -1,9 +1,4 @@
-"""All checks of ``minuteman doctor``.
-
-1. A look changes nothing, but for what a tool or a scheduler is tried with, which is removed at once.
-2. A look that fails is a finding, and hides no other.
-3. ``fix`` does what findings call fixable, and ``undo`` takes back what ``fix`` and the daemon did to the host.
-"""
+"""The checks of ``minuteman doctor``. They change nothing, except for probe rules and services that are removed at once."""
 
 from __future__ import annotations
 
@@ -50,26 +45,26 @@ _WHY_NAME = "the daemon keeps looking the name up, and cannot join until it reso
 
 
 @dataclass(frozen=True, slots=True)
-class Patient:
-    """What to look at. Everything that is not given is not looked at, or as it usually is.
+class HostCheckOptions:
+    """The settings to check a host against. Checks whose setting is None are skipped.
 
     Attributes:
-        host: What is wanted of the host.
+        host: The desired host set-up.
         netns: Path of the network namespace; None for ours.
-        schedulers: Those that VIPs use.
-        bind: Where the gossip port is, or is to be.
+        schedulers: The schedulers that VIPs use.
+        bind: The gossip address.
         contacts: Members to try to reach.
         cluster: The cluster's name.
-        key_file: Its key; None for none.
+        key_file: The cluster's key file.
         insecure: The cluster is run without a key.
-        state_directory: The daemon's; None to remember nothing.
-        api_socket: The daemon's.
-        api_tcp: Where the API listens by TCP.
-        dns_bind: Where names are answered for.
-        nodes: How many the cluster has; 0 when that is not known.
+        state_directory: The daemon's state directory; None keeps no journal.
+        api_socket: The daemon's Unix socket.
+        api_tcp: The API's TCP address.
+        dns_bind: The DNS server's address.
+        nodes: The cluster's size; 0 if unknown.
         routed: Whether any VIP is forwarded by route or tunnel.
         namespaces: The directory of other network namespaces that are served; None for none.
-        timeout_seconds: For each attempt to reach somebody.
+        timeout_seconds: The timeout of each connection attempt.
         managed: Networks that VIPs may be in.
     """
 
@@ -92,16 +87,15 @@ class Patient:
     managed: Sequence[str] = ()
 
     def journal(self, *, looking: bool = False) -> Journal:
-        """What is remembered of this host."""
         directory = self.state_directory
         return Journal(directory if directory is not None and directory.is_dir() else None, looking=looking)
 
     def is_alone(self) -> bool:
-        """Whether no daemon runs here: then nobody says which VIPs there are."""
+        """Whether no daemon runs here to maintain the list of VIPs."""
         return self.api_socket is not None and not daemon_runs(self.api_socket)
 
     def ring(self) -> Ring | None:
-        """What members are asked with; None when that cannot be had."""
+        """The keyring for probing members; None if there is no usable key."""
         if self.key_file is not None:
             try:
                 return Keyring(load_key_file(self.key_file), cluster=self.cluster)
@@ -110,146 +104,147 @@ class Patient:
         return PlainRing(cluster=self.cluster) if self.insecure else None
 
 
-def examine(patient: Patient) -> Iterator[Finding]:
-    """Look at everything, in the order in which one would put things right."""
+Patient = HostCheckOptions
+"""The released name. The argument ``patient`` of the public functions is kept for compatibility too."""
+
+
+def examine(patient: HostCheckOptions) -> Iterator[Finding]:
+    """Run all checks, in the order in which to fix their findings. A check that fails becomes a finding too."""
     clock = ClockWatch()
-    for name, look in _looks(patient):
+    for name, check in _checks(patient):
         try:
-            yield from look()
+            yield from check()
         except (MinutemanError, OSError) as error:
-            yield Finding(name, Severity.WARNING, f"this could not be looked at: {error}", "what is not known may be wrong")
+            yield Finding(name, Severity.WARNING, f"this could not be checked: {error}", "a failed check may hide a problem")
     yield clock.check()
 
 
-def _looks(patient: Patient) -> Iterable[tuple[str, Callable[[], Iterable[Finding]]]]:
-    """What each look is called when it fails, and the look."""
-    netns = patient.netns
-    uses_iptables = patient.host.masquerade == "iptables"
-    ports = [one.port for one in (patient.bind, patient.api_tcp, patient.dns_bind) if one is not None]
-    enters = patient.namespaces is not None or netns is not None
+def _checks(options: HostCheckOptions) -> Iterable[tuple[str, Callable[[], Iterable[Finding]]]]:
+    """Each check, with the finding id to report if it raises."""
+    netns = options.netns
+    uses_iptables = options.host.masquerade == "iptables"
+    ports = [endpoint.port for endpoint in (options.bind, options.api_tcp, options.dns_bind) if endpoint is not None]
+    enters = options.namespaces is not None or netns is not None
     yield "rights", lambda: check_rights(iptables=uses_iptables, namespaces=enters, ports=ports)
-    yield "host", lambda: _host(patient)
-    yield "kernel.scheduler", lambda: check_schedulers(patient.schedulers, netns)
+    yield "host", lambda: _host(options)
+    yield "kernel.scheduler", lambda: check_schedulers(options.schedulers, netns)
     yield "network.conn_reuse_mode", lambda: filter(None, [check_connection_reuse(netns)])
     yield "network.counters", lambda: filter(None, [check_counters(netns)])
     yield "network.bridge", lambda: [check_bridge()]
-    yield "network.rp_filter", lambda: [check_reverse_path(routed=patient.routed, netns=netns)]
+    yield "network.rp_filter", lambda: [check_reverse_path(routed=options.routed, netns=netns)]
     yield "network.mtu", lambda: check_uplink_mtu(netns)
-    if patient.managed:
-        yield "network.arp", lambda: [check_vip_networks(patient.managed, netns)]
-    yield "limits", lambda: all_limits(patient.nodes, netns)
-    if patient.namespaces is not None:
-        namespaces = patient.namespaces
+    if options.managed:
+        yield "network.arp", lambda: [check_vip_networks(options.managed, netns)]
+    yield "limits", lambda: all_limits(options.nodes, netns)
+    if options.namespaces is not None:
+        namespaces = options.namespaces
         yield "namespaces", lambda: check_namespaces(namespaces)
     yield "managers", check_managers
-    if patient.state_directory is not None:
-        directory = patient.state_directory
+    if options.state_directory is not None:
+        directory = options.state_directory
         yield "files.state_directory", lambda: check_state_directory(directory)
         yield "files.journal", lambda: [check_journal(directory)]
-    if patient.key_file is not None:
-        key_file = patient.key_file
+    if options.key_file is not None:
+        key_file = options.key_file
         yield "files.key", lambda: [check_key_file(key_file)]
-    if patient.api_socket is not None:
-        api_socket = patient.api_socket
+    if options.api_socket is not None:
+        api_socket = options.api_socket
         yield "files.api_socket", lambda: [check_api_socket(api_socket)]
-    if patient.bind is not None:
-        bind = patient.bind
+    if options.bind is not None:
+        bind = options.bind
         yield "gossip.port", lambda: [check_gossip_port(bind)]
-    if patient.api_tcp is not None:
-        api_tcp = patient.api_tcp
+    if options.api_tcp is not None:
+        api_tcp = options.api_tcp
         yield "api.port", lambda: [check_api_port(api_tcp)]
-    if patient.dns_bind is not None:
-        dns_bind = patient.dns_bind
+    if options.dns_bind is not None:
+        dns_bind = options.dns_bind
         yield "dns.port", lambda: [check_dns_port(dns_bind)]
-    yield "gossip", lambda: _contacts(patient)
+    yield "gossip", lambda: _contacts(options)
     yield "clock.synchronised", lambda: [check_synchronised()]
 
 
-def _host(patient: Patient) -> Iterator[Finding]:
-    with HostSetup(patient.host, netns=patient.netns, journal=patient.journal(looking=True)) as setup:
+def _host(options: HostCheckOptions) -> Iterator[Finding]:
+    with HostSetup(options.host, netns=options.netns, journal=options.journal(looking=True)) as setup:
         yield from (findings := setup.check())
-        if _filters(findings) and patient.is_alone() and (found := setup.check_masquerade()):
-            yield found
+        if _has_firewall_rules(findings) and options.is_alone() and (finding := setup.check_masquerade()):
+            yield finding
 
 
-def _filters(findings: Iterable[Finding]) -> bool:
+def _has_firewall_rules(findings: Iterable[Finding]) -> bool:
     """Whether the packet filter has our rules."""
-    return any(found.id == "host.firewall" and found.ok for found in findings)
+    return any(finding.id == "host.firewall" and finding.ok for finding in findings)
 
 
-def _contacts(patient: Patient) -> Iterator[Finding]:
-    ring = patient.ring()
-    for contact in patient.contacts:
+def _contacts(options: HostCheckOptions) -> Iterator[Finding]:
+    ring = options.ring()
+    for contact in options.contacts:
         if isinstance(contact, Endpoint):
-            yield from check_contact(contact, ring, patient.timeout_seconds)
+            yield from check_contact(contact, ring, options.timeout_seconds)
             continue
         try:
             endpoints = addresses_of(contact)
         except OSError as error:
-            yield Finding("gossip.name", Severity.ERROR, f"{contact}: {error.strerror}", _WHY_NAME, "look at the DNS server")
+            yield Finding("gossip.name", Severity.ERROR, f"{contact}: {error.strerror}", _WHY_NAME, "check the DNS server")
             continue
         for endpoint in endpoints:
             if not is_own(endpoint):
-                yield from check_contact(endpoint, ring, patient.timeout_seconds)
+                yield from check_contact(endpoint, ring, options.timeout_seconds)
 
 
-def fix(patient: Patient) -> list[str]:
-    """Do what can be done about what is not well; what was done, a sentence each.
+def fix(patient: HostCheckOptions) -> list[str]:
+    """Fix the fixable findings, and return a line for each.
 
     Raises:
-        HostSetupError: Something failed. Of the host, what this call had done is taken back.
+        HostSetupError: A fix failed. This call's set-up steps are rolled back.
     """
     done: list[str] = []
-    before = {found.id for found in examine_files(patient) if not found.ok and found.fixable}
+    before = {finding.id for finding in _check_files(patient) if not finding.ok and finding.fixable}
     _fix_files(patient, before)
-    done += [f"{identity}: put right" for identity in sorted(before)]
+    done += [f"{identity}: fixed" for identity in sorted(before)]
     with HostSetup(patient.host, netns=patient.netns, journal=patient.journal()) as setup:
-        wrong = [found for found in setup.check() if not found.ok and found.fixable]
-        after = {found.id: found for found in setup.set_up()}
-        done += [f"{found.id}: {after[found.id].what}" for found in wrong]
-        if _filters(after.values()) and patient.is_alone() and setup.masquerade_unlisted():
+        wrong = [finding for finding in setup.check() if not finding.ok and finding.fixable]
+        after = {finding.id: finding for finding in setup.set_up()}
+        done += [f"{finding.id}: {after[finding.id].what}" for finding in wrong]
+        if _has_firewall_rules(after.values()) and patient.is_alone() and setup.masquerade_unlisted():
             done.append("host.masquerade: what IPVS forwards is masqueraded, as no daemon runs that lists VIPs")
     return done
 
 
-def examine_files(patient: Patient) -> Iterator[Finding]:
-    """The part of :func:`examine` that is about files."""
-    if patient.state_directory is not None:
-        yield from check_state_directory(patient.state_directory)
-        yield check_journal(patient.state_directory)
-    if patient.key_file is not None:
-        yield check_key_file(patient.key_file)
-    if patient.api_socket is not None:
-        yield check_api_socket(patient.api_socket)
+def _check_files(options: HostCheckOptions) -> Iterator[Finding]:
+    if options.state_directory is not None:
+        yield from check_state_directory(options.state_directory)
+        yield check_journal(options.state_directory)
+    if options.key_file is not None:
+        yield check_key_file(options.key_file)
+    if options.api_socket is not None:
+        yield check_api_socket(options.api_socket)
 
 
-def _fix_files(patient: Patient, wrong: set[str]) -> None:
+def _fix_files(options: HostCheckOptions, wrong: set[str]) -> None:
     try:
-        if "files.state_directory" in wrong and patient.state_directory is not None:
-            if patient.state_directory.exists():
-                _take_from_others(patient.state_directory, 0o022)
-                give_back(patient.state_directory)
+        if "files.state_directory" in wrong and options.state_directory is not None:
+            if options.state_directory.exists():
+                _clear_mode_bits(options.state_directory, 0o022)
+                give_back(options.state_directory)
             else:
-                make_state_directory(patient.state_directory, _STATE_MODE)
-        if "files.key" in wrong and patient.key_file is not None:
-            _take_from_others(patient.key_file, 0o077)
-        if "files.api_socket" in wrong and patient.api_socket is not None:
-            _take_from_others(patient.api_socket, 0o007)
+                make_state_directory(options.state_directory, _STATE_MODE)
+        if "files.key" in wrong and options.key_file is not None:
+            _clear_mode_bits(options.key_file, 0o077)
+        if "files.api_socket" in wrong and options.api_socket is not None:
+            _clear_mode_bits(options.api_socket, 0o007)
     except OSError as error:
         raise HostSetupError("files", f"{error.filename}: {error.strerror}", "do it as the file's owner, or as root") from error
 
 
-def _take_from_others(path: Path, rights: int) -> None:
+def _clear_mode_bits(path: Path, rights: int) -> None:
     path.chmod(path.stat().st_mode & 0o7777 & ~rights)
 
 
-def undo(patient: Patient) -> list[str]:
-    """Take back what :func:`fix`, and set-up by the daemon, have done to the host: the names of the steps that were taken back.
-
-    Rights of files stay as they were put right.
+def undo(patient: HostCheckOptions) -> list[str]:
+    """Undo the host set-up of :func:`fix` and of the daemon; return the undone steps. File permissions stay fixed.
 
     Raises:
-        HostSetupError: Something could not be taken back; the rest is.
+        HostSetupError: A step could not be undone; the others were.
     """
     with HostSetup(patient.host, netns=patient.netns, journal=patient.journal()) as setup:
         return setup.undo()

@@ -1,7 +1,7 @@
-"""Checks the daemon's files and sockets: it can use them, and nobody else can who should not.
+"""Checks the ownership and permissions of the daemon's files and sockets.
 
-The state directory's owner is the daemon's user. All in there is to be that user's, also when root writes it: a file of root's keeps the
-daemon from starting.
+The daemon runs as the state directory's owner. Every file in it must belong to that user, even one written by root, or the
+daemon cannot start.
 """
 
 from __future__ import annotations
@@ -15,19 +15,18 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Final
 
-from pyminuteman.host.findings import Finding, Severity
+from pyminuteman.host.findings import Finding, Severity, abbreviate
 
 _USER: Final = "minuteman"
 """The daemon's user, as the package and sysusers.d/minuteman.conf make it."""
-_WHY_STATE: Final = "node id, known members, the store and what set-up changed are kept there: lost, this node is a new one at each start, and --undo knows nothing"
+_WHY_STATE: Final = "node id, known members, the store and what set-up changed are kept there: without it the node gets a new id at each start, and --undo does nothing"
 _WHY_OWNER: Final = "the daemon runs as the directory's owner, and does not start where it may not read or write its own files"
-_SHOWN: Final = 3
 _WHY_KEY: Final = "anybody who can read the key can act as any member: join, claim VIPs and drain"
 _WHY_API: Final = "status, drains and metrics go through it; anybody who can write to it can drain nodes"
 
 
 def check_state_directory(path: Path) -> Iterable[Finding]:
-    """That it is there, ours to write, and nobody else's."""
+    """Check that the directory exists, and that only we can write to it."""
     identity = "files.state_directory"
     try:
         status = path.stat()
@@ -37,24 +36,23 @@ def check_state_directory(path: Path) -> Iterable[Finding]:
         yield Finding(identity, Severity.ERROR, what, _WHY_STATE, fix, fixable=isinstance(error, FileNotFoundError))
         return
     if not stat.S_ISDIR(status.st_mode):
-        yield Finding(identity, Severity.ERROR, f"{path} is no directory", _WHY_STATE, "name a directory")
+        yield Finding(identity, Severity.ERROR, f"{path} is not a directory", _WHY_STATE, "name a directory")
     elif not os.access(path, os.W_OK | os.X_OK):
         what = f"the state directory {path} may not be written by this user"
         yield Finding(identity, Severity.ERROR, what, _WHY_STATE, f"chown to the daemon's user: {path}")
     elif status.st_mode & 0o022:
         what = f"others may write to the state directory {path} (mode {stat.S_IMODE(status.st_mode):04o})"
         yield Finding(identity, Severity.ERROR, what, _WHY_STATE, f"chmod go-w {path}", fixable=True)
-    elif others := [name for _, _, name in _strangers(path)]:
-        some = ", ".join(others[:_SHOWN]) + (f" and {len(others) - _SHOWN} more" if len(others) > _SHOWN else "")
+    elif others := [name for _, _, name in _foreign_files(path)]:
         owner = name_of(status.st_uid)
-        what = f"in the state directory {path}, which is {owner}'s, files are somebody else's: {some}"
+        what = f"in the state directory {path}, which is {owner}'s, files are somebody else's: {abbreviate(others)}"
         yield Finding(identity, Severity.ERROR, what, _WHY_OWNER, f"chown -R {owner}: {path}", fixable=True)
     else:
         yield Finding(identity, Severity.OK, f"the state directory {path} can be used", _WHY_STATE)
 
 
 def check_key_file(path: Path) -> Finding:
-    """That it is there, readable to us, and to nobody else."""
+    """Check that the key file exists, and that only we can read it."""
     identity = "files.key"
     try:
         status = path.lstat()
@@ -63,12 +61,17 @@ def check_key_file(path: Path) -> Finding:
         return Finding(identity, Severity.ERROR, f"the key file {path} cannot be used: {error.strerror}", _WHY_KEY, fix)
     mode = stat.S_IMODE(status.st_mode)
     if not stat.S_ISREG(status.st_mode):
-        what = f"the key file {path} is no ordinary file: whoever may change a link's target may change the key"
+        what = f"the key file {path} is not a regular file: whoever may change a link's target may change the key"
         return Finding(identity, Severity.ERROR, what, _WHY_KEY, "name the file itself")
     if mode & 0o077:
         what = f"others may read or change the key file {path} (mode {mode:04o})"
         return Finding(
-            identity, Severity.ERROR, what, _WHY_KEY, f"chmod 600 {path}; and make a new key if others were there", fixable=True
+            identity,
+            Severity.ERROR,
+            what,
+            _WHY_KEY,
+            f"chmod 600 {path}; and make a new key if others may have read it",
+            fixable=True,
         )
     if not os.access(path, os.R_OK):
         return Finding(
@@ -78,7 +81,7 @@ def check_key_file(path: Path) -> Finding:
             _WHY_KEY,
             f"chown to the daemon's user: {path}",
         )
-    return Finding(identity, Severity.OK, f"the key file {path} is ours alone (mode {mode:04o})", _WHY_KEY)
+    return Finding(identity, Severity.OK, f"the key file {path} is private (mode {mode:04o})", _WHY_KEY)
 
 
 def check_api_socket(path: Path, timeout_seconds: float = 1.0) -> Finding:
@@ -89,9 +92,9 @@ def check_api_socket(path: Path, timeout_seconds: float = 1.0) -> Finding:
     except FileNotFoundError:
         return Finding(identity, Severity.INFO, f"there is no API socket {path}: the daemon does not run", _WHY_API)
     except OSError as error:
-        return Finding(identity, Severity.WARNING, f"the API socket {path} cannot be looked at: {error.strerror}", _WHY_API)
+        return Finding(identity, Severity.WARNING, f"the API socket {path} cannot be checked: {error.strerror}", _WHY_API)
     if not stat.S_ISSOCK(status.st_mode):
-        return Finding(identity, Severity.ERROR, f"{path} is no socket", _WHY_API, "move it away, or name another place")
+        return Finding(identity, Severity.ERROR, f"{path} is not a socket", _WHY_API, "move it away, or name another place")
     if status.st_mode & stat.S_IWOTH:
         what = f"everybody may write to the API socket {path} (mode {stat.S_IMODE(status.st_mode):04o})"
         return Finding(identity, Severity.ERROR, what, _WHY_API, f"chmod o-rwx {path}", fixable=True)
@@ -99,13 +102,13 @@ def check_api_socket(path: Path, timeout_seconds: float = 1.0) -> Finding:
 
 
 def daemon_runs(socket_path: Path) -> bool:
-    """Whether a daemon listens at its API socket. Where that cannot be known, one is held to run."""
+    """Whether a daemon listens at its API socket; True when in doubt."""
     try:
         if not socket_path.is_socket():
             return False
-        with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as ours:
-            ours.settimeout(1.0)
-            ours.connect(str(socket_path))
+        with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as client:
+            client.settimeout(1.0)
+            client.connect(str(socket_path))
     except ConnectionRefusedError:
         return False
     except OSError:
@@ -116,9 +119,9 @@ def daemon_runs(socket_path: Path) -> bool:
 def _ask_api(path: Path, timeout_seconds: float) -> Finding:
     identity = "files.api_socket"
     try:
-        with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as ours:
-            ours.settimeout(timeout_seconds)
-            ours.connect(str(path))
+        with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as client:
+            client.settimeout(timeout_seconds)
+            client.connect(str(path))
     except PermissionError:
         fix = "join the group that [api] group names"
         return Finding(identity, Severity.INFO, f"this user may not use the API socket {path}", _WHY_API, fix)
@@ -131,7 +134,7 @@ def _ask_api(path: Path, timeout_seconds: float) -> Finding:
 
 
 def name_of(uid: int) -> str:
-    """A user's name, or the number of one without."""
+    """A user's name, or the uid if it has none."""
     try:
         return pwd.getpwuid(uid).pw_name
     except KeyError:
@@ -151,51 +154,48 @@ def make_state_directory(path: Path, mode: int) -> None:
 
 
 def keep_owner(descriptor: int, path: Path) -> None:
-    """Give a new file, open there, to whom the one belongs that it replaces: root's and a missing one count as the directory's owner's."""
+    """Give an open file the owner of the ``path`` it replaces; the directory's owner if that is root's or missing."""
     with contextlib.suppress(FileNotFoundError):
-        there = path.lstat()
-        if there.st_uid != 0:
-            _give(descriptor, there)
+        existing = path.lstat()
+        if existing.st_uid != 0:
+            _chown_like(descriptor, existing)
             return
-    _give(descriptor, path.parent.stat())
+    _chown_like(descriptor, path.parent.stat())
 
 
 def give_back(directory: Path) -> None:
-    """Give the files below a state directory to its owner.
+    """Chown the files below a state directory to its owner.
 
     Raises:
-        OSError: One could not be given.
+        OSError: A file could not be changed.
     """
     owner = directory.stat()
-    for at, name, _ in _strangers(directory):
-        descriptor = os.open(name, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC, dir_fd=at)
+    for dir_fd, name, _ in _foreign_files(directory):
+        descriptor = os.open(name, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC, dir_fd=dir_fd)
         try:
             status = os.fstat(descriptor)
-            # The owner may have put a second name of somebody else's file there, which is not to become theirs.
+            # Skip hard links: the owner could use one to take over another user's file.
             if stat.S_ISDIR(status.st_mode) or (stat.S_ISREG(status.st_mode) and status.st_nlink == 1):
-                _give(descriptor, owner)
+                _chown_like(descriptor, owner)
         finally:
             os.close(descriptor)
 
 
-def _strangers(directory: Path) -> Iterator[tuple[int, str, str]]:
-    """Files and folders below a directory that are not its owner's: an open folder, the name in it, and the path.
-
-    Nothing in root's own, where others may have files.
-    """
+def _foreign_files(directory: Path) -> Iterator[tuple[int, str, str]]:
+    """Yield (dir_fd, name, relative path) of entries that the directory's owner does not own; none if that is root."""
     owner = directory.stat().st_uid
-    for place, folders, files, at in os.fwalk(directory) if owner else ():
+    for place, folders, files, dir_fd in os.fwalk(directory) if owner else ():
         for name in sorted([*folders, *files]):
             try:
-                status = os.stat(name, dir_fd=at, follow_symlinks=False)
-            except FileNotFoundError:  # it was there for a moment
+                status = os.stat(name, dir_fd=dir_fd, follow_symlinks=False)
+            except FileNotFoundError:  # removed meanwhile
                 continue
             if status.st_uid != owner and (stat.S_ISREG(status.st_mode) or stat.S_ISDIR(status.st_mode)):
-                yield at, name, os.path.relpath(os.path.join(place, name), directory)  # noqa: PTH118 - as os.fwalk has it
+                yield dir_fd, name, os.path.relpath(os.path.join(place, name), directory)  # noqa: PTH118 - as os.fwalk has it
 
 
-def _give(descriptor: int, like: os.stat_result) -> None:
-    """What only root may do; for anybody else a file is their own already."""
+def _chown_like(descriptor: int, like: os.stat_result) -> None:
+    # Only root may chown; a file created by any other user is theirs already.
     status = os.fstat(descriptor)
     if (status.st_uid, status.st_gid) != (like.st_uid, like.st_gid):
         with contextlib.suppress(PermissionError):

@@ -7,23 +7,23 @@ from enum import StrEnum
 
 
 class Severity(StrEnum):
-    """How bad it is."""
+    """The severity of a finding."""
 
     OK = "ok"
     INFO = "info"
-    """Worth knowing, or could not be looked at: nothing to do."""
+    """Informational, or could not be checked: no action needed."""
     WARNING = "warning"
-    """Works now, but not under load, or not after somebody else's next move."""
+    """Works now, but may fail under load or after a change by other software."""
     ERROR = "error"
-    """VIPs do not work, or not safely, until this is put right."""
+    """VIPs are broken or unsafe until this is fixed."""
 
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """One thing that was looked at.
+    """The result of one check.
 
     Attributes:
-        id: What was looked at, for programs and for ``docs/doctor.md``: lower case, dots between parts.
+        id: The check's dotted lower-case name, for programs and ``docs/doctor.md``.
         severity: How bad it is.
         what: What was seen, in one sentence.
         why: Why it matters.
@@ -44,7 +44,7 @@ class Finding:
         return self.severity in {Severity.OK, Severity.INFO}
 
     def plain(self) -> dict[str, str | bool]:
-        """For JSON."""
+        """The finding as JSON data."""
         return {
             "id": self.id,
             "severity": self.severity.value,
@@ -57,9 +57,14 @@ class Finding:
 
 @dataclass(frozen=True, slots=True)
 class StepStatus:
-    """How one step was the last time; for the API and ``minuteman status``."""
+    """The last result of a step, for the API and ``minuteman status``."""
 
     step: str
     ok: bool
     reason: str = ""
     """Empty when all is well."""
+
+
+def abbreviate(names: list[str], limit: int = 3) -> str:
+    """Join names for a message: ``a, b, c and 2 more``."""
+    return ", ".join(names[:limit]) + (f" and {len(names) - limit} more" if len(names) > limit else "")

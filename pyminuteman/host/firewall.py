@@ -1,10 +1,4 @@
-"""Applies packet filter rules for VIPs in one network namespace, by nftables (``nft_table``) or iptables (``iptables_rules``).
-
-1. Which of the two works is found out by adding rules, and taking them away again.
-2. Between two audits what is there is known from memory; a change that fails because it is not so any more (``nft flush ruleset``, a
-   restart of nftables.service) is answered by writing all of it anew, in one transaction.
-3. Nothing is written when nothing is to be changed.
-"""
+"""Applies packet filter rules for VIPs in one network namespace, by nftables (``nft_table``) or iptables (``iptables_rules``)."""
 
 from __future__ import annotations
 
@@ -31,34 +25,34 @@ _XTABLES_LOCK: Final = "/run/xtables.lock"
 
 
 class Engine(Protocol):
-    """One way to have rules in the kernel. Every method may raise HostSetupError, and then changed nothing or a table as a whole."""
+    """A packet filter tool. Any method may raise HostSetupError; each table is changed atomically."""
 
     name: str
     place: str
-    """Where its rules are, in words."""
+    """The location of its rules, for messages."""
 
     def probe(self, parts: Parts) -> str:
-        """Empty when it works, else why not."""
+        """Add and remove test rules; return the error, or "" if that works."""
         ...
 
     def install(self, content: Listed, parts: Parts) -> None:
-        """All of it anew."""
+        """Replace all our rules."""
         ...
 
     def update(self, more: Listed, less: Listed, parts: Parts) -> None:
-        """Change what is listed."""
+        """Add and remove set elements."""
         ...
 
     def read(self, parts: Parts) -> Listed | None:
-        """What is listed; None when the rules are not all there, or are others than ours."""
+        """The sets' contents; None if our rules are incomplete or altered."""
         ...
 
     def left(self) -> Listed:
-        """What is listed by rules that are not all there."""
+        """The sets' contents, even if the rules are incomplete."""
         ...
 
     def remove(self) -> bool:
-        """Take away all that is ours; whether there was any."""
+        """Remove our rules; return whether there were any."""
         ...
 
 
@@ -72,61 +66,55 @@ class NftEngine:
         self._netns = netns
 
     def probe(self, parts: Parts) -> str:
-        """See :meth:`Engine.probe`."""
         if find("nft") is None:
             return "there is no nft on this machine (apt-get install nftables)"
-        answer = self._say(nft_table.probe(parts))
+        answer = self._submit(nft_table.probe(parts))
         return "" if answer is None else answer
 
     def install(self, content: Listed, parts: Parts) -> None:
-        """See :meth:`Engine.install`."""
-        self._must(nft_table.install(content, parts))
+        self._apply(nft_table.install(content, parts))
 
     def update(self, more: Listed, less: Listed, parts: Parts) -> None:  # noqa: ARG002 - the sets are there whatever the parts
-        """See :meth:`Engine.update`."""
         if commands := nft_table.update(more, less):
-            self._must(commands)
+            self._apply(commands)
 
     def read(self, parts: Parts) -> Listed | None:
-        """See :meth:`Engine.read`."""
-        return self._look(lambda listing: nft_table.listed(listing) if nft_table.is_whole(listing, parts) else None)
+        return self._list_table(lambda listing: nft_table.listed(listing) if nft_table.is_whole(listing, parts) else None)
 
     def left(self) -> Listed:
-        """See :meth:`Engine.left`."""
-        return self._look(nft_table.listed) or NOTHING
+        return self._list_table(nft_table.listed) or NOTHING
 
     def remove(self) -> bool:
-        """See :meth:`Engine.remove`."""
-        there = run(["nft", "list", "table", nft_table.FAMILY, nft_table.TABLE], netns=self._netns)
-        if not there.ok:
+        listing = run(["nft", "list", "table", nft_table.FAMILY, nft_table.TABLE], netns=self._netns)
+        if not listing.ok:
             return False
-        self._must(nft_table.remove())
+        self._apply(nft_table.remove())
         return True
 
-    def _look(self, understand: Callable[[Mapping[str, Any]], Listed | None]) -> Listed | None:
+    def _list_table(self, parse: Callable[[Mapping[str, Any]], Listed | None]) -> Listed | None:
         answer = run(["nft", "-j", "-n", "list", "table", nft_table.FAMILY, nft_table.TABLE], netns=self._netns)
         if not answer.ok:
             if "No such file" in answer.error:
                 return None
             raise _failed("nft cannot list our table", answer.error)
         try:
-            return understand(json.loads(answer.output))
+            return parse(json.loads(answer.output))
         except (ValueError, KeyError, TypeError, AttributeError) as error:
-            raise HostSetupError(STEP, f"nft's listing of our table is not as it should be: {error}") from error
+            raise HostSetupError(STEP, f"nft's listing of our table is invalid: {error}") from error
 
-    def _must(self, commands: list[nft_table.Command]) -> None:
-        error = self._say(commands)
+    def _apply(self, commands: list[nft_table.Command]) -> None:
+        error = self._submit(commands)
         if error is not None:
             raise _failed("nft refused our rules", error)
 
-    def _say(self, commands: list[nft_table.Command]) -> str | None:
+    def _submit(self, commands: list[nft_table.Command]) -> str | None:
         # nft opens /dev/stdin for "-", which is missing in some containers.
         answer = run(["nft", "-j", "-f", "/proc/self/fd/0"], stdin=json.dumps({"nftables": commands}), netns=self._netns)
         if answer.ok:
             return None
-        # One complaint for each command, with a place in JSON that nobody has seen.
-        said = [text.strip() for text in _NFT_PLACE.split(answer.error.replace("Error: ", ""))]
-        return "; ".join(dict.fromkeys(filter(None, said))) or f"it ended with {answer.code}"
+        # nft prints one error per command, with a JSON position that is useless to the user.
+        messages = [text.strip() for text in _NFT_PLACE.split(answer.error.replace("Error: ", ""))]
+        return "; ".join(dict.fromkeys(filter(None, messages))) or f"it exited with {answer.code}"
 
 
 class IPTablesEngine:
@@ -141,7 +129,6 @@ class IPTablesEngine:
         self._versions: tuple[int, ...] = ()
 
     def probe(self, parts: Parts) -> str:
-        """See :meth:`Engine.probe`."""
         if self._variant is not None:
             return ""
         reasons = []
@@ -155,36 +142,31 @@ class IPTablesEngine:
         return "; ".join(reasons)
 
     def install(self, content: Listed, parts: Parts) -> None:
-        """See :meth:`Engine.install`."""
         self._check_versions(content, parts)
         for version in self._versions:
             self._restore(version, iptables_rules.install(version, content, parts, self._saved(version)))
 
     def update(self, more: Listed, less: Listed, parts: Parts) -> None:
-        """See :meth:`Engine.update`."""
         self._check_versions(more, parts)
         for version in self._versions:
             self._restore(version, iptables_rules.update(version, more, less, parts))
 
     def read(self, parts: Parts) -> Listed | None:
-        """See :meth:`Engine.read`."""
-        self._need(parts)
-        found: list[Listed] = []
+        self._require(parts)
+        current: list[Listed] = []
         for version in self._versions:
             saved = self._saved(version)
             if not iptables_rules.is_whole(version, saved, parts):
                 return None
-            found.append(iptables_rules.listed(saved))
-        return reduce(or_, found) if len({one.all_but is None for one in found}) == 1 else None
+            current.append(iptables_rules.listed(saved))
+        return reduce(or_, current) if len({content.all_but is None for content in current}) == 1 else None
 
     def left(self) -> Listed:
-        """See :meth:`Engine.left`."""
-        self._need(Parts(masquerade=False))
+        self._require(Parts(masquerade=False))
         return reduce(or_, [iptables_rules.listed(self._saved(version)) for version in self._versions])
 
     def remove(self) -> bool:
-        """See :meth:`Engine.remove`."""
-        self._need(Parts(masquerade=False))
+        self._require(Parts(masquerade=False))
         removed = False
         for version in self._versions:
             if text := iptables_rules.remove(self._saved(version)):
@@ -192,13 +174,13 @@ class IPTablesEngine:
                 removed = True
         return removed
 
-    def _need(self, parts: Parts) -> None:
+    def _require(self, parts: Parts) -> None:
         reason = self.probe(parts)
         if reason:
             raise _failed("iptables does not work here", reason)
 
     def _check_versions(self, content: Listed, parts: Parts) -> None:
-        self._need(parts)
+        self._require(parts)
         if 6 not in self._versions and any(family_of(address) == 6 for address in content.addresses):  # noqa: PLR2004 - IPv6
             raise HostSetupError(
                 STEP,
@@ -210,7 +192,7 @@ class IPTablesEngine:
         add, remove = iptables_rules.probe(version, parts)
         answer = self._run(variant, version, add)
         self._run(variant, version, remove)
-        return "" if answer.ok else answer.error or f"it ended with {answer.code}"
+        return "" if answer.ok else answer.error or f"it exited with {answer.code}"
 
     def _run(self, variant: str, version: int, text: str) -> Answer:
         name = f"ip{'6' if version == 6 else ''}tables{variant}-restore"  # noqa: PLR2004 - IPv6
@@ -234,27 +216,22 @@ class IPTablesEngine:
 
 
 class VIPFirewall:
-    """The rules for the VIPs of one network namespace. Calls block for as long as the tool does: make them in a worker thread.
-
-    Args:
-        engine: How; see :func:`choose`.
-        parts: Which rules.
-    """
+    """The VIP rules of one network namespace. Calls block on the tool (see :func:`choose`): use a worker thread."""
 
     def __init__(self, engine: Engine, parts: Parts) -> None:
         self.engine = engine
         self.parts = parts
         self._lock = threading.Lock()
         self._known: Listed | None = None
-        """What the kernel has, as far as we know; None before the first look."""
+        """The kernel's sets, cached between audits; None if unknown."""
 
     @property
     def listed(self) -> Listed | None:
-        """What was there after the last call, as far as we know."""
+        """The cached contents of the sets."""
         return self._known
 
     def audit(self, wanted: Listed | None = None) -> bool:
-        """Look at the kernel's rules, and put right what is not as ``wanted``; without that, as it was left, or by what they still list.
+        """Read the kernel's rules and repair them to match ``wanted``; by default the cached sets, or what is left of them.
 
         Returns:
             Whether anything had to be written.
@@ -264,38 +241,38 @@ class VIPFirewall:
         """
         with self._lock:
             before = self._known
-            found = self.engine.read(self.parts)
-            target = next((one for one in (wanted, before, found) if one is not None), None)
-            self._known = found
-            return self._bring(self.engine.left() if target is None else target)
+            current = self.engine.read(self.parts)
+            target = next((content for content in (wanted, before, current) if content is not None), None)
+            self._known = current
+            return self._converge(self.engine.left() if target is None else target)
 
     def set_to(self, wanted: Listed) -> bool:
-        """Have just these listed; whether anything had to be written. The first call looks at the kernel's rules.
+        """Replace the sets' contents; return whether anything was written. The first call reads the kernel's rules.
 
         Raises:
             HostSetupError: The tool refused, or there is none.
         """
         with self._lock:
-            self._look()
-            return self._bring(wanted)
+            self._fill_cache()
+            return self._converge(wanted)
 
     def admit(self, more: Listed) -> bool:
-        """Have these listed besides what is: before IPVS and the addresses know of them."""
+        """Add to the sets. Call it before IPVS and the addresses are updated."""
         with self._lock:
-            self._look()
-            return self._bring((self._known or NOTHING) | more)
+            self._fill_cache()
+            return self._converge((self._known or NOTHING) | more)
 
     def remove(self) -> bool:
-        """Take all of it away; whether there was anything."""
+        """Remove our rules; return whether there were any."""
         with self._lock:
             self._known = None
             return self.engine.remove()
 
-    def _look(self) -> None:
+    def _fill_cache(self) -> None:
         if self._known is None:
             self._known = self.engine.read(self.parts)
 
-    def _bring(self, wanted: Listed) -> bool:
+    def _converge(self, wanted: Listed) -> bool:
         known = self._known
         if known == wanted:
             return False
@@ -304,7 +281,7 @@ class VIPFirewall:
             try:
                 self.engine.update(wanted - known, known - wanted, self.parts)
             except HostSetupError:
-                pass  # somebody else changed it: all anew, which tells whether it was that
+                pass  # the cache may be stale (nft flush ruleset, a restart of nftables.service): reinstall everything
             else:
                 self._known = wanted
                 return True
@@ -315,10 +292,7 @@ class VIPFirewall:
 
 
 def takes_raw_sockets(name: EngineName) -> bool:
-    """Whether this comes to ``iptables-legacy``, which opens a raw socket (CAP_NET_RAW).
-
-    Nothing is tried: where there is ``nft``, ``auto`` is held to come to that.
-    """
+    """Whether the engine is ``iptables-legacy``, which needs CAP_NET_RAW. Assumes that ``auto`` picks an installed ``nft``."""
     if name == "nft" or (name == "auto" and find("nft") is not None):
         return False
     paths = (find(f"iptables{variant}-restore") for variant in _VARIANTS)
@@ -332,12 +306,12 @@ def choose(name: EngineName, netns: str | None = None, parts: Parts | None = Non
     """The engine of this name; for ``auto`` the first that works, nftables before iptables.
 
     Args:
-        name: Which.
+        name: ``auto``, ``nft`` or ``iptables``.
         netns: Path of the network namespace; None for ours.
-        parts: What it must be able to do; everything unless told otherwise.
+        parts: The rules it must support; all by default.
 
     Raises:
-        HostSetupError: None of them works; the text says why, of each.
+        HostSetupError: No engine works; the message has the reason for each.
     """
     engines: list[Engine] = []
     if name in {"auto", "nft"}:
@@ -355,16 +329,16 @@ def choose(name: EngineName, netns: str | None = None, parts: Parts | None = Non
 
 def _failed(what: str, error: str) -> HostSetupError:
     hints = {
-        "Permission denied": "it takes CAP_NET_ADMIN, and iptables-legacy CAP_NET_RAW as well",
-        "Operation not permitted": "it takes CAP_NET_ADMIN, and iptables-legacy CAP_NET_RAW as well",
-        "must be root": "it takes CAP_NET_ADMIN, and iptables-legacy CAP_NET_RAW as well",
+        "Permission denied": "it needs CAP_NET_ADMIN, and iptables-legacy CAP_NET_RAW as well",
+        "Operation not permitted": "it needs CAP_NET_ADMIN, and iptables-legacy CAP_NET_RAW as well",
+        "must be root": "it needs CAP_NET_ADMIN, and iptables-legacy CAP_NET_RAW as well",
         "there is no": "apt-get install nftables",
     }
     return HostSetupError(STEP, f"{what}: {error}", next((hint for sign, hint in hints.items() if sign in error), ""))
 
 
 def _lock() -> dict[str, str]:
-    """Where iptables-legacy may not write the lock that all share, one of our own: better than none at all."""
+    """Environment variables that give iptables-legacy a private lock file if the shared one cannot be opened."""
     try:
         # As iptables opens it (xtables_lock in iptables/xshared.c): to read is enough, and often all that is allowed.
         os.close(os.open(_XTABLES_LOCK, os.O_RDONLY | os.O_CREAT | os.O_CLOEXEC, 0o600))

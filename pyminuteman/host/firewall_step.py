@@ -8,7 +8,7 @@ from typing import Final
 
 from pyminuteman.host.errors import HostSetupError
 from pyminuteman.host.filtering import NOTHING, Parts
-from pyminuteman.host.findings import Finding, Severity
+from pyminuteman.host.findings import Finding, Severity, abbreviate
 from pyminuteman.host.firewall import EngineName, VIPFirewall, choose
 from pyminuteman.host.journal import Journal, namespace_id
 from pyminuteman.ipvs import ForwardingMethod, IPVSTable, IPVSUnavailableError, Scope
@@ -19,18 +19,10 @@ _WHY: Final = {
     "bypass": "without the bypass a host port of Docker or CNI portmap with a VIP's port number captures the VIP's connections on this host",
 }
 _TOOLS: Final[tuple[EngineName, ...]] = ("nft", "iptables")
-_SHOWN: Final = 3
 
 
 class FirewallStep:
-    """Masquerade, guard and bypass.
-
-    Args:
-        journal: Where it is remembered that we made them.
-        engine: With which tool.
-        parts: Which of them.
-        netns: Path of the network namespace; None for ours.
-    """
+    """The set-up step for the masquerade, guard and bypass rules."""
 
     name = "firewall"
 
@@ -51,7 +43,6 @@ class FirewallStep:
         return self._firewall
 
     def check(self) -> Finding:
-        """See :class:`~pyminuteman.host.steps.HostStep`."""
         why = "; ".join(text for part, text in _WHY.items() if getattr(self.parts, part))
         wanted = ", ".join(part for part in _WHY if getattr(self.parts, part))
         try:
@@ -73,45 +64,43 @@ class FirewallStep:
         return Finding("host.firewall", Severity.OK, what, why)
 
     def apply(self) -> None:
-        """See :class:`~pyminuteman.host.steps.HostStep`. What was listed stays so, by whichever tool."""
+        """Install the rules, taking over the sets of a tool that was used before."""
         self._remember()
         self.firewall.audit()
-        for name in self._made_by() - {self.firewall.engine.name}:
-            with suppress(HostSetupError):  # a tool that is gone hinders nobody before undo
+        for name in self._used_engines() - {self.firewall.engine.name}:
+            with suppress(HostSetupError):  # a missing tool matters only to undo
                 earlier = choose(name, self._netns, self.parts)
                 self.firewall.admit(earlier.left())
                 earlier.remove()
 
     def masquerade_unlisted(self, ours: frozenset[str]) -> bool:
-        """While no daemon lists VIPs, masquerade all that IPVS forwards; whether anything was to be done.
+        """Masquerade all that IPVS forwards, for a host without a daemon; return whether anything changed.
 
-        Services that are there when this begins, and are neither ``ours`` nor listed, are held for others'; and those stay so until they are
-        ``ours``.
+        Services that exist at the first call and are neither ``ours`` nor listed count as foreign until they are ``ours``.
         """
-        there = self.firewall.engine.read(self.parts) or NOTHING
-        others = _masqueraded(self._netns) - there.addresses if there.all_but is None else there.all_but
+        current = self.firewall.engine.read(self.parts) or NOTHING
+        others = _masqueraded(self._netns) - current.addresses if current.all_but is None else current.all_but
         self._remember()
-        return self.firewall.audit(replace(there, all_but=others - ours))
+        return self.firewall.audit(replace(current, all_but=others - ours))
 
     def unmasqueraded(self) -> frozenset[str]:
-        """The addresses whose connections IPVS masquerades and this does not: clients get no answer, unless their backends know the way."""
-        there = self.firewall.engine.read(self.parts) or NOTHING
+        """Addresses of IPVS NAT services that no rule masquerades: their backends need a route back through this host."""
+        current = self.firewall.engine.read(self.parts) or NOTHING
         served = _masqueraded(self._netns)
-        return served - there.addresses if there.all_but is None else served & there.all_but
+        return served - current.addresses if current.all_but is None else served & current.all_but
 
     def _remember(self) -> None:
         name = self.firewall.engine.name
         self._journal.remember(namespace_id(self._netns), self.name, {"engine": name, name: "made"})
 
-    def _made_by(self) -> set[EngineName]:
-        """The tools by which there have been rules of ours: another one may be wanted, or work, by now."""
+    def _used_engines(self) -> set[EngineName]:
+        """The tools that have installed our rules, according to the journal."""
         before = self._journal.recall(namespace_id(self._netns), self.name)
         return {name for name in _TOOLS if name in {before.get("engine"), *before}}
 
     def undo(self) -> bool:
-        """See :class:`~pyminuteman.host.steps.HostStep`. Removes what bears our name, and nothing else."""
         removed = False
-        for name in self._made_by():
+        for name in self._used_engines():
             is_chosen = name == self.firewall.engine.name
             removed |= (self.firewall if is_chosen else choose(name, self._netns, self.parts)).remove()
         self._journal.forget(namespace_id(self._netns), self.name)
@@ -119,22 +108,17 @@ class FirewallStep:
 
 
 def masquerade_finding(missing: frozenset[str], ours: frozenset[str], device: str) -> Finding:
-    """What to say of addresses whose connections are not masqueraded, while no daemon runs; ``ours`` are on our device."""
+    """The finding for unmasqueraded addresses on a host without a daemon; ``ours`` are on our device."""
     identity = "host.masquerade"
     why = _WHY["masquerade"]
     if lost := sorted(missing & ours):
-        what = f"connections to {_some(lost)} are not masqueraded: no daemon runs that lists these VIPs"
+        what = f"connections to {abbreviate(lost)} are not masqueraded: no daemon runs that lists these VIPs"
         return Finding(identity, Severity.ERROR, what, why, "start the daemon, or minuteman doctor --fix", fixable=True)
     if others := sorted(missing):
-        what = f"connections to {_some(others)} are not masqueraded: not on the device {device}, they count as others'"
+        what = f"connections to {abbreviate(others)} are not masqueraded: not on the device {device}, they count as others'"
         fix = f"if they are VIPs of yours: ip address add ADDRESS dev {device}, then minuteman doctor --fix"
         return Finding(identity, Severity.INFO, what, why, fix)
-    return Finding(identity, Severity.OK, "what IPVS masquerades now is answered by way of this host", why)
-
-
-def _some(addresses: list[str]) -> str:
-    more = len(addresses) - _SHOWN
-    return ", ".join(addresses[:_SHOWN]) + (f" and {more} more" if more > 0 else "")
+    return Finding(identity, Severity.OK, "replies of all IPVS NAT services return through this host", why)
 
 
 def _masqueraded(netns: str | None) -> frozenset[str]:
@@ -147,5 +131,5 @@ def _masqueraded(netns: str | None) -> frozenset[str]:
     return frozenset(
         service.key.address
         for service, backends in rows
-        if service.key.address and (not backends or any(one.forward is ForwardingMethod.MASQUERADE for one in backends))
+        if service.key.address and (not backends or any(backend.forward is ForwardingMethod.MASQUERADE for backend in backends))
     )

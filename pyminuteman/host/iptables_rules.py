@@ -1,17 +1,17 @@
 """Our iptables chains as text for iptables-restore(8), and parsed from iptables-save(8). Pure.
 
-For kernels where nftables cannot do NAT. In chains of our own; of others' chains we touch one rule each, the jump to ours.
+For kernels where nftables cannot do NAT. The rules are in our own chains; other chains only get a jump to them.
 
 **bypass**: first in nat's PREROUTING and OUTPUT. ACCEPT ends the table nat for the packet, so that host-port rules behind it (Docker, CNI
-portmap) are not asked. Who inserts theirs in front of ours later wins: the audit puts ours first again. Chains of nftables are not held off.
+portmap) are skipped. A rule inserted before ours wins until the next audit. nftables chains are not bypassed.
 
 **masquerade**: what IPVS forwards by masquerading (``-m ipvs``), in nat's POSTROUTING, by VIP: a rule without ``--vaddr`` matches all that IPVS
-of the namespace forwards (ipvs_mt in net/netfilter/xt_ipvs.c), others' services too. Where nobody lists VIPs there is such a rule, behind a
-RETURN for each address of others. Takes ``net.ipv4.vs.conntrack=1``.
+of the namespace forwards (ipvs_mt in net/netfilter/xt_ipvs.c), others' services too. Without a daemon there is such a rule, behind a
+RETURN for each foreign address. Needs ``net.ipv4.vs.conntrack=1``.
 
 **guard**: first in filter's INPUT, which is in LOCAL_IN at priority 0 and so *before* IPVS (98 and 99). Here the ports that are VIP services
 must be listed before IPVS serves them, and no REJECT can stand behind IPVS: security (50) is in front of it too, and in nat (100) nothing may be
-rejected. Rules are looked through one by one, only for packets to a VIP that begin a connection: made for some hundred services.
+rejected. Rules are searched linearly, only for packets to a VIP that begin a connection: made for some hundred services.
 """
 
 from __future__ import annotations
@@ -24,21 +24,21 @@ from pyminuteman.addresses import format_address, parse_address
 from pyminuteman.host.filtering import Listed, Parts, Port, family_of
 
 COMMENT: Final = "minuteman"
-"""Of the rules in chains that are not ours."""
+"""The comment on our rules in built-in chains."""
 PROBE_CHAIN: Final = "MINUTEMAN-PROBE"
 _BYPASS, _MASQUERADE = "MINUTEMAN-BYPASS", "MINUTEMAN-MASQUERADE"
 _GUARD, _SERVICES = "MINUTEMAN-GUARD", "MINUTEMAN-SERVICES"
 _REMARK: Final = f"-m comment --comment {COMMENT}"
-_BEGINS: Final = "-m conntrack ! --ctstate RELATED,ESTABLISHED"
+_NEW_CONNECTION: Final = "-m conntrack ! --ctstate RELATED,ESTABLISHED"
 JUMPS: Final = {
     "nat": (
         ("PREROUTING", f"{_REMARK} -j {_BYPASS}"),
         ("OUTPUT", f"{_REMARK} -j {_BYPASS}"),
         ("POSTROUTING", f"{_REMARK} -j {_MASQUERADE}"),
     ),
-    "filter": (("INPUT", f"{_BEGINS} {_REMARK} -j {_GUARD}"),),
+    "filter": (("INPUT", f"{_NEW_CONNECTION} {_REMARK} -j {_GUARD}"),),
 }
-"""Table to chain and rule: where others' chains lead to ours."""
+"""The jumps to our chains: (chain, rule) by table."""
 _CHAINS: Final = {"nat": (_BYPASS, _MASQUERADE), "filter": (_GUARD, _SERVICES)}
 _NOT_IPVS: Final = "-m ipvs ! --ipvs -j RETURN"
 """First, so that VIPs cost other connections nothing."""
@@ -50,7 +50,7 @@ SavedRules = Mapping[str, Mapping[str, list[str]]]
 
 
 def _wanted(table: str, parts: Parts) -> list[str]:
-    """Our chains in a table that have something to do."""
+    """Our chains in a table that ``parts`` needs."""
     use = {_BYPASS: parts.bypass, _MASQUERADE: parts.masquerade, _GUARD: parts.guard, _SERVICES: parts.guard}
     return [chain for chain in _CHAINS[table] if use[chain]]
 
@@ -73,9 +73,9 @@ def _others_rule(address: str) -> str:
 
 
 def _masquerade_rules(version: int, content: Listed) -> list[str]:
-    """The whole chain."""
     vips, others = (
-        sorted(one for one in some or () if family_of(one) == version) for some in (content.addresses, content.all_but)
+        sorted(address for address in addresses or () if family_of(address) == version)
+        for addresses in (content.addresses, content.all_but)
     )
     if content.all_but is None:
         return [_NOT_IPVS, *map(_masquerade_rule, vips)]
@@ -107,7 +107,7 @@ def _text(tables: Mapping[str, Iterable[str]]) -> str:
 
 
 def install(version: int, content: Listed, parts: Parts, there: SavedRules) -> str:
-    """Our chains anew, each table in one transaction, for IP version 4 or 6; ``there`` is what was saved just before."""
+    """Input that replaces our chains for IP version 4 or 6, atomically per table; ``there`` is the current ruleset."""
     tables: dict[str, list[str]] = {"nat": [], "filter": []}
     for table, lines in tables.items():
         wanted = _wanted(table, parts)
@@ -142,7 +142,7 @@ def _without_jumps(table: str, there: SavedRules) -> list[str]:
 
 
 def remove(there: SavedRules) -> str:
-    """Take away what is ours of what was saved just before."""
+    """Input that removes our chains and jumps from the ruleset ``there``."""
     tables: dict[str, list[str]] = {}
     for table, chains in _CHAINS.items():
         ours = [chain for chain in chains if chain in there.get(table, {})]
@@ -151,7 +151,7 @@ def remove(there: SavedRules) -> str:
 
 
 def update(version: int, more: Listed, less: Listed, parts: Parts) -> str:
-    """What to change where VIPs are listed. Fails, a table as a whole, when the chains are not as they were thought to be."""
+    """Input that adds and removes VIPs. It fails, atomically per table, if the chains are not as expected."""
     added, removed = _changes(version, more, "-I", parts), _changes(version, less, "-D", parts)
     return _text({table: [*added[table], *removed[table]] for table in added})
 
@@ -171,13 +171,13 @@ def _changes(version: int, content: Listed, verb: str, parts: Parts) -> dict[str
 
 
 def probe(version: int, parts: Parts) -> tuple[str, str]:
-    """What to add to see whether all that we use works, and what to remove it by."""
+    """Two inputs: one adds test rules with every feature we use, the other removes them."""
     _, unreachable = _ICMP[version]
     rules = {}
     if parts.masquerade or parts.bypass:
         rules["nat"] = _ALL if parts.masquerade else f"{_REMARK} -j ACCEPT"
     if parts.guard:
-        rules["filter"] = f"{_BEGINS} {_REMARK} -j REJECT --reject-with {unreachable}"
+        rules["filter"] = f"{_NEW_CONNECTION} {_REMARK} -j REJECT --reject-with {unreachable}"
     add = {table: [f":{PROBE_CHAIN} - [0:0]", f"-A {PROBE_CHAIN} {rule}"] for table, rule in rules.items()}
     return _text(add), _text({table: [f"-F {PROBE_CHAIN}", f"-X {PROBE_CHAIN}"] for table in rules})
 
@@ -213,27 +213,27 @@ def is_whole(version: int, saved: SavedRules, parts: Parts) -> bool:
 
 
 def _is_masquerade_whole(version: int, saved: SavedRules) -> bool:
-    """Whether the chain is as it would be written now for what is listed."""
-    there = [_plain(rule) for rule in saved["nat"][_MASQUERADE]]
+    """Whether the masquerade chain matches the listed addresses."""
+    there = [_normalised(rule) for rule in saved["nat"][_MASQUERADE]]
     wanted = _masquerade_rules(version, listed(saved))
     return sorted(there) == sorted(wanted) and (there[0] == _NOT_IPVS or there[-1] == _ALL)
 
 
-def _plain(rule: str) -> str:
-    """As iptables-legacy-save has it, which leaves "--ipvs" out where it follows from what is behind it."""
+def _normalised(rule: str) -> str:
+    """Drop an implied "--ipvs", as iptables-legacy-save does."""
     return rule.replace("--ipvs --v", "--v")
 
 
 def listed(saved: SavedRules) -> Listed:
-    """What our chains list, be they whole or not."""
+    """The addresses and ports in our chains, even if they are incomplete."""
     addresses: set[str] = set()
     ports: set[Port] = set()
     for chain in (saved.get("nat", {}).get(_BYPASS, []), saved.get("filter", {}).get(_GUARD, [])):
         addresses |= {_destination(rule) for rule in chain if rule.startswith("-d ")}
-    masquerade = [_plain(rule) for rule in saved.get("nat", {}).get(_MASQUERADE, [])]
-    found = {rule: _canonical(rule.split()[3]) for rule in masquerade if rule.startswith("-m ipvs --vaddr ")}
-    others = frozenset(address for rule, address in found.items() if rule.endswith("-j RETURN"))
-    addresses |= set(found.values()) - others
+    masquerade = [_normalised(rule) for rule in saved.get("nat", {}).get(_MASQUERADE, [])]
+    address_by_rule = {rule: _canonical(rule.split()[3]) for rule in masquerade if rule.startswith("-m ipvs --vaddr ")}
+    others = frozenset(address for rule, address in address_by_rule.items() if rule.endswith("-j RETURN"))
+    addresses |= set(address_by_rule.values()) - others
     for rule in saved.get("filter", {}).get(_SERVICES, []):
         if rule.startswith("-d "):
             words = rule.split()

@@ -1,10 +1,7 @@
-"""A journal of what set-up changes on this host, written before each change, so that it can be undone.
+"""The undo journal: the original values of everything that set-up changes on this host.
 
-1. The first value remembered stands: it is how things were before us, whatever we write later.
-2. It is on disk before the host is changed. What it says was to be changed may therefore not have been: taking it back does no harm.
-3. It is of one boot. What the kernel holds does not outlive it, and neither does this.
-4. One that cannot be read costs the undo, and nothing else: it is set aside, that is told, and things go on.
-5. Root writes it for the daemon's user: it belongs to whom the state directory belongs to.
+It is written before each change, so undo must tolerate changes that never happened. Like kernel state, it is valid for one
+boot. An unreadable journal is set aside with a warning; only its undo information is lost.
 """
 
 from __future__ import annotations
@@ -28,18 +25,18 @@ _log = logging.getLogger(__name__)
 FILE_NAME: Final = "host-undo.json"
 """Its name in the state directory."""
 _ASIDE: Final = f"{FILE_NAME}.damaged"
-"""What one that cannot be read is called from then on; only the latest is kept."""
+"""The new name of an unreadable journal; only the latest is kept."""
 _WHY: Final = "what set-up changes on this host is remembered there, for --undo"
 _VERSION: Final = 1
 _SIZE_MAX: Final = 16 << 20
 _BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
 
 Changes = dict[str, dict[str, dict[str, str]]]
-"""Namespace, step, what: how it was before."""
+"""Original values by namespace, step and key."""
 
 
 def namespace_id(netns: str | None) -> str:
-    """What tells a network namespace from others while it lives, whatever its path.
+    """The inode of a network namespace, which identifies it while it exists.
 
     Raises:
         HostSetupError: There is none at this path.
@@ -52,14 +49,14 @@ def namespace_id(netns: str | None) -> str:
 
 
 class Journal:
-    """The memory of what was before us. Making one raises nothing, whatever is on the disk.
+    """The undo journal. The constructor never raises, whatever is on disk.
 
     Args:
-        directory: The state directory; None to remember for the life of this object only.
-        looking: Leave a file that cannot be read where it is, and log nothing: for who only looks.
+        directory: The state directory; None keeps the journal in memory.
+        looking: For read-only checks: neither move nor log an unreadable file.
 
     Attributes:
-        problem: Why what the file remembered is lost, and what to do about it; empty when it is not.
+        problem: Why the last read of the file failed, with advice; otherwise empty.
     """
 
     def __init__(self, directory: Path | str | None = None, *, looking: bool = False) -> None:
@@ -70,7 +67,7 @@ class Journal:
         self._changes = self._read(looking=looking)
 
     def remember(self, namespace: str, step: str, before: Mapping[str, str]) -> None:
-        """Remember how things were, unless that is remembered already; on disk when this returns.
+        """Write original values to disk. The first value recorded for a key is kept.
 
         Raises:
             HostSetupError: It cannot be written. Then do not change the host.
@@ -89,15 +86,15 @@ class Journal:
                     raise
 
     def recall(self, namespace: str, step: str) -> Mapping[str, str]:
-        """How things were before this step."""
+        """The original values recorded for a step."""
         return dict(self._changes.get(namespace, {}).get(step, {}))
 
     def steps(self, namespace: str) -> list[str]:
-        """Steps of which something is remembered."""
+        """The steps that have recorded values."""
         return sorted(step for step, known in self._changes.get(namespace, {}).items() if known)
 
     def forget(self, namespace: str, step: str) -> None:
-        """It has been taken back."""
+        """Drop the values of a step that was undone."""
         with self._lock:
             self._refresh()
             if self._changes.get(namespace, {}).pop(step, None):
@@ -106,34 +103,35 @@ class Journal:
                 self._write()
 
     def _refresh(self) -> None:
-        """Take over what another process has written since: doctor beside the daemon."""
+        """Reload the file: doctor and the daemon may both write it."""
         if self.path is not None and os.path.lexists(self.path):
-            found = self._read(looking=False)
-            self._changes = self._changes if self.problem else found
+            self.problem = ""
+            stored = self._read(looking=False)
+            self._changes = self._changes if self.problem else stored
 
     def _read(self, *, looking: bool) -> Changes:
         if self.path is None:
             return {}
         try:
-            with open(self.path, "rb", opener=_open_at_once) as file:
-                return self._understood(json.loads(file.read(_SIZE_MAX)))
+            with open(self.path, "rb", opener=_open_nonblocking) as file:
+                return self._parse(json.loads(file.read(_SIZE_MAX)))
         except FileNotFoundError:
             return {}
         except PermissionError as error:
-            reason = f"{error.strerror} (files there are to be the daemon's: {self._chown()})"
+            reason = f"{error.strerror} (files there must belong to the daemon's user: {self._chown_hint()})"
         except OSError as error:
             reason = str(error.strerror)
         except (ValueError, KeyError, TypeError, AttributeError, RecursionError) as error:
-            reason = f"it is not as it should be ({type(error).__name__}: {error})"
+            reason = f"invalid content ({type(error).__name__}: {error})"
         self.problem = f"{self.path} cannot be read: {reason}"
         if not looking:
-            self.problem += f"; {self._set_aside()}. What was changed on this host before is not taken back by --undo"
+            self.problem += f"; {self._set_aside()}. Earlier changes to this host cannot be reverted by --undo"
             _log.warning("%s", self.problem)
         return {}
 
-    def _understood(self, document: Any) -> Changes:
+    def _parse(self, document: Any) -> Changes:
         if document["version"] != _VERSION:
-            raise ValueError(f"its version is {document['version']!r}, and {_VERSION} is known here")
+            raise ValueError(f"its version is {document['version']!r}, and {_VERSION} is supported")
         if document["boot"] != self._boot:
             return {}
         return {
@@ -143,8 +141,8 @@ class Journal:
             for namespace, steps in document["changes"].items()
         }
 
-    def _chown(self) -> str:
-        """Root's directory tells nothing of the daemon's user; then it is we who cannot read."""
+    def _chown_hint(self) -> str:
+        """The chown command to suggest: for the directory's owner, or for this user if root owns it."""
         assert self.path is not None  # there was a file
         owner = 0
         with contextlib.suppress(OSError):
@@ -176,19 +174,19 @@ class Journal:
 
 
 def check_journal(directory: Path) -> Finding:
-    """That what set-up changed can be taken back."""
+    """Check that the journal is readable."""
     identity = "files.journal"
     if problem := Journal(directory, looking=True).problem:
         fix = "minuteman doctor --fix sets it aside"
         return Finding(identity, Severity.WARNING, problem, _WHY, fix, fixable=True)
     if os.path.lexists(directory / _ASIDE):
-        what = f"a journal that could not be read was set aside as {directory / _ASIDE}: --undo does not take back what it remembered"
+        what = f"a journal that could not be read was set aside as {directory / _ASIDE}: --undo cannot revert the changes recorded there"
         return Finding(identity, Severity.INFO, what, _WHY, "remove it when it is no longer needed")
-    return Finding(identity, Severity.OK, "what set-up changes can be taken back", _WHY)
+    return Finding(identity, Severity.OK, "set-up changes can be undone", _WHY)
 
 
-def _open_at_once(path: str, flags: int) -> int:
-    """A pipe of this name would be waited for otherwise."""
+def _open_nonblocking(path: str, flags: int) -> int:
+    # Opening a FIFO would block otherwise.
     return os.open(path, flags | os.O_NONBLOCK)
 
 

@@ -22,14 +22,14 @@ from pyminuteman.ipvs import (
     Service,
 )
 
-_WHY: Final = "IPVS is what balances: without it nothing of a VIP works"
-_WHY_SCHEDULER: Final = "a VIP whose scheduler the kernel does not have is not made"
+_WHY: Final = "IPVS does the load balancing: no VIP works without it"
+_WHY_SCHEDULER: Final = "a VIP whose scheduler the kernel does not have is not created"
 _PROBE: Final = ("192.0.2.255", 1)
-"""TEST-NET-1 (RFC 5737): no VIP of anybody's. Its service is there for a moment, and has no destination."""
+"""TEST-NET-1 (RFC 5737), so never a real VIP. The probe service is short-lived and has no destinations."""
 
 
 class IPVSStep:
-    """The kernel's IPVS. There is nothing to apply: asking for it has the kernel load it."""
+    """The set-up step for IPVS itself: querying it makes the kernel load the module."""
 
     name = "ipvs"
 
@@ -37,7 +37,6 @@ class IPVSStep:
         self._netns = netns
 
     def check(self) -> Finding:
-        """See :class:`~pyminuteman.host.steps.HostStep`."""
         try:
             with IPVSTable(scope=Scope.services(()), netns=self._netns) as table:
                 table.timeouts()
@@ -53,13 +52,11 @@ class IPVSStep:
         return Finding("kernel.ipvs", Severity.OK, "the kernel has IPVS, and we may use it", _WHY)
 
     def apply(self) -> None:
-        """See :class:`~pyminuteman.host.steps.HostStep`."""
-        found = self.check()
-        if not found.ok:
-            raise HostSetupError(self.name, found.what, found.fix)
+        finding = self.check()
+        if not finding.ok:
+            raise HostSetupError(self.name, finding.what, finding.fix)
 
     def undo(self) -> bool:
-        """See :class:`~pyminuteman.host.steps.HostStep`."""
         return False
 
 
@@ -71,7 +68,7 @@ def check_schedulers(names: Sequence[str], netns: str | None = None) -> list[Fin
         try:
             service = Service.tcp(*_PROBE, scheduler=name)
             with IPVSTable(scope=Scope.services([service.key]), netns=netns) as table:
-                if service.key.packed in table.snapshot().entries:  # somebody's after all
+                if service.key.packed in table.snapshot().entries:  # in use after all
                     findings.append(
                         Finding(identity, Severity.INFO, f"{name} was not tried: {service.key} is there", _WHY_SCHEDULER)
                     )

@@ -14,11 +14,11 @@ from pyminuteman.host.sysctls import read_sysctl
 TIME_WAIT_SECONDS: Final = 60
 """How long a socket that closed first keeps its port (TCP_TIMEWAIT_LEN in include/net/tcp.h)."""
 _FORWARDED_TIME_WAIT_SECONDS: Final = 120
-"""How long IPVS (tcp_timeouts in ip_vs_proto_tcp.c) and, unless told otherwise, conntrack remember a closed connection."""
+"""How long IPVS (tcp_timeouts in ip_vs_proto_tcp.c) and, by default, conntrack remember a closed connection."""
 CONNTRACK_LEAST: Final = 65536
 """With 8,192 entries, the kernel's choice for 1 GiB of memory, 68 new connections a second fill the table."""
 DESCRIPTORS_LEAST: Final = 4096
-"""Of a daemon with 1,000 health checks under way, streams and API clients; most systems' default is 1,024."""
+"""Enough for 1,000 concurrent health checks, streams and API clients; most systems default to 1,024."""
 _ALMOST_FULL: Final = 0.75
 _FULL: Final = 0.95
 _PORTS_USUAL: Final = 28232
@@ -39,21 +39,21 @@ _WHY_DESCRIPTORS: Final = (
 
 
 def connection_rate(first_port: int, last_port: int, seconds: float) -> float:
-    """How many connections a second one host can go on making to one address and port, when each takes a port for so long."""
+    """Sustainable connections per second from one host to one endpoint, if each holds a port for ``seconds``."""
     return (last_port - first_port + 1) / seconds
 
 
 def check_ports(netns: str | None = None) -> Finding:
-    """The local port range, and what it allows."""
+    """Check the connection rate that the local port range allows."""
     words = (read_sysctl("net.ipv4.ip_local_port_range", netns) or "").split()
     if len(words) != 2 or not all(word.isdigit() for word in words):  # noqa: PLR2004 - first and last
         return Finding("limits.ports", Severity.INFO, "the range of local ports could not be read", _WHY_PORTS)
     first, last = map(int, words)
     remembered = int(read_sysctl("net.netfilter.nf_conntrack_tcp_timeout_time_wait", netns) or _FORWARDED_TIME_WAIT_SECONDS)
-    sure = connection_rate(first, last, max(remembered, _FORWARDED_TIME_WAIT_SECONDS))
-    most = connection_rate(first, last, TIME_WAIT_SECONDS)
+    safe_rate = connection_rate(first, last, max(remembered, _FORWARDED_TIME_WAIT_SECONDS))
+    max_rate = connection_rate(first, last, TIME_WAIT_SECONDS)
     what = (
-        f"ports {first}-{last} allow {int(sure)} new connections a second to one VIP port for sure, and not more than {int(most)} "
+        f"ports {first}-{last} allow {int(safe_rate)} new connections a second to one VIP port for sure, and not more than {int(max_rate)} "
         "where the client closes first"
     )
     if last - first + 1 < _PORTS_USUAL:
@@ -64,22 +64,22 @@ def check_ports(netns: str | None = None) -> Finding:
 
 def check_conntrack(netns: str | None = None) -> Finding:
     """The connection tracking table's size, and how much of it is in use."""
-    most, count = (read_sysctl(f"net.netfilter.nf_conntrack_{name}", netns) for name in ("max", "count"))
-    if most is None or count is None or not (most.isdigit() and count.isdigit()):
+    limit, count = (read_sysctl(f"net.netfilter.nf_conntrack_{name}", netns) for name in ("max", "count"))
+    if limit is None or count is None or not (limit.isdigit() and count.isdigit()):
         return Finding("limits.conntrack", Severity.INFO, "connections are not tracked here (yet)", _WHY_CONNTRACK)
-    used = int(count) / int(most) if int(most) else 0.0  # 0: without a limit
-    what = f"{count} of {most} tracked connections ({used:.0%}); the table lasts for {int(most) / 120:.0f} new ones a second"
-    wanted = max(CONNTRACK_LEAST * 4, int(most) * 2)
+    used = int(count) / int(limit) if int(limit) else 0.0  # 0: without a limit
+    what = f"{count} of {limit} tracked connections ({used:.0%}); the table lasts for {int(limit) / 120:.0f} new ones a second"
+    wanted = max(CONNTRACK_LEAST * 4, int(limit) * 2)
     fix = f"sysctl -w net.netfilter.nf_conntrack_max={wanted} (an entry takes about 320 bytes)"
     if used > _FULL:
         return Finding("limits.conntrack", Severity.ERROR, what, _WHY_CONNTRACK, fix)
-    if used > _ALMOST_FULL or 0 < int(most) < CONNTRACK_LEAST:
+    if used > _ALMOST_FULL or 0 < int(limit) < CONNTRACK_LEAST:
         return Finding("limits.conntrack", Severity.WARNING, what, _WHY_CONNTRACK, fix)
     return Finding("limits.conntrack", Severity.OK, what, _WHY_CONNTRACK)
 
 
 def check_neighbours(nodes: int, netns: str | None = None) -> Finding:
-    """Whether the neighbour table holds the neighbours that there are, and a cluster of so many nodes (0: not known)."""
+    """Check that the neighbour table fits the current neighbours and a cluster of ``nodes`` (0: unknown)."""
     limit = read_sysctl("net.ipv4.neigh.default.gc_thresh3", netns)
     if limit is None or not limit.isdigit():
         what = "the size of the neighbour table is shown in the host's own namespace only"
@@ -104,20 +104,20 @@ def _neighbours() -> int:
 
 
 def check_descriptors(pid: int | None = None) -> Finding:
-    """How many files a daemon may open that is started here, or the process of that pid."""
+    """Check the open file limit of ``pid``, or of a daemon started from this process."""
     if pid is None:
-        most, who = resource.getrlimit(resource.RLIMIT_NOFILE)[1], "a daemon that is started here"  # it takes all that it may
+        limit, who = resource.getrlimit(resource.RLIMIT_NOFILE)[1], "a daemon that is started here"  # the hard limit
     else:
-        most, who = resource.prlimit(pid, resource.RLIMIT_NOFILE)[0], f"process {pid}"
-    what = f"{who} may open files {'without limit' if most == resource.RLIM_INFINITY else f'up to {most}'}"
-    if most != resource.RLIM_INFINITY and most < DESCRIPTORS_LEAST:
+        limit, who = resource.prlimit(pid, resource.RLIMIT_NOFILE)[0], f"process {pid}"
+    what = f"{who} may open files {'without limit' if limit == resource.RLIM_INFINITY else f'up to {limit}'}"
+    if limit != resource.RLIM_INFINITY and limit < DESCRIPTORS_LEAST:
         fix = "LimitNOFILE=65536 in the service's unit; or, as root, ulimit -n 65536"
         return Finding("limits.descriptors", Severity.WARNING, what, _WHY_DESCRIPTORS, fix)
     return Finding("limits.descriptors", Severity.OK, what, _WHY_DESCRIPTORS)
 
 
 def all_limits(nodes: int, netns: str | None = None) -> Iterable[Finding]:
-    """All of them; what cannot be looked at is a finding, too."""
+    """Run all limit checks."""
     yield check_ports(netns)
     yield check_conntrack(netns)
     try:

@@ -21,19 +21,20 @@ DEVICE_NAME_MAX: Final = 15
 """Bytes of a device's name (IFNAMSIZ, without the zero)."""
 LOOPBACK: Final = "lo"
 _IFF_UP: Final = 1
-_RIGHT: Final = "run as root, or with CAP_NET_ADMIN"
+_PERMISSION_HINT: Final = "run as root, or with CAP_NET_ADMIN"
 
 
 class Announce(IntEnum):
-    """How a virtual address is made this host's own, so that its packets come to IPVS."""
+    """The way a VIP is made local, so that its packets reach IPVS."""
 
     ADDRESS = 0
     """``/32`` or ``/128`` on the device: visible in ``ip address``, usable as a source address."""
     ROUTE = 1
     """A local route, as dcos-net had it: visible in ``ip route show table local proto 77``."""
     INSIDE = 2
-    """A local route whose connections come from an address that the namespace has besides: they need no masquerade to be answered, and a
-    backend in the namespace itself is reached too. For namespaces of containers, which are not the way of anybody else."""
+    """A local route with one of the namespace's own addresses as source, for containers that route for nobody else.
+    Replies need no masquerade, and backends in the same namespace are reachable.
+    """
 
     @classmethod
     def parse(cls, text: str) -> Self:
@@ -92,14 +93,13 @@ class Links:
         self._socket = out[0]
 
     def __enter__(self) -> Self:
-        """Nothing more to do: the socket is open."""
         return self
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
         self.close()
 
     def close(self) -> None:
-        """Close the socket. Twice does no harm."""
+        """Close the socket. Idempotent."""
         if self._socket is not None:
             self._lib.pmm_route_close(self._socket)
             self._socket = None
@@ -115,7 +115,7 @@ class Links:
         return Link(int(out.index), kind.decode("ascii", "replace"), bool(out.flags & _IFF_UP), int(out.mtu))
 
     def add(self, name: str, kind: str = "dummy") -> bool:
-        """Make a device that is up; whether it is new.
+        """Create a device and bring it up; return False if it exists.
 
         Raises:
             HostSetupError: Not permitted; or the kernel has no such kind of device.
@@ -130,11 +130,10 @@ class Links:
         return True
 
     def up(self, link: Link) -> None:
-        """Switch it on."""
         self._check(self._lib.pmm_link_up(self._opened(), link.index), f"switch device {link.index} on")
 
     def delete(self, link: Link) -> None:
-        """Remove it, and with it what addresses and routes it has."""
+        """Remove a device with its addresses and routes."""
         result = self._lib.pmm_link_delete(self._opened(), link.index)
         if result != -ENODEV:
             self._check(result, f"remove device {link.index}")
@@ -149,20 +148,13 @@ class Links:
     def change(
         self, how: Announce, link: Link, addresses: Iterable[str], *, add: bool, source: str | None = None
     ) -> Mapping[str, int]:
-        """Add or remove virtual addresses, all in one call.
-
-        Args:
-            how: In which way.
-            link: On which device.
-            addresses: Which.
-            add: Or remove.
-            source: With :attr:`Announce.INSIDE`, the IPv4 address that connections to IPv4 ones come from.
+        """Add or remove virtual addresses in one idempotent call; ``source`` is the IPv4 source for :attr:`Announce.INSIDE`.
 
         Returns:
-            Those that failed, with the kernel's (positive) error number. There already, or gone already, is no failure.
+            The positive errno of each address that failed.
 
         Raises:
-            HostSetupError: The socket failed, after some of them perhaps.
+            HostSetupError: The socket failed, possibly after some changes.
         """
         ordered = sorted(addresses)
         if not ordered:
@@ -187,14 +179,14 @@ class Links:
     def _check(self, result: int, what: str) -> int:
         if result >= 0:
             return int(result)
-        hint = _RIGHT if -result in {EPERM, EACCES} else ""
+        hint = _PERMISSION_HINT if -result in {EPERM, EACCES} else ""
         raise HostSetupError("device", f"{what}: {os.strerror(-result)}", hint)
 
 
 def _name(name: str) -> bytes:
     raw = os.fsencode(name)
     if not 0 < len(raw) <= DEVICE_NAME_MAX or b"/" in raw or b"\0" in raw or any(byte <= 0x20 for byte in raw):  # noqa: PLR2004 - space
-        raise HostSetupError("device", f"{name!r} is no device's name: 1 to {DEVICE_NAME_MAX} bytes, no slash, no space")
+        raise HostSetupError("device", f"{name!r} is not a valid device name: 1 to {DEVICE_NAME_MAX} bytes, no slash, no space")
     return raw
 
 

@@ -18,7 +18,7 @@ MANAGERS: Final[Mapping[str, str]] = {
     "dockerd": "in swarm mode it has IPVS tables in namespaces of its own, which are not touched",
     "beam.smp": "dcos-net and minuteman run in it: stop them, see the guide on migration",
 }
-"""Name of the process to what to do about it."""
+"""Advice by process name."""
 _HARMLESS: Final = {"dockerd"}
 _WHY: Final = "two managers of one IPVS table undo each other's changes for ever: connections break each time"
 _RESTORES: Final = re.compile(r"^\s*AUTO\s*=\s*[\"']?true", re.MULTILINE | re.IGNORECASE)
@@ -26,13 +26,9 @@ _PROCESSES_MAX: Final = 100_000
 
 
 def check_managers(root: Path = Path("/")) -> Iterable[Finding]:
-    """Those that run, and the boot script of ipvsadm.
-
-    Args:
-        root: Where ``proc`` and ``etc`` are: for tests.
-    """
-    found = sorted(_running(root / "proc") & MANAGERS.keys())
-    for name in found:
+    """Check for running managers and ipvsadm's boot script. ``root`` locates ``proc`` and ``etc``, for tests."""
+    managers = sorted(_running(root / "proc") & MANAGERS.keys())
+    for name in managers:
         severity = Severity.INFO if name in _HARMLESS else Severity.WARNING
         yield Finding(f"managers.{name}", severity, f"{name} runs on this machine", _WHY, MANAGERS[name])
     rules = root / "etc/ipvsadm.rules"
@@ -40,8 +36,8 @@ def check_managers(root: Path = Path("/")) -> Iterable[Finding]:
         fix = 'set AUTO="false" in /etc/default/ipvsadm; its rules can be taken over: --source ipvsadm:/etc/ipvsadm.rules'
         what = "/etc/ipvsadm.rules is loaded at each boot (AUTO in /etc/default/ipvsadm)"
         yield Finding("managers.ipvsadm", Severity.WARNING, what, _WHY, fix)
-        found.append("ipvsadm")
-    if not set(found) - _HARMLESS:
+        managers.append("ipvsadm")
+    if not set(managers) - _HARMLESS:
         yield Finding("managers", Severity.OK, "no other manager of IPVS tables was found", _WHY)
 
 

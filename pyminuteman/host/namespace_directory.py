@@ -1,10 +1,7 @@
-"""Lists a directory of network namespaces, with what is wrong with its entries. Blocks: call it in a thread.
+"""Scans a directory of network namespaces. Blocks: call it in a thread.
 
-1. An entry is a namespace that is mounted there, as ``ip netns add`` does it, or a small file that holds the path of one, as dcos-net had
-   it. Names with a dot in front are passed over.
-2. Symbolic links in the directory are not followed, and nobody but its owner and group may write there: whoever names a namespace has it
-   programmed by a process that may enter any.
-3. A namespace is told from others by its inode, which stays its own while it is held open. What is found is open, and has been entered once.
+An entry is a mounted namespace (``ip netns add``) or a file holding the path of one (dcos-net); dot files are skipped.
+Symbolic links and world-writable directories are refused, because a privileged process programs whatever an entry names.
 """
 
 from __future__ import annotations
@@ -22,13 +19,13 @@ from typing import Final
 from pyminuteman.capabilities import in_own_thread
 from pyminuteman.errors import MinutemanError
 from pyminuteman.host.errors import HostSetupError
-from pyminuteman.host.findings import Finding, Severity
+from pyminuteman.host.findings import Finding, Severity, abbreviate
 from pyminuteman.host.namespaces import enter_open
 
 DIRECTORY: Final = ""
-"""Under this name is a problem that is none of a single entry."""
+"""The key for problems of the directory as a whole."""
 NAMESPACES_MAX: Final = 256
-"""How many are served: each takes about five file descriptors, and the memory of its table."""
+"""Each namespace costs about five file descriptors and the memory of its table."""
 _NS_GET_NSTYPE: Final = 0xB703  # linux/nsfs.h
 _CLONE_NEWNET: Final = 0x40000000  # linux/sched.h
 _OWN: Final = "/proc/self/ns/net"
@@ -36,13 +33,12 @@ _THREADS: Final = "/proc/thread-self/ns/net"
 _NAME: Final = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.:@+-]{0,127}")
 _PATH_MAX: Final = 4096  # linux/limits.h
 _LISTED_MAX: Final = 10_000
-_SHOWN: Final = 3
 _WHY: Final = "containers whose network namespace does not get the table reach VIPs by way of the host, or not at all"
 _OPEN: Final = os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK
 
 
 class _UnusableError(MinutemanError):
-    """What is wrong with an entry."""
+    """An entry or the directory is unusable."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,8 +46,8 @@ class Entry:
     """A namespace that is in the directory.
 
     Attributes:
-        identity: Its inode.
-        descriptor: It is open here, and whoever takes it closes it; None: it was known.
+        identity: Its inode, which is unique while the namespace is held open.
+        descriptor: An open descriptor that the caller must close; None if the namespace was already known.
     """
 
     identity: int
@@ -59,33 +55,30 @@ class Entry:
 
     @property
     def path(self) -> str:
-        """Its path while it is open, whatever becomes of the entry."""
+        """A path that stays valid while the descriptor is open, even if the entry is removed."""
         return f"/proc/self/fd/{self.descriptor}"
 
 
 @dataclass(slots=True)
 class Look:
-    """What is there, by the names of the entries."""
+    """The result of a scan, by entry name."""
 
     entries: dict[str, Entry] = field(default_factory=dict)
     problems: dict[str, str] = field(default_factory=dict)
-    """What keeps an entry from being served; under :data:`DIRECTORY` what is wrong with all, or with too many."""
+    """The reason why each entry is not served; general problems are under :data:`DIRECTORY`."""
 
 
 def look(directory: Path, known: Mapping[str, int], most: int = NAMESPACES_MAX) -> Look:
-    """See what is in the directory.
+    """Scan the directory for up to ``most`` namespaces; new ones are opened and entered once.
 
-    Args:
-        directory: Where.
-        known: Identities of the namespaces that are open already, by the names of their entries: they come first, and are not opened again.
-        most: How many there may be.
+    ``known`` maps entry names to the inodes of namespaces already open: these have priority and are not reopened.
     """
-    found = Look()
+    scan = Look()
     try:
-        names, own = _listed(directory)
+        names, own = _list_entries(directory)
     except _UnusableError as error:
-        found.problems[DIRECTORY] = f"{directory}: {error}"
-        return found
+        scan.problems[DIRECTORY] = f"{directory}: {error}"
+        return scan
     seen = {own.st_ino: "the host, which has the table anyway"}
     refused: list[str] = []
     surplus: list[str] = []
@@ -97,42 +90,42 @@ def look(directory: Path, known: Mapping[str, int], most: int = NAMESPACES_MAX) 
             path, identity = target
             if identity in seen:
                 raise _UnusableError(f"it is the network namespace of {seen[identity]}")
-            if len(found.entries) >= most:
+            if len(scan.entries) >= most:
                 surplus.append(name)
                 continue
-            entry = Entry(identity) if known.get(name) == identity else _opened(path, identity)
+            entry = Entry(identity) if known.get(name) == identity else _open_namespace(path, identity)
         except _UnusableError as error:
-            found.problems[_shown(name)] = str(error)
+            scan.problems[_printable(name)] = str(error)
         except HostSetupError as error:
             refused.append(name)
-            found.problems[DIRECTORY] = f"{_some(refused)}: {error.reason}; {error.hint}"
+            scan.problems[DIRECTORY] = f"{abbreviate(refused)}: {error.reason}; {error.hint}"
         else:
-            found.entries[name], seen[identity] = entry, name
+            scan.entries[name], seen[identity] = entry, name
     if surplus:
-        found.problems[DIRECTORY] = f"{directory}: at most {most} namespaces are served: {_some(surplus)} left out"
-    return found
+        scan.problems[DIRECTORY] = f"{directory}: at most {most} namespaces are served: {abbreviate(surplus)} left out"
+    return scan
 
 
 def check_namespaces(directory: Path) -> Iterable[Finding]:
-    """What would be served of it, and what would not."""
-    found = look(directory, {})
-    for entry in found.entries.values():
+    """Check which entries of the directory can be served."""
+    scan = look(directory, {})
+    for entry in scan.entries.values():
         if entry.descriptor is not None:
             os.close(entry.descriptor)
-    what = f"{len(found.entries)} network namespaces of {directory} can be served"
-    yield Finding("namespaces.served", Severity.INFO if DIRECTORY in found.problems else Severity.OK, what, _WHY)
-    for name, text in sorted(found.problems.items()):
+    what = f"{len(scan.entries)} network namespaces of {directory} can be served"
+    yield Finding("namespaces.served", Severity.INFO if DIRECTORY in scan.problems else Severity.OK, what, _WHY)
+    for name, text in sorted(scan.problems.items()):
         if name == DIRECTORY:
             yield Finding("namespaces.directory", Severity.ERROR, text, _WHY)
         else:
             yield Finding("namespaces.entry", Severity.WARNING, f"{directory / name}: {text}", _WHY)
 
 
-def _listed(directory: Path) -> tuple[list[str], os.stat_result]:
-    """Names in it, and what the host's own namespace is."""
+def _list_entries(directory: Path) -> tuple[list[str], os.stat_result]:
+    """The entry names, and the stat of the host's own namespace."""
     try:
         if directory.stat().st_mode & stat.S_IWOTH:
-            raise _UnusableError(f"anybody may write there, so nothing in it is believed: chmod o-w {directory}")
+            raise _UnusableError(f"anybody may write there, so nothing in it is trusted: chmod o-w {directory}")
         with os.scandir(directory) as listed:
             names = [entry.name for entry in islice(listed, _LISTED_MAX) if not entry.name.startswith(".")]
         return names, Path(_OWN).stat()
@@ -140,12 +133,7 @@ def _listed(directory: Path) -> tuple[list[str], os.stat_result]:
         raise _UnusableError(f"cannot be read: {error.strerror}") from None
 
 
-def _some(names: list[str]) -> str:
-    return ", ".join(names[:_SHOWN]) + (f" and {len(names) - _SHOWN} more" if len(names) > _SHOWN else "")
-
-
-def _shown(name: str) -> str:
-    """A name as it can be printed anywhere."""
+def _printable(name: str) -> str:
     return name if _NAME.fullmatch(name) else ascii(name)[:64]
 
 
@@ -153,7 +141,7 @@ def _target(path: Path, nsfs: int) -> tuple[str, int] | None:
     """Path and inode of the namespace that an entry stands for; None when the entry has gone.
 
     Raises:
-        _UnusableError: It stands for none.
+        _UnusableError: The entry is invalid.
     """
     if not _NAME.fullmatch(path.name):
         raise _UnusableError("a name is letters, digits and _.:@+- (128 at most), and begins with one of the first three")
@@ -174,10 +162,10 @@ def _target(path: Path, nsfs: int) -> tuple[str, int] | None:
         return None
     except OSError as error:
         raise _UnusableError(f"it cannot be read: {error.strerror}") from None
-    return _named(content, nsfs)
+    return _resolve_path_file(content, nsfs)
 
 
-def _named(content: bytes, nsfs: int) -> tuple[str, int]:
+def _resolve_path_file(content: bytes, nsfs: int) -> tuple[str, int]:
     text = content.decode("utf-8", "replace").strip()
     if not text:
         raise _UnusableError("it is empty: half written, or a namespace that is mounted where this process does not see it")
@@ -188,15 +176,15 @@ def _named(content: bytes, nsfs: int) -> tuple[str, int]:
     except OSError as error:
         raise _UnusableError(f"{text}: {error.strerror}") from None
     if status.st_dev != nsfs:
-        raise _UnusableError(f"{text} is no network namespace")
+        raise _UnusableError(f"{text} is not a network namespace")
     return text, status.st_ino
 
 
-def _opened(path: str, identity: int) -> Entry:
-    """The namespace, open.
+def _open_namespace(path: str, identity: int) -> Entry:
+    """Open a namespace.
 
     Raises:
-        _UnusableError: It is none of the network, or has gone.
+        _UnusableError: It is not a network namespace, or has gone.
         HostSetupError: It may not be entered.
     """
     try:
@@ -205,7 +193,7 @@ def _opened(path: str, identity: int) -> Entry:
         raise _UnusableError(f"{path}: {error.strerror}") from None
 
     def enter() -> int:
-        """Whoever opens it by the path holds the mount, too; from inside nothing is held but the namespace."""
+        # Reopen from inside: a descriptor opened by path would pin the mount too.
         enter_open(descriptor, path)
         return os.open(_THREADS, _OPEN)
 
@@ -213,9 +201,9 @@ def _opened(path: str, identity: int) -> Entry:
         if os.fstat(descriptor).st_ino != identity:
             raise _UnusableError(f"{path} is being replaced")
         if fcntl.ioctl(descriptor, _NS_GET_NSTYPE) != _CLONE_NEWNET:
-            raise _UnusableError(f"{path} is a namespace, and none of the network")
+            raise _UnusableError(f"{path} is a namespace, but not a network namespace")
         return Entry(identity, in_own_thread(enter))
     except OSError as error:
-        raise _UnusableError(f"{path} is no network namespace: {error.strerror}") from None
+        raise _UnusableError(f"{path} is not a network namespace: {error.strerror}") from None
     finally:
         os.close(descriptor)

@@ -1,6 +1,6 @@
 """Runs functions in other network namespaces, in threads of their own.
 
-A thread is made, goes there, does it and ends. Programs it starts, sockets it opens and what it sees under ``/proc/sys/net`` and
+Each call gets a short-lived thread. Programs it starts, sockets it opens and what it sees under ``/proc/sys/net`` and
 ``/proc/thread-self/net`` are of that namespace; what is under ``/proc/net`` is not.
 """
 
@@ -22,10 +22,10 @@ _CLONE_NEWNET: Final = 0x40000000  # linux/sched.h
 
 
 def in_namespace(netns: str | None, work: Callable[[], T]) -> T:
-    """What ``work`` returns, or raises, in the network namespace at this path (None: in ours, in this very thread).
+    """Run ``work`` in the network namespace at this path (None: in the calling thread).
 
     Raises:
-        HostSetupError: There is no such namespace, or we may not enter it: that takes CAP_SYS_ADMIN, beside CAP_NET_ADMIN in there.
+        HostSetupError: There is no such namespace, or we may not enter it: that needs CAP_SYS_ADMIN, beside CAP_NET_ADMIN in there.
     """
     if netns is None:
         return work()
@@ -38,7 +38,7 @@ def in_namespace(netns: str | None, work: Callable[[], T]) -> T:
 
 
 def enter(netns: str) -> None:
-    """Move the calling thread there for good.
+    """Move the calling thread into a namespace permanently.
 
     Raises:
         HostSetupError: See :func:`in_namespace`.
@@ -55,10 +55,10 @@ def enter(netns: str) -> None:
 
 
 def enter_open(descriptor: int, netns: str) -> None:
-    """Move the calling thread for good to the namespace that is open there, and in errors is called ``netns``.
+    """Like :func:`enter`, with an open descriptor; ``netns`` names it in errors.
 
     Raises:
-        HostSetupError: It may not be entered, or is no network namespace.
+        HostSetupError: It may not be entered, or is not a network namespace.
     """
     if libc().setns(descriptor, _CLONE_NEWNET) != 0:  # os.setns came with Python 3.12
         raise refused(netns, ctypes.get_errno())
@@ -67,8 +67,8 @@ def enter_open(descriptor: int, netns: str) -> None:
 def refused(netns: str, errno: int) -> HostSetupError:
     """The error for a namespace that could not be entered."""
     hint = {
-        EPERM: "that takes CAP_SYS_ADMIN; CAP_NET_ADMIN alone is enough for our own namespace only. Of a service, "
+        EPERM: "that needs CAP_SYS_ADMIN; CAP_NET_ADMIN alone is enough for our own namespace only. For the service, "
         "minuteman.service.d/namespaces.conf grants it",
-        EINVAL: "it is no network namespace",
+        EINVAL: "it is not a network namespace",
     }.get(errno, "")
     return HostSetupError("namespace", f"network namespace {netns} cannot be entered: {os.strerror(errno)}", hint)

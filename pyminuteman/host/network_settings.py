@@ -13,11 +13,11 @@ from pyminuteman.host.namespaces import in_namespace
 from pyminuteman.host.sysctls import kernel_version, read_of_devices, read_sysctl
 
 MTU_LEAST: Final = 1280
-"""What IPv6 asks of any link (RFC 8200, section 5), and gossip's datagrams of 1,200 bytes with their headers."""
+"""The IPv6 minimum (RFC 8200, section 5); it also fits gossip's 1,200-byte datagrams with headers."""
 _SHOWN: Final = 3
 _MASK: Final = 7
 """Its column in /proc/net/route."""
-_NOWHERE: Final = "00000000"
+_NO_GATEWAY: Final = "00000000"
 _REUSE_FIXED: Final = (5, 9)
 _WHY_BRIDGE: Final = (
     "with it, what passes between containers of one bridge goes through iptables as well: connections to a VIP within one bridge are then "
@@ -25,7 +25,7 @@ _WHY_BRIDGE: Final = (
 )
 _WHY_REVERSE: Final = (
     "with forwarding by route or tunnel a packet for a VIP may come in by another interface than answers go out by: a strict filter (1) drops "
-    "it in silence; masquerading does not mind"
+    "it silently; masquerading is not affected"
 )
 _WHY_REUSE: Final = (
     "before Linux 5.9 conn_reuse_mode has no good value: with 1 a client that uses a port again waits for a second, with 0 it stays with a "
@@ -34,14 +34,14 @@ _WHY_REUSE: Final = (
 _ESTIMATION: Final = "net.ipv4.vs.run_estimation"
 _WHY_COUNTERS: Final = "with 0 the kernel adds up no counters: statistics and rates stand still"
 _WHY_ARP: Final = (
-    "each host answers ARP for an address that is its own (ip-sysctl.rst, arp_ignore), and a VIP is every host's: who is in one network with "
+    "each host answers ARP for an address that is its own (ip-sysctl.rst, arp_ignore), and a VIP is every host's: a client in one network with "
     "the hosts reaches any of them, and another one when its neighbour entry is renewed"
 )
 _WHY_MTU: Final = "below 1,280 bytes IPv6 does not work, and gossip's largest datagrams do not pass"
 
 
 def check_bridge() -> Finding:
-    """``bridge-nf-call-iptables``."""
+    """Check ``bridge-nf-call-iptables``."""
     identity = "network.bridge"
     value = read_sysctl("net.bridge.bridge-nf-call-iptables")
     if value in {None, "0"}:
@@ -69,7 +69,7 @@ def check_reverse_path(*, routed: bool, netns: str | None = None) -> Finding:
 
 
 def check_connection_reuse(netns: str | None = None) -> Finding | None:
-    """``conn_reuse_mode`` of old kernels; None for others, whose step of set-up it is."""
+    """Warn about ``conn_reuse_mode`` before Linux 5.9; None on newer kernels, where set-up handles it."""
     if kernel_version() >= _REUSE_FIXED:
         return None
     value = read_sysctl("net.ipv4.vs.conn_reuse_mode", netns)
@@ -84,7 +84,7 @@ def check_connection_reuse(netns: str | None = None) -> Finding | None:
 
 
 def check_counters(netns: str | None = None) -> Finding | None:
-    """``run_estimation``: what adds counters up (ip_vs_est.c). None on kernels that have no such setting, and always do."""
+    """Check ``run_estimation``, which sums the counters (ip_vs_est.c); None on kernels that always do."""
     value = read_sysctl(_ESTIMATION, netns)
     if value is None:
         return None
@@ -114,7 +114,7 @@ def check_vip_networks(managed: Iterable[str], netns: str | None = None) -> Find
     identity = "network.arp"
     wanted = [network for text in managed if isinstance(network := ip_network(text), IPv4Network)]
     for device, network, gateway in _routes(netns):
-        if gateway == _NOWHERE and network.prefixlen and any(map(network.overlaps, wanted)):
+        if gateway == _NO_GATEWAY and network.prefixlen and any(map(network.overlaps, wanted)):
             what = f"VIPs may be in {network}, the network of {device}"
             fix = "take VIPs from a range that no host's network has, and route it to the hosts"
             return Finding(identity, Severity.WARNING, what, _WHY_ARP, fix)
@@ -126,7 +126,7 @@ def _uplinks(netns: str | None) -> set[str]:
 
 
 def _routes(netns: str | None) -> list[tuple[str, IPv4Network, str]]:
-    """The main table's: device, destination, and gateway as the kernel writes it."""
+    """The main routing table: device, destination, and gateway in the kernel's notation."""
 
     def read() -> list[list[str]]:
         try:

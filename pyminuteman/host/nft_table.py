@@ -1,17 +1,16 @@
 """Our nftables table as JSON of libnftables(5), written and parsed. Pure.
 
-1. All that is ours is in the one table ``inet minuteman``; nobody else's is read, changed or relied on.
-2. Who changes it does so in one transaction: it is there as a whole or as it was before.
-3. Addresses and ports are in sets, so that the rules never change.
+Everything is in the table ``inet minuteman``; no other is read, changed or relied on. Each change is one transaction.
+Addresses and ports are in sets, so the rules never change.
 
 **bypass** (nat, prerouting and output, priority -101). The first NAT chain that sets up a mapping for a connection decides it, and later
-ones are not asked (nf_nat_inet_fn in net/netfilter/nf_nat_core.c). So whoever goes to a VIP is mapped to where they go anyway, before the
+ones are skipped (nf_nat_inet_fn in net/netfilter/nf_nat_core.c). So a connection to a VIP is mapped to its own destination, before the
 chains at -100: those of Docker, of CNI portmap and of all of iptables, legacy or not. To ``accept`` would not do: it ends this chain only.
 
 **masquerade** (nat, postrouting, priority 100). nftables cannot ask whether IPVS has a packet, but conntrack knows where its connection
-went first. Takes ``net.ipv4.vs.conntrack=1``. A packet that still goes to the VIP is forwarded by route or tunnel and must keep its sender.
+went first. Needs ``net.ipv4.vs.conntrack=1``. A packet that still goes to the VIP is forwarded by route or tunnel and must keep its sender.
 
-**here** (filter, prerouting and output, priority -150), only where nobody lists VIPs. What IPVS masquerades was sent to an address of this host,
+**here** (filter, prerouting and output, priority -150), only without a daemon. What IPVS masquerades was sent to an address of this host,
 leaves for another one, and is marked by no destination NAT: IPVS changes the reply of conntrack's entry, not its status
 (ip_vs_update_conntrack in net/netfilter/ipvs/ip_vs_nfct.c). Where a connection was sent to is known at its first packet only, before IPVS has it
 (in LOCAL_OUT at -99): so these addresses are kept in a set, for a moment.
@@ -37,7 +36,7 @@ _PLACE: Final = {"family": FAMILY, "table": TABLE}
 _PROTOCOL: Final = {4: "ip", 6: "ip6"}
 _PORT_TYPE: Final = {4: ["ipv4_addr", "inet_proto", "inet_service"], 6: ["ipv6_addr", "inet_proto", "inet_service"]}
 _HERE_SECONDS: Final = 10
-"""From the hook that the first packet of a connection comes by to the last one: far less than this."""
+"""Far longer than a connection's first packet takes to pass all hooks."""
 _PROTOCOL_NUMBERS: Final = {6: "tcp", 17: "udp", 132: "sctp"}
 
 Command = Mapping[str, Any]
@@ -46,7 +45,7 @@ Chain = tuple[str, Mapping[str, Any], list[tuple[str, list[Any]]]]
 
 
 def install(content: Listed, parts: Parts) -> list[Command]:
-    """The whole table anew, in place of the one that may be there."""
+    """Commands that create or replace the table."""
     commands: list[Command] = [*remove(), {"add": {"table": {"family": FAMILY, "name": TABLE}}}]
     for version in (4, 6):
         commands.append({"add": {"set": {**_PLACE, "name": f"vip{version}", "type": _PORT_TYPE[version][0]}}})
@@ -66,21 +65,21 @@ def install(content: Listed, parts: Parts) -> list[Command]:
 
 
 def remove() -> list[Command]:
-    """Take the table away; to add it first makes that a success where there is none."""
+    """Commands that delete the table; adding it first makes that idempotent."""
     table = {"table": {"family": FAMILY, "name": TABLE}}
     return [{"add": table}, {"delete": table}]
 
 
 def update(more: Listed, less: Listed) -> list[Command]:
-    """What to change of the sets. Fails as a whole when they are not as they were thought to be."""
+    """Commands that change the sets. They fail atomically if the sets are not as expected."""
     return _elements("add", more) + _elements("delete", less)
 
 
 def probe(parts: Parts) -> list[Command]:
-    """A table with all that we use, made and removed in one transaction: a listing is no proof that rules can be added."""
+    """Commands that create and delete a test table: listing alone does not prove that rules can be added."""
     commands = install(Listed(frozenset({"192.0.2.1"}), frozenset({Port("192.0.2.1", "tcp", 9)})), parts)
-    text_of = f"{TABLE}_probe"
-    return [_renamed(command, text_of) for command in [*commands, *remove()[1:]]]
+    probe_name = f"{TABLE}_probe"
+    return [_renamed(command, probe_name) for command in [*commands, *remove()[1:]]]
 
 
 def is_whole(listing: Mapping[str, Any], parts: Parts) -> bool:
@@ -102,18 +101,18 @@ def is_whole(listing: Mapping[str, Any], parts: Parts) -> bool:
 
 
 def listed(listing: Mapping[str, Any]) -> Listed:
-    """What the sets of a listing hold."""
+    """The contents of the sets in a listing."""
     addresses: set[str] = set()
     ports: set[Port] = set()
     others: set[str] | None = None
     for item in listing.get("nftables", ()):
-        found = item.get("set")
-        if not found or found["name"].startswith("here"):
+        nft_set = item.get("set")
+        if not nft_set or nft_set["name"].startswith("here"):
             continue
-        if found["name"].startswith("others"):
-            others = (others or set()) | {_canonical(element) for element in found.get("elem", ())}
+        if nft_set["name"].startswith("others"):
+            others = (others or set()) | {_canonical(element) for element in nft_set.get("elem", ())}
             continue
-        for element in found.get("elem", ()):
+        for element in nft_set.get("elem", ()):
             if isinstance(element, str):
                 addresses.add(_canonical(element))
             elif isinstance(element, Mapping) and len(concat := element.get("concat", ())) == 3:  # noqa: PLR2004 - as the type says
@@ -127,7 +126,7 @@ def _canonical(address: str) -> str:
 
 
 def _renamed(command: Command, name: str) -> Command:
-    """The same for a table of another name."""
+    """The command with its table renamed."""
     ((verb, ((kind, what),)),) = ((verb, tuple(inside.items())) for verb, inside in command.items())
     return {verb: {kind: {**what, "name" if kind == "table" else "table": name}}}
 
@@ -137,7 +136,6 @@ def _elements(verb: str, content: Listed) -> list[Command]:
     for version in (4, 6):
         addresses = sorted(address for address in content.addresses if family_of(address) == version)
         ports = sorted(port for port in content.ports if family_of(port.address) == version)
-        # Ports first when they go, addresses first when they come: either way a port's address is there.
         others = sorted(address for address in content.all_but or () if family_of(address) == version)
         pairs: list[tuple[str, list[Any]]] = [
             (f"others{version}", list(others)),

@@ -1,4 +1,4 @@
-"""``[host]`` of the configuration: what of a host is to be set up. Pure."""
+"""The ``[host]`` section of the configuration. Pure."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from pyminuteman.plain.readers import setting, switch, text, word
 
 EngineName = Literal["auto", "nft", "iptables"]
 DEVICE: Final = "minuteman"
-"""The device's name unless told otherwise: that of the predecessors, so that their tools still find it."""
+"""The default device name: the predecessors', so that their tools still find it."""
 _DEVICE_NAME: Final = text(
     r"(?!\.{1,2}$)[!-.0-9;-~]{1,15}", "the name of a network device: 1 to 15 characters without blanks, / and :"
 )
@@ -18,7 +18,7 @@ _DEVICE_NAME: Final = text(
 
 @dataclass(frozen=True, slots=True)
 class HostSettings:
-    """What of the host is to be set up."""
+    """The desired host set-up."""
 
     device: str = setting(DEVICE, _DEVICE_NAME)
     """The network device that has the VIPs' addresses, 1 to 15 characters; created if missing."""
@@ -26,9 +26,9 @@ class HostSettings:
     """How VIPs become the host's: an ``address`` of the device, a local ``route``, or ``none``: something else does it."""
     # "inside" is for containers, and set by the daemon alone: see Announce.INSIDE
     masquerade: EngineName | Literal["none"] = setting("auto", word("auto", "nft", "iptables", "none"))
-    """The tool that masquerades connections to VIPs; ``none`` where backends know the way back."""
+    """The tool that masquerades connections to VIPs; ``none`` where backends route replies through this host."""
     guard: bool = setting(True, switch)
-    """Reject what is sent to a VIP's address but to no VIP: the host's own ports are not reachable there."""
+    """Reject traffic to a VIP's address that matches no VIP, so that the host's own ports are not exposed there."""
     portmap_bypass: bool = setting(True, switch)
     """Keep host-port rules of others (CNI portmap, Docker) away from VIPs."""
     sysctls: bool = setting(True, switch)
@@ -42,7 +42,7 @@ class HostSettings:
 
     @property
     def parts(self) -> Parts:
-        """Which rules are wanted of the packet filter."""
+        """The packet filter rules to install."""
         return Parts(masquerade=self.masquerade != "none", guard=self.guard, bypass=self.portmap_bypass)
 
 
@@ -55,7 +55,7 @@ class HostConfig(HostSettings):
 
     @property
     def wanted(self) -> HostSettings:
-        """What of it counts."""
+        """The effective settings: everything is off unless ``setup`` is true."""
         if self.setup:
             return self
         return replace(self, announce="none", masquerade="none", guard=False, portmap_bypass=False, sysctls=False)

@@ -1,7 +1,6 @@
-"""Checks whether this node can gossip: its port, and the way to each contact over UDP and TCP, with full datagrams.
+"""Checks whether this node can gossip: its port, and the path to each contact over UDP and TCP, with full datagrams.
 
-A member answers a sealed Probe at once, whoever holds the key, and never answers anybody else. So with the cluster's key the question is put
-as a member would; without it only TCP can be tried.
+Members answer only probes sealed with the cluster's key, so without the key only TCP can be tested.
 """
 
 from __future__ import annotations
@@ -27,9 +26,7 @@ DATAGRAM_BYTES: Final = 1200
 _TRIES: Final = 3
 _WHY_PORT: Final = "nodes hear of each other over UDP, and exchange bulk over TCP, both on the gossip port"
 _WHY_API_PORT: Final = "the API listens there besides its socket: where it cannot, the daemon does not start"
-_WHY_DNS_PORT: Final = (
-    "names of VIPs are answered for there, over UDP and TCP: where that cannot be had, the daemon does not start"
-)
+_WHY_DNS_PORT: Final = "VIP names are served there, over UDP and TCP: if the port cannot be bound, the daemon does not start"
 _BOTH: Final = ((socket.SOCK_DGRAM, "udp"), (socket.SOCK_STREAM, "tcp"))
 _WHY_UDP: Final = (
     "over UDP nodes probe each other: without it this node is marked down, and its backends are taken out everywhere"
@@ -37,32 +34,32 @@ _WHY_UDP: Final = (
 _WHY_TCP: Final = "over TCP nodes join and exchange what fits no datagram: without it this node knows only part of the VIPs"
 _WHY_MTU: Final = (
     f"gossip sends datagrams of up to {DATAGRAM_BYTES} bytes: where they do not pass, small ones do, so that nodes "
-    "count as alive and never hear the news"
+    "count as alive and never get updates"
 )
 
 
 def check_gossip_port(bind: Endpoint) -> Finding:
-    """Whether the gossip port is free, or taken: by our own daemon, or by somebody else, which cannot be told apart from here."""
+    """Check whether the gossip port is free. A port in use may be our own daemon's."""
     return _port("gossip.port", bind, _BOTH, _WHY_PORT)
 
 
 def check_api_port(bind: Endpoint) -> Finding:
-    """The same of where the API listens by TCP."""
+    """Check whether the API's TCP port is free."""
     return _port("api.port", bind, _BOTH[1:], _WHY_API_PORT)
 
 
 def check_dns_port(bind: Endpoint) -> Finding:
-    """The same of where names are answered for."""
+    """Check whether the DNS port is free."""
     return _port("dns.port", bind, _BOTH, _WHY_DNS_PORT)
 
 
 def is_own(endpoint: Endpoint) -> bool:
-    """Whether an address is this host's: then the kernel takes it for the source of what goes there. Nothing is sent."""
+    """Whether an address is local: the kernel picks it as the source for itself. Nothing is sent."""
     family = socket.AF_INET6 if ":" in endpoint.address else socket.AF_INET
     try:
-        with socket.socket(family, socket.SOCK_DGRAM) as ours:
-            ours.connect((endpoint.address, endpoint.port or 1))
-            return bool(ours.getsockname()[0] == endpoint.address)
+        with socket.socket(family, socket.SOCK_DGRAM) as sock:
+            sock.connect((endpoint.address, endpoint.port or 1))
+            return bool(sock.getsockname()[0] == endpoint.address)
     except OSError:
         return False
 
@@ -78,7 +75,7 @@ def _port(identity: str, bind: Endpoint, kinds: Sequence[tuple[socket.SocketKind
                 probe.bind((bind.address, bind.port))
         except OSError as error:
             if error.errno == EADDRINUSE:
-                fix = f"if the daemon does not run: ss -Hlnp 'sport = :{bind.port}' tells who has it"
+                fix = f"if the daemon does not run: ss -Hlnp 'sport = :{bind.port}' shows the process that uses it"
                 return Finding(identity, Severity.INFO, f"{protocol} port {bind} is taken, by the daemon if it runs", why, fix)
             fixes = {
                 EADDRNOTAVAIL: "give an address of this host, or 0.0.0.0, as bind",
@@ -92,10 +89,10 @@ def _port(identity: str, bind: Endpoint, kinds: Sequence[tuple[socket.SocketKind
 
 @dataclass(frozen=True, slots=True)
 class Reached:
-    """What came of a question over UDP.
+    """The result of a probe.
 
     Attributes:
-        seconds: Until the answer; None when none came.
+        seconds: The round-trip time; None without an answer.
         reason: Why none came.
     """
 
@@ -104,42 +101,42 @@ class Reached:
 
 
 def probe_udp(contact: Endpoint, ring: Ring, *, size: int, timeout_seconds: float = 1.0) -> Reached:
-    """Ask a member for a sign of life, with a datagram of about this size, sent as the transport sends them.
+    """Probe a member with a datagram of about this size, sent as the transport would.
 
     Args:
         contact: Where it listens.
         ring: The cluster's keys and name.
-        size: Bytes of the datagram; the least that holds the question when it is less than that.
+        size: The datagram's size in bytes, raised to the smallest probe if necessary.
         timeout_seconds: The longest wait for the answer to one of three attempts.
     """
     family = socket.AF_INET6 if ":" in contact.address else socket.AF_INET
     try:
-        with socket.socket(family, socket.SOCK_DGRAM) as ours:
-            ours.connect((contact.address, contact.port))
-            host, port = ours.getsockname()[:2]
+        with socket.socket(family, socket.SOCK_DGRAM) as sock:
+            sock.connect((contact.address, contact.port))
+            host, port = sock.getsockname()[:2]
             me = Peer(NodeId(os.urandom(NodeId.SIZE)), 1, Endpoint(host, port))
-            return _ask(ours, me, ring, size, timeout_seconds)
+            return _send_probes(sock, me, ring, size, timeout_seconds)
     except OSError as error:
         return Reached(None, _refusal(error))
 
 
-def _ask(ours: socket.socket, me: Peer, ring: Ring, size: int, timeout_seconds: float) -> Reached:
+def _send_probes(sock: socket.socket, me: Peer, ring: Ring, size: int, timeout_seconds: float) -> Reached:
     reason = "no answer"
     for _ in range(_TRIES):
         number = random.SystemRandom().getrandbits(63)
-        sealed = _question(me, ring, number, size)
+        sealed = _sealed_probe(me, ring, number, size)
         start = perf_counter()
         try:
-            ours.send(sealed)
+            sock.send(sealed)
             while (left := start + timeout_seconds - perf_counter()) > 0:
-                ours.settimeout(left)
-                opened = ring.open(ours.recv(65536))
+                sock.settimeout(left)
+                opened = ring.open(sock.recv(65536))
                 if opened is not None and ProbeReply(number) in codec.unpack(bytes(opened.plain)).messages:
                     return Reached(perf_counter() - start)
         except TimeoutError:
             continue
         except OSError as error:
-            # EMSGSIZE: a router on the way has said how large datagrams may be, and from now on the kernel cuts them up.
+            # EMSGSIZE: a router reported the path MTU, and the kernel fragments from now on.
             if error.errno not in {ECONNREFUSED, EMSGSIZE}:
                 raise
             reason = _refusal(error)
@@ -148,8 +145,8 @@ def _ask(ours: socket.socket, me: Peer, ring: Ring, size: int, timeout_seconds: 
     return Reached(None, reason)
 
 
-def _question(me: Peer, ring: Ring, number: int, size: int) -> bytes:
-    """A Probe, made longer by asking for records of nodes that nobody knows."""
+def _sealed_probe(me: Peer, ring: Ring, number: int, size: int) -> bytes:
+    """A sealed Probe, padded with a request for random node ids."""
     room = size - ring.overhead
     payload = codec.pack([Probe(number)], me, limit=1 << 13)[0][0]
     padding = max(0, room - len(payload) - 8) // (NodeId.SIZE + 2)
@@ -187,35 +184,33 @@ def check_contact(contact: Endpoint, ring: Ring | None, timeout_seconds: float =
     """
     port = contact.port
     tcp = _tcp(contact, timeout_seconds)
-    yield _finding("gossip.tcp", contact, tcp, _WHY_TCP, f"start the daemon there; let pass tcp port {port}, both ways")
+    yield _finding("gossip.tcp", contact, tcp, _WHY_TCP, f"start the daemon there; allow tcp port {port}, both ways")
     if ring is None:
         fix = "give the cluster's key: --key-file"
         yield Finding(
-            "gossip.udp", Severity.INFO, f"{contact} could not be asked over UDP without the cluster's key", _WHY_UDP, fix
+            "gossip.udp", Severity.INFO, f"{contact} could not be probed over UDP without the cluster's key", _WHY_UDP, fix
         )
         return
     small = probe_udp(contact, ring, size=0, timeout_seconds=timeout_seconds)
     fix = (
-        f"let pass udp port {port}, both ways"
+        f"allow udp port {port}, both ways"
         if tcp.seconds is not None
-        else f"start the daemon there; let pass udp port {port}, both ways"
+        else f"start the daemon there; allow udp port {port}, both ways"
     )
     if small.seconds is None and tcp.seconds is not None:
         fix += "; or its key or its cluster's name is different: members answer only their own cluster"
     yield _finding("gossip.udp", contact, small, _WHY_UDP, fix)
     if small.seconds is not None:
         full = probe_udp(contact, ring, size=DATAGRAM_BYTES, timeout_seconds=timeout_seconds)
-        fix = (
-            "set the MTU of both hosts' interfaces to what the way between them carries (tunnels and VPNs take 50 to 100 bytes)"
-        )
+        fix = "set the MTU of both hosts' interfaces to what the path between them carries (tunnels and VPNs take 50 to 100 bytes)"
         yield _finding("gossip.mtu", contact, full, _WHY_MTU, fix)
 
 
-def _finding(identity: str, contact: Endpoint, came: Reached, why: str, fix: str) -> Finding:
+def _finding(identity: str, contact: Endpoint, result: Reached, why: str, fix: str) -> Finding:
     how = {"gossip.tcp": "over TCP", "gossip.udp": "over UDP", "gossip.mtu": f"with a datagram of {DATAGRAM_BYTES} bytes"}[
         identity
     ]
-    if came.seconds is None:
-        return Finding(identity, Severity.ERROR, f"{contact} is not reached {how}: {came.reason}", why, fix)
-    took = f", in {came.seconds * 1000:.1f} ms"
-    return Finding(identity, Severity.OK, f"{contact} is reached {how}{took}", why)
+    if result.seconds is None:
+        return Finding(identity, Severity.ERROR, f"{contact} is unreachable {how}: {result.reason}", why, fix)
+    took = f", in {result.seconds * 1000:.1f} ms"
+    return Finding(identity, Severity.OK, f"{contact} is reachable {how}{took}", why)

@@ -1,8 +1,8 @@
 """Set-up of the host for one network namespace, as the daemon and ``minuteman doctor`` use it.
 
-The order on a host, and why: addresses that are gone are withdrawn first, so that nobody reaches a port of this host by one that IPVS no
-longer serves; then the packet filter learns what is new, so that it lets it pass; then comes IPVS; then new addresses are announced, so that
-nobody reaches one that IPVS does not serve yet; then the packet filter forgets what is gone; and last, names are published.
+The order of a change matters. Old addresses are withdrawn first, so that they never expose the host's own ports. The packet
+filter then admits new services, and IPVS is updated. New addresses are announced only once IPVS serves them. Finally the packet
+filter drops old services, and names are published.
 
     setup = HostSetup(HostSettings(), netns=None, journal=Journal("/var/lib/minuteman"))
     setup.set_up()                                  # once, in a worker thread
@@ -41,8 +41,8 @@ from pyminuteman.ipvs import ServiceKey
 
 
 @dataclass
-class _Known:
-    """What was told the kernel, so that nothing is told twice."""
+class _Cache:
+    """Cached host state, to avoid repeating changes."""
 
     addresses: frozenset[str] | None = None
     problems: dict[str, str] = field(default_factory=dict)
@@ -52,9 +52,9 @@ class HostSetup:
     """Host set-up of one network namespace. All calls block, and one is made at a time: make them in a worker thread.
 
     Args:
-        settings: What is wanted.
+        settings: The desired set-up.
         netns: Path of the namespace; None for ours.
-        journal: What was before us; one for the whole host.
+        journal: The undo journal, shared by the whole host.
     """
 
     def __init__(
@@ -64,7 +64,7 @@ class HostSetup:
         self.netns = netns = None if netns is None else os.fspath(netns)
         self._journal = Journal() if journal is None else journal
         self._lock = threading.Lock()
-        self._known = _Known()
+        self._cache = _Cache()
         self.addresses: VIPAddresses | None = None
         if settings.announce != "none":
             self.addresses = VIPAddresses(netns, settings.device, Announce.parse(settings.announce))
@@ -75,7 +75,6 @@ class HostSetup:
             self._filter = FirewallStep(self._journal, engine, settings.parts, netns)
 
     def __enter__(self) -> Self:
-        """Nothing to do: sockets are opened when they are needed."""
         return self
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
@@ -87,7 +86,7 @@ class HostSetup:
             self.addresses.close()
 
     def steps(self) -> list[HostStep]:
-        """What there is to do, in order."""
+        """The set-up steps, in order."""
         steps: list[HostStep] = [IPVSStep(self.netns)]
         if self.settings.sysctls:
             wanted = settings(
@@ -106,42 +105,42 @@ class HostSetup:
         return steps
 
     def check(self) -> list[Finding]:
-        """How each step is; changes nothing but for what a tool is tried with.
+        """Check each step. Changes nothing, apart from temporary probe rules.
 
         Raises:
-            HostSetupError: It could not be looked at.
+            HostSetupError: The host's state could not be read.
         """
         with self._lock:
             return [step.check() for step in self.steps()]
 
     def set_up(self) -> list[Finding]:
-        """Do what is needed; a second time does nothing.
+        """Apply the steps that are needed. Idempotent.
 
         Returns:
-            A finding a step. Those that are not ``ok`` are beyond set-up: a kernel without IPVS, no tool that works.
+            One finding per step. Any that is not ``ok`` cannot be fixed here: no IPVS, or no working tool.
 
         Raises:
-            HostSetupError: A step failed; what this call had done is taken back.
+            HostSetupError: A step failed; what this call had done is undone.
         """
         with self._lock:
-            self._known.problems.clear()
+            self._cache.problems.clear()
             try:
                 findings = run_steps(self.steps())
                 if self._announcements is not None:
                     self._announcements.remember()
             except HostSetupError as error:
-                self._known.problems[error.step] = str(error)
+                self._cache.problems[error.step] = str(error)
                 raise
             for step, finding in zip(self.steps(), findings, strict=True):
                 if not finding.ok:
-                    self._known.problems[step.name] = finding.what
+                    self._cache.problems[step.name] = finding.what
             return findings
 
     def masquerade_unlisted(self) -> bool:
-        """For a host without the daemon, which says which VIPs there are: masquerade all that IPVS forwards, also what comes later.
+        """Masquerade all that IPVS forwards, now or later, on a host without a daemon.
 
-        Left out are services that are there already, at addresses that are not on our device: they are others'. The daemon's first
-        :meth:`before_ipvs` ends this.
+        Existing services whose address is not on our device are foreign and exempt. The daemon's first :meth:`before_ipvs` ends
+        this mode.
 
         Returns:
             Whether anything had to be done.
@@ -155,10 +154,10 @@ class HostSetup:
             return self._filter.masquerade_unlisted(self._on_device())
 
     def check_masquerade(self) -> Finding | None:
-        """Whether connections that IPVS masquerades are answered, on a host without the daemon; None where nothing is masqueraded.
+        """Check that IPVS NAT services are masqueraded, on a host without a daemon; None if masquerading is off.
 
         Raises:
-            HostSetupError: It could not be looked at.
+            HostSetupError: The host's state could not be read.
         """
         with self._lock:
             if self._filter is None or not self._filter.parts.masquerade:
@@ -169,41 +168,40 @@ class HostSetup:
         return frozenset() if self.addresses is None else self.addresses.present()
 
     def undo(self) -> list[str]:
-        """Take everything back that set-up, and the changes since, have done to this namespace; the names of what was.
+        """Undo set-up and all later changes in this namespace; return the names of the undone steps.
 
         IPVS's table is not host set-up: empty it first.
 
         Raises:
-            HostSetupError: Something could not be taken back; the rest is.
+            HostSetupError: Something could not be undone; the rest is.
         """
         with self._lock:
-            self._known = _Known()
+            self._cache = _Cache()
             undone, failed = undo_steps(self.steps())
             if failed:
                 raise HostSetupError("undo", "; ".join(failed))
             return undone
 
     def before_ipvs(self, addresses: Iterable[Address], services: Iterable[ServiceKey]) -> None:
-        """Before IPVS is changed: withdraw addresses that are gone, and have the packet filter let pass what is new.
+        """Withdraw old addresses and admit new services to the packet filter. Call it before changing IPVS.
 
         Args:
-            addresses: The VIP addresses that are to be this host's own. Those of services that drain belong to them until IPVS has let
-                go of the last one.
-            services: The IPVS services there are to be, those that drain among them.
+            addresses: The desired VIP addresses, including those of services that are still draining.
+            services: The desired IPVS services, including draining ones.
 
         Raises:
-            HostSetupError: Something was refused. The rest is done; going on with IPVS is right, it does not depend on this.
+            HostSetupError: A change failed; the rest were made. IPVS can still be updated.
         """
         wanted = _texts(addresses)
         content = Listed.of(wanted, services)
         with self._lock:
-            self._all(
+            self._run_all(
                 ("addresses", lambda: self._withdraw(wanted)),
                 ("firewall", lambda: self._filter and self._filter.firewall.admit(content)),
             )
 
     def after_ipvs(self, addresses: Iterable[Address], services: Iterable[ServiceKey]) -> None:
-        """After IPVS was changed: announce addresses that are new, and have the packet filter forget what is gone. Then publish names.
+        """Announce new addresses and drop old services from the packet filter. Call it after IPVS, before publishing names.
 
         Raises:
             HostSetupError: Something was refused; the rest is done.
@@ -211,13 +209,13 @@ class HostSetup:
         wanted = _texts(addresses)
         content = Listed.of(wanted, services)
         with self._lock:
-            self._all(
+            self._run_all(
                 ("addresses", lambda: self._announce(wanted)),
                 ("firewall", lambda: self._filter and self._filter.firewall.set_to(content)),
             )
 
     def audit(self, addresses: Iterable[Address], services: Iterable[ServiceKey]) -> bool:
-        """Look at what the kernel has of all this, and put right what somebody else has changed.
+        """Read the kernel's state and repair outside changes.
 
         Returns:
             Whether anything had to be done.
@@ -229,29 +227,29 @@ class HostSetup:
         content = Listed.of(wanted, services)
         changed: list[bool] = []
         with self._lock:
-            self._all(
-                ("steps", lambda: changed.append(self._redo())),
+            self._run_all(
+                ("steps", lambda: changed.append(self._repair_steps())),
                 ("firewall", lambda: changed.append(self._filter is not None and self._filter.firewall.audit(content))),
                 ("addresses", lambda: changed.append(self._reannounce(wanted))),
             )
         return any(changed)
 
     def status(self) -> tuple[StepStatus, ...]:
-        """How each step was the last time."""
-        problems = dict(self._known.problems)
+        """The last result of each step."""
+        problems = dict(self._cache.problems)
         names = list(dict.fromkeys([*(step.name for step in self.steps()), *problems]))
         return tuple(StepStatus(name, name not in problems, problems.get(name, "")) for name in names)
 
-    def _all(self, *works: tuple[str, Callable[[], object]]) -> None:
-        """Carry out all of them, whatever becomes of each."""
+    def _run_all(self, *actions: tuple[str, Callable[[], object]]) -> None:
+        """Run every action even if some fail, then raise their errors."""
         errors: list[HostSetupError] = []
-        for name, work in works:
+        for name, action in actions:
             try:
-                work()
-                self._known.problems.pop(name, None)
+                action()
+                self._cache.problems.pop(name, None)
             except HostSetupError as error:
                 errors.append(error)
-                self._known.problems[name] = str(error)
+                self._cache.problems[name] = str(error)
         if len(errors) == 1:
             raise errors[0]
         if errors:
@@ -262,9 +260,9 @@ class HostSetup:
             return
         known = self._present()
         if gone := known - wanted:
-            self._known.addresses = None
+            self._cache.addresses = None
             self.addresses.withdraw(gone)
-            self._known.addresses = known - gone
+            self._cache.addresses = known - gone
 
     def _announce(self, wanted: frozenset[str]) -> None:
         if self.addresses is None:
@@ -273,33 +271,33 @@ class HostSetup:
         if new := wanted - known:
             if self._announcements is not None:
                 self._announcements.remember()
-            self._known.addresses = None
+            self._cache.addresses = None
             self.addresses.announce(new)
-            self._known.addresses = known | new
+            self._cache.addresses = known | new
 
     def _reannounce(self, wanted: frozenset[str]) -> bool:
-        self._known.addresses = None
+        self._cache.addresses = None
         if self.addresses is None:
             return False
         self.addresses.withdraw_stale()
         before = self._present()
         self._withdraw(wanted)
         self._announce(wanted)
-        return self._known.addresses != before
+        return self._cache.addresses != before
 
-    def _redo(self) -> bool:
-        """Put right sysctls and the device."""
+    def _repair_steps(self) -> bool:
+        """Repair the sysctls and the device."""
         steps = [step for step in self.steps() if isinstance(step, SysctlStep | DummyDevice)]
-        wrong = [step for step in steps if not (found := step.check()).ok and found.fixable]
+        wrong = [step for step in steps if not (finding := step.check()).ok and finding.fixable]
         for step in wrong:
             step.apply()
         return bool(wrong)
 
     def _present(self) -> frozenset[str]:
-        if self._known.addresses is None:
-            assert self.addresses is not None  # the callers have looked
-            self._known.addresses = self.addresses.present()
-        return self._known.addresses
+        if self._cache.addresses is None:
+            assert self.addresses is not None  # the callers have checked
+            self._cache.addresses = self.addresses.present()
+        return self._cache.addresses
 
 
 def _texts(addresses: Iterable[Address]) -> frozenset[str]:

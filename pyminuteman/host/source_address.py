@@ -14,55 +14,55 @@ from pyminuteman.host.namespaces import in_namespace
 _SIOCGIFADDR: Final = 0x8915  # linux/sockios.h
 _REQUEST: Final = struct.Struct("16s24x")  # struct ifreq of linux/if.h
 _ADDRESS_AT: Final = slice(20, 24)  # in it, that of its sockaddr_in
-_SOMEWHERE: Final = ("192.0.2.1", 9)
+_PROBE_DESTINATION: Final = ("192.0.2.1", 9)
 """TEST-NET-1 (RFC 5737): where the default route leads. Nothing is sent there."""
 
 
 def source_address(netns: str | None, device: str) -> str | None:
-    """That of the default route; where there is none the first address of a device; None when there is none but on lo and ``device``.
+    """The default route's source, else the first address of a device other than lo and ``device``, else None.
 
     Raises:
         HostSetupError: There is no such namespace, or we may not enter it.
     """
-    return in_namespace(netns, lambda: _look(device))
+    return in_namespace(netns, lambda: _default_source(device))
 
 
 def with_other_source(netns: str | None, device: str, destinations: Iterable[str]) -> frozenset[str]:
-    """Those IPv4 addresses to which connections do not come from :func:`source_address`; none when there is no such address.
+    """The IPv4 destinations whose route has a source other than :func:`source_address`; empty if that is None.
 
     Raises:
         HostSetupError: There is no such namespace, or we may not enter it.
     """
     ordered = sorted(destinations)
 
-    def look() -> frozenset[str]:
-        source = _look(device)
-        return frozenset(one for one in ordered if source is not None and _source_to((one, 9)) != source)
+    def find_stale() -> frozenset[str]:
+        source = _default_source(device)
+        return frozenset(address for address in ordered if source is not None and _source_to((address, 9)) != source)
 
-    return in_namespace(netns, look)
+    return in_namespace(netns, find_stale)
 
 
-def _source_to(somewhere: tuple[str, int]) -> str:
-    """Empty where no route leads there, or one with a source that is no address of this namespace."""
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM | socket.SOCK_CLOEXEC) as asking:
+def _source_to(destination: tuple[str, int]) -> str:
+    """The source address for a destination; empty if there is no route, or its source is not local."""
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM | socket.SOCK_CLOEXEC) as sock:
         try:
-            asking.connect(somewhere)
-            found: str = asking.getsockname()[0]
+            sock.connect(destination)
+            source: str = sock.getsockname()[0]
         except OSError:
             return ""
-    return found
+    return source
 
 
-def _look(device: str) -> str | None:
-    found = _source_to(_SOMEWHERE)
-    if found and not found.startswith("127."):
-        return found
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM | socket.SOCK_CLOEXEC) as asking:
+def _default_source(device: str) -> str | None:
+    source = _source_to(_PROBE_DESTINATION)
+    if source and not source.startswith("127."):
+        return source
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM | socket.SOCK_CLOEXEC) as sock:
         for _, name in socket.if_nameindex():
             if name in {LOOPBACK, device}:
                 continue
             try:
-                answer = fcntl.ioctl(asking, _SIOCGIFADDR, _REQUEST.pack(name.encode()))
+                answer = fcntl.ioctl(sock, _SIOCGIFADDR, _REQUEST.pack(name.encode()))
             except OSError:
                 continue  # it has none
             return socket.inet_ntoa(answer[_ADDRESS_AT])

@@ -1,9 +1,4 @@
-"""Steps of set-up, each with check, change and undo; and a run of them that leaves nothing half done.
-
-1. A step that finds the host as it wants it does nothing: a second run writes nothing.
-2. What a step changes it remembers first (:mod:`pyminuteman.host.journal`), and takes back only that.
-3. When a step fails, those that this run has carried out are taken back, the last one first.
-"""
+"""Idempotent set-up steps, and a runner that rolls them back on failure."""
 
 from __future__ import annotations
 
@@ -16,62 +11,58 @@ from pyminuteman.host.findings import Finding
 
 
 class HostStep(Protocol):
-    """One thing about a host that VIPs need. All may block, and raise HostSetupError."""
+    """One part of host set-up. Every method may block and raise HostSetupError."""
 
     @property
     def name(self) -> str:
-        """What it is called in errors, status and journal."""
+        """The step's name in errors, status and the journal."""
         ...
 
     def check(self) -> Finding:
-        """How it is; changes nothing."""
+        """Report the current state without changing it."""
         ...
 
     def apply(self) -> None:
-        """Make it so; only called when :meth:`check` found something to fix."""
+        """Journal the original state, then change it. Called only if :meth:`check` found something to fix."""
         ...
 
     def undo(self) -> bool:
-        """Make it as it was before us; whether there was anything to do."""
+        """Restore the journalled state; return whether anything changed."""
         ...
 
 
 def run_steps(steps: Iterable[HostStep]) -> list[Finding]:
-    """Carry out what is needed, in order.
+    """Apply the steps that are needed, in order.
 
     Returns:
-        A finding a step, as things are now. What no step can put right is among them, and stops nothing.
+        The final finding of each step. Unfixable findings do not stop the run.
 
     Raises:
-        HostSetupError: A step failed; what this run had done is taken back. Its text tells what could not be.
+        HostSetupError: A step failed and the run was rolled back. The message lists what could not be undone.
     """
     findings: list[Finding] = []
     done: list[HostStep] = []
     for step in steps:
         try:
-            found = step.check()
-            if not found.ok and found.fixable:
+            finding = step.check()
+            if not finding.ok and finding.fixable:
                 done.append(step)
                 step.apply()
-                found = step.check()
-                if not found.ok:
-                    raise HostSetupError(step.name, f"it was put right, and still: {found.what}", found.fix)
+                finding = step.check()
+                if not finding.ok:
+                    raise HostSetupError(step.name, f"still failing after the fix: {finding.what}", finding.fix)
         except HostSetupError as error:
-            left = undo_steps(done)[1]
-            if left:
-                reason = f"{error.reason}; taking back what was done failed, too: {'; '.join(left)}"
+            undo_errors = undo_steps(done)[1]
+            if undo_errors:
+                reason = f"{error.reason}; the rollback failed too: {'; '.join(undo_errors)}"
                 raise HostSetupError(error.step, reason, error.hint) from error
             raise
-        findings.append(found)
+        findings.append(finding)
     return findings
 
 
 def undo_steps(steps: Sequence[HostStep]) -> tuple[list[str], list[str]]:
-    """Take steps back, the last one first; one that fails stops no other.
-
-    Returns:
-        The names of those that had something to take back, and what failed.
-    """
+    """Undo steps in reverse order, continuing past failures; return the undone steps' names and the errors."""
     undone: list[str] = []
     failed: list[str] = []
     for step in reversed(steps):

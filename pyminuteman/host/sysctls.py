@@ -29,7 +29,7 @@ _REUSE_FIXED: Final = (5, 9)
 
 @dataclass(frozen=True, slots=True)
 class Setting:
-    """One that is wanted.
+    """A sysctl and the value that VIPs need.
 
     Attributes:
         name: As sysctl(8) writes it.
@@ -46,7 +46,7 @@ class Setting:
     is_written: bool = True
 
     def suits(self, value: str) -> bool:
-        """Whether that is as good. What is to be on is on with any other value than 0; ``conn_reuse_mode`` 2 and 3 are more than 1."""
+        """Whether a value is acceptable: any non-zero value counts as on (``conn_reuse_mode`` 2 and 3 include 1)."""
         return value == self.value or "0" not in {value, self.value}
 
 
@@ -60,8 +60,8 @@ _CONNTRACK = Setting(
 _EXPIRE_NODEST = Setting(
     "net.ipv4.vs.expire_nodest_conn",
     "1",
-    "without it the packets of a connection whose backend has been removed are dropped in silence: the client waits for minutes where it "
-    "could be told at once, and UDP keeps going to nowhere",
+    "without it the packets of a connection whose backend has been removed are dropped silently: the client waits for minutes where it "
+    "could get an error at once, and UDP keeps going to nowhere",
 )
 _EXPIRE_TEMPLATE = Setting(
     "net.ipv4.vs.expire_quiescent_template",
@@ -80,7 +80,7 @@ _FORWARD: Final = "packets of other machines or containers to a VIP are forwarde
 
 
 def settings(*, conntrack: bool = True, persistent: bool = True, forward: bool = False, ipv6: bool = False) -> list[Setting]:
-    """Those that are wanted.
+    """The sysctls that a host needs.
 
     Args:
         conntrack: Whether connections are masqueraded (and not only routed or tunnelled), or a packet filter looks at their state.
@@ -99,13 +99,13 @@ def settings(*, conntrack: bool = True, persistent: bool = True, forward: bool =
 
 
 def kernel_version() -> tuple[int, int]:
-    """Of the running kernel: ``(6, 1)``."""
-    found = re.match(r"(\d+)\.(\d+)", platform.release())
-    return (int(found[1]), int(found[2])) if found else (0, 0)
+    """The running kernel's version, such as ``(6, 1)``."""
+    match = re.match(r"(\d+)\.(\d+)", platform.release())
+    return (int(match[1]), int(match[2])) if match else (0, 0)
 
 
 def read_sysctl(name: str, netns: str | None = None) -> str | None:
-    """Its value, white space between words made one space; None when there is no such setting.
+    """Read a sysctl, collapsing whitespace; None if it does not exist.
 
     Raises:
         HostSetupError: It cannot be read.
@@ -125,7 +125,7 @@ def read_sysctl(name: str, netns: str | None = None) -> str | None:
 
 
 def read_of_devices(conf: str, what: str, netns: str | None = None) -> dict[str, str]:
-    """A setting of each device, of ``all`` and of ``default``, by its name: those below ``net.ipv4.conf``, say.
+    """Read setting ``what`` of every device, ``all`` and ``default`` under ``conf`` (such as ``net.ipv4.conf``).
 
     Raises:
         HostSetupError: One cannot be read.
@@ -140,7 +140,7 @@ def read_of_devices(conf: str, what: str, netns: str | None = None) -> dict[str,
 
 
 def write_sysctl(name: str, value: str, netns: str | None = None) -> None:
-    """Set it.
+    """Write a sysctl.
 
     Raises:
         HostSetupError: There is none of this name, or the kernel refused.
@@ -164,51 +164,48 @@ def write_sysctl(name: str, value: str, netns: str | None = None) -> None:
 def _path(name: str) -> str:
     path = name.translate(_SWAPPED)
     if "\0" in path or {"", ".", ".."} & set(path.split("/")):
-        raise HostSetupError("sysctls", f"{name!r} is no setting's name")
+        raise HostSetupError("sysctls", f"{name!r} is not a valid sysctl name")
     return _ROOT + path
 
 
 def step_of(journal: Journal, setting: Setting, netns: str | None = None) -> SysctlStep:
-    """The step that sees to a setting."""
+    """Create the step for a setting."""
     kind = ForwardingStep if setting.name in {_IP_FORWARD, _FORWARDING} else SysctlStep
     return kind(journal, setting, netns)
 
 
 class SysctlStep:
-    """One setting."""
+    """The set-up step for one sysctl."""
 
     def __init__(self, journal: Journal, setting: Setting, netns: str | None = None) -> None:
         self._journal, self.setting, self._netns = journal, setting, netns
 
     @property
     def name(self) -> str:
-        """``sysctl NAME``."""
         return f"sysctl {self.setting.name}"
 
     def check(self) -> Finding:
-        """See :class:`~pyminuteman.host.steps.HostStep`."""
         setting = self.setting
         identity = f"sysctl.{setting.name}"
         value = read_sysctl(setting.name, self._netns)
         if value is None:
             what = f"{setting.name} is not there: its module is not loaded, or this kernel has none"
-            return Finding(identity, max_info(setting.severity), what, setting.why, "load IPVS: modprobe ip_vs")
+            return Finding(identity, _severity_if_missing(setting.severity), what, setting.why, "load IPVS: modprobe ip_vs")
         if setting.suits(value):
             return Finding(identity, Severity.OK, f"{setting.name} is {value}", setting.why)
-        words = " ".join(f"{name}={wanted}" for name, wanted in {**self._first(), setting.name: setting.value}.items())
+        words = " ".join(f"{name}={wanted}" for name, wanted in {**self._prerequisites(), setting.name: setting.value}.items())
         fix = f"sysctl -w {words}, and for every boot: printf '%s\\n' {words} >> /etc/sysctl.d/90-minuteman.conf"
         return Finding(identity, setting.severity, f"{setting.name} is {value}", setting.why, fix, fixable=setting.is_written)
 
     def apply(self) -> None:
-        """See :class:`~pyminuteman.host.steps.HostStep`."""
         value = read_sysctl(self.setting.name, self._netns)
         if value is not None and not self.setting.suits(value) and self.setting.is_written:
-            self._journal.remember(namespace_id(self._netns), self.name, {"value": value, **self._before()})
-            for name, wanted in {**self._first(), self.setting.name: self.setting.value}.items():
+            self._journal.remember(namespace_id(self._netns), self.name, {"value": value, **self._side_effects()})
+            for name, wanted in {**self._prerequisites(), self.setting.name: self.setting.value}.items():
                 write_sysctl(name, wanted, self._netns)
 
     def undo(self) -> bool:
-        """See :class:`~pyminuteman.host.steps.HostStep`. A value that somebody else has set since stays."""
+        """A value that somebody else has set since stays."""
         namespace = namespace_id(self._netns)
         before = self._journal.recall(namespace, self.name)
         if "value" not in before:
@@ -221,23 +218,23 @@ class SysctlStep:
         self._journal.forget(namespace, self.name)
         return now == self.setting.value
 
-    def _first(self) -> dict[str, str]:
-        """What is to be written before it, so that nothing is lost by it."""
+    def _prerequisites(self) -> dict[str, str]:
+        """Sysctls to write first, to prevent harmful side effects."""
         return {}
 
-    def _before(self) -> dict[str, str]:
-        """Other settings that change with it, and do not change back with it."""
+    def _side_effects(self) -> dict[str, str]:
+        """Original values of other sysctls that change with this one but do not revert with it."""
         return {}
 
     def _restore(self, before: Mapping[str, str]) -> None:
-        """Write those back."""
+        """Restore the values from :meth:`_side_effects`."""
 
 
 class ForwardingStep(SysctlStep):
     """``net.ipv4.ip_forward`` or ``net.ipv6.conf.all.forwarding``, which change more than themselves.
 
     1. IPv6, when it is switched on: routes that advertisements of routers have made are removed, the default route among them, and
-       advertisements are heard no more; but where a device's ``accept_ra`` is 2 (rt6_purge_dflt_routers in net/ipv6/route.c, ipv6_accept_ra
+       advertisements are ignored, unless a device's ``accept_ra`` is 2 (rt6_purge_dflt_routers in net/ipv6/route.c, ipv6_accept_ra
        in include/net/ipv6.h). So devices with such routes get that first, and lose it last.
     2. On and off: ``forwarding`` of every device gets the same value (addrconf_fixup_forwarding in net/ipv6/addrconf.c, inet_forward_change in
        net/ipv4/devinet.c).
@@ -249,20 +246,20 @@ class ForwardingStep(SysctlStep):
         """``net.ipv4.conf`` or ``net.ipv6.conf``."""
         return f"{self.setting.name[:8]}.conf"
 
-    def _first(self) -> dict[str, str]:
+    def _prerequisites(self) -> dict[str, str]:
         if self.setting.name != _FORWARDING:
             return {}
-        devices = in_namespace(self._netns, _devices_taught)
+        devices = in_namespace(self._netns, _autoconfigured_devices)
         names = [f"{self._conf}.{device.translate(_SWAPPED)}.accept_ra" for device in devices]
         return {name: "2" for name in names if read_sysctl(name, self._netns) == "1"}
 
-    def _before(self) -> dict[str, str]:
+    def _side_effects(self) -> dict[str, str]:
         forwarding = read_of_devices(self._conf, "forwarding", self._netns)
         lost = {name: value for name, value in forwarding.items() if value != "0"}
         redirects = f"{self._conf}.all.accept_redirects"
         if self.setting.name == _IP_FORWARD and read_sysctl(redirects, self._netns) == "0":
             lost[redirects] = "0"
-        return {**lost, **dict.fromkeys(self._first(), "1")}
+        return {**lost, **dict.fromkeys(self._prerequisites(), "1")}
 
     def _restore(self, before: Mapping[str, str]) -> None:
         # The daemon's user may write the journal, and root reads it here: no other setting is written, whatever it says.
@@ -273,17 +270,17 @@ class ForwardingStep(SysctlStep):
                 write_sysctl(name, before[name], self._netns)
 
 
-def _devices_taught() -> list[str]:
-    """Devices with routes that routers' advertisements have made, of the thread's namespace."""
+def _autoconfigured_devices() -> list[str]:
+    """Devices in this thread's namespace that have routes from router advertisements."""
     try:
         with open("/proc/thread-self/net/ipv6_route", encoding="utf-8", errors="surrogateescape") as lines:  # noqa: PTH123 - a file of the kernel
             rows = [line.split() for line in lines]
     except FileNotFoundError:  # a kernel without IPv6
         return []
     # Ten columns; a route without a device has nine.
-    return sorted({row[9] for row in rows if len(row) > 9 and int(row[8], 16) & _ROUTE_OF_ROUTER})  # noqa: PLR2004 - as said
+    return sorted({row[9] for row in rows if len(row) > 9 and int(row[8], 16) & _ROUTE_OF_ROUTER})  # noqa: PLR2004 - see above
 
 
-def max_info(severity: Severity) -> Severity:
-    """For what is not there at all: that is another finding's error."""
+def _severity_if_missing(severity: Severity) -> Severity:
+    """A missing sysctl is at most a warning: another finding reports the cause."""
     return Severity.INFO if severity is Severity.INFO else Severity.WARNING

@@ -15,14 +15,14 @@ from pyminuteman.capabilities import Capability, add_ambient, in_own_thread
 from pyminuteman.host.namespaces import in_namespace
 
 TIMEOUT_SECONDS: Final = 30.0
-"""The longest that one may take: a transaction of 50,000 elements takes about one second."""
+"""The time limit per command: a transaction of 50,000 elements takes about one second."""
 _SYSTEM_PATHS: Final = "/usr/local/sbin:/usr/sbin:/sbin:/usr/local/bin:/usr/bin:/bin"
 _ERROR_MAX: Final = 300
 
 
 @dataclass(frozen=True, slots=True)
 class Answer:
-    """What a program said."""
+    """The result of a command."""
 
     code: int
     """Its exit code; 127 when there is no such program, 124 when its time was up."""
@@ -32,12 +32,11 @@ class Answer:
 
     @property
     def ok(self) -> bool:
-        """Whether it did what it was asked for."""
         return self.code == 0
 
 
 def find(name: str) -> str | None:
-    """The path of a program: the system's own directories first, for a service's PATH may be anything."""
+    """Find a program in the system directories; a service's PATH may be anything."""
     return shutil.which(name, path=_SYSTEM_PATHS)
 
 
@@ -53,7 +52,7 @@ def run(command: Sequence[str], *, stdin: str = "", netns: str | None = None, ex
     if path is None:
         return Answer(127, error=f"there is no {command[0]} on this machine")
     work = partial(_run, [path, *command[1:]], stdin, extra or {})
-    # Not in the caller's thread: the rights that are handed on are the thread's, and others' programs may be started from there, too.
+    # Ambient capabilities are per thread: keep them off the caller's, which may start other programs.
     return in_own_thread(work) if netns is None else in_namespace(netns, work)
 
 
@@ -76,5 +75,5 @@ def _run(command: Sequence[str], stdin: str, extra: Mapping[str, str]) -> Answer
         return Answer(124, error=f"{os.path.basename(command[0])} did not end within {TIMEOUT_SECONDS:g} s")  # noqa: PTH119
     except OSError as error:
         return Answer(126, error=f"{command[0]}: {error.strerror}")
-    said = " ".join(done.stderr.decode("utf-8", "replace").split())
-    return Answer(done.returncode, done.stdout.decode("utf-8", "replace"), said[:_ERROR_MAX])
+    stderr = " ".join(done.stderr.decode("utf-8", "replace").split())
+    return Answer(done.returncode, done.stdout.decode("utf-8", "replace"), stderr[:_ERROR_MAX])

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from pyminuteman.lazy import face
+from pyminuteman.lazy import lazy_exports
 
 if TYPE_CHECKING:
     from pyminuteman.ipvs.backend import TableBackend as TableBackend
@@ -78,7 +78,7 @@ if TYPE_CHECKING:
     from pyminuteman.ipvs.statistics import ServiceStatistics as ServiceStatistics
     from pyminuteman.ipvs.table import IPVSTable as IPVSTable
 else:
-    __getattr__, __dir__, __all__ = face(
+    __getattr__, __dir__, __all__ = lazy_exports(
         __name__,
         {
             "backend": "TableBackend",

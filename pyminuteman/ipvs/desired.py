@@ -1,4 +1,4 @@
-"""Packs the desired state: each time only what is new. Pure."""
+"""Packs the desired state incrementally. Pure."""
 
 from __future__ import annotations
 
@@ -17,10 +17,10 @@ from pyminuteman.ipvs.weight_zero import HASHING, table_to_hold
 
 
 class Packer:
-    """Packs what is desired of one table, as the kernel is to hold it.
+    """Packs the desired state of one table into kernel records, caching the last result.
 
     Args:
-        scope: What may be desired.
+        scope: The services that are allowed.
         pack: As :func:`~pyminuteman.ipvs.snapshot.pack_table`, perhaps faster.
     """
 
@@ -29,14 +29,14 @@ class Packer:
         self._pack: Final = pack
         self._services: list[Service] = []
         self._rows: list[object] = []
-        """The destinations of each, as they were handed over; ourselves, whom nobody hands over, for a collection that may change."""
+        """Each service's destinations as last passed in; ``self``, which never matches, stands for a mutable collection."""
         self._table = Snapshot()
         self._before = Snapshot()
-        self._news = Snapshot()
-        """What the table has otherwise than the one before."""
+        self._repacked = Snapshot()
+        """The entries of ``_table`` that differ from ``_before``."""
 
     def pack(self, desired: Desired) -> Snapshot:
-        """The table to hold. Destinations that are the same immutable collection as last time are not looked at.
+        """Pack the whole table. Destinations passed as the same immutable collection as last time are not repacked.
 
         Raises:
             OutsideScope: A service that is new, or whose destinations are, is not in scope.
@@ -47,46 +47,46 @@ class Packer:
         _check_mapping(desired)
         services, rows = list(desired), list(desired.values())
         same = services == self._services
-        # Going through two lists without a line of Python for each service is what makes a small change to a large table cheap.
-        changed = [*compress(count(), map(is_not, rows, self._rows if same else self._known(services)))]
+        # Comparing the lists without a Python-level loop keeps a small change to a large table cheap.
+        changed = [*compress(count(), map(is_not, rows, self._rows if same else self._previous_rows(services)))]
         if same and not changed:
             return self._table
-        news = self._pack_new([services[at] for at in changed], [rows[at] for at in changed])
-        table, all_stay = news, same
+        repacked = self._pack_new([services[index] for index in changed], [rows[index] for index in changed])
+        table, all_stay = repacked, same
         if len(changed) < len(services):
-            entries = {**self._table.entries, **news.entries}
+            entries = {**self._table.entries, **repacked.entries}
             if not same:
                 keys = {service.key.packed for service in services}
                 if len(keys) < len(services):
-                    return Snapshot.of(desired)  # two have one key, and either may be new: this has the words for it
+                    return Snapshot.of(desired)  # raises the error for the duplicate key
                 gone = entries.keys() - keys
                 for key in gone:
                     del entries[key]
                 all_stay = not gone
             table = Snapshot(entries)
         self._services, self._rows = services, [*rows]
-        for at in changed:
-            if not isinstance(rows[at], (tuple, frozenset)):
-                self._rows[at] = self
-        self._before, self._table, self._news = self._table if all_stay else Snapshot(), table, news
+        for index in changed:
+            if not isinstance(rows[index], (tuple, frozenset)):
+                self._rows[index] = self
+        self._before, self._table, self._repacked = self._table if all_stay else Snapshot(), table, repacked
         return table
 
     def pack_some(self, desired: Desired) -> Snapshot:
-        """Some services of the table, and nothing is remembered of it. Raises as :meth:`pack`."""
+        """Pack some services, bypassing the cache. Raises as :meth:`pack`."""
         if isinstance(desired, Snapshot):
             check_scope(desired.entries, self._scope)
             return table_to_hold(desired)
         _check_mapping(desired)
         return self._pack_new(list(desired), list(desired.values()))
 
-    def news(self, current: Snapshot, wanted: Snapshot) -> tuple[Snapshot, Snapshot] | None:
-        """As :func:`~pyminuteman.ipvs.plan.differing`, from memory; None when that takes a look at both."""
+    def cached_changes(self, current: Snapshot, wanted: Snapshot) -> tuple[Snapshot, Snapshot] | None:
+        """The cached result of :func:`~pyminuteman.ipvs.plan.differing`; None if the tables must be compared."""
         if wanted is not self._table or not current.is_copy(self._before):
             return None
-        return current.restricted(self._news.entries), self._news
+        return current.restricted(self._repacked.entries), self._repacked
 
-    def _known(self, services: list[Service]) -> list[object]:
-        """The destinations that these services had last time, when others were among them or they stood elsewhere."""
+    def _previous_rows(self, services: list[Service]) -> list[object]:
+        """The previous destinations of these services, after the list of services has changed."""
         known = dict(zip([service.packed for service in self._services], self._rows, strict=True))
         return [known.get(getattr(service, "packed", b""), self) for service in services]
 

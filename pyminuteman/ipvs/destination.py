@@ -1,4 +1,4 @@
-"""Destinations (real servers): what stands behind a service. Invalid ones cannot be built.
+"""Destinations: the real servers behind a service. Invalid ones cannot be built.
 
 Pure. As with services, each carries its packed record and is compared by it.
 """
@@ -25,7 +25,7 @@ class ForwardingMethod(IntEnum):
     MASQUERADE = 0
     """NAT: the destination may listen on another port; replies must come back through this host."""
     LOCAL = 1
-    """This host itself. The kernel finds that out alone; seen only where somebody asked for it by number."""
+    """This host itself. The kernel detects that; the value appears only if it was set explicitly."""
     TUNNEL = 2
     """Encapsulated (see :class:`Tunnel`); replies go straight to the client."""
     ROUTE = 3
@@ -53,7 +53,11 @@ class TunnelFlags(IntFlag):
 
 @dataclass(frozen=True, slots=True)
 class Tunnel:
-    """How a TUNNEL destination is encapsulated (ipvsadm ``--tun-type`` and what goes with it)."""
+    """How a TUNNEL destination is encapsulated (ipvsadm ``--tun-type`` and related options).
+
+    Raises:
+        InvalidDestinationError: The port or flags do not fit the type.
+    """
 
     type: TunnelType = TunnelType.IPIP
     port: int = 0
@@ -62,11 +66,6 @@ class Tunnel:
     """GUE: any; GRE: CHECKSUM; IPIP: none."""
 
     def __post_init__(self) -> None:
-        """Refuse combinations that mean nothing.
-
-        Raises:
-            InvalidDestinationError: As the fields' descriptions say.
-        """
         try:
             kind, flags = TunnelType(self.type), TunnelFlags(self.flags)
             check_number("tunnel port", self.port, 0, PORT_MAX)
@@ -75,7 +74,7 @@ class Tunnel:
                 raise ValueError(msg)
             allowed = {TunnelType.IPIP: 0, TunnelType.GUE: 3, TunnelType.GRE: 1}[kind]
             if flags & ~allowed or flags == TunnelFlags.CHECKSUM | TunnelFlags.REMOTE_CHECKSUM:
-                msg = f"{kind.name} tunnel: checksum flags {flags!r} are not to be had"
+                msg = f"{kind.name} tunnel: checksum flags {flags!r} are not supported"
                 raise ValueError(msg)
         except ValueError as error:
             raise InvalidDestinationError(str(error)) from None
@@ -83,7 +82,7 @@ class Tunnel:
 
 @dataclass(frozen=True, slots=True, eq=False, repr=False)
 class Destination(records.Packed):
-    """A real server behind a service. Two are equal when all of it is; the first 20 bytes of ``packed`` are its key.
+    """A real server behind a service. Equality covers all fields; the first 20 bytes of ``packed`` are its key.
 
     Raises:
         InvalidDestinationError: An address that is not unicast, a number out of its range, an upper threshold below the
@@ -105,7 +104,7 @@ class Destination(records.Packed):
     packed: bytes = field(init=False)
     """The record: 40 bytes."""
 
-    if TYPE_CHECKING:  # what the fields are made of
+    if TYPE_CHECKING:  # the constructor accepts wider types than the fields
 
         def __init__(  # noqa: PLR0917 - as many as there are fields
             self,
@@ -164,7 +163,7 @@ class Destination(records.Packed):
 
     @classmethod
     def from_packed(cls, packed: bytes) -> Self:
-        """The destination packed into a record. For the kernel's own: nothing is validated."""
+        """Unpack a record from the kernel, without validation."""
         family, address, port, weight, upper, lower, forward, kind, tunnel_port, flags = records.DESTINATION.unpack(packed)
         self = cls.__new__(cls)
         object.__setattr__(self, "address", format_address(address[: 4 if family == IPV4 else 16]))
@@ -191,7 +190,7 @@ class Destination(records.Packed):
 
     @property
     def key(self) -> bytes:
-        """What the kernel tells destinations of one service apart by: family, address and port, packed."""
+        """The destination's identity within its service: packed family, address and port."""
         return self.packed[: records.DESTINATION_KEY_SIZE]
 
     def __str__(self) -> str:

@@ -26,7 +26,7 @@ _ZERO = bytes(4)
 
 @dataclass(frozen=True, slots=True)
 class DrainPolicy:
-    """How long removed destinations may finish.
+    """The time that removed destinations get to finish their connections.
 
     Raises:
         ValueError: The timeout is not positive.
@@ -46,14 +46,14 @@ class DrainPolicy:
             raise ValueError(msg)
 
     def timeout(self, key: ServiceKey) -> float:
-        """How long the destinations of a service may finish, in seconds; 0 when they go at once."""
+        """The drain timeout of a service, in seconds; 0 removes at once."""
         if key.protocol == Protocol.UDP and not self.drain_udp:
             return 0.0
         return self.timeout_seconds if self.timeout_of is None else self.timeout_of(key)
 
 
 class Drain:
-    """The deadlines of what is draining. One for each table."""
+    """The drain deadlines of one table."""
 
     def __init__(self, policy: DrainPolicy) -> None:
         self.policy = policy
@@ -68,42 +68,49 @@ class Drain:
         *,
         only: Container[bytes] | None = None,
     ) -> tuple[Snapshot, list[tuple[ServiceKey, Destination, float]]]:
-        """What to desire for now: ``wanted``, and with weight 0 what has yet to finish.
+        """Extend ``wanted`` with the destinations that are still draining, at weight 0.
 
         Args:
             current: What the table holds of the services to look at (:func:`pyminuteman.ipvs.plan.differing`).
-            wanted: What is really desired of these.
-            now: Seconds on any clock that does not jump.
-            finished: Says which of these have no open connection (packed keys of service and destination). Asked once, for all that
-                are to go and have weight 0 already.
+            wanted: The desired state of those services.
+            now: Monotonic time, in seconds.
+            finished: Returns the (service, destination) keys that have no open connection. Called once, with all removed
+                destinations that already have weight 0.
             only: Packed keys of the services that were compared; the others drain on as they did. None: all were.
 
         Returns:
-            What to plan for of these services; and what is draining, with the seconds left to it.
+            The state to plan for, and the draining destinations with their remaining seconds.
         """
         entries = dict(wanted.entries)
         leaving = list(self._leaving(current, entries))
-        done = finished([place for place, _, _, row in leaving if row[_WEIGHT] == _ZERO])
-        deadlines = {} if only is None else {place: at for place, at in self._deadlines.items() if place[0] not in only}
+        done = finished([row_key for row_key, _, _, row in leaving if row[_WEIGHT] == _ZERO])
+        deadlines = self._deadlines_outside(only)
         waiting: list[tuple[ServiceKey, Destination, float]] = []
         held: dict[bytes, list[bytes]] = {}
-        for place, key, timeout, row in leaving:
-            deadline = self._deadlines.get(place, now + timeout)
-            if place in done or now >= deadline:
+        for row_key, key, timeout, row in leaving:
+            deadline = self._deadlines.get(row_key, now + timeout)
+            if row_key in done or now >= deadline:
                 continue
-            deadlines[place] = deadline
+            deadlines[row_key] = deadline
             waiting.append((key, Destination.from_packed(row), deadline - now))
-            held.setdefault(place[0], []).append(row[: _WEIGHT.start] + _ZERO + row[_WEIGHT.stop :])
+            held.setdefault(row_key[0], []).append(row[: _WEIGHT.start] + _ZERO + row[_WEIGHT.stop :])
         for packed, rows in held.items():
             service, desired = entries.get(packed, (current.entries[packed][0], b""))
             entries[packed] = service_to_hold((service, b"".join(sorted([*destination_rows(desired), *rows]))))
         self._deadlines = deadlines
         return Snapshot(entries, wanted.features), waiting
 
+    def forget(self, only: Container[bytes] | None) -> None:
+        """Drop the deadlines of these services (None: all), in which nothing drains any more."""
+        self._deadlines = self._deadlines_outside(only)
+
+    def _deadlines_outside(self, only: Container[bytes] | None) -> dict[tuple[bytes, bytes], float]:
+        return {} if only is None else {row_key: at for row_key, at in self._deadlines.items() if row_key[0] not in only}
+
     def _leaving(
         self, current: Snapshot, wanted: Mapping[bytes, Entry]
     ) -> Iterator[tuple[tuple[bytes, bytes], ServiceKey, float, bytes]]:
-        """The rows that are to go and may finish first: each with its packed keys, its service's key and its time."""
+        """Yield (packed keys, service key, timeout, record) for each removed destination that may drain."""
         for packed, (service, rows) in sorted(current.entries.items()):
             want = wanted.get(packed, (service, b""))
             key = ServiceKey.from_packed(packed)

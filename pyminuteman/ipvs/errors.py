@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 
 class IPVSError(MinutemanError):
-    """Anything that has to do with the IPVS table."""
+    """Base class of IPVS errors."""
 
 
 class InvalidServiceError(IPVSError, ValueError):
@@ -28,16 +28,16 @@ class InvalidDestinationError(IPVSError, ValueError):
 class OutsideScope(InvalidServiceError):
     """You asked for a service that the table's scope does not cover. Nothing was sent; widen the scope, or leave it out.
 
-    It would be added once and then never again be looked after.
+    It would be added once and never managed again.
     """
 
 
 class IPVSUnavailableError(IPVSError):
-    """This kernel has no IPVS, or not for us. Nothing was changed; the text names the module and what to do."""
+    """IPVS is missing or inaccessible. Nothing was changed; the message names the module and the fix."""
 
 
 class TableBusy(IPVSError):
-    """Two threads used one table at once: your code. The second call did nothing. Give each thread a table of its own."""
+    """Two threads used one table at once. The second call did nothing; give each thread its own table."""
 
 
 class SnapshotUnstable(IPVSError):
@@ -45,12 +45,11 @@ class SnapshotUnstable(IPVSError):
 
     @classmethod
     def during(cls, operation: str) -> SnapshotUnstable:
-        """While that was being done."""
         return cls(f"{operation}: another program changed the table during every one of our reads: try again")
 
 
 class Unsupported(IPVSError):
-    """The plan needs what this kernel's IPVS was seen not to have. Nothing was changed; the text names the feature."""
+    """The plan needs a feature that this kernel lacks. Nothing was changed; the message names it."""
 
 
 class KernelError(IPVSError, OSError):
@@ -59,22 +58,20 @@ class KernelError(IPVSError, OSError):
     Attributes:
         errno: The kernel's error number, positive, as in :mod:`errno`.
         operation: What was asked, as an ``ipvsadm`` line or a sentence.
-        text: The kernel's own words (extended acknowledgement), empty when it gave none. IPVS itself gives none.
+        text: The kernel's message (extended acknowledgement), empty when it gave none. IPVS itself gives none.
         hint: What it means and what to do, where we know.
     """
 
     def __init__(self, errno: int, operation: str, text: str = "", hint: str = "") -> None:
-        """Keep the four; ``strerror`` follows from ``errno``."""
         super().__init__(errno, os.strerror(errno))
         self.operation = operation
         self.text = text
         self.hint = hint
 
     def __str__(self) -> str:
-        """``OPERATION: REASON (ERRNO) HINT``."""
-        said = f'; the kernel says "{self.text}"' if self.text else ""
+        detail = f'; the kernel says "{self.text}"' if self.text else ""
         hint = f"; {self.hint}" if self.hint else ""
-        return f"{self.operation}: {self.strerror}{said}{hint}"
+        return f"{self.operation}: {self.strerror}{detail}{hint}"
 
 
 class ServiceExists(KernelError):
@@ -118,7 +115,7 @@ def kernel_error(errno: int, command: int, operation: str, text: str = "", *, na
         errno: Positive.
         command: The generic netlink command that was refused (``IPVS_CMD_*`` in linux/ip_vs.h), or 0.
         operation: What was asked.
-        text: The kernel's words.
+        text: The kernel's message.
         names: Scheduler and persistence engine of the service, if it was about one.
     """
     of_destination, of_service, of_daemon = command in {5, 6, 7}, command in {1, 2}, command in {9, 10}
@@ -139,22 +136,21 @@ def kernel_error(errno: int, command: int, operation: str, text: str = "", *, na
     hints = {
         ENODATA: "the kernel's answer was lost, so it may have been done",
         ECANCELED: "not tried, after an earlier failure",
-        EEXIST: "one of this role runs already",
-        ESRCH: "none of this role runs",
+        EEXIST: "a daemon of this role is already running",
+        ESRCH: "no daemon of this role is running",
     }
     hint = _BAD_DESTINATION if errno == EINVAL and of_destination else hints.get(errno, "")
     return KernelError(errno, operation, text, hint)
 
 
 class ApplyError(IPVSError):
-    """Part of a plan was refused; the rest of it was carried out. ``report`` tells which is which."""
+    """Part of a plan failed and the rest was applied; see ``report``."""
 
     def __init__(self, report: ApplyReport) -> None:
         super().__init__(report)
         self.report = report
 
     def __str__(self) -> str:
-        """How many failed, and the first few of them."""
         failed = self.report.failed
         lines = [f"{len(failed)} of {len(self.report.plan)} operations failed"]
         lines += [f"  {failure}" for failure in failed[:5]]
@@ -176,7 +172,6 @@ class NotConverged(IPVSError):
         self.report = report
 
     def __str__(self) -> str:
-        """What is left to do, in short, and why we think so."""
         first = "\n".join(f"  {operation}" for operation in self.remaining[:5])
         why = "\n" + "\n".join(f"  {failure}" for failure in self.report.failed[:5]) if self.report else ""
         return (

@@ -1,8 +1,8 @@
 """Reading the text format of ``ipvsadm -S`` and ``ipvsadm -R``.
 
 Pure. Lines mean what they mean to ``ipvsadm -R``, long and short options alike; but where ipvsadm prints a complaint and goes
-on (or stops half way), a line that cannot be carried out is an error that names it, and nothing comes of the file.
-Comments and blank lines are passed over (``ipvsadm -R`` stops at a comment).
+on (or stops half way), a line that cannot be carried out is an error that names it, and the whole file is rejected.
+Comments and blank lines are skipped (``ipvsadm -R`` stops at a comment).
 """
 
 from __future__ import annotations
@@ -94,7 +94,7 @@ _FLAGS: Final = {
     "mh-port": ServiceFlags.MH_PORT,
 }
 
-_OF_ONE: Final = {"sh-fallback": "sh", "sh-port": "sh", "mh-fallback": "mh", "mh-port": "mh"}
+_FLAG_SCHEDULERS: Final = {"sh-fallback": "sh", "sh-port": "sh", "mh-fallback": "mh", "mh-port": "mh"}
 _CLEAR: Final = (["-C"], ["--clear"])
 _QUOTING: Final = frozenset("\"'\\#")
 """Characters that mean something to :mod:`shlex`."""
@@ -148,27 +148,27 @@ def is_rule(line: str) -> bool:
 
 
 def _lines(text: str) -> Iterator[tuple[int, str]]:
-    """Lines with their numbers; one that ends in a backslash goes on in the next."""
-    begun, at = "", 0
+    """Yield numbered lines, joining backslash continuations."""
+    pending, at = "", 0
     for number, line in enumerate(text.replace("\xa0", " ").splitlines(), 1):  # a blank from a web page
         at = at or number
         if line.endswith("\\") and "#" not in line:  # a comment ends with its line, as in a shell
-            begun += f"{line[:-1]} "
+            pending += f"{line[:-1]} "
             continue
-        yield at, begun + line
-        begun, at = "", 0
-    if begun:
-        yield at, begun
+        yield at, pending + line
+        pending, at = "", 0
+    if pending:
+        yield at, pending
 
 
 def _without_command(words: list[str]) -> list[str]:
-    """Without ``ipvsadm``, its path, and ``sudo`` before it."""
+    """Strip a leading ``[sudo] [PATH/]ipvsadm``."""
     rest = words[1:] if words[:1] in (["sudo"], ["doas"]) else words
     return rest[1:] if rest and rest[0].rpartition("/")[2] == "ipvsadm" else words
 
 
 def _words(line: str) -> list[str]:
-    """As a shell would split it. Lines without quotes and comments, which is what ipvsadm writes, take a short cut."""
+    """Split a line as a shell would, with a fast path for lines without quotes or comments."""
     if line.isascii() and _QUOTING.isdisjoint(line):
         return line.split()
     return shlex.split(line, comments=True)
@@ -179,7 +179,7 @@ def _refuse(reason: str) -> NoReturn:
 
 
 def _options(words: list[str]) -> dict[str, str]:
-    """Options to their values; exactly one of ``add-service`` and ``add-server`` is among them."""
+    """Parse options into a dict that has exactly one of ``add-service`` and ``add-server``."""
     options: dict[str, str] = {}
     rest = words[::-1]
     while rest:
@@ -278,8 +278,8 @@ def _service(key: ServiceKey, options: dict[str, str]) -> Service:
     for name in filter(None, options.get("sched-flags", "").split(",")):
         if name not in _FLAGS:
             _refuse(f"scheduler flag {name!r} is none of {' '.join(_FLAGS)}")
-        if _OF_ONE.get(name, scheduler) != scheduler:
-            _refuse(f"scheduler flag {name!r} is one of {_OF_ONE[name]}, not of {scheduler}")
+        if _FLAG_SCHEDULERS.get(name, scheduler) != scheduler:
+            _refuse(f"scheduler flag {name!r} is one of {_FLAG_SCHEDULERS[name]}, not of {scheduler}")
         flags |= _FLAGS[name]
     return Service(key, scheduler, flags, persistence, options.get("pe", ""))
 

@@ -1,4 +1,4 @@
-"""What a table is known to hold without reading all of it: after our own changes, and after another look at one service."""
+"""Updates the cached table without a full read: after our own changes, or by rereading one service."""
 
 from __future__ import annotations
 
@@ -19,22 +19,17 @@ Waiting = tuple[ServiceKey, Destination, float]
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """A plan, and what it is about: the services that may differ."""
+    """A plan, with the state before and after it of the services that may differ."""
 
     plan: Plan
     before: Snapshot
-    """What the table holds of these."""
     after: Snapshot
-    """What it will hold of these."""
     waiting: Sequence[Waiting]
 
     def outcome(self, current: Snapshot, wanted: Snapshot, *, is_all: bool) -> Snapshot:
-        """The table after the plan went through; what others did to it meanwhile shows at the next audit.
+        """Predict the whole table after the plan; outside changes show at the next audit.
 
-        Args:
-            current: All of it before.
-            wanted: What was desired.
-            is_all: Whether the plan was about every service that there may be.
+        ``is_all`` says whether the plan covered every possible service.
         """
         if self.waiting or not is_all:
             table = current
@@ -45,12 +40,12 @@ class Step:
                 table = Snapshot(entries, current.features)
             if self.waiting or len(table) != len(wanted):
                 return table
-        # Nothing is there but what is wanted: to know that saves the next comparison.
+        # The table equals the desired one: sharing it saves the next comparison.
         return wanted.seen_with(current.features)
 
 
 def read_again(backend: TableBackend, known: Snapshot, key: ServiceKey) -> Snapshot:
-    """What is known of the table, with one service as it is now."""
+    """Return ``known`` with one service reread from the kernel."""
     before = known.restricted([key.packed]).entries
     now = _read(backend, key)
     if missing(before, now):  # perhaps only hidden, as TableBackend.statistics says
@@ -63,7 +58,7 @@ def read_again(backend: TableBackend, known: Snapshot, key: ServiceKey) -> Snaps
 
 def _read(backend: TableBackend, key: ServiceKey) -> dict[bytes, Entry]:
     try:
-        found = backend.statistics(key)[key]
+        statistics = backend.statistics(key)[key]
     except NoSuchService:
         return {}
-    return {key.packed: (found.service.packed, b"".join(sorted(row.packed for row in found.destinations)))}
+    return {key.packed: (statistics.service.packed, b"".join(sorted(row.packed for row in statistics.destinations)))}

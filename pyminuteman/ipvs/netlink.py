@@ -21,14 +21,14 @@ from pyminuteman.ipvs.statistics import DestinationStatistics, Rates, ServiceSta
 from pyminuteman.ipvs.tcp_metrics import METRIC, TCPMetric, read_metrics
 
 _SERVICE_SIZE: Final = records.COUNTED_SERVICE.size
-_SPOILT: Final = {ETIMEDOUT, ENOBUFS, EBADMSG, EBUSY, ECONNRESET, EINTR, EMSGSIZE, ENODATA, ENOMEM}
-"""After these a socket may still have answers under way: it is opened anew for the next call."""
+_REOPEN_ERRNOS: Final = {ETIMEDOUT, ENOBUFS, EBADMSG, EBUSY, ECONNRESET, EINTR, EMSGSIZE, ENODATA, ENOMEM}
+"""After these errors stale replies may still arrive, so the socket is reopened."""
 _NEW_DAEMON, _DEL_DAEMON = 9, 10  # IPVS_CMD_*
 _CONNECTIONS: Final = "/proc/thread-self/net/ip_vs_conn"
 
 
 def _load() -> tuple[Any, Any]:
-    """The C module, at the first table and not at import: the pure parts work without libnl."""
+    """Import the C module lazily, so that the pure parts work without libnl."""
     try:
         from pyminuteman.ipvs._native import ffi, lib  # noqa: PLC0415
     except ImportError as error:
@@ -82,14 +82,13 @@ class NetlinkBackend:
             raise
 
     def __enter__(self) -> Self:
-        """Nothing more to do: the socket is open."""
         return self
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
         self.close()
 
     def close(self) -> None:
-        """Close the socket, and the namespace's descriptor. Twice does no harm."""
+        """Close the socket and the namespace's descriptor. Idempotent."""
         self._drop()
         if self._netns_fd >= 0:
             os.close(self._netns_fd)
@@ -98,7 +97,7 @@ class NetlinkBackend:
 
     @property
     def system_calls(self) -> int:
-        """Sends and receives so far: what benchmarks divide by."""
+        """The number of sends and receives so far, for benchmarks."""
         return self._system_calls + (int(self._lib.pmm_system_calls(self._socket)) if self._socket else 0)
 
     def _open(self) -> Any:
@@ -119,11 +118,11 @@ class NetlinkBackend:
             self._lib.pmm_close(self._socket)
             self._socket = None
 
-    def _ask(self, function: Callable[..., int], *arguments: Any, operation: str, command: int = 0) -> int:
-        """Call the C module for one request to IPVS.
+    def _request(self, function: Callable[..., int], *arguments: Any, operation: str, command: int = 0) -> int:
+        """Make one request to IPVS through the C module.
 
-        Whoever unloads ``ip_vs`` and loads it again gives its family another number, and the old one is answered ENOENT
-        (``genl_rcv_msg`` in net/netlink/genetlink.c), as none of these requests is otherwise. A new socket finds the new number.
+        Reloading ``ip_vs`` changes its family number, and the old one gets ENOENT (``genl_rcv_msg`` in net/netlink/genetlink.c),
+        which these requests never get otherwise. A new socket resolves the new number.
         """
         result = function(self._open(), *arguments)
         if result == -ENOENT:
@@ -136,7 +135,7 @@ class NetlinkBackend:
         if result >= 0:
             return result
         text = self._text(0)
-        if -result in _SPOILT:
+        if -result in _REOPEN_ERRNOS:
             self._drop()
         if -result == EINTR:
             raise SnapshotUnstable.during(operation)
@@ -152,14 +151,14 @@ class NetlinkBackend:
         if only is not None:
             key = self._ffi.new("struct pmm_service *")
             self._ffi.memmove(key, only.packed, records.SERVICE_KEY_SIZE)
-        self._ask(self._lib.pmm_dump, key, flags, table, operation=f"read {only}" if only else "read the table")
+        self._request(self._lib.pmm_dump, key, flags, table, operation=f"read {only}" if only else "read the table")
         return table
 
     def read(self, previous: Snapshot | None = None, *, kernel_order: bool = False) -> Snapshot:
-        """See :meth:`TableBackend.read`.
+        """Read the table, as :meth:`TableBackend.read` describes.
 
         Raises:
-            SnapshotUnstable: The table changed during five reads running.
+            SnapshotUnstable: The table changed during five consecutive reads.
             NotPermitted, KernelError: The kernel refused, or did not answer in time.
         """
         table = self._dump(self._lib.PMM_DUMP_KERNEL_ORDER if kernel_order else 0)
@@ -180,21 +179,21 @@ class NetlinkBackend:
         return Snapshot(entries, features)
 
     def _flat(self, table: Any) -> records.Flat:
-        """A copy of a dump, whose own arrays hold until the next one."""
+        """Copy a dump: its arrays are valid only until the next one."""
         services = bytes(self._ffi.buffer(table.services, table.service_count * _SERVICE_SIZE)) if table.service_count else b""
         size = table.destination_count * records.DESTINATION_SIZE
         return services, bytes(self._ffi.buffer(table.destinations, size)) if size else b""
 
     def pack(self, services: Sequence[Service], rows: Sequence[Collection[Destination]]) -> Snapshot:
-        """As :func:`~pyminuteman.ipvs.snapshot.pack_table`, all of them at once."""
+        """A batched :func:`~pyminuteman.ipvs.snapshot.pack_table`, sorting in C."""
         try:
             keys = [service.packed for service in services]
             in_order = sorted(keys)
             if keys != in_order:
                 order = sorted(range(len(keys)), key=keys.__getitem__)
                 services, rows, keys = [services[at] for at in order], [rows[at] for at in order], in_order
-            counts = [len(behind) for behind in rows]
-            packed = [row.packed for behind in rows for row in behind]
+            counts = [len(destinations) for destinations in rows]
+            packed = [row.packed for destinations in rows for row in destinations]
             flat = bytearray().join(packed)
         except (AttributeError, TypeError):
             return pack_table(services, rows)
@@ -205,14 +204,13 @@ class NetlinkBackend:
             arguments = cast("struct pmm_service[]", counted), len(keys), cast("struct pmm_destination[]", flat)
             if self._lib.pmm_arrange(*arguments) == 0:
                 return Snapshot.of_flat((counted, bytes(flat)))
-        return pack_table(services, rows)  # which says what is wrong
+        return pack_table(services, rows)  # raises the precise error
 
     def diff(self, current: Snapshot, wanted: Snapshot) -> Plan:
-        """See :meth:`TableBackend.diff`: the merge in C."""
         (have_services, have_rows), (want_services, want_rows) = current.flat, wanted.flat
         have, want = len(have_services) // _SERVICE_SIZE, len(want_services) // _SERVICE_SIZE
-        most = (len(have_rows) + len(want_rows)) // records.DESTINATION_SIZE + have + want
-        out = self._allocate("struct pmm_operation[]", most)
+        max_operations = (len(have_rows) + len(want_rows)) // records.DESTINATION_SIZE + have + want
+        out = self._allocate("struct pmm_operation[]", max_operations)
         cast = self._ffi.from_buffer
         count = self._lib.pmm_diff(
             cast("struct pmm_service[]", have_services),
@@ -222,31 +220,30 @@ class NetlinkBackend:
             want,
             cast("struct pmm_destination[]", want_rows),
             out,
-            most,
+            max_operations,
         )
         operations = bytes(self._ffi.buffer(out, count * records.OPERATION_SIZE)) if count else b""
         return Plan(want_services + have_services, operations)
 
     def execute(self, plan: Plan, *, stop_on_error: bool = False) -> dict[int, tuple[int, str]]:
-        """See :meth:`TableBackend.execute`."""
-        failures = self._carry_out(plan, stop_on_error=stop_on_error)
+        failures = self._apply(plan, stop_on_error=stop_on_error)
         refused = [at for at, (errno, _) in failures.items() if errno == ENOENT]
         if refused and self._was_reloaded():
-            # None of these came to IPVS, nor what was to follow the first of them.
+            # These never reached IPVS; with stop_on_error, neither did those after the first.
             again = range(refused[0], len(plan)) if stop_on_error else refused
-            late = self._carry_out(select(plan, again), stop_on_error=stop_on_error)
+            retried = self._apply(select(plan, again), stop_on_error=stop_on_error)
             failures = {at: failure for at, failure in failures.items() if at not in again}
-            failures |= {again[at]: failure for at, failure in late.items()}
+            failures |= {again[at]: failure for at, failure in retried.items()}
         return failures
 
     def _was_reloaded(self) -> bool:
-        """Whether an ENOENT came from netlink (see :meth:`_ask`), and not from IPVS, for an unknown scheduler or destination."""
+        """Whether an ENOENT came from netlink (see :meth:`_request`), and not from IPVS, for an unknown scheduler or destination."""
         if self._lib.pmm_get_config(self._open(), self._ffi.new("struct pmm_config *")) != -ENOENT:
             return False
         self._drop()
         return True
 
-    def _carry_out(self, plan: Plan, *, stop_on_error: bool) -> dict[int, tuple[int, str]]:
+    def _apply(self, plan: Plan, *, stop_on_error: bool) -> dict[int, tuple[int, str]]:
         if not plan:
             return {}
         outcomes = self._allocate("struct pmm_outcome[]", len(plan))
@@ -266,14 +263,13 @@ class NetlinkBackend:
             error = outcomes[at].error
             if error:
                 failures[at] = (-error, self._text(outcomes[at].text) if outcomes[at].text else "")
-        if not _SPOILT.isdisjoint(errno for errno, _ in failures.values()):
+        if not _REOPEN_ERRNOS.isdisjoint(errno for errno, _ in failures.values()):
             self._drop()
         return failures
 
     def statistics(self, key: ServiceKey | None = None) -> Mapping[ServiceKey, ServiceStatistics]:
-        """See :meth:`TableBackend.statistics`."""
         table = self._dump(self._lib.PMM_DUMP_COUNTERS, key)
-        found: list[tuple[ServiceKey, ServiceStatistics]] = []
+        services: list[tuple[ServiceKey, ServiceStatistics]] = []
         at = 0
         for index in range(table.service_count):
             service = Service.from_packed(self._bytes(table.services, index, _SERVICE_SIZE))
@@ -284,11 +280,11 @@ class NetlinkBackend:
                 rows.append((destination, DestinationStatistics.from_packed(counters)))
             at += len(rows)
             own = DestinationStatistics.from_packed(self._bytes(table.service_counters, index, records.COUNTERS.size))
-            found.append((service.key, ServiceStatistics(service, own.counters, own.rates, dict(sorted(rows, key=_first)))))
-        return dict(sorted(found, key=_first))
+            services.append((service.key, ServiceStatistics(service, own.counters, own.rates, dict(sorted(rows, key=_first)))))
+        return dict(sorted(services, key=_first))
 
     def rates(self) -> Mapping[ServiceKey, Rates]:
-        """Of every service its rates alone: one dump, however many destinations there are."""
+        """The rates of all services, in one dump that skips destinations."""
         table = self._dump(self._lib.PMM_DUMP_COUNTERS | self._lib.PMM_DUMP_SERVICES)
         if not table.service_count:
             return {}
@@ -301,30 +297,26 @@ class NetlinkBackend:
         return bytes(self._ffi.buffer(array + index, size))
 
     def information(self) -> KernelInformation:
-        """See :meth:`TableBackend.information`."""
         config = self._config()
         version = config.version
         return KernelInformation((version >> 16, version >> 8 & 0xFF, version & 0xFF), config.table_size)
 
     def timeouts(self) -> Timeouts:
-        """See :meth:`TableBackend.timeouts`."""
         config = self._config()
         return Timeouts(config.tcp_timeout, config.tcp_fin_timeout, config.udp_timeout)
 
     def _config(self) -> Any:
         config = self._ffi.new("struct pmm_config *")
-        self._ask(self._lib.pmm_get_config, config, operation="read the settings")
+        self._request(self._lib.pmm_get_config, config, operation="read the settings")
         return config
 
     def set_timeouts(self, timeouts: Timeouts) -> None:
-        """See :meth:`TableBackend.set_timeouts`."""
         config = self._ffi.new("struct pmm_config *", (0, 0, timeouts.tcp, timeouts.tcp_fin, timeouts.udp))
-        self._ask(self._lib.pmm_set_config, config, operation=f"set {timeouts}")
+        self._request(self._lib.pmm_set_config, config, operation=f"set {timeouts}")
 
     def sync_daemons(self) -> tuple[SyncDaemon, ...]:
-        """See :meth:`TableBackend.sync_daemons`."""
         out = self._ffi.new("struct pmm_daemon[2]")
-        count = self._ask(self._lib.pmm_get_daemons, out, operation="read the synchronisation daemons")
+        count = self._request(self._lib.pmm_get_daemons, out, operation="read the synchronisation daemons")
         daemons = []
         for daemon in out[0:count]:
             size = 4 if daemon.group_family == IPV4 else 16
@@ -342,7 +334,6 @@ class NetlinkBackend:
         return tuple(sorted(daemons, key=lambda daemon: daemon.role))
 
     def start_sync_daemon(self, daemon: SyncDaemon) -> None:
-        """See :meth:`TableBackend.start_sync_daemon`."""
         record = self._ffi.new("struct pmm_daemon *")
         record.state, record.sync_id = daemon.role, daemon.sync_id
         record.sync_maxlen, record.port, record.ttl = daemon.payload_bytes, daemon.port, daemon.ttl
@@ -351,22 +342,20 @@ class NetlinkBackend:
             record.group_family, group = parse_address(daemon.group)
             self._ffi.memmove(record.group, group, len(group))
         operation = f"start the {daemon.role.name.lower()} synchronisation daemon on {daemon.interface}"
-        self._ask(self._lib.pmm_start_daemon, record, operation=operation, command=_NEW_DAEMON)
+        self._request(self._lib.pmm_start_daemon, record, operation=operation, command=_NEW_DAEMON)
 
     def stop_sync_daemon(self, role: SyncRole) -> None:
-        """See :meth:`TableBackend.stop_sync_daemon`."""
         record = self._ffi.new("struct pmm_daemon *")
         record.state = role
         operation = f"stop the {SyncRole(role).name.lower()} synchronisation daemon"
         try:
-            self._ask(self._lib.pmm_stop_daemon, record, operation=operation, command=_DEL_DAEMON)
+            self._request(self._lib.pmm_stop_daemon, record, operation=operation, command=_DEL_DAEMON)
         except KernelError as error:
             # One that is stopped before its thread has run ends with EINTR, which netlink does not acknowledge.
             if error.errno != ETIMEDOUT or any(daemon.role == role for daemon in self.sync_daemons()):
                 raise
 
     def connection_lines(self) -> Iterable[str]:
-        """See :meth:`TableBackend.connection_lines`."""
         if self._opener is _closed:
             _closed(None, None, None)
         fd = self._lib.pmm_open_file(self._netns_fd, _CONNECTIONS.encode())
@@ -376,7 +365,7 @@ class NetlinkBackend:
             yield from lines
 
     def tcp_metrics(self) -> dict[str, TCPMetric]:
-        """What the kernel remembers of TCP connections of this network namespace, by the address at the other end.
+        """The kernel's cached TCP metrics in this network namespace, by peer address.
 
         Raises:
             KernelError: The kernel keeps no such metrics (ENOENT), refused, or did not answer in time.
@@ -387,7 +376,7 @@ class NetlinkBackend:
 
 
 def _with_known(entries: dict[bytes, records.Entry], known: Mapping[bytes, records.Entry]) -> dict[bytes, records.Entry]:
-    """The same, with the very entries of ``known`` that did not change."""
+    """Replace unchanged entries with the identical objects from ``known``."""
     return {key: known[key] if known.get(key) == entry else entry for key, entry in entries.items()}
 
 
@@ -396,7 +385,7 @@ def _first(pair: tuple[Any, Any]) -> Any:
 
 
 def _features(table: Any) -> Features:
-    """What was seen, and what no row was there to show."""
+    """The features seen in a dump, plus those that it had no rows to rule out."""
     features = Features(table.features)
     if not table.has_services:
         features |= Features.STATS64

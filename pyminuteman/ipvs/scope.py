@@ -14,13 +14,13 @@ class Scope:
     """A set of service keys. What is in scope and not desired is removed; what is not in scope is never touched.
 
     There is no default: the caller names what is theirs. Scopes combine: ``a | b`` covers what either covers, ``a - b`` what
-    ``a`` covers and ``b`` does not, ``in`` asks.
+    ``a`` covers and ``b`` does not, ``in`` tests membership.
     """
 
     __slots__ = ("_contains", "_text", "is_everything")
 
     def __init__(self, contains: Callable[[ServiceKey], bool], text: str) -> None:
-        """Any rule at all, with words for it. The named constructors serve most."""
+        """Wrap a predicate and its description. Most callers want a named constructor."""
         check_kind("contains", contains, Callable, "a function of a ServiceKey (for networks there is Scope.networks)")
         self._contains: Final = contains
         self._text: Final = text
@@ -41,7 +41,7 @@ class Scope:
             ValueError: One is not a network, or none was given.
             TypeError: They were given as one list.
         """
-        _check_apart("networks", networks)
+        _check_varargs("networks", networks)
         if not networks:
             msg = "name at least one network; Scope.everything() is the whole table"
             raise ValueError(msg)
@@ -63,16 +63,16 @@ class Scope:
         Raises:
             TypeError: They were given as one list, or one is no number.
         """
-        _check_apart("fwmarks", marks)
+        _check_varargs("fwmarks", marks)
         for mark in marks:
             check_kind("mark", mark, int | range, "a number, or a range of numbers")
         wanted = [mark if isinstance(mark, range) else range(mark, mark + 1) for mark in marks]
-        text = " ".join(f"fwmark {r.start}" + (f"-{r.stop - 1}" if len(r) > 1 else "") for r in wanted)
+        text = " ".join(map(_describe_marks, wanted))
         return cls(lambda key: key.mark > 0 and any(key.mark in marks for marks in wanted), text)
 
     @classmethod
     def services(cls, keys: Iterable[ServiceKey | Service]) -> Scope:
-        """Just these: an ownership ledger, for instance.
+        """Exactly these services, such as those of an ownership ledger.
 
         Raises:
             TypeError: Something else was given than a collection of services or their keys.
@@ -82,17 +82,14 @@ class Scope:
         return cls(listed.__contains__, f"{len(listed)} listed services")
 
     def __contains__(self, key: ServiceKey | Service) -> bool:
-        """Whether the service is ours."""
         return self._contains(key if isinstance(key, ServiceKey) else key_of(key))
 
     def __or__(self, other: Scope) -> Scope:
-        """What either covers."""
         if not isinstance(other, Scope):
             return NotImplemented
         return Scope(lambda key: key in self or key in other, f"{self._text} or {other._text}")
 
     def __sub__(self, other: Scope) -> Scope:
-        """What this covers and the other does not."""
         if not isinstance(other, Scope):
             return NotImplemented
         return Scope(lambda key: key in self and key not in other, f"{self._text} without {other._text}")
@@ -104,9 +101,18 @@ class Scope:
         return f"<Scope {self._text}>"
 
 
-def _check_apart(name: str, given: tuple[object, ...]) -> None:
-    """Refuse a collection where its members are wanted."""
-    for one in given:
-        if isinstance(one, list | tuple | set | frozenset):
-            msg = f"{name}: expected them one by one, as in Scope.{name}(*{name}), not {one!r:.80}"
+def _check_varargs(name: str, given: tuple[object, ...]) -> None:
+    """Reject a collection passed in place of separate arguments."""
+    for argument in given:
+        if isinstance(argument, list | tuple | set | frozenset):
+            msg = f"{name}: expected them one by one, as in Scope.{name}(*{name}), not {argument!r:.80}"
             raise TypeError(msg)
+
+
+def _describe_marks(marks: range) -> str:
+    if not marks:
+        return "no fwmark"
+    low, high = sorted((marks[0], marks[-1]))
+    if low == high:
+        return f"fwmark {low}"
+    return f"fwmark {low}-{high}" + (f" step {abs(marks.step)}" if abs(marks.step) > 1 else "")

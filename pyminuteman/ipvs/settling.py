@@ -1,8 +1,4 @@
-"""When somebody else was first: which errors only say so, and what is done about them.
-
-Two writers that want the same have no quarrel. A row to be added that is there already is edited instead; one to be removed that is
-gone is removed. What else a race leaves behind is cured by reading and planning again.
-"""
+"""Resolves races with other writers of the table."""
 
 from __future__ import annotations
 
@@ -20,7 +16,7 @@ scheduler, which stays unknown."""
 
 
 def settle(backend: TableBackend, plan: Plan, errors: dict[int, tuple[int, str]]) -> frozenset[int]:
-    """Take the errors out that only say that somebody else was first, and finish what was meant."""
+    """Remove harmless races from ``errors`` and return their indices: existing rows are edited, missing ones count as removed."""
     settled: set[int] = set()
     edits: dict[int, EditService | EditDestination] = {}
     for at, (errno, _) in errors.items():
@@ -37,9 +33,9 @@ def settle(backend: TableBackend, plan: Plan, errors: dict[int, tuple[int, str]]
             elif isinstance(operation, AddService):
                 edits[at] = EditService(operation.service)
     if edits:
-        places = list(edits)
+        indices = list(edits)
         failed = backend.execute(Plan.of(edits.values()))
-        settled.update(at for index, at in enumerate(places) if index not in failed)
+        settled.update(at for index, at in enumerate(indices) if index not in failed)
     for at in settled:
         del errors[at]
     return frozenset(settled)

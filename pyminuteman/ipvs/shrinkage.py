@@ -1,7 +1,7 @@
-"""Measures how much of what works a desired table would remove, so that a faulty source does not empty the kernel. Pure.
+"""Measures how many working destinations a change would remove, so that a faulty source cannot empty the kernel. Pure.
 
-A destination works when its weight is above 0: one that gets weight 0 is as lost as one that is removed. What counts is what is missing
-afterwards: backends that are replaced by as many others are no loss, and those that are known to be out of service are none either.
+A destination works if its weight is above 0. Only each service's net loss counts: replaced backends are no loss, nor are
+those known to be out of service.
 """
 
 from __future__ import annotations
@@ -16,20 +16,20 @@ from pyminuteman.ipvs.service import ServiceKey
 from pyminuteman.ipvs.snapshot import Snapshot
 
 KnownOut = Callable[[bytes], Collection[bytes]]
-"""By the packed key of a service, the packed keys of the destinations that are known to be out of service: it is right that these go."""
+"""Maps a packed service key to the packed keys of its destinations that are known to be out of service."""
 
 _WEIGHT = slice(DESTINATION_KEY_SIZE, DESTINATION_KEY_SIZE + 4)
 _ZERO = bytes(4)
 
 
 class Shrinkage(NamedTuple):
-    """What would be lost.
+    """The working destinations that a change would remove.
 
     Attributes:
-        losses: Services in the order of listing, with the working destinations each would have fewer.
+        losses: The net loss of each service, in listing order.
         lost: The sum of these.
         present: Destinations that work now.
-        before: Destinations that were lost in the moments before, and count with these.
+        before: Recent losses, which count towards the share.
     """
 
     losses: tuple[tuple[ServiceKey, int], ...]
@@ -39,7 +39,7 @@ class Shrinkage(NamedTuple):
 
     @property
     def identity(self) -> str:
-        """16 hexadecimal digits that name just this loss, whatever else comes or goes: who confirms it says what he has seen."""
+        """A 16-digit hexadecimal digest of the losses, so that an operator confirms exactly what was shown."""
         digest = blake2b(digest_size=8)
         for key, count in self.losses:
             digest.update(key.packed + count.to_bytes(8, "big"))
@@ -47,11 +47,10 @@ class Shrinkage(NamedTuple):
 
     @property
     def percent(self) -> float:
-        """The share that would be lost of what works, or did a moment before."""
+        """The share of working destinations lost, including recent losses."""
         return 100 * (self.lost + self.before) / (self.present + self.before) if self.present else 0.0
 
     def exceeds(self, percent: float) -> bool:
-        """Whether more than that share would be lost."""
         return self.percent > percent
 
     def __str__(self) -> str:
@@ -61,7 +60,7 @@ class Shrinkage(NamedTuple):
 
 
 def shrinkage(current: Snapshot, wanted: Snapshot, scope: Scope, known_out: KnownOut = lambda _service: ()) -> Shrinkage:
-    """What ``current`` would lose, in scope, on its way to ``wanted``, all of which is in scope."""
+    """Measure the loss within scope from ``current`` to ``wanted``, which must be in scope."""
     losses: list[tuple[bytes, int]] = []
     present = 0
     wanted_of = wanted.entries.get
@@ -70,28 +69,28 @@ def shrinkage(current: Snapshot, wanted: Snapshot, scope: Scope, known_out: Know
         if want is not None and want[1] == entry[1]:  # nearly all, nearly always
             present += working(entry)
         elif want is not None or ServiceKey.from_packed(packed) in scope:
-            there, left = working(entry), 0 if want is None else working(want)
-            if there > left:
+            before, after = working(entry), 0 if want is None else working(want)
+            if before > after:
                 out = known_out(packed)
-                there = sum(
+                before = sum(
                     row[_WEIGHT] != _ZERO and row[:DESTINATION_KEY_SIZE] not in out for row in destination_rows(entry[1])
                 )
-            present += there
-            if there > left:
-                losses.append((packed, there - left))
+            present += before
+            if before > after:
+                losses.append((packed, before - after))
     listed = tuple((ServiceKey.from_packed(packed), count) for packed, count in sorted(losses))
     return Shrinkage(listed, sum(count for _, count in losses), present)
 
 
 def sparing(loss: Shrinkage, current: Snapshot, wanted: Snapshot, known_out: KnownOut) -> Mapping[bytes, Entry]:
-    """What the services that would lose something are to be instead: as wanted, and with all that works now as it is."""
+    """Replacement entries for the shrinking services: as desired, but keeping the destinations that work now."""
     spared: dict[bytes, Entry] = {}
     for key, _ in loss.losses:
         entry = current.entries[key.packed]
         service, rows = wanted.entries.get(key.packed, (entry[0], b""))
         out = known_out(key.packed)
         kept = {row[:DESTINATION_KEY_SIZE]: row for row in destination_rows(entry[1]) if row[_WEIGHT] != _ZERO}
-        kept = {place: row for place, row in kept.items() if place not in out}
+        kept = {row_key: row for row_key, row in kept.items() if row_key not in out}
         kept |= {
             row[:DESTINATION_KEY_SIZE]: row
             for row in destination_rows(rows)

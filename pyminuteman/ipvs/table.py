@@ -53,8 +53,8 @@ _PROGRESS_STEP: Final = 2000
 """Operations between two reports of progress: some 5 ms of the kernel's time."""
 
 
-class _Alone:
-    """Holds the table for one call. Not a generator: of a small plan's own Python that would be a third."""
+class _TableGuard:
+    """Locks the table for one call. A generator-based manager would take a third of a small plan's Python time."""
 
     __slots__ = ("_backend", "_lock")
 
@@ -75,22 +75,22 @@ class _Alone:
 class IPVSTable:
     """The IPVS table of one network namespace, as far as ``scope`` makes it ours.
 
-    A context manager. One thread at a time; a second one is told so (:class:`TableBusy`). Calls block for as long as the kernel
+    A context manager. One thread at a time; a second one gets :class:`TableBusy`. Calls block for as long as the kernel
     takes, without the GIL: in an event loop use a thread, as in ``await asyncio.to_thread(table.converge, desired)``.
 
     ``table[service]`` are the destinations that a service has in the kernel now, ``service in table`` is whether it is there, and going
-    through a table gives its services, all of them whatever is in scope. A service is found by its key, whatever its settings.
+    through a table gives its services, regardless of scope. A service is found by its key, whatever its settings.
 
     Args:
         scope: Services we may change. What is in scope and not desired is removed, so there is no default.
         netns: Path of a network namespace; None for this thread's. See :class:`NetlinkBackend`.
         drain: How removed destinations finish their connections; None removes them at once.
-        backend: Whoever holds the table, instead of the kernel.
+        backend: A replacement for the kernel, such as a test double.
         clock: For drain deadlines and elapsed times.
 
     Raises:
-        IPVSUnavailableError: There is no IPVS to be had; the text says what to do.
-        TypeError: ``scope`` or ``drain`` is something else.
+        IPVSUnavailableError: IPVS is not available; the message says what to do.
+        TypeError: ``scope`` or ``drain`` has the wrong type.
     """
 
     def __init__(
@@ -114,7 +114,6 @@ class IPVSTable:
         self._packer: Final = Packer(scope, getattr(self._backend, "pack", pack_table))
 
     def __enter__(self) -> Self:
-        """Nothing more to do: the table is open."""
         return self
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
@@ -125,22 +124,22 @@ class IPVSTable:
         self._open.close()
         self._backend.close()
 
-    def _alone(self) -> _Alone:
-        return _Alone(self._lock, self._backend)
+    def _locked(self) -> _TableGuard:
+        return _TableGuard(self._lock, self._backend)
 
-    # What is there
+    # Reading
 
     def snapshot(self, *, audit: bool = True) -> Snapshot:
-        """Read the whole table, whatever is in scope.
+        """Read the whole table, regardless of scope.
 
         Args:
-            audit: False goes by our memory of it, where there is one: see :meth:`converge`.
+            audit: False returns the cached table, if any: see :meth:`converge`.
 
         Raises:
-            SnapshotUnstable: It changed during five reads running.
+            SnapshotUnstable: It changed during five consecutive reads.
             NotPermitted, KernelError: The kernel refused, or did not answer in time.
         """
-        with self._alone() as backend:
+        with self._locked() as backend:
             return self._mirror if not audit and self._mirror is not None else self._read(backend)
 
     def _read(self, backend: TableBackend) -> Snapshot:
@@ -173,12 +172,12 @@ class IPVSTable:
         Raises:
             NoSuchService: The one asked for is not there.
         """
-        with self._alone() as backend:
+        with self._locked() as backend:
             return backend.statistics(None if key is None else key_of(key))
 
     def connections(self) -> list[Connection]:
         """The kernel's connection table, templates included. Its cost grows with the connections, not with the services."""
-        with self._alone() as backend:
+        with self._locked() as backend:
             return list(parse_connections(backend.connection_lines()))
 
     def export(self, *, thresholds: bool = False) -> str:
@@ -187,27 +186,27 @@ class IPVSTable:
         Args:
             thresholds: Add connection thresholds, which ipvsadm itself loses; ``ipvsadm -R`` reads them.
         """
-        with self._alone() as backend:
+        with self._locked() as backend:
             return ipvsadm.format_table(backend.read(kernel_order=True), thresholds=thresholds)
 
     def information(self) -> KernelInformation:
         """Versions and sizes of the kernel's IPVS."""
-        with self._alone() as backend:
+        with self._locked() as backend:
             return backend.information()
 
-    # What should be there
+    # Changing
 
     def pack(self, desired: Desired) -> Snapshot:
-        """What :meth:`converge` would make the table hold, in scope and without what drains. What it packed last time is not packed again.
+        """Pack the table that :meth:`converge` would aim for, without draining rows. Unchanged services are not repacked.
 
         Raises:
             OutsideScope, InvalidServiceError, InvalidDestinationError: As :meth:`plan`.
         """
-        with self._alone():
+        with self._locked():
             return self._packer.pack(desired)
 
     def plan(self, desired: Desired, *, only: Collection[ServiceKey | Service] | None = None) -> Plan:
-        """Read the table, and say what ``converge`` would do. Falsy when that is nothing.
+        """Read the table and return what ``converge`` would do; falsy if nothing.
 
         Args:
             desired: Services to their destinations.
@@ -216,31 +215,31 @@ class IPVSTable:
         Raises:
             OutsideScope: A desired service is not in scope.
             InvalidServiceError, InvalidDestinationError: Something is described twice, or needs a tunnel.
-            Unsupported: The plan needs what this kernel was seen not to have.
+            Unsupported: The plan needs a feature that this kernel lacks.
             SnapshotUnstable, KernelError: Reading failed.
         """
-        with self._alone() as backend:
-            wanted, looked_at = self._pack(desired, only)
-            return self._plan(backend, self._read(backend), wanted, looked_at).plan
+        with self._locked() as backend:
+            wanted, keys = self._pack(desired, only)
+            return self._plan(backend, self._read(backend), wanted, keys).plan
 
     def apply(
         self, plan: Plan, *, stop_on_error: bool = False, progress: Callable[[int, int], object] | None = None
     ) -> ApplyReport:
-        """Carry out a plan. Past an operation that fails, the others are carried out all the same.
+        """Apply a plan, continuing past operations that fail.
 
-        When somebody else was first and the outcome is the desired one, that is no failure: a row to be added that exists is
-        edited instead, a row to be removed that is gone counts as removed. The report tells (``settled``).
+        A harmless race with another writer is not a failure: an added row that exists is edited instead, and a row that is already
+        gone counts as removed. The report lists these as ``settled``.
 
         Args:
-            plan: From :meth:`plan`, or made of operations (:meth:`Plan.of`). The scope is not asked again.
+            plan: From :meth:`plan`, or made of operations (:meth:`Plan.of`). The scope is not checked again.
             stop_on_error: Stop at the first failure; slower, as each operation waits for its answer.
-            progress: Called with the operations done and their number, now and then.
+            progress: Called periodically with the number of operations done and their total.
 
         Raises:
             ApplyError: At least one operation failed; ``report`` tells which, and that the others were done.
         """
         check_kind("plan", plan, Plan, "a Plan, as table.plan(desired) gives it (table.converge(desired) plans and applies)")
-        with self._alone() as backend:
+        with self._locked() as backend:
             report = self._apply(backend, plan, stop_on_error=stop_on_error, progress=progress)
         if report.errors:
             raise ApplyError(report)
@@ -255,15 +254,14 @@ class IPVSTable:
         attempts: int = 3,
         progress: Callable[[int, int], object] | None = None,
     ) -> ApplyReport:
-        """Make the table, in scope, equal to ``desired``. Reads and plans again when somebody raced us.
+        """Make the table equal to ``desired`` within scope. Reads and plans again after a race with another writer.
 
         Args:
             desired: Services to their destinations. Keep unchanged tuples of destinations from call to call: the cost then grows
                 with what changed.
-            audit: Read the kernel's table. False goes by our memory of it, kept from the last call: changes cost no reading,
-                but what others did meanwhile is not seen. Audit now and then.
-            only: Look at these services alone, desired or not, and leave all others as they are. Who knows what has changed pays for
-                nothing else. ``desired`` has no others then.
+            audit: Read the kernel's table. False uses the copy cached by the last call, which is faster but misses outside
+                changes: audit periodically.
+            only: Compare only these services, desired or not, which is cheaper. ``desired`` must contain no others.
             attempts: How often to read and plan before giving up, at least 1.
             progress: As in :meth:`apply`.
 
@@ -272,22 +270,22 @@ class IPVSTable:
             has connections: call again in a while.
 
         Raises:
-            ApplyError: Something failed that trying again cannot mend (rights, an unknown scheduler, an invalid address).
+            ApplyError: Something failed that a retry cannot fix (permissions, an unknown scheduler, an invalid address).
             NotConverged: It still differs after every attempt.
             OutsideScope, InvalidServiceError, InvalidDestinationError, Unsupported, SnapshotUnstable: As :meth:`plan`.
         """
         if attempts < 1:
             msg = f"attempts is {attempts}; it takes at least 1"
             raise ValueError(msg)
-        with self._alone() as backend:
-            wanted, looked_at = self._pack(desired, only)
+        with self._locked() as backend:
+            wanted, keys = self._pack(desired, only)
             report = ApplyReport(Plan(), 0.0)
             for attempt in range(1, attempts + 1):
                 trusted = self._mirror if not audit and attempt == 1 else None
                 current = trusted if trusted is not None else self._read(backend)
-                step = self._plan(backend, current, wanted, looked_at)
+                step = self._plan(backend, current, wanted, keys)
                 if report.settled and not report.errors and not step.plan:
-                    # What was settled with the other writer is seen to be all there was.
+                    # The fresh read confirms that the settled races left nothing to do.
                     return replace(report, draining=step.waiting, attempts=attempt)
                 report = self._apply(backend, step.plan, progress=progress)
                 report = replace(report, draining=step.waiting, attempts=attempt)
@@ -301,7 +299,7 @@ class IPVSTable:
             raise NotConverged(attempts, select(report.plan, sorted(report.errors)), report)
 
     def set_service(self, service: Service, destinations: Collection[Destination]) -> ApplyReport:
-        """Make one service, new or not, have these settings and destinations, and leave all others as they are.
+        """Add or update one service and its destinations, leaving the others unchanged.
 
         The same as ``converge({service: destinations}, only=[service])``, and raises as that does; but once the table was read, only this
         service is read again.
@@ -320,9 +318,9 @@ class IPVSTable:
         return self._converge_one(service, {})
 
     def add_services(self, services: Iterable[Service]) -> ApplyReport:
-        """Add services that nobody has yet, without destinations. One that is there already is left as it is, whoever's it is.
+        """Add services without destinations, leaving existing ones unchanged.
 
-        For those who keep a ledger of what is theirs: the kernel itself says whether a service is new, and no reading of before.
+        Meant for ownership ledgers: the kernel decides whether a service is new, so there is no race with an earlier read.
 
         Returns:
             The report. Nothing is raised for what failed: ``errors`` has it, with EEXIST for what was there.
@@ -332,7 +330,7 @@ class IPVSTable:
         """
         wanted = Snapshot({service.key.packed: (service.packed, b"") for service in services})
         check_scope(wanted.entries, self.scope)
-        with self._alone() as backend:
+        with self._locked() as backend:
             before = self._mirror
             report = self._apply(backend, backend.diff(Snapshot(), wanted), exclusive=True)
             if before is not None and not report.errors:
@@ -345,7 +343,7 @@ class IPVSTable:
         Raises:
             ApplyError: As :meth:`apply`.
         """
-        with self._alone() as backend:
+        with self._locked() as backend:
             current = self._read(backend)
             if self.scope.is_everything:
                 plan = Plan.of([Flush()] if current else [])
@@ -363,17 +361,17 @@ class IPVSTable:
             NoSuchService: The one asked for is not there.
             KernelError: The kernel refused.
         """
-        operation = Zero(_anything(key))
-        with self._alone() as backend:
+        operation = Zero(_placeholder_service(key))
+        with self._locked() as backend:
             failed = backend.execute(Plan.of([operation]))
         for errno, text in failed.values():
             raise kernel_error(errno, Command.ZERO, str(operation), text)
 
-    # What goes with it
+    # Timeouts and synchronisation daemons
 
     def timeouts(self) -> Timeouts:
         """Connection timeouts of this network namespace."""
-        with self._alone() as backend:
+        with self._locked() as backend:
             return backend.timeouts()
 
     def set_timeouts(self, timeouts: Timeouts) -> None:
@@ -382,12 +380,12 @@ class IPVSTable:
         Raises:
             KernelError: The kernel refused.
         """
-        with self._alone() as backend:
+        with self._locked() as backend:
             backend.set_timeouts(timeouts)
 
     def sync_daemons(self) -> tuple[SyncDaemon, ...]:
         """The connection synchronisation daemons that run, master first."""
-        with self._alone() as backend:
+        with self._locked() as backend:
             return backend.sync_daemons()
 
     def start_sync_daemon(self, daemon: SyncDaemon) -> None:
@@ -397,12 +395,12 @@ class IPVSTable:
             KernelError: EEXIST: one of this role runs. ENODEV: no such interface. EINVAL: the interface has no multicast.
             Unsupported: It runs, but this kernel ignored the group, port, ttl or payload asked for.
         """
-        with self._alone() as backend:
+        with self._locked() as backend:
             backend.start_sync_daemon(daemon)
             running = next((other for other in backend.sync_daemons() if other.role == daemon.role), daemon)
         for name in ("payload_bytes", "group", "port", "ttl"):
             wanted, got = getattr(daemon, name), getattr(running, name)
-            # A payload that is too small or large is brought within its bounds; no other setting is changed by who knows it.
+            # The kernel clamps the payload size; any other difference means that it ignored the setting.
             if wanted and (not got or (got != wanted and name != "payload_bytes")):
                 msg = f"this kernel started the daemon with {name} {got or 'its default'} in place of {wanted}"
                 raise Unsupported(msg)
@@ -413,25 +411,25 @@ class IPVSTable:
         Raises:
             KernelError: ESRCH: none of this role runs.
         """
-        with self._alone() as backend:
+        with self._locked() as backend:
             backend.stop_sync_daemon(role)
 
-    # How
+    # Internals
 
     def _pack(
         self, desired: Desired, only: Collection[ServiceKey | Service] | None
     ) -> tuple[Snapshot, Collection[bytes] | None]:
-        """What is desired, and the packed keys of the services to look at; None for all."""
+        """The packed desired state, and the packed keys to compare (None for all)."""
         if only is None:
             return self._packer.pack(desired), None
-        return self._packer.pack_some(desired), {key_of(one).packed for one in only}
+        return self._packer.pack_some(desired), {key_of(service).packed for service in only}
 
     def _converge_one(self, service: Service | ServiceKey, desired: Desired) -> ApplyReport:
         key = key_of(service)
         if key not in self.scope:
             msg = f"{key} is outside the scope ({self.scope})"
             raise OutsideScope(msg)
-        with self._alone() as backend:
+        with self._locked() as backend:
             if self._mirror is None:
                 self._read(backend)
             else:
@@ -441,9 +439,11 @@ class IPVSTable:
     def _plan(self, backend: TableBackend, current: Snapshot, wanted: Snapshot, only: Collection[bytes] | None = None) -> Step:
         if only is not None:
             current = current.restricted(only)
-        before, after = self._packer.news(current, wanted) or differing(current, wanted, self.scope)
+        before, after = self._packer.cached_changes(current, wanted) or differing(current, wanted, self.scope)
         waiting: Sequence[Waiting] = ()
         if not before and not after:
+            if self._drain:
+                self._drain.forget(only)
             return Step(Plan(), before, after, waiting)
         if self._drain:
             after, waiting = self._drain.hold_back(before, after, self._clock(), self._open.finished, only=only)
@@ -480,8 +480,8 @@ class IPVSTable:
         return ApplyReport(plan, self._clock() - began, errors, settled)
 
 
-def _anything(key: ServiceKey | Service | None) -> Service | None:
-    """A service of this key, its settings of no account."""
+def _placeholder_service(key: ServiceKey | Service | None) -> Service | None:
+    """A service with this key and zeroed settings."""
     if key is None:
         return None
     return Service.from_packed(key_of(key).packed + bytes(records.SERVICE_SIZE - records.SERVICE_KEY_SIZE))

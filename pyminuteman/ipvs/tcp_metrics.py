@@ -1,4 +1,4 @@
-"""What the kernel remembers of TCP connections of this host, address by address (``ip tcp_metrics``). Pure: records in, objects out.
+"""The kernel's cached TCP metrics by peer address (``ip tcp_metrics``). Pure: records in, objects out.
 
 The kernel writes a row when a socket of this host ends (tcp_update_metrics in net/ipv4/tcp_metrics.c), under the address that the
 socket was connected to. Its round trip is the smoothed one of TCP, kept in eighths of a microsecond; its deviation is the mean
@@ -21,36 +21,36 @@ _QUARTERS: Final = 4e6
 
 @dataclass(frozen=True, slots=True)
 class TCPMetric:
-    """Of connections to one address. Seconds."""
+    """Round-trip metrics for one address."""
 
     rtt_seconds: float
     """The smoothed round trip."""
     deviation_seconds: float
-    """How far round trips are from it, on average."""
+    """The mean deviation of the round trip."""
     age_seconds: float
     """How long ago it was learned."""
 
     @property
     def estimate_seconds(self) -> float:
-        """What few round trips exceed: the smoothed one and three deviations."""
+        """An upper estimate: the smoothed round trip plus three deviations."""
         return self.rtt_seconds + 3 * self.deviation_seconds
 
 
 def read_metrics(packed: bytes) -> dict[str, TCPMetric]:
-    """Addresses to what is known of them, from records.
+    """Parse records into metrics by address.
 
-    Rows without a round trip or without a deviation tell nothing and are left out. The kernel keeps one row for each pair of source
+    Rows without a round trip or without a deviation are skipped. The kernel keeps one row for each pair of source
     and destination: of those to one address, the newest counts.
     """
-    found: dict[bytes, tuple[int, int, int]] = {}
+    newest: dict[bytes, tuple[int, int, int]] = {}
     for family, address, age, rtt, deviation in METRIC.iter_unpack(packed):
         if not rtt or not deviation:
             continue
         key = address[:4] if family == IPV4 else address
-        known = found.get(key)
+        known = newest.get(key)
         if known is None or age < known[0]:
-            found[key] = (age, rtt, deviation)
+            newest[key] = (age, rtt, deviation)
     return {
         format_address(key): TCPMetric(rtt / _EIGHTHS, deviation / _QUARTERS, age / 1000)
-        for key, (age, rtt, deviation) in found.items()
+        for key, (age, rtt, deviation) in newest.items()
     }

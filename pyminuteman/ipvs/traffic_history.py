@@ -1,4 +1,4 @@
-"""What went through the services lately: so many samples of their rates, and no more. Pure.
+"""A bounded history of the services' traffic rates. Pure.
 
 A sample is two arrays, and shares the list of its services with the one before while that is the same: 8 bytes a service.
 """
@@ -24,36 +24,31 @@ class TrafficSample(NamedTuple):
     """The rates of one moment; not to be changed."""
 
     at: float
-    """Seconds of the epoch."""
+    """Unix time."""
     services: tuple[ServiceKey, ...]
     connections: array[float]
-    """Of each service, a second."""
+    """Connections per second, by service."""
     bytes: array[float]
-    """The same, in both directions."""
+    """Bytes per second in both directions, by service."""
     left_out: int = 0
-    """Services that were too many."""
+    """The number of services over the limit."""
 
 
 class TrafficHistory:
-    """The last samples.
-
-    Args:
-        samples: How many are kept.
-        services_max: Of how many services.
-    """
+    """The last ``samples`` samples, each covering up to ``services_max`` services."""
 
     def __init__(self, samples: int = SAMPLES, services_max: int = SERVICES_MAX) -> None:
         self._samples: deque[TrafficSample] = deque(maxlen=samples)
         self._services_max = services_max
 
     def add(self, rates: Mapping[ServiceKey, Rates], at: float) -> None:
-        """These are the rates then, in seconds of the epoch."""
+        """Record the rates at Unix time ``at``."""
         services = tuple(islice(rates, self._services_max))
         if self._samples and self._samples[-1].services == services:
             services = self._samples[-1].services
         shown = [rates[key] for key in services]
-        connections = array("f", (one.connections for one in shown))
-        volume = array("f", (one.in_bytes + one.out_bytes for one in shown))
+        connections = array("f", (rate.connections for rate in shown))
+        volume = array("f", (rate.in_bytes + rate.out_bytes for rate in shown))
         self._samples.append(TrafficSample(at, services, connections, volume, len(rates) - len(services)))
 
     @property

@@ -1,9 +1,9 @@
-"""The replicated store: what each node says, and what all may change, the same on every node before long.
+"""An eventually consistent replicated store of per-node entries and shared CRDT values.
 
     async with open_store(membership, path=Path("/var/lib/minuteman/store.db")) as store:
         await store.put_own("vips/tcp:11.0.0.1:80", b"10.0.0.5:8080")
 
-:class:`Store` is what every engine does. :func:`open_store` opens the one that gossips; others are imported by their names. Other
+:class:`Store` is the interface of all engines. :func:`open_store` opens the gossip engine; ``kv.etcd`` has the other. Other
 modules of this package may change between releases.
 """
 
@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from pyminuteman.lazy import face
+from pyminuteman.lazy import lazy_exports
 
 if TYPE_CHECKING:
     from pyminuteman.kv.errors import InvalidKeyError as InvalidKeyError
@@ -45,7 +45,7 @@ if TYPE_CHECKING:
     from pyminuteman.kv.trio_driver import GossipStore as GossipStore
     from pyminuteman.kv.trio_driver import open_store as open_store
 else:
-    __getattr__, __dir__, __all__ = face(
+    __getattr__, __dir__, __all__ = lazy_exports(
         __name__,
         {
             "errors": "InvalidKeyError InvalidOperationError StoreClosed StoreDatabaseError StoreError StoreLimitError StoreUnavailable TooManyKeys ValueTooLarge",

@@ -1,9 +1,9 @@
 """Encodes and decodes the messages of stores. Pure.
 
 One byte of version, then one MessagePack array ``[type, fields...]``, as ``docs/internals/store.md`` lists them. A LogPart that
-its owner sends itself names neither the owner nor the epoch: both are in the packet that carries it. What comes from the network is
-held to the caps below before it becomes a message: a wrong type, a number out of range, a list too long, or a byte too many refuses
-the whole payload. Fields behind those that are known are skipped: later releases add them.
+its owner sends itself names neither the owner nor the epoch: both are in the packet that carries it. A wrong type,
+a number out of range, an overlong list or a trailing byte rejects the whole payload. Extra fields are skipped, so that later
+releases can add them.
 """
 
 from __future__ import annotations
@@ -33,12 +33,12 @@ from pyminuteman.kv.messages import (
     Want,
 )
 from pyminuteman.kv.operations import Kind, SharedKey, check_key
-from pyminuteman.kv.state_codec import decode_state, encode_state
+from pyminuteman.kv.state_codec import decode_state, encode_state, read_integer
 from pyminuteman.kv.versions import Actor
 from pyminuteman.packing import packb
 
 PAYLOAD_MAX_BYTES: Final = 8 * 1024 * 1024
-"""Larger ones are refused unread. Nothing that is sent comes near it but the rows of 100,000 owners."""
+"""Larger payloads are rejected unread. Only the rows of 100,000 owners come near it."""
 _VERSION: Final = 1
 _LOG_PART, _STATES, _SUMMARY, _SAME, _BUCKETS, _ROWS, _WANT = range(1, 8)
 _VERSION_MAX: Final = 1 << 62
@@ -58,7 +58,7 @@ _SHARED_ROW: Final = Struct(f">{HASH_BYTES}s{HASH_BYTES}s")
 
 
 def encode(message: Message, *, origin: Actor | None = None) -> bytes:
-    """A message as it is sent; ``origin`` is who sends it, where the packet that carries it says so."""
+    """Encode a message. Pass ``origin`` if the enclosing packet already identifies the sender."""
     packed = packb(_fields(message, origin))
     return bytes([_VERSION]) + packed
 
@@ -100,20 +100,12 @@ def _log_part(part: LogPart, origin: Actor | None) -> list[Any]:
 
 
 def decode(payload: bytes, *, origin: Actor | None = None) -> Message | None:
-    """The message, or None when this release does not know its type.
-
-    Args:
-        payload: What has arrived.
-        origin: Whose packet it was in.
-
-    Raises:
-        RemoteStoreError: It is not what another store must send. Drop it.
-    """
+    """Decode a payload from a packet of ``origin``. Return None for an unknown type; raise RemoteStoreError if malformed."""
     if not 1 < len(payload) <= PAYLOAD_MAX_BYTES or payload[0] != _VERSION:
         raise RemoteStoreError(f"a payload of {len(payload)} bytes, beginning with {payload[:1].hex() or 'nothing'}")
     try:
         kind, *fields = _list(msgpack.unpackb(memoryview(payload)[1:], **_CAPS))
-        return _message(_integer(kind, _U64), fields, origin)
+        return _message(read_integer(kind, 0, _U64), fields, origin)
     except (ValueError, TypeError, IndexError, msgpack.UnpackException) as error:
         raise RemoteStoreError(f"{type(error).__name__}: {error!s:.200}") from None
 
@@ -123,7 +115,7 @@ def _message(kind: int, fields: list[Any], origin: Actor | None) -> Message | No
         case 1:
             return _read_log_part(fields, origin)
         case 2:
-            return States(tuple([state for one in _list(fields[0]) if (state := _shared_state(one)) is not None]))
+            return States(tuple([state for item in _list(fields[0]) if (state := _shared_state(item)) is not None]))
         case 3:
             return Summary(_hash(fields[0]), _hash(fields[1]))
         case 4:
@@ -148,21 +140,21 @@ def _message(kind: int, fields: list[Any], origin: Actor | None) -> Message | No
 
 
 def _read_log_part(fields: list[Any], origin: Actor | None) -> LogPart:
-    low, span, base, rest, forgotten = (_integer(field, _VERSION_MAX) for field in fields[:5])
+    low, span, base, rest, forgotten = (read_integer(field, 0, _VERSION_MAX) for field in fields[:5])
     packed = _list(fields[5])
     if len(fields) > 7:  # noqa: PLR2004 - the owner and its epoch are named
-        owner, epoch = NodeId(_bytes(fields[6], 1, NodeId.SIZE, NodeId.SIZE)), _integer(fields[7], _VERSION_MAX)
+        owner, epoch = NodeId(_bytes(fields[6], 1, NodeId.SIZE, NodeId.SIZE)), read_integer(fields[7], 0, _VERSION_MAX)
     elif origin is not None:
         owner, epoch = origin
     else:
-        raise ValueError("whose log it is a part of is not said")
+        raise ValueError("a log part without an owner")
     if len(packed) % 3 or not base:
         raise ValueError("a part of a log that is cut off, or has no base")
     changes = []
     at = low
     for place in range(0, len(packed), 3):
         key, value = packed[place + 1], packed[place + 2]
-        at += _integer(packed[place], _VERSION_MAX, 1)
+        at += read_integer(packed[place], 1, _VERSION_MAX)
         check_key(key)
         if value is not None and type(value) is not bytes:
             raise ValueError("a value is bytes")
@@ -173,24 +165,18 @@ def _read_log_part(fields: list[Any], origin: Actor | None) -> LogPart:
 
 
 def _shared_state(value: object) -> SharedState | None:
-    """One state; None of a kind that later versions have: the others of the payload count."""
+    """Decode one state, or return None for an unknown kind so that the rest of the payload is still used."""
     kind, name, state, *_ = _list(value)
     check_key(name)
-    if _integer(kind, _U64, 1) > max(Kind):
+    if read_integer(kind, 1, _U64) > max(Kind):
         return None
     key = SharedKey(Kind(kind), name)
     return SharedState(key, decode_state(key.kind, state))
 
 
-def _integer(value: object, most: int, least: int = 0) -> int:
-    if type(value) is not int or not least <= value <= most:  # bool is an int, and none here
-        raise ValueError(f"{value!r:.40} is not a number from {least} to {most}")
-    return value
-
-
-def _bytes(value: object, unit: int, most: int, least: int = 0) -> bytes:
-    if type(value) is not bytes or len(value) % unit or not unit * least <= len(value) <= unit * most:
-        raise ValueError(f"not {least} to {most} times {unit} bytes")
+def _bytes(value: object, unit: int, maximum: int, minimum: int = 0) -> bytes:
+    if type(value) is not bytes or len(value) % unit or not unit * minimum <= len(value) <= unit * maximum:
+        raise ValueError(f"not {minimum} to {maximum} times {unit} bytes")
     return value
 
 
@@ -201,7 +187,7 @@ def _hash(value: object) -> bytes:
 def _buckets(value: object) -> tuple[int, ...]:
     buckets = tuple(_bytes(value, 1, BUCKETS))
     if any(bucket >= BUCKETS for bucket in buckets) or len(set(buckets)) != len(buckets):
-        raise ValueError("buckets that there are not, or twice")
+        raise ValueError("buckets out of range or duplicated")
     return buckets
 
 

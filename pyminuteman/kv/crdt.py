@@ -1,22 +1,25 @@
-"""Shared values as delta-state CRDTs: one state for all kinds, one join, and what each kind makes of it.
+"""Shared values as delta-state CRDTs: one state for all kinds, one join, and a reader for each kind.
 
-Pure, and immutable. A state is a set of living **dots**, each with one item, and the **context** of all dots it has seen. Every change
-adds one dot at most, and buries dots that its writer has seen. The whole theory is in :meth:`State.join`:
+Pure, and immutable. A state is a set of live **dots**, each with one item, and the **context** of all dots it has seen. Every
+change
+adds one dot at most, and removes dots that its writer has seen. The whole theory is in :meth:`State.join`:
 
 1. A dot lives in the join if both have it, or if one has it and the other has never seen it. What either has seen and no longer has
    was removed, and stays so.
-2. So join is commutative, associative and idempotent, and a delta (the new dot, with the dots that it buries in its context) joined to
-   the old state is the new state: a few dozen bytes say what has changed.
+2. So join is commutative, associative and idempotent, and a delta (the new dot, with the dots that it removes in its context)
+   joined to
+   the old state is the new state: a few dozen bytes describe the change.
 3. A removed value leaves an empty set of dots and its context, until the tombstone time is over.
 
 ==========  ==========================  ==============================================================================================
  kind        items                       reads as
 ==========  ==========================  ==============================================================================================
- REGISTER    a value and its time (ms)   the value with the latest time; writing buries all values that were seen, so a clock that is
-                                         ahead wins over writes at the same time only, and never for good
- COUNTER     a sum for each life         their sum; a life's next sum buries its last one
- FLAG        nothing                     whether any dot lives; disabling buries those seen
- SET         an element                  the elements of the living dots; removing buries those seen (add wins)
+ REGISTER    a value and its time (ms)   the value with the latest time; writing removes all values that were seen, so a clock
+ that is
+                                         ahead wins over concurrent writes only
+ COUNTER     a sum for each actor        their sum; an actor's next sum replaces its last one
+ FLAG        nothing                     whether any dot lives; disabling removes those seen
+ SET         an element                  the elements of the live dots; removal drops those seen (add wins)
  MAP         any of these, in a field    by field
 ==========  ==========================  ==============================================================================================
 
@@ -48,11 +51,11 @@ from pyminuteman.kv.operations import (
 from pyminuteman.kv.versions import EMPTY, Actor, Context, Dot, Seen
 
 SUM_MAX: Final = 1 << 62
-"""Most that one life adds to one counter in all, and least: it must fit in 64 bits."""
+"""Bound of one actor's total in a counter, in either direction: it must fit in 64 bits."""
 
 
 class Item(NamedTuple):
-    """What a dot stands for.
+    """The payload of a dot.
 
     Attributes:
         field: The field of a map that it is in; None elsewhere.
@@ -70,9 +73,9 @@ class State:
     """A shared value, or a delta of one.
 
     Attributes:
-        dots: The living ones. All of them are in the context.
-        context: All that were seen.
-        changed_at: When it was last changed (seconds since 1970), by the clock of who did: when a tombstone ends.
+        dots: The live dots. All of them are in the context.
+        context: All dots seen.
+        changed_at: When it was last changed (seconds since 1970), by the writer's clock. Tombstones expire from then.
     """
 
     dots: Mapping[Dot, Item] = field(default_factory=dict)
@@ -80,7 +83,7 @@ class State:
     changed_at: int = 0
 
     def join(self, other: State) -> State:
-        """What both together say."""
+        """Merge two states."""
         mine, theirs = self.dots, other.dots
         dots = {dot: item for dot, item in mine.items() if dot in theirs or not other.context.has(dot)}
         for dot, item in theirs.items():
@@ -88,7 +91,7 @@ class State:
             if present is None:
                 if not self.context.has(dot):
                     dots[dot] = item
-            elif present != item:  # a dot that was given twice: somebody is at fault, but all must come to the same
+            elif present != item:  # a reused dot is a bug, but all replicas must still converge
                 dots[dot] = max(present, item, key=repr)
         return State(dots, self.context.join(other.context), max(self.changed_at, other.changed_at))
 
@@ -101,7 +104,7 @@ def read(kind: Kind, state: State) -> SharedValue | None:
         return _read(kind, state.dots.items())
     fields: dict[SharedKey, list[tuple[Dot, Item]]] = {}
     for dot, item in state.dots.items():
-        if item.field is not None:  # the codec lets no other pass
+        if item.field is not None:  # guaranteed by the codec
             fields.setdefault(item.field, []).append((dot, item))
     return {field: _read(field.kind, fields[field]) for field in sorted(fields)}
 
@@ -109,7 +112,7 @@ def read(kind: Kind, state: State) -> SharedValue | None:
 def _read(kind: Kind, dots: Iterable[tuple[Dot, Item]]) -> SharedValue:
     match kind:
         case Kind.REGISTER:
-            newest = max(dots, key=lambda one: (one[1].time, one[0]))[1].value
+            newest = max(dots, key=lambda pair: (pair[1].time, pair[0]))[1].value
             return newest if isinstance(newest, bytes) else b""
         case Kind.COUNTER:
             return sum(item.value for _, item in dots if isinstance(item.value, int))
@@ -121,32 +124,32 @@ def _read(kind: Kind, dots: Iterable[tuple[Dot, Item]]) -> SharedValue:
 
 @dataclass(slots=True)
 class _Writer:
-    """One life, changing one value."""
+    """Builds the deltas of one actor's changes to one value."""
 
     state: State
     actor: Actor
     floor: int
     now: float
 
-    def write(self, item: Item, buries: Callable[[Dot, Item], bool]) -> State:
-        """A delta: one new dot, which buries those."""
+    def write(self, item: Item, removes: Callable[[Dot, Item], bool]) -> State:
+        """A delta that adds one dot and removes those selected by ``removes``."""
         seen = self.state.context.get(self.actor)
-        buried = self.bury(buries).context
+        removed = self.remove(removes).context
         if seen is None:
-            # The first of this life here. Numbers up to the floor were given to values that are gone, so nothing is lost by calling
-            # them seen, and all see these dots without a gap.
+            # This actor's first dot here. Numbers up to the floor belonged to values that are gone, so marking them seen is
+            # safe and avoids a gap.
             number = self.floor + 1
-            context = buried.join(Context({self.actor: Seen(number)}))
+            context = removed.join(Context({self.actor: Seen(number)}))
         else:
             number = seen.upto + 1
-            context = buried.join(Context.of([Dot(self.actor, number)]))
+            context = removed.join(Context.of([Dot(self.actor, number)]))
         dot = Dot(self.actor, number)
-        assert not self.state.context.has(dot), "a life never gives a number twice"
+        assert not self.state.context.has(dot), "an actor never reuses a number"
         return State({dot: item}, context, int(self.now))
 
-    def bury(self, buries: Callable[[Dot, Item], bool]) -> State:
-        """A delta that removes those."""
-        dots = (dot for dot, item in self.state.dots.items() if buries(dot, item))
+    def remove(self, removes: Callable[[Dot, Item], bool]) -> State:
+        """A delta that removes the selected dots."""
+        dots = (dot for dot, item in self.state.dots.items() if removes(dot, item))
         return State({}, Context.of(dots), int(self.now))
 
     def apply(self, operation: Operation, where: SharedKey | None = None) -> State:  # noqa: PLR0911 - a table
@@ -175,23 +178,23 @@ class _Writer:
                 return self.write(new, lambda _, item: item == new)
             case RemoveElement():
                 old = Item(where, operation.element)
-                return self.bury(lambda _, item: item == old)
+                return self.remove(lambda _, item: item == old)
             case Disable():
-                return self.bury(lambda _, item: item.field == where)
+                return self.remove(lambda _, item: item.field == where)
             case Remove():
-                return self.bury(lambda _, item: where is None or item.field == where)
+                return self.remove(lambda _, item: where is None or item.field == where)
             case _:
                 assert_never(operation)
 
 
 def change(state: State, operations: Iterable[Operation], *, actor: Actor, floor: int, now: float) -> State:
-    """What operations change, in order, as one delta: ``state.join(delta)`` is the new state.
+    """Combine operations, in order, into one delta: ``state.join(delta)`` is the new state.
 
     Args:
-        state: The value as it is here.
-        operations: Such as its kind knows (:func:`~pyminuteman.kv.operations.check_operation`).
-        actor: The life that does it.
-        floor: The highest number that this life gave to a value that is here no longer.
+        state: The current state.
+        operations: Valid for the value's kind (:func:`~pyminuteman.kv.operations.check_operation`).
+        actor: The writer.
+        floor: The highest number that this actor used in a value since forgotten.
         now: Wall time in seconds.
 
     Raises:

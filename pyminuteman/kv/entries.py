@@ -1,18 +1,18 @@
-"""An owner's log of entries, as it writes it and as others follow it. Pure.
+"""An owner's log of entries, written by the owner and replicated by the others. Pure.
 
-The owner alone writes, so one number orders all it ever says in one life: its **version**, 1 when the life begins, one more with
-each key put or deleted. Whoever has the log up to a version knows exactly what stood then. From this follows:
+Only the owner writes, so one number orders all changes of an epoch: the **version** starts at 1 and increases with each put or
+delete. A replica that has the log up to a version knows the exact state at that version. Therefore:
 
-1. **A deleted entry never comes back.** What is received counts only where it is newer: no transfer that ends at or below the
-   version that is here changes anything, and one that ends above it comes from somebody who knows of all that happened below.
-2. **No deletion need be remembered for this.** Tombstones only make answers short: who lacks deletions that nobody remembers gets the
-   whole log, and what it has and the log does not name is gone. The newest :data:`TOMBSTONES_KEPT` are kept; with a log, one takes
-   over how far its deletions are forgotten.
-3. **A life takes over from the one before it** (a lower epoch) when all that it began with is here, and not before: a restart of an
-   owner that says the same again is seen by nobody.
-4. A **whole log** hides the deletions that are forgotten. Who lacks one of them must have all parts up to the last of these: a part
-   alone does not say which older entries are deleted. None of these parts may be older than a deletion that another hides.
-5. Gaps are held: what came beyond one counts at once, and the version stays where the gap begins, so that it is asked for.
+1. **A deleted entry never comes back.** A transfer that ends at or below our version changes nothing, and one that ends above
+   it comes from a replica that knows all earlier changes.
+2. **This needs no tombstones.** They only shorten transfers: a replica that lacks forgotten deletions gets the whole log, and
+   drops the entries not in it. The newest :data:`TOMBSTONES_KEPT` are kept, and a transfer states how far deletions are
+   forgotten.
+3. **An epoch replaces the previous one** only when all its initial entries have arrived, so an owner that restarts with the
+   same entries causes no visible change.
+4. A **whole log** hides forgotten deletions. A replica that lacks one needs all parts up to the last such deletion, since one
+   part does not show which older entries are deleted. No part may be older than a deletion that another hides.
+5. Changes beyond a gap apply immediately, but the version stays at the start of the gap, so that the gap is requested.
 """
 
 from __future__ import annotations
@@ -26,31 +26,25 @@ from pyminuteman.kv.messages import Change, LogPart
 from pyminuteman.kv.versions import Ranges
 
 TOMBSTONES_KEPT: Final = 256
-"""Deletions remembered of one owner, besides those beyond a gap."""
+"""Tombstones kept per owner, besides those beyond a gap."""
 GAPS_MAX: Final = 64
-"""Gaps in one log; what would make one more is dropped, and comes with the repair of the others."""
+"""Gaps per log. A part that would open another is dropped, and arrives with the repair of the others."""
 
 
 class Log:
-    """One life of one owner.
+    """One owner's entries in one epoch. ``entries`` maps each key to (version, value).
 
-    Args:
-        owner: Whose.
-        epoch: Which life.
-        base: The version at which it had said all it began with.
-        floor: Do not show it before this version: so much was seen of it before.
-
-    Attributes:
-        entries: Key to version and value, as far as it is here.
+    ``base`` is the version at which the initial entries end. ``floor`` is the version seen before the log lapsed; it stays
+    hidden until it has caught up with both.
     """
 
     __slots__ = (
         "_collected",
-        "_doubtful",
         "_final",
         "_floor",
         "_is_mixed",
         "_removed",
+        "_unlisted",
         "_versions",
         "_whole",
         "_whole_final",
@@ -69,59 +63,54 @@ class Log:
         self._removed: dict[str, int] = {}
         self._collected = 0
         self._versions = Ranges()
-        self._doubtful: dict[str, tuple[int, int]] = {}
+        self._unlisted: dict[str, tuple[int, int]] = {}
         self._final = 0
         self._whole = Ranges()
-        """What has come of whole logs that hide deletions from us."""
+        """Ranges received of whole logs that hide deletions from us (rule 4)."""
         self._whole_final = 0
-        """How new the oldest of these parts is."""
+        """The lowest ``final`` of those parts."""
         self._is_mixed = False
-        """Whether some entries are of parts that no longer count for that."""
+        """Whether some entries came from parts since discarded from ``_whole``."""
 
     @classmethod
     def restored(cls, owner: NodeId, epoch: int, base: int, version: int, entries: Mapping[str, tuple[int, bytes]]) -> Log:
-        """From disk, where it was stored without its tombstones."""
+        """Rebuild a log from disk, which stores no tombstones."""
         log = cls(owner, epoch, base=base)
         log.entries = dict(entries)
         log._versions = Ranges(version)
         log._collected = version
         return log
 
-    # -- what it says --------------------------------------------------------------------------------------------------
+    # -- state ---------------------------------------------------------------------------------------------------------
 
     @property
     def version(self) -> int:
-        """Up to here nothing is missing; 0 when nothing is known."""
+        """The highest version with no gap below it; 0 for an empty log."""
         return self._versions.upto
 
     @property
     def reached(self) -> int:
-        """Up to here nothing is missing, though a transfer may have to be through before it counts."""
+        """Like :attr:`version`, but counting a whole-log transfer in progress."""
         return max(self.version, self._whole.upto)
 
     @property
     def consistent(self) -> bool:
-        """Whether it is what its owner said at :attr:`version`: there is no gap, and no transfer is half through."""
+        """Whether this equals the owner's state at :attr:`version`: no gap, and no unfinished transfer."""
         return not self._versions and self.version >= self._final
 
     @property
     def complete(self) -> bool:
-        """Whether it may be shown: it is consistent, all that it began with is here, and no less than was here before."""
+        """Whether the log may be shown: it is consistent and has reached its base and floor."""
         return self.version >= max(1, self.base, self._floor) and self.consistent
 
     @property
     def tombstones(self) -> int:
-        """Deletions remembered."""
         return len(self._removed)
 
-    # -- its owner's side ----------------------------------------------------------------------------------------------
+    # -- writing, by the owner -----------------------------------------------------------------------------------------
 
     def write(self, changes: Iterable[tuple[str, bytes | None]]) -> LogPart | None:
-        """Put and delete, each as a version of its own. What is as it was is left out.
-
-        Returns:
-            What others must be told; None when nothing has changed.
-        """
+        """Apply puts and deletes, one version each, skipping no-ops. Return the part to broadcast, or None if nothing changed."""
         low = self.version
         written: list[Change] = []
         for key, value in changes:
@@ -129,27 +118,27 @@ class Log:
             if value == (None if held is None else held[1]):
                 continue
             change = Change(low + 1 + len(written), key, value)
-            self._take(change)
+            self._apply(change)
             written.append(change)
         if not written:
             return None
         self._versions.add(low, low + len(written))
-        assert self.consistent, "an owner has all that it has ever said"
+        assert self.consistent, "an owner's own log has no gaps"
         self._collect()
         return LogPart(self.owner, self.epoch, self.base, low, self.version, self.version, tuple(written))
 
     def begin(self, entries: Iterable[tuple[str, bytes]]) -> None:
-        """Begin a life with all of these; the base is where they end."""
+        """Write the epoch's initial entries and set the base after them."""
         self._versions.add(0, 1)
         self.write(entries)
         self.base = self.version
 
-    # -- others' side --------------------------------------------------------------------------------------------------
+    # -- replication ---------------------------------------------------------------------------------------------------
 
     def since(self, version: int, *, part_bytes: int) -> Iterator[LogPart]:
-        """What is missing at a version, cut in parts of about so many bytes of keys and values.
+        """Yield the changes after ``version``, in parts of about ``part_bytes``.
 
-        No parts when nothing is, or when this is not consistent: who asks will ask again, or another.
+        An inconsistent log yields nothing; the requester will retry, here or elsewhere.
         """
         if version >= self.version or not self.consistent:
             return
@@ -162,54 +151,50 @@ class Log:
         yield from cut(whole, part_bytes)
 
     def growth(self, part: LogPart) -> int:
-        """How many keys there would be more, at most."""
+        """An upper bound of the number of keys that the part would add."""
         held = self.entries
         return sum(
             (value is not None) - (key in held) for _, key, value in part.changes if (value is not None) != (key in held)
         )
 
     def receive(self, part: LogPart) -> set[str] | None:
-        """Take a part of this life.
-
-        Returns:
-            Keys whose values are other ones now; None when there are too many gaps to take it.
-        """
-        assert (part.owner, part.epoch) == (self.owner, self.epoch), "a log is of one life of one owner"
+        """Apply a part. Return the changed keys, or None if it was rejected for too many gaps."""
+        assert (part.owner, part.epoch) == (self.owner, self.epoch), "the part belongs to another owner or epoch"
         versions = self._versions
-        if part.final <= versions.upto or part.final < self._collected:  # what it has may be deleted, and that forgotten
+        if part.final <= versions.upto or part.final < self._collected:  # or it may revive forgotten deletions
             return set()
         hides = part.forgotten > versions.upto
         if hides and part.forgotten > self._whole_final:
             self._is_mixed = self._whole_final > 0
             self._whole, self._whole_final = Ranges(), part.final
-        come = self._whole if hides else versions
-        if part.low > come.upto and len(come) >= GAPS_MAX:
+        received = self._whole if hides else versions
+        if part.low > received.upto and len(received) >= GAPS_MAX:
             return None
-        # A part that names all of its versions leaves no doubt about any: deltas do not look through the log while a gap is open.
+        # A part that lists all its versions implies no deletions, so deltas need not scan the log while a gap is open.
         overlaps = len(part.changes) < part.high - part.low and (
             part.low < versions.upto or len(versions) > 0 or self._is_mixed
         )
         self.base = part.base
         self._final = max(self._final, part.final)
         self._collected = max(self._collected, part.forgotten)
-        changed = {change.key for change in part.changes if self._take(change)}
+        changed = {change.key for change in part.changes if self._apply(change)}
         if overlaps:
-            self._doubt(part)
+            self._mark_unlisted(part)
         if not hides:
             versions.add(part.low, part.high)
         else:
-            come.add(part.low, part.high)
+            received.add(part.low, part.high)
             self._whole_final = min(self._whole_final, part.final)
-            if come.upto >= self._collected:
-                versions.join(come)
+            if received.upto >= self._collected:
+                versions.join(received)
                 self._whole, self._whole_final, self._is_mixed = Ranges(), 0, False
-        if self._doubtful:
-            changed |= self._settle()
+        if self._unlisted:
+            changed |= self._delete_unlisted()
         self._collect()
         return changed
 
-    def _take(self, change: Change) -> bool:
-        """Whether it makes a difference to be told of."""
+    def _apply(self, change: Change) -> bool:
+        """Apply a change, and return whether the key's value changed."""
         version, key, value = change
         held = self.entries.get(key)
         if version <= (held[0] if held is not None else self._removed.get(key, 0)):
@@ -219,43 +204,43 @@ class Log:
             self.entries[key] = (version, value)
             return held is None or held[1] != value
         self.entries.pop(key, None)
-        self._removed.pop(key, None)  # so that tombstones stand in the order of their versions, as far as those came in order
+        self._removed.pop(key, None)  # reinsert, to keep tombstones in order of arrival
         self._removed[key] = version
         return held is not None
 
-    def _doubt(self, part: LogPart) -> None:
-        """What dates from this part's versions and is not named in it is gone, or was put anew beyond it: that will be seen."""
+    def _mark_unlisted(self, part: LogPart) -> None:
+        """Mark entries in the part's range that it does not list: they were deleted, or overwritten by a later version."""
         named = {change.key for change in part.changes}
         for key, (version, _) in self.entries.items():
             if part.low < version <= part.high and key not in named:
-                self._doubtful[key] = (version, part.final)
+                self._unlisted[key] = (version, part.final)
 
-    def _settle(self) -> set[str]:
-        """Remove what the whole transfer did not name."""
+    def _delete_unlisted(self) -> set[str]:
+        """Delete the marked entries that the finished transfer did not overwrite."""
         gone = set()
-        for key, (version, final) in list(self._doubtful.items()):
+        for key, (version, final) in list(self._unlisted.items()):
             held = self.entries.get(key)
             if held is None or held[0] != version:
-                del self._doubtful[key]
+                del self._unlisted[key]
             elif self.version >= final:
-                del self._doubtful[key], self.entries[key]
+                del self._unlisted[key], self.entries[key]
                 gone.add(key)
         return gone
 
     def _collect(self) -> None:
-        """Forget the oldest deletions. Not those beyond a gap: what comes to fill it may still name what they deleted."""
+        """Drop the oldest tombstones, except beyond a gap: the missing part may still contain the keys they deleted."""
         surplus = len(self._removed) - TOMBSTONES_KEPT
         if surplus <= 0:
             return
-        for key, version in sorted(self._removed.items(), key=lambda one: one[1])[:surplus]:
+        for key, version in sorted(self._removed.items(), key=lambda pair: pair[1])[:surplus]:
             if version > self.version:
                 return
             del self._removed[key]
-            self._collected = max(self._collected, version)  # of others it may have been learned that more is forgotten
+            self._collected = max(self._collected, version)  # a transfer may have raised it further
 
 
 def cut(whole: LogPart, part_bytes: int) -> Iterator[LogPart]:
-    """The same in parts of about so many bytes of keys and values (more where a single value is larger)."""
+    """Split into parts of about ``part_bytes`` of keys and values (more if a single value is larger)."""
     low, begin, size = whole.low, 0, 0
     for end, change in enumerate(whole.changes, start=1):
         size += len(change.key) + len(change.value or b"") + 8

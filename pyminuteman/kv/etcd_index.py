@@ -1,15 +1,16 @@
-"""The keys of the store in an etcd, and an index of what is there. Pure.
+"""The store's key layout in etcd, and a local index of its contents. Pure.
 
 ======================================  ===========================================================================================
  key, after the store's prefix           value
 ======================================  ===========================================================================================
- ``own/OWNER/KEY``                       what that node says; under its lease
- ``lives/OWNER``                         ``LIFE:NUMBER``: the life of that node that writes, and the number of its last write; under
+ ``own/OWNER/KEY``                       an own entry of that node; under its lease
+ ``lives/OWNER``                         ``LIFE:NUMBER``: the writing process of that node, and the number of its last write;
+ under
                                          its lease
  ``shared/KIND/NAME``                    a shared value, as :mod:`pyminuteman.kv.etcd_values` writes it
 ======================================  ===========================================================================================
 
-OWNER is a node's id in 32 hexadecimal digits. What else lies there, or cannot be read, is left alone, and counted.
+OWNER is a node's id in 32 hexadecimal digits. Unknown keys and invalid values are ignored and counted.
 """
 
 from __future__ import annotations
@@ -30,33 +31,26 @@ class StoreKeys:
     """The keys of one store."""
 
     def __init__(self, prefix: str) -> None:
-        """Below a prefix that ends with ``/``."""
+        """``prefix`` must end with ``/``."""
         self.prefix: Final = prefix.encode()
         self._own: Final = self.prefix + b"own/"
         self._shared: Final = self.prefix + b"shared/"
 
     def of_owner(self, owner: NodeId) -> bytes:
-        """What all keys of its own entries begin with."""
+        """The prefix of an owner's entries."""
         return b"%s%s/" % (self._own, str(owner).encode())
 
     def own(self, owner: NodeId, key: str) -> bytes:
-        """Of an own entry."""
         return self.of_owner(owner) + key.encode()
 
-    def life(self, owner: NodeId) -> bytes:
-        """Of the life of a node."""
+    def token(self, owner: NodeId) -> bytes:
         return b"%slives/%s" % (self.prefix, str(owner).encode())
 
     def shared(self, key: SharedKey) -> bytes:
-        """Of a shared value."""
         return b"%s%s/%s" % (self._shared, key.kind.name.lower().encode(), key.name.encode())
 
     def read(self, key: bytes) -> tuple[NodeId, str] | SharedKey | None:
-        """What a key under the prefix stands for; None for lives.
-
-        Raises:
-            RemoteStoreError: For nothing.
-        """
+        """Parse a key into (owner, key) or a SharedKey; None under ``lives/``. Raises RemoteStoreError for any other key."""
         try:
             place, _, rest = key.removeprefix(self.prefix).decode().partition("/")
             first, _, name = rest.partition("/")
@@ -71,7 +65,7 @@ class StoreKeys:
                 return None
         except (ValueError, InvalidKeyError):
             pass
-        raise RemoteStoreError(f"what is this: {key!r:.80}")
+        raise RemoteStoreError(f"unrecognised key: {key!r:.80}")
 
 
 class StoreIndex:
@@ -88,16 +82,15 @@ class StoreIndex:
 
     @property
     def shared_count(self) -> int:
-        """How many shared values there are."""
         return len(self._shared)
 
-    def change(self, changes: Iterable[bytes], found: Mapping[bytes, KeyValue]) -> tuple[set[str], set[SharedKey]]:
-        """These keys have changed, to what is found now. Returns the keys of own entries, and the shared values, that this concerns."""
+    def change(self, changes: Iterable[bytes], contents: Mapping[bytes, KeyValue]) -> tuple[set[str], set[SharedKey]]:
+        """Update the changed keys from ``contents``. Return the affected own keys and shared keys."""
         own: set[str] = set()
         shared: set[SharedKey] = set()
         before: dict[str, bool] = {}
         for raw in changes:
-            item = found.get(raw)
+            item = contents.get(raw)
             try:
                 place = self._keys.read(raw)
                 if isinstance(place, SharedKey):
@@ -129,22 +122,17 @@ class StoreIndex:
         owners[owner] = value
 
     def get(self, owner: NodeId, key: str) -> bytes | None:
-        """What a node says under a key."""
         return self._own.get(key, {}).get(owner)
 
     def get_all(self, key: str) -> dict[NodeId, bytes]:
-        """What all nodes say under a key, in the order of their ids."""
         return dict(sorted(self._own.get(key, {}).items()))
 
     def entries(self, prefix: str) -> list[Entry]:
-        """All own entries whose keys begin so, in order."""
-        keys = self._order.beginning(prefix)
+        keys = self._order.with_prefix(prefix)
         return [Entry(key, owner, value) for key in keys for owner, value in sorted(self._own[key].items())]
 
     def read(self, key: SharedKey) -> SharedValue | None:
-        """A shared value."""
         return self._shared.get(key)
 
     def shared(self, prefix: str) -> dict[SharedKey, SharedValue]:
-        """All shared values whose names begin so, in order."""
         return {key: self._shared[key] for key in sorted(self._shared) if key.name.startswith(prefix)}

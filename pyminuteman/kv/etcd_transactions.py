@@ -1,4 +1,4 @@
-"""The parts of which a node's writes into an etcd are made. Pure."""
+"""Building blocks of a node's etcd transactions. Pure."""
 
 from __future__ import annotations
 
@@ -10,34 +10,33 @@ from pyminuteman.etcd.messages import Delete, Event, KeyValue, Put
 
 T = TypeVar("T")
 Change = Put | Delete
-"""What a write is made of."""
 
 OPERATIONS_MAX: Final = 127
-"""Of one transaction: etcd's ``--max-txn-ops`` is 128, of which the node's life takes one."""
+"""Per transaction: etcd's ``--max-txn-ops`` is 128, and the fencing token takes one."""
 BYTES_MAX: Final = 1 << 20
-"""Of one transaction: etcd's ``--max-request-bytes`` is 1.5 MiB."""
+"""Per transaction: etcd's ``--max-request-bytes`` is 1.5 MiB."""
 
 
 @dataclass(slots=True)
-class Life:
-    """A node's life as it last wrote it; revision 0: it is not there."""
+class FencingToken:
+    """A process's fencing token, as last written. Revision 0 means that the key does not exist."""
 
     name: str
     number: int = 0
     revision: int = 0
 
     def next(self) -> bytes:
-        """For one more write. No two have one number, or one might be taken for the other."""
+        """Return the value for the next write. Numbers are never reused, so that writes cannot be confused."""
         self.number += 1
         return f"{self.name}:{self.number}".encode()
 
     def is_in(self, value: bytes) -> bool:
-        """Whether this life wrote it."""
+        """Whether this process wrote the value."""
         return value.startswith(f"{self.name}:".encode())
 
 
 def as_event(change: Change, revision: int) -> Event:
-    """What a watch will say of a change that was made at a revision."""
+    """The watch event that a change committed at ``revision`` will produce."""
     if isinstance(change, Put):
         return Event(change.key, revision, KeyValue(change.key, change.value, revision, change.lease))
     return Event(change.key, revision, None)
@@ -49,7 +48,7 @@ def size_of(change: Change) -> int:
 
 
 def cut(items: Iterable[T], size: Callable[[T], int]) -> Iterator[list[T]]:
-    """In order, in parts of which each fits into a transaction."""
+    """Split items, in order, into batches that each fit one transaction."""
     part: list[T] = []
     total = 0
     for item in items:

@@ -1,7 +1,7 @@
 """Shared values as an etcd keeps them, and how they change. Pure.
 
-An etcd puts all changes into one order, so none are made at the same time and nothing needs to be remembered of its writers: a value
-is only its value. It is written as JSON, so that people can read it there: a register as base64, a counter as a number, a flag as
+etcd serialises all changes, so a value needs no CRDT metadata.
+It is written as JSON, so that people can read it there: a register as base64, a counter as a number, a flag as
 true, a set as a list of base64, a map as an object whose keys are ``KIND:NAME``.
 """
 
@@ -31,12 +31,12 @@ from pyminuteman.kv.operations import (
 )
 
 COUNTER_MAX: Final = 1 << 62
-"""A counter holds from minus this to this."""
+"""Largest absolute value of a counter."""
 KINDS: Final = {kind.name.lower(): kind for kind in Kind}
 
 
 def changed(value: SharedValue | None, operations: Iterable[Operation]) -> SharedValue | None:
-    """The value after operations that its kind knows, in order; None stands for no value, before and after.
+    """Apply operations to a value, in order. None means no value.
 
     Raises:
         InvalidOperationError: A counter would leave its range.
@@ -78,7 +78,7 @@ def _elements(value: SharedValue | None) -> frozenset[bytes]:
 
 
 def encode_value(value: SharedValue) -> bytes:
-    """As JSON; the same value always gives the same bytes."""
+    """Encode as canonical JSON."""
     return json.dumps(_plain(value), separators=(",", ":"), ensure_ascii=False).encode()
 
 
@@ -93,15 +93,11 @@ def _plain(value: SharedValue) -> object:
 
 
 def decode_value(kind: Kind, data: bytes) -> SharedValue:
-    """The inverse of :func:`encode_value`.
-
-    Raises:
-        RemoteStoreError: Somebody wrote what is none.
-    """
+    """Invert :func:`encode_value`, or raise RemoteStoreError."""
     try:
         plain = json.loads(data)
     except (ValueError, RecursionError):
-        raise RemoteStoreError("a shared value is no JSON") from None
+        raise RemoteStoreError("a shared value is not valid JSON") from None
     return _read(kind, plain)
 
 
@@ -117,15 +113,15 @@ def _read(kind: Kind, plain: Any) -> SharedValue:
             return frozenset(_bytes(element) for element in plain)
         case Kind.MAP if isinstance(plain, dict) and plain:
             fields = {_field(text): inner for text, inner in plain.items()}
-            return {field: _read(field.kind, inner) for field, inner in sorted(fields.items(), key=lambda one: one[0])}
+            return {field: _read(field.kind, inner) for field, inner in sorted(fields.items(), key=lambda pair: pair[0])}
         case _:
-            raise RemoteStoreError(f"a shared value is no {kind.name.lower()}")
+            raise RemoteStoreError(f"a shared value is not a valid {kind.name.lower()}")
 
 
 def _field(text: str) -> SharedKey:
     kind, _, name = text.partition(":")
     if kind not in KINDS or KINDS[kind] is Kind.MAP:
-        raise RemoteStoreError(f"a field of a map is no KIND:NAME: {text!r:.60}")
+        raise RemoteStoreError(f"a field of a map is not KIND:NAME: {text!r:.60}")
     try:
         check_key(name)
     except (InvalidKeyError, UnicodeError):
@@ -137,4 +133,4 @@ def _bytes(plain: Any) -> bytes:
     try:
         return base64.b64decode(plain if isinstance(plain, str) else "*", validate=True)
     except (binascii.Error, ValueError):
-        raise RemoteStoreError("a shared value holds what is no base64") from None
+        raise RemoteStoreError("a shared value contains invalid base64") from None

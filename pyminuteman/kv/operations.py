@@ -1,21 +1,21 @@
-"""Shared values: what kinds there are, how they are named, and what can be done to them.
+"""Kinds, keys and operations of shared values.
 
-Pure. A shared value is known by its kind *and* its name: two nodes that make ``weights`` of different kinds at one time have made two
+Pure. A shared value is identified by its kind *and* its name: two nodes that make ``weights`` of different kinds concurrently
+have made two
 values, so any two states can be merged. The kinds are those of lashup_kv (Riak's), under the field's names:
 
 ==========  =====================  ==============================================================  ==========================
- kind        read as                operations                                                      written at one time
+ kind        read as                operations                                                      concurrent writes
 ==========  =====================  ==============================================================  ==========================
  REGISTER    ``bytes``              :class:`Assign`                                                 the later clock wins
  COUNTER     ``int``                :class:`Add`                                                    both count
  FLAG        ``bool``               :class:`Enable`, :class:`Disable`                               enabling wins
  SET         ``frozenset[bytes]``   :class:`AddElement`, :class:`RemoveElement`                     adding wins
- MAP         a dict by SharedKey    :class:`InMap` with any operation but a map's                   as the field's kind has it
+ MAP         a dict by SharedKey    :class:`InMap` with any operation but a map's                   as for the field's kind
 ==========  =====================  ==============================================================  ==========================
 
-:class:`Remove` takes away a whole value, or a field of a map: all that the writer has seen of it. What somebody else does to it at the
-same time stays. Nothing is left of a removed value, and it does not come back. A flag that is off, a set without elements and a map
-without fields are the same as none.
+:class:`Remove` deletes what the writer has observed of a value or map field; concurrent changes survive. A removed value does
+not come back. A disabled flag, an empty set and an empty map read as absent.
 """
 
 from __future__ import annotations
@@ -30,31 +30,23 @@ from pyminuteman.kv.errors import InvalidKeyError, InvalidOperationError
 KEY_MAX_BYTES: Final = 255
 """Longest key or name, in UTF-8."""
 AMOUNT_MAX: Final = 1 << 53
-"""Most that is added to a counter at one time: JSON readers count exactly up to here."""
+"""Largest single increment of a counter: JSON readers are exact up to here."""
 
 
 def check_key(key: str) -> None:
-    """Let a key pass.
-
-    Raises:
-        InvalidKeyError: Not 1 to :data:`KEY_MAX_BYTES` bytes of printable text.
-    """
+    """Raise InvalidKeyError unless the key is 1 to :data:`KEY_MAX_BYTES` bytes of printable text."""
     if not isinstance(key, str) or not key or not key.isprintable() or len(key.encode()) > KEY_MAX_BYTES:
         raise InvalidKeyError(f"{key!r:.80} is not a key (1 to {KEY_MAX_BYTES} bytes of printable text)")
 
 
 def check_bytes(what: str, value: object) -> None:
-    """Let a value pass.
-
-    Raises:
-        InvalidOperationError: It is not ``bytes``.
-    """
+    """Raise InvalidOperationError unless the value is ``bytes``."""
     if not isinstance(value, bytes):
         raise InvalidOperationError(f"{what} is bytes, not {type(value).__name__}")
 
 
 class Kind(IntEnum):
-    """What a shared value is. The numbers go over the wire, and to disk."""
+    """The type of a shared value. The numbers are used on the wire and on disk."""
 
     REGISTER = 1
     COUNTER = 2
@@ -81,12 +73,12 @@ class SharedKey(NamedTuple):
 
     @classmethod
     def flag(cls, name: str) -> Self:
-        """A flag; who enables it wins over who disables it at the same time."""
+        """A flag; enabling wins over a concurrent disabling."""
         return cls(Kind.FLAG, name)
 
     @classmethod
     def set(cls, name: str) -> Self:
-        """A set of ``bytes``; who adds an element wins over who removes it at the same time."""
+        """A set of ``bytes``; adding wins over a concurrent removal."""
         return cls(Kind.SET, name)
 
     @classmethod
@@ -95,7 +87,6 @@ class SharedKey(NamedTuple):
         return cls(Kind.MAP, name)
 
     def __str__(self) -> str:
-        """``counter:connections``."""
         return f"{self.kind.name.lower()}:{self.name}"
 
 
@@ -131,7 +122,7 @@ class Enable:
 
 @dataclass(frozen=True, slots=True)
 class Disable:
-    """Clear a flag, as far as it was seen."""
+    """Clear a flag. A concurrent Enable wins."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -146,7 +137,7 @@ class AddElement:
 
 @dataclass(frozen=True, slots=True)
 class RemoveElement:
-    """Remove an element from a set, as far as it was seen."""
+    """Remove an element from a set. A concurrent AddElement wins."""
 
     element: bytes
 
@@ -156,12 +147,12 @@ class RemoveElement:
 
 @dataclass(frozen=True, slots=True)
 class Remove:
-    """Remove a whole value (of any kind), as far as it was seen."""
+    """Remove a value of any kind. Concurrent changes survive."""
 
 
 @dataclass(frozen=True, slots=True)
 class InMap:
-    """Do something to a field of a map.
+    """Apply an operation to a field of a map.
 
     Raises:
         InvalidOperationError: The field is a map itself: maps do not nest.
@@ -190,11 +181,7 @@ _KNOWN: Final[dict[Kind, tuple[type, ...]]] = {
 
 
 def check_operation(kind: Kind, operation: Operation) -> None:
-    """Let an operation on a value of this kind pass.
-
-    Raises:
-        InvalidOperationError: This kind does not know it.
-    """
+    """Raise InvalidOperationError unless the operation applies to this kind."""
     if not isinstance(operation, _KNOWN[kind]):
-        known = ", ".join(one.__name__ for one in _KNOWN[kind])
-        raise InvalidOperationError(f"{type(operation).__name__} cannot be done to a {kind.name.lower()}, only {known}")
+        known = ", ".join(cls.__name__ for cls in _KNOWN[kind])
+        raise InvalidOperationError(f"{type(operation).__name__} cannot be applied to a {kind.name.lower()}, only {known}")

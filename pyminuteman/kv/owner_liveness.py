@@ -1,6 +1,6 @@
-"""Which owners count, by the membership, and for how long those that left are remembered. Pure.
+"""Owner leases: whose entries are valid, according to the membership. Pure.
 
-Times are seconds of one clock that does not jump.
+Times are seconds of a monotonic clock.
 
 =========  =======================================================================  =========================================
  state      begins with                                                             its log
@@ -11,9 +11,10 @@ Times are seconds of one clock that does not jump.
  left       MemberLeft                                                              lapses at once
 =========  =======================================================================  =========================================
 
-Leases run while this node hears somebody. One that hears nobody cannot know who is back, and keeps what it has.
+Leases pause while this node is isolated, since it cannot know which owners are back.
 
-A log of a later epoch than the membership knows is not taken: epochs are bounded there, and whoever makes one up locks nobody out.
+A log of a later epoch than the membership knows is rejected. The membership bounds epochs, so a forged one cannot lock an owner
+out.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ from pyminuteman.addresses import NodeId
 
 
 class Presence(Enum):
-    """What a member is to the store."""
+    """A member's status, reduced to what the store needs."""
 
     ALIVE = "alive"
     AWAY = "away"
@@ -34,86 +35,75 @@ class Presence(Enum):
 
 
 @dataclass(slots=True)
-class _Life:
+class _Member:
     epoch: int
     presence: Presence
     since: float
 
 
 class OwnerLiveness:
-    """The members as the store sees them.
-
-    Args:
-        lease_seconds: How long entries outlive their owner.
-    """
+    """The presence and lease of each owner. Entries outlive an owner that is down by ``lease_seconds``."""
 
     def __init__(self, lease_seconds: float) -> None:
         self._lease = lease_seconds
-        self._lives: dict[NodeId, _Life] = {}
+        self._members: dict[NodeId, _Member] = {}
         self._unknown: dict[NodeId, float] = {}
-        self._is_deaf = False
-        self._deaf_since = self._deaf_seconds = 0.0
+        self._is_isolated = False
+        self._isolated_since = self._isolated_seconds = 0.0
 
-    def hear(self, anybody: bool, now: float) -> None:
-        """Whether this node has a neighbour from now on."""
-        if anybody and self._is_deaf:
-            self._deaf_seconds += now - self._deaf_since
-        elif not anybody and not self._is_deaf:
-            self._deaf_since = now
-        self._is_deaf = not anybody
+    def set_connected(self, connected: bool, now: float) -> None:
+        """Record whether this node has any neighbour."""
+        if connected and self._is_isolated:
+            self._isolated_seconds += now - self._isolated_since
+        elif not connected and not self._is_isolated:
+            self._isolated_since = now
+        self._is_isolated = not connected
 
     def _lease_time(self, now: float) -> float:
-        """A clock that stands still while this node hears nobody."""
-        return (self._deaf_since if self._is_deaf else now) - self._deaf_seconds
+        """A clock that stops while this node is isolated."""
+        return (self._isolated_since if self._is_isolated else now) - self._isolated_seconds
 
     def notice(self, node: NodeId, epoch: int, presence: Presence | None, now: float) -> None:
-        """The membership has told of a member. What concerns a life before the one we know changes nothing.
-
-        Args:
-            node: The member.
-            epoch: Its life.
-            presence: What it is to the store; None: as it was, though its life may be a later one.
-            now: When that was told.
-        """
-        life = self._lives.get(node)
+        """Record a member's epoch and presence; None keeps the presence. Earlier epochs are ignored."""
+        member = self._members.get(node)
         if presence is None:
-            presence = Presence.ALIVE if life is None else life.presence
-        if life is not None and (epoch < life.epoch or (epoch == life.epoch and presence is life.presence)):
+            presence = Presence.ALIVE if member is None else member.presence
+        if member is not None and (epoch < member.epoch or (epoch == member.epoch and presence is member.presence)):
             return
-        since = life.since if life is not None and presence is life.presence is Presence.AWAY else self._lease_time(now)
+        since = member.since if member is not None and presence is member.presence is Presence.AWAY else self._lease_time(now)
         self._unknown.pop(node, None)
-        self._lives[node] = _Life(epoch, presence, since)
+        self._members[node] = _Member(epoch, presence, since)
 
     def presume(self, node: NodeId, now: float) -> None:
-        """There is a log of somebody whom the membership has not told of."""
-        if node not in self._lives:
+        """Start a lease for the owner of a restored log, if the membership does not know it yet."""
+        if node not in self._members:
             self._unknown[node] = self._lease_time(now)
 
     def forget(self, keep: Container[NodeId]) -> None:
-        """Forget whom the membership has forgotten: all but these."""
-        for node in [node for node in self._lives if node not in keep]:
-            del self._lives[node]
+        """Forget all members except ``keep``."""
+        for node in [node for node in self._members if node not in keep]:
+            del self._members[node]
 
     def counts(self, node: NodeId, epoch: int, now: float) -> bool:
-        """Whether what is received of this life is taken."""
-        life = self._lives.get(node)
-        return life is not None and epoch <= life.epoch and not self._over(life, self._lease_time(now))
+        """Whether log parts of this owner and epoch are accepted."""
+        member = self._members.get(node)
+        return member is not None and epoch <= member.epoch and not self._over(member, self._lease_time(now))
 
     def lapsed(self, owners: Iterable[tuple[NodeId, int]], now: float) -> list[NodeId]:
-        """Those of the owners (with the epochs of their logs) whose entries go now."""
+        """The owners whose entries have expired, given (owner, epoch of its log) pairs."""
         at = self._lease_time(now)
         gone = [owner for owner, epoch in owners if self._gone(owner, epoch, at)]
         for owner in gone:
             self._unknown.pop(owner, None)
         return gone
 
-    def _over(self, life: _Life, at: float) -> bool:
-        return life.presence is Presence.LEFT or (life.presence is Presence.AWAY and at >= life.since + self._lease)
+    def _over(self, member: _Member, at: float) -> bool:
+        return member.presence is Presence.LEFT or (member.presence is Presence.AWAY and at >= member.since + self._lease)
 
     def _gone(self, owner: NodeId, epoch: int, at: float) -> bool:
-        life = self._lives.get(owner)
-        if life is None:
+        member = self._members.get(owner)
+        if member is None:
             return at >= self._unknown.setdefault(owner, at) + self._lease
-        if life.epoch > epoch:  # a later life that has never opened its store, or not said all that it began with
-            return at >= life.since + self._lease
-        return self._over(life, at)
+        if member.epoch > epoch:  # restarted, but has not opened its store or sent all its initial entries
+            return at >= member.since + self._lease
+        return self._over(member, at)

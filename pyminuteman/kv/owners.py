@@ -1,6 +1,6 @@
 """The own entries of all nodes: logs, an index by key, and the hashes that others compare. Pure.
 
-Of each owner one log is shown, and at most one is coming: that of a later life, or of one that lapsed, until it is complete.
+Each owner has at most one visible log and one pending log. A new epoch, or a log that had lapsed, is pending until complete.
 """
 
 from __future__ import annotations
@@ -21,16 +21,10 @@ _ROW: Final = Struct(">16sQQ")
 
 
 class StoredLog(NamedTuple):
-    """What the disk is to be told of one owner.
+    """One owner's changes to write to disk.
 
-    Attributes:
-        owner: Who.
-        epoch: Of the log; 0 when there is none any more.
-        base: The log's.
-        version: The log's.
-        whole: Whether what is stored of this owner goes first.
-        puts: Keys, versions and values.
-        deletes: Keys.
+    ``epoch`` is 0 if the log is gone. With ``whole``, the owner's stored entries are deleted first. ``puts`` holds (key,
+    version, value).
     """
 
     owner: NodeId
@@ -43,29 +37,24 @@ class StoredLog(NamedTuple):
 
 
 class Refusal(Exception):
-    """A part of a log was not taken: too many keys, or gaps. It will come again."""
+    """A log part was rejected for too many keys or gaps. A later comparison resends it."""
 
 
 @dataclass(slots=True)
 class _Owner:
     shown: Log | None = None
-    coming: Log | None = None
+    pending: Log | None = None
     floor: tuple[int, int] = (0, 0)
-    """Epoch and version of what lapsed: nothing older is shown again."""
+    """Epoch and version of the lapsed log: nothing older is shown again."""
     row: bytes = b""
 
     @property
     def newest(self) -> Log | None:
-        return self.coming or self.shown
+        return self.pending or self.shown
 
 
 class OwnerTable:
-    """Everybody's own entries.
-
-    Args:
-        keys_max: Most keys of one owner.
-        entries_max: Most keys of all of them.
-    """
+    """The entries of all owners: at most ``keys_max`` each and ``entries_max`` in total."""
 
     def __init__(self, *, keys_max: int, entries_max: int) -> None:
         self._keys_max = keys_max
@@ -89,17 +78,14 @@ class OwnerTable:
         return None if held is None else held.shown
 
     def get(self, owner: NodeId, key: str) -> bytes | None:
-        """One value."""
         return self._by_key.get(key, {}).get(owner)
 
     def get_all(self, key: str) -> dict[NodeId, bytes]:
-        """The values of one key, by owner, in order."""
         return dict(sorted(self._by_key.get(key, {}).items()))
 
     def entries(self, prefix: str) -> list[Entry]:
-        """All whose keys begin so, in order."""
         found = []
-        for key in self._order.beginning(prefix):
+        for key in self._order.with_prefix(prefix):
             values = self._by_key[key]
             found += [Entry(key, owner, values[owner]) for owner in (sorted(values) if len(values) > 1 else values)]
         return found
@@ -112,25 +98,24 @@ class OwnerTable:
 
     @property
     def tombstones(self) -> int:
-        """Deletions remembered."""
         return sum(held.shown.tombstones for held in self._owners.values() if held.shown is not None)
 
     # -- comparing -----------------------------------------------------------------------------------------------------
 
     def rows(self, buckets: Iterable[int]) -> tuple[Row, ...]:
-        """How far each log in these buckets is here."""
+        """The epoch and version of each log in these buckets."""
         wanted = frozenset(buckets)
         found = (self.row(owner) for owner in sorted(self._owners) if bucket_of(owner) in wanted)
         return tuple(row for row in found if row is not None)
 
     def row(self, owner: NodeId) -> Row | None:
-        """How far an owner's log is here; None when nothing of it is."""
+        """The epoch and version of an owner's newest log, if any."""
         held = self._owners.get(owner)
         log = None if held is None else held.newest
         return None if log is None or log.version == 0 else Row(owner, log.epoch, log.version)
 
     def wanted(self, theirs: Row) -> LogWant | None:
-        """What to ask somebody for who has that much; None when it is all here."""
+        """The request that would catch us up with a peer's row; None if we are not behind."""
         mine = self.row(theirs.owner)
         if mine is None or mine.epoch < theirs.epoch:
             return LogWant(theirs.owner, theirs.epoch, 0)
@@ -139,7 +124,7 @@ class OwnerTable:
         return None
 
     def missing(self, want: LogWant, *, part_bytes: int) -> Iterator[LogPart]:
-        """What somebody lacks who asks for that."""
+        """The parts that answer a request."""
         held = self._owners.get(want.owner)
         log = None if held is None else held.newest
         if log is not None and log.epoch >= want.epoch:
@@ -148,12 +133,12 @@ class OwnerTable:
     # -- changing ------------------------------------------------------------------------------------------------------
 
     def begin(self, owner: NodeId, epoch: int, entries: Iterable[tuple[str, bytes]]) -> Log:
-        """Begin a life of our own. The log before it goes."""
+        """Start our own log for a new epoch, replacing the previous one."""
         log = Log(owner, epoch, base=1)
         log.begin(entries)
         held = self._owners.setdefault(owner, _Owner())
-        assert held.shown is None or held.shown.epoch < epoch, "a life follows an earlier one"
-        held.coming = None
+        assert held.shown is None or held.shown.epoch < epoch, "epochs only increase"
+        held.pending = None
         self._show(owner, held, log)
         self._rehash(owner, held)
         return log
@@ -167,11 +152,7 @@ class OwnerTable:
         return part
 
     def receive(self, part: LogPart) -> bool:
-        """Take a part of another's log. False when it leaves a gap, so that more must be asked for.
-
-        Raises:
-            Refusal: It was not taken.
-        """
+        """Apply a part of another owner's log, or raise Refusal. Return False if it leaves a gap to repair."""
         held = self._owners.setdefault(part.owner, _Owner())
         log = held.newest
         if part.epoch < (held.floor[0] if log is None else log.epoch):
@@ -189,22 +170,22 @@ class OwnerTable:
         if log is held.shown:
             self._index(part.owner, log, keys)
         elif log.complete:
-            held.coming = None
+            held.pending = None
             self._show(part.owner, held, log)
         else:
-            assert held.shown is None or held.shown.epoch < log.epoch, "only a later life is coming"
-            held.coming = log
+            assert held.shown is None or held.shown.epoch < log.epoch, "only a later epoch can be pending"
+            held.pending = log
         self._rehash(part.owner, held)
         return log.reached >= part.high
 
     def take_unstored(self) -> list[StoredLog]:
-        """What is to be written to disk since the last time, but for logs that are being repaired."""
+        """Take the changes not yet on disk, except for logs under repair."""
         taken: list[StoredLog] = []
         later: dict[NodeId, set[str] | None] = {}
         for owner, keys in self.unstored.items():
             log = self.log(owner)
             if log is not None and not log.consistent:
-                later[owner] = keys  # what is stored was true at one moment
+                later[owner] = keys  # store consistent snapshots only
                 continue
             if log is None:
                 taken.append(StoredLog(owner, 0, 0, 0, True, (), ()))
@@ -217,33 +198,33 @@ class OwnerTable:
         return taken
 
     def restore(self, log: Log) -> None:
-        """Take a log from disk, where none is."""
+        """Add a log loaded from disk. The owner must have none yet."""
         held = self._owners.setdefault(log.owner, _Owner())
         self._show(log.owner, held, log)
         self._rehash(log.owner, held)
         self.unstored.pop(log.owner, None)
 
     def lapse(self, owner: NodeId) -> None:
-        """An owner is gone: so are its entries. That they were here stays remembered."""
+        """Drop an expired owner's entries, remembering their version as the floor."""
         held = self._owners[owner]
-        for log in (held.shown, held.coming):
+        for log in (held.shown, held.pending):
             if log is not None:
                 held.floor = max(held.floor, (log.epoch, log.version))
-        held.coming = None
+        held.pending = None
         self._show(owner, held, None)
         self._rehash(owner, held)
 
     def forget(self, keep: Container[NodeId]) -> None:
-        """Of whoever is in neither these nor shown, nothing needs to be remembered."""
+        """Forget the owners that have no visible log and are not in ``keep``."""
         for owner in [owner for owner, held in self._owners.items() if held.shown is None and owner not in keep]:
             held = self._owners.pop(owner)
-            held.coming = None
+            held.pending = None
             self._rehash(owner, held)
 
-    # -- inside --------------------------------------------------------------------------------------------------------
+    # -- internals -----------------------------------------------------------------------------------------------------
 
     def _show(self, owner: NodeId, held: _Owner, log: Log | None) -> None:
-        assert log is None or (log.epoch, log.version) >= held.floor, "what lapsed comes back as new as it was, or newer"
+        assert log is None or (log.epoch, log.version) >= held.floor, "a lapsed log never returns with an older version"
         before = held.shown.entries if held.shown is not None else {}
         held.shown = log
         after = log.entries if log is not None else {}
@@ -253,7 +234,6 @@ class OwnerTable:
         self.unstored[owner] = None
 
     def _index(self, owner: NodeId, log: Log | None, keys: Iterable[str]) -> None:
-        """Bring the index up to date for these keys."""
         entries = log.entries if log is not None else {}
         keys = set(keys)
         stored = self.unstored.setdefault(owner, set())

@@ -1,11 +1,10 @@
-"""The store on disk: SQLite, so that a node which starts where all others are down too knows what was said.
+"""SQLite persistence, so that a node has the store's contents even if it starts while all others are down.
 
-1. What is stored is as it was at one moment: each batch is one transaction, in write-ahead mode. A process that is killed at any
-   moment leaves the last whole batch; a machine that loses its power may lose the last few (``synchronous`` is NORMAL: nobody waits
-   for a disk here), and never finds half of one.
-2. Nothing waits for the disk but the disk's own task. A disk that refuses is logged and counted, and tried again: also one that refuses
-   at the start, as a full one does. What is on it is then read from a copy in memory.
-3. A database of a later release is refused and not touched; one that is damaged is set aside, and the node asks the others.
+1. Each batch is one transaction, in WAL mode. A killed process leaves the last whole batch. A power failure may lose the last
+   few (``synchronous`` is NORMAL), but never leaves half of one.
+2. Only the persistence task waits for the disk. Disk errors are logged, counted and retried. If the disk is unwritable at the
+   start (full, for example), the database is read from a copy in memory.
+3. A database of a later release is rejected untouched. A damaged one is renamed, and the node syncs from its peers.
 
 Methods block: from trio, call them in a thread, one at a time.
 """
@@ -32,9 +31,9 @@ from pyminuteman.kv.owners import StoredLog
 from pyminuteman.kv.state_codec import decode_state
 
 SCHEMA_VERSION: Final = 1
-"""Of the tables below, in ``user_version``. A release reads this and all before."""
+"""Stored in ``user_version``. A release reads its own version and all earlier ones."""
 _APPLICATION_ID: Final = 0x4D4D4B56
-"""In the file's header, so that ``file`` and we know it for ours: "MMKV"."""
+"""The magic number in the file's header: "MMKV"."""
 _BUSY_SECONDS: Final = 5.0
 _MEMORY: Final = "/dev/shm"  # noqa: S108 - a directory of its own is made there, for this user alone
 _SCHEMA: Final = """
@@ -48,36 +47,38 @@ _log = logging.getLogger("pyminuteman.kv")
 
 
 class Stored(NamedTuple):
-    """What was on the disk."""
+    """The contents of the database."""
 
     logs: list[Log]
     states: list[tuple[SharedKey, State]]
 
 
 class Batch(NamedTuple):
-    """What is written at one time."""
+    """The changes of one transaction."""
 
     logs: list[StoredLog]
     states: list[tuple[SharedKey, bytes | None]]
 
 
-class _DiskRefuses(StoreDatabaseError):
-    """It may not always."""
+class _DiskError(StoreDatabaseError):
+    """A disk error that may be temporary."""
 
 
 class StoreDatabase:
-    """A file, with its ``-wal`` and ``-shm`` beside it, for one process.
+    """The database file, with its ``-wal`` and ``-shm``, used by one process.
 
     Raises:
-        StoreDatabaseError: A later release wrote it, it belongs to something else, or there can be no file. It is as it was.
+        StoreDatabaseError: A later release wrote it, it belongs to something else, or the path is unusable. It is unchanged.
     """
 
     def __init__(self, path: Path) -> None:
         self._path = path
         self._connection: sqlite3.Connection | None = None
         if path.is_dir() or not path.parent.is_dir():
-            raise StoreDatabaseError(f"{path}: cannot be used as the store's database: no file can be there")
-        with contextlib.suppress(_DiskRefuses):  # who writes is told
+            raise StoreDatabaseError(
+                f"{path}: cannot be used as the store's database: it is a directory, or its parent is not one"
+            )
+        with contextlib.suppress(_DiskError):  # write() reports it
             self._connect()
 
     def __enter__(self) -> Self:
@@ -87,12 +88,12 @@ class StoreDatabase:
         self.close()
 
     def close(self) -> None:
-        """Put everything into the one file. A second call does nothing."""
+        """Checkpoint the WAL and close. Idempotent."""
         if self._connection is not None:
             self._connection.close()
 
     def load(self) -> Stored:
-        """All that is stored; nothing, and the file set aside, when it is damaged."""
+        """Load everything. A damaged file is renamed, and the result is empty."""
         if self._connection is None:
             return self._load_copy()
         try:
@@ -103,16 +104,12 @@ class StoreDatabase:
         except _DAMAGE as error:
             self._connection.close()
             self._connection = None
-            with contextlib.suppress(_DiskRefuses):
+            with contextlib.suppress(_DiskError):
                 self._set_aside(error)
             return Stored([], [])
 
     def write(self, batch: Batch) -> None:
-        """Write a batch, all of it or nothing.
-
-        Raises:
-            StoreDatabaseError: The disk refuses.
-        """
+        """Write a batch atomically, or raise StoreDatabaseError."""
         connection = self._connection or self._connect()
         try:
             with connection as transaction:
@@ -122,14 +119,14 @@ class StoreDatabase:
         except sqlite3.Error as error:
             raise StoreDatabaseError(f"{self._path}: {error}") from error
 
-    # -- inside --------------------------------------------------------------------------------------------------------
+    # -- internals -----------------------------------------------------------------------------------------------------
 
     def _connect(self) -> sqlite3.Connection:
-        """Open it, made if it is not there, and set aside if it is no database.
+        """Open the database, creating it if missing and replacing it if damaged.
 
         Raises:
-            _DiskRefuses: It cannot be written to now.
-            StoreDatabaseError: It is not ours to write to.
+            _DiskError: It cannot be written to now.
+            StoreDatabaseError: It belongs to another application or a later release.
         """
         try:
             self._path.touch(mode=0o600)
@@ -148,17 +145,17 @@ class StoreDatabase:
             raise
         return self._connection
 
-    def _refused(self, error: Exception) -> _DiskRefuses:
+    def _refused(self, error: Exception) -> _DiskError:
         self.close()
         self._connection = None
-        return _DiskRefuses(f"{self._path}: {error}")
+        return _DiskError(f"{self._path}: {error}")
 
     def _prepare(self, connection: sqlite3.Connection) -> None:
         (application,) = connection.execute("PRAGMA application_id").fetchone()
         (version,) = connection.execute("PRAGMA user_version").fetchone()
         (tables,) = connection.execute("SELECT count(*) FROM sqlite_master").fetchone()
         if tables and application != _APPLICATION_ID:
-            raise StoreDatabaseError(f"{self._path}: a database of something else; name another file")
+            raise StoreDatabaseError(f"{self._path}: another application's database; name another file")
         if version > SCHEMA_VERSION:
             raise StoreDatabaseError(
                 f"{self._path}: written by a later release (schema {version}; this one reads up to {SCHEMA_VERSION}): upgrade, or"
@@ -172,7 +169,7 @@ class StoreDatabase:
             )
 
     def _load_copy(self) -> Stored:
-        """All that is stored on a disk that takes nothing: to read it there, too, SQLite would have to write."""
+        """Load from a temporary copy, because SQLite must write even to read, and the disk is unwritable."""
         try:
             with tempfile.TemporaryDirectory(dir=_MEMORY) as directory:
                 copy = Path(directory) / "store.db"
@@ -187,23 +184,19 @@ class StoreDatabase:
             return Stored([], [])
 
     def _set_aside(self, error: Exception) -> None:
-        """Keep a damaged file for whoever wants to know.
-
-        Raises:
-            _DiskRefuses: It cannot be.
-        """
+        """Rename a damaged file for later inspection, or raise _DiskError."""
         aside = self._path.with_name(f"{self._path.name}.damaged")
         try:
             self._path.replace(aside)
             for suffix in ("-wal", "-shm"):
                 self._path.with_name(self._path.name + suffix).unlink(missing_ok=True)
         except OSError as refused:
-            raise _DiskRefuses(f"{self._path}: damaged, and cannot be set aside: {refused.strerror}") from refused
+            raise _DiskError(f"{self._path}: damaged, and cannot be set aside: {refused.strerror}") from refused
         _log.warning("%s is damaged (%s): set aside as %s, and going on without it", self._path, error, aside.name)
 
 
 _DAMAGE: Final = (sqlite3.DatabaseError, ValueError, TypeError, msgpack.UnpackException)
-"""What reading a damaged database raises."""
+"""The exceptions raised by reading a damaged database."""
 
 
 def _load(connection: sqlite3.Connection) -> Stored:

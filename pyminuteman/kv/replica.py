@@ -1,11 +1,10 @@
 """One replica of the store, without I/O. Pure.
 
-It is deterministic. The driver calls it with what happens and when, sends what each call returns, calls :meth:`Replica.wake` at
-:attr:`Replica.next_wake`, and then takes what has changed for those who watch and for the disk.
+It is deterministic. The driver passes in events and the time, sends what each call returns, calls :meth:`Replica.wake` at
+:attr:`Replica.next_wake`, and collects the changes for watchers and the disk.
 
-1. A write is told to all at once (:class:`~pyminuteman.kv.replication.Cast`); who misses it finds out by comparing.
-2. Every few seconds, and soon when something is known to be missing, the replica compares itself with one neighbour.
-3. Entries of owners that are gone go with their leases (:mod:`pyminuteman.kv.owner_liveness`).
+Writes are multicast immediately. Losses are repaired by comparing with one neighbour every few seconds, or sooner if something
+is known to be missing. Entries expire with their owner's lease (:mod:`pyminuteman.kv.owner_liveness`).
 """
 
 from __future__ import annotations
@@ -24,7 +23,7 @@ from pyminuteman.kv.messages import LogPart, Message, States
 from pyminuteman.kv.operations import Operation, SharedKey, SharedValue, check_bytes, check_key, check_operation
 from pyminuteman.kv.owner_liveness import OwnerLiveness, Presence
 from pyminuteman.kv.owners import OwnerTable
-from pyminuteman.kv.replication import PART_BYTES, READY, Cast, Output, Replication, Tell
+from pyminuteman.kv.replication import PART_BYTES, READY, Broadcast, Output, Replication, SendTo
 from pyminuteman.kv.shared import SharedTable
 from pyminuteman.kv.store import StoreLimits
 from pyminuteman.kv.versions import Actor
@@ -41,38 +40,30 @@ from pyminuteman.membership.effects import (
 )
 
 _COMPARE_SECONDS: Final = 5.0
-"""Mean time between comparisons that nothing calls for: some 100 bytes each."""
+"""Mean time between routine comparisons, which cost about 100 bytes each."""
 _COMPARE_SOON_SECONDS: Final = 0.4
-"""And where something is missing: longer than the multicast takes to repair itself."""
+"""Mean delay when something is missing: longer than the multicast takes to repair itself."""
 _TICK_SECONDS: Final = 1.0
-"""How exactly leases are kept. On the full second of the clock, as others' timers are: the process wakes once for all."""
+"""Resolution of leases. Aligned to whole seconds, like other timers, so that the process wakes once for all."""
 ALONE_SECONDS: Final = 2.0
-"""A node without neighbours for so long after its start is held to be the first."""
+"""A node with no neighbour this long after its start assumes that it is the first."""
 
 
 class Replica:
-    """The store of one node, sans I/O. Times are seconds of one clock that does not jump.
-
-    Args:
-        me: Who we are.
-        limits: What it holds at most.
-        random: Where every choice comes from.
-        wall_offset: Wall time minus the clock's time, in seconds.
-        alone_seconds: Without neighbours for so long after its start, it is held to be the first.
-    """
+    """The store of one node, sans I/O. Times are monotonic seconds; adding ``wall_offset`` gives wall time."""
 
     def __init__(
         self,
         me: Actor,
         *,
         limits: StoreLimits,
-        random: Random,
+        rng: Random,
         wall_offset: float,
         alone_seconds: float = ALONE_SECONDS,
     ) -> None:
         self.me = me
         self.limits = limits
-        self._random = random
+        self._rng = rng
         self._wall_offset = wall_offset
         self._alone_seconds = alone_seconds
         self.counters: Counter[str] = Counter()
@@ -84,69 +75,67 @@ class Replica:
             tombstone_seconds=limits.tombstone_seconds,
         )
         self._log = Log(me.node, me.epoch, base=1)
-        self._said: dict[str, bytes] = {}
-        """What the log comes to, to be handed out without going through it."""
-        self._lives = OwnerLiveness(limits.lease_seconds)
-        self._replication = Replication(me.node, self.owners, self.shared, self._lives, self.counters)
+        self._own: dict[str, bytes] = {}
+        """The log's values without versions, cached for :meth:`own`."""
+        self._liveness = OwnerLiveness(limits.lease_seconds)
+        self._replication = Replication(me.node, self.owners, self.shared, self._liveness, self.counters)
         self._neighbours: tuple[NodeId, ...] = ()
         self._compare_at = inf
         self._tick_at = inf
         self._alone_at = inf
         self._is_ready = False
 
-    # -- the driver's --------------------------------------------------------------------------------------------------
+    # -- driver interface ----------------------------------------------------------------------------------------------
 
     @property
     def next_wake(self) -> float:
-        """When :meth:`wake` wants to be called."""
+        """When to call :meth:`wake` next."""
         return min(self._compare_at, self._tick_at)
 
     @property
     def is_ready(self) -> bool:
-        """Whether what others had said before is here, as far as a comparison shows, or there are no others."""
+        """Whether the initial sync has finished, or there are no other nodes."""
         return self._is_ready
 
     def restore(self, logs: Iterable[Log], states: Iterable[tuple[SharedKey, State]], now: float) -> dict[str, bytes]:
-        """Take what was on the disk, before the start. Others' entries count until this node has heard somebody for a lease, and not them.
+        """Load the state from disk, and return our previous entries for :meth:`start`.
 
-        Returns:
-            What this node said in its last life, for :meth:`start`.
+        Another owner's entries expire if it has not appeared after we have been connected for a lease.
         """
         mine: dict[str, bytes] = {}
-        self._lives.hear(False, now)
+        self._liveness.set_connected(False, now)
         for log in logs:
             if log.owner == self.me.node:
                 mine = {key: value for key, (_, value) in log.entries.items()}
             else:
-                self._lives.presume(log.owner, now)
+                self._liveness.presume(log.owner, now)
                 self.owners.restore(log)
         for key, state in states:
             self.shared.restore(key, state)
         return mine
 
     def start(self, now: float, entries: Mapping[str, bytes] | None = None) -> list[Output]:
-        """Begin, with these own entries. That is told to all, so that an earlier life of ours ends."""
+        """Start with these own entries, and multicast them to replace our previous epoch."""
         self._tick_at = now + min(_TICK_SECONDS, self._alone_seconds)
-        self._compare_at = now + self._random.uniform(0.5, 1.5) * _COMPARE_SOON_SECONDS
+        self._compare_at = now + self._rng.uniform(0.5, 1.5) * _COMPARE_SOON_SECONDS
         self._alone_at = now + self._alone_seconds
         return self._begin(entries or {})
 
-    def reborn(self, epoch: int) -> list[Output]:
-        """We go under a later epoch from now on, with what we said before."""
+    def change_epoch(self, epoch: int) -> list[Output]:
+        """Republish our entries under a new epoch."""
         entries = self.own()
         self.me = self.shared.actor = Actor(self.me.node, epoch)
         return self._begin(entries)
 
     def neighbours(self, nodes: Iterable[NodeId], now: float) -> None:
-        """These are the neighbours now."""
         before = self._neighbours
         self._neighbours = tuple(sorted(nodes))
-        self._lives.hear(bool(self._neighbours), now)
+        self._liveness.set_connected(bool(self._neighbours), now)
         if set(self._neighbours) - set(before):
-            self._hurry(now)
+            self._compare_soon(now)
 
     def on_membership(self, notification: Notification, now: float) -> list[Output]:
-        """What the membership has noticed; what is not about members or neighbours changes nothing."""
+        """Apply a membership notification."""
         match notification:
             case MemberUp(record) | MemberSuspect(record) | MemberUnheard(record):
                 self.notice(record.id, record.epoch, Presence.ALIVE, now)
@@ -159,36 +148,34 @@ class Replica:
             case ViewChanged(active):
                 self.neighbours([peer.id for peer in active], now)
             case EpochTaken(epoch):
-                return self.reborn(epoch)
+                return self.change_epoch(epoch)
             case _:
                 pass
         return []
 
     def notice(self, node: NodeId, epoch: int, presence: Presence | None, now: float) -> None:
-        """The membership has told of another member; None when its presence is as it was."""
+        """Record another member's epoch and presence; None keeps the presence."""
         if node != self.me.node:
-            self._lives.notice(node, epoch, presence, now)
+            self._liveness.notice(node, epoch, presence, now)
             if presence is Presence.LEFT:
                 self._lapse(now)
             elif presence is Presence.ALIVE and self.owners.log(node) is None:
-                self._hurry(now)  # a neighbour may have what it says already
+                self._compare_soon(now)  # a neighbour may already have its log
 
     def forget(self, keep: Container[NodeId]) -> None:
-        """Forget whom the membership has forgotten: all but these."""
-        self._lives.forget(keep)
+        """Forget all members except ``keep``."""
+        self._liveness.forget(keep)
         self.owners.forget(keep)
 
     def handle(self, message: Message, sender: NodeId, now: float) -> list[Output]:
-        """Another replica has said something."""
         outputs = self._replication.handle(message, sender, now, now + self._wall_offset)
-        if self._replication.suspicious:
-            self._replication.suspicious = False
-            self._hurry(now)
-        self._is_ready = self._is_ready or self._replication.sureness >= READY
+        if self._replication.needs_repair:
+            self._replication.needs_repair = False
+            self._compare_soon(now)
+        self._is_ready = self._is_ready or self._replication.sync_progress >= READY
         return outputs
 
     def wake(self, now: float) -> list[Output]:
-        """Do what is due."""
         if now >= self._tick_at:
             self._tick_at = floor(now) + _TICK_SECONDS
             self._replication.refill(now)
@@ -198,26 +185,19 @@ class Replica:
                 self._is_ready = True
         if now < self._compare_at:
             return []
-        self._compare_at = now + self._random.uniform(0.5, 1.5) * _COMPARE_SECONDS
+        self._compare_at = now + self._rng.uniform(0.5, 1.5) * _COMPARE_SECONDS
         if not self._neighbours:
             return []
         self.counters["comparisons"] += 1
-        return [Tell(self._random.choice(self._neighbours), self._replication.summary())]
+        return [SendTo(self._rng.choice(self._neighbours), self._replication.summary())]
 
-    # -- the user's ----------------------------------------------------------------------------------------------------
+    # -- user interface ------------------------------------------------------------------------------------------------
 
     def own(self) -> dict[str, bytes]:
-        """What this node says."""
-        return self._said.copy()
+        return self._own.copy()
 
     def change_own(self, changes: Mapping[str, bytes | None]) -> list[Output]:
-        """Say, or no longer say, all of these: all or nothing.
-
-        Raises:
-            InvalidKeyError: A key is none.
-            ValueTooLarge: A value is.
-            TooManyKeys: They would be.
-        """
+        """Put or delete own entries atomically. Raises as :meth:`pyminuteman.kv.store.Store.change_own` does."""
         limits = self.limits
         held = self._log.entries
         more = 0
@@ -229,7 +209,7 @@ class Replica:
                     raise ValueTooLarge(f"{key}: {len(value)} bytes; the limit is {limits.value_max_bytes}")
             more += (value is not None and key not in held) - (value is None and key in held)
         if more > 0 and len(held) + more > limits.own_keys_max:
-            raise TooManyKeys(f"this node would say {len(held) + more} keys; the limit is {limits.own_keys_max}")
+            raise TooManyKeys(f"this node would have {len(held) + more} keys; the limit is {limits.own_keys_max}")
         if more > 0 and self.owners.count + more > limits.entries_max:
             raise TooManyKeys(f"there would be {self.owners.count + more} entries in all; the limit is {limits.entries_max}")
         part = self.owners.write(self._log, changes.items())
@@ -237,32 +217,23 @@ class Replica:
             return []
         for _, key, value in part.changes:
             if value is None:
-                del self._said[key]
+                del self._own[key]
             else:
-                self._said[key] = value
-        return self._cast(part)
+                self._own[key] = value
+        return self._broadcast(part)
 
     def update(self, key: SharedKey, operations: Sequence[Operation], now: float) -> list[Output]:
-        """Change a shared value.
-
-        Raises:
-            InvalidKeyError: The name is none.
-            InvalidOperationError: The kind does not know an operation, or a counter would leave its range.
-            TooManyKeys: One more than may be.
-            ValueTooLarge: It would be.
-        """
+        """Change a shared value. Raises as :meth:`pyminuteman.kv.store.Store.update` does."""
         check_key(key.name)
         for operation in operations:
             check_operation(key.kind, operation)
         delta = self.shared.update(key, operations, now + self._wall_offset)
-        return [] if delta is None else [Cast(States((delta,)))]
+        return [] if delta is None else [Broadcast(States((delta,)))]
 
     def read(self, key: SharedKey) -> SharedValue | None:
-        """A shared value."""
         return self.shared.read(key)
 
     def metrics(self) -> dict[str, int | float]:
-        """Plain numbers by name."""
         return {
             "store_entries": self.owners.count,
             "store_tombstones": self.owners.tombstones,
@@ -275,22 +246,22 @@ class Replica:
             },
         }
 
-    # -- inside --------------------------------------------------------------------------------------------------------
+    # -- internals -----------------------------------------------------------------------------------------------------
 
     def _begin(self, entries: Mapping[str, bytes]) -> list[Output]:
-        self._said = dict(sorted(entries.items()))
-        self._log = self.owners.begin(self.me.node, self.me.epoch, self._said.items())
-        return [Cast(part) for part in self._log.since(0, part_bytes=PART_BYTES)]
+        self._own = dict(sorted(entries.items()))
+        self._log = self.owners.begin(self.me.node, self.me.epoch, self._own.items())
+        return [Broadcast(part) for part in self._log.since(0, part_bytes=PART_BYTES)]
 
     @staticmethod
-    def _cast(part: LogPart) -> list[Output]:
-        return [Cast(one) for one in cut(part, PART_BYTES)]
+    def _broadcast(part: LogPart) -> list[Output]:
+        return [Broadcast(piece) for piece in cut(part, PART_BYTES)]
 
     def _lapse(self, now: float) -> None:
         others = ((owner, epoch) for owner, epoch in self.owners.shown() if owner != self.me.node)
-        for owner in self._lives.lapsed(others, now):
+        for owner in self._liveness.lapsed(others, now):
             self.counters["owners_lapsed"] += 1
             self.owners.lapse(owner)
 
-    def _hurry(self, now: float) -> None:
-        self._compare_at = min(self._compare_at, now + self._random.uniform(0.5, 1.5) * _COMPARE_SOON_SECONDS)
+    def _compare_soon(self, now: float) -> None:
+        self._compare_at = min(self._compare_at, now + self._rng.uniform(0.5, 1.5) * _COMPARE_SOON_SECONDS)

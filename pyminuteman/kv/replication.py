@@ -1,13 +1,12 @@
-"""Finds the differences between two replicas, and sends only those. Pure.
+"""Anti-entropy: finds the differences between two replicas, and sends only those. Pure.
 
-One asks, the other answers; hashes first, then versions, then what is missing. Nothing of it is waited for: what is lost is
-found by the next comparison.
+No step waits for a reply; the next comparison makes up for any loss. Between initiator A and neighbour B:
 
-1. **Summary** with the hashes over everything, some 20 bytes. Equal: **Same**, and that is all.
-2. **Buckets**: 64 hashes of own entries and 64 of shared values, from who was asked.
-3. **Rows**: versions and hashes in the buckets that differ, from who asked.
-4. From who was asked: **LogPart** and **States** that the other lacks, and a **Want** for what it has itself not.
-5. From who asked: what is wanted.
+1. A sends **Summary**, the root hashes, about 20 bytes. If they match, B replies **Same** and the exchange ends.
+2. B sends **Buckets**: 64 hashes of own entries and 64 of shared values.
+3. A sends **Rows**: versions and hashes in the buckets that differ.
+4. B sends the **LogPart** and **States** that A lacks, and a **Want** for what B lacks.
+5. A answers the Want.
 """
 
 from __future__ import annotations
@@ -35,70 +34,60 @@ from pyminuteman.kv.owners import OwnerTable, Refusal
 from pyminuteman.kv.shared import SharedTable
 
 PART_BYTES: Final = 48 * 1024
-"""Bytes of keys and values in one message, about: it is taken in one go, and heartbeats wait for that."""
+"""Approximate bytes of keys and values per message. Each is processed without yielding, which delays heartbeats."""
 READY: Final = 2
 _ANSWER_BYTES: Final = 16 * 1024 * 1024
-"""Sent in answers from one refill to the next; what goes beyond is left to the next comparison."""
+"""Reply budget between refills. The excess is left to the next comparison."""
 _ASKED_SECONDS: Final = 2.0
-"""How long somebody may take to send a log before another is asked for it."""
+"""How long to wait for a requested log before asking another neighbour."""
 
 
 @dataclass(frozen=True, slots=True)
-class Cast:
-    """Tell everybody."""
+class Broadcast:
+    """A message to multicast to all replicas."""
 
     message: LogPart | States
 
 
 @dataclass(frozen=True, slots=True)
-class Tell:
-    """Tell one."""
+class SendTo:
+    """A message to send to one replica."""
 
     to: NodeId
     message: Message
 
 
-Output = Cast | Tell
+Output = Broadcast | SendTo
 
 
 class Replication:
-    """Answers what other replicas say.
-
-    Args:
-        me: This node: of its own log it is told nothing.
-        owners: The own entries.
-        shared: The shared values.
-        lives: Whose word counts.
-        counters: Where what happens is counted.
-    """
+    """The handler of messages from other replicas. It never accepts or requests the log of ``me``."""
 
     def __init__(
-        self, me: NodeId, owners: OwnerTable, shared: SharedTable, lives: OwnerLiveness, counters: Counter[str]
+        self, me: NodeId, owners: OwnerTable, shared: SharedTable, liveness: OwnerLiveness, counters: Counter[str]
     ) -> None:
         self._me = me
         self._owners = owners
         self._shared = shared
-        self._lives = lives
+        self._liveness = liveness
         self._counters = counters
         self._asked: dict[NodeId, float] = {}
         self._budget = _ANSWER_BYTES
-        self.sureness = 0
-        """From :data:`READY` on, what others had said is here: a comparison showed no difference, or two have been gone through, the
-        second of them while what the first had found was on its way."""
-        self.suspicious = False
-        """Whether something is known to be missing; the reader takes it back."""
+        self.sync_progress = 0
+        """The initial sync is done at :data:`READY`: after a comparison without differences, or after two, the second made
+        while the first one's repairs were in transit."""
+        self.needs_repair = False
+        """Whether something is known to be missing; the caller resets it."""
 
     def refill(self, now: float) -> None:
-        """Another second has passed."""
+        """Reset the reply budget and expire pending requests. Called once a second."""
         self._budget = _ANSWER_BYTES
         self._asked = {owner: until for owner, until in self._asked.items() if until > now}
 
     def summary(self) -> Summary:
-        """What begins a comparison."""
         return Summary(self._owners.hashes.root, self._shared.hashes.root)
 
     def handle(self, message: Message, sender: NodeId, now: float, wall: float) -> list[Output]:  # noqa: PLR0911 - a table
-        """Take what another replica says."""
         match message:
             case LogPart():
                 self._take(message, now)
@@ -108,9 +97,9 @@ class Replication:
                     self._shared.receive(key, state, wall)
                 return []
             case Summary():
-                return [Tell(sender, self._compare(message))]
+                return [SendTo(sender, self._compare(message))]
             case Same():
-                self.sureness = READY
+                self.sync_progress = READY
                 return []
             case Buckets():
                 return self._on_buckets(message, sender)
@@ -124,12 +113,12 @@ class Replication:
     def _take(self, part: LogPart, now: float) -> None:
         if part.owner == self._me:
             return
-        if not self._lives.counts(part.owner, part.epoch, now):
+        if not self._liveness.counts(part.owner, part.epoch, now):
             self._counters["parts_of_unknown_lives"] += 1
-            self.suspicious = True
+            self.needs_repair = True
             return
         try:
-            self.suspicious |= not self._owners.receive(part)
+            self.needs_repair |= not self._owners.receive(part)
         except Refusal:
             self._counters["parts_refused"] += 1
             return
@@ -139,7 +128,7 @@ class Replication:
     def _compare(self, theirs: Summary) -> Message:
         mine = self.summary()
         if mine == theirs:
-            self.sureness = READY
+            self.sync_progress = READY
             return Same()
         self._counters["comparisons_differing"] += 1
         return Buckets(self._owners.hashes.summary, self._shared.hashes.summary)
@@ -147,11 +136,11 @@ class Replication:
     def _on_buckets(self, theirs: Buckets, sender: NodeId) -> list[Output]:
         own = self._owners.hashes.differing(theirs.own)
         shared = self._shared.hashes.differing(theirs.shared)
-        self.sureness += 1
+        self.sync_progress += 1
         if not own and not shared:
             return []
-        self.suspicious = True
-        return [Tell(sender, Rows(own, self._owners.rows(own), shared, self._shared.rows(shared)))]
+        self.needs_repair = True
+        return [SendTo(sender, Rows(own, self._owners.rows(own), shared, self._shared.rows(shared)))]
 
     def _on_rows(self, theirs: Rows, sender: NodeId, now: float) -> list[Output]:
         mine = {row.owner: row for row in self._owners.rows(theirs.own_buckets)}
@@ -170,12 +159,12 @@ class Replication:
         only_here = [row.key for row in self._shared.rows(theirs.shared_buckets) if row.key not in named]
         outputs = self._answer(give, [*sorted(differing), *only_here], sender)
         if want or differing:
-            outputs.append(Tell(sender, Want(tuple(want), tuple(sorted(differing)))))
+            outputs.append(SendTo(sender, Want(tuple(want), tuple(sorted(differing)))))
         return outputs
 
     def _may_ask(self, want: LogWant, now: float) -> bool:
-        """Whether to ask for it: it counts, and nobody else has been asked just now."""
-        if want.owner == self._me or not self._lives.counts(want.owner, want.epoch, now) or want.owner in self._asked:
+        """Whether to request a log: its owner is valid and no request for it is pending."""
+        if want.owner == self._me or not self._liveness.counts(want.owner, want.epoch, now) or want.owner in self._asked:
             return False
         self._asked[want.owner] = now + _ASKED_SECONDS
         return True
@@ -186,19 +175,19 @@ class Replication:
             if want.owner == sender:
                 continue
             parts = self._owners.missing(want, part_bytes=PART_BYTES)
-            outputs.extend(Tell(sender, part) for part in parts if self._spend(_size(part)))
-        some: list[SharedState] = []
+            outputs.extend(SendTo(sender, part) for part in parts if self._spend(_size(part)))
+        batch: list[SharedState] = []
         size = 0
         for state in self._shared.named(shared):
-            some.append(state)
+            batch.append(state)
             size += self._shared.size(state.key)
             if size >= PART_BYTES:
-                outputs += self._states(some, size, sender)
-                some, size = [], 0
-        return outputs + (self._states(some, size, sender) if some else [])
+                outputs += self._states(batch, size, sender)
+                batch, size = [], 0
+        return outputs + (self._states(batch, size, sender) if batch else [])
 
-    def _states(self, some: list[SharedState], size: int, sender: NodeId) -> list[Output]:
-        return [Tell(sender, States(tuple(some)))] if self._spend(size) else []
+    def _states(self, batch: list[SharedState], size: int, sender: NodeId) -> list[Output]:
+        return [SendTo(sender, States(tuple(batch)))] if self._spend(size) else []
 
     def _spend(self, size: int) -> bool:
         if self._budget <= 0:

@@ -1,10 +1,10 @@
-"""The shared values: their states, what removed ones leave behind, and the hashes that others compare.
+"""The table of shared values: states, tombstones, and hashes for comparison.
 
 Pure. Wall times are seconds since 1970.
 
 1. A state changes by joins alone, so the order in which deltas come, and how often, makes no difference.
-2. A value without living dots is a tombstone. It goes when ``tombstone_seconds`` have passed since it was last changed, by the clock
-   of who changed it: for all nodes at about the same time, and from then on nobody takes it from anybody.
+2. A value without live dots is a tombstone. It expires ``tombstone_seconds`` after its last change, by the writer's timestamp,
+   so all nodes drop it at about the same time and none accepts it again.
 """
 
 from __future__ import annotations
@@ -23,43 +23,36 @@ from pyminuteman.kv.state_codec import pack_state
 from pyminuteman.kv.versions import Actor
 
 CLOCK_SKEW_MAX_SECONDS: Final = 86_400
-"""How far ahead of our wall clock another's may be: what is changed later than that is not taken. As the membership has it."""
+"""Changes further ahead of our wall clock are rejected. The same as the membership's default."""
 
 
 def hash_of_key(key: SharedKey) -> bytes:
-    """What stands for a key in comparisons."""
+    """The hash that identifies a key in comparisons."""
     return hash_of(bytes([key.kind]) + key.name.encode())
 
 
-class _Held(NamedTuple):
+class _Entry(NamedTuple):
     state: State
     hash: bytes
     size: int
 
 
 class SharedTable:
-    """The shared values of one node.
-
-    Args:
-        actor: The life that writes here.
-        keys_max: Most values, tombstones among them.
-        value_max_bytes: Largest state, as it is encoded.
-        tombstone_seconds: How long removals are remembered.
-    """
+    """One node's shared values. ``keys_max`` includes tombstones, and ``value_max_bytes`` limits the encoded state."""
 
     def __init__(self, actor: Actor, *, keys_max: int, value_max_bytes: int, tombstone_seconds: float) -> None:
         self.actor = actor
         self._keys_max = keys_max
         self._value_max = value_max_bytes
         self._tombstone_seconds = tombstone_seconds
-        self._held: dict[SharedKey, _Held] = {}
+        self._held: dict[SharedKey, _Entry] = {}
         self._names: list[tuple[str, SharedKey]] = []
         self._by_hash: dict[bytes, SharedKey] = {}
         self._tombstones: dict[SharedKey, int] = {}
         self._floor = 0
         self.hashes = BucketHashes()
         self.refused = 0
-        """Values of others that were not taken: too many, too large, or from too far ahead in time."""
+        """Remote values rejected as too many, too large, or too far in the future."""
         self.changed: set[SharedKey] = set()
         """Values that changed; the reader empties it."""
         self.unstored: set[SharedKey] = set()
@@ -70,13 +63,11 @@ class SharedTable:
 
     @property
     def tombstones(self) -> int:
-        """Removed values that are remembered."""
         return len(self._tombstones)
 
     # -- reading -------------------------------------------------------------------------------------------------------
 
     def read(self, key: SharedKey) -> SharedValue | None:
-        """A value."""
         held = self._held.get(key)
         return None if held is None else read(key.kind, held.state)
 
@@ -85,18 +76,18 @@ class SharedTable:
         return None if held is None else held.state
 
     def size(self, key: SharedKey) -> int:
-        """Bytes of a state that is here, as it is encoded."""
+        """The encoded size of an existing state, in bytes."""
         return self._held[key].size
 
     def values(self, prefix: str) -> dict[SharedKey, SharedValue]:
-        """All whose names begin so, in order of their kinds, then names."""
-        found = []
+        """The values whose names start with ``prefix``, sorted by kind, then name."""
+        keys = []
         for at in range(bisect_left(self._names, prefix, key=itemgetter(0)), len(self._names)):
             name, key = self._names[at]
             if not name.startswith(prefix):
                 break
-            found.append(key)
-        return {key: value for key in sorted(found) if (value := self.read(key)) is not None}
+            keys.append(key)
+        return {key: value for key in sorted(keys) if (value := self.read(key)) is not None}
 
     # -- comparing -----------------------------------------------------------------------------------------------------
 
@@ -110,27 +101,21 @@ class SharedTable:
         )
 
     def differs(self, row: SharedRow) -> bool:
-        """Whether somebody has another state of this."""
+        """Whether a peer's row differs from ours."""
         key = self._by_hash.get(row.key)
         return key is None or self._held[key].hash != row.state
 
     def named(self, hashes: Iterable[bytes]) -> list[SharedState]:
-        """The states of keys by their hashes, as far as they are here."""
+        """Look up states by key hash, skipping unknown ones."""
         keys = (self._by_hash.get(hashed) for hashed in hashes)
         return [SharedState(key, self._held[key].state) for key in keys if key is not None]
 
     # -- changing ------------------------------------------------------------------------------------------------------
 
     def update(self, key: SharedKey, operations: Sequence[Operation], now: float) -> SharedState | None:
-        """Change a value.
+        """Change a value. Return the delta to multicast, or None if nothing changed.
 
-        Returns:
-            What others must be told; None when nothing has changed.
-
-        Raises:
-            TooManyKeys: One more than may be.
-            ValueTooLarge: It would be.
-            InvalidOperationError: A counter would leave its range.
+        Raises TooManyKeys or ValueTooLarge at a limit, and InvalidOperationError if a counter would overflow.
         """
         held = self._held.get(key)
         before = State() if held is None else held.state
@@ -144,15 +129,13 @@ class SharedTable:
             )
         after = before.join(delta)
         packed = pack_state(after)
-        if len(packed) > self._value_max and after.dots:  # removing always goes
-            raise ValueTooLarge(
-                f"{key} would take {len(packed)} bytes with what is remembered of its writers; the limit is {self._value_max}"
-            )
+        if len(packed) > self._value_max and after.dots:  # removal is always allowed
+            raise ValueTooLarge(f"{key} would take {len(packed)} bytes including its metadata; the limit is {self._value_max}")
         self._put(key, after, packed)
         return SharedState(key, delta)
 
     def receive(self, key: SharedKey, theirs: State, now: float) -> bool:
-        """Join what another has, whole or a delta. False when it was refused."""
+        """Merge a remote state or delta. Return False if it was rejected."""
         held = self._held.get(key)
         if theirs.changed_at > now + CLOCK_SKEW_MAX_SECONDS:
             self.refused += 1
@@ -169,19 +152,18 @@ class SharedTable:
             if after == held.state:
                 return True
         packed = pack_state(after)
-        if len(packed) > 2 * self._value_max:  # two writers at their limits at one time still agree
+        if len(packed) > 2 * self._value_max:  # so that two concurrent writes at the limit still converge
             self.refused += 1
             return False
         self._put(key, after, packed)
         return True
 
     def restore(self, key: SharedKey, state: State) -> None:
-        """Take a value from disk."""
         self._put(key, state, pack_state(state))
         self.unstored.discard(key)
 
     def take_unstored(self) -> list[tuple[SharedKey, bytes | None]]:
-        """What is to be written to disk since the last time: encoded states, or None for what is gone."""
+        """Take the changes not yet on disk: encoded states, or None for a deleted key."""
         taken = []
         for key in self.unstored:
             state = self.state(key)
@@ -190,11 +172,11 @@ class SharedTable:
         return taken
 
     def collect(self, now: float) -> None:
-        """Forget removals whose time is over."""
+        """Drop expired tombstones."""
         for key, changed_at in list(self._tombstones.items()):
             if now >= changed_at + self._tombstone_seconds:
                 held = self._held.pop(key)
-                assert not held.state.dots, "only what was removed is forgotten"
+                assert not held.state.dots, "only tombstones expire"
                 mine = held.state.context.get(self.actor)
                 if mine is not None:
                     self._floor = max(self._floor, mine.upto)
@@ -204,7 +186,7 @@ class SharedTable:
                 del self._names[bisect_left(self._names, (key.name, key))]
                 self.unstored.add(key)
 
-    # -- inside --------------------------------------------------------------------------------------------------------
+    # -- internals -----------------------------------------------------------------------------------------------------
 
     def _ended(self, state: State, now: float) -> bool:
         return now >= state.changed_at + self._tombstone_seconds
@@ -218,8 +200,8 @@ class SharedTable:
             insort(self._names, (key.name, key))
         else:
             self.hashes.toggle(bucket, held.hash)
-        # The key is part of it: two values that say the same in one bucket must not cancel each other out.
-        self._held[key] = _Held(state, hash_of(hashed + packed), len(packed))
+        # Hash the key too, or two equal values in one bucket would cancel out.
+        self._held[key] = _Entry(state, hash_of(hashed + packed), len(packed))
         self.hashes.toggle(bucket, self._held[key].hash)
         if state.dots:
             self._tombstones.pop(key, None)

@@ -1,4 +1,4 @@
-"""Keys in order, of which one comes or goes at the cost of one, however many there are. Pure."""
+"""A sorted set of keys with cheap inserts and deletes at any size. Pure."""
 
 from __future__ import annotations
 
@@ -8,11 +8,11 @@ from typing import Final
 
 _BLOCK: Final = 512
 _MANY: Final = 8
-"""From an eighth of all keys on, it is cheaper to put all in order anew."""
+"""When more than an eighth of the keys change, sorting from scratch is cheaper."""
 
 
 class SortedKeys:
-    """A set of texts, in blocks that are moved when something is put in between."""
+    """Sorted strings, kept in blocks so that an insert shifts only one block."""
 
     __slots__ = ("_blocks", "_count", "_lasts")
 
@@ -23,7 +23,7 @@ class SortedKeys:
         self._count = 0
 
     def change(self, new: Collection[str], gone: Collection[str]) -> None:
-        """These have come, and were not there; these have gone, and were."""
+        """Add ``new``, which must be absent, and remove ``gone``, which must be present."""
         self._count += len(new) - len(gone)
         if _MANY * (len(new) + len(gone)) > self._count:
             left = set(gone)
@@ -34,8 +34,8 @@ class SortedKeys:
         for key in new:
             self._add(key)
 
-    def beginning(self, prefix: str) -> Iterator[str]:
-        """Those that begin so, in order."""
+    def with_prefix(self, prefix: str) -> Iterator[str]:
+        """Yield the keys that start with ``prefix``, in order."""
         first = bisect_left(self._lasts, prefix)
         for at in range(first, len(self._blocks)):
             block = self._blocks[at]

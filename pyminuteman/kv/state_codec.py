@@ -6,8 +6,8 @@ Pure. One state has one encoding, so equal states have equal hashes::
     actor  = [node (16 bytes), epoch, upto, number beyond...]       in order; the numbers in order
     dot    = [actor's place, number, value, time, kind, field]      in order; without what is 0 or None at its end
 
-What comes from the network or from disk is held to the caps below, and to the kind of the value. Fields of later versions are passed over, so
-they must stay out of the hashes: else nodes of both versions would exchange such a value for ever.
+Input from the network or disk is checked against the limits below and the value's kind. Fields added by later versions are
+skipped, so they must stay out of the hashes, or nodes of different versions would exchange the value for ever.
 """
 
 from __future__ import annotations
@@ -21,14 +21,14 @@ from pyminuteman.kv.versions import Actor, Context, Dot, Seen
 from pyminuteman.packing import packb
 
 _NUMBER_MAX: Final = 1 << 62
-"""Numbers of dots: unreachable for whoever counts, and one more still fits."""
+"""Largest dot number: never reached by counting, and its successor still fits."""
 _DOT_FIELDS: Final = 6
 _LIST_MAX: Final = 65_536
 _KINDS: Final = {int(kind): kind for kind in Kind}
 
 
 def encode_state(state: State) -> list[Any]:
-    """As lists of numbers and bytes."""
+    """Convert a state to nested lists for MessagePack."""
     actors = sorted(state.context)
     places = {actor: place for place, actor in enumerate(actors)}
     return [
@@ -39,7 +39,7 @@ def encode_state(state: State) -> list[Any]:
 
 
 def pack_state(state: State) -> bytes:
-    """As bytes."""
+    """Encode a state as canonical bytes."""
     return packb(encode_state(state))
 
 
@@ -56,35 +56,31 @@ def _dot(place: int, number: int, item: Item) -> list[Any]:
 
 
 def decode_state(kind: Kind, fields: object) -> State:
-    """The state of a value of that kind.
-
-    Raises:
-        ValueError: It is none. The text says why, for the log.
-    """
-    changed_at, actors, dots = _list(fields, 3, _LIST_MAX)[:3]  # later versions may say more
+    """Decode the state of a value of this kind, or raise ValueError with the reason."""
+    changed_at, actors, dots = _list(fields, 3, _LIST_MAX)[:3]  # later versions may add fields
     context: dict[Actor, Seen] = {}
     order: list[Actor] = []
-    for one in _list(actors, 0, _LIST_MAX):
-        node, epoch, *numbers = _list(one, 3, _LIST_MAX)
+    for row in _list(actors, 0, _LIST_MAX):
+        node, epoch, *numbers = _list(row, 3, _LIST_MAX)
         if type(node) is not bytes:
             raise ValueError("an actor is a node id")
-        actor = Actor(NodeId(node), _integer(epoch, 0, _NUMBER_MAX))
-        counted = [_integer(number, 0, _NUMBER_MAX) for number in numbers]
+        actor = Actor(NodeId(node), read_integer(epoch, 0, _NUMBER_MAX))
+        counted = [read_integer(number, 0, _NUMBER_MAX) for number in numbers]
         upto, above = counted[0], counted[1:]
         seen = Seen(upto, frozenset(above))
         if actor in context or seen != Seen.of(upto, above) or not (upto or above):
-            raise ValueError("a context is not in its one form")
+            raise ValueError("a context is not normalised")
         context[actor] = seen
         order.append(actor)
     items: dict[Dot, Item] = {}
-    for one in _list(dots, 0, _LIST_MAX):
-        place, number, *rest = _list(one, 2, _LIST_MAX)[:_DOT_FIELDS]
-        actor = order[_integer(place, 0, len(order) - 1)]
-        dot = Dot(actor, _integer(number, 1, _NUMBER_MAX))
+    for row in _list(dots, 0, _LIST_MAX):
+        place, number, *rest = _list(row, 2, _LIST_MAX)[:_DOT_FIELDS]
+        actor = order[read_integer(place, 0, len(order) - 1)]
+        dot = Dot(actor, read_integer(number, 1, _NUMBER_MAX))
         if dot in items or dot.number not in context[actor]:
             raise ValueError("a dot twice, or outside its context")
         items[dot] = _item(kind, rest)
-    return State(items, Context(context), _integer(changed_at, 0, _NUMBER_MAX))
+    return State(items, Context(context), read_integer(changed_at, 0, _NUMBER_MAX))
 
 
 def _item(kind: Kind, rest: list[Any]) -> Item:
@@ -92,14 +88,14 @@ def _item(kind: Kind, rest: list[Any]) -> Item:
     value, time, in_kind, name = rest + defaults[len(rest) :]
     field = None
     if kind is Kind.MAP:
-        kind = _KINDS[_integer(in_kind, Kind.REGISTER, Kind.SET)]
+        kind = _KINDS[read_integer(in_kind, Kind.REGISTER, Kind.SET)]
         check_key(name)
         field = SharedKey(kind, name)
     elif in_kind is not None or name is not None:
         raise ValueError("a field outside of a map")
-    _integer(time, 0, _NUMBER_MAX)
+    read_integer(time, 0, _NUMBER_MAX)
     if kind is Kind.COUNTER:
-        _integer(value, -SUM_MAX, SUM_MAX)
+        read_integer(value, -SUM_MAX, SUM_MAX)
     elif kind is Kind.FLAG:
         if value is not None:
             raise ValueError("a flag has no value")
@@ -110,13 +106,14 @@ def _item(kind: Kind, rest: list[Any]) -> Item:
     return Item(field, value, time)
 
 
-def _list(value: object, least: int, most: int) -> list[Any]:
-    if type(value) is not list or not least <= len(value) <= most:
-        raise ValueError(f"not a list of {least} to {most}")
+def _list(value: object, minimum: int, maximum: int) -> list[Any]:
+    if type(value) is not list or not minimum <= len(value) <= maximum:
+        raise ValueError(f"not a list of {minimum} to {maximum}")
     return value
 
 
-def _integer(value: object, least: int, most: int) -> int:
-    if type(value) is not int or not least <= value <= most:
-        raise ValueError(f"{value!r:.40} is not a number from {least} to {most}")
+def read_integer(value: object, minimum: int, maximum: int) -> int:
+    """Return an int within the bounds, or raise ValueError. A bool is rejected."""
+    if type(value) is not int or not minimum <= value <= maximum:
+        raise ValueError(f"{value!r:.40} is not a number from {minimum} to {maximum}")
     return value

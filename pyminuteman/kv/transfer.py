@@ -43,12 +43,12 @@ _FORMAT: Final = "pyminuteman-store"
 
 @dataclass(frozen=True, slots=True)
 class Imported:
-    """What an import did.
+    """The counts of an import.
 
     Attributes:
         own: Own entries of this node that were put.
         shared: Shared values that were set.
-        others: Own entries of other nodes, left out: they are for their owners to say.
+        others: Own entries of other nodes, skipped because only their owners can write them.
     """
 
     own: int
@@ -57,7 +57,7 @@ class Imported:
 
 
 def export_store(store: Store, prefix: str = "") -> str:
-    """All entries and values whose keys begin so, as a text that ends with a newline."""
+    """Export the entries and values under ``prefix`` as JSON text that ends with a newline."""
     own: dict[str, dict[str, str]] = {}
     for key, owner, value in store.entries(prefix):
         own.setdefault(str(owner), {})[key] = _text(value)
@@ -71,16 +71,16 @@ def export_store(store: Store, prefix: str = "") -> str:
 
 
 async def import_store(store: Store, text: str, *, owner: NodeId | None = None) -> Imported:
-    """Put and set what an export holds. What is there besides stays; a value that is there already becomes the exported one.
+    """Import an export, overwriting the keys in it and leaving the others alone.
 
     Args:
-        store: Where to.
-        text: As :func:`export_store` gave it.
+        store: The destination.
+        text: The output of :func:`export_store`.
         owner: Whose own entries to put as this node's; by default this node's own.
 
     Raises:
         ConfigurationError: Not such a document; the key says where. Nothing was changed.
-        StoreError: As :meth:`~pyminuteman.kv.store.Store.change_own` and ``update`` raise it. What came before is done.
+        StoreError: As :meth:`~pyminuteman.kv.store.Store.change_own` and ``update`` raise it. Earlier writes remain.
     """
     own, shared = _read(text)
     mine = own.pop(owner if owner is not None else store.me, {})
@@ -92,18 +92,19 @@ async def import_store(store: Store, text: str, *, owner: NodeId | None = None) 
 
 
 def _operations(key: SharedKey, value: SharedValue, present: SharedValue | None) -> list[Operation]:
-    """What makes a value out of the present one."""
     if key.kind is Kind.COUNTER:
         return _additions((value if isinstance(value, int) else 0) - (present if isinstance(present, int) else 0))
-    made: list[Operation] = [] if present is None else [Remove()]
+    operations: list[Operation] = [] if present is None else [Remove()]
     if isinstance(value, bytes):
         return [Assign(value)]
     if isinstance(value, frozenset):
-        return [*made, *(AddElement(element) for element in sorted(value))]
+        return [*operations, *(AddElement(element) for element in sorted(value))]
     if isinstance(value, Mapping):
         for field, inner in value.items():
-            made += [InMap(field, one) for one in _operations(field, inner, None) if not isinstance(one, InMap)]
-        return made
+            operations += [
+                InMap(field, operation) for operation in _operations(field, inner, None) if not isinstance(operation, InMap)
+            ]
+        return operations
     return [Enable()]
 
 
@@ -161,7 +162,7 @@ def _read_values(value: object, where: str, kinds: tuple[Kind, ...]) -> dict[Sha
     for number, row in enumerate(_list(value, where)):
         place = f"{where}[{number}]"
         row = _dict(row, place)  # noqa: PLW2901 - the same, of a known type
-        if row.get("kind") not in known:
+        if not isinstance(row.get("kind"), str) or row["kind"] not in known:
             raise ConfigurationError(None, f"{place}.kind", f"{row.get('kind')!r:.40} is none of {', '.join(known)}")
         _check(row.get("name"), f"{place}.name")
         key = SharedKey(known[row["kind"]], row["name"])

@@ -5,9 +5,9 @@
         async with store.watch("vips/") as watch:
             async for changes in watch: ...
 
-What is written goes to all by :meth:`Membership.multicast <pyminuteman.membership.Membership.multicast>`, and comparisons with a
-neighbour by :meth:`Membership.unicast <pyminuteman.membership.Membership.unicast>`, both under one topic. Everything that is started
-lives and ends in the block of :func:`open_store`.
+Writes go to all by :meth:`Membership.multicast <pyminuteman.membership.Membership.multicast>`, and comparisons with a
+neighbour by :meth:`Membership.unicast <pyminuteman.membership.Membership.unicast>`, both under one topic. All tasks
+run within the block of :func:`open_store`.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ from pyminuteman.kv.operations import Operation, SharedKey, SharedValue
 from pyminuteman.kv.owner_liveness import Presence
 from pyminuteman.kv.persistence import Batch, StoreDatabase
 from pyminuteman.kv.replica import ALONE_SECONDS, Replica
-from pyminuteman.kv.replication import Cast, Output
+from pyminuteman.kv.replication import Broadcast, Output
 from pyminuteman.kv.store import NO_NEIGHBOUR, NOT_COMPARED, Changes, Entry, StoreLimits
 from pyminuteman.kv.versions import Actor
 from pyminuteman.kv.watches import Watches
@@ -48,9 +48,9 @@ from pyminuteman.nurseries import open_background
 
 TOPIC: Final = "kv"
 _PACKETS_KEPT: Final = 4096
-"""Packets that wait for the replica; beyond, the oldest are dropped, and found by comparing."""
+"""Size of the packet queue. On overflow the oldest are dropped, and repaired by a comparison."""
 _STORE_INTERVAL_SECONDS: Final = 0.2
-"""Between two batches on their way to the disk."""
+"""Minimum time between writes to disk."""
 _FORGET_INTERVAL_SECONDS: Final = 60.0
 _log = logging.getLogger("pyminuteman.kv")
 
@@ -64,12 +64,12 @@ _PRESENCES: Final = {
 
 
 def presence_of(status: MemberStatus) -> Presence:
-    """What a member of that status is to the store. One that is suspect or unheard is there until it is down."""
+    """Map a member's status to its presence. Suspect and unheard members count as alive."""
     return _PRESENCES[status]
 
 
 class GossipStore:
-    """A :class:`~pyminuteman.kv.store.Store` that every node holds a replica of, as :func:`open_store` gives it."""
+    """A :class:`~pyminuteman.kv.store.Store` replicated on every node, returned by :func:`open_store`."""
 
     def __init__(self, membership: Membership, replica: Replica, database: StoreDatabase | None) -> None:
         self._membership = membership
@@ -85,21 +85,18 @@ class GossipStore:
         self._malformed = self._unknown = self._faults = self._write_failures = 0
         self._disk_problem = ""
 
-    # What is known
+    # Reads
 
     @property
     def me(self) -> NodeId:
-        """This node."""
         return self._replica.me.node
 
     @property
     def limits(self) -> StoreLimits:
-        """What it holds at most."""
         return self._replica.limits
 
     @property
     def problem(self) -> str:
-        """Why what is read here may be old, or what is written may not arrive; empty when all is well."""
         if self._closed:
             return "the store has ended"
         if not self._replica.is_ready:
@@ -110,50 +107,37 @@ class GossipStore:
 
     @property
     def is_complete(self) -> bool:
-        """Whether this was ever compared with a neighbour, or there was none."""
         return self._replica.is_ready
 
     async def wait_ready(self) -> None:
-        """Return when this was compared with a neighbour, or there was none for two seconds.
-
-        Raises:
-            StoreClosed: It has ended.
-        """
+        """Wait for the initial sync, or for ``alone_seconds`` without a neighbour. Raises StoreClosed if the store has ended."""
         await self._ready.wait()
         self._must_be_open()
 
     def own(self) -> dict[str, bytes]:
-        """What this node says, by key."""
         return self._replica.own()
 
     def get(self, owner: NodeId, key: str) -> bytes | None:
-        """What a node says under a key; None when it does not."""
         return self._replica.owners.get(owner, key)
 
     def get_all(self, key: str) -> dict[NodeId, bytes]:
-        """What all nodes say under a key, in the order of their ids."""
         return self._replica.owners.get_all(key)
 
     def entries(self, prefix: str = "") -> list[Entry]:
-        """All own entries of all nodes whose keys begin so, in order."""
         return self._replica.owners.entries(prefix)
 
     def read(self, key: SharedKey) -> SharedValue | None:
-        """A shared value; None when there is none."""
         return self._replica.read(key)
 
     def shared(self, prefix: str = "") -> dict[SharedKey, SharedValue]:
-        """All shared values whose names begin so, in order."""
         return self._replica.shared.values(prefix)
 
     @asynccontextmanager
     async def watch(self, prefix: str = "") -> AsyncIterator[AsyncIterator[Changes]]:
-        """What changes under a prefix, from now on; "everything" first."""
         with self._watches.watch(prefix) as watch:
             yield watch
 
     def metrics(self) -> dict[str, int | float]:
-        """Plain numbers by name; counters end in ``_total``."""
         return {
             **self._replica.metrics(),
             "store_packets_dropped_total": self._inbox.dropped,
@@ -164,26 +148,22 @@ class GossipStore:
             "store_watch_overflows_total": self._watches.overflows,
         }
 
-    # What is said
+    # Writes
 
     async def put_own(self, key: str, value: bytes) -> None:
-        """:meth:`change_own` of one key."""
         await self.change_own({key: value})
 
     async def delete_own(self, key: str) -> bool:
-        """:meth:`change_own` of one key; False when it was not there."""
         present = self.get(self.me, key) is not None
         await self.change_own({key: None})
         return present
 
     async def change_own(self, changes: Mapping[str, bytes | None]) -> None:
-        """Say, or no longer say (None), all of these, as :meth:`pyminuteman.kv.store.Store.change_own` has it."""
         self._must_be_open()
         await self._perform(self._replica.change_own(changes))
         await trio.lowlevel.checkpoint()
 
     async def update(self, key: SharedKey, *operations: Operation) -> SharedValue | None:
-        """Change a shared value, as :meth:`pyminuteman.kv.store.Store.update` has it."""
         check_kind("key", key, SharedKey, 'a SharedKey, such as SharedKey(Kind.COUNTER, "hits")')
         self._must_be_open()
         outputs = self._replica.update(key, operations, trio.current_time())
@@ -193,7 +173,7 @@ class GossipStore:
         return value
 
     async def leave(self) -> None:
-        """Leave the cluster: with that, the others drop what this node says."""
+        """Leave the cluster, which makes the other nodes drop our entries."""
         self._must_be_open()
         await self._membership.leave()
         self._close()
@@ -202,10 +182,9 @@ class GossipStore:
         if self._closed:
             raise StoreClosed("the store has ended")
 
-    # The work
+    # Lifecycle, called by open_store
 
     async def run(self, entries: Mapping[str, bytes], task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """For :func:`open_store`: work until cancelled."""
         membership, replica = self._membership, self._replica
         with membership.notifications() as notifications:
             now = trio.current_time()
@@ -225,7 +204,6 @@ class GossipStore:
                     await self._perform(self._replica.on_membership(notification, trio.current_time()))
 
     def end(self) -> None:
-        """For :func:`open_store`: nothing will change any more."""
         self._close()
         self._inbox.close()
 
@@ -235,7 +213,7 @@ class GossipStore:
         self._watches.end()
 
     async def store(self, database: StoreDatabase) -> None:
-        """For :func:`open_store`: write what is not yet on the disk."""
+        """Write pending changes to disk."""
         replica = self._replica
         batch = Batch(replica.owners.take_unstored(), replica.shared.take_unstored())
         if not any(batch):
@@ -245,7 +223,7 @@ class GossipStore:
         except StoreDatabaseError as error:
             self._write_failures += 1
             if not self._disk_problem:
-                _log.warning("%s: the store goes on, and tries again", error)
+                _log.warning("%s: will retry", error)
             self._disk_problem = str(error)
             replica.owners.unstored.update((log.owner, None) for log in batch.logs)
             replica.shared.unstored.update(key for key, _ in batch.states)
@@ -259,7 +237,7 @@ class GossipStore:
             except RemoteStoreError as error:
                 self._malformed += 1
                 _log.debug("from %s: %s", packet.id.origin.short, error)
-            except Exception:  # noqa: BLE001 - a fault of ours that a peer brought out: all nodes ending would be worse than going on
+            except Exception:  # noqa: BLE001 - a bug triggered by a peer's message must not crash every node
                 self._faults += 1
                 _log.exception("a fault in pyminuteman, please report it; this was dropped: %.1000r", packet)
             else:
@@ -267,13 +245,13 @@ class GossipStore:
 
     def _take(self, packet: Delivered) -> list[Output]:
         sender = packet.id.origin
-        alone = packet.id.number == 0
-        message = decode(packet.payload, origin=None if alone else Actor(sender, packet.id.epoch))
+        is_unicast = packet.id.number == 0
+        message = decode(packet.payload, origin=None if is_unicast else Actor(sender, packet.id.epoch))
         if message is None:
             self._unknown += 1
             return []
-        if not alone and isinstance(message, LogPart) and message.owner != sender:
-            raise RemoteStoreError("to all, a node speaks for itself only")
+        if not is_unicast and isinstance(message, LogPart) and message.owner != sender:
+            raise RemoteStoreError("a node may multicast only its own log")
         return self._replica.handle(message, sender, trio.current_time())
 
     async def _run_timers(self) -> None:
@@ -299,7 +277,7 @@ class GossipStore:
                 self._unstored.set()
 
     async def _perform(self, outputs: Iterable[Output]) -> None:
-        """Tell whoever waits, here first, then send."""
+        """Wake local watchers and tasks, then send the outputs."""
         owners, shared = self._replica.owners, self._replica.shared
         if owners.changed or shared.changed:
             own, values = owners.changed, shared.changed
@@ -315,7 +293,7 @@ class GossipStore:
         origin = Actor(me.id, me.epoch)
         try:
             for output in outputs:
-                if isinstance(output, Cast):
+                if isinstance(output, Broadcast):
                     await self._membership.multicast(TOPIC, encode(output.message, origin=origin))
                 else:
                     await self._membership.unicast(output.to, TOPIC, encode(output.message))
@@ -333,18 +311,17 @@ async def open_store(
     alone_seconds: float = ALONE_SECONDS,
     rng: random.Random | None = None,
 ) -> AsyncIterator[GossipStore]:
-    """Hold a replica of the cluster's store for as long as the block lasts.
+    """Run a replica of the cluster's store for the duration of the block.
 
-    What this node said in its last life, as far as it is on the disk, it says again at once: delete what is no longer so. The others
-    drop this node's entries when it leaves, or a lease after it went down; the end of the block alone takes nothing back.
+    This node's entries on disk are republished immediately, so delete any that are outdated. Other nodes drop them when it
+    leaves, or a lease after it goes down; ending the block alone withdraws nothing.
 
     Args:
-        membership: Of this node. One store at a time, and in the membership's block.
+        membership: This node's membership. It carries one store at a time, and must outlive it.
         limits: The same on all nodes.
         path: The database; made when it is not there. None: nothing is stored, and the others are asked at the next start.
-        alone_seconds: A node that has no neighbour for so long is ready without having compared: it is held to be the first of its
-            cluster. Longer than joining takes, therefore; who has contacts waits for :meth:`Membership.wait_joined
-            <pyminuteman.membership.Membership.wait_joined>` first.
+        alone_seconds: After this long without a neighbour, the node assumes that it is the first and becomes ready. Set it
+            above the time to join; with contacts, await ``membership.wait_joined()`` first.
         rng: For reproducible tests.
 
     Raises:
@@ -357,7 +334,7 @@ async def open_store(
     replica = Replica(
         Actor(me.id, me.epoch),
         limits=limits or StoreLimits(),
-        random=rng or random.Random(),  # noqa: S311 - when to compare, and with whom
+        rng=rng or random.Random(),  # noqa: S311 - when to compare, and with whom
         wall_offset=wall_offset,
         alone_seconds=alone_seconds,
     )

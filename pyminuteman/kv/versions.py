@@ -1,11 +1,11 @@
-"""What has been seen: dots and contexts of shared values, ranges of an owner's versions.
+"""Causality tracking: dots and contexts of shared values, and ranges of an owner's versions.
 
 Pure, and immutable but for :class:`Ranges`.
 
-1. A **dot** names one change: the node that made it, the life (epoch) in which it did, and a number that this life never gives twice
+1. A **dot** names one change: the node that made it, its epoch, and a number that it never reuses in that epoch
    for one value, counted up from 1 without gaps.
-2. A **context** is a set of dots: those that somebody has seen. Those of one life nearly always are 1 to n, so n is held, and what
-   came out of order besides. (Dotted version vectors: Preguica and others, arXiv 1011.5808; causal contexts of delta-state CRDTs:
+2. A **context** is the set of dots seen. An actor's dots are nearly always 1 to n, so it stores n plus any that arrived
+   out of order. (Dotted version vectors: Preguica and others, arXiv 1011.5808; causal contexts of delta-state CRDTs:
    Almeida, Shoker, Baquero, arXiv 1603.01529.)
 3. Joining contexts is union: commutative, associative, idempotent.
 """
@@ -19,14 +19,14 @@ from pyminuteman.addresses import NodeId
 
 
 class Actor(NamedTuple):
-    """One life of a node."""
+    """A writer: one node in one epoch."""
 
     node: NodeId
     epoch: int
 
 
 class Dot(NamedTuple):
-    """One change: whose, and its number (1 or more)."""
+    """The id of one change: its actor and number (1 or more)."""
 
     actor: Actor
     number: int
@@ -40,7 +40,7 @@ class Seen(NamedTuple):
 
     @classmethod
     def of(cls, upto: int, above: Iterable[int]) -> Seen:
-        """1 to ``upto`` and these, in the one form that stands for that set."""
+        """Normalise the set of 1 to ``upto`` plus ``above``."""
         left = {number for number in above if number > upto}
         while upto + 1 in left:
             upto += 1
@@ -51,7 +51,6 @@ class Seen(NamedTuple):
         return isinstance(number, int) and (0 < number <= self.upto or number in self.above)
 
     def join(self, other: Seen) -> Seen:
-        """What either has seen."""
         if not self.above and not other.above:
             return self if self.upto >= other.upto else other
         return Seen.of(max(self.upto, other.upto), self.above | other.above)
@@ -63,12 +62,11 @@ class Context(Mapping[Actor, Seen]):
     __slots__ = ("_seen",)
 
     def __init__(self, seen: Mapping[Actor, Seen] | None = None) -> None:
-        """Take it as it is: every Seen in its one form, none of them empty."""
+        """Every Seen must be normalised and non-empty."""
         self._seen: Final[dict[Actor, Seen]] = dict(seen or {})
 
     @classmethod
     def of(cls, dots: Iterable[Dot]) -> Context:
-        """Exactly these dots."""
         numbers: dict[Actor, list[int]] = {}
         for dot in dots:
             numbers.setdefault(dot.actor, []).append(dot.number)
@@ -84,12 +82,10 @@ class Context(Mapping[Actor, Seen]):
         return len(self._seen)
 
     def has(self, dot: Dot) -> bool:
-        """Whether a dot is in it."""
         seen = self._seen.get(dot.actor)
         return seen is not None and dot.number in seen
 
     def join(self, other: Context) -> Context:
-        """What either has seen."""
         joined = dict(self._seen)
         for actor, seen in other._seen.items():
             mine = joined.get(actor)
@@ -104,32 +100,30 @@ class Context(Mapping[Actor, Seen]):
 
 
 EMPTY: Final = Context()
-"""Nothing seen."""
 
 
 class Ranges:
-    """Versions of one owner that have come: all up to a point, and some ranges beyond it that do not touch. Bounded by who adds."""
+    """An owner's received versions: 1 to ``upto``, plus disjoint ranges beyond. The caller bounds their number."""
 
     __slots__ = ("_above", "upto")
 
     def __init__(self, upto: int = 0) -> None:
-        """1 to ``upto`` have come."""
         self.upto = upto
         self._above: list[tuple[int, int]] = []
 
     def __len__(self) -> int:
-        """How many ranges there are beyond."""
+        """The number of ranges beyond ``upto``."""
         return len(self._above)
 
     def add(self, low: int, high: int) -> None:
-        """Versions above ``low``, up to ``high``, have come."""
+        """Add the versions above ``low``, up to ``high``."""
         if low > self.upto:
             merged = []
-            for one in self._above:
-                if one[0] <= high and low <= one[1]:
-                    low, high = min(low, one[0]), max(high, one[1])
+            for span in self._above:
+                if span[0] <= high and low <= span[1]:
+                    low, high = min(low, span[0]), max(high, span[1])
                 else:
-                    merged.append(one)
+                    merged.append(span)
             self._above = sorted([*merged, (low, high)])
             return
         self.upto = max(self.upto, high)
@@ -137,6 +131,5 @@ class Ranges:
             self.upto = max(self.upto, self._above.pop(0)[1])
 
     def join(self, other: Ranges) -> None:
-        """What has come there has come here."""
         for low, high in ((0, other.upto), *other._above):
             self.add(low, high)

@@ -1,4 +1,4 @@
-"""Who is alive, known everywhere in under half a second: HyParView views, gossiped adjacency, adaptive failure detection.
+"""Cluster membership with failure detection in under half a second: HyParView, gossiped adjacency, adaptive timeouts.
 
     async with open_membership(name="web1", bind=Endpoint.parse("10.0.0.1:61420"), contacts=seeds, keyring=keyring) as membership:
         async with membership.notifications() as notifications:
@@ -6,15 +6,15 @@
                 match notification:
                     case MemberUp(record) | MemberSuspect(record): ...
 
-:func:`open_membership` gives a :class:`Membership`, run by trio. What it runs, :class:`MembershipNode`, does no input or output and
-knows no clock, so it can be driven by anything. Other modules of this package may change between releases.
+:func:`open_membership` returns a :class:`Membership` driven by trio. Its core, :class:`MembershipNode`, has no I/O and no
+clock, so any event loop can drive it. Other modules of this package may change between releases.
 """
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from pyminuteman.lazy import face
+from pyminuteman.lazy import lazy_exports
 
 if TYPE_CHECKING:
     from pyminuteman.membership.config import MembershipConfig as MembershipConfig
@@ -64,7 +64,7 @@ if TYPE_CHECKING:
     from pyminuteman.membership.transport import Transport as Transport
     from pyminuteman.membership.trio_driver import Membership as Membership
 else:
-    __getattr__, __dir__, __all__ = face(
+    __getattr__, __dir__, __all__ = lazy_exports(
         __name__,
         {
             "config": "MembershipConfig",

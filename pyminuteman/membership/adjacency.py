@@ -1,16 +1,15 @@
-"""The table of records: who is there, which life of it, and who its neighbours are.
+"""The adjacency table: the newest record of each member, with its epoch and neighbours.
 
 Pure. Invariants:
 
-1. Nobody but its owner raises a version. A node that sees a record of itself newer than its own goes above it (:meth:`outdone`).
-2. Epochs are wall seconds, so one far ahead of our clock is a mistake or a lie, and is refused: it would lock its owner out.
-3. The claims of a node that was cut off as failed are void until it speaks again (:meth:`void`). Nodes that died together claim
-   each other for ever; were one of them to come back, its old claims would bring the others back with it. Whoever lives has a
-   newer version by then, for it has lost a link too, or has refuted; or it missed all that, frozen, and is shown that it does not
-   count (:meth:`digest_around`).
+1. Only the owner raises a record's version. A node that sees a newer record of itself publishes a higher one.
+2. Epochs are wall-clock seconds. One far ahead of our clock is rejected, because it would lock its owner out.
+3. The links claimed by a failed node are void until it publishes again. Nodes that died together still list each other, so one
+   of them returning would otherwise revive the rest. A live node has a newer version by then (it lost a link, or refuted); one
+   that was frozen is prompted to publish by :meth:`digest_around`.
 
-Tables are compared by hashes. The hash of a table is the sum of the hashes of the records *reachable* (:meth:`include`): sums can
-be kept up to date one record at a time, and dead records, which nodes forget at different times, do not make tables differ.
+The table's hash is the sum of the hashes of its *reachable* records. A sum can be updated incrementally, and dead records,
+which nodes forget at different times, do not make tables differ.
 """
 
 from __future__ import annotations
@@ -25,16 +24,16 @@ from pyminuteman.membership.messages import TableDigest, TableSummary
 from pyminuteman.membership.records import EncodedRecord, Record, Version
 
 _HASH_MASK: Final = 0xFFFF_FFFF
-_BUCKETS_LEAST: Final = 16
-_BUCKETS_MOST: Final = 256
-_BUCKET_AIM: Final = 8
+_BUCKETS_MIN: Final = 16
+_BUCKETS_MAX: Final = 256
+_RECORDS_PER_BUCKET: Final = 8
 _VERSION_STEP_MAX: Final = 1 << 20
-"""Furthest a version may jump within an epoch: a node that changes a thousand times a second takes 17 minutes for it."""
+"""Largest version jump within an epoch: 17 minutes at a thousand changes a second."""
 _VERSION_MAX: Final = 1 << 40
 
 
 class Entry(NamedTuple):
-    """A record as the table has it: opened, and as it travels."""
+    """A record in both decoded and wire form."""
 
     record: Record
     encoded: EncodedRecord
@@ -43,7 +42,7 @@ class Entry(NamedTuple):
 
 
 class Change(NamedTuple):
-    """What a record changed: its former form, None for a newcomer, and whether that was void."""
+    """A table update: the previous record (None for a new member), the new one, and whether the previous one was void."""
 
     previous: Record | None
     record: Record
@@ -51,9 +50,9 @@ class Change(NamedTuple):
 
 
 def bucket_count_for(size: int) -> int:
-    """Buckets for a table of that many records: a power of two from 16 to 256, for some eight records each."""
-    count = _BUCKETS_LEAST
-    while count < _BUCKETS_MOST and count * _BUCKET_AIM < size:
+    """The bucket count for ``size`` records: a power of two from 16 to 256, about eight records each."""
+    count = _BUCKETS_MIN
+    while count < _BUCKETS_MAX and count * _RECORDS_PER_BUCKET < size:
         count *= 2
     return count
 
@@ -82,44 +81,37 @@ class AdjacencyTable:
         return iter(self._entries)
 
     def get(self, node: NodeId) -> Entry | None:
-        """What is known of that node, or None."""
         return self._entries.get(node)
 
     @property
     def own(self) -> Entry:
-        """What this node says of itself."""
         return self._entries[self.me]
 
     def record(self, node: NodeId) -> Record | None:
-        """Its record, or None."""
         entry = self._entries.get(node)
         return None if entry is None else entry.record
 
     def known(self, node: NodeId) -> Record:
-        """The record of a node that is surely in the table, as every reachable one is."""
+        """The record of a node that must be in the table, such as any reachable one."""
         return self._entries[node].record
 
-    # -- news ----------------------------------------------------------------------------------------------------------
+    # -- updates -------------------------------------------------------------------------------------------------------
 
     def is_newer(self, encoded: EncodedRecord) -> bool:
-        """Whether this is news. Cheap: most gossip is not."""
+        """Compare versions without decoding, since most gossip is already known."""
         entry = self._entries.get(encoded.id)
         return entry is None or (encoded.epoch, encoded.version) > (entry.encoded.epoch, entry.encoded.version)
 
-    def outdone(self, encoded: EncodedRecord) -> bool:
-        """Whether this is about ourselves, and not older than what we say."""
+    def supersedes_own(self, encoded: EncodedRecord) -> bool:
+        """Whether this record has our id, differs from ours, and is at least as new."""
         mine = self._entries[self.me].encoded
         return encoded.id == self.me and encoded != mine and (encoded.epoch, encoded.version) >= (mine.epoch, mine.version)
 
     def offer(self, encoded: EncodedRecord, wall: float) -> Change:
-        """Take a newer record.
-
-        Args:
-            encoded: One for which :meth:`is_newer` holds.
-            wall: Seconds of wall time now.
+        """Store a record that passed :meth:`is_newer`. ``wall`` is the wall-clock time in seconds.
 
         Raises:
-            RemoteProtocolError: It is malformed, from the far future, or jumps: nothing was changed.
+            RemoteProtocolError: It is malformed or fails :meth:`check`, or the table is full. Nothing was changed.
         """
         entry = self._entries.get(encoded.id)
         self.check(encoded, wall)
@@ -132,38 +124,33 @@ class AdjacencyTable:
         return Change(None if entry is None else entry.record, record, was_void)
 
     def check(self, encoded: EncodedRecord, wall: float) -> None:
-        """See whether epoch and version are within reason.
-
-        Raises:
-            RemoteProtocolError: They are not.
-        """
+        """Raise RemoteProtocolError if the epoch is far in the future or the version jumps."""
         if encoded.epoch > wall + self._config.clock_skew_max_seconds:
             raise RemoteProtocolError(f"epoch {encoded.epoch} of {encoded.id.short} is far ahead of our clock")
         entry = self._entries.get(encoded.id)
         known = entry.encoded.version if entry is not None and entry.encoded.epoch == encoded.epoch else 0
-        most = _VERSION_MAX if entry is None else known + _VERSION_STEP_MAX
-        if encoded.version > most:
+        max_version = _VERSION_MAX if entry is None else known + _VERSION_STEP_MAX
+        if encoded.version > max_version:
             raise RemoteProtocolError(f"version {encoded.version} of {encoded.id.short} jumps")
 
     def put(self, record: Record) -> EncodedRecord:
-        """Take a record of our own making, and return it as it travels."""
+        """Store a locally created record and return its wire form."""
         encoded = record.encode()
         self._put(record, encoded)
         return encoded
 
     def remove(self, node: NodeId) -> None:
-        """Forget a member."""
         entry = self._entries.pop(node, None)
         if entry is None:
             return
         self.exclude(node)
         self._void.pop(node, None)
-        self._pardon(entry.record)
+        self._drop_accusations(entry.record)
 
     def _put(self, record: Record, encoded: EncodedRecord) -> None:
         previous = self._entries.get(record.id)
         assert previous is None or encoded[1:3] > previous.encoded[1:3], "the newest wins, by epoch and version"
-        assert record.id == encoded.id, "a record stands under the id of its owner"
+        assert record.id == encoded.id, "a record is stored under its owner's id"
         entry = Entry(record, encoded, frozenset(record.neighbours), encoded.hash)
         self._entries[record.id] = entry
         assert len(self._entries) <= self._config.members_max, "the table is bounded"
@@ -173,11 +160,11 @@ class AdjacencyTable:
             self._included[record.id] = entry.hash
         assert self._included or not self._sum, "only reachable records count in the hash"
         if previous is not None:
-            self._pardon(previous.record)
+            self._drop_accusations(previous.record)
         for accused, epoch, version in record.accused:
             self._accusers.setdefault(accused, {})[record.id] = epoch, version
 
-    def _pardon(self, former: Record) -> None:
+    def _drop_accusations(self, former: Record) -> None:
         for accused, _, _ in former.accused:
             accusers = self._accusers[accused]
             del accusers[former.id]
@@ -187,23 +174,22 @@ class AdjacencyTable:
     # -- the graph -----------------------------------------------------------------------------------------------------
 
     def void(self, node: NodeId) -> None:
-        """The node was cut off as failed, and is unreachable: nothing it has said so far counts."""
+        """Ignore the links of a failed, unreachable node until it publishes a newer record."""
         if node in self._entries:
             self._void[node] = None
 
     def is_void(self, node: NodeId) -> bool:
-        """Whether what the node has said so far does not count."""
         return node in self._void
 
     def are_linked(self, first: NodeId, second: NodeId) -> bool:
-        """Whether both say so: a link that one end only claims carries nothing."""
+        """Whether both ends claim the link."""
         if first in self._void or second in self._void:
             return False
         one, other = self._entries.get(first), self._entries.get(second)
         return one is not None and other is not None and second in one.neighbours and first in other.neighbours
 
     def linked_neighbours(self, node: NodeId) -> list[NodeId]:
-        """Its neighbours that confirm it, in order of id."""
+        """The node's neighbours that also list it, sorted by id."""
         entry = self._entries.get(node)
         if entry is None or node in self._void:
             return []
@@ -215,26 +201,26 @@ class AdjacencyTable:
         ]
 
     def stands(self, accusation: Version) -> bool:
-        """Whether the accused has said nothing since; whoever speaks, lives."""
+        """Whether the accused has published nothing newer than the accusation."""
         entry = self._entries.get(accusation.id)
         return entry is None or accusation[1:] >= (entry.record.epoch, entry.record.version)
 
     def accusers(self, node: NodeId) -> list[NodeId]:
-        """Who has cut that node off as failed, and nothing was heard of it since."""
+        """The nodes whose accusation of ``node`` still stands."""
         accusations = self._accusers.get(node, {}).items()
         return [accuser for accuser, known in accusations if self.stands(Version(node, *known))]
 
     # -- comparing tables ----------------------------------------------------------------------------------------------
 
     def include(self, node: NodeId) -> None:
-        """The node is reachable: its record counts."""
+        """Add a reachable node's record to the table hash."""
         if node not in self._included:
             entry = self._entries[node]
             self._included[node] = entry.hash
             self._sum += entry.hash
 
     def exclude(self, node: NodeId) -> None:
-        """The node is unreachable: its record counts no longer."""
+        """Remove an unreachable node's record from the table hash."""
         self._sum -= self._included.pop(node, 0)
 
     @property
@@ -262,7 +248,7 @@ class AdjacencyTable:
         return TableDigest(count, (bucket,), tuple(self._versions(count, [bucket])))
 
     def compare(self, digest: TableDigest) -> tuple[list[NodeId], list[EncodedRecord]]:
-        """What they have newer (ids to ask for), and what we have newer (records to send)."""
+        """Return the ids to request (theirs are newer) and the records to send (ours are newer)."""
         wanted: list[NodeId] = []
         theirs: dict[NodeId, tuple[int, int]] = {}
         for node, epoch, version in digest.versions:
@@ -278,7 +264,7 @@ class AdjacencyTable:
         return wanted, newer
 
     def included_records(self) -> list[EncodedRecord]:
-        """The records of all reachable nodes, as they travel."""
+        """The records of all reachable nodes, in wire form."""
         return [self._entries[node].encoded for node in self._included]
 
     def _bucket_sums(self, count: int) -> list[int]:

@@ -1,8 +1,8 @@
-"""Sends messages that are too large for a datagram over TCP, in short connections with limits.
+"""TCP transfer of messages too large for a datagram.
 
-Outgoing payloads queue by receiver. A queue that is full, a peer that is slow or away costs the payload, which is counted; the
-comparison of tables that led to it will lead to it again. Incoming connections are limited in number, by source, and in time, before
-any of their bytes are looked at; whoever cannot prove to hold a key gets no byte back.
+Outgoing payloads are queued per receiver. If the queue is full or the peer is slow or unreachable, the payload is dropped and
+counted; the next table comparison produces it again. Incoming connections are limited in total, per source and in time before
+any byte is read. A peer that cannot prove it has a key gets no reply.
 """
 
 from __future__ import annotations
@@ -21,34 +21,32 @@ from pyminuteman.membership.stream_session import StreamSession
 from pyminuteman.membership.transport import Transport
 
 _CONNECTIONS_MAX: Final = 128
-"""Incoming ones at a time, as memberlist bounds its own."""
-_GREETING_MAX: Final = 32
-"""Of these, from one source that has not shown yet that it holds the key: a quarter, so that no single host can take them all."""
+"""Concurrent incoming connections; memberlist has the same bound."""
+_HANDSHAKES_MAX: Final = 32
+"""Unauthenticated connections per source: a quarter of the total, so that one host cannot take them all."""
 _CONNECTIONS_RATE: Final = 32.0
-"""Connections a second from one source; twice as many at once. Forty nodes that start on one machine stay below."""
+"""Connections a second per source, with a burst of twice that. Enough for forty nodes starting on one machine."""
 _HANDSHAKE_SECONDS: Final = 5.0
 _IDLE_SECONDS: Final = 10.0
-"""How long an incoming connection may say nothing."""
+"""Idle timeout of an incoming connection."""
 _OUTGOING_MAX: Final = 8
 """Outgoing connections at a time: they compete with heartbeats for the same link."""
 _OUTGOING_IDLE_SECONDS: Final = 1.0
-"""How long one is kept for more, unless others wait for its place."""
+"""Idle timeout of an outgoing connection, if no other is waiting for its slot."""
 _SEND_SECONDS: Final = 30.0
-"""What one payload may take; the largest, 16 MiB, needs 5 Mbit/s for that."""
+"""Send timeout per payload; the largest, 16 MiB, needs 5 Mbit/s."""
 _QUEUE_MAX: Final = 256
-"""Payloads that wait for one receiver."""
+"""Queued payloads per receiver."""
 _QUEUED_MAX_BYTES: Final = 64 * 1024 * 1024
-"""That wait for all of them."""
+"""Queued bytes over all receivers."""
 _CHUNK_BYTES: Final = 65536
 _SOURCES_MAX: Final = 4096
 
 
 class TokenBuckets:
-    """How often each source may do something: so many times a second, and twice that at once. Bounded in memory.
+    """A per-source rate limiter: ``rate`` events a second, with a burst of twice that.
 
-    Args:
-        rate: Times a second.
-        sources_max: Sources remembered; beyond, those that were quiet for longest are forgotten, and start with a full bucket.
+    Beyond ``sources_max`` sources, the least recently seen is evicted and starts again with a full bucket.
     """
 
     def __init__(self, rate: float, *, sources_max: int = _SOURCES_MAX) -> None:
@@ -57,7 +55,7 @@ class TokenBuckets:
         self._buckets: dict[str, tuple[float, float]] = {}
 
     def take(self, source: str, now: float) -> bool:
-        """Whether ``source`` (an address) may, at ``now`` seconds; if so, that was one time."""
+        """Take a token for the address ``source``; False if none is left."""
         if ":" in source:
             source = ":".join(source.split(":")[:4])  # a host has a whole /64 to choose from
         tokens, at = self._buckets.pop(source, (2 * self._rate, now))
@@ -71,20 +69,12 @@ class TokenBuckets:
 
 @dataclass(slots=True)
 class _Outbox:
-    """What waits for one receiver."""
-
     payloads: deque[bytes] = field(default_factory=deque)
     more: trio.Event = field(default_factory=trio.Event)
 
 
 class BulkExchange:
-    """The streams of one node.
-
-    Args:
-        transport: Opens and accepts them.
-        ring: Seals and opens what goes over them.
-        take: Called with the boot id of the sending process and a payload.
-    """
+    """A node's TCP streams. ``take`` is called with the sender's boot id and each payload received."""
 
     def __init__(self, transport: Transport, ring: Ring, take: Callable[[bytes, bytes], object]) -> None:
         self._transport = transport
@@ -93,16 +83,15 @@ class BulkExchange:
         self._nursery: trio.Nursery | None = None
         self._outboxes: dict[Endpoint, _Outbox] = {}
         self._queued_bytes = 0
-        self._places = trio.Semaphore(_OUTGOING_MAX)
+        self._outgoing_slots = trio.Semaphore(_OUTGOING_MAX)
         self._incoming = 0
-        self._greeting: dict[str, int] = {}
+        self._handshakes: dict[str, int] = {}
         self._buckets = TokenBuckets(_CONNECTIONS_RATE)
         self._counts = dict.fromkeys(
             ("sent", "sent_bytes", "received", "received_bytes", "dropped", "failed", "refused", "unauthenticated"), 0
         )
 
     def metrics(self) -> dict[str, int | float]:
-        """Plain numbers by name: payloads, their bytes, payloads dropped, connections that failed, were refused, or had no key."""
         return {
             **{f"bulk_{name}_total": value for name, value in self._counts.items()},
             "bulk_queued_bytes": self._queued_bytes,
@@ -126,26 +115,25 @@ class BulkExchange:
         self._queued_bytes += len(payload)
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Accept and deliver until cancelled."""
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
             task_status.started()
             while True:
                 stream, source = await self._transport.accept()
-                crowded = self._incoming >= _CONNECTIONS_MAX or self._greeting.get(source, 0) >= _GREETING_MAX
+                crowded = self._incoming >= _CONNECTIONS_MAX or self._handshakes.get(source, 0) >= _HANDSHAKES_MAX
                 if crowded or not self._buckets.take(source, trio.current_time()):
                     self._counts["refused"] += 1
                     await trio.aclose_forcefully(stream)
                     continue
                 self._incoming += 1
-                self._greeting[source] = self._greeting.get(source, 0) + 1
+                self._handshakes[source] = self._handshakes.get(source, 0) + 1
                 nursery.start_soon(self._serve, stream, source)
 
     # Outgoing
 
     async def _deliver(self, to: Endpoint, outbox: _Outbox) -> None:
         try:
-            async with self._places:
+            async with self._outgoing_slots:
                 await self._connect_and_deliver(to, outbox)
         except (OSError, trio.BrokenResourceError, trio.TooSlowError, MembershipError):
             self._counts["failed"] += 1
@@ -174,12 +162,12 @@ class BulkExchange:
                 self._queued_bytes -= len(payload)
                 self._counts["sent"] += 1
                 self._counts["sent_bytes"] += len(payload)
-                if not outbox.payloads and not self._places.statistics().tasks_waiting:
+                if not outbox.payloads and not self._outgoing_slots.statistics().tasks_waiting:
                     outbox.more = trio.Event()
                     with trio.move_on_after(_OUTGOING_IDLE_SECONDS):
                         await outbox.more.wait()
         finally:
-            await trio.aclose_forcefully(stream)  # what was handed over is still delivered: the kernel sees to it
+            await trio.aclose_forcefully(stream)  # the kernel still delivers what was written
 
     # Incoming
 
@@ -188,11 +176,11 @@ class BulkExchange:
         try:
             try:
                 with trio.fail_after(_HANDSHAKE_SECONDS):
-                    await self._greet(stream, session)
+                    await self._handshake(stream, session)
             finally:
-                self._greeting[source] -= 1
-                if not self._greeting[source]:
-                    del self._greeting[source]
+                self._handshakes[source] -= 1
+                if not self._handshakes[source]:
+                    del self._handshakes[source]
             while session.peer_boot is not None:
                 with trio.fail_after(_IDLE_SECONDS):
                     data = await stream.receive_some(_CHUNK_BYTES)
@@ -210,7 +198,7 @@ class BulkExchange:
             await trio.aclose_forcefully(stream)
 
     @staticmethod
-    async def _greet(stream: trio.abc.Stream, session: StreamSession) -> None:
+    async def _handshake(stream: trio.abc.Stream, session: StreamSession) -> None:
         while not session.ready:
             data = await stream.receive_some(_CHUNK_BYTES)
             if not data:

@@ -1,11 +1,10 @@
 """Encodes and decodes messages, before they are sealed. Pure.
 
-The layout is described in ``docs/internals/wire.md``. One byte of protocol version, then MessagePack arrays one behind the
-other, each ``[type, fields...]``; type 0 says who speaks. What comes from the network is held to the caps below before it becomes
-a message: a wrong type, a number out of range, a list too long, or a byte too many refuses the whole payload. Types that are not
-known are skipped, and so are fields behind those that are: later minor versions add them.
+The layout is described in ``docs/internals/wire.md``. One byte of protocol version, then MessagePack arrays in sequence,
+each ``[type, fields...]``; type 0 identifies the sender. A wrong type, a number out of range, an overlong list or a
+trailing byte rejects the whole payload. Unknown types and extra fields are skipped, so that later minor versions can add them.
 
-Many ids go as one byte string (16 bytes each, 32 with epoch and version), which decodes ten times faster than a list of lists and
+Id lists are one byte string (16 bytes each, 32 with epoch and version), which decodes ten times faster than a list of lists and
 cannot nest.
 """
 
@@ -29,7 +28,7 @@ STREAM_MAX_BYTES: Final = 16 * 1024 * 1024
 """Largest payload over TCP, in bytes."""
 
 _DATAGRAM_MAX_BYTES: Final = 9000
-_DATAGRAMS_A_MESSAGE: Final = 8  # beyond, the chance that all of them arrive on a lossy path is poor, and a burst fills queues
+_DATAGRAMS_PER_MESSAGE: Final = 8  # with more, one is likely lost on a lossy path, and the burst fills queues
 _DATAGRAM_MESSAGES: Final = 64
 _STREAM_MESSAGES: Final = 4096
 _IDENTITY: Final = 0
@@ -37,10 +36,10 @@ _TYPE_MAX: Final = 127  # one byte
 
 
 class Unpacked(NamedTuple):
-    """What a payload said.
+    """A decoded payload.
 
     Attributes:
-        sender: Who it says it is; None when it does not.
+        sender: The claimed sender; None if omitted.
         messages: In order.
         unknown: How many messages were skipped because this release does not know their type.
     """
@@ -59,15 +58,15 @@ def agree(mine: tuple[int, int], theirs: tuple[int, int]) -> int | None:
 def pack(
     messages: Sequence[Message], sender: Peer | None, *, limit: int, version: int = PROTOCOL_VERSIONS[0]
 ) -> tuple[list[bytes], list[bytes]]:
-    """Write messages as payloads, as few as hold them, in order.
+    """Encode messages, in order, into as few payloads as possible.
 
     A message that fits no datagram goes over TCP. Records, digests, announcements and requests are cut instead, as long as
     at most eight datagrams hold them; a digest is cut between its buckets, so that each part is complete for those it names.
 
     Args:
-        messages: What to say.
-        sender: Said first in every payload, unless None.
-        limit: Most bytes of a payload in a datagram: the datagram's size less the keyring's ``overhead``.
+        messages: The messages to send.
+        sender: Written at the start of every payload, unless None.
+        limit: Largest datagram payload: the datagram's size less the keyring's ``overhead``.
         version: The protocol version to write: the highest shared with the receiver (:func:`agree`); without knowing that, the
             lowest of ours.
 
@@ -89,7 +88,7 @@ def pack(
             continue
         parts = CUTTERS[type(message)](message)
         pieces = parts.cut(room)
-        if len(pieces) <= _DATAGRAMS_A_MESSAGE and all(len(piece) <= room for piece in pieces):
+        if len(pieces) <= _DATAGRAMS_PER_MESSAGE and all(len(piece) <= room for piece in pieces):
             small += pieces
         else:
             large += parts.cut(stream_room)
@@ -99,12 +98,12 @@ def pack(
     return _fill(head, small, room, _DATAGRAM_MESSAGES), _fill(head, large, stream_room, _STREAM_MESSAGES)
 
 
-def _fill(head: bytes, pieces: list[bytes], room: int, most: int) -> list[bytes]:
+def _fill(head: bytes, pieces: list[bytes], room: int, max_messages: int) -> list[bytes]:
     if len(pieces) <= 1:
         return [head + piece for piece in pieces]
     payloads, group, size = [], [head], 0
     for piece in pieces:
-        if size + len(piece) > room or len(group) > most:
+        if size + len(piece) > room or len(group) > max_messages:
             payloads.append(b"".join(group))
             group, size = [head], 0
         group.append(piece)
@@ -118,31 +117,26 @@ _STREAM_CAPS: Final = {**_CAPS, "max_bin_len": STREAM_MAX_BYTES}
 
 
 def unpack(plain: bytes, *, stream: bool = False) -> Unpacked:
-    """Read a payload that has been authenticated.
-
-    Args:
-        plain: The payload.
-        stream: Whether it came over TCP, where more is allowed.
+    """Decode an authenticated payload. With ``stream`` the larger limits of TCP apply.
 
     Raises:
-        RemoteProtocolError: It is not what :func:`pack` writes, now or in a later version of the same major. Nothing of it is
-            used, however good its beginning.
+        RemoteProtocolError: It is malformed, or of another major version. No part of it is used.
     """
-    size, most = (STREAM_MAX_BYTES, _STREAM_MESSAGES) if stream else (_DATAGRAM_MAX_BYTES, _DATAGRAM_MESSAGES)
+    size, max_messages = (STREAM_MAX_BYTES, _STREAM_MESSAGES) if stream else (_DATAGRAM_MAX_BYTES, _DATAGRAM_MESSAGES)
     if not 1 < len(plain) <= size:
         raise RemoteProtocolError(f"a payload of {len(plain)} bytes")
     lowest, highest = PROTOCOL_VERSIONS
     if not lowest <= plain[0] <= highest | 15:
         raise RemoteProtocolError(
-            f"protocol version {plain[0]}: this node speaks {lowest} to {highest}, so one of us is to be upgraded"
+            f"protocol version {plain[0]}: this node speaks {lowest} to {highest}, so one of the two must be upgraded"
         )
     try:
-        return _read(_arrays(plain, most, _STREAM_CAPS if stream else _DATAGRAM_CAPS))
+        return _read(_arrays(plain, max_messages, _STREAM_CAPS if stream else _DATAGRAM_CAPS))
     except (ValueError, TypeError, IndexError, msgpack.UnpackException) as error:
         raise RemoteProtocolError(f"payload: {error}") from None
 
 
-def _arrays(plain: bytes, most: int, caps: dict[str, Any]) -> list[Any]:
+def _arrays(plain: bytes, max_messages: int, caps: dict[str, Any]) -> list[Any]:
     body = plain[1:]
     if body[1:2] != b"\0":  # else the identity is first, so there is more
         try:
@@ -153,10 +147,10 @@ def _arrays(plain: bytes, most: int, caps: dict[str, Any]) -> list[Any]:
     unpacker.feed(body)
     arrays: list[Any] = []
     end = 0
-    # Not by iteration: that ends as silently within a message as behind the last.
+    # Iterating over the unpacker would stop silently at a truncated message.
     while end < len(body):
-        if len(arrays) > most:  # the identity is one more than the messages
-            raise ValueError(f"more than {most} messages")
+        if len(arrays) > max_messages:  # the identity is one more than the messages
+            raise ValueError(f"more than {max_messages} messages")
         arrays.append(unpacker.unpack())
         end = unpacker.tell()
     return arrays
@@ -179,5 +173,5 @@ def _read(arrays: list[Any]) -> Unpacked:
         elif position == 0:
             sender = read_peer(fields[1:])
         else:
-            raise ValueError("who speaks is said first, or not at all")
+            raise ValueError("the sender's identity must come first")
     return Unpacked(sender, tuple(messages), unknown)

@@ -2,8 +2,9 @@
 
 Names follow the HyParView paper (Leitao, Pereira, Rodrigues, DSN 2007) where it has one. Start from a profile
 (:meth:`MembershipConfig.lan`, :meth:`~MembershipConfig.wan`, :meth:`~MembershipConfig.local`) and change single fields with
-:func:`dataclasses.replace`. All nodes of a cluster should use one profile. Nodes that differ still understand each other: who asks for
-a link, and who grants one, says how often it will be heard from (a join does not, and is taken to be like ourselves).
+:func:`dataclasses.replace`. All nodes of a cluster should use one profile. Nodes that differ still understand each other: both
+ends
+of a link announce their heartbeat interval (a join does not, so the receiver assumes its own).
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ _PROFILES: Final = ("lan", "wan", "local")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MembershipConfig:
-    """The constants of one node. Times are seconds, sizes are counts unless the name ends in ``_bytes``.
+    """A node's protocol settings. Times are seconds, sizes are counts unless the name ends in ``_bytes``.
 
     Raises:
         ConfigurationError: When built with a value out of its range; ``key`` names the field.
@@ -47,8 +48,8 @@ class MembershipConfig:
     join_timeout_seconds: float = 0.5
     """How long a contact has to answer a join before the next contact is asked. Above the worst round trip."""
     join_rate_per_second: float = 25.0
-    """Joins a node with a full active view takes in a second; further ones are told whom to ask instead, so one contact is
-    not the bottleneck of a cluster that starts. Each costs a neighbour its link."""
+    """Joins a second that a node with a full active view accepts; each evicts a neighbour. Further joiners are redirected, so
+    that one contact is not the bottleneck of a starting cluster."""
     neighbor_timeout_seconds: float = 0.5
     """How long a peer has to answer a request to be a neighbour. Above the worst round trip."""
     neighbor_retry_seconds: float = 0.5
@@ -64,36 +65,35 @@ class MembershipConfig:
     """Share of the interval by which each heartbeat is early or late (0 to 0.5): continuous, so nodes started together drift
     apart."""
     timeout_min_seconds: float = 0.04
-    """Least time allowed for an answer, however short the round trips seen (0.005 to timeout_max). Below it are the hiccups of a
-    busy scheduler: the worst round trip seen beside eight busy loops on two cores was 6 ms at real-time priority; it was 72 ms
-    without, which the window of round trips follows, and of which seven neighbours in a row make no death."""
+    """Minimum reply timeout, however short the measured round trips (0.005 to timeout_max). It covers scheduler delays: beside
+    eight busy loops on two cores the worst round trip was 6 ms at real-time priority. Without it the worst was 72 ms; the
+    timeout adapts to that, and a member fails only when all seven neighbours time out."""
     timeout_max_seconds: float = 0.5
-    """Most time allowed for an answer, however long the round trips seen, before local health stretches it."""
+    """Maximum reply timeout, however long the measured round trips, before local health stretches it."""
     round_trip_window: int = 32
     """Round trips remembered of each neighbour (2 to 1,000). A window and not the last one: one fast answer must not make
     the next slow one a failure."""
     indirect_probes: int = 6
-    """Others asked to probe a silent neighbour (0 to 32), its own other neighbours first. Three would clear a false alarm even where
-    one path in three is bad; six are all that watch it, and asking them sets off their own confirmations: all cut it at about the
-    same time, 50 ms earlier, and the news of it shares its datagrams."""
+    """Members asked to probe a silent neighbour (0 to 32), its other neighbours first. Three would clear a false alarm even if
+    one path in three is bad. Six are all its neighbours, and each starts its own confirmation: they drop it together, 50 ms
+    earlier, and their updates share datagrams."""
     direct_failure_seconds: float = 2.0
-    """A neighbour that others hear and we do not, for this long, is dropped without being accused: the path is bad, not it."""
+    """How long a neighbour may answer only indirect probes before its link is dropped. It is not accused: the path is at fault."""
     local_health_max: int = 8
     """Highest local-health score (0 to 100): a node that notices its own stalls multiplies its timeouts by one more than the
     score (Lifeguard's local health multiplier, arXiv 1707.00788)."""
     timeout_stretched_max_seconds: float = 30.0
     """Bound of a timeout that local health has stretched."""
     stall_seconds: float = 0.04
-    """A timer that fires this much late is a stall of our own: the time lost is given back to everybody we were about to judge."""
+    """A timer this late counts as a local stall, and pending failure deadlines are extended by the time lost."""
 
     # -- states of members ---------------------------------------------------------------------------------------------
     orphan_grace_seconds: float = 0.5
-    """How long a member that no path reaches, and that nobody accuses, stays alive: its links may be on the move."""
+    """How long an unreachable member stays alive if no one accuses it: it may only be changing links."""
     down_after_seconds: float = 0.7
-    """Further silence that turns suspect into down. Longer than the freezes you want forgiven; the time to suspicion comes
-    before it."""
+    """Time from suspect to down, in addition to the time to suspicion. Set it above the longest freeze you want to tolerate."""
     forget_after_seconds: float = 86400.0
-    """How long an unreachable member is remembered and tried again, so that partitions longer than lunch heal."""
+    """How long an unreachable member is remembered and retried, so that long partitions heal."""
     heal_interval_seconds: float = 2.0
     """Scale of the pause between attempts to reach an unreachable member: a node waits this, times the reachable members over
     the unreachable ones, within 1 and 300 s. So a lost half is found within seconds, and one dead node is not stormed."""
@@ -102,8 +102,8 @@ class MembershipConfig:
     gossip_batch_seconds: float = 0.02
     """How long a change may wait for others to share its datagram (0 to 1)."""
     gossip_urgent_seconds: float = 0.01
-    """The same for news of a failure. Not zero: a death is news from each of its neighbours within a few milliseconds, and
-    while it waits, it is seen who else has it."""
+    """The same delay for reports of a failure. Not zero: all neighbours of a dead node report it within a few milliseconds, and
+    waiting shows which peers already have the reports."""
     repair_after_seconds: float = 0.3
     """How long a neighbour's table must differ from ours before the two are compared; four times that before they are again."""
     multicast_announce_seconds: float = 0.03
@@ -111,9 +111,9 @@ class MembershipConfig:
     multicast_request_seconds: float = 0.06
     """How long an announced packet may take by the tree before it is asked for."""
     multicast_keep_seconds: float = 30.0
-    """How long a packet is kept for those who missed it."""
+    """How long a multicast packet is kept for retransmission."""
     multicast_keep_bytes: int = 8 * 1024 * 1024
-    """Bound of what is kept; the oldest go first, and are counted."""
+    """Size limit of the packets kept for retransmission; the oldest are dropped first, and counted."""
     multicast_time_to_live: int = 32
     """Hops of a multicast packet (1 to 255): several times the diameter of the graph."""
 
@@ -125,7 +125,7 @@ class MembershipConfig:
     payload_max_bytes: int = 1024 * 1024
     """Largest payload of a multicast (1 to 8 MiB)."""
     tags_max_bytes: int = 1024
-    """Largest sum of a node's tags, names and values (0 to 4,096): a record holds it besides all else."""
+    """Largest sum of a node's tags, names and values (0 to 4,096): they must fit in its record."""
     clock_skew_max_seconds: float = 86400.0
     """How far ahead of our wall clock a peer's epoch may be. A record beyond is refused: accepting the highest epoch there is
     would lock its owner out for ever."""
@@ -170,7 +170,7 @@ class MembershipConfig:
 
     @classmethod
     def local(cls) -> Self:
-        """Many nodes on one machine, for trying things out: half the traffic of :meth:`lan`, and patience with busy cores."""
+        """Many nodes on one machine, for trying things out: half the traffic of :meth:`lan`, and longer timeouts for busy cores."""
         return cls(heartbeat_interval_seconds=0.3, timeout_min_seconds=0.15, down_after_seconds=1.0)
 
     @classmethod
@@ -182,8 +182,8 @@ class MembershipConfig:
         """
         if name not in _PROFILES:
             raise ConfigurationError(None, "profile", f"{name!r} is none of {', '.join(_PROFILES)}")
-        made: Self = getattr(cls, name)()
-        return made
+        config: Self = getattr(cls, name)()
+        return config
 
 
 RANGES: Final = (
@@ -212,7 +212,7 @@ RANGES: Final = (
     ("payload_max_bytes", 1, 8 * 1024 * 1024),
     ("tags_max_bytes", 0, 4096),
 )
-"""What fields may be, from and to; other times are zero or more."""
+"""Inclusive range of each field. Times not listed must be zero or more."""
 _ORDERED: Final = (
     ("active_view_size", "passive_view_size"),
     ("passive_random_walk_length", "active_random_walk_length"),

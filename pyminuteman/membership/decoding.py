@@ -1,7 +1,7 @@
-"""How each message is read from what MessagePack made of it, and the caps that it is held to.
+"""Message decoders and their size limits.
 
-Pure. The layout is described in ``docs/internals/wire.md``. Readers raise ValueError, TypeError or IndexError for what no writer
-makes; :mod:`pyminuteman.membership.codec` turns these into one error.
+Pure. The layout is described in ``docs/internals/wire.md``. Readers raise ValueError, TypeError or IndexError for invalid
+input; :mod:`pyminuteman.membership.codec` turns these into one error.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ from pyminuteman.membership.messages import (
 from pyminuteman.membership.records import BODY_MAX_BYTES, VERSION_LAYOUT, EncodedRecord, Version, unpack_endpoint
 
 LIST_MAX: Final = 512
-"""Most elements of any MessagePack array."""
+"""Maximum length of a MessagePack array."""
 TOPIC_MAX_BYTES: Final = 255
 """Longest topic of a multicast, in UTF-8; no other text is as long."""
 
@@ -55,12 +55,12 @@ _ID: Final = Struct(">16s")
 
 
 Fields: TypeAlias = list[Any]
-"""A message as MessagePack has it: its type, then its fields."""
+"""An unpacked message: its type, then its fields."""
 
 
-def _integer(value: object, most: int, least: int = 0) -> int:
-    if type(value) is not int or not least <= value <= most:  # bool is an int, and none here
-        raise ValueError(f"{value!r:.40} is not a number from {least} to {most}")
+def _integer(value: object, maximum: int, minimum: int = 0) -> int:
+    if type(value) is not int or not minimum <= value <= maximum:  # type(), to exclude bool
+        raise ValueError(f"{value!r:.40} is not a number from {minimum} to {maximum}")
     return value
 
 
@@ -70,24 +70,20 @@ def _node_id(value: object) -> NodeId:
     return NodeId(value)
 
 
-def _bytes(value: object, unit: int, most: int) -> bytes:
-    if type(value) is not bytes or len(value) % unit or len(value) > unit * most:
-        raise ValueError(f"not up to {most} times {unit} bytes")
+def _bytes(value: object, unit: int, maximum: int) -> bytes:
+    if type(value) is not bytes or len(value) % unit or len(value) > unit * maximum:
+        raise ValueError(f"not up to {maximum} times {unit} bytes")
     return value
 
 
-def _list(value: object, most: int) -> list[Any]:
-    if type(value) is not list or len(value) > most:
-        raise ValueError(f"not a list of up to {most}")
+def _list(value: object, maximum: int) -> list[Any]:
+    if type(value) is not list or len(value) > maximum:
+        raise ValueError(f"not a list of up to {maximum}")
     return value
 
 
 def read_peer(value: object) -> Peer:
-    """``[id, epoch, endpoint]``, and whatever a later version puts behind.
-
-    Raises:
-        ValueError: It is not.
-    """
+    """Decode ``[id, epoch, endpoint]``, ignoring extra fields, or raise ValueError."""
     id_, epoch, endpoint, *_ = _list(value, LIST_MAX)
     return Peer(_node_id(id_), _integer(epoch, _U64), _read_endpoint(endpoint))
 
@@ -102,8 +98,8 @@ def _read_peers(value: object) -> tuple[Peer, ...]:
     return tuple([read_peer(peer) for peer in _list(value, _PEERS_MAX)])
 
 
-def _read_ids(value: object, most: int) -> tuple[NodeId, ...]:
-    return tuple([NodeId(id_) for (id_,) in _ID.iter_unpack(_bytes(value, _ID.size, most))])
+def _read_ids(value: object, maximum: int) -> tuple[NodeId, ...]:
+    return tuple([NodeId(id_) for (id_,) in _ID.iter_unpack(_bytes(value, _ID.size, maximum))])
 
 
 def _packet_id(id_: bytes, epoch: int, number: int) -> PacketId:
@@ -116,7 +112,7 @@ def _packet_ids(value: object) -> tuple[PacketId, ...]:
 
 def _heartbeat(fields: Fields) -> Heartbeat:
     number, echo, held, table_hash = fields[1:5]
-    # Written out: every node reads fifty of these a second.
+    # Inlined for speed: every node reads fifty of these a second.
     if (
         type(number) is type(echo) is type(held) is type(table_hash) is int
         and 0 <= number <= _U16
@@ -203,4 +199,4 @@ READERS: Final[dict[int, Callable[[Fields], Message]]] = {
     50: lambda f: MulticastRequest(_packet_ids(f[1])),
     51: lambda f: Unicast(_topic(f[1]), _bytes(f[2], 1, _U32)),
 }
-"""Of each type, how its fields become a message."""
+"""Decoders by message type."""

@@ -1,4 +1,4 @@
-"""How each message is written as bytes, and where the long ones may be cut.
+"""Message encoders, and the splitting of long messages.
 
 Pure. The layout is described in ``docs/internals/wire.md``.
 """
@@ -38,7 +38,7 @@ from pyminuteman.membership.messages import (
 from pyminuteman.membership.records import VERSION_LAYOUT
 from pyminuteman.packing import packb
 
-_LIST_MAX: Final = 512  # as readers have it
+_LIST_MAX: Final = 512  # the decoder's limit
 _U8, _U16, _U32 = 0xFF, 0xFFFF, 0xFFFF_FFFF
 
 
@@ -71,7 +71,7 @@ def _peers(peers: Iterable[Peer]) -> list[tuple[bytes, int, bytes]]:
 
 
 def encode_identity(peer: Peer) -> bytes:
-    """The pseudo-message of type 0: who speaks."""
+    """Encode the pseudo-message of type 0, which identifies the sender."""
     return packb((0, *_peer(peer)))
 
 
@@ -93,32 +93,31 @@ WRITERS: Final[dict[type[Any], Callable[[Any], bytes]]] = {
     Multicast: lambda m: packb((48, m.id, m.topic, m.time_to_live, m.payload, None if m.route is None else b"".join(m.route))),
     Unicast: lambda m: packb((51, m.topic, m.payload)),
 }
-"""Of each message that is never cut, how it is written."""
+"""Encoders of the messages that are never split."""
 
 
 class Cuttable(Protocol):
-    """A message of many elements, encoded, that can be cut into several of its kind."""
+    """An encoded message that can be split into several of the same type."""
 
     def cut(self, room: int) -> list[bytes]:
-        """As few messages as hold all elements, each of at most ``room`` bytes unless one element alone takes more."""
+        """Split into as few messages as possible, each within ``room`` bytes unless a single element is larger."""
 
 
 class _List(NamedTuple):
-    """A message that is a list of independent things, encoded one by one, so that it can be cut between any two."""
+    """A message of independently encoded elements, which can be split between any two."""
 
     kind: int
     elements: list[bytes]
     header: Callable[[int, int], bytes]
-    most: int
+    max_elements: int
 
     def cut(self, room: int) -> list[bytes]:
-        """As few messages as hold all elements, each of at most ``room`` bytes unless one element alone takes more."""
         budget = room - 2 - _HEADER_MAX_BYTES
         parts: list[bytes] = []
         group: list[bytes] = []
         size = 0
         for element in self.elements:
-            if group and (size + len(element) > budget or len(group) == self.most):
+            if group and (size + len(element) > budget or len(group) == self.max_elements):
                 parts.append(self._message(group, size))
                 group, size = [], 0
             group.append(element)
@@ -130,13 +129,12 @@ class _List(NamedTuple):
 
 
 class _Digest(NamedTuple):
-    """A table digest. It is cut between buckets: who reads it takes a node that a named bucket does not list for one we lack."""
+    """A table digest. Split only between buckets: the receiver assumes that each listed bucket is complete."""
 
     bucket_count: int
     buckets: dict[int, bytes]
 
     def cut(self, room: int) -> list[bytes]:
-        """As few digests as hold all buckets, each of at most ``room`` bytes unless one bucket alone takes more."""
         budget = room - 4 - 2 * _HEADER_MAX_BYTES
         parts: list[bytes] = []
         group: dict[int, bytes] = {}
@@ -178,4 +176,4 @@ CUTTERS: Final[dict[type[Any], Callable[[Any], Cuttable]]] = {
     MulticastAnnounce: lambda m: _List(49, [VERSION_LAYOUT.pack(*id_) for id_ in m.ids], _bin_header, _U32),
     MulticastRequest: lambda m: _List(50, [VERSION_LAYOUT.pack(*id_) for id_ in m.ids], _bin_header, _U32),
 }
-"""Of each message that may be cut, how it is taken apart."""
+"""Encoders of the messages that may be split."""

@@ -1,21 +1,20 @@
-"""Who of the neighbours is silent, and whether that is their fault or ours.
+"""Adaptive failure detection of neighbours.
 
-Pure. One :class:`Watch` a link. The rules:
+Pure. One :class:`Watch` per link. Rules:
 
-- Each end sends heartbeats at its own period and echoes the last one it got, so one datagram each way serves both ends and
-  measures the round trip: the asynchronous mode of BFD (RFC 5880) with the echo folded in.
-- A neighbour is **overdue** when it has not been heard for its period, jitter included, and one timeout. The timeout follows a
-  window of round trips (:func:`answer_timeout`); one fast answer does not make the next slow one a failure.
-- An overdue neighbour is **confirmed**: probed directly, twice, and by others on our behalf. What is heard of it in any way
-  clears it. Only silence on all paths for a further timeout is a failure.
-- What others hear and we do not, for long, is a bad path and no dead node: the link goes, without an accusation.
-- News that somebody else cut a neighbour of ours starts the confirmation at once (the cascade), so a dead node loses all its
-  links within one timeout of the first, and not after each neighbour's own wait.
-- Who asks us about a neighbour of ours is answered when that is next heard, and at once when it was heard a moment ago.
-- Local trouble stretches our timeouts (:class:`LocalHealth`): a timer that fired late, or most neighbours overdue together.
+- Each end sends heartbeats at its own interval and echoes the last one received, which measures the round trip without extra
+  datagrams: BFD's asynchronous mode (RFC 5880) with the echo folded in.
+- A neighbour is **overdue** after its interval, jitter included, plus one timeout (:func:`answer_timeout`).
+- An overdue neighbour is **confirmed**: probed directly, twice, and indirectly through helpers. Any reply clears it. It has
+  failed only if all paths stay silent for a further timeout.
+- If for a long time only helpers hear it, the path is at fault: the link is dropped without an accusation.
+- Another node's accusation starts the confirmation immediately (the cascade), so a dead node loses all its links within one
+  timeout of the first.
+- An indirect probe of our own neighbour is answered when we next hear that neighbour, or immediately if we just did.
+- A late timer, or most neighbours being overdue together, stretches our timeouts (:class:`LocalHealth`).
 
-On a network it is ``csrc/pmm_detector.c`` that does this, in a thread that waits for nobody (:mod:`pyminuteman.membership.pulse`). This is
-how it is meant, and what the simulation runs; one suite (``tests/contracts/test_detectors.py``) holds both to the same answers.
+This is the reference implementation, used by the simulation. Real networks use ``csrc/pmm_detector.c`` in its own thread
+(:mod:`pyminuteman.membership.pulse`); ``tests/contracts/test_detectors.py`` checks that the two agree.
 """
 
 from __future__ import annotations
@@ -40,36 +39,35 @@ _HEALTH_RECOVERS_SECONDS: Final = 1.0
 _SENT_REMEMBERED: Final = 8
 _ASKERS_MAX: Final = 32
 _LATE_HELPERS: Final = 2
-"""Asked by who doubts a neighbour because of others: all its neighbours do so at once when it has died."""
-_DOUBT_LEAST: Final = 3
-"""Fewer neighbours than this overdue at once say nothing about ourselves."""
+"""Helpers used in a cascaded confirmation. Few, because all neighbours of a dead node run one at the same time."""
+_SELF_DOUBT_MIN: Final = 3
+"""Minimum number of simultaneously overdue neighbours that suggests a local problem."""
 
 
-def answer_timeout(samples: Sequence[float], least: float, most: float) -> float:
-    """Seconds that an answer may take: mean and four deviations of the round trips seen, bounded (as RFC 6298 does for TCP).
+def answer_timeout(samples: Sequence[float], minimum: float, maximum: float) -> float:
+    """The reply timeout in seconds: mean round trip plus four deviations, clamped (as RFC 6298 does for TCP).
 
-    Without samples the geometric mean of the bounds: neither hasty nor blind.
+    Without samples, the geometric mean of the bounds.
     """
     if not samples:
-        return sqrt(least * most)
+        return sqrt(minimum * maximum)
     mean = sum(samples) / len(samples)
     deviation = sqrt(sum((sample - mean) ** 2 for sample in samples) / len(samples))
-    return min(most, max(least, mean + 4 * deviation))
+    return min(maximum, max(minimum, mean + 4 * deviation))
 
 
 class RoundTripEstimator:
     """A window of round trips and the timeout that follows from it."""
 
-    __slots__ = ("_least", "_most", "_samples", "_timeout")
+    __slots__ = ("_maximum", "_minimum", "_samples", "_timeout")
 
-    def __init__(self, window: int, least: float, most: float) -> None:
+    def __init__(self, window: int, minimum: float, maximum: float) -> None:
         self._samples: deque[float] = deque(maxlen=window)
-        self._least = least
-        self._most = most
+        self._minimum = minimum
+        self._maximum = maximum
         self._timeout: float | None = None
 
     def add(self, seconds: float) -> None:
-        """Note a round trip."""
         self._samples.append(seconds)
         self._timeout = None
 
@@ -80,37 +78,36 @@ class RoundTripEstimator:
 
     @property
     def timeout(self) -> float:
-        """:func:`answer_timeout` of the window; computed when asked for, since most samples are never asked about."""
+        """:func:`answer_timeout` of the window, computed lazily."""
         if self._timeout is None:
-            self._timeout = answer_timeout(self._samples, self._least, self._most)
+            self._timeout = answer_timeout(self._samples, self._minimum, self._maximum)
         return self._timeout
 
 
 class LocalHealth:
-    """How far to trust our own clockwork: 0 is well. Each trouble adds one, each quiet second takes one away.
+    """A score of local trouble: 0 is healthy, each incident adds one, each quiet second subtracts one.
 
     The local health multiplier of Lifeguard (arXiv 1707.00788), fed by our own lateness and not only by lost probes.
     """
 
-    __slots__ = ("_at", "_most", "_score")
+    __slots__ = ("_at", "_maximum", "_score")
 
-    def __init__(self, most: int) -> None:
-        self._most = most
+    def __init__(self, maximum: int) -> None:
+        self._maximum = maximum
         self._score = 0
         self._at = 0.0
 
     def score(self, now: float) -> int:
-        """From 0 (well) to the configured most."""
         return max(0, self._score - int((now - self._at) / _HEALTH_RECOVERS_SECONDS))
 
     def trouble(self, now: float) -> None:
-        """Something was late or lost that was likely our own doing."""
-        self._score = min(self._most, self.score(now) + 1)
+        """Record a delay or loss that was probably local."""
+        self._score = min(self._maximum, self.score(now) + 1)
         self._at = now
 
 
 class Watch:
-    """What is known of one neighbour's liveness."""
+    """Liveness state of one neighbour."""
 
     __slots__ = (
         "_sent",
@@ -152,27 +149,26 @@ class Watch:
         self.is_shared = False
         """Whether helpers were asked in this confirmation."""
         self.cleared = 0
-        """Confirmations that ended well: false alarms caught."""
+        """Confirmations that turned out to be false alarms."""
         self.probe = 0
         self.unsure = True
-        """Whether the peer may not hold us for a neighbour: until a heartbeat of it comes, ours say who we are."""
+        """Whether the peer may not know the link. Our heartbeats carry our identity until it sends one."""
         self.askers: list[Send] = []
-        """Answers to those who asked whether we hear it, for when we do."""
+        """Replies to indirect probes, sent when the peer is next heard."""
         self._sent: deque[tuple[int, float]] = deque(maxlen=_SENT_REMEMBERED)
 
     def next_heartbeat(self, now: float, table_hash: int) -> Heartbeat:
-        """The next one to send, with the echo of the last one heard."""
         self.number = self.number % (_NUMBERS - 1) + 1
         self._sent.append((self.number, now))
         held = min(_HELD_MAX, int((now - self.their_number_at) / _HELD_UNIT_SECONDS))
         return Heartbeat(self.number, self.their_number, max(0, held), table_hash)
 
     def forget_sent(self) -> None:
-        """What was sent before a stall of ours measures the stall, not the path."""
+        """Discard pending round trips, which would measure a local stall instead of the path."""
         self._sent.clear()
 
     def echo(self, number: int, held_100us: int, now: float) -> None:
-        """Measure the round trip, if the echo is of a heartbeat that we remember: nothing a peer invents gets in."""
+        """Measure the round trip, ignoring echoes of heartbeats that we do not remember sending."""
         if held_100us < _HELD_MAX:
             for sent, at in self._sent:
                 if sent == number:
@@ -182,17 +178,11 @@ class Watch:
 
 
 class FailureDetector:
-    """The watches of one node.
+    """The Python :class:`Detector`. ``helpers`` returns the peers that can probe a given neighbour for us, best first."""
 
-    Args:
-        config: Its constants.
-        random: Where jitter comes from.
-        helpers: Given a neighbour, others who can probe it for us, the likeliest first.
-    """
-
-    def __init__(self, config: MembershipConfig, random: Random, helpers: Callable[[NodeId], Sequence[Peer]]) -> None:
+    def __init__(self, config: MembershipConfig, rng: Random, helpers: Callable[[NodeId], Sequence[Peer]]) -> None:
         self._config = config
-        self._random = random
+        self._rng = rng
         self._helpers = helpers
         self._serial = 0
         self._probe = 0
@@ -201,10 +191,9 @@ class FailureDetector:
         self.confirmations = 0
         self.false_alarms = 0
 
-    # -- links come and go ---------------------------------------------------------------------------------------------
+    # -- links ---------------------------------------------------------------------------------------------------------
 
     def watch(self, peer: Peer, boot: bytes, interval: float, now: float) -> list[Step]:  # noqa: ARG002 - as Detector has it
-        """Begin to watch a new neighbour; the first heartbeat goes at once."""
         self._serial += 1
         watch = Watch(peer, interval, self._serial, now, self._config)
         self.watches[peer.id] = watch
@@ -214,18 +203,15 @@ class FailureDetector:
         ]
 
     def unwatch(self, node: NodeId) -> None:
-        """Watch it no longer."""
         self.watches.pop(node, None)
 
     def neighbour(self, node: NodeId) -> Peer | None:
-        """The neighbour of that id."""
         watch = self.watches.get(node)
         return None if watch is None else watch.peer
 
-    # -- what is heard -------------------------------------------------------------------------------------------------
+    # -- incoming messages ---------------------------------------------------------------------------------------------
 
     def heard(self, peer: Peer, now: float) -> list[Step]:
-        """Anything authentic from the neighbour itself shows that it lives, and where."""
         watch = self.watches[peer.id]
         watch.peer = peer
         watch.heard_at = watch.heard_directly_at = now
@@ -236,7 +222,6 @@ class FailureDetector:
         return answers
 
     def heartbeat(self, node: NodeId, message: Heartbeat, now: float) -> list[Step]:
-        """A heartbeat of a neighbour has come."""
         watch = self.watches[node]
         answers = self.heard(watch.peer, now)
         watch.unsure = False
@@ -246,14 +231,12 @@ class FailureDetector:
         return answers
 
     def heard_indirectly(self, node: NodeId, number: int, now: float) -> None:
-        """A helper says that the neighbour answered it, to the probe of that number."""
         watch = self.watches.get(node)
         if watch is not None and watch.confirming_until and watch.probe == number:
             watch.heard_at = now
             self._clear(watch)
 
     def asked(self, question: IndirectProbe, asker: Peer, now: float) -> list[Step]:
-        """Another asks whether we hear a neighbour of ours: we answer when we do, and see to it if that is a while ago."""
         watch = self.watches[question.target]
         reply = Send(asker.endpoint, (IndirectReply(question.number, question.target),))
         if now - watch.heard_directly_at < self._config.timeout_min_seconds:
@@ -273,21 +256,17 @@ class FailureDetector:
         return watch is not None and watch.confirming_until > 0 and not watch.reprobe
 
     def introduce(self) -> None:
-        """We go under another epoch: the next heartbeats say so."""
         for watch in self.watches.values():
             watch.unsure = True
 
     def silence(self, now: float) -> float:
-        """Seconds since any neighbour was heard; 0 without neighbours."""
         return min((now - watch.heard_at for watch in self.watches.values()), default=0.0)
 
     def is_unsure(self, node: NodeId) -> bool:
-        """Whether the neighbour may not know us by our boot."""
         watch = self.watches.get(node)
         return watch is None or watch.unsure
 
     def state(self, now: float) -> DetectorState:
-        """For the metrics."""
         watches = self.watches.values()
         return DetectorState(
             health=self.health.score(now),
@@ -300,20 +279,19 @@ class FailureDetector:
     # -- timers --------------------------------------------------------------------------------------------------------
 
     def heartbeat_due(self, timer: HeartbeatDue, due: float, now: float, table_hash: int) -> list[Step]:
-        """Send a heartbeat and plan the next. Planned from when this one was due, or the period would drift."""
+        """Send a heartbeat and schedule the next, relative to ``due`` so that the period does not drift."""
         watch = self.watches.get(timer.node)
         if watch is None or watch.serial != timer.serial:
             return []
         interval = self._config.heartbeat_interval_seconds
         jitter = self._config.heartbeat_jitter
-        planned = max(due, now - interval) + interval * (1 + jitter * (2 * self._random.random() - 1))
+        planned = max(due, now - interval) + interval * (1 + jitter * (2 * self._rng.random() - 1))
         return [
             Send(watch.peer.endpoint, (watch.next_heartbeat(now, table_hash),), identify=watch.unsure),
             SetTimer(timer, planned),
         ]
 
     def fresh_deadline(self, timer: DeadlineDue, now: float) -> float | None:
-        """When the timer would have something to do; None when it is stale. Asked before waking up for nothing."""
         watch = self.watches.get(timer.node)
         if watch is None or watch.serial != timer.serial:
             return None
@@ -322,7 +300,6 @@ class FailureDetector:
         return self._overdue_at(watch, now)
 
     def deadline_due(self, timer: DeadlineDue, now: float) -> list[Step]:
-        """Judge: not yet, overdue, or silent on all paths."""
         watch = self.watches.get(timer.node)
         if watch is None or watch.serial != timer.serial:
             return []
@@ -336,14 +313,13 @@ class FailureDetector:
         return self._begin(watch, timer, now, is_shared=True)
 
     def suspect(self, node: NodeId, now: float) -> list[Step]:
-        """Somebody else doubts a neighbour of ours: confirm it now, unless it was heard a moment ago."""
+        """Start confirming a neighbour that another node suspects, unless it was just heard."""
         watch = self.watches.get(node)
         if watch is None or watch.confirming_until or now - watch.heard_directly_at < self._config.timeout_min_seconds:
             return []
         return self._begin(watch, DeadlineDue(node, watch.serial), now, is_shared=False)
 
     def forgive(self, seconds: float, now: float) -> None:
-        """We did not run for so long: nobody could be heard, so nobody is later than before, and all shall be told who we are."""
         self.health.trouble(now)
         for watch in self.watches.values():
             watch.heard_at = min(now, watch.heard_at + seconds)
@@ -353,10 +329,10 @@ class FailureDetector:
             watch.unsure = watch.unsure or seconds > watch.interval
             watch.forget_sent()
 
-    # -- inside --------------------------------------------------------------------------------------------------------
+    # -- internals -----------------------------------------------------------------------------------------------------
 
     def timeout(self, watch: Watch, now: float) -> float:
-        """What an answer may take now, in seconds, stretched by our own health."""
+        """The reply timeout in seconds, stretched by the local health score."""
         return min(self._config.timeout_stretched_max_seconds, watch.round_trips.timeout * (1 + self.health.score(now)))
 
     def _overdue_at(self, watch: Watch, now: float) -> float:
@@ -367,10 +343,10 @@ class FailureDetector:
             return watch.confirming_until - self.timeout(watch, watch.confirming_until) / 2
         return watch.confirming_until
 
-    def _ask_helpers(self, watch: Watch, most: int) -> list[Step]:
+    def _ask_helpers(self, watch: Watch, maximum: int) -> list[Step]:
         watch.is_shared = True
         asked = IndirectProbe(watch.probe, watch.peer.id)
-        return [Send(one.endpoint, (asked,)) for one in self._helpers(watch.peer.id)[:most]]
+        return [Send(helper.endpoint, (asked,)) for helper in self._helpers(watch.peer.id)[:maximum]]
 
     def _begin(self, watch: Watch, timer: DeadlineDue, now: float, *, is_shared: bool) -> list[Step]:
         self._probe += 1
@@ -380,7 +356,7 @@ class FailureDetector:
         watch.confirming_until = now + self.timeout(watch, now)
         watch.reprobe = True
         watch.extended = False
-        # It may live and not be our neighbour: it answers probes then, but only a heartbeat that it can name makes it say so.
+        # A live peer that has dropped the link still answers probes. Only an identified heartbeat makes it send Disconnect.
         watch.unsure = True
         return [
             Send(watch.peer.endpoint, (Probe(self._probe),)),
@@ -391,13 +367,13 @@ class FailureDetector:
     def _confirm(self, watch: Watch, timer: DeadlineDue, now: float) -> list[Step]:
         if watch.reprobe:
             watch.reprobe = False
-            # Who doubts it because of others has asked nobody yet; on two lost probes alone none is given up.
+            # A cascaded confirmation has used no helpers yet, and two lost probes alone must not fail a peer.
             helpers = () if watch.is_shared else self._ask_helpers(watch, min(_LATE_HELPERS, self._config.indirect_probes))
             return [Send(watch.peer.endpoint, (Probe(watch.probe),)), *helpers, SetTimer(timer, watch.confirming_until)]
         if now < watch.confirming_until:
             return [SetTimer(timer, watch.confirming_until)]
         if not watch.extended and self.doubts_itself:
-            # Most neighbours silent at once is more likely our own trouble: once more, with patience.
+            # Most neighbours silent at once suggests a local problem: retry once with a longer timeout.
             self.health.trouble(now)
             watch.extended = True
             watch.reprobe = True
@@ -409,4 +385,4 @@ class FailureDetector:
     def doubts_itself(self) -> bool:
         """Whether more than half of the neighbours, and at least three, are overdue at once."""
         doubtful = sum(1 for watch in self.watches.values() if watch.confirming_until)
-        return doubtful >= _DOUBT_LEAST and 2 * doubtful > len(self.watches)
+        return doubtful >= _SELF_DOUBT_MIN and 2 * doubtful > len(self.watches)

@@ -1,8 +1,8 @@
-"""Reconnects parts of a cluster that lost each other. Pure.
+"""Partition healing. Pure.
 
-A part that just came off is knocked on by a few, at once (:meth:`Healing.knock`): the grace before its members are suspect is
-long enough to mend a tear. Who stays unreachable, and contacts that were never met, are tried now and then, at a rate that the
-cluster as a whole can bear (:meth:`Healing.due`).
+When part of the cluster becomes unreachable, a few nodes try to link to it immediately (:meth:`Healing.knock`), within the
+grace period before its members become suspect. Members that stay unreachable, and contacts never reached, are retried at a rate
+that is bounded across the cluster (:meth:`Healing.due`).
 """
 
 from __future__ import annotations
@@ -17,32 +17,32 @@ from pyminuteman.membership.config import MembershipConfig
 from pyminuteman.membership.hyparview import HyParView
 from pyminuteman.membership.steps import HealDue, SetTimer, Step
 
-_LEAST_SECONDS: Final = 1.0
-_MOST_SECONDS: Final = 300.0
+_PAUSE_MIN_SECONDS: Final = 1.0
+_PAUSE_MAX_SECONDS: Final = 300.0
 _IDLE_SECONDS: Final = 1.5
 _KNOCKS: Final = 3
-"""How many of the cluster, about, knock at once on a part that came off."""
+"""Roughly how many nodes of the cluster try to reconnect immediately."""
 
 
 class Healing:
-    """Whom to try, and when."""
+    """The schedule of reconnection attempts."""
 
-    def __init__(self, views: HyParView, census: Census, *, config: MembershipConfig, random: Random) -> None:
+    def __init__(self, views: HyParView, census: Census, *, config: MembershipConfig, rng: Random) -> None:
         self._views = views
         self._census = census
         self._config = config
-        self._random = random
+        self._rng = rng
         self._begun = False
 
     def idle(self, now: float) -> list[Step]:
-        """Look again soon whether anybody is unreachable."""
+        """Schedule the next check for unreachable members."""
         self._begun = False
-        return [SetTimer(HealDue(), now + _IDLE_SECONDS * (0.5 + self._random.random()))]
+        return [SetTimer(HealDue(), now + _IDLE_SECONDS * (0.5 + self._rng.random()))]
 
     def knock(self, node: NodeId, now: float) -> list[Step]:
-        """A few of us, and sooner those with room, ask one that has just come off for a link."""
+        """Ask a newly unreachable node for a link, with a probability that selects a few nodes and favours those with room."""
         weight = _KNOCKS if self._views.active.is_full else 2 * _KNOCKS
-        if self._random.random() * (self._census.members.reachable_count + 1) >= weight:
+        if self._rng.random() * (self._census.members.reachable_count + 1) >= weight:
             return []
         return self._try(node, now)
 
@@ -55,15 +55,15 @@ class Healing:
         if not count:
             return self.idle(now)
         scale = self._config.heal_interval_seconds * (members.reachable_count + 1) / (count + 1)
-        pause = min(_MOST_SECONDS, max(_LEAST_SECONDS, scale))
-        if not self._begun:  # everybody has seen it at about the same time: spread the first attempts
+        pause = min(_PAUSE_MAX_SECONDS, max(_PAUSE_MIN_SECONDS, scale))
+        if not self._begun:  # all nodes notice at about the same time: spread the first attempts
             self._begun = True
-            return [SetTimer(HealDue(), now + pause * self._random.random())]
+            return [SetTimer(HealDue(), now + pause * self._rng.random())]
         tried = self._try_one(unreachable, strangers, now)
-        return [*tried, SetTimer(HealDue(), now + pause * (0.5 + self._random.random()))]
+        return [*tried, SetTimer(HealDue(), now + pause * (0.5 + self._rng.random()))]
 
     def _try_one(self, unreachable: Sequence[NodeId], strangers: Sequence[Endpoint], now: float) -> list[Step]:
-        chosen = self._random.randrange(len(unreachable) + len(strangers))
+        chosen = self._rng.randrange(len(unreachable) + len(strangers))
         if chosen < len(unreachable):
             return self._try(unreachable[chosen], now)
         return self._views.knock(strangers[chosen - len(unreachable)], now)

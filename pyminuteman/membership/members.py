@@ -2,17 +2,16 @@
 
 The rules, in order:
 
-1. A reachable member is **alive**, from the moment it is reached (but for rule 7): that is the whole of a refutation.
-2. An unreachable member that somebody accuses is **suspect** at once; one that nobody accuses only after a grace, for links move.
+1. A member is **alive** as soon as it is reachable (except under rule 7). No other refutation is needed.
+2. An unreachable member is **suspect**: immediately if accused, otherwise after a grace period, since links change.
 3. A suspect that stays unreachable for ``down_after_seconds`` more is **down**.
-4. A node without neighbours judges nobody, nor for a grace after it has found some: "I hear nobody" is never "everybody is dead". Who is
-   unreachable then is **unheard** at once: good or bad, this node cannot tell. Nor can those that were cut off as well: who is unheard when
-   neighbours are found is judged only when there was time for all to find each other.
-5. Nor does it judge a neighbour: the link itself is watched, and the records that say so may be on their way.
-6. A member whose record says **left** has left, reachable or not; only a later epoch of it comes back.
-7. A member that was down or unheard and comes back into reach with not a word newer than it had then is up only after a while: by then the
-   tables have been compared, and it may be the old claim of one that died on the other side of a partition.
-8. An unreachable member is forgotten after ``forget_after_seconds``; one that never was reachable was never announced.
+4. A node suspects no one while it is isolated, or for a grace period afterwards. While it is isolated, unreachable members are
+   **unheard**. They may be isolated too, so they become suspect only after all have had time to reconnect.
+5. A neighbour is never suspect: its link is monitored directly, and the records that show the link may be in transit.
+6. A member whose record is **left** has left, reachable or not. It can return only with a later epoch.
+7. A down or unheard member that becomes reachable without a newer record is up only after a delay for comparing tables. The
+   path may be a stale claim of a node that died across a partition.
+8. An unreachable member is forgotten after ``forget_after_seconds``. One that was never reachable is never announced.
 """
 
 from __future__ import annotations
@@ -37,9 +36,9 @@ from pyminuteman.membership.steps import DownDue, OrphanDue, ReturnDue, SetTimer
 from pyminuteman.membership.views import ActiveView
 
 _ROUNDS_OF_HEALING: Final = 4
-"""Each node asks one member that it does not hear in each interval of healing, and whoever is found has found others."""
-_PARTITION_LEAST: Final = 3
-"""Fewer unreachable members than this are deaths, not a partition."""
+"""Healing intervals allowed for isolated nodes to reconnect. Each tries one member per interval, and gains its links too."""
+_PARTITION_MIN: Final = 3
+"""Minimum number of unreachable members that is reported as a partition."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,9 +46,9 @@ class Member:
     """A member as this node sees it.
 
     Attributes:
-        record: The newest it said of itself.
-        status: What it is held to be.
-        since: Since when, in seconds of the node's clock.
+        record: Its newest record.
+        status: Its current status.
+        since: Time of the last status change, in seconds of the node's clock.
     """
 
     record: Record
@@ -58,7 +57,7 @@ class Member:
 
 
 class _State:
-    __slots__ = ("announced", "last_word", "reachable", "returning_since", "since", "status", "unreachable_since")
+    __slots__ = ("announced", "last_version", "reachable", "returning_since", "since", "status", "unreachable_since")
 
     def __init__(self, now: float) -> None:
         self.status = MemberStatus.DOWN
@@ -66,8 +65,8 @@ class _State:
         self.announced = False
         self.reachable = False
         self.unreachable_since = now
-        self.last_word: tuple[int, int] | None = None
-        """Epoch and version with which it went down, or was heard no more."""
+        self.last_version: tuple[int, int] | None = None
+        """Its epoch and version when it became down or unheard."""
         self.returning_since = now
 
 
@@ -83,28 +82,28 @@ class Members:
         self._judging_from = 0.0
         self._judging_unheard_from = 0.0
         self._isolated = True
-        self._partition_told = 0
+        self._partition_reported = 0
         self.suspicions = 0
         self.refuted = 0
         self.downs = 0
 
     def status(self, node: NodeId) -> tuple[MemberStatus, float] | None:
-        """Status and since when; None for one that was never announced."""
+        """The status and when it began; None if the member was never announced."""
         state = self._states.get(node)
         return None if state is None or not state.announced else (state.status, state.since)
 
     @property
     def unreachable(self) -> list[NodeId]:
-        """Unreachable members that have not left: those to try again."""
+        """Unreachable members that have not left, and should be retried."""
         return list(self._unreachable)
 
     @property
     def reachable_count(self) -> int:
-        """Reachable members, without this node."""
+        """Excludes this node."""
         return self._reachable
 
     def neighbours_changed(self, now: float) -> None:
-        """Whether there are any decides whether we may judge."""
+        """Track whether this node is isolated (rule 4)."""
         if not len(self._active):
             self._isolated = True
         elif self._isolated:
@@ -112,8 +111,7 @@ class Members:
             self._judging_from = now + self._config.orphan_grace_seconds
             self._judging_unheard_from = now + _ROUNDS_OF_HEALING * max(1.0, self._config.heal_interval_seconds)
 
-    def came(self, record: Record, now: float) -> list[Step]:
-        """The member is reachable."""
+    def mark_reachable(self, record: Record, now: float) -> list[Step]:
         state = self._states.get(record.id)
         if state is None:
             state = self._states[record.id] = _State(now)
@@ -121,24 +119,23 @@ class Members:
         self._mark(state, reachable=True)
         if state.status is MemberStatus.LEFT or (state.announced and state.status is MemberStatus.ALIVE):
             return []
-        if state.last_word == (record.epoch, record.version):
+        if state.last_version == (record.epoch, record.version):
             state.returning_since = now
             return [SetTimer(ReturnDue(record.id, now), now + self._config.repair_after_seconds)]
         return self._up(record, state, now)
 
     def _up(self, record: Record, state: _State, now: float) -> list[Step]:
-        assert state.reachable, "whoever is up is reachable"
-        assert state.status is not MemberStatus.LEFT, "only a later epoch of one that has left comes back"
-        state.last_word = None
+        assert state.reachable, "a member that is up must be reachable"
+        assert state.status is not MemberStatus.LEFT, "a member that left returns only with a later epoch"
+        state.last_version = None
         if state.status is MemberStatus.SUSPECT:
             self.refuted += 1
         if not self._unreachable:
-            self._partition_told = 0
+            self._partition_reported = 0
         state.status, state.since, state.announced = MemberStatus.ALIVE, now, True
         return [Notify(MemberUp(record))]
 
-    def went(self, record: Record, now: float, *, accused: bool) -> list[Step]:
-        """The member is unreachable."""
+    def mark_unreachable(self, record: Record, now: float, *, accused: bool) -> list[Step]:
         state = self._states.get(record.id)
         if state is None or not state.reachable:
             return []
@@ -152,14 +149,14 @@ class Members:
         return [SetTimer(OrphanDue(record.id, now), now + self._config.orphan_grace_seconds)]
 
     def accused(self, record: Record, now: float) -> list[Step]:
-        """Somebody reachable has cut the member off as failed."""
+        """Apply an accusation made by a reachable member."""
         state = self._states.get(record.id)
         if state is None or state.reachable:
             return []
         return self._suspect(record, state, now)
 
     def judge(self, timer: OrphanDue | DownDue | ReturnDue, record: Record, now: float) -> list[Step]:
-        """The time given to a member is over, unless something has happened meanwhile."""
+        """Make the status transition that the timer was set for, unless the timer is stale."""
         state = self._states.get(timer.node)
         if state is None:
             return []
@@ -171,7 +168,7 @@ class Members:
                 stale = state.status is not MemberStatus.SUSPECT or state.since != timer.since
                 return [] if stale else self._down(timer, record, state, now)
             case ReturnDue():
-                stale = not state.reachable or state.last_word is None or state.returning_since != timer.since
+                stale = not state.reachable or state.last_version is None or state.returning_since != timer.since
                 return [] if stale else self._up(record, state, now)
             case _:
                 assert_never(timer)
@@ -179,52 +176,50 @@ class Members:
     def _down(self, timer: DownDue, record: Record, state: _State, now: float) -> list[Step]:
         if self._isolated:
             return self._unheard(record, state, now)
-        if state.reachable or not self._may_judge(record, now):  # reachable: whether it has returned is seen soon
+        if state.reachable or not self._may_judge(record, now):  # if reachable, its return is pending (rule 7)
             return [SetTimer(timer, now + self._config.down_after_seconds)]
-        assert now >= state.since + self._config.down_after_seconds, "nobody is down before its time"
+        assert now >= state.since + self._config.down_after_seconds, "marked down before down_after_seconds"
         state.status, state.since = MemberStatus.DOWN, now
-        state.last_word = record.epoch, record.version
+        state.last_version = record.epoch, record.version
         self.downs += 1
         return [Notify(MemberDown(record))]
 
     def left(self, record: Record, now: float) -> list[Step]:
-        """The member says that it has left."""
+        """Apply a LEFT record."""
         state = self._states.get(record.id)
         if state is None:
             state = self._states[record.id] = _State(now)
         self._unreachable.pop(record.id, None)
         if state.status is MemberStatus.LEFT:
             return []
-        told = state.announced
-        state.status, state.since, state.last_word = MemberStatus.LEFT, now, None  # no return is in doubt any more
-        return [Notify(MemberLeft(record))] if told else []
+        announced = state.announced
+        state.status, state.since, state.last_version = MemberStatus.LEFT, now, None  # cancels a pending return
+        return [Notify(MemberLeft(record))] if announced else []
 
     def returned(self, node: NodeId) -> None:
-        """A later epoch of one that had left: it is a newcomer again."""
+        """Treat a member that had left as new, now that it has a later epoch."""
         state = self._states.get(node)
         if state is not None and state.status is MemberStatus.LEFT:
             state.status = MemberStatus.DOWN
             self._mark(state, reachable=False)
 
     def learned(self, node: NodeId, now: float) -> None:
-        """A record of one that is not reachable: worth a try."""
+        """Register an unreachable node, so that healing tries it."""
         if node not in self._states:
             self._states[node] = _State(now)
             self._unreachable[node] = None
 
     def to_forget(self, now: float) -> list[NodeId]:
-        """Who has been unreachable for longer than is remembered."""
+        """Members unreachable for longer than ``forget_after_seconds``."""
         before = now - self._config.forget_after_seconds
         return [node for node, state in self._states.items() if not state.reachable and state.unreachable_since < before]
 
     def forget(self, node: NodeId) -> None:
-        """No trace is left."""
         state = self._states.pop(node, None)
-        assert state is None or not state.reachable, "nobody is forgotten who is reachable"
+        assert state is None or not state.reachable, "a reachable member must not be forgotten"
         self._unreachable.pop(node, None)
 
     def count(self) -> dict[str, int]:
-        """Members by status."""
         counts = {status.value: 0 for status in MemberStatus}
         for state in self._states.values():
             if state.announced:
@@ -237,14 +232,14 @@ class Members:
     def _mark(self, state: _State, *, reachable: bool) -> None:
         self._reachable += reachable - state.reachable
         state.reachable = reachable
-        assert 0 <= self._reachable <= len(self._states), "each is counted once"
+        assert 0 <= self._reachable <= len(self._states), "the count of reachable members is out of range"
 
     def _unheard(self, record: Record, state: _State, now: float) -> list[Step]:
         again = SetTimer(OrphanDue(record.id, state.unreachable_since), now + self._config.orphan_grace_seconds)
         if state.status is MemberStatus.UNHEARD:
             return [again]
         state.status, state.since = MemberStatus.UNHEARD, now
-        state.last_word = record.epoch, record.version
+        state.last_version = record.epoch, record.version
         return [Notify(MemberUnheard(record)), again]
 
     def _suspect(self, record: Record, state: _State, now: float) -> list[Step]:
@@ -257,7 +252,7 @@ class Members:
         if not self._may_judge(record, now):
             again = max(self._judging_from, now + self._config.orphan_grace_seconds / 4)
             return [SetTimer(OrphanDue(record.id, state.unreachable_since), again)]
-        assert not state.reachable, "whoever is reachable is alive"
+        assert not state.reachable, "a reachable member must not become suspect"
         state.status, state.since = MemberStatus.SUSPECT, now
         self.suspicions += 1
         steps: list[Step] = [
@@ -265,7 +260,10 @@ class Members:
             SetTimer(DownDue(record.id, now), now + self._config.down_after_seconds),
         ]
         unreachable, reachable = len(self._unreachable), self.reachable_count
-        if unreachable >= max(_PARTITION_LEAST, (unreachable + reachable + 1) // 3) and unreachable > 2 * self._partition_told:
-            self._partition_told = unreachable
+        if (
+            unreachable >= max(_PARTITION_MIN, (unreachable + reachable + 1) // 3)
+            and unreachable > 2 * self._partition_reported
+        ):
+            self._partition_reported = unreachable
             steps.append(Notify(PartitionSuspected(unreachable, reachable + 1)))
         return steps

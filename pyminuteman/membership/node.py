@@ -1,19 +1,7 @@
-"""One node of the cluster, without the world: composes views, failure detector, census and multicast.
+"""The sans-I/O core of a node: views, failure detector, census and multicast.
 
-Pure, and deterministic: the same inputs at the same times give the same effects. The parts do not know each other; each answers
-with steps (:mod:`pyminuteman.membership.steps`), and what one part's step means to another is decided here:
-
-=============  ===========================================================================================================
- step           what follows
-=============  ===========================================================================================================
- LinkMade       watch the peer; say so in our record; tell a newcomer everything; announce what multicast still keeps
- LinkLost       watch it no longer; say so in our record
- LinkSilent     end the link; a failed peer is accused in our record, and the news goes at once
- Accused        another has cut off a neighbour of ours: confirm it at once (the cascade)
- Torn           a part came off, and nobody accuses it: some knock on it
- Departed       it has left or is forgotten: no contact any more
- Reborn         we go under another epoch
-=============  ===========================================================================================================
+Pure, and deterministic: the same inputs at the same times give the same effects. Each component returns steps
+(:mod:`pyminuteman.membership.steps`), which ``MembershipNode._run`` routes to the others.
 """
 
 from __future__ import annotations
@@ -100,24 +88,24 @@ from pyminuteman.membership.timers import TimerHeap
 TOPIC_MAX_BYTES: Final = 64
 """Longest topic of a multicast, in UTF-8."""
 _HEARTBEAT_SLACK_SECONDS: Final = 0.012
-"""A heartbeat that is due so soon goes with what has woken the node anyway: every wake-up saved is processor time."""
-_JUDGING: Final = (DeadlineDue, OrphanDue, DownDue)
-"""Timers that hold silence against somebody: they wait for as long as we did not run."""
+"""Heartbeats due this soon are sent early when the node is awake anyway, to save a wake-up."""
+_FAILURE_TIMERS: Final = (DeadlineDue, OrphanDue, DownDue)
+"""Timers that treat silence as failure. A local stall postpones them."""
 
 
 class MembershipNode:
     """The membership of one node, sans I/O.
 
     The driver calls :meth:`start` once, then :meth:`handle` with what arrives and :meth:`wake` at :attr:`next_wake`, and does the
-    effects that each returns. Times are seconds of one clock that does not jump.
+    effects that each returns. Times are seconds of a monotonic clock.
 
     Args:
         me: The first record of this node: id, epoch, name, endpoint, tags.
-        config: Its constants.
-        rng: Where every choice comes from.
+        config: Protocol settings.
+        rng: The source of all randomness.
         wall_offset: Wall time minus the clock's time, in seconds.
-        detector: What watches the neighbours; None for one that runs in here.
-        gossip: What passes news on, likewise.
+        detector: An external failure detector; None for the built-in one.
+        gossip: An external gossip queue; None for the built-in one.
     """
 
     def __init__(
@@ -131,21 +119,20 @@ class MembershipNode:
         gossip: Gossip | None = None,
     ) -> None:
         self._config = config
-        self._random = rng
         peer = Peer(me.id, me.epoch, me.endpoint)
         self._counters: Counter[str] = Counter()
         self._detector = detector or FailureDetector(config, rng, self.helpers)
         self._views = HyParView(
             peer,
             config=config,
-            random=rng,
-            candidates=lambda most: self._census.candidates(most),  # noqa: PLW0108 - made below
+            rng=rng,
+            candidates=lambda count: self._census.candidates(count),  # noqa: PLW0108 - made below
             doubtful=self._detector.is_doubtful,
         )
         self._census = Census(
             me,
             config=config,
-            random=rng,
+            rng=rng,
             active=self._views.active,
             counters=self._counters,
             wall_offset=wall_offset,
@@ -154,12 +141,12 @@ class MembershipNode:
         self._overlay = MulticastOverlay(
             peer,
             config=config,
-            random=rng,
+            rng=rng,
             neighbours=lambda: {link.peer.id: link.peer for link in self._views.active},
             children=lambda origin: self._census.routes.children(origin, me.id),
             is_unsure=self._detector.is_unsure,
         )
-        self._healing = Healing(self._views, self._census, config=config, random=rng)
+        self._healing = Healing(self._views, self._census, config=config, rng=rng)
         self._admission = Admission(
             self._views, self._census, self._detector, config=config, counters=self._counters, wall_offset=wall_offset
         )
@@ -168,17 +155,18 @@ class MembershipNode:
         self._now = 0.0
         self._accounted = -inf
         self._left = False
+        self._final_records = Records(())
         self._view_changed = False
 
-    # -- what the driver calls -----------------------------------------------------------------------------------------
+    # -- driver interface ----------------------------------------------------------------------------------------------
 
     @property
     def next_wake(self) -> float:
-        """When :meth:`wake` wants to be called next; infinity when nothing is due."""
+        """When to call :meth:`wake` next; infinity if nothing is due."""
         return inf if self._left else self._timers.first(self._fresh)
 
     def start(self, now: float, *, contacts: Sequence[Endpoint] = (), known: Sequence[Peer] = ()) -> list[Effect]:
-        """Begin: join through ``contacts``, or through members ``known`` from an earlier life."""
+        """Join through ``contacts``, or through members ``known`` from an earlier run."""
         self._now = self._accounted = now
         steps: list[Step] = [
             *self._healing.idle(now),
@@ -188,19 +176,19 @@ class MembershipNode:
         return self._run(steps, now)
 
     def meet(self, contacts: Sequence[Endpoint], now: float) -> list[Effect]:
-        """Ask these to be let in from now on, where that is needed."""
+        """Replace the contacts, and join through them if this node has no neighbours."""
         return [] if self._left else self._run(self._views.meet(now, contacts), now)
 
     @property
     def contacts(self) -> tuple[Endpoint, ...]:
-        """Whom it asks to be let in."""
+        """The endpoints to join through."""
         return self._views.contacts
 
     def handle(self, event: Received, now: float) -> list[Effect]:
-        """Something authentic has arrived."""
+        """Process an authenticated payload."""
         if self._left:
             return []
-        effects = self._notice(now)
+        effects = self._detect_stall(now)
         sender = event.sender
         if sender is None:
             return effects + self._from_neighbour(event, now)
@@ -212,10 +200,10 @@ class MembershipNode:
         return effects
 
     def wake(self, now: float) -> list[Effect]:
-        """Do what is due, and notice when this comes late."""
+        """Fire the timers that are due, and detect a local stall."""
         if self._left:
             return []
-        effects = self._notice(now)
+        effects = self._detect_stall(now)
         for timer, due in self._timers.pop(
             lambda timer: now + _HEARTBEAT_SLACK_SECONDS if type(timer) is HeartbeatDue else now
         ):
@@ -223,11 +211,11 @@ class MembershipNode:
         return effects
 
     def silent(self, node: NodeId, reason: DisconnectReason, now: float) -> list[Effect]:
-        """The verdict of a detector that runs by itself."""
+        """Drop a neighbour that an external detector reports as silent."""
         return [] if self._left else self._run([LinkSilent(node, reason)], now)
 
     def differs(self, node: NodeId, their_hash: int, now: float) -> list[Effect]:
-        """What such a detector has read in a heartbeat: the hash of a neighbour's table, when it is or was not ours."""
+        """Process a neighbour's table hash, which an external detector reports when it differs from ours or stops differing."""
         peer = self._detector.neighbour(node)
         return [] if peer is None or self._left else self._run(self._census.compare(peer, their_hash, now), now)
 
@@ -241,7 +229,7 @@ class MembershipNode:
         return self._run(self._overlay.send(topic, payload, now, record_route=record_route), now)
 
     def unicast(self, to: NodeId, topic: str, payload: bytes) -> list[Effect]:
-        """Send ``payload`` to one member, once. Nothing is sent to somebody who is not known.
+        """Send ``payload`` to one member, once. Does nothing if the member is unknown.
 
         Raises:
             LocalProtocolError: As with :meth:`multicast`.
@@ -268,7 +256,7 @@ class MembershipNode:
         addresses: Sequence[str] | None = None,
         keys: Sequence[bytes] | None = None,
     ) -> list[Effect]:
-        """Change what this node says of itself; None leaves a field as it is.
+        """Update this node's record; None leaves a field unchanged.
 
         Raises:
             LocalProtocolError: The tags are too large, or this node has left. Nothing was changed.
@@ -290,14 +278,16 @@ class MembershipNode:
         return self._run(self._census.publish(now, me), now)
 
     def leave(self, now: float) -> list[Effect]:
-        """Say goodbye to all, and fall silent. A second call says it again, in case the first was lost."""
+        """Announce that this node leaves, and stop. A second call repeats the announcement, in case it was lost."""
         self._now = now
-        self._left = True
-        encoded = self._census.goodbye()
-        bye = (Records((encoded,)), Disconnect(DisconnectReason.LEAVING))
+        if not self._left:
+            self._left = True
+            # Include the previous record, which may be unsent: peers report MemberLeft only for members that they saw alive.
+            self._final_records = Records((self._census.table.own.encoded, self._census.goodbye()))
+        bye = (self._final_records, Disconnect(DisconnectReason.LEAVING))
         return [Send(peer.endpoint, bye) for peer in self._views.active.peers()]
 
-    # -- what it knows -------------------------------------------------------------------------------------------------
+    # -- queries -------------------------------------------------------------------------------------------------------
 
     @property
     def me(self) -> Record:
@@ -316,11 +306,11 @@ class MembershipNode:
 
     @property
     def reachable(self) -> frozenset[NodeId]:
-        """Every member held to be alive, this node included."""
+        """The live members, including this node."""
         return self._census.alive()
 
     def members(self) -> dict[NodeId, Member]:
-        """Every member that was ever seen alive and is not forgotten, but this node."""
+        """Every other member that was seen alive and is not yet forgotten."""
         return self._census.all()
 
     def route_to(self, node: NodeId) -> tuple[NodeId, ...] | None:
@@ -329,35 +319,33 @@ class MembershipNode:
 
     @property
     def has_left(self) -> bool:
-        """Whether it has said goodbye."""
         return self._left
 
     @property
     def table_hash(self) -> int:
-        """32 bits over the records of all reachable nodes, as heartbeats have them."""
+        """The 32-bit hash of all reachable records, as sent in heartbeats."""
         return self._census.table.hash
 
     @property
     def accuses(self) -> bool:
-        """Whether there is anybody of whom we say that it is dead: a word of it changes that."""
+        """Whether we currently accuse any member. A message from that member withdraws the accusation."""
         return self._census.accuses
 
     def record(self, node: NodeId) -> Record | None:
-        """What a node says of itself."""
         return self._census.table.record(node)
 
     def helpers(self, node: NodeId) -> list[Peer]:
-        """Who can probe a neighbour for us, the likeliest first."""
+        """The peers that can probe a neighbour for us, best first."""
         return self._census.watchers(node)
 
     def metrics(self) -> dict[str, int | float]:
         """Counters and gauges, as plain numbers."""
         return gather(self._detector, self._views, self._overlay, self._census, counters=self._counters, now=self._now)
 
-    # -- what arrives --------------------------------------------------------------------------------------------------
+    # -- incoming messages ---------------------------------------------------------------------------------------------
 
     def _from_neighbour(self, event: Received, now: float) -> list[Effect]:
-        """A datagram without a name: from a process that we know by its boot, or of no use."""
+        """Handle a datagram without an identity, which is usable only if we know its boot id."""
         effects: list[Effect] = []
         for message in event.messages:
             node = self._admission.neighbour(event.boot)
@@ -442,7 +430,7 @@ class MembershipNode:
                 assert_never(message)
 
     def _on_indirect_probe(self, message: IndirectProbe, sender: Peer, now: float) -> list[Step]:
-        """Relay to a member that we know, and to nobody else: a cluster is no port scanner."""
+        """Probe known members only, so that the cluster cannot be used as a port scanner."""
         if message.target == self.me.id:
             return [Send(sender.endpoint, (IndirectReply(message.number, message.target),))]
         if self._detector.neighbour(message.target) is not None:
@@ -453,7 +441,7 @@ class MembershipNode:
             return []
         return self._relays.relay(message, sender, record.endpoint)
 
-    # -- what steps mean -----------------------------------------------------------------------------------------------
+    # -- step routing --------------------------------------------------------------------------------------------------
 
     def _run(self, steps: Iterable[Step], now: float) -> list[Effect]:  # noqa: C901, PLR0912 - a table
         effects: list[Effect] = []
@@ -526,7 +514,7 @@ class MembershipNode:
             case RefreshDue():
                 return self._census.refresh(now)
             case DownDue() if self._detector.silence(now) > self._config.down_after_seconds:
-                # Nobody was heard meanwhile: it may be this node that is cut off.
+                # All neighbours are silent, so this node may be the isolated one.
                 return [SetTimer(timer, now + self._config.orphan_grace_seconds / 4)]
             case OrphanDue() | DownDue() | ReturnDue():
                 return self._census.judge(timer, now)
@@ -549,8 +537,8 @@ class MembershipNode:
             case _:
                 assert_never(timer)
 
-    def _notice(self, now: float) -> list[Effect]:
-        """See whether we come late; if we did not run, nobody else is later for it."""
+    def _detect_stall(self, now: float) -> list[Effect]:
+        """Detect a local stall, and extend failure deadlines by its length."""
         self._now = now
         stall = self._config.stall_seconds
         if now - self._timers.earliest <= stall:
@@ -560,6 +548,6 @@ class MembershipNode:
             return []
         self._accounted = now
         self._counters["stalls"] += 1
-        self._timers.postpone(lambda timer: isinstance(timer, _JUDGING), late)
+        self._timers.postpone(lambda timer: isinstance(timer, _FAILURE_TIMERS), late)
         self._detector.forgive(late, now)
         return [Notify(LocalStall(late))]

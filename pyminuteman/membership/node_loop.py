@@ -1,6 +1,6 @@
 """The task that runs a node: it waits for datagrams and timers, and carries out what the core returns.
 
-At rest the pulse speaks and listens by itself (:mod:`pyminuteman.membership.pulse`), and this sleeps.
+In a quiet cluster it sleeps while the pulse (:mod:`pyminuteman.membership.pulse`) handles heartbeats.
 """
 
 from __future__ import annotations
@@ -27,26 +27,21 @@ if TYPE_CHECKING:
     from pyminuteman.membership.pulse import Pulse
 
 _log = logging.getLogger("pyminuteman.membership")
-_DATAGRAMS_A_TURN: Final = 256
+_DATAGRAMS_PER_TURN: Final = 256
 """Datagrams taken before other tasks get their turn: some 20 ms of work."""
 _TURNS_BEFORE_TIMERS: Final = 8
-"""Turns in a row that may go by before timers fire although more waits: a flood must not stop our heartbeats."""
+"""Consecutive turns after which timers fire despite a backlog: a flood must not stop our heartbeats."""
 _EARLY_SECONDS: Final = 0.02
-"""The core is asked so much before its time, whenever we are awake: what may be early (it knows what may) saves a wake-up."""
+"""When awake anyway, call the core this early. It fires the timers that may run early, which saves a wake-up."""
 _FAULTS_LOGGED: Final = 10
 _PROTOCOLS_MAX: Final = 65_536
 
 
 class NodeLoop:
-    """A core with its transport and keys.
+    """The I/O loop around a :class:`MembershipNode`.
 
-    Args:
-        node: The core; only this calls it.
-        transport: How streams travel, and datagrams without a pulse.
-        ring: How they are sealed.
-        pulse: What serves the datagrams, if something does.
-        datagram_max_bytes: Largest datagram, sealed.
-        notify: Takes what the core has to tell.
+    Datagrams go through ``pulse`` if there is one, otherwise through ``transport``. ``datagram_max_bytes`` includes the
+    overhead of sealing. ``notify`` receives the core's notifications.
     """
 
     def __init__(
@@ -70,27 +65,25 @@ class NodeLoop:
         self._me = node.me
         self._self_peer = Peer(node.me.id, node.me.epoch, node.me.endpoint)
         self._protocols: dict[Endpoint, tuple[int, int]] = {}
-        self._unspoken = 0
+        self._incompatible = 0
         self._malformed = 0
         self._unknown = 0
         self._faults = 0
 
     async def run(self) -> None:
-        """Work until cancelled."""
         async with trio.open_nursery() as nursery:
             await nursery.start(self._bulk.run)
             await self._run_datagrams()
 
     def perform(self, effects: Iterable[Effect]) -> None:
-        """Do what the core said when it was called from outside of this loop."""
+        """Perform the effects of a call to the core made outside this loop."""
         self._perform(effects)
         # The core may want to be woken earlier now than the loop sleeps.
         self._due = self.node.next_wake
-        self._tell_pulse()
+        self._update_pulse()
         self._wire.hurry(self._due)
 
     def metrics(self) -> dict[str, int | float]:
-        """Plain numbers: of the core, of this loop, of the wire, of the exchange of bulk."""
         wire = self._wire.counters
         return {
             **self.node.metrics(),
@@ -103,7 +96,7 @@ class NodeLoop:
             **{f"refused_{reason}_total": self._ring.counters[reason] for reason in REASONS},
             "datagrams_malformed_total": self._malformed,
             "messages_unknown_total": self._unknown,
-            "messages_no_common_version_total": self._unspoken,
+            "messages_no_common_version_total": self._incompatible,
             "internal_faults_total": self._faults,
             **self._bulk.metrics(),
         }
@@ -113,10 +106,10 @@ class NodeLoop:
         self._due = node.next_wake
         while True:
             await wait(self._due)
-            # What has arrived comes before timers: after a stall of ours, many are heard that would else be judged.
+            # Read before firing timers: after a local stall, queued heartbeats prevent false suspicions.
             taken = self._drain()
             for _ in range(_TURNS_BEFORE_TIMERS):
-                if taken < _DATAGRAMS_A_TURN:
+                if taken < _DATAGRAMS_PER_TURN:
                     break
                 await trio.lowlevel.checkpoint()
                 taken = self._drain()
@@ -126,16 +119,16 @@ class NodeLoop:
             if now + _EARLY_SECONDS >= self._due:
                 self._perform(node.wake(now))
                 self._due = node.next_wake
-            self._tell_pulse()
+            self._update_pulse()
 
-    def _tell_pulse(self) -> None:
+    def _update_pulse(self) -> None:
         if self._pulse is not None:
             self._pulse.follow(self.node)
 
     def _drain(self) -> int:
-        """Take what has arrived; as many as a turn allows mean that there may be more."""
+        """Process up to one turn of pending events, and return how many."""
         take = self._wire.take
-        for taken in range(_DATAGRAMS_A_TURN):
+        for taken in range(_DATAGRAMS_PER_TURN):
             event = take()
             if event is None:
                 return taken
@@ -148,7 +141,7 @@ class NodeLoop:
                     self._perform(self.node.differs(event.node, event.hash, trio.current_time()))
                 case Refused():
                     pass
-        return _DATAGRAMS_A_TURN
+        return _DATAGRAMS_PER_TURN
 
     def _take(self, payload: Payload) -> None:
         try:
@@ -160,7 +153,6 @@ class NodeLoop:
         self._handle(Received(payload.boot, sender, messages, payload.size))
 
     def _take_bulk(self, boot: bytes, plain: bytes) -> None:
-        """A payload came over TCP."""
         try:
             sender, messages, unknown = unpack(plain, stream=True)
         except RemoteProtocolError:
@@ -174,8 +166,7 @@ class NodeLoop:
         try:
             effects = self.node.handle(received, trio.current_time())
         except Exception:  # noqa: BLE001 - logged below
-            # A fault of ours that a peer's message has brought out. That message would reach every node: all of them ending
-            # would be worse than going on without it.
+            # A peer's message has triggered a bug. It may reach every node, so drop it instead of crashing the cluster.
             self._report_fault(received)
             return
         self._perform(effects)
@@ -197,18 +188,18 @@ class NodeLoop:
     def _learn(self, record: Record) -> None:
         """Note which protocol versions a member speaks."""
         if len(self._protocols) >= _PROTOCOLS_MAX:
-            self._protocols.clear()  # to all whom we know nothing of the lowest is spoken, which is always right
+            self._protocols.clear()  # safe: unknown peers get our lowest version
         self._protocols[record.endpoint] = record.protocol
 
     def _send(self, effect: Send) -> None:
         me = self.node.me
         if me is not self._me:
             self._me, self._self_peer = me, Peer(me.id, me.epoch, me.endpoint)
-        # The highest version that both speak; to one that we know nothing of, and there every node begins, our lowest.
+        # Use the highest common version, or our lowest while the peer's are unknown.
         theirs = self._protocols.get(effect.to)
         version = PROTOCOL_VERSIONS[0] if theirs is None else agree(PROTOCOL_VERSIONS, theirs)
         if version is None:
-            self._unspoken += 1
+            self._incompatible += 1
             return
         try:
             datagrams, payloads = pack(

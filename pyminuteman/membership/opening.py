@@ -1,4 +1,4 @@
-"""Opens a membership: all of its parts in order, closed at the end of the block."""
+"""Setup and teardown of a :class:`Membership`."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ async def open_membership(
     leave_at_end: bool = True,
     realtime: bool = True,
 ) -> AsyncIterator[Membership]:
-    """Be a member of a cluster for as long as the block lasts. At its end the node leaves; a block that is cancelled just ends.
+    """Join a cluster for the duration of the block. The node leaves at the end, unless the block is cancelled.
 
     The block is entered at once, before any contact has answered: see :meth:`Membership.wait_joined`. Endpoints may be texts, such as
     ``10.0.0.1:61420`` or ``[fd00::1]``; without a port it is :data:`~pyminuteman.membership.transport.DEFAULT_PORT`.
@@ -62,29 +62,30 @@ async def open_membership(
         bind: Where to listen, for UDP and TCP. Port 0 takes a free one.
         advertise: Where others reach this node, if not there (see :class:`~pyminuteman.membership.transport.NetworkTransport`).
         dual_stack: With a bind address of ``[::]``: IPv4 as well.
-        contacts: Members to ask to be let in; none for the first node of a cluster. Our own endpoint among them does no harm.
-            A :class:`~pyminuteman.addresses.HostPort` is looked up, ever again, and all nodes behind it are contacts.
-        config: The constants; the profile for one site by default.
+        contacts: Members to join through; none for the first node of a cluster. Our own endpoint among them does no harm.
+            A :class:`~pyminuteman.addresses.HostPort` is resolved periodically, and all its addresses are contacts.
+        config: Protocol settings; the ``lan`` profile by default.
         keyring: The keys, and the cluster's name with them. None: nothing is sealed, which takes a loopback address or ``insecure``.
-        cluster: The cluster's name, when there is no keyring: others with another one are not heard.
+        cluster: The cluster's name, when there is no keyring: nodes of other clusters are ignored.
         state_directory: Where id, epoch and known members are kept. None: a new id each time.
-        tags: What the operator wants known of this node.
+        tags: Metadata to publish with this node.
         addresses: Other addresses of this host.
-        insecure: Do without a key although others can reach us. Anybody there can then speak as any member.
-        transport: Instead of ``bind``, ``advertise`` and ``dual_stack``: one that is open already. It is closed at the end. With one that is no
-            :class:`~pyminuteman.membership.transport.NetworkTransport` this loop sends the heartbeats, and must never stand still.
+        insecure: Run without a key on a reachable address. Anyone who reaches it can impersonate any member.
+        transport: An open transport, replacing ``bind``, ``advertise`` and ``dual_stack``; closed at the end. Unless it is a
+            :class:`~pyminuteman.membership.transport.NetworkTransport` the event loop sends the heartbeats and must never
+            block.
         rng: For reproducible tests.
-        leave_at_end: False for a node that will be back: the end of the block says no goodbye (:attr:`Membership.leave_at_end`).
+        leave_at_end: False for a node that will be back: it stops without leaving (:attr:`Membership.leave_at_end`).
         realtime: Whether the thread that watches the neighbours asks for real-time priority; :attr:`Membership.priority` has the answer.
 
     Raises:
-        ConfigurationError: An argument that is not allowed.
+        ConfigurationError: An argument is invalid.
         NoTrioLoop: Trio does not run here; the text says how to run it under asyncio.
         HostNotReady: The state directory cannot be used, or there is no route yet to say which address others reach: a
-            ``ConfigurationError`` that waiting may cure.
+            ``ConfigurationError`` that may go away on retry.
         InsecureError: No keyring, and others can reach us.
         MembershipError: The C module cannot be loaded; the text says what to install.
-        OSError: The port is taken, or not ours to take.
+        OSError: The port is taken, or binding it is not permitted.
     """
     check_trio("open_membership")
     check_kind("name", name, str, "a text")
@@ -93,13 +94,13 @@ async def open_membership(
     check_kind("tags", tags, Mapping | None, 'names and values, such as {"zone": "a"}')
     config = config or MembershipConfig.lan()
     listen, advertised = _endpoint("bind", bind), _endpoint("advertise", advertise)
-    asked = Contacts(_contacts(contacts))
-    if asked.names:
-        await asked.look_up()
+    seeds = Contacts(_contacts(contacts))
+    if seeds.names:
+        await seeds.look_up()
     if transport is None:
         if listen is None:
             raise ConfigurationError(None, "bind", "set the address to listen on, as in 10.0.0.1:61420")
-        transport = NetworkTransport(listen, advertise=advertised, contacts=asked.endpoints, dual_stack=dual_stack)
+        transport = NetworkTransport(listen, advertise=advertised, contacts=seeds.endpoints, dual_stack=dual_stack)
     state = pulse = None
     try:
         if keyring is None and not (insecure or transport.is_private):
@@ -135,7 +136,7 @@ async def open_membership(
         )
         membership = Membership(node, transport=transport, ring=ring, config=config, state=state, pulse=pulse)
         membership.leave_at_end = leave_at_end
-        async with _running(membership, asked, [peer for peer in known if peer.id != me.id]):
+        async with _running(membership, seeds, [peer for peer in known if peer.id != me.id]):
             yield membership
     finally:
         if pulse is not None:
@@ -158,14 +159,15 @@ def _contacts(given: Sequence[Contact | Address]) -> list[Contact]:
     check_list("contacts", str(given) if isinstance(given, Endpoint | HostPort) else given, "10.0.0.1:61420")
     try:
         return [
-            one if isinstance(one, Endpoint | HostPort) else parse_contact(str(one), default_port=DEFAULT_PORT) for one in given
+            contact if isinstance(contact, Endpoint | HostPort) else parse_contact(str(contact), default_port=DEFAULT_PORT)
+            for contact in given
         ]
     except ValueError as error:
         raise ConfigurationError(None, "contacts", str(error)) from None
 
 
 def _start_pulse(transport: NetworkTransport, ring: Ring, config: MembershipConfig, me: NodeId, *, realtime: bool) -> Pulse:
-    """Begin to serve the transport's datagrams. The C module is loaded here and not at import: the pure parts work without it."""
+    """Start the pulse thread. The C module is imported here so that the pure parts work without it."""
     try:
         from pyminuteman.membership.pulse import Pulse  # noqa: PLC0415
     except ImportError as error:
@@ -176,7 +178,7 @@ def _start_pulse(transport: NetworkTransport, ring: Ring, config: MembershipConf
 
 @asynccontextmanager
 async def _running(membership: Membership, contacts: Contacts, known: Sequence[Peer]) -> AsyncIterator[None]:
-    """Run it while the block runs, then leave, unless it is to be back. An error of the block comes out as it is, and not in a group of errors."""
+    """Run the membership during the block. The block's exception propagates unwrapped, not in an ExceptionGroup."""
     error: Exception | None = None
     try:
         async with trio.open_nursery() as nursery:

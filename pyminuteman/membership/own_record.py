@@ -25,11 +25,7 @@ def own_record(
     addresses: Iterable[Address],
     keys: tuple[bytes, ...],
 ) -> Record:
-    """The first record of a life.
-
-    Raises:
-        ConfigurationError: Something of it is not allowed; ``key`` names it.
-    """
+    """Build the first record of an epoch. Raises ConfigurationError, whose ``key`` names the invalid field."""
     return Record(
         id=node,
         epoch=epoch,
@@ -43,44 +39,32 @@ def own_record(
 
 
 def checked_name(name: str) -> str:
-    """The name, which is 1 to 64 bytes of printable text.
-
-    Raises:
-        ConfigurationError: It is not.
-    """
+    """Return the name, or raise ConfigurationError unless it is 1 to 64 bytes of printable text."""
     if not name or not name.isprintable() or len(name.encode(errors="replace")) > NAME_MAX_BYTES:
         raise ConfigurationError(None, "name", f"{name!r} is not 1 to {NAME_MAX_BYTES} bytes of printable text")
     return name
 
 
-def checked_tags(tags: Mapping[str, str], most_bytes: int) -> tuple[tuple[str, str], ...]:
-    """The tags in the order of their names.
-
-    Raises:
-        ConfigurationError: Too many, together too long, or without a name.
-    """
+def checked_tags(tags: Mapping[str, str], max_bytes: int) -> tuple[tuple[str, str], ...]:
+    """Return the tags sorted by name, or raise ConfigurationError."""
     pairs = tuple(sorted(tags.items()))
     if len(pairs) > _TAGS_MAX:
         raise ConfigurationError(None, "tags", f"{len(pairs)} of them, and at most {_TAGS_MAX} are allowed")
     if any(not key or not (key + value).isprintable() for key, value in pairs):
         raise ConfigurationError(None, "tags", "each is NAME=VALUE in printable text, and the name is not empty")
     size = sum(len(key.encode()) + len(value.encode()) for key, value in pairs)
-    if size > most_bytes:
-        raise ConfigurationError(None, "tags", f"{size} bytes together, and at most {most_bytes} are allowed (tags_max_bytes)")
+    if size > max_bytes:
+        raise ConfigurationError(None, "tags", f"{size} bytes together, and at most {max_bytes} are allowed (tags_max_bytes)")
     return pairs
 
 
 def checked_addresses(addresses: Iterable[Address]) -> tuple[str, ...]:
-    """The addresses in canonical form, each once.
-
-    Raises:
-        ConfigurationError: One is no IP address, or there are too many.
-    """
+    """Return the addresses in canonical form without duplicates, or raise ConfigurationError."""
     check_list("addresses", addresses, "10.0.0.1")
     try:
-        found = tuple(dict.fromkeys(canonical_address(address) for address in addresses))
+        canonical = tuple(dict.fromkeys(canonical_address(address) for address in addresses))
     except ValueError as error:
         raise ConfigurationError(None, "addresses", str(error)) from None
-    if len(found) > _ADDRESSES_MAX:
-        raise ConfigurationError(None, "addresses", f"{len(found)} of them, and at most {_ADDRESSES_MAX} are allowed")
-    return found
+    if len(canonical) > _ADDRESSES_MAX:
+        raise ConfigurationError(None, "addresses", f"{len(canonical)} of them, and at most {_ADDRESSES_MAX} are allowed")
+    return canonical

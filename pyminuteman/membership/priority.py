@@ -1,7 +1,7 @@
 """Real-time priority, where the system grants it.
 
 On a busy machine a thread at normal priority is late by tens of milliseconds now and then; under ``SCHED_FIFO`` by one or two. Only the pulse
-(:mod:`pyminuteman.membership.pulse`) needs that, and only its thread asks: :func:`~pyminuteman.membership.open_membership` sees to it.
+(:mod:`pyminuteman.membership.pulse`) needs it, and :func:`~pyminuteman.membership.open_membership` requests it for that thread.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ REALTIME_PRIORITY: Final = 10
 
 
 class Priority(NamedTuple):
-    """What was had.
+    """The result of requesting real-time priority.
 
     Attributes:
         granted: Whether there is real-time priority.
@@ -30,7 +30,7 @@ class Priority(NamedTuple):
 
 
 def reason_of(number: int) -> str:
-    """Why it is refused, by the number of the error."""
+    """Explain a refusal, given its errno."""
     if number == errno.EPERM:
         return "not permitted: it takes CAP_SYS_NICE, or a limit on real-time priority (rtprio)"
     return f"the system refuses it: {os.strerror(number)}"
@@ -57,18 +57,18 @@ def take_realtime_priority(priority: int = REALTIME_PRIORITY, *, hand_on: bool =
 
 
 def allow_realtime() -> None:
-    """Let the pulse ask, though this process is about to give up the right to grant it (CAP_SYS_NICE): a limit stays when rights go.
+    """Raise RLIMIT_RTPRIO, so that the pulse can get real-time priority after the process drops CAP_SYS_NICE.
 
-    Where that right is not held, nothing is changed.
+    Does nothing if that is not permitted.
     """
     with suppress(OSError, ValueError):
         resource.setrlimit(resource.RLIMIT_RTPRIO, (REALTIME_PRIORITY, REALTIME_PRIORITY))
 
 
 def be_realtime() -> Priority:
-    """See whether real-time priority is to be had.
+    """Check whether real-time priority is available, without changing any thread of the program.
 
-    Programs once called this to have it for all their threads. There is no need for that any more, and nothing is changed.
+    Kept for compatibility: programs no longer need to call it.
     """
-    with ThreadPoolExecutor(1) as asking:
-        return asking.submit(take_realtime_priority).result()
+    with ThreadPoolExecutor(1) as executor:
+        return executor.submit(take_realtime_priority).result()

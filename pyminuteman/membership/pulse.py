@@ -1,11 +1,11 @@
-"""The failure detector in a thread of its own, in C, which never waits for the interpreter: ``csrc/pmm_pulse.c``.
+"""The pulse: the failure detector in a C thread that never waits for the interpreter (``csrc/pmm_pulse.c``).
 
     pulse = Pulse(transport, ring, config, me.id)
     node = MembershipNode(me, detector=pulse.detector, ...)
 
-It serves the transport's socket: sends heartbeats, answers and sends probes, watches the neighbours. The loop is woken for what it has to
-decide, and once a second to show that it lives: when it does not for :data:`SILENCE_SECONDS`, this node says nothing more, and the others take
-it for dead. So a loop that stands still for two seconds makes nobody suspect the node, nor the node anybody.
+The thread serves the transport's socket and handles heartbeats and probes. It wakes the event loop for other messages, and once
+a second as a watchdog. If the loop does not respond for :data:`SILENCE_SECONDS`, the thread stops sending and the node is
+marked down. A loop that blocks for two seconds therefore causes no suspicion in either direction.
 
 Real-time priority is asked for that thread alone. It is late by a millisecond at most then, however busy the machine.
 """
@@ -37,23 +37,23 @@ from pyminuteman.membership.wire import Differs, Event, Payload, Silent
 from pyminuteman.packing import packb
 
 SILENCE_SECONDS: Final = 5.0
-"""A loop that has not come for so long is held for dead. Above the longest that one has been seen to stand still and go on."""
+"""Watchdog timeout of the event loop. Above the longest stall that a loop has been seen to recover from."""
 _TICK_SECONDS: Final = 1.0
 _SLACK_SECONDS: Final = 0.012
-"""A heartbeat that is due so soon goes with what has woken the thread anyway: every wake-up saved is processor time."""
+"""Heartbeats due this soon are sent early when the thread is awake anyway, to save a wake-up."""
 _WATCHED_MAX: Final = 256
 
 
 def options_of(config: MembershipConfig, overhead: int = 0) -> Any:
-    """The constants, as the C module has them. ``overhead`` is what sealing adds to a payload, in bytes."""
+    """Convert the settings to a ``struct pmm_options``. ``overhead`` is the bytes that sealing adds."""
     return ffi.new(
         "struct pmm_options *",
         {
             "interval": config.heartbeat_interval_seconds,
             "jitter": config.heartbeat_jitter,
-            "timeout_least": config.timeout_min_seconds,
-            "timeout_most": config.timeout_max_seconds,
-            "timeout_stretched_most": config.timeout_stretched_max_seconds,
+            "timeout_min": config.timeout_min_seconds,
+            "timeout_max": config.timeout_max_seconds,
+            "timeout_stretched_max": config.timeout_stretched_max_seconds,
             "direct_failure": config.direct_failure_seconds,
             "stall": config.stall_seconds,
             "gossip_batch": config.gossip_batch_seconds,
@@ -61,8 +61,8 @@ def options_of(config: MembershipConfig, overhead: int = 0) -> Any:
             "slack": _SLACK_SECONDS,
             "window": config.round_trip_window,
             "helpers": config.indirect_probes,
-            "health_most": config.local_health_max,
-            "payload_most": config.datagram_max_bytes - overhead,
+            "health_max": config.local_health_max,
+            "payload_max": config.datagram_max_bytes - overhead,
         },
     )
 
@@ -77,7 +77,7 @@ def _endpoints(endpoints: Sequence[Endpoint]) -> Any:
 
 
 class _Detector:
-    """The pulse's detector, as a node sees it: it asks for no timers, and has heard already what the node tells it."""
+    """The :class:`Detector` interface of the pulse. It sets no timers, and sees each datagram before the node does."""
 
     def __init__(self, pulse: Any) -> None:
         self._pulse = pulse
@@ -85,9 +85,9 @@ class _Detector:
 
     def watch(self, peer: Peer, boot: bytes, interval: float, now: float) -> list[Step]:  # noqa: ARG002 - it has its own clock
         identity = encode_identity(peer)
-        done = lib.pmm_pulse_watch(self._pulse, peer.id, boot, _endpoints([peer.endpoint]), identity, len(identity), interval)
-        if done:
-            raise OSError(-done, os.strerror(-done))
+        status = lib.pmm_pulse_watch(self._pulse, peer.id, boot, _endpoints([peer.endpoint]), identity, len(identity), interval)
+        if status:
+            raise OSError(-status, os.strerror(-status))
         self.peers[peer.id] = peer
         return []
 
@@ -110,10 +110,10 @@ class _Detector:
         return []
 
     def heard_indirectly(self, node: NodeId, number: int, now: float) -> None:
-        """The pulse takes such answers itself."""
+        """No-op: the pulse handles indirect replies itself."""
 
     def asked(self, question: IndirectProbe, asker: Peer, now: float) -> list[Step]:  # noqa: ARG002
-        """It came with other messages, or before the link: whoever asked has others to ask."""
+        """Ignore a request that came bundled with other messages, or before the link. The sender has other helpers."""
         return []
 
     def suspect(self, node: NodeId, now: float) -> list[Step]:  # noqa: ARG002
@@ -131,10 +131,10 @@ class _Detector:
         return bool(node not in self.peers or lib.pmm_pulse_doubts(self._pulse, node) & 1)
 
     def introduce(self) -> None:
-        """With the next :meth:`Pulse.follow`, which finds that we go under another name."""
+        """No-op: the next :meth:`Pulse.follow` detects the new epoch."""
 
     def forgive(self, seconds: float, now: float) -> None:
-        """The pulse knows by itself when it did not run."""
+        """No-op: the pulse detects its own stalls."""
 
     def state(self, now: float) -> DetectorState:  # noqa: ARG002
         counters = ffi.new("struct pmm_pulse_counters *")
@@ -160,12 +160,12 @@ class _Detector:
     def _watched(self) -> list[Any]:
         if not self.peers:
             return []
-        found = ffi.new("struct pmm_watched[]", len(self.peers))
-        return list(found[0 : lib.pmm_pulse_watched(self._pulse, found, len(self.peers))])
+        watches = ffi.new("struct pmm_watched[]", len(self.peers))
+        return list(watches[0 : lib.pmm_pulse_watched(self._pulse, watches, len(self.peers))])
 
 
 class _Gossip(Gossip):
-    """The pulse's gossip, as a node sees it. What fits no datagram waits here, and goes over TCP."""
+    """The :class:`Gossip` interface of the pulse. Records too large for a datagram are queued in Python and sent over TCP."""
 
     def __init__(self, config: MembershipConfig, pulse: Any) -> None:
         super().__init__(config)
@@ -186,9 +186,9 @@ class _Gossip(Gossip):
             return []
         return super().add_own(encoded, now, urgent=urgent, members=members)
 
-    def has_it(self, encoded: EncodedRecord, neighbour: NodeId) -> None:
-        lib.pmm_pulse_has(self._pulse, encoded.id, encoded.epoch, encoded.version, neighbour)
-        super().has_it(encoded, neighbour)
+    def mark_known(self, encoded: EncodedRecord, neighbour: NodeId) -> None:
+        lib.pmm_pulse_mark_known(self._pulse, encoded.id, encoded.epoch, encoded.version, neighbour)
+        super().mark_known(encoded, neighbour)
 
     def forget(self, node: NodeId) -> None:
         lib.pmm_pulse_forget(self._pulse, node)
@@ -199,23 +199,23 @@ class Pulse:
     """The thread, and the wire of a :class:`~pyminuteman.membership.node_loop.NodeLoop`.
 
     Args:
-        transport: Whose socket it serves. It must not be closed before this is.
-        ring: What seals and opens. It does so in C from now on, also for others that use it.
+        transport: Provides the socket, and must outlive the pulse.
+        ring: The keyring. From now on it seals and opens in C, for all its users.
         config: Constants of the detector.
         me: Id of this node.
         realtime: Whether the thread asks for real-time priority.
 
     Raises:
-        OSError: No thread or descriptor is to be had.
+        OSError: No thread or descriptor is available.
     """
 
     def __init__(
         self, transport: NetworkTransport, ring: Ring, config: MembershipConfig, me: NodeId, *, realtime: bool = True
     ) -> None:
         self._lane = ring.native()  # must outlive the thread
-        made = ffi.new("struct pmm_pulse **")
-        done = lib.pmm_pulse_start(
-            made,
+        out = ffi.new("struct pmm_pulse **")
+        status = lib.pmm_pulse_start(
+            out,
             transport.descriptor,
             self._lane.ring,
             options_of(config, ring.overhead),
@@ -224,11 +224,11 @@ class Pulse:
             SILENCE_SECONDS,
             REALTIME_PRIORITY if realtime else 0,
         )
-        if done:
-            raise OSError(-done, f"the pulse cannot begin: {os.strerror(-done)}")
-        # Whoever still has a part of it can go on asking: it goes with the last of them, and before its ring.
-        self._pulse: Any = ffi.gc(made[0], lambda pulse, _lane=self._lane: lib.pmm_pulse_free(pulse))
-        self._readiness = Readiness(lib.pmm_pulse_bell(self._pulse))
+        if status:
+            raise OSError(-status, f"cannot start the failure detector's thread: {os.strerror(-status)}")
+        # Freed with the last reference, so the detector and gossip stay usable after close(), and always before the ring.
+        self._pulse: Any = ffi.gc(out[0], lambda pulse, _lane=self._lane: lib.pmm_pulse_free(pulse))
+        self._readiness = Readiness(lib.pmm_pulse_eventfd(self._pulse))
         self.wait = self._readiness.wait
         self.hurry = self._readiness.hurry
         self.detector = _Detector(self._pulse)
@@ -238,18 +238,18 @@ class Pulse:
         self._payload = ffi.new(f"uint8_t[{SEALED_MAX_BYTES}]")
         self._targets: dict[Endpoint, Any] = {}
         self._me: Record | None = None
-        self._told: tuple[int, bool] | None = None
+        self._table_state: tuple[int, bool] | None = None
         self._records: dict[NodeId, Record | None] = {}
         self._active: tuple[Peer, ...] = ()
 
     def close(self) -> None:
-        """End the thread. A second call does nothing."""
+        """Stop the thread. Idempotent."""
         self._readiness.close()
         lib.pmm_pulse_stop(self._pulse)
 
     @property
     def counters(self) -> TransportCounters:
-        """What went over the wire; the ring's counters are brought up to date with them."""
+        """Traffic counters. Reading them also updates the ring's counters."""
         self._lane.count()
         now = self._count()
         counters = self._counters
@@ -265,7 +265,6 @@ class Pulse:
         return Priority(granted=not refused, reason=reason_of(refused) if refused else "")
 
     def metrics(self) -> dict[str, int]:
-        """Plain numbers of its own."""
         now = self._count()
         return {
             "records_known_total": now.known,
@@ -280,20 +279,18 @@ class Pulse:
         return counters
 
     def take(self) -> Event | None:
-        """The next event."""
         event = self._event
         size = lib.pmm_pulse_take(self._pulse, event, self._payload, SEALED_MAX_BYTES)
         if size == -errno.EAGAIN:
             return None
-        if event.what == lib.PMM_PAYLOAD:
+        if event.kind == lib.PMM_PAYLOAD:
             return Payload(bytes(ffi.buffer(event.boot)), bytes(ffi.buffer(self._payload, size)), event.datagram)
         node = NodeId(bytes(ffi.buffer(event.node)))
-        if event.what == lib.PMM_SILENT:
+        if event.kind == lib.PMM_SILENT:
             return Silent(node, DisconnectReason.PATH if event.number else DisconnectReason.FAILED)
         return Differs(node, event.number)
 
     def send(self, plain: bytes, to: Endpoint) -> None:
-        """Seal and send, or drop and count."""
         target = self._targets.get(to)
         if target is None:
             if len(self._targets) >= _WATCHED_MAX:
@@ -303,28 +300,28 @@ class Pulse:
             raise KeyringError(EXHAUSTED)
 
     def follow(self, node: MembershipNode) -> None:
-        """Tell it what its words depend on, as far as that has changed: who we are, our table, and who can help with a neighbour."""
+        """Pass changes of the node's state to the thread: our identity, the table hash, and each neighbour's helpers."""
         if node.has_left:
             for neighbour in list(self.detector.peers):
                 self.detector.unwatch(neighbour)
             return
         if node.me is not self._me:
             self._introduce(node.me)
-        told = node.table_hash, node.accuses
+        table_state = node.table_hash, node.accuses
         active = node.active_view
-        if told == self._told and active == self._active:
+        if table_state == self._table_state and active == self._active:
             return
-        lib.pmm_pulse_table(self._pulse, *told)
+        lib.pmm_pulse_table(self._pulse, *table_state)
         records = {neighbour: node.record(neighbour) for neighbour in self.detector.peers}
         for neighbour, record in records.items():
             if record is not self._records.get(neighbour) or active != self._active:
                 helpers = _endpoints([helper.endpoint for helper in node.helpers(neighbour)])
                 lib.pmm_pulse_helpers(self._pulse, neighbour, helpers, len(helpers))
-        self._told, self._active, self._records = told, active, records
+        self._table_state, self._active, self._records = table_state, active, records
 
     def _introduce(self, me: Record) -> None:
         before, self._me = self._me, me
-        anew = before is not None and before.epoch != me.epoch
-        if before is None or anew:
+        new_epoch = before is not None and before.epoch != me.epoch
+        if before is None or new_epoch:
             identified = bytes((PROTOCOL_VERSIONS[0],)) + encode_identity(Peer(me.id, me.epoch, me.endpoint))
-            lib.pmm_pulse_introduce(self._pulse, identified, len(identified), anew)
+            lib.pmm_pulse_introduce(self._pulse, identified, len(identified), new_epoch)

@@ -1,7 +1,7 @@
-"""A node's record: what it says of itself, and the form in which others pass it on.
+"""Member records and their wire form.
 
-Pure. A record is made by its owner alone, versioned by (epoch, version), and flooded as bytes: whoever has that version
-already does not open it, and whoever passes it on does not make it anew.
+Pure. Only its owner creates a record. It is versioned by (epoch, version) and flooded as bytes, so known versions are not
+decoded and forwarding does not re-encode.
 """
 
 from __future__ import annotations
@@ -27,9 +27,9 @@ NAME_MAX_BYTES: Final = 64
 BODY_MAX_BYTES: Final = 8192
 """Largest body of a record."""
 ACCUSED_MAX: Final = 16
-"""How many a record may accuse."""
+"""Maximum number of accusations in a record."""
 VERSION_LAYOUT: Final = Struct(">16sQQ")
-"""A :class:`Version` as it travels."""
+"""The wire form of a :class:`Version`."""
 _NEIGHBOURS_MAX: Final = 64
 _ADDRESSES_MAX: Final = 16
 _TAGS_MAX: Final = 64
@@ -40,8 +40,8 @@ _MULTICAST_V6: Final = 0xFF
 _PROTOCOL_MAX: Final = 255  # a byte of each payload
 _FIELDS_MIN: Final = 9
 _CONTROL: Final = re.compile("[\0-\x1f\x7f-\x9f]")
-"""What no name or tag holds: they are shown on terminals. Other characters pass, printable or not: which ones are depends on the
-Unicode that a Python knows, and a node must not be refused for being newer."""
+"""Characters banned from names and tags, which are shown on terminals. Not ``isprintable``: that depends on Python's Unicode
+version, and would reject nodes for being newer."""
 
 
 def _refuse(*_value: object) -> NoReturn:
@@ -56,18 +56,18 @@ MSGPACK_CAPS: Final[dict[str, Any]] = {
     "strict_map_key": True,
     "raw": False,
 }
-"""How MessagePack is read wherever it comes from a peer: arrays, numbers, texts and bytes, and no other things."""
+"""MessagePack options for untrusted input: no maps and no extension types."""
 
 
 class MemberState(IntEnum):
-    """What a node says it is. Whether it can be reached is for others to see."""
+    """The state that a node declares for itself, regardless of its reachability."""
 
     ALIVE = 0
     LEFT = 1
 
 
 class Version(NamedTuple):
-    """How new a record is: the newer (epoch, version) of one owner wins."""
+    """A record's version. For each owner, the highest (epoch, version) wins."""
 
     id: NodeId
     epoch: int
@@ -75,7 +75,7 @@ class Version(NamedTuple):
 
 
 class EncodedRecord(NamedTuple):
-    """A record as it travels: whose, how new, and the rest unopened."""
+    """A record in wire form: owner, version and undecoded body."""
 
     id: NodeId
     epoch: int
@@ -90,20 +90,19 @@ class EncodedRecord(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Record:
-    """What a node says of itself.
+    """The description that a node publishes of itself.
 
     Attributes:
-        id: Who.
-        epoch: Which life of it: later lives have higher ones. Seconds of wall time at most, so that a lost file does no harm.
+        id: The node's id.
+        epoch: Its incarnation, which increases with each start. Based on wall-clock seconds, so a lost state file does no harm.
         version: Counts up with each change within the epoch.
         name: A label for people, up to 64 bytes of UTF-8. Two nodes should not share one.
         endpoint: Where its membership is reached.
-        addresses: Other addresses of this host, for those who map backends to nodes.
-        tags: What the operator wants known of it: names to values.
+        addresses: Other addresses of this host, for mapping backends to nodes.
+        tags: Metadata set by the operator, as (name, value) pairs.
         state: Alive, or left for good.
         neighbours: Its active view, sorted.
-        accused: Nodes that it has cut off as failed and not heard of since, sorted by id, each in the version known then: what an
-            accused node says in a later one, it says alive.
+        accused: Nodes that it dropped as failed, sorted by id, each with the version known then. A later version refutes it.
         keys: Ids of the keys it holds, the one that it seals with first.
         protocol: Lowest and highest protocol version that it speaks.
     """
@@ -122,13 +121,13 @@ class Record:
     protocol: tuple[int, int] = (1, 1)
 
     def encode(self) -> EncodedRecord:
-        """As it travels.
+        """Encode the record for the wire.
 
         Raises:
-            LocalProtocolError: It holds more than others take: a name above 64 bytes, or above 16 addresses, 64 tags, 64 neighbours,
-                16 accused, 16 keys, or 8192 bytes in all.
+            LocalProtocolError: It exceeds the protocol's limits: a name above 64 bytes, or above 16 addresses, 64 tags,
+                64 neighbours, 16 accused, 16 keys, or 8192 bytes in all.
         """
-        for what, size, most in (
+        for what, size, limit in (
             ("bytes of name", len(self.name.encode()), NAME_MAX_BYTES),
             ("addresses", len(self.addresses), _ADDRESSES_MAX),
             ("tags", len(self.tags), _TAGS_MAX),
@@ -136,8 +135,8 @@ class Record:
             ("accused", len(self.accused), ACCUSED_MAX),
             ("keys", len(self.keys), _KEYS_MAX),
         ):
-            if size > most:
-                raise LocalProtocolError(f"a record with {size} {what}: others take {most}")
+            if size > limit:
+                raise LocalProtocolError(f"a record with {size} {what}: the limit is {limit}")
         body = packb(
             (
                 self.name,
@@ -152,15 +151,15 @@ class Record:
             )
         )
         if len(body) > BODY_MAX_BYTES:
-            raise LocalProtocolError(f"a record of {len(body)} bytes: others take {BODY_MAX_BYTES}")
+            raise LocalProtocolError(f"a record of {len(body)} bytes: the limit is {BODY_MAX_BYTES}")
         return EncodedRecord(self.id, self.epoch, self.version, body)
 
     @classmethod
     def decode(cls, encoded: EncodedRecord) -> Record:
-        """Open one. Fields behind those known here, from a later version, are left alone.
+        """Decode a record, ignoring extra fields from later versions.
 
         Raises:
-            RemoteProtocolError: It is not what :meth:`encode` makes; nothing of it was used.
+            RemoteProtocolError: It is malformed; nothing of it was used.
         """
         try:
             return cls._decode(encoded)
@@ -184,12 +183,12 @@ class Record:
         if not isinstance(name, str) or len(name.encode()) > NAME_MAX_BYTES or not name or _CONTROL.search(name):
             raise ValueError("name")
         low, high, *_ = _items(protocol, _TAGS_MAX)
-        if not (type(low) is type(high) is int and 1 <= low <= high <= _PROTOCOL_MAX):  # bool is an int, and none here
+        if not (type(low) is type(high) is int and 1 <= low <= high <= _PROTOCOL_MAX):  # type(), to exclude bool
             raise ValueError("protocol versions")
         if type(state) is not int:
             raise ValueError("state")
         if state == MemberState.LEFT and (neighbours or accused):
-            raise ValueError("who has left has no neighbours, and accuses nobody")
+            raise ValueError("a LEFT record must have no neighbours or accusations")
         return cls(
             id=encoded.id,
             epoch=encoded.epoch,
@@ -208,7 +207,7 @@ class Record:
 
 @lru_cache(maxsize=4096)
 def unpack_endpoint(packed: bytes) -> Endpoint:
-    """Where a peer says that a node is reached: an address of one host, and a port.
+    """Decode an endpoint received from a peer: a unicast address and a port.
 
     Raises:
         ValueError: Not an endpoint, or one that nobody can be reached at (port 0, an unspecified, multicast or broadcast address):
@@ -221,18 +220,18 @@ def unpack_endpoint(packed: bytes) -> Endpoint:
     else:
         nowhere = address[0] == _MULTICAST_V6 or not any(address)
     if nowhere or endpoint.port == 0:
-        raise ValueError(f"{endpoint} is no place to reach a node")
+        raise ValueError(f"{endpoint} is not a usable node address")
     return endpoint
 
 
-def _items(value: object, most: int) -> list[object]:
-    if not isinstance(value, list) or len(value) > most:
-        raise ValueError("not a list, or too long a one")
+def _items(value: object, limit: int) -> list[object]:
+    if not isinstance(value, list) or len(value) > limit:
+        raise ValueError("not a list, or too long")
     return value
 
 
-def _strings(value: object, most: int) -> list[str]:
-    items = _items(value, most)
+def _strings(value: object, limit: int) -> list[str]:
+    items = _items(value, limit)
     if not all(isinstance(item, str) for item in items):
         raise ValueError("not a text")
     return items  # type: ignore[return-value]

@@ -1,8 +1,8 @@
-"""Who is reachable, and by which path: a spanning tree kept up to date, and exact breadth-first trees when asked for.
+"""Reachability and routes: an incrementally updated spanning tree, and breadth-first trees on demand.
 
-Pure. An edge counts when both ends claim it. :class:`Reachability` is asked at every change, so its cost grows with the change and
-not with the cluster: a new edge hangs on what it brings in; a lost one matters only when the tree used it, and then the child
-mostly has another parent. Only when it has none is the tree grown anew.
+Pure. An edge counts when both ends claim it. :class:`Reachability` runs on every change, so its cost must not grow with the
+cluster. A new edge attaches the nodes behind it. A lost edge matters only if the tree used it, and the tree is rebuilt only if
+the child has no other parent.
 """
 
 from __future__ import annotations
@@ -56,32 +56,31 @@ class Reachability:
 
     @property
     def is_stale(self) -> bool:
-        """Whether the tree has lost a branch that only :meth:`refresh` can judge."""
+        """Whether the tree has lost a branch and needs :meth:`refresh`."""
         return self._stale
 
     def changed(self, node: NodeId, before: Iterable[NodeId], after: Iterable[NodeId]) -> list[NodeId]:
-        """Take in that the neighbours of a node have changed; returns who came into reach by it.
+        """Apply a change in a node's neighbours, and return the nodes that became reachable.
 
-        Who became unreachable is known after :meth:`refresh`, which :attr:`is_stale` calls for; then who came in meanwhile, too.
+        Losses, and gains while :attr:`is_stale`, are reported by :meth:`refresh`.
         """
         old, new = frozenset(before), frozenset(after)
         for neighbour in sorted(old - new):
             self._cut(node, neighbour)
         gained: list[NodeId] = []
         if self._stale:
-            return gained  # what a tree to be grown anew takes in may hang on a branch that is cut off
+            return gained  # a stale tree might attach them to a disconnected branch
         for neighbour in sorted(new - old):
             if self._table.are_linked(node, neighbour):
                 gained += self._join(node, neighbour)
         return gained
 
     def forget(self, node: NodeId, neighbours: Iterable[NodeId]) -> None:
-        """The node has left the table."""
         for neighbour in neighbours:
             self._cut(node, neighbour)
 
     def refresh(self) -> tuple[list[NodeId], list[NodeId]]:
-        """Grow the tree anew, if it must be: returns who came into reach and who fell out of it."""
+        """Rebuild the tree if it is stale. Return the nodes gained and the nodes lost."""
         if not self._stale:
             return [], []
         self.rebuilds += 1
@@ -107,7 +106,7 @@ class Reachability:
             return
         depth = self._depths[child]
         for neighbour in self._table.linked_neighbours(child):
-            # A parent as near to the root as the lost one keeps every depth below right.
+            # A new parent at the same depth keeps the subtree's depths correct.
             if self._depths.get(neighbour, depth) == depth - 1:
                 self._parents[child] = neighbour
                 return
@@ -118,18 +117,18 @@ class Reachability:
             return []
         inside, outside = (one, other) if one in self._parents else (other, one)
         gained = [outside]
-        self._hang(outside, inside)
+        self._attach(outside, inside)
         queue = deque([outside])
         while queue:
             node = queue.popleft()
             for neighbour in self._table.linked_neighbours(node):
                 if neighbour not in self._parents:
-                    self._hang(neighbour, node)
+                    self._attach(neighbour, node)
                     gained.append(neighbour)
                     queue.append(neighbour)
         return gained
 
-    def _hang(self, child: NodeId, parent: NodeId) -> None:
+    def _attach(self, child: NodeId, parent: NodeId) -> None:
         self._parents[child] = parent
         self._depths[child] = self._depths[parent] + 1
 
@@ -143,7 +142,6 @@ class Routes:
         self._children: dict[NodeId, list[NodeId]] = {}
 
     def invalidate(self) -> None:
-        """The graph has changed."""
         self._trees.clear()
         self._children.clear()
 
@@ -158,12 +156,12 @@ class Routes:
         return tree
 
     def children(self, root: NodeId, node: NodeId) -> list[NodeId]:
-        """To whom ``node`` passes on what comes from ``root``. Asked about one node only (this one), so it is cached by root."""
-        found = self._children.get(root)
-        if found is None:
-            found = [child for child, parent in self.tree(root).items() if parent == node and child != root]
-            self._children[root] = found
-        return found
+        """The children of ``node`` in the tree of ``root``. Cached by root only, because ``node`` is always this node."""
+        children = self._children.get(root)
+        if children is None:
+            children = [child for child, parent in self.tree(root).items() if parent == node and child != root]
+            self._children[root] = children
+        return children
 
     def path(self, target: NodeId) -> tuple[NodeId, ...] | None:
         """The nodes from this one to ``target``, both included; None when no path reaches it."""

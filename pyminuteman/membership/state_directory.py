@@ -1,8 +1,7 @@
-"""The state that a node keeps between its lives: id, epoch, and known members.
+"""State that survives a restart: node id, epoch, and known members.
 
-Two small files of JSON, each replaced as a whole (written beside, synced, renamed), so a crash or a full disk leaves the old one.
-A file that cannot be read is set aside under another name, and the node goes on: without its identity as a new node, without its
-members by asking its contacts. Both are said in the log, neither stops a host from balancing.
+Two small JSON files, each replaced atomically, so a crash or a full disk leaves the old one. A damaged file is renamed and
+logged, and the node still starts: as a new node if the identity is lost, through its contacts if the members are.
 
     minuteman.lock   held for as long as a process uses the directory: two with one identity would fight over it
     identity.json    {"id": "32 hexadecimal digits", "epoch": 1700000000}
@@ -34,14 +33,14 @@ _FILE_MAX_BYTES: Final = 1 << 20
 
 
 class Identity(NamedTuple):
-    """Who a node is, and which life of it this is."""
+    """A node's id and current epoch."""
 
     id: NodeId
     epoch: int
 
 
 class StateDirectory:
-    """A directory that one process at a time keeps its node's state in. Made, for its owner alone, when it is not there.
+    """A node's state directory, locked by one process at a time. Created with mode 0700 if missing.
 
     Methods block on the disk: from trio, call them in a thread. None is called by two threads at once.
 
@@ -52,7 +51,7 @@ class StateDirectory:
     def __init__(self, path: Path) -> None:
         self._path = path
         self.write_failures = 0
-        """Times that something could not be stored; the first of each row of them is logged."""
+        """Failed writes. Only the first of consecutive failures is logged."""
         self._failing = False
         try:
             path.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -72,13 +71,12 @@ class StateDirectory:
         self.close()
 
     def close(self) -> None:
-        """Let another process use it. A second call does nothing."""
         if self._lock >= 0:
             os.close(self._lock)
             self._lock = -1
 
     def take_identity(self, wall_seconds: float, *, new: NodeId) -> Identity:
-        """Who we are in the life that begins now; stored before this returns, unless the disk refuses, which is logged.
+        """Start a new epoch and store the identity before returning. A failed write is only logged.
 
         Args:
             wall_seconds: Since 1970. The epoch is above the last one, and not below this: so neither a clock that was set back nor
@@ -92,22 +90,22 @@ class StateDirectory:
         return identity
 
     def store_identity(self, identity: Identity) -> None:
-        """Replace what is stored. A disk that refuses is logged and counted; the old file stays."""
+        """Replace the stored identity. A failed write is logged and counted, and leaves the old file."""
         self._write("identity.json", {"id": str(identity.id), "epoch": identity.epoch})
 
     def known_members(self) -> tuple[Peer, ...]:
-        """Whom we knew when this was stored last; nobody when it never was."""
+        """The members stored last, if any."""
         return self._read("members.json", _members) or ()
 
     def store_members(self, members: Iterable[Peer]) -> None:
-        """Replace the known members by the first thousand of these. A disk that refuses is logged and counted."""
+        """Store the first thousand of these members. A failed write is logged and counted."""
         rows = [
             {"id": str(peer.id), "epoch": peer.epoch, "address": str(peer.endpoint)}
             for peer, _ in zip(members, range(_MEMBERS_MAX), strict=False)
         ]
         self._write("members.json", {"members": rows})
 
-    def _read(self, name: str, understand: Any) -> Any:
+    def _read(self, name: str, parse: Any) -> Any:
         path = self._path / name
         try:
             with path.open("rb") as file:
@@ -120,7 +118,7 @@ class StateDirectory:
         try:
             if len(text) > _FILE_MAX_BYTES:
                 raise ValueError("too large")
-            return understand(json.loads(text))
+            return parse(json.loads(text))
         except (ValueError, TypeError, KeyError, RecursionError) as error:
             aside = set_aside(path)
             _log.warning("%s is damaged (%s: %s); %s, and going on without it", path, type(error).__name__, error, aside)
@@ -133,7 +131,7 @@ class StateDirectory:
         except OSError as error:
             self.write_failures += 1
             if not self._failing:
-                _log.warning("%s cannot be stored (%s): the node goes on, and tries again", path, error.strerror)
+                _log.warning("%s cannot be stored (%s): will retry", path, error.strerror)
             self._failing = True
             return
         self._failing = False
@@ -145,12 +143,12 @@ def _open_lock(path: Path) -> int:
     except OSError as error:
         if error.errno != errno.EROFS:
             raise
-        return os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NOFOLLOW)  # what is there can be read, and held, all the same
+        return os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NOFOLLOW)  # a read-only file can still be locked
 
 
 def _epoch(value: object) -> int:
     if not isinstance(value, int) or isinstance(value, bool) or not 0 <= value < _EPOCH_MAX:
-        raise ValueError(f"{value!r} is no epoch")
+        raise ValueError(f"{value!r} is not a valid epoch")
     return value
 
 

@@ -1,6 +1,6 @@
 """One TCP connection between two nodes: a handshake of one hello each way, then sealed frames. Bytes in, bytes out.
 
-Pure but for the entropy, which is handed in by default. The driver moves bytes, and closes the connection when this raises:
+Pure except for the entropy source, which is injectable. The driver moves bytes, and closes the connection when this raises:
 
 1. The client sends its hello: 16 random bytes, sealed like a datagram but as a kind of its own, and opened once.
 2. Only then the server answers: its boot id, 16 random bytes, and a tag that only a holder of the key can make. Whoever sends
@@ -39,22 +39,20 @@ _FRAMES_MAX: Final = 1 << 32
 
 
 class FrameReader:
-    """Cuts what was received into frames, without trusting their lengths.
+    """A parser of length-prefixed frames.
 
-    Holds the bytes of one frame, and what came with its end, and no more; a length above the cap is refused as soon as it is read,
-    before anything is set aside for it.
+    It buffers one frame plus the rest of the last read. An oversized length is rejected before anything is allocated for it.
     """
 
-    __slots__ = ("_least", "_most", "_received")
+    __slots__ = ("_max_bytes", "_min_bytes", "_received")
 
-    def __init__(self, *, least: int, most: int) -> None:
-        """Take frames of ``least`` to ``most`` bytes, the length not counted."""
+    def __init__(self, *, min_bytes: int, max_bytes: int) -> None:
+        """The size limits exclude the length prefix."""
         self._received = bytearray()
-        self._least: Final = least
-        self._most: Final = most
+        self._min_bytes: Final = min_bytes
+        self._max_bytes: Final = max_bytes
 
     def feed(self, data: bytes) -> None:
-        """Add what was received."""
         self._received += data
 
     def next(self) -> bytes | None:
@@ -66,7 +64,7 @@ class FrameReader:
         if len(self._received) < _LENGTH.size:
             return None
         (size,) = _LENGTH.unpack_from(self._received)
-        if not self._least <= size <= self._most:
+        if not self._min_bytes <= size <= self._max_bytes:
             raise RemoteProtocolError(f"a frame of {size} bytes")
         end = _LENGTH.size + size
         if len(self._received) < end:
@@ -80,11 +78,10 @@ class StreamSession:
     """One end of a connection.
 
     Attributes:
-        peer_boot: Names the process at the other end, as its datagrams do; None until its hello has been opened.
+        peer_boot: The boot id of the other end; None until its hello has been opened.
     """
 
     def __init__(self, ring: Ring, *, server: bool, entropy: Callable[[int], bytes] = os.urandom) -> None:
-        """Take a side: the client is who connected."""
         self._ring: Final = ring
         self._server: Final = server
         self._random: Final = entropy(_RANDOM_BYTES)
@@ -93,7 +90,9 @@ class StreamSession:
         self._hello_size: Final = (
             ring.hello_overhead + _RANDOM_BYTES if server else BOOT_BYTES + _RANDOM_BYTES + ring.stream_tag_bytes
         )
-        self._frames: Final = FrameReader(least=ring.stream_tag_bytes + 1, most=STREAM_MAX_BYTES + ring.stream_tag_bytes)
+        self._frames: Final = FrameReader(
+            min_bytes=ring.stream_tag_bytes + 1, max_bytes=STREAM_MAX_BYTES + ring.stream_tag_bytes
+        )
         self._sealing: Cipher | None = None
         self._opening: Cipher | None = None
         self._sealed = self._opened = 0
@@ -102,24 +101,24 @@ class StreamSession:
 
     @property
     def ready(self) -> bool:
-        """Whether both hellos are through, so that frames can be sealed."""
+        """Whether the handshake is complete."""
         return self._sealing is not None and not self._failed
 
     def client_hello(self) -> bytes:
-        """What a client sends first, once."""
+        """Return the client's first message. Call it once."""
         if self._server or self._key_id or self._failed:
-            raise LocalProtocolError("a client says hello, and says it once")
+            raise LocalProtocolError("only a client sends this hello, and only once")
         self._key_id, hello = self._ring.seal_hello(self._random)
         return hello
 
     def feed(self, data: bytes) -> bytes:
-        """Take what was received; then call :meth:`next` until it gives None.
+        """Add received bytes; then call :meth:`next` until it returns None.
 
         Returns:
             What to send back now: the server's hello, once, and else nothing.
 
         Raises:
-            RemoteProtocolError: It is not what the other end must send now. Close, and send nothing.
+            RemoteProtocolError: The peer violated the protocol. Close, and send nothing.
         """
         try:
             return self._feed(data)
@@ -143,16 +142,17 @@ class StreamSession:
             return self._opening.decrypt(_NONCE.pack(self._opened), frame, None)
         except InvalidTag:
             self._failed = True
-            raise RemoteProtocolError("a frame that does not open") from None
+            raise RemoteProtocolError("a frame that fails authentication") from None
         except RemoteProtocolError:
             self._failed = True
             raise
 
     def seal_frame(self, plain: bytes) -> bytes:
-        """A payload as it is sent.
+        """Seal a payload into a frame.
 
         Raises:
-            LocalProtocolError: The hellos are not through, it is empty or above 16 MiB, or it is one too many for one connection.
+            LocalProtocolError: The handshake is incomplete, the payload is empty or above 16 MiB, or the frame limit is
+                reached.
         """
         if self._sealing is None or self._failed:
             raise LocalProtocolError("no frames before both hellos, nor after a failure")
@@ -176,21 +176,21 @@ class StreamSession:
             return b""
         if self._server:
             return self._answer()
-        self._meet()
+        self._verify_server_hello()
         self._frames.feed(data[missing:])
         return b""
 
     def _answer(self) -> bytes:
         opened = self._ring.open_hello(self._hello)
         if opened is None:
-            raise RemoteProtocolError("a hello that does not open")
+            raise RemoteProtocolError("a hello that fails authentication")
         self.peer_boot = opened.boot
         self._opening, sealing = self._ring.stream_ciphers(opened.key_id, opened.plain + self._random)
         self._sealing = sealing
         # Frame 0: its tag shows that we hold the key, and have read the client's random bytes.
         return self._ring.boot + self._random + sealing.encrypt(_NONCE.pack(0), b"", self._ring.boot)
 
-    def _meet(self) -> None:
+    def _verify_server_hello(self) -> None:
         boot, random, tag = (
             bytes(self._hello[:BOOT_BYTES]),
             bytes(self._hello[BOOT_BYTES : BOOT_BYTES + _RANDOM_BYTES]),

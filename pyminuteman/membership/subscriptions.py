@@ -1,7 +1,7 @@
 """Bounded queues of notifications for subscribers.
 
-The node never waits for a reader. Notifications that pile up are coalesced: of each member the latest state is kept, so whoever reads
-late sees how things are and not how they came to be. Multicast packets cannot be coalesced: the oldest are dropped, and counted.
+The node never waits for a reader. A backlog of notifications is coalesced to the latest state of each member. Multicast packets
+cannot be coalesced: the oldest are dropped, and counted.
 """
 
 from __future__ import annotations
@@ -38,10 +38,9 @@ T_co = TypeVar("T_co", covariant=True)
 
 
 class Inbox(trio.abc.ReceiveChannel[T_co]):
-    """What waits for one reader: ``async for`` over it, or :meth:`receive`. Close it, or use ``with``, to be told no more."""
+    """A subscriber's queue. Read it with ``async for`` or :meth:`receive`; close it, or use ``with``, to unsubscribe."""
 
     def __init__(self, forget: Callable[[Inbox[T_co]], object]) -> None:
-        """Call ``forget`` once when the reader closes it."""
         self._items: deque[T_co] = deque()
         self._readers = trio.lowlevel.ParkingLot()
         self._forget = forget
@@ -52,11 +51,11 @@ class Inbox(trio.abc.ReceiveChannel[T_co]):
         return len(self._items)
 
     def receive_nowait(self) -> T_co:
-        """The next one.
+        """Return the next item without waiting.
 
         Raises:
-            trio.WouldBlock: Nothing waits.
-            trio.EndOfChannel: Nothing waits, and the membership has ended: nothing will come.
+            trio.WouldBlock: The queue is empty.
+            trio.EndOfChannel: The queue is empty and the membership has ended.
             trio.ClosedResourceError: You closed it.
         """
         if self._closed:
@@ -68,7 +67,7 @@ class Inbox(trio.abc.ReceiveChannel[T_co]):
         raise trio.WouldBlock
 
     async def receive(self) -> T_co:
-        """The next one, when it comes.
+        """Wait for the next item.
 
         Raises:
             trio.EndOfChannel: The membership has ended, and all was read.
@@ -85,7 +84,7 @@ class Inbox(trio.abc.ReceiveChannel[T_co]):
             return item
 
     def close(self) -> None:
-        """Be told no more. A second call does nothing."""
+        """Unsubscribe. Idempotent."""
         if not self._closed:
             self._closed = True
             self._items.clear()
@@ -99,12 +98,11 @@ class Inbox(trio.abc.ReceiveChannel[T_co]):
         self.close()
 
     async def aclose(self) -> None:
-        """:meth:`close`, as trio's channels have it."""
         self.close()
         await trio.lowlevel.checkpoint()
 
     def end(self) -> None:
-        """For the driver: nothing will come any more."""
+        """Signal the end of the channel. Called by the driver."""
         self._ended = True
         self._readers.unpark_all()
 
@@ -123,7 +121,7 @@ class PacketInbox(Inbox[Delivered]):
         self.dropped = 0
 
     def put(self, packet: Delivered) -> bool:
-        """For the driver: one more; False when the oldest had to go for it."""
+        """Queue a packet; False if the oldest was dropped to make room. Called by the driver."""
         full = len(self._items) >= self._size
         if full:
             self._items.popleft()
@@ -134,7 +132,7 @@ class PacketInbox(Inbox[Delivered]):
 
 
 class NotificationInbox(Inbox[Notification]):
-    """What has changed in the cluster.
+    """A queue of membership notifications.
 
     Attributes:
         coalesced: How many were folded into later ones because they were not read in time.
@@ -147,28 +145,28 @@ class NotificationInbox(Inbox[Notification]):
         self.coalesced = 0
 
     def put(self, notification: Notification) -> None:
-        """For the driver: one more."""
+        """Queue a notification. Called by the driver."""
         self._items.append(notification)
         if len(self._items) > self._limit:
             before = len(self._items)
             self._items = coalesce(self._items)
             self.coalesced += before - len(self._items)
-            # A cluster of more members than are kept: wait until as many again have piled up, or each one would cost a pass.
+            # With more members than the limit, wait for the queue to double, or every put would cost a full pass.
             self._limit = max(self._kept, 2 * len(self._items))
         self._readers.unpark()
 
 
 def coalesce(notifications: deque[Notification]) -> deque[Notification]:
-    """Of each member the latest state, and the latest of what concerns no member, in the order of the latest news."""
+    """Keep the latest notification per member, and per type for the rest, ordered by last update."""
     latest: dict[Hashable, Notification] = {}
     for notification in notifications:
-        key = _subject(notification)
+        key = _coalescing_key(notification)
         earlier = latest.pop(key, None)
         latest[key] = notification if earlier is None else _merge(earlier, notification)
     return deque(latest.values())
 
 
-def _subject(notification: Notification) -> Hashable:
+def _coalescing_key(notification: Notification) -> Hashable:
     match notification:
         case MemberUp() | MemberSuspect() | MemberUnheard() | MemberDown() | MemberLeft() | MemberUpdated():
             return notification.record.id
@@ -181,12 +179,11 @@ def _subject(notification: Notification) -> Hashable:
 
 
 def _merge(earlier: Notification, later: Notification) -> Notification:
-    """One that says what both said."""
     match earlier, later:
         case LocalStall(), LocalStall():
             return LocalStall(earlier.seconds + later.seconds)
         case MemberUpdated(), MemberUpdated():
             return replace(later, previous=earlier.previous)
         case ((MemberUp() | MemberSuspect() | MemberUnheard() | MemberDown() | MemberLeft()), MemberUpdated()):
-            return replace(earlier, record=later.record)  # that it is up, say, has not been read yet: it must not be lost
+            return replace(earlier, record=later.record)  # keep the unread status change
     return later

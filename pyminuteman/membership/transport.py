@@ -1,11 +1,9 @@
-"""How sealed bytes travel: the :class:`Transport` protocol, and UDP with TCP beside it on the same port number.
+"""The :class:`Transport` protocol, and its implementation with UDP and TCP on one port number.
 
-A transport knows neither messages nor keys. Datagrams are sent and taken without waiting, since the driver drains whatever has
-arrived in one go; only waiting for the first of them, and streams, are trio's. What the network refuses (a full buffer, no route, a
-firewall's no) is counted and the datagram dropped, for the protocol above repairs losses anyway.
+A transport knows neither messages nor keys. Sending and receiving datagrams never blocks, so the driver can drain the socket in
+one go. Send errors (full buffer, no route, firewall) are counted and the datagram dropped, since the protocol repairs losses.
 
-The contract is held by one suite that runs on this implementation and on
-:class:`pyminuteman.testing.memory_transport.MemoryTransport`.
+One contract suite tests both this and :class:`pyminuteman.testing.memory_transport.MemoryTransport`.
 """
 
 from __future__ import annotations
@@ -28,12 +26,12 @@ from pyminuteman.membership.security.sealing import Buffer
 from pyminuteman.routes import is_loopback
 
 DEFAULT_PORT: Final = 61420
-"""The port, of UDP and of TCP, where none is said."""
+"""The default UDP and TCP port."""
 _RECEIVE_BUFFER_BYTES: Final = 1 << 20
 """Asked of the kernel, which may give less: room for what arrives while the process is off its core. A node of 1,000 members gets
 some 60 datagrams a second, each of which the kernel counts as about 800 bytes; this outlasts a freeze of ten seconds."""
 _DATAGRAM_MAX_BYTES: Final = 65536
-"""No datagram is larger, so none is cut. The buffer is shrunk to what came, which costs less than copying out of one that is kept."""
+"""Size of the receive buffer: no datagram is larger, so none is truncated."""
 _PORT_TRIES: Final = 32
 _BACKLOG: Final = 64
 _TARGETS_MAX: Final = 65536
@@ -44,7 +42,7 @@ _ANY: Final = frozenset({"0.0.0.0", "::"})  # noqa: S104 - compared with, not bo
 
 @dataclass(slots=True)
 class TransportCounters:
-    """What went over the wire, and what did not; numbers since the start. Bytes are those handed over, without IP and UDP headers."""
+    """Traffic counters since the start. Bytes exclude IP and UDP headers."""
 
     datagrams_sent: int = 0
     bytes_sent: int = 0
@@ -54,12 +52,11 @@ class TransportCounters:
     """Datagrams the system refused, by the name of the error: ``EAGAIN``, ``ENETUNREACH``, ``EMSGSIZE``, ``EAFNOSUPPORT``..."""
 
     def refuse(self, reason: str) -> None:
-        """Count one that could not be sent."""
         self.unsent[reason] = self.unsent.get(reason, 0) + 1
 
 
 class Transport(Protocol):
-    """Datagrams that may be lost, doubled and reordered, and streams. One task receives; any may send."""
+    """Unreliable datagrams (lost, duplicated, reordered) and reliable streams. One task receives; any may send."""
 
     @property
     def advertised(self) -> Endpoint:
@@ -67,24 +64,20 @@ class Transport(Protocol):
 
     @property
     def is_private(self) -> bool:
-        """Whether nobody beyond this machine can reach it: then it needs no key."""
+        """Whether only this machine can reach it, so that it needs no key."""
 
     @property
     def counters(self) -> TransportCounters:
-        """What it has carried."""
+        """Traffic counters."""
 
     async def wait(self, until: float) -> None:
-        """Return when there may be a datagram to :meth:`receive`, at once when there is; at ``until`` at the latest.
-
-        Args:
-            until: In seconds of :func:`trio.current_time`; infinity for never.
-        """
+        """Wait until a datagram may be available, or until the :func:`trio.current_time` deadline ``until``."""
 
     def hurry(self, until: float) -> None:
-        """Have the :meth:`wait` that is going on, if one is, end by then."""
+        """Bring the deadline of a pending :meth:`wait` forward."""
 
     def receive(self) -> Buffer | None:
-        """The next datagram that has arrived, to be read before the next call; None when there is none just now. Never waits, never fails."""
+        """Return the next datagram, valid until the next call, or None. Never blocks or raises."""
 
     def send(self, datagram: bytes, to: Endpoint) -> bool:
         """Send, or drop and count; never waits, never fails.
@@ -101,17 +94,16 @@ class Transport(Protocol):
         """
 
     async def accept(self) -> tuple[trio.abc.Stream, str]:
-        """Wait for somebody to open a stream to us; with it comes the address it is from, for limits."""
+        """Wait for an incoming stream, and return it with its source address."""
 
     def close(self) -> None:
-        """Give up the sockets. A second call does nothing."""
+        """Close the sockets. Idempotent."""
 
 
 class Readiness:
-    """Waiting for a descriptor, until a time that may be brought forward."""
+    """A wait for a readable descriptor, with an adjustable deadline. It does not own the descriptor."""
 
     def __init__(self, descriptor: int) -> None:
-        """The descriptor stays the caller's."""
         self._descriptor = descriptor
         self._waiting: trio.CancelScope | None = None
 
@@ -121,12 +113,12 @@ class Readiness:
             await trio.lowlevel.wait_readable(self._descriptor)
 
     def hurry(self, until: float) -> None:
-        """Have the wait that is going on, if one is, end by then."""
+        """Bring the deadline of a pending :meth:`wait` forward."""
         if self._waiting is not None and until < self._waiting.deadline:
             self._waiting.deadline = until
 
     def close(self) -> None:
-        """Before the descriptor is closed: whoever waits gets :class:`trio.ClosedResourceError`."""
+        """Wake waiters with :class:`trio.ClosedResourceError`. Call it before closing the descriptor."""
         with contextlib.suppress(RuntimeError):  # outside of trio nobody waits
             trio.lowlevel.notify_closing(self._descriptor)
 
@@ -143,8 +135,8 @@ class NetworkTransport:
 
     Raises:
         ConfigurationError: An address that cannot be used; the text says what to give.
-        HostNotReady: None is given to advertise, and no route says which one others reach.
-        OSError: The port is taken, or not ours to take.
+        HostNotReady: ``advertise`` is unset and there is no route to derive it from.
+        OSError: The port is taken, or binding it is not permitted.
     """
 
     def __init__(
@@ -160,7 +152,7 @@ class NetworkTransport:
         self._family = _usable(bind.address, "bind", any_address=True)
         self._dual = dual_stack and bind.address == "::"
         if dual_stack and not self._dual:
-            raise ConfigurationError(None, "dual_stack", f"it goes with an address of [::], not {bind.address}")
+            raise ConfigurationError(None, "dual_stack", f"requires a bind address of [::], not {bind.address}")
         if advertise is None:
             address = bind.address
             if address in _ANY:
@@ -180,7 +172,6 @@ class NetworkTransport:
 
     @property
     def advertised(self) -> Endpoint:
-        """Where others reach this node."""
         return self._advertised
 
     @property
@@ -189,31 +180,27 @@ class NetworkTransport:
         return is_loopback(self.bound.address)
 
     async def wait(self, until: float) -> None:
-        """Return when there may be a datagram, or at that time."""
         await self._readiness.wait(until)
 
     def hurry(self, until: float) -> None:
-        """Have the wait end by then."""
         self._readiness.hurry(until)
 
     @property
     def descriptor(self) -> int:
-        """Of the socket for datagrams, for who serves it instead of us."""
+        """The UDP socket's file descriptor, for the pulse."""
         return self._datagrams.fileno()
 
     def receive(self) -> memoryview | None:
-        """The next datagram, to be read before the next call; or None."""
         try:
             datagram = self._received[: self._datagrams.recv_into(self._received)]
         except OSError:
-            return None  # nothing there; or an ICMP error about something we sent, which proves nothing, and is cleared by this
+            return None  # no data; or an ICMP error for an earlier send, which is unreliable and is now cleared
         counters = self.counters
         counters.datagrams_received += 1
         counters.bytes_received += len(datagram)
         return datagram
 
     def send(self, datagram: bytes, to: Endpoint) -> bool:
-        """Send, or drop and count."""
         try:
             self._datagrams.sendto(datagram, self._targets.get(to) or self._target(to))
         except OSError as error:
@@ -227,31 +214,29 @@ class NetworkTransport:
     async def connect(self, to: Endpoint) -> trio.abc.Stream:
         """Open a TCP connection, from the address that we are bound to."""
         target = self._targets.get(to) or self._target(to)
-        made = trio.socket.socket(self._family, socket.SOCK_STREAM)
+        sock = trio.socket.socket(self._family, socket.SOCK_STREAM)
         try:
             if self._source not in _ANY:
-                await made.bind((self._source, 0))
-            await made.connect(target)
+                await sock.bind((self._source, 0))
+            await sock.connect(target)
         except BaseException:
-            made.close()
+            sock.close()
             raise
-        return trio.SocketStream(made)
+        return trio.SocketStream(sock)
 
     async def accept(self) -> tuple[trio.abc.Stream, str]:
-        """Wait for a TCP connection."""
         while True:
             try:
-                made, address = await self._listener.accept()
+                sock, address = await self._listener.accept()
             except OSError:
                 if self._closed:
                     raise
-                # Out of descriptors, or the peer went away before we looked. Neither passes by asking again at once.
+                # Out of descriptors, or the peer has already gone. An immediate retry would not help.
                 await trio.sleep(_ACCEPT_PAUSE_SECONDS)
                 continue
-            return trio.SocketStream(made), str(address[0]).removeprefix(_V4_MAPPED)
+            return trio.SocketStream(sock), str(address[0]).removeprefix(_V4_MAPPED)
 
     def close(self) -> None:
-        """Close both sockets."""
         if self._closed:
             return
         self._closed = True
@@ -270,9 +255,9 @@ class NetworkTransport:
                 datagrams = stack.enter_context(socket.socket(self._family, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK))
                 listener = stack.enter_context(socket.socket(self._family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK))
                 if self._family == IPV6:
-                    for made in (datagrams, listener):
-                        made.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, not self._dual)
-                # Connections of an earlier life may linger for a minute; they are no reason not to listen.
+                    for sock in (datagrams, listener):
+                        sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, not self._dual)
+                # Connections of a previous run may linger in TIME_WAIT for a minute.
                 listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
                 datagrams.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, _RECEIVE_BUFFER_BYTES)
                 try:
@@ -282,13 +267,13 @@ class NetworkTransport:
                 except OSError as error:
                     if error.errno == errno.EADDRINUSE and tries:
                         continue
-                    # As told by the kernel, it does not say which address.
+                    # The kernel's message lacks the address.
                     raise OSError(error.errno, f"cannot listen on {bind}: {error.strerror}") from error
                 stack.pop_all()
                 return datagrams, listener
 
     def _target(self, to: Endpoint) -> tuple[str, int]:
-        """What the kernel is to be told. Kept, for it is asked for at every datagram.
+        """The socket address of an endpoint, cached because every datagram needs it.
 
         Raises:
             OSError: EAFNOSUPPORT, for an IPv6 address on an IPv4 socket and the reverse.
@@ -307,11 +292,7 @@ class NetworkTransport:
 
 
 def _usable(address: str, key: str, *, any_address: bool) -> int:
-    """The family of an address that a node may be bound to, or reached at.
-
-    Raises:
-        ConfigurationError: It is of another kind.
-    """
+    """Return the family of a bind or advertise address, or raise ConfigurationError if it is unusable."""
     try:
         family, packed = parse_address(address)
     except ValueError as error:
@@ -324,24 +305,24 @@ def _usable(address: str, key: str, *, any_address: bool) -> int:
             f"{address} is link-local, and means something else on every machine: give a global or unique local address",
         )
     if packed[0] >= 0xE0 if family == IPV4 else packed[0] == 0xFF:  # noqa: PLR2004 - 224.0.0.0/3 and ff00::/8
-        raise ConfigurationError(None, key, f"{address} is no address of one machine")
+        raise ConfigurationError(None, key, f"{address} is not a unicast address")
     if not any_address and format_address(packed) in _ANY:
         raise ConfigurationError(None, key, f"{address} means every address, which cannot be sent to: use one of this machine")
     return family
 
 
 def address_towards(contacts: Sequence[Endpoint], family: int, *, dual: bool) -> str:
-    """Which of our addresses the kernel would take to reach the contacts, or, without one, the world.
+    """The source address that the kernel would use for the contacts, or else for the default route.
 
     Raises:
-        HostNotReady: It knows no way yet, or only one that does not leave the machine.
+        HostNotReady: There is no route yet, or only one that does not leave the machine.
     """
     families = [family, IPV4] if dual else [family]
     wanted = [contact.address for contact in contacts if (IPV6 if ":" in contact.address else IPV4) in families]
-    for address in [*wanted, *(routes.ELSEWHERE[family] for family in families)]:
-        found = routes.address_towards(address)
-        if found is not None:
-            return found
+    for address in [*wanted, *(routes.REMOTE_ADDRESSES[family] for family in families)]:
+        source = routes.address_towards(address)
+        if source is not None:
+            return source
     raise HostNotReady(
         None,
         "advertise",

@@ -1,12 +1,7 @@
-"""The node in the world: sockets, clock and disk around :class:`pyminuteman.membership.node.MembershipNode`, with trio.
+"""The trio driver: sockets, clock and disk around :class:`pyminuteman.membership.node.MembershipNode`.
 
-    async with open_membership(name="web1", bind=Endpoint.parse("10.0.0.1:61420"), contacts=seeds, keyring=keyring) as membership:
-        async with membership.notifications() as notifications:
-            async for notification in notifications:
-                print(notification, len(membership.reachable))
-
-Everything it starts lives and ends in the block of :func:`~pyminuteman.membership.open_membership`: the loop that runs the core (:mod:`node_loop
-<pyminuteman.membership.node_loop>`), the exchange of bulk over TCP, and the keeper of the state directory.
+Its tasks (the node loop, TCP transfers, saving state) all run within the block of
+:func:`~pyminuteman.membership.open_membership`.
 """
 
 from __future__ import annotations
@@ -50,15 +45,15 @@ if TYPE_CHECKING:
 _BYTES: Final = (bytes, bytearray, memoryview)
 _GOODBYES: Final = 3
 _GOODBYE_PAUSE_SECONDS: Final = 0.04
-"""A goodbye is not acknowledged, so it is said thrice: where one datagram in ten is lost, seven neighbours all miss it never."""
+"""A leave is not acknowledged, so it is sent three times: even at 10 % loss, one of seven neighbours gets it."""
 _STORE_INTERVAL_SECONDS: Final = 30.0
-"""Between two storings of the known members, if they changed."""
+"""Interval for saving the known members, if they changed."""
 _LOOK_UP_SECONDS: Final = 30.0
-"""Between two questions for contacts that are names; a fifth of it while nobody has let us in."""
+"""Interval for resolving contact names; a fifth of it while we have no neighbour."""
 
 
 class Membership:
-    """This node's membership of the cluster, as :func:`~pyminuteman.membership.open_membership` gives it. For the tasks of one trio loop."""
+    """A running cluster member, returned by :func:`~pyminuteman.membership.open_membership`. Use it from one trio loop."""
 
     def __init__(
         self,
@@ -70,7 +65,6 @@ class Membership:
         state: StateDirectory | None = None,
         pulse: Pulse | None = None,
     ) -> None:
-        """For :func:`~pyminuteman.membership.open_membership`."""
         self._node = node
         self._config = config
         self._state = state
@@ -90,13 +84,13 @@ class Membership:
         self._epoch_taken = trio.Event()
         self._members_changed = False
         self.leave_at_end = True
-        """Whether the end of the block says goodbye. It may be changed until then. Without a goodbye the others hold this node for down
-        when they miss it, and not for one that has left: what it said stands for a lease (:class:`~pyminuteman.kv.store.StoreLimits`)."""
+        """Whether the node leaves at the end of the block; may be changed until then. If False, the others mark it down instead
+        of left, and keep its entries for a lease (:class:`~pyminuteman.kv.store.StoreLimits`)."""
         self._left = False
         self._ended = False
         self._packets_dropped = 0
 
-    # What is known
+    # Queries
 
     @property
     def me(self) -> Record:
@@ -105,12 +99,12 @@ class Membership:
 
     @property
     def reachable(self) -> frozenset[NodeId]:
-        """The members that a path of links leads to, this node included."""
+        """The live members, including this node."""
         return self._node.reachable
 
     @property
     def active_view(self) -> tuple[Peer, ...]:
-        """The neighbours: with these it has links."""
+        """The neighbours."""
         return self._node.active_view
 
     @property
@@ -120,14 +114,16 @@ class Membership:
 
     @property
     def contacts(self) -> tuple[Contact, ...]:
-        """Whom it asks to be let in, and the names that lead nowhere yet."""
+        """The endpoints to join through, and the contact names that have not resolved yet."""
         return (*self._node.contacts, *self._contacts.lost)
 
     @property
     def priority(self) -> Priority:
-        """Whether what watches the neighbours has real-time priority, and why not."""
+        """Whether the failure detector's thread has real-time priority, and if not, why."""
         return (
-            self._pulse.priority if self._pulse else Priority(granted=False, reason="not asked for: the transport is another's")
+            self._pulse.priority
+            if self._pulse
+            else Priority(granted=False, reason="not requested: a custom transport is in use")
         )
 
     def members(self) -> dict[NodeId, Member]:
@@ -140,20 +136,20 @@ class Membership:
 
     def metrics(self) -> dict[str, int | float]:
         """Plain numbers by name; counters end in ``_total`` and begin at zero with this block."""
-        found = self._loop.metrics()
+        metrics = self._loop.metrics()
         for name, value in self._pulse.metrics().items() if self._pulse else ():
-            found[name] = found.get(name, 0) + value
+            metrics[name] = metrics.get(name, 0) + value
         return {
-            **found,
+            **metrics,
             "multicast_unread_total": self._packets_dropped,
             "notifications_waiting": max(map(len, self._listeners), default=0),
             "state_write_failures_total": self._state.write_failures if self._state else 0,
         }
 
-    # What is heard
+    # Subscriptions
 
     def notifications(self) -> NotificationInbox:
-        """What changes from now on.
+        """Subscribe to membership changes.
 
         Read it together with :meth:`members`, which says how things are now::
 
@@ -169,10 +165,10 @@ class Membership:
         return inbox
 
     def subscribe(self, topic: str, *, size: int = PACKETS_KEPT) -> PacketInbox:
-        """The multicast packets of a topic from now on, but for those sent here; and what is sent to this node alone.
+        """Subscribe to a topic: other nodes' multicasts, and unicasts to this node.
 
         Args:
-            topic: As the senders call it.
+            topic: The topic's name.
             size: How many may wait (1 or more); beyond, the oldest are dropped and counted.
         """
         inboxes = self._topics.setdefault(topic, [])
@@ -200,7 +196,7 @@ class Membership:
             return
         raise NoContactAnswered(f"none of the contacts has answered within {seconds:g} s")
 
-    # What is said
+    # Sending
 
     async def multicast(self, topic: str, payload: bytes, *, record_route: bool = False) -> None:
         """Send a packet to every member. It is on its way when this returns; that it arrives is likely, not certain.
@@ -208,20 +204,20 @@ class Membership:
         Args:
             topic: 1 to 64 bytes of UTF-8; those who subscribed to it get the packet.
             payload: Up to ``payload_max_bytes`` of the config.
-            record_route: Have it list who handed it on, for diagnosis.
+            record_route: Record the nodes that forward it, for diagnosis.
 
         Raises:
             LocalProtocolError: Too large, or this node has left. Nothing was sent.
         """
         check_kind("payload", payload, _BYTES, "bytes")
-        await trio.lowlevel.checkpoint()  # whoever sends many leaves time for the others, our own heartbeats among them
-        self._must_be_here()
+        await trio.lowlevel.checkpoint()  # a busy sender must not starve other tasks, including our heartbeats
+        self._must_be_running()
         self._loop.perform(self._node.multicast(topic, payload, trio.current_time(), record_route=record_route))
 
     async def unicast(self, to: NodeId, topic: str, payload: bytes) -> None:
-        """Send to one member, who gets it as it gets packets of that topic; once, and whether it arrives is not known.
+        """Send a packet to one member's subscribers of ``topic``, once and without acknowledgement.
 
-        What fits no datagram goes over TCP. To somebody who is not a known member nothing is sent.
+        A payload too large for a datagram goes over TCP. Nothing is sent to an unknown member.
 
         Args:
             to: The member.
@@ -234,7 +230,7 @@ class Membership:
         check_kind("to", to, bytes, "a NodeId, as membership.members() has them")
         check_kind("payload", payload, _BYTES, "bytes")
         await trio.lowlevel.checkpoint()
-        self._must_be_here()
+        self._must_be_running()
         self._loop.perform(self._node.unicast(to, topic, payload))
 
     def update(
@@ -244,13 +240,13 @@ class Membership:
         addresses: Iterable[Address] | None = None,
         keys: Iterable[bytes] | None = None,
     ) -> None:
-        """Change what this node says of itself; None leaves a thing as it is.
+        """Update this node's record; None leaves a field unchanged.
 
         Raises:
-            ConfigurationError: Something is not allowed. Nothing was changed.
+            ConfigurationError: A value is invalid. Nothing was changed.
             LocalProtocolError: This node has left.
         """
-        self._must_be_here()
+        self._must_be_running()
         effects = self._node.update(
             trio.current_time(),
             tags=None if tags is None else dict(checked_tags(tags, self._config.tags_max_bytes)),
@@ -260,16 +256,16 @@ class Membership:
         self._loop.perform(effects)
 
     def change_keys(self, keys: Sequence[Key]) -> tuple[bytes, ...]:
-        """Hold these keys, the first of them sealing, and tell the others; for a key file that has changed.
+        """Replace the keys, primary first, and publish their ids. Call it when the key file changes.
 
         Returns:
-            Ids of the keys that are held on because members that are alive still seal with them: call again when they do not.
+            Ids of the keys retained because live members still seal with them: call again when they do not.
 
         Raises:
             KeyringError: The node was opened without a keyring, or the keys do not make one. Nothing was changed.
             LocalProtocolError: This node has left.
         """
-        self._must_be_here()
+        self._must_be_running()
         if not isinstance(self._ring, Keyring):
             raise KeyringError("this node was started without keys, and has none to change")
         alive = (member.record for member in self.members().values() if member.status is MemberStatus.ALIVE)
@@ -278,23 +274,22 @@ class Membership:
         return kept
 
     async def leave(self) -> None:
-        """Say goodbye, so that nobody takes this node for failed. Returns after a tenth of a second, when that has gone round.
+        """Leave the cluster, so that this node is not marked down. Takes a tenth of a second.
 
-        The end of the block does this too. A second call only says it again.
+        The end of the block does this too. A second call only repeats the announcement.
         """
         self._left = True
         for _ in range(_GOODBYES):
             self._loop.perform(self._node.leave(trio.current_time()))
             await trio.sleep(_GOODBYE_PAUSE_SECONDS)
 
-    def _must_be_here(self) -> None:
+    def _must_be_running(self) -> None:
         if self._left or self._ended:
             raise LocalProtocolError("this node has left the cluster")
 
-    # The work
+    # Lifecycle, called by open_membership
 
     def start(self, nursery: trio.Nursery, contacts: Contacts, known: Sequence[Peer]) -> None:
-        """For :func:`~pyminuteman.membership.open_membership`: begin."""
         self._contacts = contacts
         self._loop.perform(self._node.start(trio.current_time(), contacts=contacts.endpoints, known=known))
         nursery.start_soon(self._loop.run)
@@ -312,7 +307,6 @@ class Membership:
                 self._loop.perform(self._node.meet(contacts.endpoints, trio.current_time()))
 
     def end(self) -> None:
-        """For :func:`~pyminuteman.membership.open_membership`: nothing will happen any more."""
         self._ended = True
         for inbox in [*self._listeners, *(inbox for inboxes in self._topics.values() for inbox in inboxes)]:
             inbox.end()
@@ -335,14 +329,13 @@ class Membership:
     # The state directory
 
     async def _keep_state(self) -> None:
-        """Store what changes; in a thread, for a disk may take its time."""
         while True:
             with trio.move_on_after(_STORE_INTERVAL_SECONDS):
                 await self._epoch_taken.wait()
             await self.store()
 
     async def store(self) -> None:
-        """For :func:`~pyminuteman.membership.open_membership`: store what has changed since the last time. Not interrupted by a cancellation."""
+        """Save changed state in a worker thread, shielded from cancellation."""
         state = self._state
         if state is None:
             return
@@ -352,11 +345,11 @@ class Membership:
                 await trio.to_thread.run_sync(state.store_identity, Identity(self.me.id, self.me.epoch))
             if self._members_changed:
                 self._members_changed = False
-                await trio.to_thread.run_sync(state.store_members, self._worth_remembering())
+                await trio.to_thread.run_sync(state.store_members, self._peers_to_store())
         await trio.lowlevel.checkpoint()
 
-    def _worth_remembering(self) -> list[Peer]:
-        """Whom to try first in the next life: the neighbours, then those alive, then the others that have not left."""
+    def _peers_to_store(self) -> list[Peer]:
+        """The peers to try after a restart: neighbours, then live members, then the others that have not left."""
         peers = dict.fromkeys(self.active_view)
         members = sorted(self.members().values(), key=lambda member: (member.status is not MemberStatus.ALIVE, -member.since))
         for member in members:

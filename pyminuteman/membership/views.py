@@ -14,7 +14,7 @@ from pyminuteman.membership.messages import Peer
 
 
 class Link(NamedTuple):
-    """A neighbour: who, in which process (``boot``), and how often it will be heard (``interval``, seconds)."""
+    """A link to a neighbour, with its boot id and its heartbeat interval in seconds."""
 
     peer: Peer
     boot: bytes
@@ -40,41 +40,33 @@ class ActiveView:
         return iter(self._links.values())
 
     def get(self, node: NodeId) -> Link | None:
-        """The link to that node, or None."""
         return self._links.get(node)
 
     @property
     def is_full(self) -> bool:
-        """Whether another link needs one to go first."""
         return len(self._links) >= self.capacity
 
     def add(self, link: Link) -> None:
-        """Take a link, or its newer form.
-
-        Raises:
-            OverflowError: There is no room: the caller forgot to make some.
-        """
+        """Add or update a link. Raises OverflowError if the caller has not made room."""
         if link.peer.id not in self._links and self.is_full:
             raise OverflowError(f"an active view of {self.capacity} is full")
         self._links[link.peer.id] = link
 
     def remove(self, node: NodeId) -> Link | None:
-        """Drop the link to that node, and return it."""
         return self._links.pop(node, None)
 
     def peers(self, *exclude: NodeId) -> list[Peer]:
-        """The neighbours, but those."""
         return [link.peer for link in self._links.values() if link.peer.id not in exclude]
 
 
 class PassiveView:
-    """Spare contacts: at most ``capacity``, a random one giving way to the next."""
+    """Spare contacts: at most ``capacity``, with random eviction."""
 
-    __slots__ = ("_peers", "_random", "capacity")
+    __slots__ = ("_peers", "_rng", "capacity")
 
-    def __init__(self, capacity: int, random: Random) -> None:
+    def __init__(self, capacity: int, rng: Random) -> None:
         self.capacity = capacity
-        self._random = random
+        self._rng = rng
         self._peers: dict[NodeId, Peer] = {}
 
     def __len__(self) -> int:
@@ -87,22 +79,20 @@ class PassiveView:
         return iter(self._peers.values())
 
     def add(self, peer: Peer) -> None:
-        """Remember a contact; of one node, the later epoch."""
+        """Add a contact, unless it is known with a later epoch."""
         known = self._peers.get(peer.id)
         if known is not None:
             if peer.epoch >= known.epoch:
                 self._peers[peer.id] = peer
             return
         if len(self._peers) >= self.capacity:
-            del self._peers[self._random.choice(list(self._peers))]
+            del self._peers[self._rng.choice(list(self._peers))]
         self._peers[peer.id] = peer
 
     def remove(self, node: NodeId) -> None:
-        """Forget a contact, if it is one."""
         self._peers.pop(node, None)
 
-    def sample(self, most: int, exclude: Iterable[NodeId] = ()) -> list[Peer]:
-        """Up to ``most`` contacts at random, without those."""
+    def sample(self, count: int, exclude: Iterable[NodeId] = ()) -> list[Peer]:
         without = frozenset(exclude)
         eligible = [peer for node, peer in self._peers.items() if node not in without]
-        return self._random.sample(eligible, min(most, len(eligible)))
+        return self._rng.sample(eligible, min(count, len(eligible)))

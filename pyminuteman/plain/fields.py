@@ -1,7 +1,7 @@
 """Reads values from plain data, with errors that name the place and what is accepted. Pure.
 
-``null`` is as good as leaving a key out; a key that nobody knows is an error; true and false are no numbers. Values are read in every spelling
-that has one meaning (:mod:`pyminuteman.plain.typed`).
+``null`` equals a missing key, unknown keys are errors, and booleans are not numbers. Any unambiguous spelling is accepted
+(:mod:`pyminuteman.plain.typed`). A value that is invalid, or missing without a default, raises :class:`Invalid`.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from typing import Any, Final
 from pyminuteman.plain import typed
 
 Place = tuple[str | int, ...]
-"""Where in the data: keys and indices, from the top."""
+"""A path into the data: keys and indices from the root."""
 
 _WORD: Final = re.compile(r"[\w-]{1,60}", re.ASCII)
 _MISSING: Final = object()
@@ -35,7 +35,7 @@ _TYPES: Final = {
 
 
 class Invalid(ValueError):
-    """The data does not say what it must, at ``place``."""
+    """The value at ``place`` is invalid."""
 
     def __init__(self, place: Place, reason: str) -> None:
         super().__init__(place, reason)
@@ -44,7 +44,7 @@ class Invalid(ValueError):
 
 
 def place_text(place: Place) -> str:
-    """``service[1].destination[0].weight``; a key that is no plain word is quoted, for it may hold anything."""
+    """Format a path as ``service[1].destination[0].weight``, quoting keys that are not plain words."""
     return "".join(map(_part_text, place)).removeprefix(".")
 
 
@@ -55,11 +55,7 @@ def _part_text(part: str | int) -> str:
 
 
 def as_table(value: object, place: Place, keys: Collection[str]) -> Mapping[str, Any]:
-    """The value, which must be a table with no other keys than these.
-
-    Raises:
-        Invalid: It is none, or has; the nearest known key is named.
-    """
+    """Check that the value is a table with only these keys; the error suggests the closest one."""
     if not isinstance(value, dict):
         raise Invalid(place, f"{place_text(place) or 'it'} is {_kind(value)}; expected a table")
     for key in value:
@@ -71,66 +67,50 @@ def as_table(value: object, place: Place, keys: Collection[str]) -> Mapping[str,
 
 
 def get(row: Mapping[str, Any], name: str, place: Place, kind: type, default: Any = _MISSING) -> Any:
-    """The value of that type, or the default.
-
-    Raises:
-        Invalid: It is of another type, or missing without a default.
-    """
+    """Read a value of type ``kind``."""
     value = row.get(name)
     if value is None:
         if default is _MISSING:
             raise Invalid(place, f"{name} is missing")
         return default
     read = _READERS.get(kind)
-    found = read(value) if read else value if isinstance(value, kind) else None
-    if found is None:
+    parsed = read(value) if read else value if isinstance(value, kind) else None
+    if parsed is None:
         raise Invalid((*place, name), f"{name} {short(value)} is not {_TYPES[kind]}")
-    return found
+    return parsed
 
 
 def ip_address(row: Mapping[str, Any], name: str, place: Place, default: Any = _MISSING) -> str:
-    """The address in its canonical text, or the default. What is none comes as it is, for whoever makes something of it to refuse.
-
-    Raises:
-        Invalid: It is no text, or missing without a default.
-    """
-    said: str = get(row, name, place, str, default)
-    return (typed.address(said) or said) if said else said
+    """Read an address in canonical form. Any other string is returned for the caller to reject."""
+    text: str = get(row, name, place, str, default)
+    return (typed.address(text) or text) if text else text
 
 
 def number(row: Mapping[str, Any], name: str, place: Place, allowed: tuple[int, int], default: Any = _MISSING) -> int:
-    """The whole number in that range, or the default.
-
-    Raises:
-        Invalid: It is none, or missing without a default.
-    """
+    """Read an integer in the inclusive range ``allowed``."""
     value = row.get(name)
     low, high = allowed
-    if type(value) is int and low <= value <= high:  # most are so, and there may be a hundred thousand
+    if type(value) is int and low <= value <= high:  # fast path: there may be 100,000 values
         return value
     if value is None and default is not _MISSING:
         return int(default)
     if value is None:
         raise Invalid(place, f"{name} is missing")
-    found = typed.whole(value)
-    if found is None or not low <= found <= high:
+    parsed = typed.whole(value)
+    if parsed is None or not low <= parsed <= high:
         raise Invalid((*place, name), f"{name} {short(value)} is not a whole number from {low} to {high}")
-    return found
+    return parsed
 
 
-def seconds(row: Mapping[str, Any], name: str, place: Place, most: int, default: float = 0.0) -> float:
-    """The time in seconds, or the default.
-
-    Raises:
-        Invalid: It is none, or longer than that.
-    """
+def seconds(row: Mapping[str, Any], name: str, place: Place, maximum: int, default: float = 0.0) -> float:
+    """Read a duration of 0 to ``maximum`` seconds."""
     value = row.get(name)
-    found = default if value is None else typed.seconds(value)
-    if found is None or not 0 <= found <= most:
+    parsed = default if value is None else typed.seconds(value)
+    if parsed is None or not 0 <= parsed <= maximum:
         raise Invalid(
-            (*place, name), f'{name} {short(value)} is not a time from 0 to {most} seconds, such as 30, "30s" or "5m"'
+            (*place, name), f'{name} {short(value)} is not a time from 0 to {maximum} seconds, such as 30, "30s" or "5m"'
         )
-    return found
+    return parsed
 
 
 def choice(
@@ -142,11 +122,7 @@ def choice(
     *,
     also: Mapping[str, str] = _NOTHING,
 ) -> Any:
-    """What the word stands for among the choices; the default is a word too. ``also`` has other words for them.
-
-    Raises:
-        Invalid: It is none of them, or missing without a default.
-    """
+    """Read a word and look it up in ``choices``. The default is a word too; ``also`` maps aliases to words."""
     value = get(row, name, place, str, default)
     value = typed.word(value)
     value = also.get(value, value)
@@ -158,7 +134,7 @@ def choice(
 
 
 def closest(word: str, choices: Iterable[str]) -> str | None:
-    """What was probably meant: what begins so (``masq``), or looks much like it."""
+    """Suggest the choice that starts with ``word`` (``masq``), or else the most similar one."""
     begin = [choice for choice in sorted(choices) if word and choice.startswith(word)]
     return next(iter(begin or difflib.get_close_matches(word[:_SHOWN], sorted(choices), 1)), None)
 
@@ -167,7 +143,7 @@ _SHOWN: Final = 60  # what fits a line of an error
 
 
 def short(value: object) -> str:
-    """As Python writes it, cut off where it is long."""
+    """Return ``repr(value)``, truncated to fit an error message."""
     try:
         text = repr(value[:_SHOWN]) if isinstance(value, str) else repr(value)
     except ValueError:  # a number of thousands of digits: TOML has them in hexadecimal, and Python does not print them

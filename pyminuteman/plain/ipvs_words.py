@@ -1,4 +1,4 @@
-"""The words for settings of IPVS that every document of ours has: protocols, ways of forwarding, flags, persistence. Pure."""
+"""IPVS settings that all document formats share: protocols, forwarding methods, flags, persistence. Pure."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ FORWARD_WORDS: Final = {
     **dict.fromkeys(("dr", "direct", "gateway", "gatewaying"), "route"),
     **dict.fromkeys(("tun", "ipip"), "tunnel"),
 }
-"""What keepalived, ipvsadm and the trade call them."""
+"""Aliases from keepalived, ipvsadm and common usage."""
 PERSISTENCE_KEYS: Final = frozenset({"timeout", "netmask"})
 _ONE_PACKET: Final = "ops"
 _TIMEOUTS: Final = (1, 31 * 86400)  # seconds; ipvsadm's MAX_TIMEOUT
@@ -43,11 +43,7 @@ def flag_names(scheduler: str, flags: ServiceFlags) -> list[str]:
 
 
 def read_scheduler(row: Mapping[str, Any], place: Place) -> str:
-    """The ``scheduler`` of a row.
-
-    Raises:
-        Invalid: One that no kernel has.
-    """
+    """Read a row's ``scheduler``; raise Invalid if it looks misspelled."""
     name = typed.word(get(row, "scheduler", place, str, "wlc"))
     if refusal := typed.scheduler_refusal(name):
         raise Invalid((*place, "scheduler"), refusal)
@@ -55,26 +51,18 @@ def read_scheduler(row: Mapping[str, Any], place: Place) -> str:
 
 
 def check_port(forward: ForwardingMethod | int, port: int, of_service: int, place: Place) -> None:
-    """Refuse a port that nobody would reach: by routing and tunnels packets arrive as they were sent.
-
-    Raises:
-        Invalid: It is not that of the service.
-    """
+    """Raise Invalid if a routed or tunnelled port differs from the service's: those methods do not rewrite packets."""
     if port != of_service and forward in {ForwardingMethod.ROUTE, ForwardingMethod.TUNNEL}:
         word = ForwardingMethod(forward).name.lower()
         raise Invalid((*place, "port"), f"forward = {word!r} cannot change the port: it is {of_service}, that of the service")
 
 
 def read_flags(row: Mapping[str, Any], place: Place, scheduler: str) -> ServiceFlags:
-    """The ``flags`` of a row.
-
-    Raises:
-        Invalid: One that the scheduler does not have.
-    """
+    """Read a row's ``flags``; raise Invalid for a flag that the scheduler lacks."""
     flags = ServiceFlags.NONE
     known = flags_of(scheduler)
-    for at, said in enumerate(get(row, "flags", place, list, [])):
-        name = typed.word(said) if isinstance(said, str) else said
+    for at, flag in enumerate(get(row, "flags", place, list, [])):
+        name = typed.word(flag) if isinstance(flag, str) else flag
         if not isinstance(name, str) or name not in known:
             raise Invalid((*place, "flags", at), f"flag {name!r} is none of those of scheduler {scheduler}: {', '.join(known)}")
         flags |= known[name]
@@ -82,15 +70,11 @@ def read_flags(row: Mapping[str, Any], place: Place, scheduler: str) -> ServiceF
 
 
 def read_persistence(row: Mapping[str, Any], place: Place) -> Persistence | None:
-    """The ``persistence`` of a row; None without one.
-
-    Raises:
-        Invalid: It is no table of a timeout and a netmask. Whether the netmask is one is for the service to say.
-    """
+    """Read a row's ``persistence``, if any; raise Invalid if malformed. The service validates the netmask."""
     if row.get("persistence") is None:
         return None
     inner: Place = (*place, "persistence")
-    alone = typed.seconds(row["persistence"])  # a time, and nothing else
+    alone = typed.seconds(row["persistence"])  # shorthand: just the timeout
     rest = as_table(row["persistence"] if alone is None else {"timeout": alone}, inner, PERSISTENCE_KEYS)
     netmask = rest.get("netmask")
     if isinstance(netmask, int) and not isinstance(netmask, bool):
@@ -98,10 +82,10 @@ def read_persistence(row: Mapping[str, Any], place: Place) -> Persistence | None
     netmask = get({"netmask": netmask}, "netmask", inner, str, "")
     if len(netmask) > _NETMASK_MAX:
         raise Invalid((*inner, "netmask"), f"netmask {short(netmask)} is neither a mask nor a prefix length")
-    said = typed.seconds(rest.get("timeout"))
-    return Persistence(number(rest if said is None else {"timeout": said}, "timeout", inner, _TIMEOUTS, 360), netmask)
+    timeout = typed.seconds(rest.get("timeout"))
+    return Persistence(number(rest if timeout is None else {"timeout": timeout}, "timeout", inner, _TIMEOUTS, 360), netmask)
 
 
 def plain_persistence(persistence: Persistence | None) -> dict[str, Any] | None:
-    """What :func:`read_persistence` reads."""
+    """The inverse of :func:`read_persistence`."""
     return {"timeout": persistence.timeout_seconds, "netmask": persistence.netmask or None} if persistence else None

@@ -1,8 +1,7 @@
-"""In which line of a TOML or JSON text a key stands. Pure.
+"""Line numbers of the keys in a TOML or JSON text. Pure.
 
-The parsers of the standard library tell the lines of syntax errors only. What is wrong with the meaning is found later, by its
-place in the data; then, and only then, the text is gone through once more. The text is known to be valid, which is what
-makes these scanners short. A place that has no line of its own (inside a table written on one line) gets that of what holds it.
+The standard parsers report lines only for syntax errors, so the text is rescanned when validation fails. The scanners are short
+because the syntax is known to be valid. A key in an inline table gets the line of its parent.
 """
 
 from __future__ import annotations
@@ -33,7 +32,7 @@ _JSON_TOKEN: Final = re.compile(r'"(?:[^"\\]|\\.)*"|[^\s\[\]{}:,"]+|[\[\]{}:,\n]
 
 
 def closest_line(lines: Lines, place: Place) -> int | None:
-    """The line of a place, or of the closest thing around it; None for the top."""
+    """The line of a place or of its nearest ancestor; None for the root."""
     return next((lines[place[:end]] for end in range(len(place), 0, -1) if place[:end] in lines), None)
 
 
@@ -65,19 +64,19 @@ def _statements(text: str) -> Iterator[tuple[int, str]]:
     """Headers and pairs, each with the line on which it begins; values that span lines are kept together."""
     start = begun_at = line = depth = 0
     position = 0
-    while found := _TOML_TOKEN.search(text, position):
-        sign, position = found[0], found.end()
-        if sign in "[{":
+    while match := _TOML_TOKEN.search(text, position):
+        lexeme, position = match[0], match.end()
+        if lexeme in "[{":
             depth += 1
-        elif sign in "]}":
+        elif lexeme in "]}":
             depth -= 1
-        elif sign == "\n" and depth == 0:
-            if statement := _code(text[start : found.start()]):
+        elif lexeme == "\n" and depth == 0:
+            if statement := _code(text[start : match.start()]):
                 yield begun_at + 1, statement
             line += 1
             start, begun_at = position, line
             continue
-        line += sign.count("\n")
+        line += lexeme.count("\n")
     if statement := _code(text[start:]):
         yield begun_at + 1, statement
 
@@ -89,35 +88,35 @@ def _code(statement: str) -> str:
 
 def _keys(text: str) -> list[str]:
     keys: list[str] = []
-    found = _KEY.match(text)
-    while found:
-        keys.append(found[1] or found[2] or found[3] or "")
-        found = _KEY.match(text, found.end()) if found[4] else None
+    match = _KEY.match(text)
+    while match:
+        keys.append(match[1] or match[2] or match[3] or "")
+        match = _KEY.match(text, match.end()) if match[4] else None
     return keys
 
 
 def json_lines(text: str) -> Lines:
-    """The lines of the values of a valid JSON text: of a key, where it stands; of an element, where it begins."""
+    """The lines of the keys and array elements of a valid JSON text."""
     lines: dict[Place, int] = {}
     stack: list[str | int] = []  # the key or index that each open object or array has come to
     line = 1
     key = ""
-    for found in _JSON_TOKEN.finditer(text):
-        sign = found[0]
-        if sign == "\n":
+    for match in _JSON_TOKEN.finditer(text):
+        lexeme = match[0]
+        if lexeme == "\n":
             line += 1
             continue
-        if sign not in "]}:,":
-            key = sign
+        if lexeme not in "]}:,":
+            key = lexeme
             if stack and isinstance(stack[-1], int):
                 lines.setdefault(tuple(stack), line)
-        if sign in "{[":
-            stack.append("" if sign == "{" else 0)
-        elif sign in "}]":
+        if lexeme in "{[":
+            stack.append("" if lexeme == "{" else 0)
+        elif lexeme in "}]":
             stack.pop()
-        elif sign == ":":
+        elif lexeme == ":":
             stack[-1] = json.loads(key) if "\\" in key else key[1:-1]
             lines[tuple(stack)] = line
-        elif sign == "," and isinstance(at := stack[-1], int):
+        elif lexeme == "," and isinstance(at := stack[-1], int):
             stack[-1] = at + 1
     return lines

@@ -27,12 +27,12 @@ _TYPES: Final[dict[type, str]] = {str: "a string", list: "a list", dict: "a tabl
 
 @dataclass(frozen=True, slots=True)
 class Reader:
-    """How a setting is read.
+    """The parser and schema of a setting.
 
     Attributes:
-        read: From a value of TOML, and its place, to what the configuration holds.
-        plain: From the text of an environment variable to a value as TOML has it; what it is not goes on as it is, to be refused.
-        schema: What it takes, as far as JSON Schema can say it.
+        read: Converts a TOML value, given its place, to the setting's value.
+        plain: Converts an environment variable to a TOML value; invalid text is passed on for ``read`` to reject.
+        schema: JSON Schema of the accepted values.
     """
 
     read: Callable[[Any, Place], Any]
@@ -41,28 +41,24 @@ class Reader:
 
 
 def setting(default: Any, reader: Reader) -> Any:
-    """A field that is set by a key of its name."""
+    """Declare a dataclass field that is set by the key of the same name."""
     return field(default=default, metadata={"reader": reader})
 
 
 def readers_of(kind: type) -> dict[str, Reader]:
-    """The keys of a dataclass; fields without a reader are for programs only."""
-    return {one.name: one.metadata["reader"] for one in fields(kind) if "reader" in one.metadata}
+    """Return a dataclass's readers by key. Fields without a reader can be set only from code."""
+    return {member.name: member.metadata["reader"] for member in fields(kind) if "reader" in member.metadata}
 
 
-def check_pair(options: object, one: str, other: str) -> None:
-    """For settings of which neither goes without the other.
-
-    Raises:
-        ConfigurationError: One is set, and the other is not.
-    """
-    for given, missing in ((one, other), (other, one)):
+def check_pair(options: object, first: str, second: str) -> None:
+    """Raise ConfigurationError if only one of the two settings is set."""
+    for given, missing in ((first, second), (second, first)):
         if getattr(options, given) and not getattr(options, missing):
             raise ConfigurationError(None, given, f"does not go without {missing}")
 
 
 def _name(place: Place) -> str:
-    """The key, or that of the list."""
+    """The innermost key, skipping list indices."""
     return next((part for part in reversed(place) if isinstance(part, str)), "it")
 
 
@@ -76,53 +72,52 @@ def _typed(value: Any, place: Place, kind: type) -> Any:
     return value
 
 
-def text(pattern: str, accepted: str, most_bytes: int | None = None) -> Reader:
-    """Printable text of that pattern; in UTF-8 no longer than that."""
+def text(pattern: str, accepted: str, max_bytes: int | None = None) -> Reader:
+    """Printable text that matches ``pattern``, with an optional limit on its UTF-8 size."""
     compiled = re.compile(pattern)
 
     def read(value: Any, place: Place) -> str:
-        found: str = _typed(value, place, str)
-        long = most_bytes is not None and len(found.encode(errors="replace")) > most_bytes
-        if long or not found.isprintable() or compiled.fullmatch(found) is None:
-            raise _invalid(place, found, accepted)
-        return found
+        string: str = _typed(value, place, str)
+        long = max_bytes is not None and len(string.encode(errors="replace")) > max_bytes
+        if long or not string.isprintable() or compiled.fullmatch(string) is None:
+            raise _invalid(place, string, accepted)
+        return string
 
     return Reader(read, schema={"type": "string", "title": accepted, "pattern": f"^(?:{pattern})$"})
 
 
 def word(*words: str) -> Reader:
-    """One of these."""
+    """One of ``words``."""
 
     def read(value: Any, place: Place) -> str:
-        found = typed.word(_typed(value, place, str))
-        if found not in words:
-            close = closest(found, words)
+        string = typed.word(_typed(value, place, str))
+        if string not in words:
+            close = closest(string, words)
             hint = f"; did you mean {close!r}?" if close else ""
-            raise Invalid(place, f"{_name(place)} {short(found)} is none of {', '.join(words)}{hint}")
-        return found
+            raise Invalid(place, f"{_name(place)} {short(string)} is none of {', '.join(words)}{hint}")
+        return string
 
     return Reader(read, schema={"type": "string", "enum": list(words)})
 
 
 def _read_switch(value: Any, place: Place) -> bool:
-    found = typed.switch(value)
-    if found is None:
+    flag = typed.switch(value)
+    if flag is None:
         raise _invalid(place, value, "true or false")
-    return found
+    return flag
 
 
 switch: Final = Reader(_read_switch, schema={"type": "boolean"})
-"""True or false."""
 
 
 def whole(low: int, high: int) -> Reader:
     """A whole number."""
 
     def read(value: Any, place: Place) -> int:
-        found = typed.whole(value)
-        if found is None or not low <= found <= high:
+        number = typed.whole(value)
+        if number is None or not low <= number <= high:
             raise _invalid(place, value, f"a whole number from {low} to {high}")
-        return found
+        return number
 
     return Reader(read, schema={"type": "integer", "minimum": low, "maximum": high})
 
@@ -131,10 +126,10 @@ def decimal(low: float, high: float) -> Reader:
     """A number, whole or not."""
 
     def read(value: Any, place: Place) -> float:
-        found = typed.seconds(value) if _name(place).endswith("_seconds") else typed.decimal(value)
-        if found is None or not low <= found <= high:
+        number = typed.seconds(value) if _name(place).endswith("_seconds") else typed.decimal(value)
+        if number is None or not low <= number <= high:
             raise _invalid(place, value, f"a number from {low:g} to {high:.15g}")
-        return found
+        return number
 
     return Reader(read, schema={"type": "number", "minimum": low, "maximum": high})
 
@@ -143,12 +138,12 @@ def path(*, optional: bool = False) -> Reader:
     """An absolute path; where it is optional, empty is None."""
 
     def read(value: Any, place: Place) -> Path | None:
-        found: str = _typed(value, place, str).strip()
-        if optional and not found:
+        string: str = _typed(value, place, str).strip()
+        if optional and not string:
             return None
-        if not found.startswith("/") or not found.isprintable() or len(found) > _PATH_MAX:
-            raise _invalid(place, found, "an absolute path" + (", or empty" if optional else ""))
-        return Path(found)
+        if not string.startswith("/") or not string.isprintable() or len(string) > _PATH_MAX:
+            raise _invalid(place, string, "an absolute path" + (", or empty" if optional else ""))
+        return Path(string)
 
     title = "an absolute path" + (", or empty" if optional else "")
     return Reader(read, schema={"type": "string", "title": title, "pattern": "^(?:/.*)?$" if optional else "^/"})
@@ -158,22 +153,22 @@ def parsed(parse: Callable[[str], Any], title: str, accepted: str = "", *, examp
     """Text that ``parse`` understands.
 
     Args:
-        parse: Raises ValueError for what it does not understand.
-        title: What it takes, in a few words.
-        accepted: The same for an error; empty: the reason that ``parse`` gives is told.
-        example: What is told after that reason.
+        parse: Raises ValueError for invalid text.
+        title: A short description of the accepted values.
+        accepted: That description for errors; if empty, the message from ``parse`` is used.
+        example: Appended to the message from ``parse``.
         optional: Empty is None.
     """
 
     def read(value: Any, place: Place) -> Any:
-        found: str = _typed(value, place, str).strip()
-        if optional and not found:
+        string: str = _typed(value, place, str).strip()
+        if optional and not string:
             return None
         try:
-            return parse(found)
+            return parse(string)
         except ValueError as error:
             if accepted:
-                raise _invalid(place, found, accepted) from None
+                raise _invalid(place, string, accepted) from None
             raise Invalid(place, f"{_name(place)}: {_cut(str(error))}{example}") from None
 
     return Reader(read, schema={"type": "string", "title": title + (", or empty" if optional else "")})
@@ -184,7 +179,7 @@ def _cut(reason: str) -> str:
 
 
 def endpoint(port: int, *, optional: bool = False) -> Reader:
-    """``ADDRESS:PORT``, with a port for those who set none."""
+    """``ADDRESS:PORT``; ``port`` is the default."""
     accepted = f"ADDRESS:PORT, such as 10.0.0.1:{port} or [fd00::1]:{port}"
     return parsed(partial(Endpoint.parse, default_port=port), "ADDRESS:PORT", accepted, optional=optional)
 
@@ -196,9 +191,9 @@ def contact(port: int) -> Reader:
 
 
 def _address(text: str) -> str:
-    if (found := typed.address(text)) is None:
+    if (canonical := typed.address(text)) is None:
         raise ValueError(text)
-    return found
+    return canonical
 
 
 address: Final = parsed(_address, "an IP address", "an IP address")
@@ -228,11 +223,11 @@ def _url(text: str) -> str:
 
 
 url: Final = parsed(_url, "a URL", "a URL, such as http://10.0.0.1:2379")
-"""Of http or https."""
+"""An http or https URL."""
 
 
 def _host_name(text: str) -> str:
-    lower = typed.word(text).removesuffix(".")  # with a dot at its end it is a DNS name, too
+    lower = typed.word(text).removesuffix(".")  # a trailing dot is valid
     if len(text) > 253 or re.fullmatch(r"(?!-)[a-z0-9_-]{1,63}(\.(?!-)[a-z0-9_-]{1,63})*", lower) is None:  # noqa: PLR2004 - RFC 1035
         raise ValueError(text)
     return lower
@@ -243,13 +238,13 @@ host_name: Final = parsed(_host_name, "a DNS name", "a DNS name, such as l4lb.mi
 
 
 def _read_port_range(value: Any, place: Place) -> tuple[int, int]:
-    said = str(value) if type(value) is int and 0 < value <= _PORT_MAX else value
-    found: str = _typed(said, place, str)
-    if match := re.fullmatch(r"([0-9]{1,5})(?:-([0-9]{1,5}))?", found, re.ASCII):
+    raw = str(value) if type(value) is int and 0 < value <= _PORT_MAX else value
+    string: str = _typed(raw, place, str)
+    if match := re.fullmatch(r"([0-9]{1,5})(?:-([0-9]{1,5}))?", string, re.ASCII):
         low, high = int(match[1]), int(match[2] or match[1])
         if 0 < low <= high <= _PORT_MAX:
             return low, high
-    raise _invalid(place, found, f'a port or a range of them (1 to {_PORT_MAX}), such as "80" or "8000-8999"')
+    raise _invalid(place, string, f'a port or a range of them (1 to {_PORT_MAX}), such as "80" or "8000-8999"')
 
 
 port_range: Final = Reader(
@@ -265,39 +260,39 @@ port_range: Final = Reader(
 """``80`` or ``8000-8999``."""
 
 
-def many(reader: Reader, made: Callable[[Iterable[Any]], Any] = tuple) -> Reader:
-    """A list, of which ``made`` makes what is held; outside of files, its elements are separated by commas."""
+def many(reader: Reader, container: Callable[[Iterable[Any]], Any] = tuple) -> Reader:
+    """A list, converted by ``container``; comma-separated outside of files."""
 
     def read(value: Any, place: Place) -> Any:
         rows: list[Any] = _typed(value, place, list)
         if len(rows) > _LIST_MAX:
             raise Invalid(place, f"{_name(place)} has {len(rows)} elements; it has at most {_LIST_MAX}")
-        return made(reader.read(row, (*place, index)) for index, row in enumerate(rows))
+        return container(reader.read(row, (*place, index)) for index, row in enumerate(rows))
 
-    def plain(said: str) -> object:
-        return [reader.plain(part.strip()) for part in said.split(",") if part.strip()]
+    def plain(raw: str) -> object:
+        return [reader.plain(part.strip()) for part in raw.split(",") if part.strip()]
 
     return Reader(read, plain, {"type": "array", "items": reader.schema, "maxItems": _LIST_MAX})
 
 
 def _strings(value: Any, place: Place) -> tuple[tuple[str, str], ...]:
-    if isinstance(value, _Run):
+    if isinstance(value, _BadlySeparated):
         raise Invalid(place, f"{short(value)} looks like several {_name(place)} in one: they are separated by commas")
     table: dict[str, Any] = _typed(value, place, dict)
     return tuple(sorted((name, _typed(text, (*place, name), str)) for name, text in table.items()))
 
 
-class _Run(str):
-    """Pairs with something else than commas between them. In a file a string may hold anything."""
+class _BadlySeparated(str):
+    """Marks NAME=VALUE pairs with the wrong separator. Not used for files, where a string may hold anything."""
 
     __slots__ = ()
 
 
-def _pairs(said: str) -> object:
-    pairs = [part.strip().partition("=") for part in said.split(",") if part.strip()]
+def _pairs(raw: str) -> object:
+    pairs = [part.strip().partition("=") for part in raw.split(",") if part.strip()]
     if any(re.search(r"[;\s][\w.-]+=", text) for _, _, text in pairs):
-        return _Run(said)
-    return {name: text for name, _, text in pairs} if all(equals for _, equals, _ in pairs) else said
+        return _BadlySeparated(raw)
+    return {name: text for name, _, text in pairs} if all(equals for _, equals, _ in pairs) else raw
 
 
 strings: Final = Reader(

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
-_WHOLE: Final = (
+_FORMAT_HINTS: Final = (
     (
         re.compile(r"^[ \t]*(global_defs|vrrp_instance|virtual_server(_group)?)\b.*\{", re.MULTILINE),
         "this is keepalived's configuration, which is not read here: see docs/how-to/migrate-from-keepalived.md",
@@ -19,7 +19,7 @@ _WHOLE: Final = (
         "this looks like YAML, which is not read here: write TOML or JSON",
     ),
 )
-_OF_LINE: Final = (
+_LINE_HINTS: Final = (
     (re.compile("[\u2018\u2019\u201a\u201c\u201d\u201e\u00ab\u00bb]"), "there are typographic quotes in it: write \" or '"),
     (re.compile("\u00a0"), "there is a no-break space in it, as web pages have: write a plain one"),
     (re.compile(r"[=:]\s*(True|False|None)\b"), "write true and false in small letters, and leave out what has no value"),
@@ -27,21 +27,21 @@ _OF_LINE: Final = (
     (re.compile(r"=\s*(?!(true|false|inf|nan)\b)[A-Za-z/][^\"'=]*$"), 'text goes in quotes, as in name = "web"'),
 )
 _LAST_COMMA: Final = re.compile(r",\s*[\]}]")
-_LAST_COMMA_OF_TOML: Final = re.compile(r",\s*}")  # before ] it may stand
+_LAST_COMMA_OF_TOML: Final = re.compile(r",\s*}")  # TOML allows a comma before ]
 
 
 def recognised(text: str, line: int) -> str:
-    """What the text is, or what its line has that cannot be read; empty for neither."""
+    """Return a hint that names the foreign format or the mistake in the line; empty if there is none."""
     lines = text.split("\n")
-    is_toml = any(" = " in one and not one.lstrip().startswith("#") for one in lines[:50])
+    is_toml = any(" = " in row and not row.lstrip().startswith("#") for row in lines[:50])
     if not text.lstrip().startswith(("{", "[")):
-        for pattern, said in _WHOLE[:2] if is_toml else _WHOLE:  # with a slip in it, and no YAML
+        for pattern, hint in _FORMAT_HINTS[:2] if is_toml else _FORMAT_HINTS:  # TOML with a typo is not YAML
             if pattern.search(text):
-                return said
+                return hint
     before, here, after = ["", *lines, ""][line - 1 : line + 2] if 0 < line <= len(lines) else ("", "", "")
-    for pattern, said in _OF_LINE:
+    for pattern, hint in _LINE_HINTS:
         if pattern.search(here):
-            return said
-    # By its version, Python names the line of the comma or that of the bracket.
+            return hint
+    # Depending on its version, Python reports the line of the comma or of the bracket.
     around = before.rstrip()[-1:] + here + after.lstrip()[:1]
     return "there is a comma before the end" if (_LAST_COMMA_OF_TOML if is_toml else _LAST_COMMA).search(around) else ""

@@ -1,6 +1,6 @@
 """Parses TOML and JSON; every error names the file and the line. Pure.
 
-What the parsers of the standard library let pass, and people do not mean, is refused: a JSON object with one key twice.
+Unlike the standard parser, this rejects duplicate keys in a JSON object.
 """
 
 from __future__ import annotations
@@ -41,10 +41,10 @@ def decode(raw: bytes, shown: str) -> str:
 
 
 def parse(kind: str, text: str, shown: str) -> Any:
-    """What a text of that kind (``toml`` or ``json``) holds. ``shown`` names the file in errors.
+    """Parse a text of ``kind`` (``toml`` or ``json``). ``shown`` names the file in errors.
 
     Raises:
-        ConfigurationError: It is no such text; line and column are named where they are known.
+        ConfigurationError: A syntax error, with line and column if known.
     """
     try:
         return _PARSERS[kind](text, shown)
@@ -57,16 +57,16 @@ def parse(kind: str, text: str, shown: str) -> Any:
 
 
 def _with_hint(reason: str, text: str, line: int) -> str:
-    """The reason, and the line that it is about; or which stranger this is."""
-    if stranger := strangers.recognised(text, line):
-        return f"{reason}; {stranger}"
+    """Append a hint about a recognised mistake, or else the offending line."""
+    if hint := strangers.recognised(text, line):
+        return f"{reason}; {hint}"
     lines = text.split("\n")
     shown = lines[line - 1].strip() if 0 < line <= len(lines) else ""
     return f"{reason}, in {short(shown)}" if shown else reason
 
 
 def lines_of(kind: str, text: str) -> Lines:
-    """In which lines of the valid text its places are."""
+    """Map the places in a valid text to line numbers."""
     return json_lines(text) if kind == "json" else toml_lines(text)
 
 
@@ -80,10 +80,10 @@ def _parse_toml(text: str, shown: str) -> Any:
     try:
         return tomllib.loads(text)
     except tomllib.TOMLDecodeError as error:
-        found = _TOML_WHERE.fullmatch(str(error))
-        line = int(found[2]) if found else text.count("\n") + 1  # else it says "at end of document"
-        column = f", column {found[3]}" if found else ""
-        reason = found[1] if found else str(error).removesuffix(" (at end of document)")
+        match = _TOML_WHERE.fullmatch(str(error))
+        line = int(match[2]) if match else text.count("\n") + 1  # else it says "at end of document"
+        column = f", column {match[3]}" if match else ""
+        reason = match[1] if match else str(error).removesuffix(" (at end of document)")
         raise ConfigurationError(shown, f"line {line}{column}", _with_hint(f"read as TOML: {reason}", text, line)) from error
 
 
@@ -105,7 +105,7 @@ class _DuplicateKeyError(Exception):
 
 
 def _object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
-    """Of two equal keys the json module would silently keep the last."""
+    """Reject duplicate keys: the json module would silently keep the last."""
     made = dict(pairs)
     if len(made) != len(pairs):
         raise _DuplicateKeyError(Counter(key for key, _ in pairs).most_common(1)[0][0])

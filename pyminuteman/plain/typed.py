@@ -1,7 +1,7 @@
 """Parses values as people type them: numbers, times, switches, words, addresses. Pure.
 
-Files, labels, tags, the configuration, the environment and the command line all read by these. Each answers None for what is none of its kind:
-whoever asks knows the place, and says what is accepted.
+Shared by files, labels, tags, the configuration, the environment and the command line. The parsers return None for invalid
+input; the caller knows the location and reports the error.
 """
 
 from __future__ import annotations
@@ -24,11 +24,11 @@ _UNITS: Final = {
     **dict.fromkeys(("h", "hour", "hours"), 3600),
     **dict.fromkeys(("d", "day", "days"), 86400),
 }
-_DIGITS_MAX: Final = 20  # of any number that is asked for; Python reads thousands, slowly
+_DIGITS_MAX: Final = 20  # enough for any setting; parsing thousands is slow
 
 SCHEDULERS: Final = ("rr", "wrr", "lc", "wlc", "fo", "ovf", "lblc", "lblcr", "dh", "sh", "mh", "sed", "nq", "twos")
-"""Those of Linux (net/netfilter/ipvs); a kernel may have others."""
-_MEANT: Final = {
+"""The schedulers of mainline Linux (net/netfilter/ipvs); a kernel may have others."""
+_SCHEDULER_ALIASES: Final = {
     "round-robin": "rr",
     "roundrobin": "rr",
     "weighted-round-robin": "wrr",
@@ -43,7 +43,7 @@ _MEANT: Final = {
 
 
 def word(text: str) -> str:
-    """A word of ours: blanks around it and capitals say nothing."""
+    """Normalise a keyword: strip it and convert it to lower case."""
     return text.strip().lower()
 
 
@@ -60,8 +60,8 @@ def whole(value: object) -> int | None:
 def decimal(value: object) -> float | None:
     """A number, whole or not."""
     if isinstance(value, str):
-        found = _TIME.fullmatch(value.strip())
-        return float(found[1]) if found and not found[2] else None
+        match = _TIME.fullmatch(value.strip())
+        return float(match[1]) if match and not match[2] else None
     if isinstance(value, bool) or not isinstance(value, int | float):
         return None
     return float(value) if abs(value) < 1e300 and not math.isnan(value) else None  # noqa: PLR2004 - what a float holds
@@ -71,19 +71,19 @@ def seconds(value: object) -> float | None:
     """A time: 30, ``"30"``, ``"30s"``, ``"500ms"``, ``"5m"``, ``"1h"``."""
     if not isinstance(value, str):
         return decimal(value)
-    found = _TIME.fullmatch(word(value))
-    return float(found[1]) * _UNITS[found[2]] if found and found[2] in _UNITS else None
+    match = _TIME.fullmatch(word(value))
+    return float(match[1]) * _UNITS[match[2]] if match and match[2] in _UNITS else None
 
 
 def switch(value: object) -> bool | None:
-    """True or false, in the words that people have for them."""
+    """A boolean: true/false, yes/no, on/off, or ``"1"``/``"0"``."""
     if isinstance(value, str):
         return _SWITCHES.get(word(value))
     return value if isinstance(value, bool) else None
 
 
 def address(text: str) -> str | None:
-    """An IP address in its canonical text: ``[fd00::5]`` and ``10.0.0.5/32`` are one, too."""
+    """An IP address in canonical form; also accepts ``[fd00::5]`` and ``10.0.0.5/32``."""
     text = text.strip()
     if text.startswith("[") and text.endswith("]") and ":" in text:
         text = text[1:-1]
@@ -96,9 +96,9 @@ def address(text: str) -> str | None:
 
 
 def scheduler_refusal(name: str, known: Iterable[str] = SCHEDULERS) -> str:
-    """Why that scheduler cannot be meant; empty where it may be: one that looks like none of Linux's own may be somebody's module."""
+    """Return an error message if the name looks misspelled, else "". An unfamiliar name may be a third-party module."""
     known = tuple(known)
     if name in known:
         return ""
-    close = _MEANT.get(name) or next(iter(get_close_matches(name, known, 1, 0.75)), "")
+    close = _SCHEDULER_ALIASES.get(name) or next(iter(get_close_matches(name, known, 1, 0.75)), "")
     return f"no kernel has a scheduler {name!r:.40}; did you mean {close!r}?" if close else ""

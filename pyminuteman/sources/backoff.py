@@ -1,7 +1,6 @@
 """Back-off with jitter: waits twice as long after each failure, up to a limit. Pure.
 
-A thousand nodes that lose one server all come back to it; the jitter spreads them over half of the wait, so that no two attempts of
-one node come quickly after one another either.
+The jitter spreads out nodes that lost the same server. It covers only half of the wait, so no node retries immediately.
 """
 
 from __future__ import annotations
@@ -23,7 +22,7 @@ class Backoff:
         most_seconds: No wait is longer; not below ``first_seconds``.
 
     Raises:
-        ValueError: They are not so.
+        ValueError: A value is out of range.
     """
 
     first_seconds: float = 1.0
@@ -31,12 +30,10 @@ class Backoff:
 
     def __post_init__(self) -> None:
         if not (0 < self.first_seconds <= self.most_seconds and math.isfinite(self.most_seconds)):
-            msg = (
-                f"back-off from {self.first_seconds} to {self.most_seconds} seconds: both are above 0, the first is the lesser"
-            )
+            msg = f"back-off from {self.first_seconds} to {self.most_seconds} seconds: both must be above 0, and the first must not exceed the second"
             raise ValueError(msg)
 
     def wait_seconds(self, failures: int, random: Random) -> float:
-        """The wait after so many failures in a row (1 or more): between half of the doubled one and all of it."""
+        """Return the delay after ``failures`` consecutive failures (1 or more): 50 to 100 % of the exponential value."""
         doublings = min(max(failures, 1) - 1, _DOUBLINGS_MAX)
         return min(self.most_seconds, self.first_seconds * 2.0**doublings) * random.uniform(0.5, 1.0)

@@ -1,7 +1,7 @@
 """The interface of a source, its status, and what all sources share.
 
-A source never yields half a state, and never an empty one because something failed: it keeps silent, keeps its last good state, and
-says why it is unhappy (:class:`SourceStatus`).
+A source never yields a partial state, nor an empty one because of a failure. It keeps its last good state and reports the error
+in its :class:`SourceStatus`.
 """
 
 from __future__ import annotations
@@ -21,16 +21,16 @@ from pyminuteman.sources.backoff import Backoff
 from pyminuteman.vips.model import VIP, VIPKey
 
 RETRY_AFTER_MAX_SECONDS: Final = 600.0
-"""However long a server asks us to stay away, we come back after ten minutes."""
+"""Upper limit on a server's ``Retry-After``."""
 
 
 class SourceError(MinutemanError):
-    """A source cannot be read, or says what cannot be understood. Its last good state stands; the text says what to look at."""
+    """A source is unreadable or its data is invalid. Its last good state stays in effect."""
 
 
 @dataclass(frozen=True, slots=True)
 class SourceProblem:
-    """Something in a state that was left out, while the rest of it counts.
+    """An item that was skipped; the rest of the state still applies.
 
     Attributes:
         where: The place: a file and key, a task and label.
@@ -41,87 +41,87 @@ class SourceProblem:
     reason: str
 
     def __str__(self) -> str:
-        """``WHERE: REASON``."""
         return f"{self.where}: {self.reason}"
 
 
 @dataclass(frozen=True, slots=True)
 class SourceState:
-    """Everything that a source wants, at one time. It replaces whatever the source wanted before.
+    """A source's complete desired state. It replaces the previous one.
 
     Attributes:
-        vips: In the order of their keys; no key twice.
-        problems: What was left out, in the order of where.
-        unknown: VIPs that it describes in a way that cannot be understood, and of which it has no last good description either: whoever
-            serves them already goes on as before. None among them when it cannot be told which VIP is meant: then nothing that this
-            source may have wanted is taken away.
+        vips: Sorted by key, without duplicates.
+        problems: Skipped items, sorted by location.
+        unknown: VIPs with an invalid description and no last good one; nodes that serve them carry on. Contains None if the VIP
+            cannot be identified: then no VIP that may belong to this source is removed.
+        own_ports: This host's published ports as VIPs, while the container engine may not forward them. Local kernel only.
     """
 
     vips: tuple[VIP, ...] = ()
     problems: tuple[SourceProblem, ...] = ()
     unknown: frozenset[VIPKey | None] = frozenset()
+    own_ports: tuple[VIP, ...] = ()
 
     @classmethod
     def of(cls, vips: Iterable[VIP], problems: Iterable[SourceProblem] = (), unknown: Iterable[VIPKey | None] = ()) -> Self:
-        """From VIPs in any order. Of two with one key the first counts, and the other is a problem."""
+        """Build a state from VIPs in any order. For a duplicate key the first wins, and the other is reported as a problem."""
         kept: dict[VIPKey, VIP] = {}
-        found = list(problems)
-        reason = "it is described twice; the first description counts"
-        found += [SourceProblem(str(vip.key), reason) for vip in vips if kept.setdefault(vip.key, vip) is not vip]
+        all_problems = list(problems)
+        reason = "it is described twice; the first description is used"
+        all_problems += [SourceProblem(str(vip.key), reason) for vip in vips if kept.setdefault(vip.key, vip) is not vip]
         ordered = sorted(kept.values(), key=lambda vip: vip.key.sort_key)
-        problems = tuple(sorted(found, key=lambda problem: (problem.where, problem.reason)))
+        problems = tuple(sorted(all_problems, key=lambda problem: (problem.where, problem.reason)))
         return cls(tuple(ordered), problems, frozenset(unknown) - kept.keys())
 
 
 @dataclass(slots=True)
 class SourceStatus:
-    """How a source is, as it goes. Times are seconds of trio's clock; None for never."""
+    """A source's current health. Times are seconds on trio's clock; None for never."""
 
     last_good_at: float | None = None
     failing_since: float | None = None
     failures: int = 0
-    """In a row; 0 when it is well."""
+    """Consecutive failures; 0 when healthy."""
     reason: str = ""
-    """Why it is unhappy; empty when it is well."""
+    """The current error; empty when healthy."""
     counters: dict[str, int] = field(default_factory=dict)
 
     def good(self, now: float) -> None:
-        """A complete state was read."""
+        """Record a successful read."""
         self.last_good_at, self.failing_since, self.failures, self.reason = now, None, 0, ""
 
     def failed(self, now: float, reason: str) -> None:
-        """It could not be read."""
+        """Record a failed read."""
         self.failing_since = now if self.failing_since is None else self.failing_since
         self.failures += 1
         self.reason = reason
 
 
 class Source(Protocol):
-    """Where desired states come from."""
+    """A provider of desired states."""
 
     @property
     def name(self) -> str:
-        """As the user wrote it, without secrets: ``file:/etc/minuteman/vips.d``."""
+        """The source as the user wrote it, without secrets: ``file:/etc/minuteman/vips.d``."""
 
     @property
     def status(self) -> SourceStatus:
-        """How it is now."""
+        """The current health, updated in place."""
 
     def states(self) -> AbstractAsyncContextManager[AsyncIterator[SourceState]]:
-        """Complete states, each only when it differs from the one before; the first as soon as there is one.
+        """Yield the first complete state as soon as it is available, then each one that differs.
 
-        Failures do not end it: they are in :attr:`status`, and tried again with back-off. It ends with the context.
+        Failures are recorded in :attr:`status` and retried with back-off. Iteration ends with the context.
         """
 
 
 class LatestState:
-    """A place for one state: the newest that has not been read. An async iterator for one reader.
+    """A one-slot mailbox for the newest unread state. An async iterator for one reader.
 
-    A state equal to the one before is not told again; one that was not read in time gives way to the next, for it is of no use then.
+    A state equal to the previous one is skipped, and a new state overwrites an unread one.
     """
 
     def __init__(self) -> None:
-        self._told: SourceState | None = None
+        self._delivered: SourceState | None = None
         self._next: SourceState | None = None
         self._readers = trio.lowlevel.ParkingLot()
         self._ended = False
@@ -131,15 +131,15 @@ class LatestState:
     def put(self, state: SourceState) -> bool:
         """Offer a state; False when the reader has it already, or is about to."""
         waiting = self._next
-        if state == (self._told if waiting is None else waiting):
+        if state == (self._delivered if waiting is None else waiting):
             return False
         self.replaced += waiting is not None
-        self._next = None if state == self._told else state
+        self._next = None if state == self._delivered else state
         self._readers.unpark()
         return True
 
     def end(self) -> None:
-        """Nothing will come any more."""
+        """End the iteration once the pending state has been read."""
         self._ended = True
         self._readers.unpark_all()
 
@@ -152,16 +152,16 @@ class LatestState:
             if self._ended:
                 raise StopAsyncIteration
             await self._readers.park()
-        self._told, self._next = self._next, None
+        self._delivered, self._next = self._next, None
         await trio.lowlevel.cancel_shielded_checkpoint()
-        return self._told
+        return self._delivered
 
 
 @asynccontextmanager
 async def feeding(run: Callable[[LatestState], Awaitable[None]]) -> AsyncIterator[AsyncIterator[SourceState]]:
-    """The body of :meth:`Source.states`: ``run`` goes on beside the reader, and ends with the context.
+    """Implement :meth:`Source.states`: run ``run`` in the background until the context exits.
 
-    An exception of the ``with`` block comes out as it is, not in a group.
+    An exception from the ``with`` block is not wrapped in a group.
     """
     check_trio("a source")
     async with open_background() as nursery:
@@ -184,16 +184,15 @@ async def poll(
     backoff: Backoff,
     random: Random,
 ) -> NoReturn:
-    """Fetch for ever; for the pollers among the sources, as what :func:`feeding` runs.
+    """Poll forever. Polling sources run this under :func:`feeding`.
 
     Args:
-        fetch: One complete state, or None when it has not changed. It has a deadline of its own. Any
-            :class:`~pyminuteman.errors.MinutemanError` is a failure: the last state stands, ``status`` has the reason, and the next
-            attempt comes after the back-off, or after ``retry_after_seconds`` of the error where that is longer (but not above
-            :data:`RETRY_AFTER_MAX_SECONDS`). Other exceptions are ours, and end it.
+        fetch: Returns a complete state, or None if unchanged; it enforces its own deadline. A
+            :class:`~pyminuteman.errors.MinutemanError` is recorded in ``status`` and retried after the back-off, or after its
+            ``retry_after_seconds`` if longer (up to :data:`RETRY_AFTER_MAX_SECONDS`). Other exceptions propagate.
         latest: Where states go.
         status: Kept up to date; its counters ``fetches``, ``states`` and ``failures`` are counted here.
-        interval_seconds: From the end of a fetch to the next, less up to a tenth at random: nodes started together drift apart.
+        interval_seconds: Pause between fetches, shortened by up to 10 % so that nodes drift apart.
         backoff: After failures.
         random: For the jitter.
     """
@@ -207,8 +206,8 @@ async def poll(
         except MinutemanError as error:
             counters["failures"] += 1
             status.failed(trio.current_time(), str(error))
-            asked = min(getattr(error, "retry_after_seconds", None) or 0.0, RETRY_AFTER_MAX_SECONDS)
-            wait = max(asked, backoff.wait_seconds(status.failures, random))
+            retry_after = min(getattr(error, "retry_after_seconds", None) or 0.0, RETRY_AFTER_MAX_SECONDS)
+            wait = max(retry_after, backoff.wait_seconds(status.failures, random))
         else:
             status.good(trio.current_time())
             counters["states"] += state is not None and latest.put(state)

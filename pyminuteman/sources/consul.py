@@ -1,14 +1,13 @@
-"""VIPs of services that are registered with a Consul (docs/sources/consul.md).
+"""VIPs from services registered in Consul (docs/sources/consul.md).
 
-1. There is no state before the catalog and every service in question were read once. Afterwards whatever cannot be read, or may not be
-   seen with our token, keeps what it said last, and :attr:`ConsulSource.status` is unhappy until all can.
-2. One blocking query is open for the catalog and one for each service; each answers when something changes, or after ``wait_seconds``.
-   Two queries may follow at once; where changes come faster there is one in ``pause_seconds``, so that a Consul whose index runs away
-   is not run over.
-3. An index that goes back, or is missing, makes the next query answer at once; so does a failure.
-4. An answer that is as it was before costs nothing further: Consul answers also when only others have changed.
-5. Any server may answer (``stale``), so there are answers while there is no leader. One that is older than what was heard before is not
-   believed: then the leader is asked.
+1. The first state waits until the catalog and every watched service have been read. After that, anything unreadable or hidden
+   by ACLs keeps its last value, and :attr:`ConsulSource.status` reports the failure.
+2. The catalog and each service have one blocking query each, limited to one request per ``pause_seconds`` (burst of two) so
+   that a fast-moving index does not overload Consul.
+3. After a failure, or an index that is missing or goes back, the next query does not block.
+4. Unchanged responses are not parsed: Consul also answers when only other services have changed.
+5. Any server may answer (``stale``), so no leader is needed. A response older than an earlier one is discarded, and the leader
+   is queried instead.
 
 Needs httpx2, from the extra ``sources``.
 """
@@ -27,30 +26,30 @@ import trio
 from pyminuteman.http_client import HttpClient, HttpOptions, without_secrets
 from pyminuteman.sources.backoff import Backoff
 from pyminuteman.sources.base import LatestState, Source, SourceProblem, SourceState, SourceStatus, feeding
-from pyminuteman.sources.consul_answers import Seen, is_sidecar, read_catalog, read_failing, read_instances
+from pyminuteman.sources.consul_answers import VisibleInstances, is_sidecar, read_catalog, read_failing, read_instances
 from pyminuteman.sources.consul_options import CONSISTENCIES, WAIT_MAX_SECONDS, ConsulOptions
-from pyminuteman.sources.consul_queries import Queries, Question
+from pyminuteman.sources.consul_queries import Queries, Query
 from pyminuteman.sources.consul_services import assemble
 from pyminuteman.sources.consul_tags import is_claimed
 from pyminuteman.sources.host_names import HostNames
 from pyminuteman.sources.options import SourceSpec
 
 SERVICES_MAX: Final = 128
-"""Services that are watched: each holds a connection, of which a Consul agent takes 200 from one client (http_max_conns_per_client)."""
+"""Limit on watched services: each holds a connection, and an agent allows 200 per client (http_max_conns_per_client)."""
 _CATALOG: Final = "catalog"
 _NO_SIDECARS: Final = {"filter": 'ServiceKind != "connect-proxy"'}
-"""Older versions do not filter the catalog; then their instances tell (:func:`~pyminuteman.sources.consul_answers.is_sidecar`)."""
-_SEES_NONE: Final = "the token sees no service that claims a VIP, and not all services; it needs service:read"
+"""Older versions ignore the filter; :func:`~pyminuteman.sources.consul_answers.is_sidecar` covers them."""
+_SEES_NONE: Final = "the token sees no service that claims a VIP, but some services are hidden from it; it needs service:read"
 _SEES_SOME: Final = (
-    "the token may not see all of its instances, of which those from before stay; it needs service:read and node:read"
+    "the token may not see all of its instances, so the known ones are kept; it needs service:read and node:read"
 )
 _PARTIAL_WAIT_SECONDS: Final = 30.0
-"""A query does not end when the token gets its rights back."""
+"""Shorter wait while results are filtered: restoring the token's permissions does not wake a blocking query."""
 BACKOFF: Final = Backoff(1.0, 60.0)
 
 
 class ConsulSource:
-    """The VIPs of a Consul."""
+    """A source that watches Consul services."""
 
     def __init__(
         self,
@@ -61,7 +60,7 @@ class ConsulSource:
         random: Random | None = None,
         backoff: Backoff = BACKOFF,
     ) -> None:
-        """Take what is to be read, such as ``http://127.0.0.1:8500``; nothing is reached for yet.
+        """Configure the source for a URL such as ``http://127.0.0.1:8500``, without connecting.
 
         A token goes into ``http.token_file``; it needs ``service:read`` and ``node:read``.
         """
@@ -71,38 +70,29 @@ class ConsulSource:
         self._random = Random() if random is None else random  # noqa: S311 - for jitter
         self._backoff = backoff
         self._memory = _Memory()
-        self._status = SourceStatus(
+        self.status = SourceStatus(
             counters={"queries": 0, "unchanged": 0, "index_resets": 0, "failures": 0, "states": 0, "services": 0}
         )
-
-    @property
-    def name(self) -> str:
-        """``consul:http://127.0.0.1:8500``."""
-        return f"consul:{without_secrets(self._base_url)}"
-
-    @property
-    def status(self) -> SourceStatus:
-        """How it is now: unhappy when anything that it asks for cannot be read."""
-        return self._status
+        self.name = f"consul:{without_secrets(base_url)}"
 
     @asynccontextmanager
     async def states(self) -> AsyncIterator[AsyncIterator[SourceState]]:
         """Complete states, each only when it differs from the one before.
 
         Raises:
-            ConfigurationError: The URL is none, or a file of the options is no good.
+            ConfigurationError: The URL or a TLS file is invalid.
         """
         async with HttpClient(self._base_url, self._http) as client:
-            queries = Queries(client, self.options, self._status, self._random, self._backoff)
-            async with feeding(_Run(self.options, self._status, queries, self._memory).run) as states:
+            queries = Queries(client, self.options, self.status, self._random, self._backoff)
+            async with feeding(_Run(self.options, self.status, queries, self._memory).run) as states:
                 yield states
 
 
 def from_spec(spec: SourceSpec) -> Source:
     """``consul:http://127.0.0.1:8500?services=web=tcp://11.0.0.1:80,dns=udp://dns:53``.
 
-    Its options are those of everything that talks HTTP, ``services``, ``tags``, ``critical`` and ``warning`` (``leave-out`` or
-    ``keep``), ``agents``, ``datacenter``, ``wait`` and ``consistency``, in the words of :class:`ConsulOptions`.
+    Options: the common HTTP ones, ``services``, ``tags``, ``critical`` and ``warning`` (``leave-out`` or ``keep``), ``agents``,
+    ``datacenter``, ``wait`` and ``consistency``. See :class:`ConsulOptions`.
     """
     services: dict[str, str] = {}
     for text in filter(None, map(str.strip, spec.text("services").split(","))):
@@ -125,10 +115,10 @@ def from_spec(spec: SourceSpec) -> Source:
 
 @dataclass(slots=True)
 class _Memory:
-    """What is known, from one life of the source to the next."""
+    """State that survives reopening the source."""
 
     catalog: dict[str, frozenset[str]] = field(default_factory=dict)
-    seen: dict[str, Seen] = field(default_factory=dict)
+    seen: dict[str, VisibleInstances] = field(default_factory=dict)
     sidecars: set[str] = field(default_factory=set)
     """Services of the catalog that are proxies of others, and claim nothing."""
     last: SourceState = field(default_factory=SourceState)
@@ -136,7 +126,7 @@ class _Memory:
 
 
 class _Run:
-    """One life of the source."""
+    """The tasks and state of one ``states()`` context."""
 
     def __init__(self, options: ConsulOptions, status: SourceStatus, queries: Queries, memory: _Memory) -> None:
         self._options = options
@@ -145,98 +135,98 @@ class _Run:
         self._queries = queries
         self._memory = memory
         self._hidden: set[str] = set()
-        """Services that are not in the catalog any more, and that may be there."""
+        """Services that left the catalog but may only be hidden by ACLs."""
         self._read: set[str] = set()
         self._watched: dict[str, trio.CancelScope] = {}
         self._left_out: list[str] = []
         self._partial: dict[str, str] = {}
-        """Of what the token may not see all, and what is to be said of it."""
+        """Queries whose results are filtered by ACLs, with the message to report."""
         self._lost: set[str] = set()
-        """Those of them where that takes something away that was there, or all."""
-        self._news = trio.Event()
+        """The subset where filtering hides everything, or something that was visible before."""
+        self._wakeup = trio.Event()
         self._is_changed = False
         self._has_catalog = not options.tags
         self._is_complete = False
 
     async def run(self, latest: LatestState) -> None:
         async with trio.open_nursery() as nursery:
-            self._choose(nursery)
+            self._update_watches(nursery)
             if self._options.tags:
                 nursery.start_soon(self._follow_catalog, nursery)
             nursery.start_soon(self._follow_names)
             await self._build(latest)
 
-    # -- what is read --
+    # -- queries --
 
     async def _follow_catalog(self, nursery: trio.Nursery) -> None:
         def take(answer: object, is_whole: bool | None) -> bool:
-            found = read_catalog(answer)
-            missing = {name for name in self._watched if name in self._memory.catalog.keys() - found.keys()}
+            catalog = read_catalog(answer)
+            missing = {name for name in self._watched if name in self._memory.catalog.keys() - catalog.keys()}
             hidden = set() if is_whole else missing
-            # Asked for at once, for their own answers tell services that are hidden from those that are gone.
+            # Query these again at once: only their own responses distinguish hidden from deleted.
             for name in hidden - self._hidden:
                 self._watched.pop(name).cancel()
-            self._memory.catalog = found | {name: self._memory.catalog[name] for name in hidden}
-            self._memory.sidecars &= found.keys()
+            self._memory.catalog = catalog | {name: self._memory.catalog[name] for name in hidden}
+            self._memory.sidecars &= catalog.keys()
             self._hidden = hidden
             self._has_catalog = self._is_changed = True
-            self._choose(nursery)
-            is_blind = not is_whole and not self._watched  # with few rights some are always left out
-            self._say_partial(_CATALOG, _SEES_NONE if is_blind else "", is_lost=is_blind)
+            self._update_watches(nursery)
+            is_blind = not is_whole and not self._watched  # a narrow token always gets filtered results
+            self._set_partial(_CATALOG, _SEES_NONE if is_blind else "", is_lost=is_blind)
             return True
 
-        question = Question("/v1/catalog/services", self._options.wait_seconds, _NO_SIDECARS)
-        await self._queries.follow(_CATALOG, lambda: question, take, self._tell)
+        query = Query("/v1/catalog/services", self._options.wait_seconds, _NO_SIDECARS)
+        await self._queries.follow(_CATALOG, lambda: query, take, self._wake)
 
     async def _follow_service(self, name: str, scope: trio.CancelScope, nursery: trio.Nursery) -> None:
         what, worst = f"service {name}", self._options.worst_state
 
-        def ask() -> Question:
+        def ask() -> Query:
             path, wait = f"/v1/health/service/{quote(name, safe='')}", self._options.wait_seconds
-            if what in self._partial:  # those that fail, too, so that they are not taken for hidden ones
-                return Question(path, min(wait, _PARTIAL_WAIT_SECONDS))
-            # The first answer has all, for a sidecar must not claim a VIP while none of its instances passes.
-            return Question(path, wait, {"passing": "true"} if worst == "passing" and name in self._read else {})
+            if what in self._partial:  # include failing instances, or they would look hidden
+                return Query(path, min(wait, _PARTIAL_WAIT_SECONDS))
+            # The first query is unfiltered, to recognise a sidecar even if none of its instances passes.
+            return Query(path, wait, {"passing": "true"} if worst == "passing" and name in self._read else {})
 
         def take(answer: object, is_whole: bool | None) -> bool:
             instances, problems = read_instances(answer)
             if name not in self._documents and is_sidecar(answer):
                 self._memory.sidecars.add(name)
                 self._is_changed = True
-                self._choose(nursery)
+                self._update_watches(nursery)
                 return True
             was_partial = what in self._partial
             failing = read_failing(answer, worst)
-            instances = [one for one in instances if one.where not in failing]
-            problems = [one for one in problems if one.where not in failing]
-            before = self._memory.seen.get(name, Seen())
+            instances = [instance for instance in instances if instance.where not in failing]
+            problems = [instance for instance in problems if instance.where not in failing]
+            before = self._memory.seen.get(name, VisibleInstances())
             if is_whole is None and (not before.is_whole or before.misses(instances)):
                 return False
             if is_whole is False and not was_partial:
                 self._partial[what] = _SEES_SOME
                 return False
             seen = before.followed_by(instances, problems, failing, is_whole=is_whole is not False)
-            self._say_partial(what, "" if seen.is_whole else _SEES_SOME, is_lost=seen.has_lost)
+            self._set_partial(what, "" if seen.is_whole else _SEES_SOME, is_lost=seen.has_lost)
             self._memory.seen[name] = seen
             self._read.add(name)
             self._is_changed = True
             if seen.is_whole and not instances and name in self._hidden:
                 self._hidden.discard(name)
                 del self._memory.catalog[name]
-                self._choose(nursery)
+                self._update_watches(nursery)
             return True
 
         with scope:
-            await self._queries.follow(what, ask, take, self._tell)
+            await self._queries.follow(what, ask, take, self._wake)
 
     async def _follow_names(self) -> None:
         while True:
             await self._memory.host_names.changed()
             self._is_changed = True
-            self._tell()
+            self._wake()
 
-    def _choose(self, nursery: trio.Nursery) -> None:
-        """Watch those services that are in question now, and no others."""
+    def _update_watches(self, nursery: trio.Nursery) -> None:
+        """Start and stop watches to match the mapped and tagged services."""
         sidecars = self._memory.sidecars
         claiming = sorted(name for name, tags in self._memory.catalog.items() if is_claimed(tags) and name not in sidecars)
         wanted = list(dict.fromkeys([*sorted(self._documents), *claiming]))
@@ -245,7 +235,7 @@ class _Run:
             self._watched.pop(name).cancel()
             self._read.discard(name)
             self._queries.failing.pop(f"service {name}", None)
-            self._say_partial(f"service {name}", "", is_lost=False)
+            self._set_partial(f"service {name}", "", is_lost=False)
         self._memory.seen = {name: seen for name, seen in self._memory.seen.items() if name in wanted}
         for name in wanted:
             if name not in self._watched:
@@ -253,8 +243,8 @@ class _Run:
                 nursery.start_soon(self._follow_service, name, self._watched[name], nursery)
         self._status.counters["services"] = len(self._watched)
 
-    def _say_partial(self, what: str, reason: str, *, is_lost: bool) -> None:
-        """What the token may not see all of; without a reason it may."""
+    def _set_partial(self, what: str, reason: str, *, is_lost: bool) -> None:
+        """Record that ACLs filter a query's results; an empty reason clears this."""
         self._partial.pop(what, None)
         self._lost.discard(what)
         if reason:
@@ -263,16 +253,16 @@ class _Run:
             self._lost.add(what)
             self._status.failed(trio.current_time(), f"{what}: {reason}")
 
-    def _tell(self) -> None:
-        self._news.set()
+    def _wake(self) -> None:
+        self._wakeup.set()
 
     # -- states --
 
     async def _build(self, latest: LatestState) -> NoReturn:
         while True:
-            await self._news.wait()
-            self._news = trio.Event()
-            # One that came later and cannot be read does not hold up the others.
+            await self._wakeup.wait()
+            self._wakeup = trio.Event()
+            # A service that appears later and cannot be read does not block the others.
             self._is_complete |= self._has_catalog and self._watched.keys() <= self._read
             if self._is_complete and self._is_changed:
                 self._is_changed = False
@@ -294,14 +284,14 @@ class _Run:
             if name in self._read
         }
         state = assemble(
-            {name: said for name, said in self._documents.items() if name in seen},
+            {name: document for name, document in self._documents.items() if name in seen},
             {name: tags for name, tags in self._memory.catalog.items() if name in seen},
-            {name: one.instances for name, one in seen.items()},
+            {name: service.instances for name, service in seen.items()},
             with_agents=self._options.with_agents,
             last=self._memory.last,
-            hidden={name for name, one in seen.items() if not one.is_whole},
+            hidden={name for name, service in seen.items() if not service.is_whole},
         )
-        problems = [*state.problems, *(problem for one in seen.values() for problem in one.problems)]
+        problems = [*state.problems, *(problem for service in seen.values() for problem in service.problems)]
         reason = f"only {SERVICES_MAX} services are watched, those mapped and then the first by name"
         problems += [SourceProblem(f"service {name}", reason) for name in self._left_out]
         problems += [SourceProblem(what, reason) for what, reason in self._partial.items()]

@@ -1,8 +1,7 @@
 """Parses Consul's answers. Pure.
 
-1. What is wrong with one instance leaves out that alone, and is among the problems.
-2. An answer of another form than Consul's is an error, never an empty catalog.
-3. What the token may not see is not known: an instance that was there before Consul began to leave some out stays (:class:`Seen`).
+An invalid instance is skipped and reported. A malformed response raises SourceError; it is never an empty catalog. Known
+instances are kept when ACLs start to hide them (:class:`VisibleInstances`).
 
 Sources: developer.hashicorp.com/consul/api-docs: catalog, health, features/blocking, "Results Filtered by ACLs".
 """
@@ -28,11 +27,11 @@ class Instance:
     """An instance of a service that could take connections.
 
     Attributes:
-        where: Service, node and id, for problems, and for the order.
+        where: Service, id and node; used in problems and for sorting.
         address: An IP address or a host name.
-        weight: As Consul has it for its state; 0 for one that fails its checks.
-        agent: Address of its node; empty when that is none.
-        tags: Those of ours, without the prefix.
+        weight: Consul's weight for its check state; 0 if critical.
+        agent: Its node's IP address; empty if the node has none.
+        tags: Its ``minuteman.`` tags, without the prefix.
     """
 
     where: str
@@ -44,10 +43,10 @@ class Instance:
 
 
 def next_index(asked: int, answered: str | None) -> int:
-    """The index to ask with after an answer with this ``X-Consul-Index``; 0: ask without one, which answers at once.
+    """Return the index for the next query, given the ``X-Consul-Index``; 0 for a non-blocking query.
 
-    An index that went back is that of another history (a restored snapshot, a new leader's store). One of 0, which some versions answer,
-    would not block: "it is always safe to use an index of 1" (features/blocking).
+    The index goes back after a snapshot restore or a leader change. Some versions return 0, which would not block: "it is
+    always safe to use an index of 1" (features/blocking).
     """
     if answered is None or not (answered.isascii() and answered.isdigit() and len(answered) <= len(str(_INDEX_MAX))):
         return 0
@@ -55,45 +54,41 @@ def next_index(asked: int, answered: str | None) -> int:
     return 0 if index < asked else index
 
 
-class Asking:
-    """With which index to ask next, and whom.
+class QueryIndex:
+    """The index of a blocking query, with detection of stale responses.
 
     Attributes:
-        index: 0 for none: the next answer comes at once.
-        is_in_doubt: The last answer was older than one before it: that server is behind, or a snapshot was restored. The leader knows.
+        index: 0 if the next query should not block.
+        needs_leader: The index went back (a lagging server or a restored snapshot), so the leader must be queried.
     """
 
     def __init__(self) -> None:
         self.index = 0
-        self.is_in_doubt = False
+        self.needs_leader = False
         self._newest = 0
 
-    def hear(self, answered: str | None) -> bool:
-        """Take in the ``X-Consul-Index`` of an answer; whether it is to be believed."""
+    def update(self, answered: str | None) -> bool:
+        """Record a response's ``X-Consul-Index``; return whether to trust the response."""
         self.index = next_index(0, answered)
-        self.is_in_doubt = 0 < self.index < self._newest and not self.is_in_doubt
-        if self.is_in_doubt:
+        self.needs_leader = 0 < self.index < self._newest and not self.needs_leader
+        if self.needs_leader:
             self.index = 0
             return False
         self._newest = self.index or self._newest
         return True
 
-    def begin_anew(self) -> None:
-        """After what was no answer."""
+    def reset(self) -> None:
+        """Make the next query non-blocking."""
         self.index = 0
 
 
 def read_catalog(answer: object) -> dict[str, frozenset[str]]:
-    """The answer to ``/v1/catalog/services``: services, and the tags that any of their instances carry.
-
-    Raises:
-        SourceError: It is none; so below.
-    """
+    """Parse ``/v1/catalog/services``: each service with the union of its instances' tags."""
     return {name: _tags(tags, f"service {name}") for name, tags in _object(answer, "the catalog").items()}
 
 
 def read_instances(answer: object) -> tuple[list[Instance], list[SourceProblem]]:
-    """The answer to ``/v1/health/service/NAME``: those that could take connections, and what is wrong with others."""
+    """Parse ``/v1/health/service/NAME`` into valid instances, and problems for the rest."""
     instances: list[Instance] = []
     problems: list[SourceProblem] = []
     for row in _list(answer, "the answer"):
@@ -110,21 +105,20 @@ def read_instances(answer: object) -> tuple[list[Instance], list[SourceProblem]]
             tags = _tags(_or(service.get("Tags"), []), where)
             weight = _weight(service, _checks(fields))
             instances.append(Instance(where, address, port, weight, agent if _is_address(agent) else "", own_tags(tags)))
-    return sorted(instances, key=lambda one: (one.where, one.address, one.port)), problems
+    return sorted(instances, key=lambda instance: (instance.where, instance.address, instance.port)), problems
 
 
 def is_sidecar(answer: object) -> bool:
-    """Whether such an answer is of sidecar proxies alone.
+    """Whether a health response lists only sidecar proxies.
 
-    Those have their service's tags unless given others (``agent/sidecar_service.go``), and so would claim its VIPs, too. Gateways have only tags
-    of their own.
+    Sidecars inherit their service's tags by default (``agent/sidecar_service.go``) and would claim its VIPs. Gateways do not.
     """
     rows = [_object(_object(row, "an instance").get("Service"), "Service") for row in _list(answer, "the answer")]
     return bool(rows) and all(row.get("Kind") == _SIDECAR for row in rows)
 
 
 def read_failing(answer: object, worst: str = "passing") -> frozenset[str]:
-    """Where the instances of such an answer are of which a check is in a worse state; by default those that ``passing`` leaves out."""
+    """Return the ``where`` of each instance that has a check in a state worse than ``worst``."""
     return frozenset(
         _where(_object(row, "an instance"))
         for row in _list(answer, "the answer")
@@ -133,15 +127,15 @@ def read_failing(answer: object, worst: str = "passing") -> frozenset[str]:
 
 
 @dataclass(frozen=True, slots=True)
-class Seen:
+class VisibleInstances:
     """The instances of a service, as far as the token may see them.
 
     Attributes:
-        instances: Those that count, in their order.
-        problems: What is wrong with others.
-        is_whole: Whether Consul has left none out.
-        of_whole: Those of the last answer from which none was left out; by where they are.
-        has_lost: Whether the token may no longer see what counts here, or may see none.
+        instances: The valid instances, sorted.
+        problems: Errors in the others.
+        is_whole: Whether the response was unfiltered.
+        of_whole: The ``where`` of each instance in the last unfiltered response.
+        has_lost: Whether ACLs now hide a known instance, or all instances.
     """
 
     instances: tuple[Instance, ...] = ()
@@ -152,46 +146,50 @@ class Seen:
 
     @property
     def names(self) -> frozenset[str]:
-        """Host names that stand for addresses."""
-        return frozenset(one.address for one in self.instances if not _is_address(one.address))
+        """Host names that need resolving."""
+        return frozenset(instance.address for instance in self.instances if not _is_address(instance.address))
 
-    def at(self, addresses: Mapping[str, str | None]) -> Seen:
-        """With the addresses of such names. An instance whose name leads nowhere yet is one that is not seen."""
+    def at(self, addresses: Mapping[str, str | None]) -> VisibleInstances:
+        """Return a copy with host names resolved. An unresolved instance is treated as hidden."""
         if not addresses:
             return self
-        found: list[Instance] = []
+        resolved: list[Instance] = []
         problems = list(self.problems)
-        for one in self.instances:
-            address = addresses.get(one.address, one.address)
+        for instance in self.instances:
+            address = addresses.get(instance.address, instance.address)
             if address is None:
                 problems.append(
-                    SourceProblem(one.where, f"address {one.address!r:.60} cannot be looked up now; it is tried again")
+                    SourceProblem(
+                        instance.where, f"address {instance.address!r:.60} cannot be looked up now; it is tried again"
+                    )
                 )
             else:
-                found.append(replace(one, address=address))
-        is_whole = self.is_whole and len(found) == len(self.instances)
-        return replace(self, instances=tuple(found), problems=tuple(problems), is_whole=is_whole)
+                resolved.append(replace(instance, address=address))
+        is_whole = self.is_whole and len(resolved) == len(self.instances)
+        return replace(self, instances=tuple(resolved), problems=tuple(problems), is_whole=is_whole)
 
-    def misses(self, told: Iterable[Instance]) -> bool:
-        """Whether some of these are not among those."""
-        return not {one.where for one in self.instances} <= {one.where for one in told}
+    def misses(self, listed: Iterable[Instance]) -> bool:
+        """Whether a known instance is absent from ``listed``."""
+        return not {instance.where for instance in self.instances} <= {instance.where for instance in listed}
 
     def followed_by(
-        self, told: Sequence[Instance], problems: Sequence[SourceProblem], failing: frozenset[str], *, is_whole: bool
-    ) -> Seen:
-        """After an answer that tells of these, and says of others that they fail.
+        self, listed: Sequence[Instance], problems: Sequence[SourceProblem], failing: frozenset[str], *, is_whole: bool
+    ) -> VisibleInstances:
+        """Merge in a new response.
 
-        Where it leaves some out, those stay that were there before it did. A token that never saw all may see others go, but not the last:
-        then it has lost what rights it had.
+        If it is filtered, instances from the last unfiltered one are kept unless they fail. Other instances may disappear, but
+        not the last: an empty response means that the token has lost its permissions.
         """
-        places = {one.where for one in told}
+        places = {instance.where for instance in listed}
         if is_whole:
-            return Seen(tuple(told), tuple(problems), of_whole=frozenset(places))
-        is_silent = not told and not failing
-        missing = [one for one in self.instances if one.where not in places | failing]
-        kept = [one for one in missing if is_silent or one.where in self.of_whole]
-        ordered = sorted([*told, *kept], key=lambda one: (one.where, one.address, one.port))
-        return Seen(tuple(ordered), tuple(problems), is_whole=False, of_whole=self.of_whole, has_lost=bool(kept) or is_silent)
+            return VisibleInstances(tuple(listed), tuple(problems), of_whole=frozenset(places))
+        is_silent = not listed and not failing
+        missing = [instance for instance in self.instances if instance.where not in places | failing]
+        kept = [instance for instance in missing if is_silent or instance.where in self.of_whole]
+        ordered = sorted([*listed, *kept], key=lambda instance: (instance.where, instance.address, instance.port))
+        return VisibleInstances(
+            tuple(ordered), tuple(problems), is_whole=False, of_whole=self.of_whole, has_lost=bool(kept) or is_silent
+        )
 
 
 def _where(fields: Mapping[str, object]) -> str:
@@ -204,12 +202,11 @@ def _checks(fields: Mapping[str, object]) -> list[object]:
 
 
 def _worst(checks: Iterable[object]) -> int:
-    """The worst state that any of the checks is in, by :data:`_ORDER`; an unknown one is as bad as can be."""
+    """The worst check state, by :data:`_ORDER`; an unknown state counts as critical."""
     return max((_ORDER.get(_text(_object(check, "a check"), "Status"), _ORDER["critical"]) for check in checks), default=0)
 
 
 def _weight(service: Mapping[str, object], checks: Iterable[object]) -> int:
-    """Its weight in that state."""
     worst = _worst(checks)
     if worst == _ORDER["critical"]:
         return 0
@@ -241,25 +238,25 @@ def _or(value: object, default: object) -> object:
 
 def _object(value: object, what: str) -> dict[str, object]:
     if not isinstance(value, dict):
-        raise SourceError(f"{what} is no JSON object, as it is in what a Consul answers")
+        raise SourceError(f"{what} is not a JSON object; is this a Consul server?")
     return value
 
 
 def _list(value: object, what: str) -> list[object]:
     if not isinstance(value, list):
-        raise SourceError(f"{what} is no list, as it is in what a Consul answers")
+        raise SourceError(f"{what} is not a list; is this a Consul server?")
     return value
 
 
 def _text(fields: Mapping[str, object], name: str) -> str:
     value = fields.get(name, "")
     if not isinstance(value, str):
-        raise SourceError(f"{name} is no text, as it is in what a Consul answers")
+        raise SourceError(f"{name} is not a string; is this a Consul server?")
     return value
 
 
 def _tags(value: object, where: str) -> frozenset[str]:
     tags = _list(value, f"tags of {where}")
     if not all(isinstance(tag, str) for tag in tags):
-        raise SourceError(f"tags of {where} are no text, as they are in what a Consul answers")
+        raise SourceError(f"tags of {where} are not strings; is this a Consul server?")
     return frozenset(tag for tag in tags if isinstance(tag, str))

@@ -10,27 +10,27 @@ from pyminuteman.errors import ConfigurationError
 from pyminuteman.sources.consul_tags import vip_document
 
 CONSISTENCIES: Final = ("stale", "default", "consistent")
-"""Consul's names for who may answer (api-docs, features/consistency)."""
+"""Consul's consistency modes (api-docs, features/consistency)."""
 WAIT_MAX_SECONDS: Final = 600.0
 """Consul's own limit."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ConsulOptions:
-    """What to make of a Consul, and how to ask it.
+    """Options of the Consul source.
 
     Attributes:
-        services: Services and the documents of their VIPs without backends, or their text as tags have it (``tcp://11.0.0.1:80``).
+        services: The VIP of each service: a document without backends, or a string as in tags (``tcp://11.0.0.1:80``).
         tags: Whether services may claim VIPs by their tags, too.
-        datacenter: Another one than the agent's own.
-        keep_critical: Keep instances that fail their checks, at weight 0: their connections live on, and a VIP of which all fail keeps
-            its backends. Otherwise they are no backends.
-        keep_warning: Keep instances that are warned of, at the weight that Consul has for that (``Weights.Warning``), and leave out
-            those that fail, as Consul's DNS does unless told otherwise. ``keep_critical`` keeps both.
+        datacenter: Empty for the agent's own.
+        keep_critical: Keep failing instances at weight 0 instead of removing them, so that their connections survive and a VIP
+            keeps its backends when all fail.
+        keep_warning: Keep instances in the warning state at ``Weights.Warning``, as Consul's DNS does by default. Implied by
+            ``keep_critical``.
         with_agents: Consul's nodes are members of our cluster, under the same addresses: a backend is reachable while its node is.
         wait_seconds: How long a query may stay open (1 to 600).
-        pause_seconds: For one thing there is one query in so long, and one more at times (0 to 60).
-        settle_seconds: How long changes are gathered before they are told.
+        pause_seconds: Minimum interval between queries of one watch, with a burst of two (0 to 60).
+        settle_seconds: How long changes are batched.
         consistency: Who may answer: any server (``stale``), the leader (``default``), or the leader once a majority has confirmed it
             (``consistent``).
 
@@ -71,4 +71,4 @@ class ConsulOptions:
 
     def documents(self) -> dict[str, Mapping[str, object]]:
         """Services and the documents of their VIPs."""
-        return {name: vip_document(said) if isinstance(said, str) else said for name, said in self.services.items()}
+        return {name: vip_document(vip) if isinstance(vip, str) else vip for name, vip in self.services.items()}

@@ -1,7 +1,4 @@
-"""Blocking queries of a Consul, one after another for each thing that is watched.
-
-What they keep to is in :mod:`pyminuteman.sources.consul`, from its second invariant on.
-"""
+"""Consul's blocking queries. They follow rules 2 to 5 of :mod:`pyminuteman.sources.consul`."""
 
 from __future__ import annotations
 
@@ -18,18 +15,18 @@ from pyminuteman.errors import MinutemanError
 from pyminuteman.http_client import HttpClient, HttpError, without_secrets
 from pyminuteman.sources.backoff import Backoff
 from pyminuteman.sources.base import SourceError, SourceStatus
-from pyminuteman.sources.consul_answers import Asking
+from pyminuteman.sources.consul_answers import QueryIndex
 from pyminuteman.sources.consul_options import ConsulOptions
 
 _BODY_MAX_BYTES: Final = 64 << 20
 _READ_IN_PLACE_MAX_BYTES: Final = 1 << 16
 _POLL_SECONDS: Final = 1.0
-"""Where Consul gives no index, all queries answer at once: then we are a poller, and pause like one."""
+"""Polling interval when Consul returns no index, so that queries cannot block."""
 
 
 @dataclass(frozen=True, slots=True)
-class Question:
-    """What to ask, but for what all questions have in common."""
+class Query:
+    """A query, without the parameters that all queries share."""
 
     path: str
     wait_seconds: float
@@ -38,13 +35,13 @@ class Question:
 
 @dataclass(frozen=True, slots=True)
 class Answer:
-    """What Consul said.
+    """A response from Consul.
 
     Attributes:
         body: JSON.
         index: ``X-Consul-Index``.
-        is_whole: Whether it has left out nothing that the token may not see; None where it does not say. An agent that answers from its own
-            view of a service (``use_streaming_backend``, on by default) never does (``HealthView.Result``).
+        is_whole: False if ACLs filtered the results; None if unknown. An agent that answers from its own view
+            (``use_streaming_backend``, on by default) never reports filtering (``HealthView.Result``).
     """
 
     body: bytes
@@ -52,33 +49,20 @@ class Answer:
     is_whole: bool | None
 
 
-class _Pace:
-    """A token bucket that holds two, as Consul's "Blocking Queries" asks for: a change is heard at once, and a churn polled."""
+class _RateLimiter:
+    """A token bucket of size two, as Consul's "Blocking Queries" advises: one change arrives at once, churn is polled."""
 
     def __init__(self, seconds: float) -> None:
-        """One token more after so long."""
         self._seconds = seconds
         self._full_at = 0.0
 
     async def wait(self, jitter: float) -> None:
-        """Take a token as soon as there is one."""
         await trio.sleep_until(self._full_at - self._seconds)
         self._full_at = max(self._full_at, trio.current_time()) + self._seconds * jitter
 
 
 class Queries:
-    """Asks a Consul.
-
-    Args:
-        client: Of its agent.
-        options: How to ask.
-        status: Where failures and counters go.
-        random: For jitter.
-        backoff: After failures.
-
-    Attributes:
-        failing: What cannot be read, and why.
-    """
+    """Runs blocking queries. ``failing`` maps the name of each failing query to its error."""
 
     def __init__(
         self, client: HttpClient, options: ConsulOptions, status: SourceStatus, random: Random, backoff: Backoff
@@ -93,33 +77,33 @@ class Queries:
     async def follow(
         self,
         what: str,
-        question: Callable[[], Question],
+        request: Callable[[], Query],
         take: Callable[[object, bool | None], bool],
         answered: Callable[[], None],
     ) -> NoReturn:
-        """Ask again and again.
+        """Repeat a query forever.
 
         Args:
-            what: For :attr:`failing`.
-            question: Called before each query.
-            take: Takes in the document of an answer that differs from the one before, and :attr:`Answer.is_whole`. False has it asked for
-                again at once, without an index: then servers answer, who say what they leave out.
+            what: The query's name in :attr:`failing`.
+            request: Called before each query.
+            take: Called with each changed document and :attr:`Answer.is_whole`. Returning False repeats the query without an
+                index, so that it reaches a server, which does report ACL filtering.
             answered: Called after each answer.
         """
         counters = self._status.counters
-        asking, failures, told, pace = Asking(), 0, b"", _Pace(self._options.pause_seconds)
+        cursor, failures, last_digest, limiter = QueryIndex(), 0, b"", _RateLimiter(self._options.pause_seconds)
         while True:
             try:
-                answer = await self._ask(question(), asking)
-                is_believed = asking.hear(answer.index)
-                found = blake2b(answer.body, digest_size=16, salt=b"partial" if answer.is_whole is False else b"").digest()
-                if is_believed and found == told:
+                answer = await self._ask(request(), cursor)
+                is_trusted = cursor.update(answer.index)
+                digest = blake2b(answer.body, digest_size=16, salt=b"partial" if answer.is_whole is False else b"").digest()
+                if is_trusted and digest == last_digest:
                     counters["unchanged"] += 1
-                elif is_believed:
-                    is_believed = take(await _parse(answer.body), answer.is_whole)
-                    told = found if is_believed else told
+                elif is_trusted:
+                    is_trusted = take(await _parse(answer.body), answer.is_whole)
+                    last_digest = digest if is_trusted else last_digest
             except MinutemanError as error:
-                asking.begin_anew()
+                cursor.reset()
                 failures += 1
                 counters["failures"] += 1
                 self.failing[what] = f"{what}: {error}"
@@ -129,33 +113,33 @@ class Queries:
             failures = 0
             self.failing.pop(what, None)
             answered()
-            if not is_believed:
-                asking.begin_anew()
-            counters["index_resets"] += asking.index == 0
+            if not is_trusted:
+                cursor.reset()
+            counters["index_resets"] += cursor.index == 0
             jitter = self._random.uniform(0.75, 1.25)
-            if asking.index or not is_believed:
-                await pace.wait(jitter)
+            if cursor.index or not is_trusted:
+                await limiter.wait(jitter)
             else:
                 await trio.sleep(max(self._options.pause_seconds, _POLL_SECONDS) * jitter)
 
-    async def _ask(self, question: Question, asking: Asking) -> Answer:
-        options, wait = self._options, question.wait_seconds
-        query = {**question.query, **({"dc": options.datacenter} if options.datacenter else {})}
-        if options.consistency == "consistent" or (options.consistency == "stale" and not asking.is_in_doubt):
+    async def _ask(self, request: Query, cursor: QueryIndex) -> Answer:
+        options, wait = self._options, request.wait_seconds
+        query = {**request.query, **({"dc": options.datacenter} if options.datacenter else {})}
+        if options.consistency == "consistent" or (options.consistency == "stale" and not cursor.needs_leader):
             query[options.consistency] = ""
-        patience = self._client.options.timeout_seconds
-        if asking.index:
-            query |= {"index": str(asking.index), "wait": f"{wait:g}s"}
-            patience += wait + wait / 16  # by which Consul itself spreads the answers of a wait
+        timeout = self._client.options.timeout_seconds
+        if cursor.index:
+            query |= {"index": str(cursor.index), "wait": f"{wait:g}s"}
+            timeout += wait + wait / 16  # Consul adds up to a sixteenth as jitter
         self._status.counters["queries"] += 1
-        with trio.move_on_after(patience + self._client.options.timeout_seconds):
-            async with self._client.stream("GET", question.path, query=query, timeout_seconds=patience) as response:
+        with trio.move_on_after(timeout + self._client.options.timeout_seconds):
+            async with self._client.stream("GET", request.path, query=query, timeout_seconds=timeout) as response:
                 body = await response.read(_BODY_MAX_BYTES)
                 headers = response.headers
                 is_whole = headers.get("x-consul-results-filtered-by-acls") != "true"
-                is_streamed = asking.index and headers.get("x-consul-query-backend") == "streaming"
+                is_streamed = cursor.index and headers.get("x-consul-query-backend") == "streaming"
                 return Answer(body, headers.get("x-consul-index"), None if is_streamed and is_whole else is_whole)
-        raise HttpError(f"{without_secrets(self._client.base_url + question.path)}: no whole answer in time")
+        raise HttpError(f"{without_secrets(self._client.base_url + request.path)}: no complete answer in time")
 
 
 async def _parse(body: bytes) -> object:
@@ -164,4 +148,4 @@ async def _parse(body: bytes) -> object:
             return json.loads(body)
         return await trio.to_thread.run_sync(json.loads, body)
     except (ValueError, RecursionError) as error:
-        raise SourceError(f"the answer is no JSON: {error}") from None
+        raise SourceError(f"the answer is not JSON: {error}") from None

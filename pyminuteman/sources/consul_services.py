@@ -1,18 +1,15 @@
-"""Makes VIPs of a Consul's services. Pure.
+"""Builds VIPs from Consul services. Pure.
 
 A service becomes a VIP in one of two ways, and the first wins:
 
-- **mapped**: whoever set up the source names the service and describes the VIP (all of its document but the backends);
-- **tagged**: its instances carry tags, ``minuteman.vip=tcp://11.0.0.1:80`` or, for a VIP by name, ``minuteman.vip=tcp://web:80``, and
-  further ones for its settings. A VIP has those instances for backends that carry its tag, so that a new version of a service can
-  take up a new VIP while the old one lives. Who claims it is the service: that is the VIP's principal.
+- **mapped**: the source's options name the service and describe the VIP, except for its backends;
+- **tagged**: instances carry ``minuteman.vip=tcp://11.0.0.1:80`` (or ``tcp://web:80``), and more tags for settings. Only
+  instances with a VIP's tag are its backends, so a new version can move to a new VIP. The service is the VIP's principal.
 
 Tags and not meta, because the catalog lists only tags: a VIP must not vanish when none of its instances passes its checks.
 
-1. What is wrong with one instance leaves out that alone, and is among the problems.
-2. What is wrong with a tag changes nothing: a VIP that was described before keeps its settings, and its service keeps the VIPs that no tag
-   names any more. Without a description from before the VIP is unknown (:attr:`~pyminuteman.sources.base.SourceState.unknown`).
-3. The same answers after the same state give the same state, in whatever order they list things.
+An invalid tag changes nothing: known VIPs keep their settings, even if no tag names them any more, and new ones are
+:attr:`~pyminuteman.sources.base.SourceState.unknown`. The result does not depend on the order within responses.
 """
 
 from __future__ import annotations
@@ -37,7 +34,7 @@ from pyminuteman.sources.consul_tags import (
     wrong_settings,
 )
 from pyminuteman.sources.consul_tags import is_claimed as is_claimed
-from pyminuteman.sources.document import parse_vip, parse_vip_with, plain_vip
+from pyminuteman.sources.document import parse_vip, parse_vip_with, plain_without_backends
 from pyminuteman.verdict import Verdict
 from pyminuteman.vips.model import VIP, InvalidVIPError, VIPKey
 
@@ -51,7 +48,7 @@ def assemble(
     last: SourceState | None = None,
     hidden: Collection[str] = (),
 ) -> SourceState:
-    """Everything that a Consul wants.
+    """Build the complete state.
 
     Args:
         mapped: Services and the documents of their VIPs, without backends.
@@ -59,7 +56,7 @@ def assemble(
         instances: Of every service that is mapped or claims a VIP.
         with_agents: Whether a backend is reachable only while its node is.
         last: The state before.
-        hidden: Services of whose instances some cannot be seen.
+        hidden: Services with hidden instances.
     """
     claims = _Claims(with_agents=with_agents, hidden=hidden)
     for service in sorted(mapped):
@@ -68,12 +65,12 @@ def assemble(
     for vip in last.vips if last else ():
         before.setdefault(vip.principal, []).append(vip)
     for service in sorted(catalog.keys() - mapped.keys()):
-        _Tagged(service, own_tags(catalog[service]), instances.get(service, ()), before.get(service, ())).claim(claims)
+        _ServiceTags(service, own_tags(catalog[service]), instances.get(service, ()), before.get(service, ())).claim(claims)
     return SourceState.of(claims.vips.values(), claims.problems, claims.unknown)
 
 
 class _Claims:
-    """Who gets which VIP."""
+    """Assigns each VIP to the first service that claims it."""
 
     def __init__(self, *, with_agents: bool, hidden: Collection[str]) -> None:
         self._with_agents = with_agents
@@ -84,7 +81,6 @@ class _Claims:
         self.unknown: set[VIPKey | None] = set()
 
     def add(self, service: str, document: Mapping[str, object], backends: Sequence[Instance], principal: str) -> None:
-        """A VIP that a service has, unless another has it already."""
         try:
             key = parse_vip(document, "").key
         except SourceError as error:
@@ -92,10 +88,10 @@ class _Claims:
             self.unknown.add(None)
             return
         if key in self._owners:
-            self.problem(service, f"{key} is that of service {self._owners[key]} already")
+            self.problem(service, f"{key} already belongs to service {self._owners[key]}")
             return
         if service in self._hidden and not backends:
-            self.unknown.add(key)  # it may have some
+            self.unknown.add(key)  # it may have hidden backends
             return
         try:
             vip = replace(_with_backends(document, backends, self.problems, with_agents=self._with_agents), principal=principal)
@@ -106,12 +102,11 @@ class _Claims:
         self._owners[key], self.vips[key] = service, vip
 
     def problem(self, service: str, reason: str) -> None:
-        """Something about a service."""
         self.problems.append(SourceProblem(f"service {service}", reason))
 
 
-class _Tagged:
-    """What the tags of one service say, and said before."""
+class _ServiceTags:
+    """A service's tags and its previous VIPs."""
 
     def __init__(self, service: str, tags: Iterable[str], instances: Sequence[Instance], before: Iterable[VIP]) -> None:
         self._service = service
@@ -120,14 +115,14 @@ class _Tagged:
         self._before = {vip.key: vip for vip in before}
         self._named: dict[VIPKey, set[str]] = {}
         self._unreadable: dict[str, str] = {}
-        for tag in filter(is_claim, {*self._tags, *(tag for one in instances for tag in one.tags)}):
+        for tag in filter(is_claim, {*self._tags, *(tag for instance in instances for tag in instance.tags)}):
             try:
                 self._named.setdefault(claimed_key(tag), set()).add(tag)
             except SourceError as error:
                 self._unreadable[tag] = str(error)
 
     def claim(self, claims: _Claims) -> None:
-        """All VIPs that it asks for, and those that it may still ask for."""
+        """Claim the tagged VIPs, and the previous ones that an invalid tag may refer to."""
         settings = self._settings(claims)
         named = [key for key, tags in self._named.items() if not tags.isdisjoint(self._tags)]
         for key in sorted(named, key=lambda key: key.sort_key):
@@ -137,55 +132,62 @@ class _Tagged:
         unreadable = sorted(self._unreadable.keys() & set(self._tags))
         lost = [vip for key, vip in self._before.items() if key not in named] if unreadable else []
         for vip in lost:
-            claims.add(self._service, _without_backends(vip), self._backends(vip.key), self._service)
+            claims.add(self._service, plain_without_backends(vip), self._backends(vip.key), self._service)
         for tag in unreadable:
-            stands = f"{', '.join(str(vip.key) for vip in lost)} stays" if lost else "no VIP that it may mean is taken away"
-            claims.problem(self._service, f"tag {_shown(tag)}: {self._unreadable[tag]}; until it is right, {stands}")
+            outcome = f"{', '.join(str(vip.key) for vip in lost)} stays" if lost else "no VIP that it may refer to is removed"
+            claims.problem(self._service, f"tag {_shown(tag)}: {self._unreadable[tag]}; until it is fixed, {outcome}")
             claims.unknown |= set() if lost else {None}
 
     def _document(self, key: VIPKey, settings: Mapping[str, str], claims: _Claims) -> Mapping[str, object] | None:
-        """The VIP with its settings; where these are wrong, with those of before, if there were any."""
+        """Build the VIP's document. If a setting is invalid, use the previous settings, or return None without any."""
         document = vip_document(min(self._named[key]).partition("=")[2])
         wrong = wrong_settings(document, settings)
         if not wrong:
             return document | {name: setting(name, value) for name, value in settings.items()}
         before = self._before.get(key)
-        stands = f"the settings of {key} stay as they were" if before else f"{key} is not touched"
+        outcome = f"the settings of {key} stay as they were" if before else f"{key} is not touched"
         for name, reason in wrong.items():
-            claims.problem(self._service, f"tag {_shown(f'{name}={settings[name]}')}: {reason}; until it is right, {stands}")
+            claims.problem(self._service, f"tag {_shown(f'{name}={settings[name]}')}: {reason}; until it is fixed, {outcome}")
         if before is None:
             claims.unknown.add(key)
             return None
-        return _without_backends(before)
+        return plain_without_backends(before)
 
     def _backends(self, key: VIPKey) -> list[Instance]:
-        """Instances that carry the VIP's tag. One whose tag cannot be read stays where it was, or is that of a VIP that none names."""
+        """Instances with the VIP's tag. One with an invalid tag stays in its VIP, or joins a VIP that no instance names."""
         before = {(backend.address, backend.port) for backend in self._before[key].backends} if key in self._before else set()
-        naming = {one for one in self._instances if not one.tags.isdisjoint(self._named.get(key, ()))}
-        doubtful = {one for one in self._instances if not one.tags.isdisjoint(self._unreadable)} if self._before else set()
-        staying = {one for one in doubtful if not naming or (one.address, one.port) in before}
-        return [one for one in self._instances if one in naming or one in staying]
+        naming = {instance for instance in self._instances if not instance.tags.isdisjoint(self._named.get(key, ()))}
+        doubtful = (
+            {instance for instance in self._instances if not instance.tags.isdisjoint(self._unreadable)}
+            if self._before
+            else set()
+        )
+        staying = {instance for instance in doubtful if not naming or (instance.address, instance.port) in before}
+        return [instance for instance in self._instances if instance in naming or instance in staying]
 
     def _settings(self, claims: _Claims) -> dict[str, str]:
-        """What the tags say besides the VIP. Where instances disagree, the first of them in their order has it."""
-        said: dict[str, list[str]] = {}
+        """Read the settings from the tags. If instances disagree, the first wins."""
+        candidates: dict[str, list[str]] = {}
         for tag in self._tags:
             name, _, value = tag.partition("=")
             if name in SETTINGS:
-                said.setdefault(name, []).append(value)
+                candidates.setdefault(name, []).append(value)
             elif not is_claim(tag):
                 known = ", ".join(sorted({*SETTINGS, "vip"}))
                 claims.problem(self._service, f"unknown tag {TAG_PREFIX + tag!r:.60}; there are {known}")
         settings: dict[str, str] = {}
-        for name, values in said.items():
+        for name, values in candidates.items():
             chosen = values[0]
             if len(values) > 1:
                 by_instance = [
-                    tag.partition("=")[2] for one in self._instances for tag in sorted(one.tags) if tag.startswith(f"{name}=")
+                    tag.partition("=")[2]
+                    for instance in self._instances
+                    for tag in sorted(instance.tags)
+                    if tag.startswith(f"{name}=")
                 ]
                 chosen = next(iter(by_instance), chosen)
                 others = ", ".join(value for value in values if value != chosen)
-                claims.problem(self._service, f"its instances disagree on {name}: {chosen} counts, not {others}")
+                claims.problem(self._service, f"its instances disagree on {name}: using {chosen}, not {others}")
             settings[name] = chosen
         return settings
 
@@ -194,21 +196,19 @@ def _shown(tag: str) -> str:
     return f"{TAG_PREFIX}{tag}"[:60]
 
 
-def _without_backends(vip: VIP) -> dict[str, object]:
-    return {name: value for name, value in plain_vip(vip).items() if name != "backend"}
-
-
 def _with_backends(
     document: Mapping[str, object], backends: Sequence[Instance], problems: list[SourceProblem], *, with_agents: bool
 ) -> VIP:
     rows: list[tuple[str, Mapping[str, object]]] = []
     taken: set[tuple[str, int]] = set()
-    # Registered twice, one place is as well as its best entry: the check of one that was forgotten fails for ever.
-    for one in sorted(backends, key=lambda one: Verdict.of(one.weight > 0) is not Verdict.GOOD):
-        if (one.address, one.port) in taken:
-            problems.append(SourceProblem(one.where, f"{one.address}:{one.port} is that of another instance already"))
+    # If an endpoint is registered twice, prefer the healthy entry: a stale entry's check fails forever.
+    for instance in sorted(backends, key=lambda instance: Verdict.of(instance.weight > 0) is not Verdict.GOOD):
+        if (instance.address, instance.port) in taken:
+            problems.append(
+                SourceProblem(instance.where, f"{instance.address}:{instance.port} already belongs to another instance")
+            )
             continue
-        taken.add((one.address, one.port))
-        row: dict[str, object] = {"address": one.address, "port": one.port, "weight": one.weight}
-        rows.append((one.where, {**row, "agent": one.agent} if with_agents and one.agent else row))
+        taken.add((instance.address, instance.port))
+        row: dict[str, object] = {"address": instance.address, "port": instance.port, "weight": instance.weight}
+        rows.append((instance.where, {**row, "agent": instance.agent} if with_agents and instance.agent else row))
     return parse_vip_with(document, rows, problems)

@@ -1,14 +1,11 @@
-"""VIPs as people and programs write them, in TOML and JSON: from plain data to VIPs and back. Pure.
+"""The VIP document format (docs/sources/file.md): converts TOML or JSON data to VIPs and back. Pure.
 
-Invariants:
+1. :func:`plain_vip` and :func:`parse_vip` round-trip, except for the principal, which the source sets.
+2. Values that the kernel would reject are rejected here, with their key. Unknown keys are errors.
+3. An invalid VIP is skipped entirely, or some of its backends would get all its connections. Its key, if readable, is reported
+   with the error so that the VIP is not removed.
 
-1. What :func:`plain_vip` makes, :func:`parse_vip` takes again, and gives an equal VIP (but for its principal: that is not for the
-   document to say, but for the source to know).
-2. What the kernel would refuse later is refused here, at the key that says it. An unknown key is an error, not a remark.
-3. A VIP that is wrong is left out whole: half of its backends would take all of its connections. It is not wanted by nobody for that:
-   whose description it is goes with what is wrong, as far as it can be told.
-
-The words are those of desired IPVS tables (docs/desired-state.md), for the same things. The format: docs/sources/file.md.
+Key names match those of desired IPVS tables (docs/desired-state.md).
 """
 
 from __future__ import annotations
@@ -42,9 +39,8 @@ from pyminuteman.vips.model import VIP, WEIGHT_MAX, Backend, BackendKey, Invalid
 from pyminuteman.vips.names import dns_name
 
 FRAMEWORK_DEFAULT: Final = "minuteman"
-"""The framework of names in documents that name none."""
 DOCUMENT_MAX_BYTES: Final = 64 << 20
-"""Of a document that comes over a network."""
+"""Size limit for documents received over the network."""
 DRAIN_SECONDS_MAX: Final = 86400
 VIPS_MAX: Final = 100_000
 """VIPs of one document: more than one kernel is asked to hold. A tenth of it, with five backends each, is read in two seconds (JSON)."""
@@ -81,7 +77,7 @@ class Fault:
     Attributes:
         place: Where in the document.
         reason: What is wrong with it, and what is accepted.
-        key: Whose description is wrong; None when not even that can be told.
+        key: The VIP's key; None if that is invalid too.
     """
 
     place: Place
@@ -89,53 +85,43 @@ class Fault:
     key: VIPKey | None = None
 
     def __str__(self) -> str:
-        """What is wrong, and what becomes of the VIP."""
         return f"{self.reason}; {until_right(self.key)}"
 
 
 @dataclass(frozen=True, slots=True)
 class Reading:
-    """What a document says.
-
-    Attributes:
-        vips: In the order of their keys; no key twice.
-        faults: What was left out, in the order of the document.
-    """
+    """A parsed document: its VIPs, sorted by key and unique, and its faults in document order."""
 
     vips: tuple[VIP, ...] = ()
     faults: tuple[Fault, ...] = ()
 
 
 def parse_vip(document: object, where: str) -> VIP:
-    """One VIP; ``where`` says for errors where the document is.
-
-    Raises:
-        SourceError: It does not say what it must; the text names the key.
-    """
+    """Parse one VIP, or raise a SourceError that names ``where`` and the invalid key."""
     try:
         row = as_table(document, (), KEYS["vip"])
         return _vip(row, _key(row, ()), ())
     except Invalid as error:
-        raise SourceError(": ".join(filter(None, (where, place_text(error.place), error.reason)))) from None
+        raise _source_error(where, error) from None
 
 
 def parse_vip_with(
     document: Mapping[str, object], backends: Sequence[tuple[str, Mapping[str, object]]], problems: list[SourceProblem]
 ) -> VIP:
-    """One VIP with those of the backends that can be.
+    """Parse a VIP, skipping invalid backends.
 
     Args:
-        document: All of it but its backends.
-        backends: Each behind where it is said.
-        problems: Where those go that cannot be.
+        document: The VIP without its backends.
+        backends: Pairs of location and backend.
+        problems: Receives an entry for each skipped backend.
 
     Raises:
-        SourceError: The VIP by itself is none.
+        SourceError: The VIP itself is invalid.
     """
     try:
         return parse_vip({**document, "backend": [row for _, row in backends]}, "")
     except SourceError:
-        pass  # to try each by itself takes longer, and is seldom needed
+        pass  # fall back to the slower check of each backend
     good = []
     for where, row in backends:
         try:
@@ -148,24 +134,24 @@ def parse_vip_with(
 
 
 def parse_document(document: object, where: str) -> SourceState:
-    """All VIPs of a document. One that is wrong is left out, and is among the problems.
+    """Parse a document. Invalid VIPs are skipped and reported as problems.
 
     Raises:
-        SourceError: The document as a whole is none.
+        SourceError: The document as a whole is invalid.
     """
     try:
         reading = read_document(document)
     except Invalid as error:
-        raise SourceError(": ".join(filter(None, (where, place_text(error.place), error.reason)))) from None
+        raise _source_error(where, error) from None
     problems = [SourceProblem(f"{where}: {place_text(fault.place)}", fault.reason) for fault in reading.faults]
     return SourceState(reading.vips, tuple(problems), frozenset(fault.key for fault in reading.faults))
 
 
 def read_document(document: object) -> Reading:
-    """As :func:`parse_document`, with the places of what is wrong.
+    """Like :func:`parse_document`, but return the place of each fault.
 
     Raises:
-        Invalid: The document as a whole is none: no table, an unknown key at the top, another version, too many VIPs.
+        Invalid: Not a table, an unknown top-level key, an unsupported version, or too many VIPs.
     """
     top = as_table(document, (), KEYS[""])
     version = get(top, "version", (), int, 1)
@@ -183,11 +169,11 @@ def read_document(document: object) -> Reading:
         try:
             if key is not None and (at := first.setdefault(key, index)) != index:
                 if item != rows[at]:
-                    vips.pop(key, None)  # one of the two is meant for another VIP, and nobody knows which
+                    vips.pop(key, None)  # either one may be a typo for another VIP
                 twice, key = f"{key} is described twice, first as vip[{at}]", None
                 raise Invalid(place, twice)
             row = as_table(item, place, KEYS["vip"])
-            key = key or _key(row, place)  # which says what is wrong with it
+            key = key or _key(row, place)  # raises with the reason
             vips[key] = _vip(row, key, place)
         except Invalid as error:
             faults.append(Fault(error.place, error.reason, key))
@@ -195,7 +181,7 @@ def read_document(document: object) -> Reading:
 
 
 def key_of(document: object) -> VIPKey | None:
-    """Which VIP a document describes, whatever else is wrong with it; None when that cannot be told."""
+    """Return the key of a possibly invalid VIP document; None if the key itself is invalid."""
     try:
         return _key(document, ()) if isinstance(document, dict) else None
     except Invalid:
@@ -203,41 +189,44 @@ def key_of(document: object) -> VIPKey | None:
 
 
 def until_right(key: VIPKey | None) -> str:
-    """What becomes of the VIP until its description is right; None when nobody can tell which it is."""
+    """Describe what happens to an invalid VIP until it is fixed; ``key`` is None if it cannot be identified."""
     return f"{key} stays as it is" if key else "it is not clear which VIP is meant, so none is removed until this is corrected"
 
 
 def keep_last_good(vips: Iterable[VIP], wrong: Iterable[VIPKey | None], previous: Iterable[VIP]) -> tuple[VIP, ...]:
-    """What counts of a document in which something is wrong: a typing error takes nothing away that was there.
+    """Fill in invalid VIPs from the previous state, so that a typo removes nothing.
 
     Args:
-        vips: What is right in it.
-        wrong: Whose descriptions are wrong: these VIPs stay as they were. With None among them, of which nobody knows whose it is, so
-            does every VIP that is not described any more.
-        previous: What the document said before; empty when it said nothing yet.
+        vips: The valid VIPs.
+        wrong: Keys of the invalid ones. If it contains None, every previous VIP that is now missing is kept.
+        previous: The document's previous VIPs, if any.
     """
     before, faulty = {vip.key: vip for vip in previous}, set(wrong)
-    found = {key: vip for key, vip in before.items() if key in faulty or None in faulty}
-    # What is equal is the same object again: two states of a hundred thousand VIPs are then compared in no time.
-    found |= {vip.key: old if (old := before.get(vip.key)) == vip and old is not None else vip for vip in vips}
-    return tuple(sorted(found.values(), key=lambda vip: vip.key.sort_key))
+    kept = {key: vip for key, vip in before.items() if key in faulty or None in faulty}
+    # Reuse equal objects: states of 100,000 VIPs then compare quickly, by identity.
+    kept |= {vip.key: old if (old := before.get(vip.key)) == vip and old is not None else vip for vip in vips}
+    return tuple(sorted(kept.values(), key=lambda vip: vip.key.sort_key))
 
 
 def read_json(body: bytes, where: str, previous: Iterable[VIP]) -> SourceState:
-    """What a JSON document says, with what stood before (``previous``) where it is wrong.
+    """Parse a JSON document, falling back to ``previous`` for invalid VIPs.
 
     Raises:
-        SourceError: It is no JSON, or as a whole no document.
+        SourceError: The JSON or the document as a whole is invalid.
     """
     try:
         reading = read_document(parse("json", decode(body, where), where))
     except Invalid as error:
-        raise SourceError(": ".join(filter(None, (where, place_text(error.place), error.reason)))) from None
+        raise _source_error(where, error) from None
     except ConfigurationError as error:
         raise SourceError(str(error)) from None
     wrong = [fault.key for fault in reading.faults]
     problems = [SourceProblem(f"{where}: {place_text(fault.place)}", str(fault)) for fault in reading.faults]
     return SourceState.of(keep_last_good(reading.vips, wrong, previous), problems, wrong)
+
+
+def _source_error(where: str, error: Invalid) -> SourceError:
+    return SourceError(": ".join(filter(None, (where, place_text(error.place), error.reason))))
 
 
 def _key(row: Mapping[str, Any], place: Place) -> VIPKey:
@@ -264,14 +253,14 @@ def _key_by_name(row: Mapping[str, Any], place: Place) -> VIPKey:
         raise Invalid((*place, "name"), f"name {short(label)} has a port; that goes into port, and the name is {short(name)}")
     try:
         named = VIPName(label, framework)
-        dns_name(named)  # whoever has none can be found by nobody
+        dns_name(named)  # a VIP without a valid DNS name could not be looked up
         return VIPKey(protocol, named, port)
     except InvalidVIPError as error:
         raise Invalid((*place, "name"), str(error)) from None
 
 
 def _key_by_address(listen: str) -> VIPKey:
-    """As in ``tcp://11.0.0.1:80``; what is wrong with it is a ValueError."""
+    """Parse ``tcp://11.0.0.1:80``, or raise ValueError."""
     scheme, _, rest = listen.partition("://")
     protocol = PROTOCOLS.get(typed.word(scheme))
     if protocol is None or not rest:
@@ -281,7 +270,7 @@ def _key_by_address(listen: str) -> VIPKey:
         address, port = parse_endpoint(rest.strip())
     except ValueError as error:
         hint = "" if _ADDRESS_SIGNS.issuperset(rest) else "; a VIP by name has name and port instead"
-        msg = f"is none: {error}{hint}"
+        msg = f"is invalid: {error}{hint}"
         raise ValueError(msg) from None
     if port is None:
         msg = "has no port (one after an IPv6 address needs that in brackets)"
@@ -313,22 +302,22 @@ def _settings(row: Mapping[str, Any], key: VIPKey, place: Place) -> VIPSettings:
     flags, persistence = read_flags(row, place, scheduler), read_persistence(row, place)
     drain = seconds(row, "drain", place, DRAIN_SECONDS_MAX)
     forward = choice(row, "forward", place, _FORWARDS, "masquerade", also=FORWARD_WORDS)
-    # The address of a name is not known yet, nor its family: only a prefix length that no IPv4 mask has tells.
-    six = ":" in key.host if isinstance(key.host, str) else persistence is not None and _is_for_ipv6(persistence.netmask)
-    if refusal := _service_refusal(key.protocol, six, scheduler, flags, persistence):
+    # A named VIP has no address family yet; only a prefix length above 32 implies IPv6.
+    is_ipv6 = ":" in key.host if isinstance(key.host, str) else persistence is not None and _is_for_ipv6(persistence.netmask)
+    if refusal := _service_refusal(key.protocol, is_ipv6, scheduler, flags, persistence):
         raise Invalid(place, refusal)
     return VIPSettings(scheduler, flags, persistence, forward, drain)
 
 
-# What the kernel takes is what an object of the data plane can be made of. Most are alike, and making one takes its time.
+# Validate by constructing the IPVS objects. Cached, because that is slow and most are alike.
 
 
 @lru_cache(1024)
 def _service_refusal(
-    protocol: Protocol, six: bool, scheduler: str, flags: ServiceFlags, persistence: Persistence | None
+    protocol: Protocol, is_ipv6: bool, scheduler: str, flags: ServiceFlags, persistence: Persistence | None
 ) -> str:
     try:
-        Service(ServiceKey(protocol, _ANYWHERE[six], 1), scheduler, flags, persistence)
+        Service(ServiceKey(protocol, _ANYWHERE[is_ipv6], 1), scheduler, flags, persistence)
     except IPVSError as error:
         return str(error).partition(": ")[2]
     return ""
@@ -378,7 +367,7 @@ def _local(row: Mapping[str, Any], place: Place) -> BackendKey | None:
 
 
 def plain_vip(vip: VIP) -> dict[str, Any]:
-    """What :func:`parse_vip` reads. Only what differs from the defaults, but for what people look for first."""
+    """The inverse of :func:`parse_vip`. Optional settings are omitted when unset."""
     key, settings = vip.key, vip.settings
     if isinstance(key.host, VIPName):
         plain: dict[str, Any] = {"name": key.host.label, "framework": key.host.framework, "port": key.port}
@@ -397,6 +386,11 @@ def plain_vip(vip: VIP) -> dict[str, Any]:
     return plain
 
 
+def plain_without_backends(vip: VIP) -> dict[str, object]:
+    """The document of a VIP's key and settings, as :func:`parse_vip_with` takes it."""
+    return {name: value for name, value in plain_vip(vip).items() if name != "backend"}
+
+
 def _plain_backend(backend: Backend) -> dict[str, Any]:
     plain: dict[str, Any] = {"address": backend.address, "port": backend.port, "weight": backend.weight}
     if backend.agent:
@@ -407,5 +401,5 @@ def _plain_backend(backend: Backend) -> dict[str, Any]:
 
 
 def plain_document(state: SourceState) -> dict[str, Any]:
-    """What :func:`parse_document` reads: a state without its problems."""
+    """The inverse of :func:`parse_document`; problems are omitted."""
     return {"version": 1, "vip": [plain_vip(vip) for vip in state.vips]}

@@ -1,9 +1,6 @@
-"""VIPs that are written into an etcd: each key under a prefix holds one, as JSON (docs/sources/etcd.md).
+"""VIPs stored in etcd: one JSON document per key under a prefix (docs/sources/etcd.md).
 
-1. There is no state before all keys were read, and none is ever a part of what was there at one moment: changes of one transaction
-   come together.
-2. Whatever fails, the last state stands, and :attr:`EtcdSource.status` says what and since when. Attempts come with back-off and jitter.
-3. Changes that follow one another quickly are told together: at most one state in ``settle_seconds``.
+Every state is a complete snapshot of the prefix, so the changes of a transaction arrive together.
 
 Needs httpx2, from the extra ``etcd``.
 """
@@ -32,7 +29,7 @@ from pyminuteman.sources.options import SourceSpec
 
 _BYTES_MAX: Final = 256 << 20
 _READ_IN_PLACE_MAX: Final = 50
-"""More documents than these are read in a thread: a hundred take milliseconds, which others on the loop would miss."""
+"""Larger batches are parsed in a thread: a hundred documents would block the loop for milliseconds."""
 BACKOFF: Final = Backoff(0.5, 30.0)
 
 
@@ -51,15 +48,15 @@ class EtcdSource:
         backoff: Backoff = BACKOFF,
         idle_seconds: float = 60.0,
     ) -> None:
-        """Take what is to be read; nothing is reached for yet.
+        """Configure the source, without connecting.
 
         Args:
             endpoints: URLs of the cluster's members, such as ``http://127.0.0.1:2379``.
-            prefix: What the keys begin with, such as ``/minuteman/vips/``. A ``/`` is added where it does not end with one.
+            prefix: Key prefix, such as ``/minuteman/vips/``. A trailing ``/`` is added if missing.
             options: How to reach them.
             credentials: For an etcd with authentication.
             random: For the jitter.
-            settle_seconds: How long changes are gathered before they are told.
+            settle_seconds: Minimum interval between states; changes in between are batched.
             backoff: After failures.
             idle_seconds: See :mod:`pyminuteman.etcd.mirror`.
 
@@ -67,7 +64,7 @@ class EtcdSource:
             ConfigurationError: No endpoint or no prefix is given.
         """
         if not prefix.strip("/"):
-            raise ConfigurationError(None, "etcd", "needs a prefix, such as /minuteman/vips/: all keys of an etcd are not VIPs")
+            raise ConfigurationError(None, "etcd", "needs a prefix, such as /minuteman/vips/: not every key in etcd is a VIP")
         check_list("endpoints", endpoints, "http://127.0.0.1:2379")
         self._endpoints = list(endpoints)
         self._prefix = prefix if prefix.endswith("/") else f"{prefix}/"
@@ -77,28 +74,19 @@ class EtcdSource:
         self._settle_seconds = settle_seconds
         self._backoff = backoff
         self._idle_seconds = idle_seconds
-        self._status = SourceStatus(
+        self.status = SourceStatus(
             counters={"readings": 0, "watches": 0, "compactions": 0, "failures": 0, "failovers": 0, "states": 0}
         )
         if not self._endpoints:
             raise ConfigurationError(None, "etcd", "needs at least one endpoint, such as http://127.0.0.1:2379")
-
-    @property
-    def name(self) -> str:
-        """``etcd:http://127.0.0.1:2379/minuteman/vips/``."""
-        return f"etcd:{','.join(without_secrets(url) for url in self._endpoints)}{'' if self._prefix.startswith('/') else '/'}{self._prefix}"
-
-    @property
-    def status(self) -> SourceStatus:
-        """How it is now."""
-        return self._status
+        self.name = f"etcd:{','.join(map(without_secrets, self._endpoints))}/{self._prefix.removeprefix('/')}"
 
     @asynccontextmanager
     async def states(self) -> AsyncIterator[AsyncIterator[SourceState]]:
         """Complete states, each only when it differs from the one before.
 
         Raises:
-            ConfigurationError: An endpoint is no URL, or a file of the options is no good.
+            ConfigurationError: An endpoint URL or a TLS file is invalid.
         """
         async with EtcdClient(self._endpoints, self._options, self._credentials) as client:
             mirror = PrefixMirror(
@@ -116,7 +104,7 @@ class EtcdSource:
 def from_spec(spec: SourceSpec) -> Source:
     """``etcd:http://10.0.0.1:2379,http://10.0.0.2:2379/minuteman/vips``: URLs of members, and after the last one the prefix.
 
-    Its options are those of everything that talks HTTP, ``user`` and ``password-file``.
+    Options: the common HTTP ones, ``user`` and ``password-file``.
     """
     *others, last = spec.place.split(",")
     scheme, _, rest = last.partition("://")
@@ -130,14 +118,14 @@ def from_spec(spec: SourceSpec) -> Source:
 
 
 class _Run:
-    """One life of the source: what was told by the mirror and is not in a state yet."""
+    """One ``states()`` context: turns the mirror's changes into states."""
 
     def __init__(self, source: EtcdSource, client: EtcdClient, mirror: PrefixMirror) -> None:
         self._source = source
         self._client = client
         self._mirror = mirror
         self._changed: set[bytes] = set()
-        self._news = trio.Event()
+        self._wakeup = trio.Event()
         self._vips = KeyedVIPs()
 
     async def run(self, latest: LatestState) -> None:
@@ -145,17 +133,17 @@ class _Run:
             nursery.start_soon(self._follow)
             nursery.start_soon(self._build, latest)
 
-    def _tell(self, changed: set[bytes]) -> None:
+    def _on_change(self, changed: set[bytes]) -> None:
         self._source.status.good(trio.current_time())
         self._count()
         self._changed |= changed
-        self._news.set()
+        self._wakeup.set()
 
     async def _follow(self) -> None:
         source, status = self._source, self._source.status
         while True:
             try:
-                await self._mirror.follow(self._tell)
+                await self._mirror.follow(self._on_change)
             except EtcdError as error:
                 status.counters["failures"] += 1
                 status.failed(trio.current_time(), str(error))
@@ -165,13 +153,13 @@ class _Run:
     async def _build(self, latest: LatestState) -> None:
         is_first = True
         while True:
-            await self._news.wait()
-            self._news = trio.Event()
+            await self._wakeup.wait()
+            self._wakeup = trio.Event()
             changed, self._changed = self._changed, set()
             if not changed and not is_first:
                 continue
-            found = self._mirror.contents
-            changes = {key: found[key].value if key in found else None for key in changed}
+            contents = self._mirror.contents
+            changes = {key: contents[key].value if key in contents else None for key in changed}
             if len(changes) <= _READ_IN_PLACE_MAX:
                 self._vips.change(changes)
             else:

@@ -1,11 +1,9 @@
 """VIPs in files, TOML or JSON: one file, or a directory of them.
 
-Invariants:
-
-1. A file counts only as its writer wanted it: after it was closed or moved into place, or once nothing has touched it for a moment.
-2. What cannot be read changes nothing: of each file the last good content stands, the status says which line is wrong, and the state
-   says that any VIP may be meant (:attr:`SourceState.unknown`). The other files count meanwhile.
-3. The same files give the same state, whatever happened before: files count in the order of their names.
+1. A file is read only when complete: after it was closed or moved into place, or has been unchanged for a moment.
+2. An unreadable file keeps its last good content and blocks removals (:attr:`SourceState.unknown`). The status names the
+   invalid line, and other files still apply.
+3. Files are merged in name order, so the same files always give the same state.
 
 Reading and parsing happen in a thread: 10,000 VIPs with five backends each take three seconds as TOML, half of it as JSON.
 """
@@ -38,14 +36,14 @@ FORMATS: Final = ("toml", "json")
 FILE_MAX_BYTES: Final = 64 << 20
 """Largest file: 100,000 VIPs with five backends each have about half of it."""
 FILES_MAX: Final = 4096
-"""Most files of a directory, of those that count."""
+"""Limit on the matching files in a directory."""
 _SETTLE_SECONDS: Final = 0.25
-"""A file that nobody has closed counts when it has not been touched for so long."""
+"""A file with no close event is read once it has been unchanged for this long."""
 _VANISH_SECONDS: Final = 1.0
-"""A file that is gone for so long is gone: some editors move the old one away before they write the new one."""
+"""Grace period for a missing file: some editors move the old file away before they write the new one."""
 _RESCAN_SECONDS: Final = 30.0
-"""Changes that inotify does not tell of (targets of symbolic links, network file systems) are found so late."""
-_SET_ASIDE: Final = (
+"""Rescan interval, for changes that inotify misses (symlink targets, network file systems)."""
+_BACKUP_SUFFIXES: Final = (
     "~",
     ".bak",
     ".old",
@@ -58,21 +56,21 @@ _SET_ASIDE: Final = (
     ".rpmnew",
     ".rpmsave",
 )
-"""Ends of names that people, editors and packages give to files which are not to count."""
-_BESIDE_SECONDS: Final = 1.0
-"""Whoever writes a file under another name and moves it into place has moved it by then. Others are told of at the next rescan."""
+"""Suffixes of backup and disabled files, which are ignored without a warning."""
+_RENAME_GRACE_SECONDS: Final = 1.0
+"""A younger file with an unknown suffix may be about to be renamed. If not, the next rescan reports it."""
 _UNWATCHED_SECONDS: Final = 2.0
-"""How often to look when the kernel has no watch to give, or the directory is missing."""
+"""Polling interval when inotify is unavailable or the directory is missing."""
 
 
 @dataclass(frozen=True, slots=True)
 class FileReading:
-    """What one file says.
+    """A parsed file.
 
     Attributes:
-        vips: What is right in it, in the order of their keys; no key twice.
-        problems: What was left out of it, or what is odd about it.
-        wrong: VIPs whose descriptions are wrong; None among them when that of some VIP is, and it cannot be told of which.
+        vips: The valid VIPs, sorted by key and unique.
+        problems: Skipped or suspicious items.
+        wrong: Keys of the invalid VIPs; None stands for one that cannot be identified.
     """
 
     vips: tuple[VIP, ...]
@@ -81,19 +79,13 @@ class FileReading:
 
 
 Interpret = Callable[[str, Path], FileReading]
-"""From text and path to what it says; raises ConfigurationError when the text as a whole says nothing."""
+"""A parser of a file's text and path; raises ConfigurationError if the whole text is invalid."""
 
 
 def read_text_as(kind: str, text: str, path: Path) -> FileReading:
-    """What a TOML or JSON text says; problems name its lines.
+    """Parse a TOML or JSON file; raise ConfigurationError if the document as a whole is invalid.
 
-    Args:
-        kind: One of :data:`FORMATS`; empty to go by the extension of the path, else by the looks of the text.
-        text: The text.
-        path: For errors.
-
-    Raises:
-        ConfigurationError: It is no such text, or no document as a whole.
+    ``kind`` is one of :data:`FORMATS`, or empty to detect it from the extension or else the content.
     """
     kind = (
         kind or {".toml": "toml", ".json": "json"}.get(path.suffix.lower()) or ("json" if text.lstrip()[:1] == "{" else "toml")
@@ -112,59 +104,58 @@ def read_text_as(kind: str, text: str, path: Path) -> FileReading:
 
 @dataclass(frozen=True, slots=True)
 class _Content:
-    """What counts of one file."""
+    """The content of one file that is in effect."""
 
     stamp: tuple[int, ...] = ()
-    """What tells one state of the file from another without reading it; empty to read it at the next look."""
+    """The stat fingerprint; empty to force a read at the next scan."""
     digest: bytes = b""
     vips: tuple[VIP, ...] = ()
     problems: tuple[SourceProblem, ...] = ()
     wrong: frozenset[VIPKey | None] = frozenset()
-    """See :class:`FileReading`."""
     error: str = ""
-    """Why the text that is there now does not count."""
+    """The error in the file's current text, if any."""
     ever_good: bool = False
     missing_since: float | None = None
 
     @property
     def unknown(self) -> frozenset[VIPKey | None]:
-        """See :class:`~pyminuteman.sources.base.SourceState`. What cannot be read, or is still being written, may describe any VIP."""
+        """The VIPs to leave alone. An unreadable or half-written file may describe any VIP."""
         return self.wrong if self.ever_good and not self.error else frozenset({None})
 
     @property
     def complaint(self) -> str:
-        """The error, and what counts meanwhile; empty without one."""
+        """The error and its consequence; empty without an error."""
         if not self.error:
             return ""
         if self.ever_good:
-            return f"{self.error}; until it is corrected its last valid content counts, and no VIP is removed"
-        return f"{self.error}; nothing of this file counts until it is right; what the kernel has stays"
+            return f"{self.error}; until it is corrected its last valid content is used, and no VIP is removed"
+        return f"{self.error}; this file is ignored until it is fixed, and no VIP is removed"
 
 
 @dataclass(frozen=True, slots=True)
-class _Look:
+class _Scan:
     contents: Mapping[str, _Content]
     again_seconds: float
-    """When to look next, if nothing happens before."""
+    """Delay until the next scan, unless an event comes first."""
     unsettled: bool = False
     """A file that has never been read is still being written."""
     files_read: int = 0
     state: SourceState | None = None
-    """All of it together; None when that is as it was before."""
+    """The merged state; None if unchanged."""
 
 
 class FileSource:
-    """VIPs in a file, or in all ``*.toml`` and ``*.json`` of a directory; hidden files (``.x``) are passed over.
+    """VIPs in a file, or in all ``*.toml`` and ``*.json`` of a directory; hidden files are ignored.
 
     Args:
         path: The file or directory. It need not be there yet, and may be replaced.
-        kind: Format of a single file, one of :data:`FORMATS`; empty to go by its extension, else by its looks.
-        name: What it is called; ``file:PATH`` by default.
-        interpret: From a text to what it says; for sources of other formats.
-        suffixes: Which files of a directory count.
+        kind: Format of a single file, one of :data:`FORMATS`; empty to detect it.
+        name: The source's name; ``file:PATH`` by default.
+        interpret: A parser for another format.
+        suffixes: Which files of a directory to read.
 
     Raises:
-        ConfigurationError: The path is none.
+        ConfigurationError: The path is invalid.
     """
 
     def __init__(
@@ -177,7 +168,7 @@ class FileSource:
         suffixes: Iterable[str] = (".toml", ".json"),
     ) -> None:
         if "\0" in str(path):
-            raise ConfigurationError(None, "path", f"{str(path)!r} is no path: it has a zero byte")
+            raise ConfigurationError(None, "path", f"{str(path)!r} is not a path: it has a zero byte")
         self.path = Path(path).absolute()
         self.name = name or f"file:{self.path}"
         self.status = SourceStatus(
@@ -185,15 +176,14 @@ class FileSource:
         )
         self._interpret = interpret or partial(read_text_as, kind)
         self._suffixes = frozenset(suffixes)
-        self._contents: Mapping[str, _Content] = {}  # who opens it again still knows what was good
+        self._contents: Mapping[str, _Content] = {}  # survives reopening the source
 
     def states(self) -> AbstractAsyncContextManager[AsyncIterator[SourceState]]:
-        """See :class:`~pyminuteman.sources.base.Source`."""
         return feeding(self._run)
 
     async def _run(self, latest: LatestState) -> None:
         changes = Changes(everything=True, names=set(), whole=set())
-        told, counters = False, self.status.counters
+        published, counters = False, self.status.counters
         while True:
             directory = self._directory()
             overflows = 0
@@ -202,13 +192,13 @@ class FileSource:
                     wait = _UNWATCHED_SECONDS
                     try:
                         watch.renew()
-                        look = partial(self._look, directory, self._contents, changes, trio.current_time(), again=told)
-                        found = await trio.to_thread.run_sync(look, abandon_on_cancel=True)
+                        scan = partial(self._scan, directory, self._contents, changes, trio.current_time(), again=published)
+                        result = await trio.to_thread.run_sync(scan, abandon_on_cancel=True)
                     except SourceError as error:
                         self._failed(str(error))
                     else:
-                        self._contents, wait = found.contents, found.again_seconds
-                        told |= self._tell(latest, found, told=told)
+                        self._contents, wait = result.contents, result.again_seconds
+                        published |= self._publish(latest, result, published=published)
                     counters["watched"] = int(not watch.unwatched)
                     if watch.unwatched:
                         wait = min(wait, _UNWATCHED_SECONDS)
@@ -218,71 +208,71 @@ class FileSource:
                 changes.everything = True
 
     def _directory(self) -> Path:
-        """What to watch: the path where it is a directory, else the directory that it is in."""
-        return self.path if os.path.isdir(self.path) else self.path.parent  # noqa: PTH112 - Path.is_dir raises without the right to look
+        """The directory to watch: the path itself, or its parent."""
+        return self.path if os.path.isdir(self.path) else self.path.parent  # noqa: PTH112 - Path.is_dir raises on EACCES
 
     def _failed(self, reason: str) -> None:
         self.status.counters["failures"] += 1
         self.status.failed(trio.current_time(), reason)
 
-    def _tell(self, latest: LatestState, look: _Look, *, told: bool) -> bool:
+    def _publish(self, latest: LatestState, scan: _Scan, *, published: bool) -> bool:
         """Update the status, and offer the state if there is one."""
         self.status.counters["looks"] += 1
-        self.status.counters["files_read"] += look.files_read
-        errors = [f"{path}: {content.complaint}" for path, content in look.contents.items() if content.error]
+        self.status.counters["files_read"] += scan.files_read
+        errors = [f"{path}: {content.complaint}" for path, content in scan.contents.items() if content.error]
         if errors:
             more = f" (and {len(errors) - 1} more files)" if len(errors) > 1 else ""
             self._failed(f"{errors[0]}{more}")
-        elif not look.unsettled:
+        elif not scan.unsettled:
             self.status.good(trio.current_time())
-        if not told and look.unsettled:
-            return False  # it is a matter of moments
-        self.status.counters["states"] += look.state is not None and latest.put(look.state)
+        if not published and scan.unsettled:
+            return False  # the file will settle shortly
+        self.status.counters["states"] += scan.state is not None and latest.put(scan.state)
         return True
 
-    # What follows runs in a thread, and changes nothing but what it returns.
+    # The methods below run in a thread and must not modify the source.
 
-    def _look(
+    def _scan(
         self, directory: Path, previous: Mapping[str, _Content], changes: Changes, now: float, *, again: bool = False
-    ) -> _Look:
-        next_look, unsettled, files_read = _RESCAN_SECONDS, False, 0
+    ) -> _Scan:
+        next_scan, unsettled, files_read = _RESCAN_SECONDS, False, 0
         wall = time.time()  # noqa: TID251 - compared with times of files
         paths, odd = self._paths(directory, wall)
-        contents = {path: previous[path] if path in previous else self._passed_over(path) for path in odd}
+        contents = {path: previous[path] if path in previous else self._ignored(path) for path in odd}
         for path in paths:
             old = previous.get(str(path), _Content())
             try:
                 status = path.stat()
                 fresh = 0 <= wall - status.st_ctime < _SETTLE_SECONDS and path.name not in changes.whole
                 if _stamp(status) == old.stamp and path.name not in changes.names:
-                    made = old
+                    current = old
                 elif fresh:
                     raise _UnsettledError
                 else:
-                    made = self._read(path, old)
+                    current = self._read(path, old)
                     files_read += 1
             except _UnsettledError:
-                made, next_look = replace(old, stamp=()), min(next_look, _SETTLE_SECONDS)
+                current, next_scan = replace(old, stamp=()), min(next_scan, _SETTLE_SECONDS)
                 unsettled |= not old.ever_good
             except OSError as error:
                 if isinstance(error, FileNotFoundError) and not path.is_symlink():
-                    continue  # it went after it was listed
-                made = replace(old, stamp=(), digest=b"", problems=(), error=f"cannot be read: {error.strerror}")
-            contents[str(path)] = made if made.missing_since is None else replace(made, missing_since=None)
+                    continue  # deleted since it was listed
+                current = replace(old, stamp=(), digest=b"", problems=(), error=f"cannot be read: {error.strerror}")
+            contents[str(path)] = current if current.missing_since is None else replace(current, missing_since=None)
         for key in previous.keys() - contents.keys():
             since = previous[key].missing_since
             gone = 0.0 if since is None else now - since
             if gone < _VANISH_SECONDS:
                 contents[key] = replace(previous[key], stamp=(), missing_since=now if since is None else since)
-                next_look = min(next_look, _VANISH_SECONDS - gone)
+                next_scan = min(next_scan, _VANISH_SECONDS - gone)
         if (count := sum(len(content.vips) for content in contents.values())) > VIPS_MAX:
             raise SourceError(f"{self.path}: there are {count} VIPs; at most {VIPS_MAX} are taken")
         ordered = dict(sorted(contents.items()))
         same = again and list(map(id, ordered.values())) == list(map(id, previous.values()))
-        return _Look(ordered, next_look, unsettled, files_read, None if same else _merge(ordered))
+        return _Scan(ordered, next_scan, unsettled, files_read, None if same else _merge(ordered))
 
     def _paths(self, directory: Path, wall: float) -> tuple[list[Path], list[str]]:
-        """The files that count, and others of which somebody may think so."""
+        """Return the files to read, and the ignored files to warn about."""
         if directory != self.path:
             try:
                 self.path.lstat()
@@ -296,7 +286,7 @@ class FileSource:
         try:
             with os.scandir(directory) as entries:
                 for entry in entries:
-                    if self._counts(entry.name):
+                    if self._is_included(entry.name):
                         names.append(entry.name)
                     elif len(odd) < FILES_MAX and _is_odd(entry, wall):
                         odd.append(str(directory / entry.name))
@@ -306,12 +296,12 @@ class FileSource:
             raise SourceError(f"{directory}: there are {len(names)} files; at most {FILES_MAX} are taken")
         return [directory / name for name in names], odd
 
-    def _counts(self, name: str) -> bool:
+    def _is_included(self, name: str) -> bool:
         return not name.startswith(".") and Path(name).suffix.lower() in self._suffixes
 
-    def _passed_over(self, path: str) -> _Content:
-        said = f"it is passed over: files of this directory count that end in {' or '.join(sorted(self._suffixes))}"
-        return _Content(problems=(SourceProblem(path, said),), ever_good=True)
+    def _ignored(self, path: str) -> _Content:
+        reason = f"it is passed over: file names in this directory must end in {' or '.join(sorted(self._suffixes))}"
+        return _Content(problems=(SourceProblem(path, reason),), ever_good=True)
 
     def _read(self, path: Path, old: _Content) -> _Content:
         stamp: tuple[int, ...] = ()
@@ -322,12 +312,12 @@ class FileSource:
             if digest == old.digest:
                 return replace(old, stamp=stamp)
             text = decode(raw, str(path))
-            if not text.strip():  # as a full disk or a command that failed leave it
+            if not text.strip():  # typical of a full disk or a failed command
                 raise ConfigurationError(path, "", "it is empty; for a file without VIPs write {} in JSON, else a comment")
             reading = self._interpret(text, path)
         except ConfigurationError as error:
-            said = ": ".join(filter(None, (error.key, error.reason)))
-            return replace(old, stamp=stamp, digest=digest, problems=(), error=said)
+            reason = ": ".join(filter(None, (error.key, error.reason)))
+            return replace(old, stamp=stamp, digest=digest, problems=(), error=reason)
         vips = keep_last_good(reading.vips, reading.wrong, old.vips)
         return _Content(stamp, digest, vips, reading.problems, reading.wrong, ever_good=True)
 
@@ -337,12 +327,12 @@ class _UnsettledError(Exception):
 
 
 def _is_odd(entry: os.DirEntry[str], wall: float) -> bool:
-    """Whether somebody may think that a file counts, of which the name says that it does not."""
-    if entry.name.startswith((".", "README")) or entry.name.endswith(_SET_ASIDE):
+    """Whether an ignored file may have been meant to be read."""
+    if entry.name.startswith((".", "README")) or entry.name.endswith(_BACKUP_SUFFIXES):
         return False
     try:
-        return entry.is_file() and not 0 <= wall - entry.stat().st_ctime < _BESIDE_SECONDS
-    except OSError:  # it went after it was listed
+        return entry.is_file() and not 0 <= wall - entry.stat().st_ctime < _RENAME_GRACE_SECONDS
+    except OSError:  # deleted since it was listed
         return False
 
 
@@ -351,7 +341,7 @@ def _stamp(status: os.stat_result) -> tuple[int, ...]:
 
 
 def _read_bytes(path: Path) -> tuple[tuple[int, ...], bytes]:
-    # Not blocking: a FIFO is refused below, and opening one must not wait for somebody to write.
+    # O_NONBLOCK: opening a FIFO, which is rejected below, must not wait for a writer.
     descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK)
     with os.fdopen(descriptor, "rb") as file:
         status = os.fstat(descriptor)
@@ -366,7 +356,7 @@ def _read_bytes(path: Path) -> tuple[tuple[int, ...], bytes]:
 
 
 def _merge(contents: Mapping[str, _Content]) -> SourceState:
-    """All files together, the first in name order first."""
+    """Merge the files; for a duplicate VIP the first in name order wins."""
     owners: dict[VIPKey, str] = {}
     vips: list[VIP] = []
     problems: list[SourceProblem] = []
@@ -382,13 +372,11 @@ def _merge(contents: Mapping[str, _Content]) -> SourceState:
                 vips.append(vip)
             else:
                 unknown.add(None)  # one of the two may be meant for another VIP
-                reason = (
-                    f"{vip.key} is described in {owner} too, and that counts; no VIP is taken away until only one file does"
-                )
+                reason = f"{vip.key} is described in {owner} too, which takes precedence; no VIP is removed until the duplicate is gone"
                 problems.append(SourceProblem(path, reason))
     return SourceState.of(vips, problems, unknown)
 
 
 def from_spec(spec: SourceSpec) -> FileSource:
-    """``file:/etc/minuteman/vips.d``, and the option ``format`` for names that tell none."""
+    """``file:/etc/minuteman/vips.d``; the option ``format`` is for files without a known extension."""
     return FileSource(spec.file(), kind=spec.choice("format", ("", *FORMATS)))

@@ -1,4 +1,4 @@
-"""Resolves host names that stand for addresses in a source, and looks again from time to time."""
+"""Resolves the host names of backends, and refreshes them periodically."""
 
 from __future__ import annotations
 
@@ -10,12 +10,12 @@ import trio
 from pyminuteman.addresses import HostPort
 from pyminuteman.membership.contacts import addresses_of
 
-AGAIN_SECONDS: Final = 30.0
-"""Between two looks at all names."""
-_SECONDS: Final = 3.0
-"""For one look: what is known is not held up for longer by a name server that does not answer."""
+REFRESH_SECONDS: Final = 30.0
+"""Refresh interval."""
+_DEADLINE_SECONDS: Final = 3.0
+"""Deadline per round, so that a silent name server does not delay the state for longer."""
 _THREADS: Final = 8
-"""Of our own: one that waits for a name server goes on waiting, and the daemon's other work in threads must not."""
+"""A separate thread limit: stuck lookups must not starve the daemon's other threads."""
 
 
 class HostNames:
@@ -27,19 +27,18 @@ class HostNames:
         self._threads = trio.CapacityLimiter(_THREADS)
 
     def address(self, name: str) -> str | None:
-        """Where a name leads; None while that is not known."""
         return self._addresses.get(name)
 
     async def want(self, names: Iterable[str]) -> None:
-        """Have these and no others, and look up those that are new. What could not be then waits for :meth:`changed`."""
+        """Set the names to track, and resolve the new ones. :meth:`changed` retries failures."""
         before, self._wanted = self._wanted, frozenset(names)
         self._addresses = {name: address for name, address in self._addresses.items() if name in self._wanted}
         await self._look_up(self._wanted - before)
 
     async def changed(self) -> None:
-        """Look again, and again, until one leads elsewhere."""
+        """Refresh periodically until an address changes."""
         while True:
-            await trio.sleep(AGAIN_SECONDS)
+            await trio.sleep(REFRESH_SECONDS)
             before = dict(self._addresses)
             await self._look_up(self._wanted)
             if self._addresses != before:
@@ -47,15 +46,15 @@ class HostNames:
 
     async def _look_up(self, names: Iterable[str]) -> None:
         async with trio.open_nursery() as nursery:
-            nursery.cancel_scope.deadline = trio.current_time() + _SECONDS
+            nursery.cancel_scope.deadline = trio.current_time() + _DEADLINE_SECONDS
             for name in names:
-                nursery.start_soon(self._ask, name)
+                nursery.start_soon(self._resolve, name)
 
-    async def _ask(self, name: str) -> None:
+    async def _resolve(self, name: str) -> None:
         try:
             rows = await trio.to_thread.run_sync(addresses_of, HostPort(name, 0), abandon_on_cancel=True, limiter=self._threads)
         except OSError:
             return
-        found = sorted((row.address for row in rows), key=lambda address: ":" in address)  # IPv4 first: most VIPs are
-        if found and self._addresses.get(name) not in found:  # of several, the one that has connections
-            self._addresses[name] = found[0]
+        addresses = sorted((row.address for row in rows), key=lambda address: ":" in address)  # IPv4 first: most VIPs are
+        if addresses and self._addresses.get(name) not in addresses:  # keep the current address: it has connections
+            self._addresses[name] = addresses[0]

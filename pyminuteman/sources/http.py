@@ -1,12 +1,6 @@
 """VIPs from a URL: a JSON document that is polled.
 
-Invariants:
-
-1. Whatever the server answers, what it said last that was good stands until it says something else that is good.
-2. One attempt has one deadline, from the first connection to the last byte, and one limit of bytes.
-3. A server that asks to be left alone (``Retry-After``) is, for up to ten minutes.
-
-What has not changed is not sent again: the request names the entity tag (RFC 9110, section 8.8) of what we have.
+Requests are conditional on the ETag (RFC 9110, section 8.8). ``Retry-After`` is honoured for up to ten minutes.
 
 Needs httpx2, from the extra ``sources``.
 """
@@ -35,7 +29,7 @@ _NOT_MODIFIED: Final = 304
 
 
 class HttpSource:
-    """A JSON document of VIPs at a URL, asked for again and again.
+    """A source that polls a JSON document of VIPs.
 
     Args:
         url: ``https://host/vips.json``; a query is sent as it is, and is never shown.
@@ -46,7 +40,7 @@ class HttpSource:
         random: For the jitter; seeded by the system unless given.
 
     Raises:
-        ConfigurationError: The URL or a file of the options is no good.
+        ConfigurationError: The URL or a TLS file is invalid.
     """
 
     def __init__(
@@ -70,16 +64,15 @@ class HttpSource:
         self._interval_seconds = interval_seconds
         self._deadline_seconds = deadline_seconds
         self._backoff = backoff or Backoff()
-        self._random = random or Random(os.urandom(16))  # noqa: S311 - no secret hangs on when we ask
+        self._random = random or Random(os.urandom(16))  # noqa: S311 - for jitter
         self.status = SourceStatus(counters={"not_modified": 0, "bytes": 0})
-        HttpClient(self._base, options)  # now is the time to say that it cannot be
+        HttpClient(self._base, options)  # validate early
 
     def states(self) -> AbstractAsyncContextManager[AsyncIterator[SourceState]]:
-        """See :class:`~pyminuteman.sources.base.Source`."""
         return feeding(_Poller(self).run)
 
     def conversation(self) -> HttpClient:
-        """A new client: what it read from files of the options is as they are now."""
+        """Create a client, reloading the TLS files."""
         return HttpClient(self._base, self._options)
 
 
@@ -104,7 +97,7 @@ class _Poller:
                 random=source._random,  # noqa: SLF001
             )
         finally:
-            await self._hang_up()
+            await self._disconnect()
 
     async def _fetch(self) -> SourceState | None:
         source = self._source
@@ -113,14 +106,14 @@ class _Poller:
             with trio.fail_after(seconds):
                 return await self._get()
         except trio.TooSlowError:
-            await self._hang_up()
-            raise SourceError(f"{source.name}: no whole answer within {seconds:g} seconds") from None
+            await self._disconnect()
+            raise SourceError(f"{source.name}: no complete answer within {seconds:g} seconds") from None
         except MinutemanError:
-            await self._hang_up()
+            await self._disconnect()
             raise
 
-    async def _hang_up(self) -> None:
-        """The next attempt has a connection of its own, and certificates as they are by then."""
+    async def _disconnect(self) -> None:
+        """Close the client, so that the next attempt reconnects and reloads its certificates."""
         if self._client is not None:
             client, self._client = self._client, None
             await client.__aexit__(None, None, None)
@@ -150,7 +143,7 @@ class _Poller:
 
 
 def from_spec(spec: SourceSpec) -> HttpSource:
-    """``https://host/vips.json``, and behind a ``#`` the options ``interval``, ``deadline``, and those of everything that talks HTTP."""
+    """``https://host/vips.json``. Options follow a ``#``: ``interval``, ``deadline`` and the common HTTP ones."""
     return HttpSource(
         spec.place,
         spec.http(),

@@ -1,12 +1,10 @@
 """VIPs from a rules file of ipvsadm (``ipvsadm -Sn``, ``/etc/ipvsadm.rules``).
 
-Invariants:
+A service that a VIP cannot express is reported and left unchanged, never approximated. A line that ``ipvsadm -R`` would reject
+invalidates the file, whose last valid content then applies.
 
-1. What the rules say and a VIP cannot hold is a problem that is named, and that service is left as it is: nothing is bent to fit.
-2. A line that ``ipvsadm -R`` could not carry out makes the file as a whole one that cannot be read; then its last valid content counts.
-
-The file is watched, and counts, as :mod:`pyminuteman.sources.file` says. For the whole table, firewall marks and all, on one machine
-there is ``minuteman ipvs apply``.
+The file is watched by :mod:`pyminuteman.sources.file`. For a host's whole table, firewall marks included, use ``minuteman ipvs
+apply``.
 """
 
 from __future__ import annotations
@@ -32,11 +30,7 @@ def ipvsadm_rules_source(path: Path | str) -> FileSource:
 
 
 def read_rules(text: str, path: Path) -> FileReading:
-    """What a rules file says.
-
-    Raises:
-        ConfigurationError: A line cannot be carried out; it is named.
-    """
+    """Parse a rules file; raise a ConfigurationError that names an invalid line."""
     vips: list[VIP] = []
     reasons: dict[ServiceKey, str] = {}
     wrong: set[VIPKey | None] = set()
@@ -47,7 +41,7 @@ def read_rules(text: str, path: Path) -> FileReading:
             vips.append(_vip(key, service, rows))
         except InvalidVIPError as error:
             reasons[service.key] = str(error)
-            if not service.key.mark:  # which never was a VIP
+            if not service.key.mark:  # a firewall mark was never a VIP
                 wrong.add(key)
                 reasons[service.key] += f"; {until_right(key)}"
     lines = _lines(text) if reasons else {}
@@ -56,20 +50,20 @@ def read_rules(text: str, path: Path) -> FileReading:
 
 
 def _lines(text: str) -> dict[ServiceKey, int]:
-    """Where each service of good rules is added."""
-    found: dict[ServiceKey, int] = {}
+    """Map each service in valid rules to the line that adds it."""
+    lines: dict[ServiceKey, int] = {}
     for number, line in enumerate(text.splitlines(), 1):
         with suppress(ConfigurationError):  # a destination, without its service
-            found |= {service.key: number for service in parse_table(line)}
-    return found
+            lines |= {service.key: number for service in parse_table(line)}
+    return lines
 
 
 def _key(service: Service) -> VIPKey:
     key = service.key
     if key.protocol is None:
-        raise InvalidVIPError("a firewall mark is no VIP, which is an address and a port")
+        raise InvalidVIPError("a firewall mark is not a VIP, which is an address and a port")
     if key.port == 0:
-        raise InvalidVIPError("every port (0) is no VIP, which has one port")
+        raise InvalidVIPError("every port (0) is not a VIP, which has one port")
     return VIPKey(key.protocol, key.address, key.port)
 
 
@@ -78,12 +72,12 @@ def _vip(key: VIPKey, service: Service, rows: list[Destination]) -> VIP:
         raise InvalidVIPError(f"a VIP has no persistence engine (--pe {service.persistence_engine})")
     methods = {row.forward for row in rows}
     if len(methods) > 1:
-        raise InvalidVIPError("its destinations are reached in different ways; all of a VIP are reached in one (-m, -g or -i)")
+        raise InvalidVIPError("its destinations use different forwarding methods; a VIP has only one (-m, -g or -i)")
     for row in rows:
         if row.family != service.key.family and row.forward is not ForwardingMethod.TUNNEL:
             raise InvalidVIPError(f"{row}, of the other address family, is reached only by a tunnel (-i)")
         if row.upper_threshold or row.lower_threshold:
-            raise InvalidVIPError(f"{row} has thresholds (-x, -y), which a backend has not")
+            raise InvalidVIPError(f"{row} has thresholds (-x, -y), which backends do not support")
         if row.tunnel not in {None, Tunnel()}:
             raise InvalidVIPError(f"{row} is reached by a tunnel that is not plain ipip")
         if row.weight > WEIGHT_MAX:

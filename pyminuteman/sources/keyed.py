@@ -1,8 +1,7 @@
-"""One VIP a key: documents that come and go one by one, as a key-value store has them, and the complete state that they add up to. Pure.
+"""Builds a state from a key-value store with one VIP document per key. Pure.
 
-1. A key whose value cannot be understood keeps the VIP that it last described, and is among the problems; where it never described one,
-   whoever serves the VIP goes on as before (:attr:`SourceState.unknown`). So a slip of the pen takes no VIP away.
-2. Of two keys that describe one VIP the first in the order of keys has it; the other is among the problems until the first is gone.
+A key with an invalid value is reported and keeps its last valid VIP; without one, the VIP is :attr:`SourceState.unknown`. So a
+typo removes nothing. If two keys describe the same VIP, the first in key order wins and the other is reported.
 """
 
 from __future__ import annotations
@@ -25,7 +24,7 @@ class KeyedVIPs:
         self._unknown: dict[bytes, VIPKey | None] = {}
 
     def change(self, changes: Mapping[bytes, bytes | None]) -> None:
-        """These keys have these values now, or (None) are gone."""
+        """Apply new values; None deletes a key."""
         for key, value in changes.items():
             self._reasons.pop(key, None)
             self._unknown.pop(key, None)
@@ -40,11 +39,10 @@ class KeyedVIPs:
                 meant = key_of(document)
                 if meant is not None or key not in self._vips:
                     self._unknown[key] = meant
-                stands = "its last valid content counts" if key in self._vips else until_right(meant)
-                self._reasons[key] = f"{error}; {stands}"
+                outcome = "its last valid content is used" if key in self._vips else until_right(meant)
+                self._reasons[key] = f"{error}; {outcome}"
 
     def state(self) -> SourceState:
-        """What all keys together say."""
         vips: list[VIP] = []
         described_by: dict[VIPKey, bytes] = {}
         problems = [SourceProblem(_shown(key), reason) for key, reason in self._reasons.items()]
@@ -56,7 +54,7 @@ class KeyedVIPs:
                 vips.append(vip)
             else:
                 unknown.add(None)  # one of the two may be meant for another VIP
-                reason = f"{vip.key} is described by {_shown(owner)} already; no VIP is taken away until only one key does"
+                reason = f"{vip.key} is described by {_shown(owner)} already; no VIP is removed until the duplicate is gone"
                 problems.append(SourceProblem(_shown(key), reason))
         return SourceState.of(vips, problems, unknown)
 
@@ -66,7 +64,7 @@ def _read(value: bytes) -> object:
         return parse("json", decode(value, ""), "")
     except ConfigurationError as error:
         where = f"{error.key}: " if error.key else ""
-        raise SourceError(f"its value is no JSON: {where}{error.reason}") from None
+        raise SourceError(f"its value is not JSON: {where}{error.reason}") from None
 
 
 def _shown(key: bytes) -> str:

@@ -1,14 +1,10 @@
 """Parses Marathon's apps (``/v2/apps?embed=apps.tasks``) into tasks with their ports. Pure.
 
-Invariants:
-
-1. A document that is no list of apps raises, and is never an empty state.
-2. A task counts once its agent's address is known: Marathon names agents by their hostnames.
-3. Results of health checks that are missing change nothing: Marathon has them in the memory of its leader alone, and a task whose version
-   of the app is thrown away gets none at all (``HealthCheckActor``, ``MarathonHealthCheckManager.reconcile``). A new task waits for its
-   first ones.
-4. The numbers of host ports come from the task, in the order in which the app asks for them; what they mean comes from the app. Where
-   a task has fewer than its app asks for now, which a deployment brings about, the ports without a number lead nowhere for that task.
+1. A task is included once its agent's hostname is resolved.
+2. Missing health results change nothing: only the leader holds them, in memory, and a task of a discarded app version gets none
+   (``HealthCheckActor``, ``MarathonHealthCheckManager.reconcile``). A new task waits for its first results.
+3. A task's host ports match the app's port definitions by position. During a deployment a task may have fewer; it is then not a
+   backend for the rest.
 
 Labels of ports stand in ``portDefinitions`` (host network), ``portMappings`` (of the container, or before Marathon 1.5 of Docker) or
 ``ipAddress.discovery.ports`` (before 1.5, an address for each task); labels of apps are the task labels of Mesos.
@@ -47,24 +43,24 @@ _PORTS_MAX: Final = 1000
 """Ports that one app may have."""
 _CHECKS_MAX: Final = 100
 _GRACE_SECONDS: Final = 300.0
-"""Of a health check that does not say (``HealthCheck.DefaultGracePeriod``)."""
+"""The default grace period (``HealthCheck.DefaultGracePeriod``)."""
 
 
 @dataclass(frozen=True, slots=True)
 class _AppPort:
-    """What an app says of a port. One that is on TCP and UDP is two."""
+    """An app's port definition. It yields one task port per protocol."""
 
     protocols: tuple[Protocol, ...]
     name: str
     container_port: int | None
     on_host: bool
-    """Whether the next of the task's numbers is its own."""
+    """Whether it consumes one of the task's host ports."""
     vips: tuple[LabelVIP, ...]
 
 
 @dataclass(frozen=True, slots=True)
 class _App:
-    """What is the same for all tasks of an app."""
+    """The properties that all tasks of an app share."""
 
     name: str
     runtime: Runtime
@@ -72,9 +68,9 @@ class _App:
     has_own_address: bool
     health_checks: int
     first_result_seconds: float
-    """For how long after the start of a task its checks may have found nothing."""
+    """Maximum time from a task's start to its first health results."""
     changed_at: float
-    """When its configuration changed last: tasks of versions before that may have other health checks, or none."""
+    """Time of the last configuration change: older tasks may have other health checks, or none."""
     ports: tuple[_AppPort, ...]
     labels: tuple[TaskVIP, ...]
     problems: tuple[LabelProblem, ...]
@@ -85,18 +81,18 @@ class MarathonState:
 
     Args:
         document: The answer of ``/v2/apps?embed=apps.tasks``.
-        framework: The name that Marathon has in Mesos, in which its names of VIPs stand.
+        framework: Marathon's framework name in Mesos, which scopes named VIPs.
         legacy: Whether labels are read by Minuteman's rules.
-        before: What the answer before this one came to (:attr:`memory`).
+        before: The :meth:`memory` of the previous response.
 
     Raises:
-        SourceError: It is no such answer, or holds too many tasks.
+        SourceError: The document is malformed or has too many tasks.
     """
 
     def __init__(self, document: object, *, framework: str, legacy: bool = False, before: TaskMemory | None = None) -> None:
         apps = table(document).get("apps")
         if not isinstance(apps, list):
-            msg = "the answer is no list of apps of Marathon: expected an object with apps"
+            msg = "the answer is not a list of Marathon apps: expected an object with apps"
             raise SourceError(msg)
         self._framework = framework
         self._before = TaskMemory() if before is None else before
@@ -107,7 +103,7 @@ class MarathonState:
         for row in rows(apps):
             reader = LabelReader((framework, text(row.get("id"))), self._before.labels, legacy=legacy)
             app = _app(row, reader)
-            self._labels.update(reader.said)
+            self._labels.update(reader.valid)
             for task in rows(row.get("tasks")):
                 self._add(app, task)
 
@@ -136,8 +132,8 @@ class MarathonState:
             app.has_own_address,
             app.first_result_seconds,
         )
-        found = [address(row.get("ipAddress")) for row in rows(task.get("ipAddresses"))]
-        addresses = tuple(dict.fromkeys(entry for entry in found if entry is not None))
+        reported = [address(row.get("ipAddress")) for row in rows(task.get("ipAddresses"))]
+        addresses = tuple(dict.fromkeys(entry for entry in reported if entry is not None))
         status = TaskStatus(0.0, _healthy(task, app.health_checks), addresses, running_since=_running_since(task, app))
         before = self._before.statuses.get(description.key)
         if before is not None:
@@ -153,22 +149,22 @@ class MarathonState:
         """Every task whose agent's address is known, in the order of their ids.
 
         Args:
-            addresses: What was looked up, by hostname.
-            now: Seconds since 1970; without it every task is taken for new.
+            addresses: Resolved addresses, by hostname.
+            now: Unix time; by default every task counts as new.
         """
-        found = []
+        tasks = []
         for host, description, status, phase in self._tasks:
             agent = address(host) or addresses.get(host)
             if agent is not None:
-                found.append(resolve(description, status, phase, self._framework, agent, now))
-        return sorted(found, key=lambda task: task.key)
+                tasks.append(resolve(description, status, phase, self._framework, agent, now))
+        return sorted(tasks, key=lambda task: task.key)
 
     def memory(self, tasks: Iterable[Task]) -> TaskMemory:
-        """For the answer after this one, given what :meth:`tasks` made of it."""
+        """Return the state to carry over to the next response, given the result of :meth:`tasks`."""
         working = {task.key for task in tasks if task.weight}
         return TaskMemory(
             {
-                # One that took connections without a check goes on doing so when it gets one.
+                # A task that served without a health check keeps serving when one is added.
                 description.key: replace(status, healthy=True) if description.key in working else status
                 for _, description, status, _ in self._tasks
             },
@@ -181,7 +177,7 @@ class MarathonState:
 
 
 def _healthy(task: Mapping[str, Any], checks: int) -> bool | None:
-    """False when a check says that it failed, True when all say that it lives; None while one has yet to say either."""
+    """False if any check failed, True if all passed, otherwise None."""
     verdicts = [_verdict(row) for row in rows(task.get("healthCheckResults"))]
     if Verdict.BAD in verdicts:
         return False
@@ -198,18 +194,18 @@ def _verdict(result: Mapping[str, Any]) -> Verdict:
 def _running_since(task: Mapping[str, Any], app: _App) -> float:
     version = _seconds(task.get("version"))
     if version is not None and version < app.changed_at:
-        return -inf  # whether it is checked at all cannot be told
+        return -inf  # an old version may have no health check at all
     times = (_seconds(task.get(name)) for name in ("startedAt", "stagedAt"))
-    return next((found for found in times if found is not None), inf)
+    return next((seconds for seconds in times if seconds is not None), inf)
 
 
 def _seconds(value: object) -> float | None:
-    """``2015-02-11T09:31:50.021Z`` in seconds since 1970; None when it is no time."""
+    """Convert ``2015-02-11T09:31:50.021Z`` to Unix time; None if invalid."""
     try:
-        found = datetime.fromisoformat(text(value))
+        moment = datetime.fromisoformat(text(value))
     except ValueError:
         return None
-    return (found if found.tzinfo else found.replace(tzinfo=UTC)).timestamp()
+    return (moment if moment.tzinfo else moment.replace(tzinfo=UTC)).timestamp()
 
 
 def _phase(task: Mapping[str, Any]) -> TaskPhase:
@@ -224,9 +220,9 @@ def _numbers(value: object) -> list[int | None]:
 
 
 def _checks(value: object) -> list[Mapping[str, Any]]:
-    """Its health checks. Of equal ones Marathon makes one (``MarathonHealthCheckManager.add``), which has one result."""
-    found = rows(value)[:_CHECKS_MAX]
-    return [check for at, check in enumerate(found) if check not in found[:at]]
+    """The distinct health checks: Marathon merges equal ones (``MarathonHealthCheckManager.add``)."""
+    checks = rows(value)[:_CHECKS_MAX]
+    return [check for at, check in enumerate(checks) if check not in checks[:at]]
 
 
 def _first_result_seconds(check: Mapping[str, Any]) -> float:
@@ -245,11 +241,11 @@ def _app(row: Mapping[str, Any], reader: LabelReader) -> _App:
     own_network = bridged or "container" in modes or old_mode == "USER" or isinstance(row.get("ipAddress"), dict)
     problems: list[LabelProblem] = []
     mappings = rows(container.get("portMappings")) or rows(docker.get("portMappings"))
-    found: list[_AppPort] = []
+    ports: list[_AppPort] = []
     if not own_network:
-        found += _ports(_definitions(row), "port", problems, reader, on_host=lambda _: True)
+        ports += _ports(_definitions(row), "port", problems, reader, on_host=lambda _: True)
     else:
-        found += _ports(
+        ports += _ports(
             mappings,
             "containerPort",
             problems,
@@ -257,7 +253,7 @@ def _app(row: Mapping[str, Any], reader: LabelReader) -> _App:
             on_host=lambda entry: bridged or entry.get("hostPort") is not None,
         )
         discovery = table(table(row.get("ipAddress")).get("discovery"))
-        found += _ports(rows(discovery.get("ports")), "number", problems, reader, on_host=lambda _: False)
+        ports += _ports(rows(discovery.get("ports")), "number", problems, reader, on_host=lambda _: False)
     of_app = reader.of_task(labels(row.get("labels")))
     try:
         runtime = Runtime(text(container.get("type")).lower())
@@ -272,7 +268,7 @@ def _app(row: Mapping[str, Any], reader: LabelReader) -> _App:
         len(checks),
         max(map(_first_result_seconds, checks), default=0.0),
         _seconds(table(row.get("versionInfo")).get("lastConfigChangeAt")) or -inf,
-        tuple(found),
+        tuple(ports),
         of_app.vips,
         (*problems, *of_app.problems),
     )
@@ -280,24 +276,24 @@ def _app(row: Mapping[str, Any], reader: LabelReader) -> _App:
 
 def _definitions(row: Mapping[str, Any]) -> list[Mapping[str, Any]]:
     """``portDefinitions``; before Marathon 1.0 only numbers."""
-    found = rows(row.get("portDefinitions"))
-    return found or [{"port": number} for number in _numbers(row.get("ports"))]
+    definitions = rows(row.get("portDefinitions"))
+    return definitions or [{"port": number} for number in _numbers(row.get("ports"))]
 
 
 def _ports(
     entries: Sequence[Mapping[str, Any]], number: str, problems: list[LabelProblem], reader: LabelReader, *, on_host: Any
 ) -> Iterator[_AppPort]:
     for at, entry in enumerate(entries[:_PORTS_MAX]):
-        said = reader.of_port(f"{number} {at}", labels(entry.get("labels")))
-        problems += said.problems
+        parsed = reader.of_port(f"{number} {at}", labels(entry.get("labels")))
+        problems += parsed.problems
         protocols: list[Protocol] = []
         try:
             protocols = [parse_protocol(part.strip()) for part in (text(entry.get("protocol")) or "tcp").split(",")]
         except InvalidLabelError as error:
-            problems.append(LabelProblem(f"port {at}", str(error), lost=lost(said.vips)))
+            problems.append(LabelProblem(f"port {at}", str(error), lost=lost(parsed.vips)))
         name = text(entry.get("name")) or "default"
         own = port(entry.get(number)) if number != "port" else None  # the port of a definition is that of a load balancer
-        yield _AppPort(tuple(dict.fromkeys(protocols)), name, own, on_host(entry), said.vips)
+        yield _AppPort(tuple(dict.fromkeys(protocols)), name, own, on_host(entry), parsed.vips)
 
 
 def _task_ports(app: _App, numbers: Sequence[int | None]) -> tuple[tuple[TaskPort, ...], list[LabelProblem]]:

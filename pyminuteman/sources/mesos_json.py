@@ -1,7 +1,6 @@
-"""Reads JSON of uncertain shape: what is not as expected reads as if it were absent. Pure.
+"""Lenient JSON accessors: a value of the wrong type reads as absent. Pure.
 
-No function here raises: one odd field of one task must not cost the state of a cluster. Where something *must* be there, the
-caller says so (:class:`pyminuteman.sources.base.SourceError`).
+Nothing here raises, so one odd field cannot invalidate a cluster's state. Callers check for required values.
 """
 
 from __future__ import annotations
@@ -40,8 +39,8 @@ def number(value: object) -> float | None:
 
 def port(value: object) -> int | None:
     """A port from 1 to 65535; 0 stands for none, as Marathon has it."""
-    found = number(value)
-    return int(found) if found is not None and found.is_integer() and 0 < found <= _PORT_MAX else None
+    parsed = number(value)
+    return int(parsed) if parsed is not None and parsed.is_integer() and 0 < parsed <= _PORT_MAX else None
 
 
 def identity(value: object) -> str:
@@ -53,8 +52,8 @@ def labels(value: object) -> tuple[tuple[str, str], ...]:
     """Keys and values of labels: ``[{"key": ..., "value": ...}]``, the same within ``{"labels": ...}``, or ``{"KEY": "value"}``."""
     if isinstance(value, dict) and not isinstance(value.get("labels"), list):
         return tuple((key, entry) for key, entry in value.items() if isinstance(entry, str))
-    found = rows(table(value).get("labels") if isinstance(value, dict) else value)
-    return tuple((text(row.get("key")), text(row.get("value"))) for row in found)
+    entries = rows(table(value).get("labels") if isinstance(value, dict) else value)
+    return tuple((text(row.get("key")), text(row.get("value"))) for row in entries)
 
 
 def address(value: object) -> str | None:
@@ -66,13 +65,13 @@ def address(value: object) -> str | None:
 
 
 def agent_address(hostname: object, pid: object) -> str | None:
-    """Where an agent is: its hostname if that is an address, else what libprocess listens on (``slave(1)@10.0.0.1:5051``).
+    """An agent's address: its hostname if that is an address, else the one in its pid (``slave(1)@10.0.0.1:5051``).
 
     None when neither is an address: then the hostname has to be looked up.
     """
-    found = address(hostname)
-    if found is not None:
-        return found
+    parsed = address(hostname)
+    if parsed is not None:
+        return parsed
     try:
         return parse_endpoint(text(pid).rpartition("@")[2])[0]
     except ValueError:

@@ -1,7 +1,6 @@
 """Resolves the host names of agents, and caches their addresses.
 
-Invariants: nobody waits for a name longer than the deadline; no more names are kept than the limit; of several addresses it is always
-the same one that counts (the least of IPv4, else the least of IPv6), for a name server turns them around with each answer.
+Name servers rotate their answers, so the lowest address is always chosen, IPv4 first.
 """
 
 from __future__ import annotations
@@ -15,13 +14,13 @@ import trio
 from pyminuteman.addresses import IPV4, IPV6, format_address, parse_address
 
 _NAMES_MAX: Final = 100_000
-_AT_ONCE: Final = 16
+_MAX_LOOKUPS: Final = 16
 _KEPT_SECONDS: Final = 60.0
 _FAILURE_KEPT_SECONDS: Final = 10.0
 
 
 class HostAddresses:
-    """Names of hosts and their addresses.
+    """A cache of resolved host names.
 
     Args:
         deadline_seconds: How long a look-up of all names together may take.
@@ -38,18 +37,18 @@ class HostAddresses:
         self.several = 0
 
     async def look_up(self, names: Iterable[str]) -> dict[str, str]:
-        """Addresses of those names that have one. An address that was known is better than none, should the name server be silent."""
+        """Resolve names, omitting those without an address. A failed lookup keeps the previous address."""
         now = trio.current_time()
         wanted = sorted(set(names))[:_NAMES_MAX]
-        limit = trio.CapacityLimiter(_AT_ONCE)
+        limit = trio.CapacityLimiter(_MAX_LOOKUPS)
         with trio.move_on_after(self._deadline):
             async with trio.open_nursery() as nursery:
                 for name in wanted:
                     if self._known.get(name, (None, -inf))[1] <= now:
                         nursery.start_soon(self._look_up, name, limit)
-        found = {name: self._known.get(name, (None, 0.0)) for name in wanted}
-        self._known = {name: entry for name, entry in self._known.items() if name in found}
-        return {name: address for name, (address, _) in found.items() if address is not None}
+        entries = {name: self._known.get(name, (None, 0.0)) for name in wanted}
+        self._known = {name: entry for name, entry in self._known.items() if name in entries}
+        return {name: address for name, (address, _) in entries.items() if address is not None}
 
     async def _look_up(self, name: str, limit: trio.CapacityLimiter) -> None:
         async with limit:
@@ -57,9 +56,11 @@ class HostAddresses:
                 rows = await trio.socket.getaddrinfo(name, None, type=trio.socket.SOCK_STREAM)
             except (OSError, UnicodeError):
                 rows = []
-        found = sorted({parse_address(str(row[4][0])) for row in rows if row[0] in {IPV4, IPV6} and "%" not in str(row[4][0])})
-        kept = _KEPT_SECONDS if found else _FAILURE_KEPT_SECONDS
-        self.failures += not found
-        self.several += len(found) > 1
-        address = format_address(found[0][1]) if found else self._known.get(name, (None, 0.0))[0]
+        addresses = sorted(
+            {parse_address(str(row[4][0])) for row in rows if row[0] in {IPV4, IPV6} and "%" not in str(row[4][0])}
+        )
+        kept = _KEPT_SECONDS if addresses else _FAILURE_KEPT_SECONDS
+        self.failures += not addresses
+        self.several += len(addresses) > 1
+        address = format_address(addresses[0][1]) if addresses else self._known.get(name, (None, 0.0))[0]
         self._known[name] = (address, trio.current_time() + kept)

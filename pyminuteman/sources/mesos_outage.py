@@ -1,8 +1,7 @@
-"""The rule for a source that is silent for too long: keep its last state, or withdraw it after a set time.
+"""Outage policy for Mesos and Marathon: keep the last state, or withdraw it after a set time.
 
-Minuteman withdrew the backends of its host after 60 seconds without an answer of the agent; dcos-net never did. Neither suits all: an
-agent that is down says nothing of containers, which go on running; a host whose agent stays down is often half dead itself. So it is
-said, and the status tells which of the two is the case.
+Minuteman withdrew a host's backends after 60 seconds without its agent; dcos-net never did. Neither suits everyone: containers
+outlive their agent, but a host whose agent stays down is often failing too. So it is an option.
 """
 
 from __future__ import annotations
@@ -21,16 +20,16 @@ _DAY_SECONDS: Final = 86400
 
 
 def check_times(times: Mapping[str, float], *, poll: str, after: float | None, poll_seconds: float) -> None:
-    """Let the times of a source pass.
+    """Validate a source's time options.
 
     Args:
-        times: Of the options, by their names: among them ``retry_most_seconds``, and the one that ``poll`` names.
-        poll: Which of them failures are tried again after first.
-        after: When what a silent server said is withdrawn; None: never.
-        poll_seconds: Between two polls when all is well.
+        times: Values by option name, including ``retry_most_seconds`` and the one named by ``poll``.
+        poll: The option that is also the first back-off.
+        after: Outage after which the state is withdrawn; None for never.
+        poll_seconds: The normal polling interval.
 
     Raises:
-        ConfigurationError: A time that is none, or withdrawal before two polls can have failed.
+        ConfigurationError: A time is out of range, or withdrawal would come before two polls.
     """
     for name, seconds in times.items():
         if not 0 < seconds <= _DAY_SECONDS:
@@ -43,11 +42,7 @@ def check_times(times: Mapping[str, float], *, poll: str, after: float | None, p
 
 
 def check_agent(text: str) -> str:
-    """The address of an agent in canonical form; empty for all agents.
-
-    Raises:
-        ConfigurationError: It is none.
-    """
+    """Return an agent's canonical address, or "" for all agents; raise ConfigurationError if it is invalid."""
     agent = address(text) if text else ""
     if agent is None:
         raise ConfigurationError(None, "agent", f"{text!r} is not an IP address")
@@ -56,33 +51,29 @@ def check_agent(text: str) -> str:
 
 @dataclass(slots=True)
 class OutageStatus(SourceStatus):
-    """A status that says whether everything is withdrawn."""
+    """A source status that also tracks withdrawal."""
 
     withdrawn: str = ""
-    """Since when and why; empty while states stand."""
+    """The withdrawal message; empty unless withdrawn."""
     heard_at: float | None = None
-    """When the server last said something that makes sense, though it may have been no state; None for never."""
+    """Time of the server's last valid message, even if it produced no state; None for never."""
 
     def heard(self, now: float) -> None:
-        """It is not silent."""
         self.heard_at = now
 
     def good(self, now: float) -> None:
-        """A complete state was read."""
         SourceStatus.good(self, now)
         self.heard_at = now
         self.withdrawn = ""
 
     def failed(self, now: float, reason: str) -> None:
-        """It could not be read."""
         SourceStatus.failed(self, now, f"{self.withdrawn}{reason}")
 
 
 async def withdraw_when_silent(latest: LatestState, status: OutageStatus, after_seconds: float) -> NoReturn:
-    """Put an empty state once nothing good was heard for so long; beside what reads the source.
+    """Publish an empty state after ``after_seconds`` without a valid message. Runs alongside the reader.
 
-    The next good state takes its place. It counts from what was heard last, or from the start where that was nothing, so a server that
-    holds the line without a word is silent like one that refuses.
+    The time counts from the last message or from the start, so a hanging server is treated like one that refuses.
     """
     started = trio.current_time()
     while True:
@@ -92,7 +83,7 @@ async def withdraw_when_silent(latest: LatestState, status: OutageStatus, after_
             await trio.sleep(left)
             continue
         if not status.withdrawn:
-            status.withdrawn = f"all VIPs are withdrawn, for nothing good was heard for {after_seconds:g} s; "
+            status.withdrawn = f"all VIPs are withdrawn: no valid answer for {after_seconds:g} s; "
             status.reason = status.withdrawn + (status.reason or "no answer yet")
             status.counters["withdrawals"] = status.counters.get("withdrawals", 0) + 1
             latest.put(SourceState())

@@ -1,7 +1,7 @@
 """Finds the leader among several servers, and follows redirects to those that are configured.
 
-A redirect names the leader. We follow it to a server that was configured, and to no other: whoever can answer in a master's place
-must not send us, and our token, anywhere they like. Elsewhere is reported, for then the configuration misses a server.
+Otherwise anyone who can answer for a master could send us, and our token, anywhere. Other redirects are reported, since they
+suggest that the configuration lacks a server.
 """
 
 from __future__ import annotations
@@ -27,15 +27,15 @@ _IN_THREAD_BYTES: Final = 256 << 10
 
 
 class Servers:
-    """Clients of servers that answer for one another. An async context manager.
+    """Clients of redundant servers, with failover. An async context manager.
 
     Args:
-        urls: Where they are; one or more.
+        urls: One or more base URLs.
         options: How to reach them.
         key: The name of the option that the URLs came from, for errors.
 
     Raises:
-        ConfigurationError: No URL, one that is none, or the same server twice.
+        ConfigurationError: There is no URL, or one is invalid or repeated.
     """
 
     def __init__(self, urls: Sequence[str], options: HttpOptions, *, key: str = "url") -> None:
@@ -57,16 +57,16 @@ class Servers:
         await self._stack.aclose()
 
     def __str__(self) -> str:
-        """The one that is asked at present."""
+        """The current server's URL."""
         return without_secrets(self._clients[self._at].base_url)
 
     @asynccontextmanager
     async def stream(self, method: str, path: str, **request: Any) -> AsyncIterator[HttpResponse]:
-        """As :meth:`~pyminuteman.http_client.HttpClient.stream` of the server that leads.
+        """Call :meth:`~pyminuteman.http_client.HttpClient.stream` on the leader.
 
         Raises:
-            HttpError: As there; the next request goes to the next server.
-            SourceError: The leader is none of ours, or redirects go in a circle.
+            HttpError: The request failed; the next one goes to the next server.
+            SourceError: The leader is not configured, or the redirects loop.
         """
         async with AsyncExitStack() as stack:
             yield await self._open(stack, method, path, **request)
@@ -85,12 +85,7 @@ class Servers:
         raise SourceError(msg)
 
     async def json(self, method: str, path: str, *, deadline_seconds: float, **request: Any) -> Any:
-        """An answer, read as JSON.
-
-        Raises:
-            HttpError: As for :meth:`stream`.
-            SourceError: As there; or it took longer, or is no JSON.
-        """
+        """Like :meth:`stream`, but parse the body. Also raises SourceError on a timeout or invalid JSON."""
         asked = str(self)
         body: bytes | None = None
         with trio.move_on_after(deadline_seconds):
@@ -107,7 +102,6 @@ class Servers:
         return await parse_json(body, asked)
 
     def try_next(self) -> None:
-        """Ask another one the next time."""
         self._at = (self._at + 1) % len(self._clients)
 
     def _follow(self, location: str) -> None:
@@ -116,7 +110,7 @@ class Servers:
         except ValueError:
             here = str(self)
             self.try_next()
-            msg = f"{here} redirects to {location[:_SHOWN]!r}, which is no URL"
+            msg = f"{here} redirects to {location[:_SHOWN]!r}, which is not a URL"
             raise SourceError(msg) from None
         if place not in self._places:
             here, there = str(self), format_endpoint(*place)
@@ -127,11 +121,7 @@ class Servers:
 
 
 def _place(url: str, base: str) -> tuple[str, int]:
-    """Host and port of a URL; ``//host:5050/api/v1``, as Mesos writes them, has the scheme of where it was found.
-
-    Raises:
-        ValueError: It is no URL.
-    """
+    """Return a URL's host and port, or raise ValueError. Mesos's ``//host:5050/api/v1`` takes the scheme of ``base``."""
     parts = urlsplit(url)
     if not parts.hostname:
         parts = urlsplit(base)  # a path: the same server
@@ -140,15 +130,11 @@ def _place(url: str, base: str) -> tuple[str, int]:
 
 
 async def parse_json(body: bytes, where: str) -> Any:
-    """Parse it; what is large, in a thread.
-
-    Raises:
-        SourceError: It is no JSON.
-    """
+    """Parse JSON, in a thread if it is large; raise SourceError if it is invalid."""
     try:
         if len(body) > _IN_THREAD_BYTES:
             return await trio.to_thread.run_sync(json.loads, body)
         return json.loads(body)
     except (ValueError, RecursionError) as error:
-        msg = f"{where}: the answer is no JSON: {error}"
+        msg = f"{where}: the answer is not JSON: {error}"
         raise SourceError(msg) from None

@@ -1,14 +1,11 @@
 """The state of a Mesos master or agent: from ``/state``, from the operator API, or event by event. Pure.
 
-Invariants:
-
-1. A document that is no state raises, and is never an empty state: an error page must not take every VIP away.
-2. A task is told only when its framework's name and its agent's address are known. Until then it is parked, for as long as it lives.
-3. Applying the events of a stream gives the tasks that ``GET_STATE`` gives at its end.
-4. What is not said of a task stands as it was said before (:class:`~pyminuteman.sources.mesos_tasks.TaskMemory`): agents and masters keep
+1. A malformed document, or more than :data:`TASKS_MAX` tasks, raises SourceError: an error page must not remove every VIP.
+2. A task is parked until its framework's name and its agent's address are known.
+3. Applying a stream's events gives the same tasks as ``GET_STATE`` at its end.
+4. Missing status fields keep their previous values (:class:`~pyminuteman.sources.mesos_tasks.TaskMemory`), because Mesos keeps
    only the last status of each state.
-5. After a master's failover nothing is published before its agents have come back, or their time is up (:class:`Readiness`): what such
-   a master knows at first is nearly nothing.
+5. A new leader knows almost nothing, so publishing waits until its agents reregister or time out (:class:`Readiness`).
 
 Sources: ``v1/master/master.proto`` and ``v1/agent/agent.proto`` of Mesos; for ``/state`` its documentation of that endpoint.
 """
@@ -28,9 +25,9 @@ from pyminuteman.sources.mesos_status import TaskStatus, newest_status
 from pyminuteman.sources.mesos_tasks import Task, TaskDescription, TaskKey, TaskMemory, TaskPhase, describe, resolve, task_phase
 
 TASKS_MAX: Final = 500_000
-"""Tasks that one state may hold: ten times the largest cluster that Mesos's makers told of."""
+"""Limit on tasks per state: ten times the largest cluster that Mesos's authors reported."""
 HEARTBEAT_DEFAULT_SECONDS: Final = 15.0
-"""What Mesos uses (``DEFAULT_HEARTBEAT_INTERVAL``), for a stream that does not say."""
+"""Mesos's ``DEFAULT_HEARTBEAT_INTERVAL``, for a stream that announces none."""
 _HEARTBEAT_RANGE: Final = (0.01, 600.0)
 
 
@@ -46,20 +43,20 @@ class _Record:
     phase: TaskPhase
     status: TaskStatus
     task: Task | None = None
-    """What it came to last; None when something has changed since."""
+    """The cached result; None after a change."""
 
 
 @dataclass(slots=True)
 class MesosState:
-    """A state, and what events make of it.
+    """Agents, frameworks and tasks, updated by events.
 
     Attributes:
         legacy: Whether labels are read by Minuteman's rules (:mod:`pyminuteman.vips.labels`).
-        registered: False for an agent that no master has taken in yet: it runs nothing that anybody asked for.
+        registered: False for an agent that has not registered with a master, and so runs no requested task.
         recovering: Agents that the master knows from its log alone, and that have not come back yet.
-        heartbeat_seconds: How often the stream says something.
-        odd: Tasks and events that could not be understood, by what was wrong; they are left out.
-        before: What was said last of the tasks that there were (:meth:`remember`).
+        heartbeat_seconds: The stream's heartbeat interval.
+        odd: Counts of skipped tasks and events, by reason.
+        before: The previous statuses and labels (:meth:`remember`).
     """
 
     legacy: bool = False
@@ -75,30 +72,25 @@ class MesosState:
     _doubtful: list[Mapping[str, Any]] = field(default_factory=list)
 
     def __post_init__(self) -> None:
-        """Begin with the labels of before."""
         self._labels.update(self.before.labels)
 
     # -- whole documents -----------------------------------------------------------------------------------------------
 
     @classmethod
     def of_state(cls, document: object, *, legacy: bool = False, before: TaskMemory | None = None) -> Self:
-        """Read ``/state`` of an agent or a master.
-
-        Raises:
-            SourceError: It is none, or holds more than :data:`TASKS_MAX` tasks.
-        """
-        found = table(document)
-        if not isinstance(found.get("frameworks"), list) or not text(found.get("pid")):
-            msg = "the answer is no /state of a Mesos agent or master: expected an object with frameworks and pid"
+        """Parse ``/state`` of an agent or a master."""
+        root = table(document)
+        if not isinstance(root.get("frameworks"), list) or not text(root.get("pid")):
+            msg = "the answer is not the /state of a Mesos agent or master: expected an object with frameworks and pid"
             raise SourceError(msg)
         state = cls(legacy, before=before or TaskMemory())
-        if "slave" in text(found.get("pid")).partition("@")[0]:  # an agent, which is its own and only one
-            state.registered = bool(identity(found.get("id")))
-            state._add_agent(found, found.get("pid"))
-        state.recovering |= {identity(row.get("id")) for row in rows(found.get("recovered_slaves"))}
-        for row in rows(found.get("slaves")):
+        if "slave" in text(root.get("pid")).partition("@")[0]:  # an agent describes itself at the top level
+            state.registered = bool(identity(root.get("id")))
+            state._add_agent(root, root.get("pid"))
+        state.recovering |= {identity(row.get("id")) for row in rows(root.get("recovered_slaves"))}
+        for row in rows(root.get("slaves")):
             state._add_agent(row, row.get("pid"))
-        for framework in rows(found["frameworks"]):
+        for framework in rows(root["frameworks"]):
             state._add_framework(framework)
             state._add_tasks(rows(framework.get("tasks")))
             for executor in rows(framework.get("executors")):
@@ -110,11 +102,7 @@ class MesosState:
     def of_operator_api(
         cls, document: object, agent: object = None, *, legacy: bool = False, before: TaskMemory | None = None
     ) -> Self:
-        """Read the answer to ``GET_STATE``, and for an agent, which does not speak of itself there, that to ``GET_AGENT``.
-
-        Raises:
-            SourceError: They are none, or there are more than :data:`TASKS_MAX` tasks.
-        """
+        """Parse a ``GET_STATE`` response. An agent does not describe itself there, so pass its ``GET_AGENT`` response too."""
         state = cls(legacy, before=before or TaskMemory())
         state._load(_part(document, "GET_STATE", "get_state"))
         if agent is not None:
@@ -125,34 +113,30 @@ class MesosState:
 
     @classmethod
     def of_stream(cls, event: object, *, legacy: bool = False, before: TaskMemory | None = None) -> Self:
-        """Read ``SUBSCRIBED``, the first event of a stream.
-
-        Raises:
-            SourceError: It is something else, or holds more than :data:`TASKS_MAX` tasks.
-        """
+        """Parse ``SUBSCRIBED``, the first event of a stream."""
         state = cls(legacy, before=before or TaskMemory())
         subscribed = _part(event, "SUBSCRIBED", "subscribed")
         if not isinstance(subscribed.get("get_state"), dict):
             msg = "the stream begins without a state"
             raise SourceError(msg)
         state._load(table(subscribed["get_state"]))
-        said = number(subscribed.get("heartbeat_interval_seconds"))
-        if said is not None and _HEARTBEAT_RANGE[0] <= said <= _HEARTBEAT_RANGE[1]:
-            state.heartbeat_seconds = said
+        interval = number(subscribed.get("heartbeat_interval_seconds"))
+        if interval is not None and _HEARTBEAT_RANGE[0] <= interval <= _HEARTBEAT_RANGE[1]:
+            state.heartbeat_seconds = interval
         return state
 
-    def _load(self, found: Mapping[str, Any]) -> None:
-        agents = table(found.get("get_agents"))
+    def _load(self, root: Mapping[str, Any]) -> None:
+        agents = table(root.get("get_agents"))
         for row in rows(agents.get("agents")):
             self._add_agent(table(row.get("agent_info")), row.get("pid"))
         for row in rows(agents.get("recovered_agents")):
             self.recovering.add(identity(row.get("id")))
-        frameworks = table(found.get("get_frameworks"))
+        frameworks = table(root.get("get_frameworks"))
         for row in rows(frameworks.get("frameworks")):
             self._add_framework(table(row.get("framework_info")))
         for row in rows(frameworks.get("recovered_frameworks")):
             self._add_framework(row)
-        tasks = table(found.get("get_tasks"))
+        tasks = table(root.get("get_tasks"))
         for name in ("tasks", "launched_tasks", "orphan_tasks"):
             self._add_tasks(rows(tasks.get(name)))
         self._read_again()
@@ -184,7 +168,7 @@ class MesosState:
             if phase is TaskPhase.ENDED:
                 self._records.pop(description.key, None)
                 continue
-            self._labels.update(description.said)
+            self._labels.update(description.valid_labels)
             if any(None in problem.lost for problem in description.problems):
                 self._doubtful.append(task)
             status = newest_status(rows(task.get("statuses")))
@@ -195,7 +179,7 @@ class MesosState:
                 raise SourceError(msg)
 
     def _read_again(self) -> None:
-        """Tasks with labels that could not be understood: others of their name, read after them, may have said what is meant."""
+        """Reparse tasks with invalid labels: a later task of the same name may have supplied a valid value."""
         doubtful, self._doubtful = self._doubtful, []
         self._add_tasks(doubtful)
         self._doubtful.clear()
@@ -206,14 +190,14 @@ class MesosState:
     # -- events --------------------------------------------------------------------------------------------------------
 
     def apply(self, event: object) -> bool:
-        """Take in an event of the stream; whether it may have changed what is told.
+        """Apply an event; return whether the tasks may have changed.
 
         Raises:
             SourceError: A second ``SUBSCRIBED``, which only a broken server sends; or too many tasks.
         """
-        found = table(event)
-        kind = text(found.get("type"))
-        body = table(found.get(kind.lower()))
+        root = table(event)
+        kind = text(root.get("type"))
+        body = table(root.get(kind.lower()))
         match kind:
             case "HEARTBEAT":
                 return False
@@ -246,7 +230,7 @@ class MesosState:
         framework = identity(body.get("framework_id"))
         record = self._records.get(TaskKey(framework, identity(status.get("task_id"))))
         if record is None:
-            self._count("update of an unknown task")  # one that has ended: its agent goes on telling until it is heard
+            self._count("update of an unknown task")  # an ended task: its agent resends until acknowledged
             return False
         # The status is the one that is being acknowledged just now; the state of the event is the latest (DCOS_OSS-3539).
         phase = task_phase(body.get("state") or status.get("state"))
@@ -258,12 +242,12 @@ class MesosState:
         return True
 
     def _remove_framework(self, framework: str) -> None:
-        """It cannot come back, and its tasks end with it."""
+        """Remove a framework and its tasks; it cannot come back."""
         self._frameworks.pop(framework, None)
         for key in [key for key in self._records if key.framework_id == framework]:
             del self._records[key]
 
-    # -- what comes of it ----------------------------------------------------------------------------------------------
+    # -- results -------------------------------------------------------------------------------------------------------
 
     @property
     def unresolved(self) -> set[str]:
@@ -271,7 +255,7 @@ class MesosState:
         return {agent.hostname for agent in self._agents.values() if agent.address is None and agent.hostname}
 
     def resolve(self, addresses: Mapping[str, str]) -> None:
-        """Take in what was looked up: addresses by hostname."""
+        """Record resolved addresses, by hostname."""
         for agent in self._agents.values():
             if agent.address is None:
                 agent.address = addresses.get(agent.hostname)
@@ -286,12 +270,12 @@ class MesosState:
         return record.description.key.framework_id in self._frameworks and agent is not None and agent.address is not None
 
     def tasks(self, now: float = -inf) -> list[Task]:
-        """Every task of which all is known, in no order. What has not changed since it was told last costs nearly nothing.
+        """Return the tasks that are not parked, in no order. Unchanged tasks come from a cache.
 
         Args:
-            now: Seconds since 1970; without it every task is taken for new.
+            now: Unix time; by default every task counts as new.
         """
-        found = []
+        tasks = []
         for key, record in self._records.items():
             agent = self._agents.get(record.description.agent_id)
             framework = self._frameworks.get(key.framework_id)
@@ -301,12 +285,12 @@ class MesosState:
             if task is None or (task.framework, task.agent) != (framework, agent.address) or _is_over(task, now):
                 task = resolve(record.description, record.status, record.phase, framework, agent.address, now)
                 record.task = task
-            found.append(task)
-        return found
+            tasks.append(task)
+        return tasks
 
     def remember(self) -> TaskMemory:
-        """What is known of the tasks that there are, for this state and a later one; what was known of others is forgotten."""
-        self._labels = dict(label for record in self._records.values() for label in record.description.said)
+        """Save and return the statuses and labels of the current tasks, and forget all others."""
+        self._labels = dict(label for record in self._records.values() for label in record.description.valid_labels)
         self.before = TaskMemory({key: record.status for key, record in self._records.items()}, self._labels.copy())
         return self.before
 
@@ -316,11 +300,11 @@ def _is_over(task: Task, now: float) -> bool:
 
 
 def _part(document: object, kind: str, name: str) -> Mapping[str, Any]:
-    found = table(document)
-    if found.get("type") != kind or not isinstance(found.get(name), dict):
-        msg = f"the answer is no {kind}: expected an object with type and {name}"
+    root = table(document)
+    if root.get("type") != kind or not isinstance(root.get(name), dict):
+        msg = f"the answer is not a {kind} message: expected an object with type and {name}"
         raise SourceError(msg)
-    return table(found[name])
+    return table(root[name])
 
 
 class _Stage(Enum):
@@ -330,13 +314,13 @@ class _Stage(Enum):
 
 
 class Readiness:
-    """When a stream knows enough to be believed: once agents that a master knows from its log are back, and then their tasks.
+    """Decides when a master's state is complete enough to publish: it waits for recovered agents, then for their tasks.
 
     Args:
-        now: When the stream began; seconds of any clock that does not go back.
+        now: The start time, on any monotonic clock.
         recovering: Whether agents are yet to come back.
         agents_seconds: How long they have (Mesos's ``agent_reregister_timeout`` is ten minutes).
-        tasks_seconds: How long tasks have after that, to be told and to find their frameworks.
+        tasks_seconds: How long to wait after that for tasks and their frameworks.
     """
 
     def __init__(self, now: float, *, recovering: bool, agents_seconds: float, tasks_seconds: float) -> None:
@@ -346,23 +330,17 @@ class Readiness:
         self._after_recovery = recovering
 
     def check(self, now: float, *, recovering: bool, waiting: bool) -> bool:
-        """Whether it knows enough now.
-
-        Args:
-            now: The time.
-            recovering: Whether agents are yet to come back.
-            waiting: Whether tasks are parked.
-        """
+        """Return whether the state is ready, given whether agents are still ``recovering`` and tasks are parked (``waiting``)."""
         if self._stage is _Stage.AGENTS and (not recovering or now >= self._ends_at):
             self._stage, self._ends_at = _Stage.TASKS, now + self._tasks_seconds
-        # After a recovery, agents come before their tasks, so that none is parked proves nothing.
+        # After a recovery agents arrive before their tasks, so having no parked task proves nothing.
         if self._stage is _Stage.TASKS and (now >= self._ends_at or not (waiting or self._after_recovery)):
             self._stage, self._ends_at = _Stage.READY, inf
         return self._stage is _Stage.READY
 
     @property
     def due(self) -> float:
-        """When to check again, whatever happens; infinity once it knows enough."""
+        """The deadline of the current stage; infinity once ready."""
         return self._ends_at
 
     def __str__(self) -> str:

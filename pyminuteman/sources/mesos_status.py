@@ -1,10 +1,4 @@
-"""Health and addresses in the status updates of a task. Pure.
-
-Invariants:
-
-1. Of the statuses the newest by its timestamp counts, in whatever order they come.
-2. What the newest does not say is as it was said last: a status that is silent about health or place changes neither.
-"""
+"""Health and addresses in the status updates of a task. Pure."""
 
 from __future__ import annotations
 
@@ -19,7 +13,7 @@ from pyminuteman.vips.labels import InvalidLabelError, parse_protocol
 
 
 class PortMapping(NamedTuple):
-    """A port of the host that leads to one of the container."""
+    """A mapping from a host port to a container port."""
 
     protocol: Protocol
     container_port: int
@@ -28,15 +22,15 @@ class PortMapping(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class TaskStatus:
-    """What was said last of a task.
+    """A task's merged status updates.
 
     Attributes:
-        timestamp: Seconds since 1970 by the clock of who said it.
-        healthy: What a health check found; None when none did.
+        timestamp: Unix time on the sender's clock.
+        healthy: The health check's result; None without one.
         addresses: Where the container is; empty when not known.
         mappings: Ports of the host that lead to it.
-        running_since: When it was first said to run; infinity when nobody said.
-        addresses_before: Where the container was said to be before that, if it was elsewhere.
+        running_since: Time of the first TASK_RUNNING; infinity if there was none.
+        addresses_before: The previous addresses, if they differed.
     """
 
     timestamp: float = 0.0
@@ -47,7 +41,7 @@ class TaskStatus:
     addresses_before: tuple[str, ...] = field(default=(), compare=False)
 
     def followed_by(self, other: TaskStatus) -> TaskStatus:
-        """Both together: the newer one counts, and the older one where the newer is silent."""
+        """Merge two statuses: the newer timestamp wins, and the older status fills in missing fields."""
         older, newer = (self, other) if other.timestamp >= self.timestamp else (other, self)
         has_moved = newer.addresses and older.addresses and newer.addresses != older.addresses
         return TaskStatus(
@@ -61,25 +55,25 @@ class TaskStatus:
 
 
 def newest_status(statuses: Sequence[Mapping[str, Any]]) -> TaskStatus:
-    """What statuses say together."""
-    found = TaskStatus()
+    """Parse and merge status updates, given in any order."""
+    merged = TaskStatus()
     for status in sorted(map(_status, statuses), key=lambda status: status.timestamp):
-        found = found.followed_by(status)
-    return found
+        merged = merged.followed_by(status)
+    return merged
 
 
 def port_mappings(value: object) -> list[PortMapping]:
     """``port_mappings`` of a container or of its network."""
-    found = []
+    mappings = []
     for row in rows(value):
         container, host = port(row.get("container_port")), port(row.get("host_port"))
         try:
             protocol = parse_protocol(text(row.get("protocol")))
         except InvalidLabelError:
-            continue  # a mapping of SCTP, say: no port of ours goes there
+            continue  # unsupported protocol, such as SCTP
         if container is not None and host is not None:
-            found.append(PortMapping(protocol, container, host))
-    return found
+            mappings.append(PortMapping(protocol, container, host))
+    return mappings
 
 
 def _status(status: Mapping[str, Any]) -> TaskStatus:
@@ -89,14 +83,14 @@ def _status(status: Mapping[str, Any]) -> TaskStatus:
     return TaskStatus(
         timestamp or 0.0,
         healthy if isinstance(healthy, bool) else None,
-        tuple(dict.fromkeys(found for info in infos for found in _addresses(info))),
+        tuple(dict.fromkeys(entry for info in infos for entry in _addresses(info))),
         tuple(mapping for info in infos for mapping in port_mappings(info.get("port_mappings"))),
         timestamp if timestamp is not None and status.get("state") == "TASK_RUNNING" else inf,
     )
 
 
 def _addresses(info: Mapping[str, Any]) -> list[str]:
-    found = [address(row.get("ip_address")) for row in rows(info.get("ip_addresses"))]
-    known = [entry for entry in found if entry is not None]
+    reported = [address(row.get("ip_address")) for row in rows(info.get("ip_addresses"))]
+    known = [entry for entry in reported if entry is not None]
     single = address(info.get("ip_address"))  # before Mesos 0.26 there was one
     return known or ([single] if single is not None else [])

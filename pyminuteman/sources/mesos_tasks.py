@@ -1,11 +1,7 @@
 """Tasks of Mesos, parsed from ``/state`` or the operator API, with the addresses of their ports. Pure.
 
-Invariants:
-
-1. A task is known by its framework's id and its own: task ids alone are not unique (Spark numbers its tasks "0", "1", ...).
-2. Whatever is wrong with a label or a port costs that label or port, and is told (:attr:`TaskDescription.problems`).
-3. A task whose health check has found nothing yet waits for its first result for as long as that may take. After that nobody can tell
-   how it is, and it takes connections: results can be lost, but no task waits for ever.
+An invalid label or port is skipped and reported (:attr:`TaskDescription.problems`). A task with a health check waits until its
+first result is overdue, and then takes connections anyway, because results can be lost.
 
 The rules are dcos-net's; ``docs/labels.md`` has them, and the few places where they differ.
 """
@@ -38,11 +34,11 @@ _ENDED: Final = frozenset({"FINISHED", "FAILED", "KILLED", "LOST", "ERROR", "DRO
 _RANGES_MAX: Final = 4096
 """Ranges of ports that one task may hold."""
 _CHECK_SECONDS: Final = {"delay_seconds": 15.0, "grace_period_seconds": 10.0, "interval_seconds": 10.0, "timeout_seconds": 20.0}
-"""What a ``HealthCheck`` has where it does not say (mesos.proto)."""
+"""``HealthCheck`` defaults (mesos.proto)."""
 
 
 class TaskKey(NamedTuple):
-    """What tells tasks apart."""
+    """A task's identity. Task ids alone are not unique: Spark numbers its tasks "0", "1", ..."""
 
     framework_id: str
     task_id: str
@@ -52,7 +48,7 @@ class TaskKey(NamedTuple):
 
 
 class Runtime(Enum):
-    """What runs the container. It matters for who stands in the way of connections that start on the same host."""
+    """The containerizer. It determines whether local connections can bypass the port mapping."""
 
     MESOS = "mesos"
     DOCKER = "docker"
@@ -60,13 +56,13 @@ class Runtime(Enum):
 
 
 class TaskPhase(Enum):
-    """How far a task is."""
+    """A task's lifecycle phase."""
 
     PREPARING = "preparing"
     """Not yet running: it takes no connections."""
     RUNNING = "running"
     KILLING = "killing"
-    """It is told to end, and finishes what it has."""
+    """Being killed, and finishing its connections."""
     ENDED = "ended"
 
 
@@ -76,10 +72,10 @@ class TaskPort:
 
     Attributes:
         protocol: TCP or UDP.
-        port: The container's; None when it is not known.
-        host_port: The host's that leads there; None when nothing has to be mapped.
+        port: The container port; None if unknown.
+        host_port: The mapped host port; None without a mapping.
         name: As its framework calls it.
-        vips: Where clients find it: keys of labels, and what they say.
+        vips: The VIPs that its labels claim.
     """
 
     protocol: Protocol
@@ -91,14 +87,14 @@ class TaskPort:
 
 @dataclass(frozen=True, slots=True)
 class TaskDescription:
-    """What is said of a task once and for all."""
+    """The immutable properties of a task."""
 
     key: TaskKey
     name: str
     agent_id: str
     runtime: Runtime
     on_host_network: bool
-    """Nothing says that it has a network of its own."""
+    """True unless it declares a network of its own."""
     has_health_check: bool
     ports: tuple[TaskPort, ...]
     mappings: tuple[PortMapping, ...]
@@ -109,20 +105,20 @@ class TaskDescription:
     has_own_address: bool = False
     """It is on a network where each container has an address."""
     first_result_seconds: float = inf
-    """For how long after its start its health check may have found nothing."""
-    said: tuple[tuple[LabelPlace, str], ...] = ()
-    """Labels that could be understood, now or last."""
+    """Maximum time from its start to its first health result."""
+    valid_labels: tuple[tuple[LabelPlace, str], ...] = ()
+    """The last valid value of each label."""
 
 
 @dataclass(frozen=True, slots=True)
 class Task:
-    """A task of which everything is known that it takes to send connections there.
+    """A resolved task, with everything needed to send connections to it.
 
     Attributes:
         agent: Address of its agent.
         addresses: Where the container is; the agent's address when it shares its network.
-        healthy: None when nobody can tell, or there is no health check; False also while it waits for its first result.
-        waits_until: When it waits no longer, in seconds since 1970; None when it does not wait.
+        healthy: None if unknown or unchecked; False also while it waits for its first result.
+        waits_until: The Unix time when that wait ends; None if it is not waiting.
     """
 
     key: TaskKey
@@ -144,31 +140,26 @@ class Task:
 
     @property
     def weight(self) -> int:
-        """1 for new connections; 0 for those that it has, and no more."""
+        """1 to take new connections; 0 to keep only existing ones."""
         return int(self.phase is TaskPhase.RUNNING and Verdict.of(self.healthy) is not Verdict.BAD)
 
 
 @dataclass(frozen=True, slots=True)
 class TaskMemory:
-    """What was said last of the tasks that there were: it stands for what is not said of them now.
-
-    Attributes:
-        statuses: Of each task.
-        labels: The values of labels that could be understood.
-    """
+    """The last statuses and valid label values of tasks, which fill gaps in later responses."""
 
     statuses: Mapping[TaskKey, TaskStatus] = field(default_factory=dict)
     labels: Mapping[LabelPlace, str] = field(default_factory=dict)
 
 
-# -- what is said of a task --------------------------------------------------------------------------------------------
+# -- parsing -----------------------------------------------------------------------------------------------------------
 
 
 def task_phase(state: object) -> TaskPhase:
-    """``TASK_RUNNING`` and so on; what is not known is preparing, for nothing is sent there."""
+    """Map a ``TASK_*`` state to a phase. Unknown states count as preparing, which gets no traffic."""
     name = text(state).removeprefix("TASK_")
-    # Of an agent that the master does not hear nobody there knows whether its tasks still run (mesos.proto, TASK_UNREACHABLE): they are
-    # taken for what they were, and whoever balances finds out who answers.
+    # Tasks on an unreachable agent may still run (mesos.proto, TASK_UNREACHABLE): keep them, and let the balancing nodes find
+    # out.
     if name in {"RUNNING", "UNREACHABLE"}:
         return TaskPhase.RUNNING
     if name == "KILLING":
@@ -179,12 +170,12 @@ def task_phase(state: object) -> TaskPhase:
 def describe(
     task: Mapping[str, Any], *, legacy: bool = False, last: Mapping[LabelPlace, str] | None = None
 ) -> TaskDescription | None:
-    """Read a task of ``/state`` or of the operator API; None when it has no id or no framework's.
+    """Parse a task from ``/state`` or the operator API; None if it lacks a task id or framework id.
 
     Args:
         task: The object.
         legacy: Whether labels are read by Minuteman's rules.
-        last: The last values of labels that could be understood: tasks of one name succeed each other.
+        last: The last valid label values, which tasks of the same name share.
     """
     key = TaskKey(identity(task.get("framework_id")), identity(task.get("task_id")) or identity(task.get("id")))
     if not all(key):
@@ -217,14 +208,15 @@ def describe(
         (*problems, *of_task.problems),
         text(docker.get("network")) == "USER" or any(text(network.get("name")) for network in networks),
         _first_result_seconds(table(check)),
-        tuple(reader.said),
+        tuple(reader.valid),
     )
 
 
 def _first_result_seconds(check: Mapping[str, Any]) -> float:
-    """Until the check after the grace period, for failures within it are not told (``HealthCheckerProcess::failure``)."""
+    """Time until the first check after the grace period, which suppresses failures (``HealthCheckerProcess::failure``)."""
     delay, grace, interval, timeout = (
-        default if (said := number(check.get(name))) is None else max(said, 0.0) for name, default in _CHECK_SECONDS.items()
+        default if (seconds := number(check.get(name))) is None else max(seconds, 0.0)
+        for name, default in _CHECK_SECONDS.items()
     )
     return max(delay, grace) + interval + timeout
 
@@ -237,36 +229,36 @@ def _runtime(container: Mapping[str, Any]) -> Runtime:
 
 
 def _discovery_ports(
-    found: Sequence[Mapping[str, Any]], mappings: Sequence[PortMapping], reader: LabelReader
+    entries: Sequence[Mapping[str, Any]], mappings: Sequence[PortMapping], reader: LabelReader
 ) -> tuple[tuple[TaskPort, ...], tuple[LabelProblem, ...]]:
     ports: list[TaskPort] = []
     problems: list[LabelProblem] = []
-    for at, row in enumerate(found):
-        said = reader.of_port(str(at), labels(row.get("labels")))
-        problems += said.problems
+    for at, row in enumerate(entries):
+        parsed = reader.of_port(str(at), labels(row.get("labels")))
+        problems += parsed.problems
         value = port(row.get("number"))
         if value is None:
-            if said.vips:
+            if parsed.vips:
                 shown = row.get("number")
                 reason = f"{shown!r:.40} is not a port (1 to 65535): its VIPs lead nowhere"
-                problems.append(LabelProblem("number", reason, lost=lost(said.vips)))
+                problems.append(LabelProblem("number", reason, lost=lost(parsed.vips)))
             continue
         try:
             protocol = parse_protocol(text(row.get("protocol")))
         except InvalidLabelError as error:
-            problems.append(LabelProblem(f"port {value}", str(error), lost=lost(said.vips)))
+            problems.append(LabelProblem(f"port {value}", str(error), lost=lost(parsed.vips)))
             continue
         name = text(row.get("name")) or "default"
-        on_host = said.scope is NetworkScope.HOST
-        if said.scope is None:
+        on_host = parsed.scope is NetworkScope.HOST
+        if parsed.scope is None:
             on_host = reader.legacy or _is_host_port(protocol, value, mappings)
         inside, outside = (None, value) if on_host else (value, None)
-        ports.append(TaskPort(protocol, inside, outside, name, said.vips))
+        ports.append(TaskPort(protocol, inside, outside, name, parsed.vips))
     return tuple(ports), tuple(problems)
 
 
 def _is_host_port(protocol: Protocol, value: int, mappings: Sequence[PortMapping]) -> bool:
-    """Whether a number whose scope nobody said is a host's: only when some mapping has it there, and none at the container."""
+    """Whether a port without a scope is a host port: only if it appears in the mappings on the host side alone."""
     fitting = [mapping for mapping in mappings if mapping.protocol is protocol]
     at_container = any(mapping.container_port == value for mapping in fitting)
     return not at_container and any(mapping.host_port == value for mapping in fitting)
@@ -294,13 +286,13 @@ def _digits(value: str) -> int | None:
     return port(int(value)) if value.isascii() and value.isdigit() and len(value) <= 5 else None  # noqa: PLR2004 - 65535
 
 
-# -- where its ports are -----------------------------------------------------------------------------------------------
+# -- port resolution ---------------------------------------------------------------------------------------------------
 
 
 def resolve(  # noqa: PLR0917 - what a task is made of
     description: TaskDescription, status: TaskStatus, phase: TaskPhase, framework: str, agent: str, now: float = -inf
 ) -> Task:
-    """The task, when its framework's name and its agent's address are known; ``now`` in seconds since 1970."""
+    """Combine a task's description and status with its framework's name and agent's address; ``now`` is Unix time."""
     addresses = status.addresses or ((agent,) if description.on_host_network else ())
     if description.has_own_address and agent in addresses:
         # An agent fills in its own address where a status names none (Slave::_statusUpdate), as those of Docker's health checks once did.
@@ -332,7 +324,7 @@ def resolve(  # noqa: PLR0917 - what a task is made of
 
 
 def _label_ports(description: TaskDescription) -> tuple[list[TaskPort], list[LabelProblem]]:
-    """The discovery ports, and what the task's own labels add: VIPs of these, or ports that nothing else tells of."""
+    """Return the discovery ports, extended by the VIPs and ports from the task's own labels."""
     ports = list(description.ports)
     problems: list[LabelProblem] = []
     for label in description.labels:

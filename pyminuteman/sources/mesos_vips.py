@@ -1,11 +1,7 @@
-"""Makes VIPs of tasks. Pure.
+"""Builds VIPs from tasks, independently of their order. Pure.
 
-Invariants:
-
-1. What comes out depends on the set of tasks, and not on their order.
-2. An address as a VIP has backends of its own family only; a name takes both families.
-3. A VIP by address belongs to one framework. Where two claim it, it is the one whose id is the lesser: Mesos numbers frameworks as they
-   register, so every node decides alike, whatever it saw first. The other's claim is told as a problem.
+A VIP with an address gets backends of its own family only; a named VIP gets both. If two frameworks claim one address, the
+lower id wins and the other is reported. Mesos assigns ids in registration order, so all nodes agree.
 """
 
 from __future__ import annotations
@@ -24,14 +20,13 @@ from pyminuteman.vips.model import VIP, Backend, BackendKey, InvalidVIPError, VI
 
 @dataclass(frozen=True, slots=True)
 class TaskVIPs:
-    """What tasks ask for.
+    """The VIPs that tasks claim.
 
     Attributes:
         vips: In the order of their keys.
-        problems: What was left out, in the order of where.
-        warnings: What was understood but should be written otherwise, likewise.
-        unknown: VIPs that tasks may want in a way that leads nowhere, and that no other task has: see
-            :attr:`~pyminuteman.sources.base.SourceState.unknown`.
+        problems: Skipped items, sorted by location.
+        warnings: Labels that were accepted but should be rewritten, sorted likewise.
+        unknown: VIPs that have only unusable claims; see :attr:`~pyminuteman.sources.base.SourceState.unknown`.
     """
 
     vips: tuple[VIP, ...] = ()
@@ -41,13 +36,12 @@ class TaskVIPs:
 
     @property
     def state(self) -> SourceState:
-        """For those who read the source."""
         return SourceState(self.vips, self.problems, self.unknown)
 
 
 @dataclass(slots=True)
 class _Claim:
-    """What one framework says of one VIP."""
+    """One framework's claim to one VIP."""
 
     framework_id: str
     backends: dict[BackendKey, Backend] = field(default_factory=dict)
@@ -58,18 +52,18 @@ class _Claim:
         self.where = min(self.where or where, where)
         for backend in backends:
             known = self.backends.get(backend.key)
-            # One ends where the next has begun, or two containers of a pod share an address: whoever takes connections counts.
+            # A replacement task, or another container of the pod, may share the endpoint: the higher weight wins.
             if known is None or _rank(backend) > _rank(known):
                 self.backends[backend.key] = backend
 
 
 def vips_of(tasks: Iterable[Task], *, ipv6: bool = True, settings: VIPSettings | None = None) -> TaskVIPs:
-    """The VIPs of those tasks.
+    """Build the VIPs of these tasks.
 
     Args:
-        tasks: In any order. Those that are not present (:attr:`Task.is_present`) count for nothing.
+        tasks: In any order. Tasks that are not :attr:`Task.is_present` are ignored.
         ipv6: Whether IPv6 is taken, as VIPs and as backends.
-        settings: How these VIPs share their connections.
+        settings: Load-balancing settings of all VIPs.
     """
     claims = _Claims(ipv6=ipv6)
     for task in tasks:
@@ -81,11 +75,11 @@ def vips_of(tasks: Iterable[Task], *, ipv6: bool = True, settings: VIPSettings |
 
 
 class _UnknownPlaceError(InvalidVIPError):
-    """A backend that is somewhere, and nobody says where."""
+    """The container's address is unknown."""
 
 
 class _Claims:
-    """What all tasks say, and who gets what."""
+    """Collects the tasks' claims and assigns each VIP to a framework."""
 
     def __init__(self, *, ipv6: bool) -> None:
         self._ipv6 = ipv6
@@ -116,7 +110,7 @@ class _Claims:
                 of_key.setdefault(task.framework, _Claim(task.key.framework_id)).add(task, where, backends)
 
     def _lose(self, lost: tuple[Protocol, LabelVIP] | None, framework: str) -> None:
-        with suppress(InvalidVIPError):  # no framework of that name ever had one
+        with suppress(InvalidVIPError):  # such a VIP can never have existed
             self.unknown.add(None if lost is None else _key(lost[1], lost[0], framework))
 
     def settle(self, settings: VIPSettings) -> tuple[VIP, ...]:
@@ -132,13 +126,9 @@ class _Claims:
         return tuple(vips)
 
 
-@lru_cache(maxsize=65536)  # the tasks of an app say the same, and to check a name takes longer than all else here
+@lru_cache(maxsize=65536)  # an app's tasks share labels, and validating names dominates the cost
 def _key(label: LabelVIP, protocol: Protocol, framework: str) -> VIPKey:
-    """The VIP, of which that framework can be the principal.
-
-    Raises:
-        InvalidVIPError: There is none.
-    """
+    """Return the VIP's key; raise InvalidVIPError if it is invalid, or the framework is not a valid principal."""
     return VIP(label.key(protocol, framework), principal=framework).key
 
 
@@ -147,19 +137,15 @@ def _in_order(problems: set[SourceProblem]) -> tuple[SourceProblem, ...]:
 
 
 def _backends(task: Task, entry: TaskPort, label: LabelVIP, *, ipv6: bool) -> list[Backend]:
-    """Where the port is reached.
-
-    Raises:
-        InvalidVIPError: Nowhere, and it can be said why.
-    """
+    """Return the backends for a task's port; raise InvalidVIPError if there is none."""
     if entry.host_port is not None:
-        found = [Backend(task.agent, entry.host_port, task.weight, task.agent, _local(task, entry))]
+        backends = [Backend(task.agent, entry.host_port, task.weight, task.agent, _local(task, entry))]
     elif entry.port is not None and task.addresses:
-        found = [Backend(address, entry.port, task.weight, task.agent) for address in task.addresses]
+        backends = [Backend(address, entry.port, task.weight, task.agent) for address in task.addresses]
     else:
-        msg = "it is not known where the container is: its status says no address"
+        msg = "the container's address is unknown: its status has none"
         raise _UnknownPlaceError(msg)
-    fitting = [backend for backend in found if ipv6 or not _is_ipv6(backend.address)]
+    fitting = [backend for backend in backends if ipv6 or not _is_ipv6(backend.address)]
     if not label.named:
         if _is_ipv6(label.host) and not ipv6:
             msg = "IPv6 is switched off"
@@ -167,13 +153,13 @@ def _backends(task: Task, entry: TaskPort, label: LabelVIP, *, ipv6: bool) -> li
         fitting = [backend for backend in fitting if _is_ipv6(backend.address) is _is_ipv6(label.host)]
     if not fitting:
         family = "IPv6" if not label.named and _is_ipv6(label.host) else "IPv4"
-        msg = f"no address of the task is {family}: {', '.join(sorted({backend.address for backend in found}))}"
+        msg = f"no address of the task is {family}: {', '.join(sorted({backend.address for backend in backends}))}"
         raise InvalidVIPError(msg)
     return fitting
 
 
 def _local(task: Task, entry: TaskPort) -> BackendKey | None:
-    """Past the port mapping. Not for Docker: a container on its bridge cannot reach its own address through a VIP (DCOS-45115)."""
+    """The container's own endpoint. Not for Docker: a bridged container cannot reach itself through a VIP (DCOS-45115)."""
     if task.runtime is Runtime.DOCKER or entry.port is None:
         return None
     fitting = [address for address in task.addresses if _is_ipv6(address) is _is_ipv6(task.agent)]

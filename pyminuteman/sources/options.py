@@ -1,11 +1,9 @@
-"""Sources as people name them on a command line and in the daemon's configuration: ``file:/etc/minuteman/vips.d``.
+"""Parses source specifications, such as ``file:/etc/minuteman/vips.d``.
 
-A source is written ``KIND:PLACE?OPTION=VALUE&OPTION=VALUE``. Values may be percent-encoded. The query of an ``http:`` or ``https:`` URL
-is the server's: there, options follow ``#``. Each kind is registered with the dotted name of its factory, and its module is imported
-when one is asked for: whoever reads files needs no HTTP client.
+The syntax is ``KIND:PLACE?OPTION=VALUE&OPTION=VALUE``; values may be percent-encoded. For ``http:`` and ``https:`` the query
+belongs to the server, so options follow ``#``. Factories are imported on demand, so file sources need no HTTP client.
 
-A factory is a function of one :class:`SourceSpec`. It takes the options it knows, which checks them; one that nobody has taken is an
-error that names those that were.
+A factory takes a :class:`SourceSpec` and reads the options it supports. Any option left unread is an error.
 """
 
 from __future__ import annotations
@@ -41,11 +39,11 @@ KINDS: Final[dict[str, str]] = {
     "docker": "pyminuteman.sources.docker.source:from_spec",
     "kubernetes": "pyminuteman.sources.kubernetes.source:from_spec",
 }
-"""What there is: the kind, and ``MODULE:FACTORY``."""
+"""The ``MODULE:FACTORY`` of each kind of source."""
 
 _WITH_DEFAULT_PLACE: Final = frozenset({"docker", "kubernetes"})
 _PACKAGES: Final = {"httpx2": "httpx2", "h11": "h11", "yaml": "pyyaml", "dns": "dnspython"}
-"""What a module that a source needs is called by pip. This project itself is in no index: its extras cannot be named there."""
+"""The pip package for each optional module. This project is not on an index, so messages cannot suggest its extras."""
 _SECONDS_MAX: Final = 86400.0
 
 
@@ -53,26 +51,26 @@ def register(kind: str, factory: str) -> None:
     """Add a kind of source of your own.
 
     Args:
-        kind: What stands before the colon: lower-case letters.
+        kind: The part before the colon: lower-case letters.
         factory: ``MODULE:FUNCTION``, imported when it is needed.
 
     Raises:
-        ConfigurationError: The kind is there already, or is no word.
+        ConfigurationError: The kind is invalid or already registered.
     """
     if kind in KINDS or not (kind.isascii() and kind.isalpha() and kind.islower()):
         raise ConfigurationError(
-            None, kind, "is no new kind of source (lower-case letters, and none of " + ", ".join(KINDS) + ")"
+            None, kind, "is not a valid new kind of source (lower-case letters, and none of " + ", ".join(KINDS) + ")"
         )
     KINDS[kind] = factory
 
 
 @dataclass(slots=True)
 class SourceSpec:
-    """A source as it was written. Taking an option checks it; each raises ConfigurationError when it does not say what it must.
+    """A parsed source specification. Its accessors raise ConfigurationError for an invalid option.
 
     Attributes:
         kind: ``file``.
-        place: What is between the kind and the options, as it was written; of an ``http`` source the whole URL.
+        place: The text between the kind and the options; the whole URL for ``http``.
         options: By name, decoded.
     """
 
@@ -96,38 +94,38 @@ class SourceSpec:
     def seconds(self, name: str, default: float, least: float = 0.0, most: float = _SECONDS_MAX) -> float:
         """A time in seconds."""
         value = self.text(name)
-        found = typed.seconds(value) if value else default
-        if found is None or not least <= found <= most:
+        parsed = typed.seconds(value) if value else default
+        if parsed is None or not least <= parsed <= most:
             raise self.fail(name, f"{short(value)} is not a number of seconds from {least:g} to {most:g}")
-        return found
+        return parsed
 
     def number(self, name: str, default: int, least: int, most: int) -> int:
         """A whole number."""
         value = self.text(name)
         if not value:
             return default
-        found = typed.whole(value)
-        if found is None or not least <= found <= most:
+        parsed = typed.whole(value)
+        if parsed is None or not least <= parsed <= most:
             raise self.fail(name, f"{short(value)} is not a whole number from {least} to {most}")
-        return found
+        return parsed
 
     def switch(self, name: str, *, default: bool = False) -> bool:
         """``yes`` or ``no``."""
         value = self.text(name)
-        found = typed.switch(value) if value else default
-        if found is None:
+        parsed = typed.switch(value) if value else default
+        if parsed is None:
             raise self.fail(name, f"{short(value)} is neither yes nor no")
-        return found
+        return parsed
 
     def choice(self, name: str, choices: tuple[str, ...]) -> str:
-        """One of some words, of which the first is the default."""
+        """One of ``choices``; the first is the default."""
         value = typed.word(self.text(name)) or choices[0]
         if value not in choices:
             raise self.fail(name, f"{short(value)} is none of {', '.join(filter(None, choices))}")
         return value
 
     def url(self) -> str:
-        """The place as a URL: ``127.0.0.1:8500``, as people copy it from ``CONSUL_HTTP_ADDR``, is one of http."""
+        """The place as a URL. The scheme defaults to http, as in ``CONSUL_HTTP_ADDR=127.0.0.1:8500``."""
         return self.place if "://" in self.place else f"http://{self.place}"
 
     def file(self) -> Path:
@@ -140,7 +138,7 @@ class SourceSpec:
         return Path(value) if value else None
 
     def http(self, *, token_scheme: str = "Bearer") -> HttpOptions:  # noqa: S107 - no secret
-        """The options of everything that talks HTTP: ``ca``, ``cert``, ``key``, ``insecure``, ``token-file``, ``timeout``, ``socket``."""
+        """The common HTTP options: ``ca``, ``cert``, ``key``, ``insecure``, ``token-file``, ``token-scheme``, ``timeout``, ``socket``."""
         from pyminuteman.http_client import HttpOptions  # noqa: PLC0415 - needs httpx2
 
         return HttpOptions(
@@ -155,7 +153,7 @@ class SourceSpec:
         )
 
     def check_all_taken(self) -> None:
-        """For :func:`parse_source`: an option that nobody took is one that does not exist."""
+        """For :func:`parse_source`: reject options that the factory did not read."""
         for name in self.options:
             if name not in self._taken:
                 close = closest(name, self._taken)
@@ -164,13 +162,13 @@ class SourceSpec:
 
 
 def parse_source(text: str | os.PathLike[str]) -> Source:
-    """The source that is written so; a path is that of its files. Nothing is read or connected to before its states are asked for.
+    """Create a source from its specification, or a file source from a path. It starts reading in ``states()``.
 
     Raises:
-        ConfigurationError: The kind is unknown, an option or its value is, or the extra that it needs is not installed.
+        ConfigurationError: The kind or an option is invalid, or a required package is missing.
     """
     if isinstance(text, os.PathLike):
-        return _made(SourceSpec("file", os.fspath(text), {}))
+        return _create(SourceSpec("file", os.fspath(text), {}))
     kind, colon, rest = text.strip().partition(":")
     kind, rest = typed.word(kind), rest.strip()
     text = f"{kind}:{rest}" if colon else text
@@ -181,10 +179,10 @@ def parse_source(text: str | os.PathLike[str]) -> Source:
     if not (rest and place) and kind not in _WITH_DEFAULT_PLACE:
         raise spec.fail("place", f"there is nothing after {kind}:")
     if kind not in {"http", "https"} and "=" in place.partition("#")[2]:
-        raise spec.fail("place", f"options go behind ?, and not behind # as in {short(place)}")
+        raise spec.fail("place", f"options go after ?, not after # as in {short(place)}")
     if not place.isprintable():
         raise spec.fail("place", f"{short(place)} is not printable text")
-    source = _made(spec)
+    source = _create(spec)
     spec.check_all_taken()
     return source
 
@@ -209,7 +207,7 @@ def _options(kind: str, text: str) -> dict[str, str]:
     return options
 
 
-def _made(spec: SourceSpec) -> Source:
+def _create(spec: SourceSpec) -> Source:
     module, _, name = KINDS[spec.kind].partition(":")
     try:
         factory: SourceFactory = getattr(import_module(module), name)

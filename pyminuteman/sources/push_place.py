@@ -19,15 +19,11 @@ from pyminuteman.listening import SOCKET_MODE as SOCKET_MODE  # its old place
 from pyminuteman.sources.base import SourceError
 
 _PATH_MAX_BYTES: Final = 107
-"""Of a socket's address, less the zero at its end."""
+"""Size of ``sun_path``, without the terminating NUL."""
 
 
 def parse_place(place: str, name: str) -> Path | tuple[str, int]:
-    """``unix:/PATH``, or a loopback address and a port.
-
-    Raises:
-        ConfigurationError: It is neither; ``name`` says of what.
-    """
+    """Parse ``unix:/PATH`` or a loopback address and port; otherwise raise a ConfigurationError for ``name``."""
     if place.startswith("unix:"):
         path = place.removeprefix("unix:")
         if not 0 < len(os.fsencode(path)) <= _PATH_MAX_BYTES:
@@ -40,13 +36,13 @@ def parse_place(place: str, name: str) -> Path | tuple[str, int]:
     if not port:
         raise ConfigurationError(None, name, "it has no port, as in 127.0.0.1:61422 or [::1]:61422")
     if not ip_address(address).is_loopback:
-        reason = "only loopback addresses are listened on (127.0.0.1, [::1]), for what is sent is not encrypted"
+        reason = "only loopback addresses are listened on (127.0.0.1, [::1]), because the traffic is not encrypted"
         raise ConfigurationError(None, name, f"{reason}; put a TLS proxy before it for other hosts")
     return address, port
 
 
 def is_for_loopback(host: str) -> bool:
-    """Whether a ``Host`` is localhost or a loopback address: a page of others, by a name that leads here, says its own."""
+    """Whether a ``Host`` header is localhost or a loopback address. This guards against DNS rebinding."""
     if host.lower().partition(":")[0] == "localhost":
         return True
     with suppress(ValueError):
@@ -56,11 +52,7 @@ def is_for_loopback(host: str) -> bool:
 
 @contextmanager
 def listening(place: Path | tuple[str, int], backlog: int = BACKLOG) -> Iterator[trio.SocketListener]:
-    """Listen there, as :mod:`pyminuteman.listening` does.
-
-    Raises:
-        SourceError: It cannot be had; the text says why.
-    """
+    """Listen on a unix socket or TCP port; raise SourceError on failure."""
     with ExitStack() as stack:
         try:
             if isinstance(place, Path):
@@ -68,7 +60,7 @@ def listening(place: Path | tuple[str, int], backlog: int = BACKLOG) -> Iterator
             else:
                 listener = stack.enter_context(listening_tcp(*place, backlog=backlog))
         except FileExistsError:
-            text = f"{place} is there, and is no socket: it is left alone; move it away, or name another path"
+            text = f"{place} exists and is not a socket: it is left alone; move it away, or name another path"
             raise SourceError(text) from None
         except OSError as error:
             if isinstance(place, Path) and error.errno == errno.EADDRINUSE:

@@ -1,14 +1,9 @@
 """A source that takes VIPs as JSON documents by HTTP PUT.
 
-Invariants:
+Clients are authorised before the body is read: by file mode on a unix socket, by token on TCP (loopback only). Browsers are
+rejected by ``Host`` and ``Origin``. An entirely invalid document changes nothing.
 
-1. A document of which nothing can be read changes nothing, and who pushed it is told why.
-2. Before something was pushed, the source says nothing: that is not the same as an empty document.
-3. Whoever may not push is refused before a byte of the document is read: by the mode of the socket in the file system; on TCP, which is
-   loopback only, by a token, and browsers by ``Host`` and ``Origin``.
-4. Connections, headers, documents and waits have limits (:class:`PushLimits`), and what is above them is counted.
-
-What was pushed is gone with the process: push it again after a start.
+Before the first push there is no state, which differs from an empty one. Nothing is persisted: push again after a restart.
 
 Needs h11, from the extra ``sources``.
 """
@@ -28,6 +23,7 @@ from typing import Any, Final
 
 import trio
 
+from pyminuteman.encodings import encoding_of
 from pyminuteman.errors import ConfigurationError
 from pyminuteman.http_server import ASGIApplication, HttpConnection, HttpServer, Message, Receive, Send, ServerLimits
 from pyminuteman.peers import Peer
@@ -37,8 +33,8 @@ from pyminuteman.sources.document import DOCUMENT_MAX_BYTES, read_json
 from pyminuteman.sources.options import SourceSpec
 from pyminuteman.sources.push_place import is_for_loopback, listening, parse_place
 
-PROBLEMS_TOLD_MAX: Final = 100
-"""In an answer; ``problems_total`` says how many there are."""
+MAX_REPORTED_PROBLEMS: Final = 100
+"""Problems listed in a response; ``problems_total`` has the full count."""
 _TOKEN_MAX_BYTES: Final = 16384
 _COUNTERS: Final = ("connections", "turned_away", "pushes", "states", "broken", "refused", "unauthorized", "timeouts", "bytes")
 _EVENTS: Final = {
@@ -47,16 +43,16 @@ _EVENTS: Final = {
     "malformed": "refused",
     "slow_readers": "timeouts",
 }
-"""What the server counts, and its name here."""
+"""Maps HttpServer's counters to this source's."""
 _TOO_SLOW: Final = "the request was not complete in time"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PushLimits:
-    """What one server takes upon itself.
+    """The push server's size limits and timeouts.
 
     Attributes:
-        connections: At a time; others are told 503.
+        connections: Open at a time; further ones get a 503.
         header_bytes: Of one request.
         document_bytes: Of one document.
         held_bytes: Of all documents that are being received or read at a time; above it, 503.
@@ -75,16 +71,16 @@ class PushLimits:
 
 
 class PushServer:
-    """Listens while its states are read, and tells what is pushed. One reader at a time.
+    """A source that yields pushed documents. It listens while ``states()`` is open; one reader at a time.
 
     Args:
         place: ``unix:/run/minuteman/push.sock``, or a loopback address and a port: ``127.0.0.1:61422``, ``[::1]:61422``.
-        token_file: A file with the token that each request must bear, read at each. TCP does not go without.
+        token_file: The bearer token, reread for each request. Required for TCP.
         limits: Of connections, bytes and seconds.
-        backoff: After it could not listen.
+        backoff: For retries when listening fails.
 
     Raises:
-        ConfigurationError: The place is none of these, or is TCP without a token.
+        ConfigurationError: The place is invalid, or is TCP without a token.
     """
 
     def __init__(
@@ -104,19 +100,17 @@ class PushServer:
             raise ConfigurationError(None, self.name, "on TCP every user of this host could push: name a token-file")
         self._token_file = None if token_file is None else Path(token_file)
         self._backoff = backoff or Backoff()
-        self._random = Random(os.urandom(16))  # noqa: S311 - no secret hangs on when we try again
+        self._random = Random(os.urandom(16))  # noqa: S311 - for jitter
         self._last: SourceState | None = None
         self._latest = LatestState()
-        self._turn = trio.Lock()
+        self._lock = trio.Lock()
         self._server = _Server(self._answer, self.limits, self.status.counters)
 
     @property
     def connections(self) -> int:
-        """Open just now."""
         return self._server.open_connections
 
     def states(self) -> AbstractAsyncContextManager[AsyncIterator[SourceState]]:
-        """See :class:`~pyminuteman.sources.base.Source`. The socket is there as long as the context is."""
         return feeding(self._run)
 
     async def _run(self, latest: LatestState) -> None:
@@ -156,16 +150,16 @@ class PushServer:
             return self.summary()
         length = headers.get(b"content-length")
         if length is None and b"transfer-encoding" not in headers:
-            raise _Refusal(411, "a document has a Content-Length, or is chunked")
+            raise _Refusal(411, "a document needs a Content-Length or chunked encoding")
         if int(length or 0) > self.limits.document_bytes:
             raise self._too_large()
         kind = headers.get(b"content-type", b"application/json").partition(b";")[0].strip().lower()
         if kind != b"application/json" or headers.get(b"content-encoding", b"identity").lower() != b"identity":
-            raise _Refusal(415, "a document is application/json, and is not compressed")
+            raise _Refusal(415, "a document must be uncompressed application/json")
         return await self._take(receive)
 
     def _check(self, scope: Message, headers: dict[bytes, bytes]) -> None:
-        """Refuse who may not, and what there is not."""
+        """Reject unauthorised requests, unknown paths and unsupported methods."""
         if b"origin" in headers:
             raise _Refusal(403, "pages in browsers may not push (the request has an Origin)")
         if not isinstance(self.place, Path) and not is_for_loopback(headers.get(b"host", b"").decode("latin-1")):
@@ -177,11 +171,11 @@ class PushServer:
         scheme, _, given = headers.get(b"authorization", b"").partition(b" ")
         if token is not None and not (hmac.compare_digest(given.strip(), token) and scheme.lower() == b"bearer"):
             self.status.counters["unauthorized"] += 1
-            raise _Refusal(401, "the request bears no token, or another", www_authenticate="Bearer")
+            raise _Refusal(401, "the token is missing or wrong", www_authenticate="Bearer")
         if scope["raw_path"] != b"/" or scope["query_string"]:
             raise _Refusal(404, "there is only /")
         if scope["method"] not in {"GET", "PUT"}:
-            raise _Refusal(405, "there are GET and PUT", allow="GET, PUT")
+            raise _Refusal(405, "only GET and PUT are allowed", allow="GET, PUT")
 
     async def _take(self, receive: Receive) -> dict[str, Any]:
         body = bytearray()
@@ -205,35 +199,32 @@ class PushServer:
         return _Refusal(413, f"a document has at most {self.limits.document_bytes} bytes")
 
     def token(self) -> bytes | None:
-        """What a request must bear; None when none is asked for.
-
-        Raises:
-            SourceError: There is none in the file.
-        """
+        """Read the required token, if one is configured; raise SourceError if its file is unreadable or invalid."""
         if self._token_file is None:
             return None
         try:
             with self._token_file.open("rb") as file:
-                token = file.read(_TOKEN_MAX_BYTES + 1).strip()
+                raw = file.read(4 * (_TOKEN_MAX_BYTES + 2))  # the mark and one character too many, even in UTF-32
         except OSError as error:
             raise SourceError(f"the token in {self._token_file} cannot be read: {error.strerror or error}") from None
+        token = raw.decode(encoding_of(raw), "replace").encode().strip()
         if not 0 < len(token) <= _TOKEN_MAX_BYTES or not (token.isascii() and token.decode("ascii").isprintable()):
-            raise SourceError(f"the token in {self._token_file} is none: expected one line of ASCII characters")
+            raise SourceError(f"the token in {self._token_file} is invalid: expected one line of ASCII characters")
         return token
 
     async def push(self, body: bytes) -> dict[str, Any]:
-        """From now on this is desired. What comes meanwhile waits: it is read against what this leaves.
+        """Replace the desired state. Pushes are serialised, because each falls back on the previous one.
 
         Raises:
-            SourceError: Nothing of it can be read. Nothing was changed.
+            SourceError: The whole document is invalid. Nothing was changed.
         """
         counters = self.status.counters
-        async with self._turn:
+        async with self._lock:
             previous = self._last.vips if self._last else ()
             try:
                 state = await trio.to_thread.run_sync(read_json, body, self.name, previous, abandon_on_cancel=True)
                 if state.problems and not state.vips:
-                    raise SourceError(f"none of its VIPs is right; the first: {state.problems[0]}")
+                    raise SourceError(f"none of its VIPs is valid; the first: {state.problems[0]}")
             except SourceError as error:
                 counters["broken"] += 1
                 self.status.failed(trio.current_time(), str(error))
@@ -244,18 +235,18 @@ class PushServer:
             self._last = state
             self.status.good(trio.current_time())
             self._latest.put(state)
-        problems = [{"where": problem.where, "reason": problem.reason} for problem in state.problems[:PROBLEMS_TOLD_MAX]]
+        problems = [{"where": problem.where, "reason": problem.reason} for problem in state.problems[:MAX_REPORTED_PROBLEMS]]
         return {"changed": is_new, "vips": len(state.vips), "problems": problems, "problems_total": len(state.problems)}
 
     def summary(self) -> dict[str, Any]:
-        """What stands, and since when: ``vips`` and ``age_seconds``, null when nothing was pushed."""
+        """The GET response: the number of ``vips``, and ``age_seconds`` (null before the first push)."""
         at = self.status.last_good_at
         age = None if at is None else round(trio.current_time() - at, 3)
         return {"vips": len(self._last.vips) if self._last else 0, "age_seconds": age}
 
 
 class _Refusal(Exception):
-    """An answer that is none of the good ones."""
+    """An HTTP error response."""
 
     def __init__(self, status: int, message: str, **headers: str) -> None:
         super().__init__(message)
@@ -264,10 +255,10 @@ class _Refusal(Exception):
 
 
 class _Server(HttpServer):
-    """Whoever is one too many, or too slow, is told so, and nobody has to make room."""
+    """A server that sends errors to excess and slow clients, and never evicts idle ones."""
 
     def __init__(self, app: ASGIApplication, limits: PushLimits, counters: dict[str, int]) -> None:
-        borne = ServerLimits(
+        server_limits = ServerLimits(
             connections=limits.connections,
             head_bytes=limits.header_bytes,
             head_seconds=limits.header_seconds,
@@ -275,7 +266,7 @@ class _Server(HttpServer):
             body_seconds=inf,  # the whole request has a deadline
             send_seconds=limits.request_seconds,
         )
-        super().__init__(app, lambda status, _code, text, _hint: _error(status, text), borne)
+        super().__init__(app, lambda status, _code, text, _hint: _error(status, text), server_limits)
         self._counters = counters
 
     def count(self, event: str) -> None:
@@ -286,7 +277,7 @@ class _Server(HttpServer):
         return self.open_connections < self.limits.connections
 
     async def turn_away(self, connection: HttpConnection) -> None:
-        await connection.send_error(503, "", "there are as many connections as there may be", "", (b"retry-after", b"1"))
+        await connection.send_error(503, "", "too many connections", "", (b"retry-after", b"1"))
 
     async def too_slow(self, connection: HttpConnection) -> None:
         self._counters["timeouts"] += 1
@@ -303,5 +294,5 @@ def _line(document: dict[str, Any]) -> bytes:
 
 
 def from_spec(spec: SourceSpec) -> PushServer:
-    """``push:127.0.0.1:8080`` or ``push:/run/vips.sock``, and the option ``token-file``."""
+    """``push:127.0.0.1:8080`` or ``push:unix:/run/vips.sock``, and the option ``token-file``."""
     return PushServer(spec.place, spec.path("token-file"))

@@ -1,10 +1,7 @@
-"""Server-sent events, as ``text/event-stream`` has them: fields by the line, an empty line ends an event.
+"""A decoder of server-sent events (``text/event-stream``).
 
-Pure. Invariants:
-
-1. The events that come out depend on the bytes, and not on how they were cut into pieces, be it within a character or a line's end.
-2. No more is kept than one line and one event, of which the limits are known beforehand.
-3. What is too long is dropped and counted, and the next event is whole: unlike RecordIO the stream shows where one ends.
+Pure. The output does not depend on chunk boundaries, and at most one line and one event are buffered. An oversized event is
+dropped and counted; unlike with RecordIO, decoding resumes at the next one.
 
 Source: the HTML Standard, section 9.2.6 "Interpreting an event stream".
 """
@@ -26,9 +23,9 @@ class ServerEvent:
     """One event.
 
     Attributes:
-        event: Its type; ``message`` when none was said.
+        event: Its type; ``message`` by default.
         data: Its data, lines joined by a line feed.
-        id: The last id that was said, by this event or an earlier one.
+        id: The last id set by this event or an earlier one.
     """
 
     event: str = "message"
@@ -44,8 +41,8 @@ class EventDecoder:
 
     Attributes:
         dropped: Events that were too long.
-        comments: Lines that say nothing, which servers send to keep the line open.
-        retry_seconds: What the server asks for before a new attempt; None when it said nothing.
+        comments: Number of comment lines, which servers send as keepalives.
+        retry_seconds: The server's reconnection delay; None if not set.
     """
 
     def __init__(self, event_max: int = EVENT_MAX_BYTES) -> None:
@@ -65,7 +62,7 @@ class EventDecoder:
 
     def feed(self, data: bytes) -> list[ServerEvent]:
         """The events that ``data`` completes, in order."""
-        found: list[ServerEvent] = []
+        events: list[ServerEvent] = []
         at = 0
         while at < len(data):
             if self._after_return:
@@ -81,8 +78,8 @@ class EventDecoder:
             self._after_return = end.group() == b"\r"
             event = self._end_line()
             if event is not None:
-                found.append(event)
-        return found
+                events.append(event)
+        return events
 
     def _keep(self, piece: bytes) -> None:
         if len(self._line) + len(piece) > self._max:

@@ -1,7 +1,7 @@
-"""HTTP backends by the thousand in one process: sockets that listen in any number of network namespaces, and say who they are.
+"""Thousands of HTTP backends in one process, listening in any number of network namespaces.
 
-A program, `python -m pyminuteman.testing.answerers`, which is told by lines of JSON on standard input where to listen, and answers each
-with a line. Each request is answered with the word of its socket, and its connection closed. One process and one thread: it answers some
+`python -m pyminuteman.testing.answerers` reads commands as JSON lines on standard input, and replies to each
+with a line. Each request is answered with the name of its listener, and its connection closed. One process and one thread: it answers some
 10,000 connections a second, so that a benchmark on one processor measures the balancer and not its backends.
 
     {"listen": "n3", "netns": "/run/netns/x", "at": [["10.61.0.4", 8000], ["10.61.0.4", 8001]]}
@@ -29,7 +29,7 @@ _READ_BYTES: Final = 1 << 16
 
 
 def main() -> int:
-    """Until standard input ends."""
+    """Serve until standard input ends."""
     die_with_parent(os.getppid())
     return _Answerers().run()
 
@@ -52,28 +52,28 @@ class _Answerers:
                         return 0
                     *lines, partial = (partial + data).split(b"\n")
                     for line in lines:
-                        self._obey(json.loads(line))
+                        self._handle_command(json.loads(line))
                 elif key.data is None:
                     self._accept(key.fileobj)  # type: ignore[arg-type]
                 else:
                     self._answer(key.fileobj, *key.data)  # type: ignore[arg-type]
 
-    def _obey(self, order: dict[str, Any]) -> None:
-        if "listen" in order:
-            name = order["listen"]
-            made = in_namespace(order["netns"], lambda: [_listener(address, port) for address, port in order["at"]])
-            self._listeners.setdefault(name, []).extend(made)
-            word = name.encode()
-            for listener in made:
-                self._answers[listener] = name, b"HTTP/1.0 200 OK\r\nContent-Length: %d\r\n\r\n%s" % (len(word), word)
+    def _handle_command(self, command: dict[str, Any]) -> None:
+        if "listen" in command:
+            name = command["listen"]
+            listeners = in_namespace(command["netns"], lambda: [_listener(address, port) for address, port in command["at"]])
+            self._listeners.setdefault(name, []).extend(listeners)
+            body = name.encode()
+            for listener in listeners:
+                self._answers[listener] = name, b"HTTP/1.0 200 OK\r\nContent-Length: %d\r\n\r\n%s" % (len(body), body)
                 self._selector.register(listener, selectors.EVENT_READ)
-            _say(listening=name, sockets=len(made))
+            _reply(listening=name, sockets=len(listeners))
         else:
-            for listener in self._listeners.pop(order["close"], ()):
+            for listener in self._listeners.pop(command["close"], ()):
                 self._selector.unregister(listener)
                 del self._answers[listener]
                 listener.close()
-            _say(closed=order["close"], answered=self._answered[order["close"]])
+            _reply(closed=command["close"], answered=self._answered[command["close"]])
 
     def _accept(self, listener: socket.socket) -> None:
         for _ in range(_ACCEPTS_AT_A_TIME):
@@ -85,7 +85,7 @@ class _Answerers:
             self._selector.register(connection, selectors.EVENT_READ, self._answers.get(listener))
 
     def _answer(self, connection: socket.socket, name: str, answer: bytes) -> None:
-        """To the first bytes: a request of one line and few headers comes at once."""
+        # Reply after the first read: a short request arrives in one piece.
         self._selector.unregister(connection)
         with connection:
             try:
@@ -103,8 +103,8 @@ def _listener(address: str, port: int) -> socket.socket:
     return listener
 
 
-def _say(**words: object) -> None:
-    sys.stdout.write(json.dumps(words) + "\n")
+def _reply(**fields: object) -> None:
+    sys.stdout.write(json.dumps(fields) + "\n")
     sys.stdout.flush()
 
 

@@ -1,6 +1,6 @@
 """A cluster of network namespaces on one bridge, for tests and benchmarks that need real sockets and nodes that can fall silent.
 
-One namespace a node, each joined by a veth pair to a bridge inside a namespace of its own, the hub: nothing appears in the
+One namespace per node, each joined by a veth pair to a bridge inside a namespace of its own, the hub: nothing appears in the
 namespace of the caller. The segment is made so that *a node whose link is down is silent, and nothing answers for it*: ARP (and
 neighbour discovery) entries and the bridge's forwarding table are static, so no resolution fails early and no ICMP error comes
 back. That is what a kernel panic or a pulled cable looks like to the others.
@@ -10,7 +10,7 @@ back. That is what a kernel panic or a pulled cable looks like to the others.
         since_ns = cluster.take_down([3, 7, 9])  # all three at once
         cluster.bring_up([3, 7, 9])
 
-Namespaces are named after the process that owns them, so that whoever comes next can sweep away what a killed owner left behind.
+Namespaces are named after the process that owns them, so that a later run can clean up what a killed owner left behind.
 Needs root and the `ip` and `bridge` commands of iproute2.
 """
 
@@ -36,18 +36,18 @@ _INTERFACE = "eth0"  # of every node
 _IPV4 = ipaddress.IPv4Network("10.61.0.0/16")
 _IPV6 = ipaddress.IPv6Network("fd61::/64")
 _MTU = 1500
-_MOST_NODES = 1000  # a bridge of Linux has at most 1023 ports
+_MAX_NODES = 1000  # a bridge of Linux has at most 1023 ports
 _LINK_TIMEOUT_SECONDS = 10.0
 _END_TIMEOUT_SECONDS = 10.0
 
 
 class ClusterUnavailableError(Exception):
-    """This machine cannot have such a cluster, or refused it; nothing is left behind. The text says what is missing."""
+    """The cluster cannot be created on this machine; nothing is left behind. The message names what is missing."""
 
 
 @dataclass(frozen=True, slots=True)
 class LinkCounters:
-    """What a node's link has carried since the cluster was made; bytes are whole Ethernet frames, without preamble and CRC."""
+    """Traffic on a node's link since the cluster was made; bytes are whole Ethernet frames, without preamble and CRC."""
 
     sent_packets: int
     sent_bytes: int
@@ -71,12 +71,12 @@ class ClusterNamespaces:
 
     Raises:
         ClusterUnavailableError: not root, no iproute2, or a kernel without namespaces, veth or bridge.
-        ValueError: a size that one bridge cannot have.
+        ValueError: the size is out of range for one bridge.
     """
 
     def __init__(self, size: int, *, ipv6: bool = False) -> None:
-        if not 1 <= size <= _MOST_NODES:
-            raise ValueError(f"a cluster has 1 to {_MOST_NODES} nodes, not {size}")
+        if not 1 <= size <= _MAX_NODES:
+            raise ValueError(f"a cluster has 1 to {_MAX_NODES} nodes, not {size}")
         if reason := why_no_cluster_namespaces():
             raise ClusterUnavailableError(reason)
         self.size = size
@@ -88,7 +88,7 @@ class ClusterNamespaces:
             self._build()
         except BaseException as error:
             self.close()
-            if isinstance(error, CommandFailedError | OSError):  # TimeoutError is one
+            if isinstance(error, CommandFailedError | OSError):  # includes TimeoutError
                 raise ClusterUnavailableError(str(error)) from error
             raise
 
@@ -98,7 +98,7 @@ class ClusterNamespaces:
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
         self.close()
 
-    # What is where
+    # Names and addresses
 
     def namespace(self, node: int) -> str:
         """The name of a node's namespace, as `ip -n` and `ip netns exec` take it."""
@@ -121,7 +121,7 @@ class ClusterNamespaces:
 
     @contextlib.contextmanager
     def inside(self, node: int) -> Iterator[None]:
-        """Have the calling thread in a node's namespace: sockets made and processes started here stay there.
+        """Move the calling thread into a node's namespace: sockets made and processes started here stay there.
 
         No `await` in this block: it is the thread that moves, with all its tasks.
         """
@@ -146,7 +146,7 @@ class ClusterNamespaces:
     # Links
 
     def take_down(self, nodes: Iterable[int]) -> int:
-        """Take the links of these nodes down, together: not a frame leaves or reaches them. What runs there runs on.
+        """Take the links of these nodes down, together: not a frame leaves or reaches them. Their processes keep running.
 
         It is the bridge's end that goes down, so addresses and routes of the nodes stay.
 
@@ -162,7 +162,7 @@ class ClusterNamespaces:
             CLOCK_REALTIME just before, in nanoseconds.
 
         Raises:
-            TimeoutError: a port did not come to forward.
+            TimeoutError: a port did not start forwarding.
         """
         nodes = list(nodes)
         began_ns = self._set_links(nodes, "up")
@@ -170,23 +170,23 @@ class ClusterNamespaces:
         return began_ns
 
     def counters(self) -> list[LinkCounters]:
-        """What each node's link has carried, by node, read at one moment on the bridge: what a node sends is what its port gets."""
+        """Traffic counters by node, read together on the bridge, where a port receives what its node sends."""
         with thread_inside(self.hub):
             text = pathlib.Path("/proc/thread-self/net/dev").read_text()
-        found: dict[str, LinkCounters] = {}
+        by_port: dict[str, LinkCounters] = {}
         for line in text.splitlines()[2:]:
             name, _, numbers = line.partition(":")
             columns = [int(number) for number in numbers.split()]  # 8 of receiving, 8 of sending
-            found[name.strip()] = LinkCounters(columns[1], columns[0], columns[9], columns[8])
-        return [found[_port(node)] for node in range(self.size)]
+            by_port[name.strip()] = LinkCounters(columns[1], columns[0], columns[9], columns[8])
+        return [by_port[_port(node)] for node in range(self.size)]
 
-    # The end
+    # Teardown
 
     def close(self) -> None:
         """Kill whatever runs in the namespaces, and delete them. A second call does nothing.
 
         Raises:
-            TimeoutError: a process did not end; the next `sweep` of anybody tries again once this process is gone.
+            TimeoutError: a process did not end; any later `sweep` tries again once this process is gone.
         """
         for process in self._processes:
             if process.poll() is None:
@@ -197,7 +197,7 @@ class ClusterNamespaces:
         self._processes = []
         owned_namespaces.delete(owned_namespaces.of_stem(self._stem))
 
-    # How it is built
+    # Setup
 
     def _build(self) -> None:
         nodes = range(self.size)
@@ -225,7 +225,7 @@ class ClusterNamespaces:
         families = [(_IPV4, self.address)] + ([(_IPV6, self.address6)] if self.ipv6 else [])
         yield "link set lo up"
         for network, address in families:
-            nodad = " nodad" if network.version == 6 else ""  # noqa: PLR2004 - there is nobody to ask
+            nodad = " nodad" if network.version == 6 else ""  # noqa: PLR2004 - addresses are unique, so skip DAD
             yield f"address add {address(node)}/{network.prefixlen} dev {_INTERFACE}{nodad}"
         yield f"link set {_INTERFACE} up"
         for other in range(self.size):
@@ -261,7 +261,7 @@ class ClusterNamespaces:
 
 
 def why_no_cluster_namespaces() -> str | None:
-    """Why there can be no :class:`ClusterNamespaces` here, or None."""
+    """The reason why :class:`ClusterNamespaces` is unavailable here, or None."""
     if os.geteuid() != 0:
         return "not root: it takes CAP_SYS_ADMIN to make network namespaces"
     missing = [command for command in ("ip", "bridge") if shutil.which(command, path=owned_namespaces.PATH) is None]
@@ -279,7 +279,7 @@ def _mac(node: int) -> str:
 
 
 def _switch_ipv6(*, on: bool) -> None:
-    """For the calling thread's namespace, before it has interfaces; a kernel without IPv6 has it off already."""
+    """Enable or disable IPv6 in the calling thread's namespace, before it has interfaces."""
     for scope in ("all", "default"):
         switch = pathlib.Path(f"/proc/sys/net/ipv6/conf/{scope}/disable_ipv6")
         if switch.exists():

@@ -1,6 +1,6 @@
-"""A stand-in for Consul's HTTP API: the catalog, the health of services, blocking queries, and what is odd about them.
+"""A test double of Consul's HTTP API: the catalog, service health, blocking queries and their quirks.
 
-It speaks real HTTP over a real socket on loopback. There is no Consul to be had for the tests, so what it does is what Consul's
+It speaks real HTTP over a real socket on loopback. No real Consul is available to the tests, so what it does is what Consul's
 documentation says (developer.hashicorp.com/consul/api-docs, "Blocking Queries", "Health", "Catalog") and its issues 3890 and 4988 add:
 
 - a query with an index waits until the index of what it asks for is higher, or for ``wait`` and up to a sixteenth more;
@@ -32,26 +32,26 @@ _CHUNK: Final = 16
 
 
 Snapshot = tuple[int, dict[str, int], dict[str, dict[str, dict[str, Any]]]]
-"""Index, indexes by subject, and instances by service."""
+"""The global index, indexes by service (or catalog), and instances by service."""
 
 
 class ConsulDouble:
-    """Services and their instances, and the ways in which to misbehave.
+    """A Consul agent with services, instances and injectable faults.
 
     Attributes:
         url: Where it serves, within :meth:`serving`.
         requests: Path and query of each request so far.
-        token: What clients must show; empty for none.
-        broken: How many requests are answered with :attr:`refusal` before all is well again.
+        token: The token that clients must send; empty for none.
+        broken: The number of coming requests to answer with :attr:`refusal`.
         refusal: Status and text.
         cut: How many answers break off in the middle.
         chunk_seconds: Pause between pieces of a body; 0 sends it whole.
         sends_index: Whether answers carry ``X-Consul-Index``.
         filters: Whether the catalog leaves out sidecars when it is asked to, as newer versions do.
-        has_leader: Whether there is one.
+        has_leader: Whether the cluster has a leader.
         streams: Whether the agent answers from its own view of a service where it can.
         hides: Names of services and nodes that the token may not read.
-        behind: What that server holds which answers when any may; None for what all hold.
+        behind: The state served to ``stale`` queries; None for the current one.
         waiting: How many blocking queries are open.
     """
 
@@ -73,10 +73,10 @@ class ConsulDouble:
         self._index = 10
         self._indexes: dict[str, int] = {}
         self._rows: dict[str, dict[str, dict[str, Any]]] = {}
-        self._stirred = trio.Event()
+        self._changed = trio.Event()
         self._restores = 0
 
-    # -- what it holds --
+    # -- state --
 
     def register(
         self,
@@ -124,13 +124,12 @@ class ConsulDouble:
         self._touch(service)
 
     def set_status(self, service: str, at: str, status: str) -> None:
-        """Let an instance pass its check, or not."""
         assert status in _STATES
         self._rows[service][at]["Checks"][1]["Status"] = status
         self._touch(service, catalog=False)
 
     def stir(self) -> None:
-        """Others have changed: all queries answer, under a higher index, with what they had."""
+        """Simulate an unrelated change: all queries return the same data under a higher index."""
         self._index += 1
         self._indexes = dict.fromkeys([_CATALOG, *self._rows, *self._indexes], self._index)
         self._wake()
@@ -143,11 +142,11 @@ class ConsulDouble:
         self._wake()
 
     def hide(self, *names: str) -> None:
-        """The token may not read these services and nodes, and may read all others. No index changes by that, and no query ends."""
+        """Deny the token exactly these services and nodes. Changes no index and wakes no query."""
         self.hides = set(names)
 
     def snapshot(self) -> Snapshot:
-        """What it holds now, for :attr:`behind`."""
+        """Copy the current state, for :attr:`behind`."""
         return self._index, self._indexes.copy(), deepcopy(self._rows)
 
     def _touch(self, service: str, *, catalog: bool = True) -> None:
@@ -158,21 +157,21 @@ class ConsulDouble:
         self._wake()
 
     def _wake(self) -> None:
-        self._stirred.set()
-        self._stirred = trio.Event()
+        self._changed.set()
+        self._changed = trio.Event()
 
     # -- HTTP --
 
     @asynccontextmanager
     async def serving(self) -> AsyncIterator[ConsulDouble]:
-        """Serve on a port of loopback of its own choosing."""
+        """Serve on a free loopback port."""
         async with trio.open_nursery() as nursery:
-            listeners = await nursery.start(partial(trio.serve_tcp, self._converse, 0, host="127.0.0.1"))
+            listeners = await nursery.start(partial(trio.serve_tcp, self._serve_connection, 0, host="127.0.0.1"))
             self.url = f"http://127.0.0.1:{listeners[0].socket.getsockname()[1]}"
             yield self
             nursery.cancel_scope.cancel()
 
-    async def _converse(self, stream: trio.SocketStream) -> None:
+    async def _serve_connection(self, stream: trio.SocketStream) -> None:
         connection = h11.Connection(h11.SERVER)
         try:
             while True:
@@ -190,8 +189,8 @@ class ConsulDouble:
         parts = urlsplit(request.target.decode())
         query = {name: values[-1] for name, values in parse_qs(parts.query, keep_blank_values=True).items()}
         self.requests.append((unquote(parts.path), query))
-        shown = dict(request.headers).get(b"authorization", b"").decode().removeprefix("Bearer ")
-        if self.token and shown != self.token:
+        token = dict(request.headers).get(b"authorization", b"").decode().removeprefix("Bearer ")
+        if self.token and token != self.token:
             await self._send(connection, stream, 403, b"ACL not found", "text/plain", 0)
         elif self.broken:
             self.broken -= 1
@@ -223,7 +222,7 @@ class ConsulDouble:
         else:
             await self._send(connection, stream, 404, b"no such endpoint", "text/plain", 0)
 
-    async def _block(self, subject: str, query: dict[str, str]) -> None:
+    async def _block(self, resource: str, query: dict[str, str]) -> None:
         asked = int(query.get("index", "0"))
         if not asked:
             return
@@ -234,15 +233,15 @@ class ConsulDouble:
             with trio.move_on_after(wait + wait / 16):
                 while restores == self._restores:
                     with self._as_seen_by(query):
-                        if self._index_of(subject) > asked:
+                        if self._index_of(resource) > asked:
                             return
-                    await self._stirred.wait()
+                    await self._changed.wait()
         finally:
             self.waiting -= 1
 
     @contextmanager
     def _as_seen_by(self, query: dict[str, str]) -> Iterator[None]:
-        """What the server holds that answers."""
+        """Switch temporarily to the lagging state if the query allows stale data."""
         now = self._index, self._indexes, self._rows
         if self.behind is not None and "stale" in query:
             self._index, self._indexes, self._rows = self.behind
@@ -251,8 +250,8 @@ class ConsulDouble:
         finally:
             self._index, self._indexes, self._rows = now
 
-    def _index_of(self, subject: str) -> int:
-        return self._indexes.get(subject, self._index)
+    def _index_of(self, resource: str) -> int:
+        return self._indexes.get(resource, self._index)
 
     def _catalog(self) -> dict[str, list[str]]:
         tags = {
@@ -270,12 +269,12 @@ class ConsulDouble:
         return [row for row in rows if not passing or all(check["Status"] == "passing" for check in row["Checks"])]
 
     def _answer_of(
-        self, subject: str, data: object, *, is_whole: bool, is_streamed: bool = False
+        self, resource: str, data: object, *, is_whole: bool, is_streamed: bool = False
     ) -> tuple[bytes, str, int, list[tuple[str, str]]]:
         """The arguments of :meth:`_send` from the body on."""
         headers = [("x-consul-query-backend", "streaming" if is_streamed else "blocking-query")]
         headers += [] if is_whole else [("x-consul-results-filtered-by-acls", "true")]
-        return json.dumps(data).encode(), "application/json", self._index_of(subject), headers
+        return json.dumps(data).encode(), "application/json", self._index_of(resource), headers
 
     async def _send(  # noqa: PLR0917 - what an answer has
         self,
@@ -306,7 +305,7 @@ class ConsulDouble:
 
 
 async def _next_request(connection: h11.Connection, stream: trio.SocketStream) -> h11.Request | None:
-    """The next request, with its body behind it; None when there is no other."""
+    """Read the next request, discarding its body; None when the connection closes."""
     request = None
     while True:
         event = connection.next_event()

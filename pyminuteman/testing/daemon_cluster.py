@@ -1,7 +1,7 @@
 r"""A cluster of real daemons, each in a network namespace of its own with an IPVS table of its own, forked from one warm process.
 
 For tests, demos and benchmarks on a kernel that has IPVS. Every node has its directory: `config.toml`, `vips.toml` (a file source,
-which says what this node's tasks are), `api.sock`, `log`, and the daemon's state.
+which lists this node's tasks), `api.sock`, `log`, and the daemon's state.
 
     with DaemonCluster(5, directory) as cluster:
         cluster.say(0, '[[vip]]\nlisten = "tcp://11.0.0.1:80"\n...')
@@ -9,7 +9,7 @@ which says what this node's tasks are), `api.sock`, `log`, and the daemon's stat
         cluster.panic([3])     # its link goes, then its process
         cluster.revive([3])
 
-The directory must be on a file system that tells of changes (tmpfs does, a guest's view of its host's files does not).
+The directory must be on a file system that supports inotify (tmpfs does, a guest's view of its host's files does not).
 """
 
 from __future__ import annotations
@@ -36,28 +36,28 @@ _START_SECONDS: Final = 60.0
 _END_SECONDS: Final = 30.0
 _POLL_SECONDS: Final = 0.01
 _CONTACTS: Final = 3
-_ENDING: Final = frozenset({signal.SIGKILL, signal.SIGTERM, signal.SIGUSR2})
+_EXIT_SIGNALS: Final = frozenset({signal.SIGKILL, signal.SIGTERM, signal.SIGUSR2})
 _NEIGHBOURS: Final = "/proc/sys/net/ipv4/neigh/default/gc_thresh{}"
 
 
 class DaemonEndedError(Exception):
-    """A daemon ended that nobody had ended. The text has the last lines of its log."""
+    """A daemon exited unexpectedly. The message has the last lines of its log."""
 
 
 class DaemonCluster:
-    """`size` nodes, numbered from 0; none runs yet. Use `with`: it ends them.
+    """`size` nodes, numbered from 0; none runs yet. Use `with` to stop them on exit.
 
     Args:
-        size: How many.
-        directory: Of all they write; must be there.
+        size: Number of nodes.
+        directory: An existing directory for the nodes' files.
         settings: Settings of the configuration for every node, as `minuteman run --set` takes them, by `section.key`. The defaults of this
             class (see `config`) are replaced by them.
         ipv6: Whether nodes have IPv6 addresses.
-        starter: What starts the daemons: words for Python's command line.
+        starter: Python's arguments for the process that starts the daemons.
 
     Raises:
-        ClusterUnavailableError: There can be no such namespaces here.
-        TimeoutError: The process that starts daemons does not begin.
+        ClusterUnavailableError: The namespaces cannot be created.
+        TimeoutError: The process that starts daemons did not become ready.
     """
 
     def __init__(
@@ -77,15 +77,15 @@ class DaemonCluster:
         self._codes: dict[int, int] = {}
         self._expected: set[int] = set()
         self._answers: queue.Queue[dict[str, Any] | None] = queue.Queue()
-        self._orders: IO[bytes] | None = None
+        self._requests: IO[bytes] | None = None
         self.namespaces = ClusterNamespaces(size, ipv6=ipv6)
         try:
             for node in range(size):
                 self.directory(node).mkdir(exist_ok=True)
                 self.say(node, "# no VIP yet\n")
                 (self.directory(node) / "config.toml").write_text(self._config(node), encoding="utf-8")
-            self._start_starter([sys.executable, *starter])
-            self._take(lambda answer: "ready" in answer)
+            self._launch_starter([sys.executable, *starter])
+            self._wait_for_reply(lambda answer: "ready" in answer)
         except BaseException:
             self.close()
             raise
@@ -97,9 +97,9 @@ class DaemonCluster:
         self.close()
 
     def close(self) -> None:
-        """Kill them all, and take their namespaces away. A second call does nothing."""
-        if self._orders is not None and not self._orders.closed:
-            self._orders.close()
+        """Kill the daemons and delete their namespaces. Idempotent."""
+        if self._requests is not None and not self._requests.closed:
+            self._requests.close()
             try:
                 self._starter.wait(_END_SECONDS)
             except subprocess.TimeoutExpired:
@@ -109,10 +109,10 @@ class DaemonCluster:
             cast("IO[bytes]", self._starter.stdout).close()
         self.namespaces.close()
 
-    # What is where
+    # Paths and addresses
 
     def directory(self, node: int) -> Path:
-        """Of all that a node writes."""
+        """The directory of a node's files."""
         return self._directory / f"n{node}"
 
     def address(self, node: int) -> str:
@@ -120,11 +120,11 @@ class DaemonCluster:
         return str(self.namespaces.address(node))
 
     def socket(self, node: int) -> Path:
-        """Where its API is."""
+        """The path of a node's API socket."""
         return self.directory(node) / "api.sock"
 
     def log(self, node: int) -> str:
-        """What it has logged, in all its lives."""
+        """A node's log, across restarts."""
         path = self.directory(node) / "log"
         return path.read_text(encoding="utf-8", errors="replace") if path.exists() else ""
 
@@ -138,81 +138,81 @@ class DaemonCluster:
 
     @property
     def running(self) -> frozenset[int]:
-        """Those whose daemon runs."""
-        self._take_all()
+        """The nodes whose daemon is running."""
+        self._handle_pending()
         return frozenset(self._running)
 
-    # What they are told
+    # Sources, API and kernel
 
     def say(self, node: int, vips: str) -> None:
-        """Have a node's source say this: a document of the `file` source, which replaces what it said."""
+        """Atomically replace the document of a node's `file` source."""
         new = self.directory(node) / "vips.new"
         new.write_text(vips, encoding="utf-8")
         new.replace(self.directory(node) / "vips.toml")
 
     def ask(self, node: int, path: str) -> Any:
-        """What its API answers.
+        """GET a path from a node's API.
 
         Raises:
-            DaemonError: It does not, or says no.
+            DaemonError: The daemon is unreachable or returned an error.
         """
         with DaemonClient(self.socket(node)) as client:
             return client.get(path)
 
     def post(self, node: int, path: str, body: Mapping[str, Any] | None = None) -> Any:
-        """Have its API do something.
+        """POST to a node's API.
 
         Raises:
-            DaemonError: It does not, or says no.
+            DaemonError: The daemon is unreachable or returned an error.
         """
         with DaemonClient(self.socket(node)) as client:
             return client.post(path, body)
 
     def table(self, node: int) -> IPVSTable:
-        """Its kernel's table, to be read, and closed by the caller."""
+        """Open a node's IPVS table for reading. The caller closes it."""
         return IPVSTable(scope=Scope.services(()), backend=NetlinkBackend(netns=self.netns(node)))
 
     def netns(self, node: int) -> str:
         """The path of its namespace."""
         return f"/run/netns/{self.namespaces.namespace(node)}"
 
-    # Lives and deaths
+    # Starting and stopping
 
     def start(self, nodes: Iterable[int], *, at_a_time: int = 4) -> None:
-        """Start their daemons; whether they are ready is another question (`wait_until` and `ask`).
+        """Start daemons, without waiting until they are ready (use `wait_until` and `ask`).
 
         Args:
-            nodes: Which.
+            nodes: The nodes to start.
             at_a_time: How many may be setting up their host together: each starts some dozens of programs for it, which on one processor
-                would keep the members that are there already from being heard.
+                would starve the heartbeats of running members.
 
         Raises:
-            TimeoutError: One does not come up.
-            DaemonEndedError: One ended.
+            TimeoutError: A daemon did not start in time.
+            DaemonEndedError: A daemon exited unexpectedly.
         """
-        coming: list[int] = []
+        starting: list[int] = []
         for node in nodes:
-            self.socket(node).unlink(missing_ok=True)  # of a life that was killed
+            self.socket(node).unlink(missing_ok=True)  # left by a killed daemon
             self.wait_until(
-                lambda: sum(not self.socket(one).exists() for one in coming) < at_a_time,
-                f"of n{coming}, all but {at_a_time - 1} have set up their host",
+                lambda: sum(not self.socket(one).exists() for one in starting) < at_a_time,
+                f"of n{starting}, all but {at_a_time - 1} have set up their host",
                 _START_SECONDS,
             )
-            coming.append(node)
+            starting.append(node)
             words = ["run", "--config", str(self.directory(node) / "config.toml")]
             for name, value in self._settings.items():
                 words += ["--set", f"{name}={value}"]
             log = str(self.directory(node) / "log")
             self._codes.pop(node, None)
             self._expected.discard(node)
-            self._order(start=str(node), netns=self.netns(node), log=log, words=words)
-            self._take(lambda answer, node=node: answer.get("started") == str(node))  # type: ignore[misc]
+            self._request(start=str(node), netns=self.netns(node), log=log, words=words)
+            self._wait_for_reply(lambda answer, node=node: answer.get("started") == str(node))  # type: ignore[misc]
 
     def signal(self, node: int, number: int) -> None:
         """Send its daemon a signal; SIGKILL, SIGTERM and SIGUSR2 make its end expected."""
-        if number in _ENDING:
+        if number in _EXIT_SIGNALS:
             self._expected.add(node)
-        self._order(signal=str(node), number=int(number))
+        self._request(signal=str(node), number=int(number))
 
     def wait_ended(self, node: int, seconds: float = _END_SECONDS) -> int:
         """Wait until its daemon has ended; its exit code, negative for a signal.
@@ -224,7 +224,7 @@ class DaemonCluster:
         return self._codes[node]
 
     def panic(self, nodes: Collection[int]) -> int:
-        """As a kernel panic: first their links go down, all together, so that nothing of the end is heard; then their daemons are killed.
+        """Simulate a kernel panic: take the links down together, so that peers see only silence, then kill the daemons.
 
         Returns:
             CLOCK_REALTIME in nanoseconds, before the first link went down.
@@ -242,21 +242,21 @@ class DaemonCluster:
         self.start(nodes)
 
     def wait_until(self, true: Callable[[], object], what: str, seconds: float = 60.0) -> float:
-        """Wait until something is so; how long that took, in seconds. A daemon that does not answer yet says that it is not.
+        """Poll a condition until it holds, and return the seconds taken. An unreachable daemon counts as false.
 
         Raises:
-            TimeoutError: It did not become so in time.
-            DaemonEndedError: A daemon ended meanwhile that nobody had ended.
+            TimeoutError: The condition did not hold in time.
+            DaemonEndedError: A daemon exited unexpectedly.
         """
         began = time.perf_counter()
-        while not _answers(true):
-            self._take_all()
+        while not _evaluate(true):
+            self._handle_pending()
             if time.perf_counter() - began > seconds:
                 raise TimeoutError(f"not so within {seconds:g} s: {what}")
             time.sleep(_POLL_SECONDS)
         return time.perf_counter() - began
 
-    # The process that starts them
+    # The starter process
 
     def _config(self, node: int) -> str:
         contacts = ", ".join(f'"{self.address(contact)}:61420"' for contact in range(min(_CONTACTS, self.size)))
@@ -282,16 +282,16 @@ socket = "{self.socket(node)}"
 group = ""
 """
 
-    def _start_starter(self, command: Sequence[str]) -> None:
-        self._starter = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)  # noqa: S603 - our own words
-        self._orders, answers = cast("IO[bytes]", self._starter.stdin), cast("IO[bytes]", self._starter.stdout)
+    def _launch_starter(self, command: Sequence[str]) -> None:
+        self._starter = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)  # noqa: S603 - our own arguments
+        self._requests, answers = cast("IO[bytes]", self._starter.stdin), cast("IO[bytes]", self._starter.stdout)
         self._reader = threading.Thread(target=self._read, args=(answers,), name="warm-starter", daemon=True)
         self._reader.start()
 
-    def _order(self, **words: Any) -> None:
-        assert self._orders is not None  # for the type checker: it is there from the beginning
-        self._orders.write(json.dumps(words).encode() + b"\n")
-        self._orders.flush()
+    def _request(self, **fields: Any) -> None:
+        assert self._requests is not None  # for the type checker: set by the constructor
+        self._requests.write(json.dumps(fields).encode() + b"\n")
+        self._requests.flush()
 
     def _read(self, answers: IO[bytes]) -> None:
         with answers:
@@ -299,23 +299,22 @@ group = ""
                 self._answers.put(json.loads(line))
         self._answers.put(None)
 
-    def _take_all(self) -> None:
-        """Take in who has ended."""
+    def _handle_pending(self) -> None:
         while not self._answers.empty():
-            self._hear(self._answers.get())
+            self._handle(self._answers.get())
 
-    def _take(self, is_it: Callable[[dict[str, Any]], bool]) -> None:
-        """Take answers until this one."""
+    def _wait_for_reply(self, matches: Callable[[dict[str, Any]], bool]) -> None:
+        """Handle replies until one matches."""
         while True:
             try:
                 answer = self._answers.get(timeout=_START_SECONDS)
             except queue.Empty:
                 raise TimeoutError("the process that starts daemons does not answer") from None
-            self._hear(answer)
-            if answer is not None and is_it(answer):
+            self._handle(answer)
+            if answer is not None and matches(answer):
                 return
 
-    def _hear(self, answer: dict[str, Any] | None) -> None:
+    def _handle(self, answer: dict[str, Any] | None) -> None:
         if answer is None:
             raise DaemonEndedError("the process that starts daemons has ended")
         if "started" in answer:
@@ -329,24 +328,24 @@ group = ""
 
 
 def _raise_neighbour_limits(size: int) -> None:
-    """The kernel's neighbour table is one for all namespaces, and holds 1,024: 40 nodes that all know each other have 1,560.
+    """The kernel's neighbour table is shared by all namespaces, and holds 1,024: 40 nodes that all know each other have 1,560.
 
     Raises:
-        OSError: It may not be changed.
+        OSError: The limits are not writable.
     """
-    for number, least in enumerate((2, 4, 8), 1):
+    for number, factor in enumerate((2, 4, 8), 1):
         path = _NEIGHBOURS.format(number)
         if not os.path.exists(path):  # noqa: PTH110 - only the initial namespace has it
             return
         with open(path, "r+", encoding="ascii") as file:  # noqa: PTH123 - one open for both
-            wanted = max(1024, least * size * size)
+            wanted = max(1024, factor * size * size)
             if int(file.read()) < wanted:
                 file.seek(0)
                 file.write(f"{wanted}\n")
 
 
-def _answers(true: Callable[[], object]) -> object:
+def _evaluate(condition: Callable[[], object]) -> object:
     try:
-        return true()
+        return condition()
     except DaemonUnreachable:
         return False

@@ -1,6 +1,6 @@
 """A real dockerd for tests, demos and benchmarks, beside whatever engine this machine has.
 
-All that it keeps is in a directory of its own; its bridge and firewall rules are in a network namespace: one of its own, or one that is
+Its state is in a directory of its own; its bridge and firewall rules are in a network namespace: one of its own, or one that is
 given, where its containers' ports are published. It has a /run of its own, too: else it would take another engine's containerd for its own.
 It has one image, ``web``, which is this machine's busybox.
 
@@ -27,7 +27,7 @@ from typing import Final
 INSTALL: Final = "apt-get install docker.io busybox-static"
 _READY_SECONDS: Final = 60.0
 _COMMAND_SECONDS: Final = 120.0
-_LOG_SHOWN: Final = 2000
+_LOG_TAIL_CHARS: Final = 2000
 _CGROUPS: Final = Path("/sys/fs/cgroup")
 _APPLETS: Final = ("sh", "hostname", "httpd", "kill", "mkdir", "sleep", "test", "wget")
 _SETTINGS: Final = (
@@ -37,7 +37,7 @@ _SETTINGS: Final = (
 
 
 class DockerError(Exception):
-    """The engine did not start, or refused a command; the text has its words."""
+    """The engine did not start, or refused a command; the message quotes its output."""
 
 
 def why_no_dockerd() -> str | None:
@@ -60,13 +60,13 @@ class Dockerd:
         """Start it, and wait until it answers.
 
         Raises:
-            DockerError: It does not.
+            DockerError: It exited, or did not answer in time.
         """
         self._start("dockerd", "-H", f"unix://{self.socket}")
         self._wait()
 
     def launch_on_demand(self) -> None:
-        """Have it start with the first connection to its socket, as systemd does. Only after :meth:`end`."""
+        """Start it on the first connection to its socket, as systemd does. Only after :meth:`end`."""
         self._start("systemd-socket-activate", "-l", str(self.socket), "dockerd", "-H", "fd://")
 
     def _start(self, *command: str) -> None:
@@ -76,36 +76,36 @@ class Dockerd:
         places += f" --data-root {at}/data --exec-root {at}/exec --cgroup-parent /{at.name}"
         words = [*self.inside, *command, *_SETTINGS.split(), *places.split()]
         with (at / "log").open("ab") as log:
-            self._process = subprocess.Popen(words, stdout=log, stderr=log)  # noqa: S603 - our own words
+            self._process = subprocess.Popen(words, stdout=log, stderr=log)  # noqa: S603 - our own arguments
 
     def _wait(self) -> None:
         assert self._process is not None
         end = time.monotonic() + _READY_SECONDS  # noqa: TID251 - a driver
         while subprocess.run([*self.command, "version"], capture_output=True, check=False).returncode:  # noqa: S603
             if self._process.poll() is not None or time.monotonic() > end:  # noqa: TID251
-                raise DockerError(f"dockerd did not start: {self._written()}")
+                raise DockerError(f"dockerd did not start: {self._log_tail()}")
             time.sleep(0.1)
 
     def end(self) -> None:
         """End the engine; its containers stay."""
         assert self._process is not None
         if self._process.poll() is None:
-            kill = f"kill $(cat {self._directory}/d.pid)"  # a number in there
-            subprocess.run([*self.inside, "sh", "-c", kill], check=True)  # noqa: S603 - our own words
+            kill = f"kill $(cat {self._directory}/d.pid)"  # a pid of the engine's namespace
+            subprocess.run([*self.inside, "sh", "-c", kill], check=True)  # noqa: S603 - our own arguments
             self._process.wait(_COMMAND_SECONDS)
 
     def forget(self) -> None:
-        """Leave it to its namespaces, with which it ends."""
+        """Detach from the engine, which exits with its namespaces."""
         if self._process is not None:
             self._process.kill()  # nsenter, which waits for it
             self._process.wait()
 
     @property
     def inside(self) -> list[str]:
-        """What runs a command on the engine's host, where ``docker`` means this engine."""
+        """The prefix that runs a command on the engine's host, where ``docker`` means this engine."""
         at = self._directory
         enter = ["nsenter", f"--net={at}/net", f"--mount={at}/mnt", f"--pid={at}/pid"]
-        return [*enter, "env", "DOCKER_HOST=unix:///run/docker.sock"]  # whatever the user's settings say
+        return [*enter, "env", "DOCKER_HOST=unix:///run/docker.sock"]  # overrides the user's settings
 
     @property
     def command(self) -> list[str]:
@@ -113,12 +113,12 @@ class Dockerd:
         return ["docker", "-H", f"unix://{self.socket}"]
 
     def docker(self, *words: str, data: bytes = b"") -> str:
-        """What the command prints.
+        """Run a ``docker`` command and return its output.
 
         Raises:
             DockerError: It failed.
         """
-        done = subprocess.run(  # noqa: S603 - the caller's words
+        done = subprocess.run(  # noqa: S603 - the caller's arguments
             [*self.command, *words], input=data, capture_output=True, check=False, timeout=_COMMAND_SECONDS
         )
         if done.returncode:
@@ -136,18 +136,18 @@ class Dockerd:
         self.docker("run", "-d", "--name", name, *labelled, *options, "web", "/bin/sh", "-c", script)
 
     def add_image(self, name: str, root: Path, programs: Mapping[str, str], command: Sequence[str] = ()) -> None:
-        """Make an image of a directory, with programs of this machine and the libraries that they take.
+        """Make an image of a directory, with programs of this machine and the libraries that they need.
 
         Args:
-            name: The image's.
+            name: The image's name.
             root: The directory; it is written to.
-            programs: Where each is to be, by name.
-            command: What its containers run, unless they are told otherwise.
+            programs: Each program's path in the image, by name.
+            command: The default command of its containers.
         """
         for program, place in programs.items():
-            found = shutil.which(program) or program
-            linked = subprocess.run(["ldd", found], capture_output=True, text=True, check=False).stdout  # noqa: S603, S607
-            for path, at in [(found, place), *((path, path[1:]) for path in re.findall(r"/\S+", linked))]:
+            executable = shutil.which(program) or program
+            linked = subprocess.run(["ldd", executable], capture_output=True, text=True, check=False).stdout  # noqa: S603, S607
+            for path, at in [(executable, place), *((path, path[1:]) for path in re.findall(r"/\S+", linked))]:
                 (root / at).parent.mkdir(parents=True, exist_ok=True)
                 shutil.copy(path, root / at)
         archive = subprocess.run(["tar", "c", "-C", str(root), "."], capture_output=True, check=True).stdout  # noqa: S603, S607
@@ -157,23 +157,23 @@ class Dockerd:
         """Kill and remove every container.
 
         Raises:
-            DockerError: One stays.
+            DockerError: A container could not be removed.
         """
         with suppress(DockerError):  # one of them ended meanwhile
             self.docker("rm", "-f", *self.docker("ps", "-aq").split())
         if names := self.docker("ps", "-aq").split():
             self.docker("rm", "-f", *names)
 
-    def _written(self) -> str:
-        return (self._directory / "log").read_text(errors="replace")[-_LOG_SHOWN:].strip()
+    def _log_tail(self) -> str:
+        return (self._directory / "log").read_text(errors="replace")[-_LOG_TAIL_CHARS:].strip()
 
 
 @contextmanager
 def open_dockerd(netns: str | None = None) -> Iterator[Dockerd]:
-    """An engine that runs.
+    """Run an engine for the duration of the context.
 
     Args:
-        netns: The path of the network namespace in which it is a host's engine; None: one of its own, without a way out.
+        netns: The path of the network namespace to run in; None for a new, isolated one.
 
     Raises:
         DockerError: It does not start.
@@ -194,11 +194,13 @@ def open_dockerd(netns: str | None = None) -> Iterator[Dockerd]:
 
 @contextmanager
 def _namespaces(directory: Path, netns: str | None) -> Iterator[None]:
-    """``net``, ``mnt`` and ``pid`` in the directory. A process holds them; with it all in them ends."""
-    begin = f"mount -t tmpfs none /run && {'true' if netns else 'ip link set lo up'} && echo && exec cat"
+    """Create namespaces, linked as ``net``, ``mnt`` and ``pid`` in the directory. Their processes die with the holder."""
+    # Docker 20.10 writes /etc/docker/key.json at its first start, whatever its options. In a guest that folder is read-only.
+    mounts = "".join(f"mount -t tmpfs none {path} && " for path in ("/run", "/etc/docker") if Path(path).is_dir())
+    begin = f"{mounts}{'true' if netns else 'ip link set lo up'} && echo && exec cat"
     command = ["setpriv", "--pdeathsig", "KILL", "unshare", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]
     command += [*([] if netns else ["--net"]), "sh", "-c", begin]
-    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as holder:  # noqa: S603 - our own words
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as holder:  # noqa: S603 - our own arguments
         assert holder.stdin is not None  # for the type checker
         assert holder.stdout is not None
         try:
@@ -211,9 +213,9 @@ def _namespaces(directory: Path, netns: str | None) -> Iterator[None]:
         finally:
             holder.stdin.close()
             holder.wait(_COMMAND_SECONDS)
-            for pattern in ("*/{}/*/", "*/{}/", "{}/*/", "{}/"):  # of cgroups by controller, and of the one tree of version 2
+            for pattern in ("*/{}/*/", "*/{}/", "{}/*/", "{}/"):  # cgroup v1 (by controller), then v2
                 for group in _CGROUPS.glob(pattern.format(directory.name)):
-                    with suppress(OSError):  # one that is another's name as well, or not empty yet
+                    with suppress(OSError):  # an alias of one already removed, or not empty yet
                         group.rmdir()
 
 

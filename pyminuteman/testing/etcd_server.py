@@ -1,6 +1,6 @@
 """A real etcd for tests: one member or a few, on loopback ports of its own choosing, with its data in a directory that it is given.
 
-Every wait has a deadline, and says what the etcd wrote when it passes. The processes end with the context, and with the thread that
+Every wait has a deadline, and a timeout quotes etcd's log. The processes end with the context, and with the thread that
 launched them (``setpriv --pdeathsig``), so that a test run that is killed leaves none: launch them from the main thread.
 """
 
@@ -20,19 +20,19 @@ from typing import Final, Self
 
 _READY_SECONDS: Final = 30.0
 _STOP_SECONDS: Final = 5.0
-_STOPPED_SECONDS: Final = 10.0
+_PAUSE_SECONDS: Final = 10.0
 _TRIES: Final = 5
-"""Ports are free when they are chosen; somebody else may take one before the etcd does."""
-_LOG_SHOWN: Final = 2000
+"""Ports are free when they are chosen; another process may bind one before etcd does."""
+_LOG_TAIL_CHARS: Final = 2000
 
 
 class EtcdStartError(Exception):
-    """The etcd did not start, or did not get ready in time; the text ends with what it wrote."""
+    """The etcd did not start, or did not get ready in time; the message ends with its log."""
 
 
 @dataclass(frozen=True, slots=True)
 class EtcdTLS:
-    """Files in PEM for the clients' port. Clients must show a certificate of the same authority."""
+    """PEM files for the client port. Clients must present a certificate from the same CA."""
 
     ca_file: Path
     certificate_file: Path
@@ -45,7 +45,7 @@ def why_no_etcd() -> str | None:
 
 
 class EtcdMember:
-    """One process of a cluster, and how to treat it badly."""
+    """One process of a cluster, with methods to inject faults."""
 
     def __init__(
         self, name: str, directory: Path, ports: tuple[int, int, int], tls: EtcdTLS | None, extra: tuple[str, ...]
@@ -63,15 +63,15 @@ class EtcdMember:
 
     @property
     def is_running(self) -> bool:
-        """Whether its process is there; it may be paused."""
+        """Whether its process exists; it may be paused."""
         return self._process is not None and self._process.poll() is None
 
     def launch(self) -> None:
-        """Start the process, with the data that is there; a running one is left alone."""
+        """Start the process, with its existing data; a running one is left alone."""
         if self.is_running:
             return
         with self.log.open("ab") as log:
-            self._process = subprocess.Popen(  # noqa: S603 - our own words
+            self._process = subprocess.Popen(  # noqa: S603 - our own arguments
                 self._command(),
                 stdin=subprocess.DEVNULL,
                 stdout=log,
@@ -80,19 +80,19 @@ class EtcdMember:
             )
 
     def wait_ready(self, seconds: float = _READY_SECONDS) -> None:
-        """Return when it is healthy, which takes a leader.
+        """Wait until it is healthy, which requires a leader.
 
         Raises:
-            EtcdStartError: It ended, or is not by then.
+            EtcdStartError: It exited, or was not healthy in time.
         """
         deadline = time.monotonic() + seconds  # noqa: TID251 - a driver
         while time.monotonic() < deadline:  # noqa: TID251
             if not self.is_running:
-                raise EtcdStartError(f"{self.name} has ended: {self._written()}")
+                raise EtcdStartError(f"{self.name} has ended: {self._log_tail()}")
             if self._is_healthy():
                 return
             time.sleep(0.02)
-        raise EtcdStartError(f"{self.name} is not healthy after {seconds:g} s: {self._written()}")
+        raise EtcdStartError(f"{self.name} is not healthy after {seconds:g} s: {self._log_tail()}")
 
     def start(self) -> None:
         """:meth:`launch` and :meth:`wait_ready`."""
@@ -108,16 +108,16 @@ class EtcdMember:
         self._end(signal.SIGTERM)
 
     def pause(self) -> None:
-        """SIGSTOP; returns when all of its threads stand still. Connections stay open, and nothing answers.
+        """SIGSTOP; returns when all of its threads have stopped. Connections stay open, and nothing answers.
 
         Raises:
-            TimeoutError: One still runs after 10 s, which the kernel does not let happen for long.
+            TimeoutError: A thread is still running after 10 s.
         """
         self._signal(signal.SIGSTOP)
-        deadline = time.monotonic() + _STOPPED_SECONDS  # noqa: TID251 - a driver
-        while self._process is not None and self._process.poll() is None and not _stands_still(self._process.pid):
+        deadline = time.monotonic() + _PAUSE_SECONDS  # noqa: TID251 - a driver
+        while self._process is not None and self._process.poll() is None and not _is_stopped(self._process.pid):
             if time.monotonic() > deadline:  # noqa: TID251
-                raise TimeoutError(f"{self.name} was told to stand still, and runs on")
+                raise TimeoutError(f"{self.name} is still running after SIGSTOP")
             time.sleep(0.001)
 
     def resume(self) -> None:
@@ -166,15 +166,15 @@ class EtcdMember:
         except (OSError, ValueError):
             return False
 
-    def _written(self) -> str:
-        return self.log.read_text(errors="replace")[-_LOG_SHOWN:].strip() if self.log.exists() else ""
+    def _log_tail(self) -> str:
+        return self.log.read_text(errors="replace")[-_LOG_TAIL_CHARS:].strip() if self.log.exists() else ""
 
 
 class EtcdCluster:
-    """Some members, healthy within the context. With one, kill it and there is no etcd; with three, kill two and there is no leader."""
+    """An etcd cluster, healthy on entering the context. Kill a sole member for an outage, or two of three to lose the leader."""
 
     def __init__(self, directory: Path, size: int = 1, *, tls: EtcdTLS | None = None, extra: tuple[str, ...] = ()) -> None:
-        """Take a directory that is there; ``extra`` are options of etcd."""
+        """``directory`` must exist; ``extra`` are command-line options for etcd."""
         self._directory = directory
         self._size = size
         self._tls = tls
@@ -183,12 +183,12 @@ class EtcdCluster:
 
     @property
     def urls(self) -> list[str]:
-        """For clients."""
+        """The members' client URLs."""
         return [member.url for member in self.members]
 
     def __enter__(self) -> Self:
-        for tried in range(1, _TRIES + 1):
-            self._make()
+        for attempt in range(1, _TRIES + 1):
+            self._create_members()
             try:
                 for member in self.members:
                     member.launch()
@@ -196,7 +196,7 @@ class EtcdCluster:
                     member.wait_ready()
             except BaseException as error:
                 self._end()
-                if tried == _TRIES or not isinstance(error, EtcdStartError) or "address already in use" not in str(error):
+                if attempt == _TRIES or not isinstance(error, EtcdStartError) or "address already in use" not in str(error):
                     raise
             else:
                 return self
@@ -209,7 +209,7 @@ class EtcdCluster:
         for member in self.members:
             member.kill()
 
-    def _make(self) -> None:
+    def _create_members(self) -> None:
         ports = free_ports(3 * self._size)
         self.members = [
             EtcdMember(f"m{at}", self._directory, (ports.pop(), ports.pop(), ports.pop()), self._tls, self._extra)
@@ -221,7 +221,7 @@ class EtcdCluster:
 
 
 def free_ports(count: int) -> list[int]:
-    """Ports of loopback that are free now, all different."""
+    """Distinct loopback ports that are currently free."""
     held = [socket.socket() for _ in range(count)]
     try:
         for one in held:
@@ -232,8 +232,8 @@ def free_ports(count: int) -> list[int]:
             one.close()
 
 
-def _stands_still(pid: int) -> bool:
-    """Whether a process is stopped, which its threads are one after the other: one that still runs may answer, or start another."""
+def _is_stopped(pid: int) -> bool:
+    """Whether all threads have stopped. They stop one by one, and one that still runs may answer, or start another."""
     tasks = Path(f"/proc/{pid}/task")
     try:
         before = {task.name for task in tasks.iterdir()}

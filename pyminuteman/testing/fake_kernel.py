@@ -1,8 +1,7 @@
-"""FakeKernel: an IPVS table in memory that keeps the kernel's rules, for tests of what uses one.
+"""An in-memory IPVS table that follows the kernel's rules, and needs neither root nor libnl.
 
-It needs neither root nor libnl. It is believed because the real kernel passes the same contract suite
-(``tests/contracts``); every rule here is a test there. Beside the rules it takes orders that a kernel would not: to fail
-at a certain operation, to change the table behind the caller's back, to lose answers, to be an older kernel.
+Every rule is a test in ``tests/contracts``, which the real kernel passes too. It can also inject faults: failed operations,
+concurrent changes, lost replies, and the missing features of older kernels.
 """
 
 from __future__ import annotations
@@ -26,7 +25,7 @@ from pyminuteman.ipvs.snapshot import Features, Snapshot, missing
 from pyminuteman.ipvs.statistics import Connections, Counters, DestinationStatistics, Rates, ServiceStatistics
 
 SCHEDULERS: Final = frozenset(["rr", "wrr", "lc", "wlc", "lblc", "lblcr", "dh", "sh", "sed", "nq", "fo", "ovf", "mh", "twos"])
-"""Those of Linux 6.1."""
+"""The schedulers of Linux 6.1."""
 HEADING: Final = "Pro FromIP   FPrt ToIP     TPrt DestIP   DPrt State       Expires PEName PEData\n"
 """The first line of ``/proc/net/ip_vs_conn``."""
 _NOTHING: Final = DestinationStatistics(Counters(), Rates(), Connections())
@@ -34,7 +33,7 @@ _NO_DESTINATION: Final = bytes(records.DESTINATION_SIZE)
 _STRIDE: Final = records.SERVICE_SIZE + records.SERVICE_COUNT.size
 _NEW_DAEMON, _DEL_DAEMON = 9, 10  # IPVS_CMD_*
 _ROWS_PER_DATAGRAM: Final = 9
-"""Of a new socket's first; the kernel makes later ones larger."""
+"""The size of a new socket's first datagram; the kernel makes later ones larger."""
 _READS: Final = 5
 """PMM_DUMP_TRIES."""
 
@@ -52,16 +51,16 @@ class FakeKernel:
     """A :class:`~pyminuteman.ipvs.backend.TableBackend` in memory.
 
     Args:
-        features: What this kernel knows. What it does not know it ignores without a word, as old kernels do.
+        features: The supported features. Others are silently ignored, as in old kernels.
         schedulers: Names that are not refused.
         engines: Persistence engines that are not refused.
         interfaces: Network interfaces that synchronisation daemons may use.
 
     Attributes:
-        services: The table, by packed key. Tests may change it: that is somebody else at work.
+        services: The table, by packed key. Change it to simulate another writer.
         connections: Lines of ``/proc/net/ip_vs_conn``, without the heading.
         denied: While true, every call fails with EPERM.
-        unstable_reads: So many reads to come raise SnapshotUnstable.
+        unstable_reads: The number of coming reads that raise SnapshotUnstable.
         between_datagrams: Called after each datagram of a dump, with the service whose destinations it has, or None for the services
             themselves: what others do while we read.
         before_execute: Each is called once, before the next ``execute``: what others do between our read and our write.
@@ -77,7 +76,6 @@ class FakeKernel:
         engines: Iterable[str] = ("sip",),
         interfaces: Iterable[str] = ("eth0",),
     ) -> None:
-        """Begin with an empty table and the kernel's default timeouts."""
         self.features = features
         self.schedulers = {name.encode() for name in schedulers}
         self.engines = {name.encode() for name in engines} | {b""}
@@ -96,7 +94,7 @@ class FakeKernel:
         self._statistics: dict[tuple[bytes, bytes], DestinationStatistics] = {}
         self._faults: dict[int, tuple[int, str, bool]] = {}
 
-    # Orders that only a fake takes
+    # Fault injection and test set-up
 
     def fail(self, nth: int, errno: int, text: str = "", *, done: bool = False) -> None:
         """Fail the ``nth`` operation from now (0 is the next) with this error.
@@ -104,17 +102,17 @@ class FakeKernel:
         Args:
             nth: Counted over all calls of :meth:`execute`.
             errno: Positive. ENODATA with ``done`` is an answer that was lost.
-            text: The kernel's words.
+            text: The kernel's message.
             done: Carry it out all the same.
         """
         self._faults[self.operations + nth] = (errno, text, done)
 
     def count(self, key: ServiceKey, statistics: DestinationStatistics, destination: Destination | None = None) -> None:
-        """Let these be the counters of a service (``connections`` ignored), or of a destination behind it."""
+        """Set the counters of a service (``connections`` ignored) or one of its destinations."""
         self._statistics[key.packed, destination.key if destination else b""] = statistics
 
     def connect(self, key: ServiceKey, destination: Destination, active: int, inactive: int = 0) -> None:
-        """Let a destination have so many connections just now."""
+        """Set a destination's connection counts."""
         old = self._statistics.get((key.packed, destination.key), _NOTHING)
         self.count(key, replace(old, connections=Connections(active, inactive)), destination)
 
@@ -129,35 +127,35 @@ class FakeKernel:
         if service is None:
             return self._zero(self.services)
         key = service[: records.SERVICE_KEY_SIZE]
-        found = self.services.get(key)
-        if found is None and command != Command.ADD_SERVICE:
+        existing = self.services.get(key)
+        if existing is None and command != Command.ADD_SERVICE:
             return ESRCH
         if command in {Command.ADD_SERVICE, Command.EDIT_SERVICE}:
-            return self._put_service(key, found, service, added=command == Command.ADD_SERVICE)
+            return self._put_service(key, existing, service, added=command == Command.ADD_SERVICE)
         if command == Command.REMOVE_SERVICE:
             self._forget(key)
             del self.services[key]
             return 0
         if command == Command.ZERO:
             return self._zero([key])
-        assert found is not None  # for the type checker
-        return self._change_destination(command, found, destination)
+        assert existing is not None  # for the type checker
+        return self._change_destination(command, existing, destination)
 
     def _zero(self, keys: Iterable[bytes]) -> int:
-        for place, one in self._statistics.items():
-            if place[0] in keys:
-                self._statistics[place] = replace(_NOTHING, connections=one.connections)
+        for row_key, stats in self._statistics.items():
+            if row_key[0] in keys:
+                self._statistics[row_key] = replace(_NOTHING, connections=stats.connections)
         return 0
 
     def _forget(self, key: bytes, destination: bytes = b"") -> None:
         """A row that is added again counts from zero."""
-        for place in list(self._statistics):
-            if place[0] == key and destination in {b"", place[1]}:
-                del self._statistics[place]
+        for row_key in list(self._statistics):
+            if row_key[0] == key and destination in {b"", row_key[1]}:
+                del self._statistics[row_key]
 
-    def _put_service(self, key: bytes, found: FakeService | None, record: bytes, *, added: bool) -> int:
+    def _put_service(self, key: bytes, existing: FakeService | None, record: bytes, *, added: bool) -> int:
         """ip_vs_add_service and ip_vs_edit_service."""
-        if added and found is not None:
+        if added and existing is not None:
             return EEXIST
         _, scheduler, engine, flags, _, netmask = records.SERVICE.unpack(record)
         if scheduler.rstrip(b"\0") not in self.schedulers or engine.rstrip(b"\0") not in self.engines:
@@ -167,36 +165,36 @@ class FakeKernel:
         if not flags & 1:  # persistence: without it neither timeout nor mask is looked at, nor shown
             plain = b"\xff\xff\xff\xff" if key[1] == IPV4 else b"\0\0\0\x80"
             record = record[:56] + records.SERVICE.pack(b"", b"", b"", flags, 0, plain)[56:]
-        self.services[key] = FakeService(record, found.destinations if found else {})
+        self.services[key] = FakeService(record, existing.destinations if existing else {})
         return 0
 
-    def _change_destination(self, command: int, found: FakeService, wanted: bytes) -> int:  # noqa: PLR0911 - one an errno
+    def _change_destination(self, command: int, existing: FakeService, wanted: bytes) -> int:  # noqa: PLR0911 - one an errno
         """ip_vs_genl_set_cmd, then ip_vs_add_dest, ip_vs_edit_dest, ip_vs_del_dest."""
-        row = self._as_this_kernel_reads(found.record[1], wanted)
+        row = self._drop_unsupported(existing.record[1], wanted)
         family, address, _, weight, upper, lower, forward, kind, port, _ = records.DESTINATION.unpack(row)
         key = row[: records.DESTINATION_KEY_SIZE]
         if command == Command.REMOVE_DESTINATION:
-            self._forget(found.record[: records.SERVICE_KEY_SIZE], key)
-            return 0 if found.destinations.pop(key, None) else ENOENT
+            self._forget(existing.record[: records.SERVICE_KEY_SIZE], key)
+            return 0 if existing.destinations.pop(key, None) else ENOENT
         tunnelled = forward == ForwardingMethod.TUNNEL
-        if family != found.record[1] and (not tunnelled or self._daemons):
+        if family != existing.record[1] and (not tunnelled or self._daemons):
             return EINVAL
         if weight > WEIGHT_MAX or lower > upper:
             return ERANGE
         if tunnelled and kind == TunnelType.GUE and not port:
             return EINVAL
         if command == Command.EDIT_DESTINATION:
-            if key not in found.destinations:
+            if key not in existing.destinations:
                 return ENOENT
-        elif key in found.destinations:
+        elif key in existing.destinations:
             return EEXIST
         elif not _is_unicast(family, address):
             return EINVAL
-        found.destinations[key] = row
+        existing.destinations[key] = row
         return 0
 
-    def _as_this_kernel_reads(self, family: int, row: bytes) -> bytes:
-        """The record as an older kernel understands it: attributes that it does not know count for nothing."""
+    def _drop_unsupported(self, family: int, row: bytes) -> bytes:
+        """Drop the attributes that this kernel does not support."""
         parts = list(records.DESTINATION.unpack(row))
         if not self.features & Features.ADDRESS_FAMILY:
             parts[0] = family
@@ -210,7 +208,7 @@ class FakeKernel:
     # TableBackend
 
     def read(self, previous: Snapshot | None = None, *, kernel_order: bool = False) -> Snapshot:
-        """See :meth:`TableBackend.read`. Services come in the order of adding."""
+        """Services come in the order of adding."""
         self._check("read the table")
         self.reads += 1
         if self.unstable_reads:
@@ -235,7 +233,7 @@ class FakeKernel:
         return record, b"".join(rows if kernel_order else sorted(rows))
 
     def _services(self) -> list[bytes]:
-        return self._dump(lambda: [one.record for one in self.services.values()], records.SERVICE_KEY_SIZE)
+        return self._dump(lambda: [service.record for service in self.services.values()], records.SERVICE_KEY_SIZE)
 
     def _destinations(self, key: bytes) -> list[bytes]:
         """The newest first; none, and no error, when the service has gone meanwhile."""
@@ -246,7 +244,7 @@ class FakeKernel:
         return self._dump(rows, records.DESTINATION_KEY_SIZE, ServiceKey.from_packed(key))
 
     def _dump(self, rows: Callable[[], list[bytes]], key_size: int, service: ServiceKey | None = None) -> list[bytes]:
-        """Datagram by datagram, each beginning behind as many rows as were sent: see csrc/pmm_dump.c, which reads as this does."""
+        """Dump in datagrams that resume by row count, retrying on duplicates as csrc/pmm_dump.c does."""
         others = self.between_datagrams
         if others is None:
             return rows()
@@ -260,11 +258,9 @@ class FakeKernel:
         raise SnapshotUnstable.during("read the table")
 
     def diff(self, current: Snapshot, wanted: Snapshot) -> Plan:
-        """See :meth:`TableBackend.diff`."""
         return diff(current, wanted, scope=Scope.everything())
 
     def execute(self, plan: Plan, *, stop_on_error: bool = False) -> dict[int, tuple[int, str]]:
-        """See :meth:`TableBackend.execute`."""
         self._check("")
         while plan and self.before_execute:
             self.before_execute.pop(0)()
@@ -282,7 +278,7 @@ class FakeKernel:
         return failures
 
     def ask(self, command: int, service: bytes | None, destination: bytes = _NO_DESTINATION) -> tuple[int, str]:
-        """:meth:`carry_out`, with what :meth:`fail` and ``denied`` ordered; the errno, and the kernel's words."""
+        """Run :meth:`carry_out` with injected faults; return the errno and the kernel's message."""
         errno, text, done = self._faults.pop(self.operations, (0, "", True))
         self.operations += 1
         if self.denied:
@@ -291,9 +287,8 @@ class FakeKernel:
         return errno or outcome, text
 
     def statistics(self, key: ServiceKey | None = None) -> Mapping[ServiceKey, ServiceStatistics]:
-        """See :meth:`TableBackend.statistics`."""
         self._check(f"read {key}" if key else "read the table", ESRCH if key and key.packed not in self.services else 0)
-        found: dict[ServiceKey, ServiceStatistics] = {}
+        result: dict[ServiceKey, ServiceStatistics] = {}
         for record in sorted(self._services() if key is None else [self.services[key.packed].record]):
             service = Service.from_packed(record)
             packed = service.key.packed
@@ -302,40 +297,35 @@ class FakeKernel:
                 Destination.from_packed(row): self._statistics.get((packed, row[: records.DESTINATION_KEY_SIZE]), _NOTHING)
                 for row in sorted(self._destinations(packed))
             }
-            found[service.key] = ServiceStatistics(service, own.counters, own.rates, rows)
-        return found
+            result[service.key] = ServiceStatistics(service, own.counters, own.rates, rows)
+        return result
 
     def rates(self) -> Mapping[ServiceKey, Rates]:
-        """See :meth:`NetlinkBackend.rates`."""
         return {key: service.rates for key, service in self.statistics().items()}
 
     def information(self) -> KernelInformation:
-        """See :meth:`TableBackend.information`."""
         self._check("read the settings")
         return KernelInformation((1, 2, 1), 4096)
 
     def timeouts(self) -> Timeouts:
-        """See :meth:`TableBackend.timeouts`."""
         self._check("read the settings")
         return self._timeouts
 
     def set_timeouts(self, timeouts: Timeouts) -> None:
-        """See :meth:`TableBackend.set_timeouts`."""
         self._check(f"set {timeouts}")
         old = self._timeouts
         self._timeouts = Timeouts(timeouts.tcp or old.tcp, timeouts.tcp_fin or old.tcp_fin, timeouts.udp or old.udp)
 
     def sync_daemons(self) -> tuple[SyncDaemon, ...]:
-        """See :meth:`TableBackend.sync_daemons`."""
         self._check("read the synchronisation daemons")
         return tuple(self._daemons[role] for role in sorted(self._daemons))
 
     def start_sync_daemon(self, daemon: SyncDaemon) -> None:
-        """See :meth:`TableBackend.start_sync_daemon`. What is left at 0 takes the kernel's defaults."""
+        """What is left at 0 takes the kernel's defaults."""
         errno = EEXIST if daemon.role in self._daemons else 0 if daemon.interface in self.interfaces else ENODEV
         if daemon.group and not ip_address(daemon.group).is_multicast:
             errno = errno or EINVAL
-        if any(row[0] != one.record[1] for one in self.services.values() for row in one.destinations.values()):
+        if any(row[0] != service.record[1] for service in self.services.values() for row in service.destinations.values()):
             errno = EINVAL  # the protocol of the daemons knows no mixed families
         self._check(f"start the {daemon.role.name.lower()} synchronisation daemon on {daemon.interface}", errno, _NEW_DAEMON)
         headers = 48 if ":" in daemon.group else 28  # of IP and UDP
@@ -350,18 +340,16 @@ class FakeKernel:
         )
 
     def stop_sync_daemon(self, role: SyncRole) -> None:
-        """See :meth:`TableBackend.stop_sync_daemon`."""
         errno = 0 if role in self._daemons else ESRCH
         self._check(f"stop the {SyncRole(role).name.lower()} synchronisation daemon", errno, _DEL_DAEMON)
         del self._daemons[role]
 
     def connection_lines(self) -> Iterable[str]:
-        """See :meth:`TableBackend.connection_lines`."""
         self._check_open()
         return [HEADING, *(line.rstrip("\n") + "\n" for line in self.connections)]
 
     def close(self) -> None:
-        """See :meth:`TableBackend.close`. The table stays, as the kernel's does."""
+        """The table stays, as the kernel's does."""
         self.closed = True
 
     def _check_open(self) -> None:
@@ -370,7 +358,7 @@ class FakeKernel:
             raise ValueError(msg)
 
     def _check(self, operation: str, errno: int = 0, command: int = 0) -> None:
-        """Refuse: a closed table; everything, when ``denied``; what has an errno. Changes report EPERM one by one."""
+        """Raise if closed, ``denied`` or given an errno. Changes pass no operation: they report EPERM individually."""
         self._check_open()
         if operation and self.denied:
             errno = EPERM

@@ -1,6 +1,6 @@
 """A real Kubernetes API server for tests, on loopback, with an etcd of its own: ``tools/fetch_kubernetes.sh`` fetches it.
 
-There is no controller and no node: whoever tests writes Services and EndpointSlices, as a controller would. Rights are asked for (RBAC).
+There is no controller and no node: tests write Services and EndpointSlices, as a controller would. RBAC is enforced.
 """
 
 from __future__ import annotations
@@ -25,10 +25,10 @@ from pyminuteman.testing.etcd_server import EtcdCluster, free_ports, why_no_etcd
 ADMIN: Final = "admins-token"
 """May do everything."""
 READER: Final = "readers-token"
-"""Is the user ``minuteman``, who may do nothing before somebody lets him."""
+"""The token of user ``minuteman``, who has no permissions until a test grants them."""
 CLUSTER_IPS: Final = "10.96.0.0/16"
 _READY_SECONDS: Final = 300.0
-"""A matter of three on a quiet host, and of a minute in a guest."""
+"""Start-up takes about 3 s on an idle host, and a minute in a guest."""
 _STOP_SECONDS: Final = 20.0
 _LOG_SHOWN: Final = 2000
 _OPTIONS: Final = (
@@ -57,15 +57,10 @@ def why_no_kubernetes() -> str | None:
 
 
 class KubernetesServer:
-    """The API server. A context manager.
-
-    Attributes:
-        url: For clients.
-        ca_file: What they know it by.
-    """
+    """The API server, as a context manager. Clients connect to ``url`` and verify it with ``ca_file``."""
 
     def __init__(self, directory: Path, *, extra: tuple[str, ...] = ()) -> None:
-        """Take a directory that is there; ``extra`` are options of the server."""
+        """``directory`` must exist; ``extra`` holds further server options."""
         self._directory = directory
         self._extra = extra
         self._process: subprocess.Popen[bytes] | None = None
@@ -90,24 +85,23 @@ class KubernetesServer:
         self._stack.close()
 
     def launch(self) -> None:
-        """Start it; from the main thread, with which it ends."""
-        at = self._directory
-        files = [f"--cert-dir={at}/certificates", f"--token-auth-file={at}/tokens"]
-        files += [f"--service-account-signing-key-file={at}/accounts.key", f"--service-account-key-file={at}/accounts.key"]
+        """Start the server. Call it from the main thread: the server dies with the calling thread."""
+        directory = self._directory
+        files = [f"--cert-dir={directory}/certificates", f"--token-auth-file={directory}/tokens"]
+        files += [
+            f"--service-account-signing-key-file={directory}/accounts.key",
+            f"--service-account-key-file={directory}/accounts.key",
+        ]
         places = [f"--etcd-servers={self.etcd.urls[0]}", f"--secure-port={self._port}"]
         command = [str(programs() / "kube-apiserver"), *_OPTIONS, *files, *places, *self._extra]
         setpriv = shutil.which("setpriv")
-        with (at / "apiserver.log").open("ab") as log:
-            self._process = subprocess.Popen(  # noqa: S603 - our own words
+        with (directory / "apiserver.log").open("ab") as log:
+            self._process = subprocess.Popen(  # noqa: S603 - our own arguments
                 [setpriv, "--pdeathsig", "KILL", *command] if setpriv else command, stdout=log, stderr=log
             )
 
     def wait_ready(self) -> None:
-        """Return when it answers.
-
-        Raises:
-            RuntimeError: It does not, in time.
-        """
+        """Wait until the server is ready; RuntimeError if it exits or times out."""
         end = time.monotonic() + _READY_SECONDS  # noqa: TID251 - a driver
         while not self._is_ready():
             if self._process is None or self._process.poll() is not None or time.monotonic() > end:  # noqa: TID251
@@ -116,7 +110,7 @@ class KubernetesServer:
             time.sleep(0.05)
 
     def stop(self) -> None:
-        """End it. What it holds is in the etcd, and stays."""
+        """Stop the server. Its data stays in etcd."""
         if self._process is not None:
             self._process.terminate()
             try:
@@ -127,11 +121,7 @@ class KubernetesServer:
             self._process = None
 
     def ask(self, method: str, path: str, body: object = None) -> Any:
-        """An answer to the administrator.
-
-        Raises:
-            urllib.error.HTTPError: It is a refusal.
-        """
+        """Make a request as the administrator and return its JSON; raises ``urllib.error.HTTPError`` if refused."""
         return json.loads(self._read(method, path, body))
 
     def _read(self, method: str, path: str, body: object = None) -> bytes:
@@ -144,7 +134,7 @@ class KubernetesServer:
 
     def _is_ready(self) -> bool:
         try:
-            # Before, it has not read its roles, and refuses. Its own Service it makes afterwards.
+            # Until ready it has not loaded its roles and refuses requests. It creates its own Service later still.
             return self._read("GET", "/readyz") == b"ok" and bool(
                 self.ask("GET", "/api/v1/namespaces/default/services/kubernetes")
             )
@@ -153,6 +143,6 @@ class KubernetesServer:
 
 
 def _new_key() -> bytes:
-    """What tokens of accounts are signed with."""
+    """Generate the signing key for service account tokens."""
     key = rsa.generate_private_key(65537, 2048)
     return key.private_bytes(Encoding.PEM, PrivateFormat.TraditionalOpenSSL, NoEncryption())

@@ -4,7 +4,7 @@
     one, two = network.transport("10.0.0.1:1"), network.transport("10.0.0.2:1")
     network.cut(one.advertised, two.advertised)
 
-It is believed because the contract suite of the real transport passes on it. Datagrams are bytes, as large as the MTU allows, counted,
+It passes the real transport's contract suite. Datagrams are bytes, as large as the MTU allows, counted,
 and lost, delayed or cut off as the test says; all within trio's clock, so under an autojumping one nothing takes time.
 """
 
@@ -26,7 +26,7 @@ from pyminuteman.membership.transport import TransportCounters
 from pyminuteman.routes import is_loopback
 
 _MTU_BYTES = 65507
-"""Of UDP over IPv4 on loopback."""
+"""The largest UDP payload over IPv4."""
 _WAITING_MAX = 4096
 _FIRST_FREE_PORT = 49152
 _StreamPair: TypeAlias = tuple[trio.abc.Stream, str]
@@ -34,7 +34,7 @@ _StreamPair: TypeAlias = tuple[trio.abc.Stream, str]
 
 @dataclass(frozen=True, slots=True)
 class _Arrival:
-    """A datagram on its way, ordered as the heap wants it."""
+    """A datagram in flight, ordered by arrival time."""
 
     due: float
     number: int
@@ -45,12 +45,12 @@ class _Arrival:
 
 
 class MemoryNetwork:
-    """What lies between transports.
+    """A simulated network that connects transports.
 
     Args:
-        seed: Of losses and delays.
+        seed: The seed for losses and delays.
         loss: Share of the datagrams that vanish (0 to 1).
-        delay_seconds: Least and most time a datagram or the opening of a stream takes. With a span, datagrams overtake each other.
+        delay_seconds: Minimum and maximum time a datagram or the opening of a stream takes. With a span, datagrams overtake each other.
         mtu_bytes: Larger datagrams are refused.
     """
 
@@ -73,7 +73,7 @@ class MemoryNetwork:
         self._ports = itertools.count(_FIRST_FREE_PORT)
 
     def transport(self, endpoint: Endpoint | str) -> MemoryTransport:
-        """Bind one. Port 0 takes a free one.
+        """Bind a transport. Port 0 picks a free port.
 
         Raises:
             OSError: The endpoint is taken.
@@ -83,17 +83,17 @@ class MemoryNetwork:
             where = Endpoint(where.address, next(self._ports))
         if where in self._transports:
             raise OSError(98, f"cannot listen on {where}: taken")
-        made = self._transports[where] = MemoryTransport(self, where)
-        return made
+        transport = self._transports[where] = MemoryTransport(self, where)
+        return transport
 
     def cut(self, sender: Endpoint, receiver: Endpoint, *, both_ways: bool = True) -> None:
-        """Lose everything between two endpoints, from now on. Open streams stay: it is their data that real ones would lose."""
+        """Drop all traffic between two endpoints. Streams that are already open are unaffected."""
         self._cuts.add((sender, receiver))
         if both_ways:
             self._cuts.add((receiver, sender))
 
     def isolate(self, endpoint: Endpoint) -> None:
-        """Lose everything from and to it, as when its cable is pulled."""
+        """Cut an endpoint off from all others."""
         for other in list(self._transports):
             if other != endpoint:
                 self.cut(endpoint, other)
@@ -103,7 +103,7 @@ class MemoryNetwork:
         self._cuts.clear()
 
     def carry(self, datagram: bytes, sender: Endpoint, receiver: Endpoint) -> None:
-        """For transports: bring it there, or lose it."""
+        """Deliver or drop a datagram. Called by transports."""
         target = self._transports.get(receiver)
         if target is None or (sender, receiver) in self._cuts or (self.loss and self._rng.random() < self.loss):
             self.datagrams_lost += 1
@@ -111,7 +111,7 @@ class MemoryNetwork:
         target.arrive(_Arrival(trio.current_time() + self._delay(), next(self._numbers), datagram))
 
     async def open_stream(self, sender: Endpoint, receiver: Endpoint) -> trio.abc.Stream:
-        """For transports: connect, as :meth:`Transport.connect` does; over a cut, wait for ever."""
+        """Connect as :meth:`Transport.connect` does; hangs across a cut. Called by transports."""
         await trio.sleep(self._delay())
         if (sender, receiver) in self._cuts or (receiver, sender) in self._cuts:
             await trio.sleep_forever()
@@ -123,7 +123,7 @@ class MemoryNetwork:
         return ours
 
     def forget(self, endpoint: Endpoint) -> None:
-        """For transports: it is closed."""
+        """Unregister a closed transport."""
         self._transports.pop(endpoint, None)
 
     def _delay(self) -> float:
@@ -147,7 +147,6 @@ class MemoryTransport:
 
     @property
     def advertised(self) -> Endpoint:
-        """Where others reach it."""
         return self._endpoint
 
     @property
@@ -170,13 +169,12 @@ class MemoryTransport:
         raise trio.ClosedResourceError
 
     def hurry(self, until: float) -> None:
-        """Have the wait end by then."""
+        """Bring the deadline of :meth:`wait` forward."""
         if until < self._until:
             self._until = until
             self._wake.set()
 
     def receive(self) -> bytes | None:
-        """The next datagram, or None."""
         if self._closed or not self._arrivals or self._arrivals[0].due > trio.current_time():
             return None
         datagram = heapq.heappop(self._arrivals).datagram
@@ -205,18 +203,15 @@ class MemoryTransport:
         return None
 
     async def connect(self, to: Endpoint) -> trio.abc.Stream:
-        """Open a stream."""
         await trio.lowlevel.checkpoint()
         if (":" in to.address) != (":" in self._endpoint.address):
             raise OSError(97, f"{to} cannot be reached from {self._endpoint}")
         return await self._network.open_stream(self._endpoint, to)
 
     async def accept(self) -> tuple[trio.abc.Stream, str]:
-        """Wait for a stream."""
         return await self._streams.receive()
 
     def close(self) -> None:
-        """Be no more: what is sent here is lost."""
         if not self._closed:
             self._closed = True
             self._network.forget(self._endpoint)
@@ -226,11 +221,11 @@ class MemoryTransport:
             self._wake.set()
 
     def arrive(self, arrival: _Arrival) -> None:
-        """For the network: a datagram is on its way. A full buffer loses it, as the kernel's does."""
+        """Queue a datagram from the network, or drop it if the buffer is full."""
         if len(self._arrivals) < _WAITING_MAX:
             heapq.heappush(self._arrivals, arrival)
             self._wake.set()
 
     def opened(self, stream: _StreamPair) -> None:
-        """For the network: somebody has connected."""
+        """Queue an incoming stream from the network."""
         self._opened(stream)

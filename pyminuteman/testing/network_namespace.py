@@ -1,4 +1,4 @@
-"""Empty network namespaces for tests, and the question whether this kernel really has IPVS.
+"""Empty network namespaces for tests, and a probe for IPVS in the running kernel.
 
 No `ip` process is started here: inside a guest kernel an exec costs more than all the rest together.
 """
@@ -15,7 +15,7 @@ import subprocess
 import sys
 import threading
 
-from pyminuteman.libc import error_of, libc
+from pyminuteman.libc import errno_error, libc
 
 _CLONE_NEWNET = 0x40000000  # <linux/sched.h>
 _TRIO_THREAD = "Trio thread"  # how the names of trio's threads begin
@@ -39,41 +39,41 @@ def fresh_network_namespace() -> None:
         OSError: the kernel has no network namespaces, or refused another one.
     """
     if libc().unshare(_CLONE_NEWNET) != 0:
-        raise error_of("unshare(CLONE_NEWNET)")
+        raise errno_error("unshare(CLONE_NEWNET)")
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as any_socket:
         fcntl.ioctl(any_socket, _SIOCSIFFLAGS, struct.pack("16sh22x", b"lo", _IFF_UP))
 
 
 def bring_idle_threads() -> None:
-    """Have the idle threads that trio keeps for later work in the namespace of the calling thread, too.
+    """Move trio's idle worker threads into the calling thread's namespace. Do not call it while trio runs.
 
-    They are kept for ten seconds, over the end of :func:`trio.run`. What a test gives to one of them, be it no more than the start of a
-    process, would else be done in the namespace in which the thread was made: that of a test before. Not for use while trio runs.
+    They outlive :func:`trio.run` by ten seconds, and would otherwise do a test's work, such as starting a process, in an
+    earlier test's namespace.
 
     Raises:
         OSError: a thread may not enter it.
         TimeoutError: they did not all come.
     """
-    # Only whoever has imported trio has such threads.
+    # There are no such threads unless trio was imported.
     idle = sum(thread.name.startswith(_TRIO_THREAD) for thread in threading.enumerate()) if "trio" in sys.modules else 0
     if not idle:
         return
     from trio.lowlevel import start_thread_soon  # noqa: PLC0415 - it is there already
 
     here = os.open("/proc/thread-self/ns/net", os.O_RDONLY | os.O_CLOEXEC)
-    all_there = threading.Barrier(idle + 1)  # so that none takes the work of two
+    barrier = threading.Barrier(idle + 1)  # so that none takes the work of two
     errors: list[OSError] = []
 
     def move() -> None:
         if libc().setns(here, _CLONE_NEWNET) != 0:
-            errors.append(error_of("setns"))
-        all_there.wait(_MOVE_SECONDS)
+            errors.append(errno_error("setns"))
+        barrier.wait(_MOVE_SECONDS)
 
     try:
         for _ in range(idle):
             start_thread_soon(move, lambda _: None)
         try:
-            all_there.wait(_MOVE_SECONDS)
+            barrier.wait(_MOVE_SECONDS)
         except threading.BrokenBarrierError:
             raise TimeoutError(f"{idle} idle threads did not all come to another network namespace") from None
     finally:

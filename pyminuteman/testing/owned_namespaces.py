@@ -1,4 +1,4 @@
-"""Named network namespaces that say whose they are, so that nobody has to tidy up after a test that was killed.
+"""Network namespaces named after their owner, so that those of a killed test can be swept up.
 
 A name is `minuteman-OWNER-START-COUNT-NODE`: the process that made it, when that process started (in ticks since boot, which tells
 it from a later process of the same id), which of its clusters it is, and what it is in the cluster.
@@ -16,7 +16,7 @@ import subprocess
 import time
 from collections.abc import Iterable, Iterator
 
-from pyminuteman.libc import error_of, libc
+from pyminuteman.libc import errno_error, libc
 
 PATH = f"{os.environ.get('PATH', '')}:/usr/sbin:/sbin"  # where iproute2 is, also for those who have become root by `su`
 
@@ -29,17 +29,17 @@ _numbers = itertools.count()
 
 
 class CommandFailedError(Exception):
-    """A command of iproute2 said no; the text is the command and its words. Lines before the one it stopped at were carried out."""
+    """An iproute2 command failed; the message has the command and its error. Earlier batch lines were applied."""
 
 
 def unused_stem() -> str:
-    """What the names of a new cluster of this process begin with."""
+    """A name prefix for a new cluster of this process."""
     return f"minuteman-{os.getpid()}-{_start_ticks(os.getpid())}-{next(_numbers)}"
 
 
 def of_stem(stem: str) -> list[str]:
-    """The names there are that begin so."""
-    return [name for name, found in _ours() if found["stem"] == stem]
+    """The existing namespaces with this prefix."""
+    return [name for name, match in _ours() if match["stem"] == stem]
 
 
 def sweep() -> list[str]:
@@ -51,13 +51,13 @@ def sweep() -> list[str]:
     Raises:
         TimeoutError: a process in them did not end.
     """
-    orphans = [name for name, found in _ours() if _start_ticks(int(found["owner"])) != int(found["start"])]
+    orphans = [name for name, match in _ours() if _start_ticks(int(match["owner"])) != int(match["start"])]
     delete(orphans)
     return orphans
 
 
 def delete(names: list[str]) -> None:
-    """Kill what runs in these namespaces, whoever started it there, but for this process; then delete them.
+    """Kill every other process in these namespaces, then delete them.
 
     Raises:
         TimeoutError: a process did not end; nothing is deleted.
@@ -73,18 +73,18 @@ def delete(names: list[str]) -> None:
         if time.perf_counter() > deadline:
             raise TimeoutError(f"processes {left} in network namespaces do not end")
         time.sleep(0.005)
-    # One that was not made to its end, or that somebody else has just deleted, is no reason to keep the others.
+    # Continue past namespaces that are half created or already deleted.
     with contextlib.suppress(CommandFailedError):
         run_lines((f"netns delete {name}" for name in names), force=True)
 
 
 @contextlib.contextmanager
 def thread_inside(name: str) -> Iterator[None]:
-    """Have the calling thread in a named namespace; what it opens and starts there stays there."""
+    """Enter a named namespace temporarily. Sockets and processes created inside stay there."""
 
     def enter(descriptor: int) -> None:
         if libc().setns(descriptor, _CLONE_NEWNET) != 0:
-            raise error_of(f"setns({name})")
+            raise errno_error(f"setns({name})")
 
     with contextlib.ExitStack() as stack:
         # Both are open before the thread moves, so that the way back cannot fail for want of a descriptor.
@@ -98,7 +98,7 @@ def thread_inside(name: str) -> Iterator[None]:
 
 
 def run_lines(lines: Iterable[str], *, namespace: str | None = None, command: str = "ip", force: bool = False) -> None:
-    """Have one process of `ip` or `bridge` carry out all lines: its start costs more than most of what is asked for.
+    """Run all lines in one `ip` or `bridge` process: starting it costs more than most commands.
 
     Raises:
         CommandFailedError: a line was refused, and those after it not tried; with `force` they were.
@@ -108,12 +108,12 @@ def run_lines(lines: Iterable[str], *, namespace: str | None = None, command: st
 
 
 def run_command(command: list[str], text: str = "") -> str:
-    """What a command prints when it is given `text`.
+    """Run a command with `text` as input, and return its output.
 
     Raises:
         CommandFailedError: it ended with another status than 0.
     """
-    done = subprocess.run(  # noqa: S603 - our own words
+    done = subprocess.run(  # noqa: S603 - our own arguments
         command,
         input=text,
         capture_output=True,
@@ -128,7 +128,7 @@ def run_command(command: list[str], text: str = "") -> str:
 
 
 def _ours() -> list[tuple[str, re.Match[str]]]:
-    return [(entry.name, found) for entry in sorted(_NETNS.glob("minuteman-*")) if (found := _NAME.fullmatch(entry.name))]
+    return [(entry.name, match) for entry in sorted(_NETNS.glob("minuteman-*")) if (match := _NAME.fullmatch(entry.name))]
 
 
 def _start_ticks(pid: int) -> int | None:
@@ -143,15 +143,15 @@ def _start_ticks(pid: int) -> int | None:
 
 
 def _kill_in(namespaces: set[tuple[int, int]]) -> list[int]:
-    found = []
+    killed = []
     for entry in pathlib.Path("/proc").glob("[0-9]*"):
         with contextlib.suppress(OSError):  # it has ended
             if int(entry.name) != os.getpid() and _identity(entry / "ns/net") in namespaces:
                 os.kill(int(entry.name), signal.SIGKILL)
-                found.append(int(entry.name))
-    return found
+                killed.append(int(entry.name))
+    return killed
 
 
 def _identity(path: pathlib.Path) -> tuple[int, int]:
-    found = path.stat()
-    return found.st_dev, found.st_ino
+    status = path.stat()
+    return status.st_dev, status.st_ino

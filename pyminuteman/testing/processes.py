@@ -1,4 +1,4 @@
-"""What a test's processes owe each other."""
+"""Process helpers for tests."""
 
 from __future__ import annotations
 
@@ -6,13 +6,13 @@ import os
 import signal
 from typing import Final
 
-from pyminuteman.libc import error_of, libc
+from pyminuteman.libc import errno_error, libc
 
 _PR_SET_PDEATHSIG: Final = 1  # <linux/prctl.h>
 
 
 def die_with_parent(parent: int) -> None:
-    """Have the kernel kill this process when its parent ends, however that ends.
+    """Make the kernel kill this process when its parent exits.
 
     Args:
         parent: Its process id, as it was known before the fork.
@@ -21,6 +21,6 @@ def die_with_parent(parent: int) -> None:
         OSError: The kernel refuses.
     """
     if libc().prctl(_PR_SET_PDEATHSIG, int(signal.SIGKILL), 0, 0, 0) != 0:
-        raise error_of("prctl")
+        raise errno_error("prctl")
     if os.getppid() != parent:  # it ended before we asked
         os._exit(1)

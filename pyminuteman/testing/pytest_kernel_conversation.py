@@ -125,7 +125,7 @@ class Conversation:
 
     Attributes:
         ended: Why there is nothing more to hear, with the last words; None before.
-        remarks: What it said that is no message, since this was last emptied: the stack of a test
+        remarks: Its output that is no message, since this was last emptied: the stack of a test
             that hangs, or what broke the inner run off.
     """
 
@@ -169,9 +169,9 @@ class Conversation:
         try:
             code = self._carrier.run(self._hear_output, self._hear_output, self._hear)
             dead = code == DIED
-            said = self.last_words() if dead else self._output.decode(errors="replace")[-_TAIL:]
+            output = self.last_words() if dead else self._output.decode(errors="replace")[-_TAIL:]
             who = "the guest kernel died; its last words:" if dead else f"the inner pytest ended with exit code {code}:"
-            self.ended = f"{who}\n{said}"
+            self.ended = f"{who}\n{output}"
         except Exception as error:  # noqa: BLE001 (whatever it is, it is told where it matters)
             self.ended = f"{type(error).__name__}: {error}"
         finally:

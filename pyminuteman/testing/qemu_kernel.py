@@ -28,7 +28,7 @@ _WANTED = re.compile(
     r"|(?:usr/)?lib/modules/[^/]+/(?:modules\..*|kernel/(?:net|lib|crypto|arch|fs/(?:9p|netfs|fscache)|drivers/(?:virtio|net/(?:vxlan|ipvlan|[^/]+\.ko)))(?:/.*)?)"
     r"|(?:usr/)?bin/busybox)"
 )
-# What it takes to see the host's files; the rest is loaded from there.
+# The modules needed to mount the host's files; the rest are loaded from there.
 _FIRST_MODULES = ("virtio_pci", "9pnet_virtio", "9p")
 #: Mount tag of the host's root, and how it is mounted: the host's files do not change while a guest
 #: looks, or may at least be seen as they were.
@@ -43,7 +43,7 @@ exec /bin/busybox switch_root /newroot $guest_dir/init
 
 
 class UnusablePackageError(ValueError):
-    """A package does not have what it should; the text says what."""
+    """A package lacks a required file, or the file is invalid."""
 
 
 def directory() -> pathlib.Path:
@@ -61,14 +61,14 @@ def prepare(packages: Sequence[pathlib.Path], into: pathlib.Path) -> str:
         subprocess.CalledProcessError: one of these failed.
     """
     into.parent.mkdir(parents=True, exist_ok=True)
-    with tempfile.TemporaryDirectory(prefix=f"{into.name}-", dir=into.parent) as made:
-        here = pathlib.Path(made, "new")
+    with tempfile.TemporaryDirectory(prefix=f"{into.name}-", dir=into.parent) as scratch:
+        here = pathlib.Path(scratch, "new")
         here.mkdir()
         for package in packages:
             _unpack(package, here)
-        (image,) = _found(here, "boot/vmlinuz-*")
-        (busybox,) = _found(here, "bin/busybox")
-        (modules,) = _found(here, "lib/modules/*")
+        (image,) = _glob_one(here, "boot/vmlinuz-*")
+        (busybox,) = _glob_one(here, "bin/busybox")
+        (modules,) = _glob_one(here, "lib/modules/*")
         subprocess.run(["depmod", "-b", here, modules.name], check=True, env=os.environ | {"PATH": _path()})  # noqa: S603, S607
         needed = load_order((modules / "modules.dep").read_text(encoding="ascii"), _FIRST_MODULES)
         (here / "initrd").write_bytes(initrd(busybox.read_bytes(), {name: (modules / name).read_bytes() for name in needed}))
@@ -76,7 +76,7 @@ def prepare(packages: Sequence[pathlib.Path], into: pathlib.Path) -> str:
         shutil.rmtree(here / "boot")
         shutil.rmtree(here / "bin")
         if into.exists():
-            into.rename(pathlib.Path(made, "old"))
+            into.rename(pathlib.Path(scratch, "old"))
         here.rename(into)
     return modules.name
 
@@ -131,7 +131,7 @@ def initrd(busybox: bytes, modules: dict[str, bytes]) -> bytes:
 
 
 def _unpack(package: pathlib.Path, here: pathlib.Path) -> None:
-    """What is _WANTED of a package, below `here` without usr/."""
+    """Extract the files matching _WANTED into `here`, stripping usr/."""
     command = ["dpkg-deb", "--fsys-tarfile", str(package)]
     with (
         subprocess.Popen(command, stdout=subprocess.PIPE) as process,  # noqa: S603
@@ -148,11 +148,11 @@ def _unpack(package: pathlib.Path, here: pathlib.Path) -> None:
         raise subprocess.CalledProcessError(process.returncode, command)
 
 
-def _found(here: pathlib.Path, pattern: str) -> list[pathlib.Path]:
-    found = list(here.glob(pattern))
-    if len(found) != 1:
-        raise UnusablePackageError(f"{len(found)} of {pattern} in these packages, where one was expected")
-    return found
+def _glob_one(here: pathlib.Path, pattern: str) -> list[pathlib.Path]:
+    paths = list(here.glob(pattern))
+    if len(paths) != 1:
+        raise UnusablePackageError(f"{len(paths)} of {pattern} in these packages, where one was expected")
+    return paths
 
 
 def _path() -> str:

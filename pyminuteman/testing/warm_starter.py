@@ -1,8 +1,8 @@
 """Starts daemons by forking a process that has imported all they need: 0.15 s each in a guest kernel, where an interpreter takes 0.8 s.
 
-A program, `python -m pyminuteman.testing.warm_starter`, told what to do by lines of JSON on standard input and answering on standard
-output; :class:`pyminuteman.testing.daemon_cluster.DaemonCluster` is who talks to it. It has one thread, so forking it is safe, and it is
-the parent of what it starts, so a process id that it signals is never somebody else's. When its standard input ends it kills them all.
+Run as `python -m pyminuteman.testing.warm_starter`, it reads JSON lines on standard input and replies on standard
+output; :class:`pyminuteman.testing.daemon_cluster.DaemonCluster` is its client. It has one thread, so forking it is safe, and it is
+the parent of what it starts, so a process id that it signals cannot have been reused. When its standard input ends it kills them all.
 
     {"start": "n0", "netns": "/run/netns/x", "log": "/tmp/n0/log", "words": ["run", "--config", "/tmp/n0/config.toml"]}
     {"signal": "n0", "number": 9}
@@ -28,14 +28,14 @@ _READ_BYTES: Final = 1 << 16
 
 
 def main() -> int:
-    """Until standard input ends."""
+    """Serve requests until standard input closes."""
     _import_all()
     gc.freeze()  # a collection in a child would write to, and so copy, every page of what was imported
     return _Starter().run()
 
 
 def _import_all() -> None:
-    import pyminuteman.cli.root  # noqa: PLC0415 - what a daemon needs is to be there before the first fork
+    import pyminuteman.cli.root  # noqa: PLC0415 - preloaded before the first fork
     import pyminuteman.cli.run  # noqa: PLC0415
     import pyminuteman.cli.vips.sources  # noqa: PLC0415
     import pyminuteman.daemon.app  # noqa: PLC0415
@@ -49,79 +49,79 @@ def _import_all() -> None:
 class _Starter:
     def __init__(self) -> None:
         self._pids: dict[str, int] = {}
-        self._woken, self._waker = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
+        self._wakeup_read, self._wakeup_write = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
         signal.signal(signal.SIGCHLD, lambda *_: None)
-        signal.set_wakeup_fd(self._waker)
+        signal.set_wakeup_fd(self._wakeup_write)
 
     def run(self) -> int:
-        self._say(ready=True)
+        self._reply(ready=True)
         partial = b""
         with selectors.DefaultSelector() as selector:
             selector.register(0, selectors.EVENT_READ)
-            selector.register(self._woken, selectors.EVENT_READ)
+            selector.register(self._wakeup_read, selectors.EVENT_READ)
             while True:
                 for key, _ in selector.select():
-                    if key.fd == self._woken:
-                        os.read(self._woken, _READ_BYTES)
+                    if key.fd == self._wakeup_read:
+                        os.read(self._wakeup_read, _READ_BYTES)
                         self._reap()
                         continue
                     data = os.read(0, _READ_BYTES)
                     if not data:
-                        self._end()
+                        self._kill_all()
                         return 0
                     *lines, partial = (partial + data).split(b"\n")
                     for line in lines:
-                        self._obey(json.loads(line))
+                        self._handle(json.loads(line))
 
-    def _obey(self, order: dict[str, Any]) -> None:
-        if "start" in order:
+    def _handle(self, request: dict[str, Any]) -> None:
+        if "start" in request:
             parent = os.getpid()
             pid = os.fork()
             if pid == 0:
-                _be_daemon(parent, order)
-            self._pids[order["start"]] = pid
-            self._say(started=order["start"], pid=pid)
-        elif order["signal"] in self._pids:
-            os.kill(self._pids[order["signal"]], order["number"])  # not reaped yet, so the number is still its own
+                _run_daemon(parent, request)
+            self._pids[request["start"]] = pid
+            self._reply(started=request["start"], pid=pid)
+        elif request["signal"] in self._pids:
+            os.kill(self._pids[request["signal"]], request["number"])  # not reaped yet, so the pid is still valid
 
     def _reap(self) -> None:
         for name, pid in list(self._pids.items()):
             ended, status = os.waitpid(pid, os.WNOHANG)
             if ended:
                 del self._pids[name]
-                self._say(ended=name, code=os.waitstatus_to_exitcode(status))
+                self._reply(ended=name, code=os.waitstatus_to_exitcode(status))
 
-    def _end(self) -> None:
+    def _kill_all(self) -> None:
         for pid in self._pids.values():
             os.kill(pid, signal.SIGKILL)
         for pid in self._pids.values():
             os.waitpid(pid, 0)
 
-    def _say(self, **words: object) -> None:
-        sys.stdout.write(json.dumps(words) + "\n")
+    def _reply(self, **fields: object) -> None:
+        sys.stdout.write(json.dumps(fields) + "\n")
         sys.stdout.flush()
 
 
-def _be_daemon(parent: int, order: dict[str, Any]) -> NoReturn:
-    """The life of a child, in the namespace it was told, with nothing of its parent's left."""
+def _run_daemon(parent: int, request: dict[str, Any]) -> NoReturn:
+    """Run the daemon in a forked child, in the requested namespace, without the parent's descriptors and handlers."""
     code = 1
     try:
         die_with_parent(parent)
         signal.set_wakeup_fd(-1)
         signal.signal(signal.SIGCHLD, signal.SIG_DFL)
-        log = os.open(order["log"], os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o644)
-        nothing = os.open(os.devnull, os.O_RDONLY)
-        for number, descriptor in enumerate((nothing, log, log)):
+        log = os.open(request["log"], os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o644)
+        devnull = os.open(os.devnull, os.O_RDONLY)
+        for number, descriptor in enumerate((devnull, log, log)):
             os.dup2(descriptor, number)
         os.closerange(3, 64)
         os.setsid()
-        enter(order["netns"])
-        from pyminuteman.cli import main as minuteman  # noqa: PLC0415 - the child's own
+        enter(request["netns"])
+        from pyminuteman.cli import main as minuteman  # noqa: PLC0415 - only the child needs it
 
-        code = minuteman(order["words"])
+        code = minuteman(request["words"])
     except SystemExit as end:
         code = end.code if isinstance(end.code, int) else 1
-    except BaseException:  # noqa: BLE001 - whatever it is, it must not run on as a second starter
+    except BaseException:  # noqa: BLE001 - the child must never continue as a second starter
         import traceback  # noqa: PLC0415 - the rare case
 
         traceback.print_exc()

@@ -1,10 +1,8 @@
-"""The address book: named VIPs and their addresses, of both families.
+"""The address book: named VIPs and their IPv4 and IPv6 addresses. Pure.
 
-Pure. Invariants:
-
-1. What it says depends on the names and reserved addresses that are in it, not on how they came.
-2. A DNS name is one VIP name's: the lesser (framework, label) has it. The others have no address, and are told whose it is.
-3. A name has its address in both families, whether or not it has backends there: backends that come and go move nothing.
+1. Addresses depend only on the current names and reservations, not on their history.
+2. If VIP names share a DNS name, the lowest (framework, label) gets it. The others get no address.
+3. A name has an address in both families even without backends there, so backend changes move nothing.
 """
 
 from __future__ import annotations
@@ -44,10 +42,10 @@ class AddressBook:
     def __len__(self) -> int:
         return len(self._uses)
 
-    # What is in it
+    # Updates
 
     def add(self, name: VIPName) -> None:
-        """One more VIP has the name: it may have one on several ports."""
+        """Add a reference to a name, which VIPs on several ports may share."""
         self._uses[name] += 1
         if self._uses[name] > 1:
             return
@@ -66,7 +64,7 @@ class AddressBook:
                 allocation.add(dns)
 
     def remove(self, name: VIPName) -> None:
-        """One VIP of that name fewer. A name that is not there is passed over."""
+        """Drop a reference to a name. Unknown names are ignored."""
         if name not in self._uses:
             return
         self._uses[name] -= 1
@@ -87,14 +85,14 @@ class AddressBook:
                 allocation.remove(dns)
 
     def reserve(self, address: str) -> None:
-        """One more VIP is at the address itself, so no name gets it."""
+        """Reserve the address of a VIP, so that no name gets it. Reservations are counted."""
         self._reserved[address] += 1
         if self._reserved[address] == 1:
             for allocation in self._allocations.values():
                 allocation.reserve(address)
 
     def release(self, address: str) -> None:
-        """One VIP fewer at the address. One that was not reserved is passed over."""
+        """Drop one reservation. Unreserved addresses are ignored."""
         if address not in self._reserved:
             return
         self._reserved[address] -= 1
@@ -103,7 +101,7 @@ class AddressBook:
             for allocation in self._allocations.values():
                 allocation.release(address)
 
-    # What it says
+    # Queries
 
     @property
     def families(self) -> tuple[int, ...]:
@@ -111,7 +109,7 @@ class AddressBook:
         return tuple(sorted(self._allocations))
 
     def take_changed(self) -> set[VIPName]:
-        """Names of which something may be different from when this was last called."""
+        """The names that may have changed since the last call."""
         changed, self._changed = self._changed, set()
         for allocation in self._allocations.values():
             for dns in allocation.take_moved():
@@ -119,7 +117,7 @@ class AddressBook:
         return changed
 
     def dns_name(self, name: VIPName) -> str | None:
-        """The DNS name without its zone, if the name is there and it is the name's own."""
+        """The DNS name without its zone; None if the name is unknown or does not own one."""
         dns = self._dns_names.get(name)
         return dns if dns is not None and self._owner(dns) == name else None
 
@@ -142,9 +140,9 @@ class AddressBook:
 
     @property
     def shadowed(self) -> Mapping[VIPName, VIPName]:
-        """Names whose DNS name is another's, and whose it is, in order."""
-        found = {name: owner for name, dns in self._dns_names.items() if (owner := self._owner(dns)) != name}
-        return {name: found[name] for name in sorted(found)}
+        """Names that lost their DNS name to another, each with the winner; sorted."""
+        owners = {name: owner for name, dns in self._dns_names.items() if (owner := self._owner(dns)) != name}
+        return {name: owners[name] for name in sorted(owners)}
 
     @property
     def nameless(self) -> Mapping[VIPName, str]:

@@ -1,15 +1,12 @@
-"""Addresses for names of VIPs, and the ranges that they are from: the same on every node, in whatever order the names came and went.
+"""Allocates addresses to VIP names: the same on every node, in whatever order names were added and removed. Pure.
 
-Pure. Invariants:
+1. A name's address depends only on the current set of names and reserved addresses.
+2. Without a collision a name has the address that dcos-net gave it: the start of the range plus ``phash2`` of the name (IPv4)
+   or its SHA-1 (IPv6), modulo the range's size.
+3. Adding or removing a name moves only names that it collides with.
 
-1. Where a name's address stands depends on the set of names (and reserved addresses) present, and on nothing else.
-2. A name that collides with nobody has the address that dcos-net gave it: the first address of the range plus ``phash2`` of the name
-   for IPv4, plus its SHA-1 for IPv6, both modulo the range's size.
-3. A name that comes or goes moves only names it collides with.
-
-The predecessors gave a collided name the next free address, so that it depended on who came first, and nodes disagreed. Here every
-address prefers, of those that would have it, the one that is nearest to its own hash, then the lesser name; whoever is displaced goes
-on to the next address. That is a stable matching, of which there is one that suits the names best, however one gets there: strongly
+The predecessors resolved collisions by arrival order, so nodes disagreed. Here each slot prefers the name nearest to its home
+slot, then the lesser name; a displaced name tries the next slot. This gives the unique name-optimal stable matching: strongly
 history-independent hashing with linear probing (Blelloch and Golovin, FOCS 2007).
 """
 
@@ -29,7 +26,7 @@ _PROBES_MAX: Final = 4096
 
 
 class AddressRange(NamedTuple):
-    """Addresses to give names, from ``low`` up to but without ``high``: dcos-net never gave its last one either."""
+    """A range of addresses for names. ``high`` is excluded, as in dcos-net."""
 
     family: int
     low: int
@@ -37,48 +34,46 @@ class AddressRange(NamedTuple):
 
     @classmethod
     def parse(cls, low: str, high: str) -> Self:
-        """From the texts of two addresses of one family.
+        """Parse two addresses of one family.
 
         Raises:
-            InvalidVIPError: They are not, or nothing is between them.
+            InvalidVIPError: They are invalid, of different families, or not ascending.
         """
         try:
             (family, first), (other, last) = parse_address(low), parse_address(high)
         except ValueError as error:
             raise InvalidVIPError(str(error)) from None
         if family != other or first >= last:
-            msg = f"{low} to {high} is no range: two addresses of one family, the lower one first"
+            msg = f"{low} to {high} is not a range: two addresses of one family, the lower one first"
             raise InvalidVIPError(msg)
         return cls(family, int.from_bytes(first, "big"), int.from_bytes(last, "big"))
 
     @property
     def size(self) -> int:
-        """How many names it has room for."""
         return self.high - self.low
 
     def address(self, slot: int) -> str:
-        """The address in that place."""
         return format_address((self.low + slot).to_bytes(4 if self.family == IPV4 else 16, "big"))
 
     def slot(self, address: str) -> int | None:
-        """The place of that address; None when it is not of the range.
+        """The slot of an address; None if it is outside the range.
 
         Raises:
-            ValueError: It is no address.
+            ValueError: The address is invalid.
         """
         family, packed = parse_address(address)
         slot = int.from_bytes(packed, "big") - self.low
         return slot if family == self.family and 0 <= slot < self.size else None
 
     def networks(self) -> tuple[str, ...]:
-        """Those that hold it: but for its last address, which is not given, and the one behind it, which nobody has, nothing else."""
+        """Networks that cover the range, and beyond it at most ``high`` and the address after that."""
         kind = IPv4Address if self.family == IPV4 else IPv6Address
         ends = (self.high + 1, self.high, self.high - 1)
         last = next((end for end in ends if _is_network(self.low, end)), self.high)
         return tuple(map(str, summarize_address_range(kind(self.low), kind(last))))
 
     def home(self, name: str) -> int:
-        """The place that the name would have if it were alone."""
+        """The slot that a name gets without collisions."""
         return phash2(name, self.size) if self.family == IPV4 else sha1_number(name) % self.size
 
 
@@ -88,7 +83,7 @@ def _is_network(low: int, last: int) -> bool:
 
 
 IPV4_RANGE: Final = AddressRange.parse("11.0.0.0", "11.255.255.254")
-"""Minuteman's. It belongs to somebody: choose 10.x or 198.18.0.0/15 when the hosts have to reach the Internet's 11.0.0.0/8."""
+"""Minuteman's range. It is public address space: choose 10.x or 198.18.0.0/15 if hosts must reach the real 11.0.0.0/8."""
 IPV6_RANGE: Final = AddressRange.parse("fd01:c::", "fd01:c::ffff:ffff:ffff:ffff")
 """dcos-net's."""
 DEFAULT_ZONE: Final = "l4lb.minuteman.internal"
@@ -100,7 +95,7 @@ class Allocation:
 
     Args:
         addresses: The range.
-        home: Where a name would stand if it were alone; the range's own rule unless a test wants collisions.
+        home: Returns a name's home slot; tests replace it to force collisions.
     """
 
     def __init__(self, addresses: AddressRange, home: Callable[[str], int] | None = None) -> None:
@@ -109,7 +104,7 @@ class Allocation:
         self._probes = min(_PROBES_MAX, addresses.size)
         self._homes: dict[str, int] = {}
         self._slots: dict[str, int] = {}
-        self._holders: dict[int, str | None] = {}  # None holds what is reserved
+        self._holders: dict[int, str | None] = {}  # None: reserved
         self._homeless: dict[str, None] = {}
         self._moved: set[str] = set()
 
@@ -130,20 +125,19 @@ class Allocation:
         return sorted(self._homeless)
 
     def take_moved(self) -> list[str]:
-        """Names whose address may be another than when this was last called (they came, went or stepped aside), in order."""
+        """The names added, removed or displaced since the last call; sorted."""
         assert len(self._slots) + len(self._homeless) == len(self._homes), "a name has one address, or none was free"
         moved = sorted(self._moved)
         self._moved.clear()
         return moved
 
     def add(self, name: str) -> None:
-        """The name is there."""
         if name not in self._homes:
             self._homes[name] = self._home(name) % self._range.size
             self._place(name, 0)
 
     def remove(self, name: str) -> None:
-        """The name is gone: whoever stepped aside for it comes back."""
+        """Remove a name. Names that it displaced move back."""
         if name not in self._homes:
             return
         slot = self._slots.pop(name, None)
@@ -154,10 +148,10 @@ class Allocation:
             self._vacate(slot)
 
     def reserve(self, address: str) -> None:
-        """Somebody uses the address as it stands: no name gets it. Addresses outside of the range are passed over.
+        """Keep an address from being allocated. Addresses outside the range are ignored.
 
         Raises:
-            ValueError: It is no address.
+            ValueError: The address is invalid.
         """
         slot = self._range.slot(address)
         if slot is None or (slot in self._holders and self._holders[slot] is None):
@@ -169,10 +163,10 @@ class Allocation:
             self._place(displaced, self._distance(displaced, slot) + 1)
 
     def release(self, address: str) -> None:
-        """The address is free for names again, however often it was reserved.
+        """Free an address, however often it was reserved.
 
         Raises:
-            ValueError: It is no address.
+            ValueError: The address is invalid.
         """
         slot = self._range.slot(address)
         if slot is not None and slot in self._holders and self._holders[slot] is None:
@@ -208,21 +202,21 @@ class Allocation:
         self._moved.add(name)
 
     def _vacate(self, slot: int) -> None:
-        """Fill a place with whoever it prefers of those that had to go on from it, and so on with the place that one leaves.
+        """Refill a slot with its preferred displaced name, then the slot that this name leaves, and so on.
 
-        Places are left further and further on, so one walk to the end of the run of taken places sees everybody who may move, and
-        of those with one home it sees them in the order of preference. All places are counted from ``slot``.
+        The vacancy only moves forward, so one walk to the end of the occupied run finds every candidate, in order of preference
+        for each home. All positions are relative to ``slot``.
         """
         size = self._range.size
         waiting = self._waiting_beyond(slot)
         homes = deque(sorted(waiting))
-        passed: list[int] = []  # homes at or before the vacant place, the nearest, which is preferred, last
+        passed: list[int] = []  # homes at or before the vacancy; the nearest, which wins, is last
         vacant = 0
         while True:
             del self._holders[(slot + vacant) % size]
             while homes and homes[0] <= vacant:
                 passed.append(homes.popleft())
-            while passed and not _is_heir(waiting[passed[-1]], vacant, vacant - passed[-1] < self._probes):
+            while passed and not _has_candidate(waiting[passed[-1]], vacant, vacant - passed[-1] < self._probes):
                 passed.pop()
             if not passed:
                 return
@@ -234,7 +228,7 @@ class Allocation:
             vacant = at
 
     def _waiting_beyond(self, slot: int) -> dict[int, deque[tuple[int, str]]]:
-        """By their homes, those that stand beyond a place, and where; the homeless stand at the range's size."""
+        """The names after a slot with their positions, by home. Names without a slot are at the range's size."""
         size = self._range.size
         waiting: dict[int, deque[tuple[int, str]]] = {}
         for step in range(1, size):
@@ -251,8 +245,8 @@ class Allocation:
         return waiting
 
 
-def _is_heir(queue: deque[tuple[int, str]], vacant: int, within: bool) -> bool:
-    """Drop who stands before the vacant place already; whether the next of those with this home would rather stand there."""
+def _has_candidate(queue: deque[tuple[int, str]], vacant: int, within: bool) -> bool:
+    """Drop names at or before the vacancy; return whether the next name in the queue can move there."""
     while queue and queue[0][0] <= vacant:
         queue.popleft()
     return bool(queue) and within

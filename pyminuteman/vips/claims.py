@@ -1,10 +1,7 @@
-"""Claims: what one node says, on behalf of one source, of one VIP; and how the claims on one VIP are joined.
+"""Claims: one node's description of one VIP from one source, and how claims on a VIP are merged. Pure.
 
-Pure. Invariants:
-
-1. What claims come to depends on the set of them, not on the order in which they were heard.
-2. Joining loses no backend: several nodes each say their own.
-3. Where claims disagree, the lowest (principal, source, node) is right, and the disagreement is reported.
+Merging is independent of order and keeps the backends of all claims. In a conflict the lowest (principal, source, node) wins,
+and the conflict is reported.
 """
 
 from __future__ import annotations
@@ -17,38 +14,38 @@ from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey
 
 @dataclass(frozen=True, slots=True)
 class Claim:
-    """One VIP as one source of one node has it."""
+    """A VIP as described by one source on one node."""
 
     vip: VIP
     source: str = ""
-    """The name that the operators gave the source, the same on every node (``mesos``): not where it is read from."""
+    """The source's configured name (``mesos``), the same on every node."""
     node: str = ""
-    """Who says so: the node's id, in text."""
+    """The claiming node's id, as text."""
     order: int = 0
-    """Which claims on this VIP it was made after: see :func:`order_of_new_claim`. Replicated with the claim, and kept while it stands."""
+    """Its precedence among claims on this VIP: see :func:`order_of_new_claim`. Replicated, and kept while the claim exists."""
     vouched: frozenset[str] = frozenset()
     """Addresses of tasks and agents that the source has from its own records, and not from a label that anybody may write."""
 
     @property
     def claimant(self) -> tuple[str, str]:
-        """Source and principal: on whose behalf."""
+        """Source and principal."""
         return self.source, self.vip.principal
 
     @property
     def sort_key(self) -> tuple[str, str, str]:
-        """For an order that is the same on every node."""
+        """A sort key that is the same on every node."""
         return self.vip.principal, self.source, self.node
 
 
 @dataclass(frozen=True, slots=True)
 class Conflict:
-    """Two claims on one VIP that disagree; what the lesser one says stands.
+    """A disagreement between two claims on one VIP; the lesser claim wins.
 
     Attributes:
         vip: The VIP.
         what: ``settings``, or the backend that they describe differently.
-        kept: Principal, source and node of the claim that stands.
-        passed_over: Those of the other.
+        kept: Principal, source and node of the winning claim.
+        passed_over: The same for the losing claim.
     """
 
     vip: VIPKey
@@ -57,21 +54,20 @@ class Conflict:
     passed_over: tuple[str, str, str]
 
     def __str__(self) -> str:
-        """As a log has it."""
-        return f"{self.vip}: {self.what}: {_who(self.passed_over)} disagrees with {_who(self.kept)}, which stands"
+        loser, winner = describe_claimant(*self.passed_over), describe_claimant(*self.kept)
+        return f"{self.vip}: {self.what}: {loser} disagrees with {winner}, which stands"
 
 
-def _who(sort_key: tuple[str, str, str]) -> str:
-    principal, source, node = sort_key
+def describe_claimant(principal: str, source: str, node: str) -> str:
+    """The origin of a claim, for messages."""
     return f"{principal or 'nobody in particular'} (source {source or '?'}, node {node or '?'})"
 
 
 def order_of_new_claim(standing: Iterable[Claim], claimant: tuple[str, str]) -> int:
-    """The order that a node gives a claim it makes, having heard of ``standing`` on the same VIP.
+    """The order of a new claim, given the known claims on the same VIP.
 
-    A claimant that is there already keeps its place, on whichever node it says so again; another one comes after all that stand. It is
-    Lamport's rule (*Time, Clocks, and the Ordering of Events*, 1978): who has heard of a claim comes after it, whatever the clocks
-    say. Claims made at once, none having heard of the other, are equal, and the lesser (source, principal) is first.
+    An existing claimant keeps its order on every node; a new one comes after all known claims, whatever the clocks show
+    (Lamport, *Time, Clocks, and the Ordering of Events*, 1978). Concurrent claims tie, and the lesser (source, principal) wins.
     """
     others = list(standing)
     own = [claim.order for claim in others if claim.claimant == claimant]
@@ -79,7 +75,7 @@ def order_of_new_claim(standing: Iterable[Claim], claimant: tuple[str, str]) -> 
 
 
 def join(claims: Sequence[Claim]) -> tuple[VIP, tuple[Conflict, ...]]:
-    """One VIP of all claims on one key: backends of all, settings and principal of the first in :attr:`Claim.sort_key`.
+    """Merge the claims on one VIP: all backends, and the settings and principal of the first by :attr:`Claim.sort_key`.
 
     Raises:
         ValueError: There are none, or they are of more than one VIP.
@@ -96,7 +92,7 @@ def join(claims: Sequence[Claim]) -> tuple[VIP, tuple[Conflict, ...]]:
         if claim.vip.settings != first.vip.settings:
             conflicts.append(Conflict(first.vip.key, "settings", first.sort_key, claim.sort_key))
         for backend in claim.vip.backends:
-            known, teller = backends.setdefault(backend.key, (backend, claim))
+            known, origin = backends.setdefault(backend.key, (backend, claim))
             if known != backend:
-                conflicts.append(Conflict(first.vip.key, f"backend {backend.key}", teller.sort_key, claim.sort_key))
+                conflicts.append(Conflict(first.vip.key, f"backend {backend.key}", origin.sort_key, claim.sort_key))
     return first.vip.with_backends(backend for backend, _ in backends.values()), tuple(conflicts)

@@ -1,11 +1,9 @@
-"""The desired table: from claims, addresses and reach to what the kernel of this host should hold.
+"""The desired table: computes this host's IPVS services from claims, addresses and reachability. Pure.
 
-Pure. Invariants:
-
-1. The table depends on the claims, the adjustments, and who is reachable, as they are now; not on the order in which they came.
-2. What did not change is not looked at again: :meth:`DesiredTable.refresh` resolves the VIPs that a change bears on, and hands out the
-   very tuples of before for the others, which :meth:`pyminuteman.ipvs.IPVSTable.converge` takes as packed already.
-3. Nothing that is said makes it raise: what cannot be held is left out, with a reason.
+1. The result depends on the current inputs, not on their order of arrival.
+2. :meth:`DesiredTable.refresh` resolves only VIPs affected by a change. The others keep their tuple objects, which
+   :meth:`pyminuteman.ipvs.IPVSTable.converge` recognises as already packed.
+3. No claim makes it raise: anything that the kernel cannot hold is left out, with a reason.
 """
 
 from __future__ import annotations
@@ -31,11 +29,11 @@ V = TypeVar("V")
 
 @dataclass(frozen=True, slots=True)
 class NameRecord:
-    """What DNS says of a named VIP.
+    """The DNS data of a named VIP.
 
     Attributes:
-        addresses: Of the families in which it has a service, IPv4 first; none if it has no backends.
-        ports: What is served there, in order.
+        addresses: One per family in which it has a service, IPv4 first; none without backends.
+        ports: Its protocols and ports, sorted.
     """
 
     addresses: tuple[str, ...] = ()
@@ -43,7 +41,7 @@ class NameRecord:
 
 
 class _Services(Mapping[Service, tuple[Destination, ...]]):
-    """The services of all VIPs; they are gathered when somebody asks, as who looks at what has changed never does."""
+    """The services of all VIPs, collected lazily because incremental syncs never need them."""
 
     __slots__ = ("_all", "_resolutions")
 
@@ -74,10 +72,10 @@ class _Services(Mapping[Service, tuple[Destination, ...]]):
 
 @dataclass(frozen=True, slots=True)
 class DesiredState:
-    """The desired table and all that is to be said of it, at one time. Not to be changed."""
+    """An immutable snapshot of the desired table, with its diagnostics."""
 
     services: Mapping[Service, tuple[Destination, ...]] = field(default_factory=dict)
-    """For ``converge``, in the order of the VIPs' keys."""
+    """The input for ``converge``, sorted by VIP key."""
     resolutions: Mapping[VIPKey, Resolution] = field(default_factory=dict)
     """Each VIP, with its services and what was left out."""
     names: Mapping[str, NameRecord] = field(default_factory=dict)
@@ -87,8 +85,8 @@ class DesiredState:
     unaddressed: Mapping[VIPName, str] = field(default_factory=dict)
     """Names that have no address, in a family at least, and why."""
     unknown: frozenset[ServiceKey | None] = frozenset()
-    """Services that may be wanted, by somebody who cannot be understood or asked now: where the kernel has them and nobody wants them
-    otherwise, they stay as they are. None among them: that is so of every service."""
+    """Services that an unreadable or invalid source may want. Unless desired otherwise, they stay unchanged in the kernel.
+    None in the set stands for every service."""
 
     def may_want(self, key: ServiceKey) -> bool:
         """Whether a service that is not among the desired ones may be wanted all the same, and has to stay."""
@@ -106,19 +104,19 @@ class DesiredState:
 
     @property
     def failed_open(self) -> Iterator[FailedOpen]:
-        """Services that keep backends against better knowledge."""
+        """Services that keep unreachable or unhealthy backends because they have no others."""
         return chain.from_iterable(resolution.failed_open for resolution in self.resolutions.values())
 
 
 class DesiredTable:
-    """What was said, and what it comes to.
+    """Turns accepted claims into desired states, incrementally.
 
     Args:
         own_addresses: This host's, in canonical form.
         book: The addresses of names; the default has the predecessors' ranges.
 
     Attributes:
-        resolved: How many VIPs were looked at since the start.
+        resolved: The number of VIP resolutions so far.
     """
 
     def __init__(self, *, own_addresses: Iterable[str] = (), book: AddressBook | None = None) -> None:
@@ -134,20 +132,20 @@ class DesiredTable:
         self._dns_names: dict[VIPName, str] = {}
         self._dirty: set[VIPKey] = set()
         self._gone: set[VIPKey] = set()
-        # These are never changed, but replaced: each state has them as they were then, and who compares two sees what is the same.
+        # Replaced, never mutated: states share them, and compare them by identity.
         self._resolutions = SortedMap[VIPKey, Resolution](_sort_key)
         self._conflicts = SortedMap[VIPKey, tuple[Conflict, ...]](_sort_key)
         self._names = SortedMap[str, NameRecord](str)
         self._unaddressed = SortedMap[VIPName, str](_order_of_name)
         self._unknown: frozenset[ServiceKey | None] = frozenset()
         self._state = DesiredState(_Services(self._resolutions), self._resolutions, self._names, (), self._unaddressed)
-        self._told_conflicts = self._conflicts
+        self._composed_conflicts = self._conflicts
         self.resolved = 0
 
-    # What is said
+    # Inputs
 
     def put(self, key: VIPKey, claims: Sequence[Claim]) -> None:
-        """These, and no others, are the claims on one VIP that count (:meth:`pyminuteman.vips.policy.Policy.judge`); none: it is gone.
+        """Replace the accepted claims on one VIP (:meth:`pyminuteman.vips.policy.Policy.judge`). No claims removes it.
 
         Raises:
             ValueError: One of them is on another VIP.
@@ -166,7 +164,7 @@ class DesiredTable:
         before = self._vips.get(key)
         self._note_conflicts(key, conflicts)
         if before == vip:
-            return  # only who says so is different
+            return  # only the claimants changed
         if before is None:
             self._enter(key)
             self._link(key, vip.backends)
@@ -176,7 +174,7 @@ class DesiredTable:
         self._dirty.add(key)
 
     def replace(self, claims: Iterable[Claim]) -> None:
-        """These are all the claims there are. VIPs whose claims are the same as before are not looked at again."""
+        """Replace all claims. VIPs with unchanged claims are not resolved again."""
         by_key: dict[VIPKey, list[Claim]] = {}
         for claim in claims:
             by_key.setdefault(claim.vip.key, []).append(claim)
@@ -186,7 +184,7 @@ class DesiredTable:
             self.put(key, stated)
 
     def adjust(self, adjustments: Adjustments) -> None:
-        """This, and nothing else, bears on weights besides what sources say."""
+        """Replace the weight overrides."""
         before, self._adjustments = self._adjustments, adjustments
         targets: set[Target] = set(before.unhealthy ^ adjustments.unhealthy) | (before.drained ^ adjustments.drained)
         targets |= {target for target, _ in before.weights.items() ^ adjustments.weights.items()}
@@ -197,71 +195,70 @@ class DesiredTable:
             self._dirty |= self._by_agent.get(agent, set())
 
     def set_unknown(self, keys: Iterable[VIPKey | None]) -> None:
-        """These may be wanted besides what is: see :attr:`DesiredState.unknown`. A VIP by name may be at any address."""
+        """Set :attr:`DesiredState.unknown`. A named VIP may be at any address."""
         self._unknown = frozenset(_service_key(key) for key in keys)
 
     def placed(self, backend: BackendKey) -> dict[VIPKey, str]:
-        """The VIPs that have a backend at that place, with the host that it runs on; empty text where none is named."""
+        """The VIPs that have this backend, each with the backend's host (empty if unspecified)."""
         keys = self._by_backend.get(backend, ())
-        return {key: next(one.agent for one in self._vips[key].backends if one.key == backend) for key in keys}
+        return {key: next(other.agent for other in self._vips[key].backends if other.key == backend) for key in keys}
 
     def claimants(self, backend: BackendKey) -> dict[VIPKey, frozenset[str]]:
-        """The VIPs that have a backend at that place, with the nodes whose claims say so."""
+        """The VIPs that have this backend, each with the nodes that claim it."""
         keys = self._by_backend.get(backend, ())
         return {
-            key: frozenset(claim.node for claim in self._claims[key] if any(one.key == backend for one in claim.vip.backends))
+            key: frozenset(
+                claim.node for claim in self._claims[key] if any(other.key == backend for other in claim.vip.backends)
+            )
             for key in keys
         }
 
     @property
     def agents(self) -> KeysView[str]:
-        """The hosts that run backends, by the address that is said of them."""
+        """The addresses of the hosts that run backends."""
         return self._by_agent.keys()
 
     def backends_on(self, agent: str) -> Iterator[tuple[VIP, Backend]]:
-        """The backends of a host, each with the VIP that it stands behind."""
+        """The backends of a host, each with its VIP."""
         for key in self._by_agent.get(agent, ()):
             vip = self._vips[key]
             yield from ((vip, backend) for backend in vip.backends if backend.agent == agent)
 
-    # What it comes to
+    # Results
 
     def refresh(self, reach: Callable[[str], Reach]) -> DesiredState:
-        """:meth:`refreshing`, at once."""
+        """Run :meth:`refreshing` without pauses."""
         return at_once(self.refreshing(reach))
 
     def refreshing(self, reach: Callable[[str], Reach]) -> Pieces[DesiredState]:
-        """The desired state now.
+        """Compute the desired state; the same object as last time if nothing changed.
 
         Args:
-            reach: The reachability of the host of that address (in canonical form). Asked once of each host that has backends; not of
-                this one. Say UP of all until the membership knows anybody: otherwise a node that starts has only its own backends.
-
-        Returns:
-            The very object of last time if nothing changed.
+            reach: Returns the reachability of a canonical host address. Called once per other host with backends. Return UP
+                until the membership knows anyone, or a starting node has only its own backends.
         """
-        found = {agent: Reach.UP if agent in self._own else reach(agent) for agent in self._by_agent}
-        for agent, one in found.items():
-            if self._reach.get(agent) is not one:
+        reaches = {agent: Reach.UP if agent in self._own else reach(agent) for agent in self._by_agent}
+        for agent, current in reaches.items():
+            if self._reach.get(agent) is not current:
                 self._dirty |= self._by_agent[agent]
-        self._reach = found
+        self._reach = reaches
         names = self._book.take_changed()
         for name in names:
             self._dirty |= self._by_name.get(name, set())
-        conditions = Conditions(found.__getitem__, self._own, self._adjustments)
+        conditions = Conditions(reaches.__getitem__, self._own, self._adjustments)
         changes: dict[VIPKey, Resolution | None] = dict.fromkeys(self._gone)
         for key in self._dirty:
             before, resolution = self._resolutions.get(key), resolve(self._vips[key], self._book, conditions)
             if before is not None:
-                resolution = _sparing(before, resolution)
+                resolution = _reuse_unchanged(before, resolution)
             if resolution is not before:
                 changes[key] = resolution
             yield
         if changes:
             self._resolutions = self._resolutions.with_changes(changes)
-        assert len(self._vips) == len(self._claims), "a VIP is there as long as somebody claims it"
+        assert len(self._vips) == len(self._claims), "every VIP has claims"
         self.resolved += len(self._dirty)
-        self._say_names(names | {key.host for key in self._dirty if isinstance(key.host, VIPName)})
+        self._update_names(names | {key.host for key in self._dirty if isinstance(key.host, VIPName)})
         self._dirty.clear()
         self._gone.clear()
         self._state = self._compose()
@@ -272,8 +269,8 @@ class DesiredTable:
         services, conflicts = before.services, before.conflicts
         if self._resolutions is not before.resolutions:
             services = _Services(self._resolutions)
-        if self._conflicts is not self._told_conflicts:
-            self._told_conflicts = self._conflicts
+        if self._conflicts is not self._composed_conflicts:
+            self._composed_conflicts = self._conflicts
             conflicts = tuple(chain.from_iterable(self._conflicts.values()))
         parts = services, self._resolutions, self._names, conflicts, self._unaddressed
         known = before.services, before.resolutions, before.names, before.conflicts, before.unaddressed
@@ -281,8 +278,8 @@ class DesiredTable:
             return before
         return DesiredState(*parts, self._unknown)
 
-    def _say_names(self, names: Iterable[VIPName]) -> None:
-        """Bring DNS names up to date: first those that names have lost, since what one loses another may have."""
+    def _update_names(self, names: Iterable[VIPName]) -> None:
+        """Update the DNS records, removals first, since a DNS name may pass from one VIP name to another."""
         records: dict[str, NameRecord | None] = {}
         for name in names:
             before = self._dns_names.get(name)
@@ -306,7 +303,7 @@ class DesiredTable:
         ports = sorted({(key.protocol, key.port) for key in keys})
         return NameRecord(tuple(address for _, address in places), tuple(ports))
 
-    # Who is where
+    # Indexes
 
     def _note_conflicts(self, key: VIPKey, conflicts: tuple[Conflict, ...]) -> None:
         self._conflicts = _with_changes(self._conflicts, {key: conflicts or None})
@@ -345,7 +342,7 @@ class DesiredTable:
             _drop(self._by_agent, backend.agent, key)
 
     def _relink(self, before: VIP, after: VIP) -> None:
-        """Backends that are the same objects stay as they are, but for those of hosts that lose another one."""
+        """Update the indexes for changed backends, and for those that share a host with a removed one."""
         gone = {id(backend): backend for backend in before.backends}
         new = [backend for backend in after.backends if gone.pop(id(backend), None) is None]
         self._unlink(before.key, gone.values())
@@ -374,13 +371,13 @@ def _order_of_name(name: VIPName) -> tuple[str, str]:
 
 
 def _with_changes(known: SortedMap[K, V], changes: Mapping[K, V | None]) -> SortedMap[K, V]:
-    """The very same when all is as it was."""
+    """Apply changes; return the same object if they change nothing."""
     changes = {key: value for key, value in changes.items() if known.get(key) != value}
     return known.with_changes(changes) if changes else known
 
 
-def _sparing(before: Resolution, after: Resolution) -> Resolution:
-    """The later one, with the tuples of the earlier where they are equal; the earlier one if all is."""
+def _reuse_unchanged(before: Resolution, after: Resolution) -> Resolution:
+    """Return ``after`` with the equal tuples of ``before`` reused, or ``before`` itself if nothing differs."""
     if before == after:
         return before
     known = dict(before.services)

@@ -1,18 +1,18 @@
 """DNS for named VIPs: a query's bytes in, the answer's bytes out.
 
-Pure, but for the names that :meth:`Responder.publish` replaces. Invariants:
+Pure, except for the names that :meth:`Responder.publish` replaces. Invariants:
 
-1. Whatever comes in, nothing is raised: it is answered, or not worth an answer (shorter than a header, or itself an answer).
-2. Outside of its zones the answer is REFUSED and holds nothing. It does not recurse, and asks nobody.
-3. What a resolver remembers of an answer it remembers for seconds: addresses move when names collide, and names go.
-4. A datagram is never answered by one of more than 512 bytes, or than the client takes and :data:`PAYLOAD_MAX_BYTES`.
+1. No input raises. Messages shorter than a header, and responses, are ignored; all others are answered.
+2. Queries outside its zones get an empty REFUSED. There is no recursion or forwarding.
+3. TTLs are a few seconds, because addresses move when names collide, and names are removed.
+4. A UDP answer has at most 512 bytes or, with EDNS, the client's limit up to :data:`PAYLOAD_MAX_BYTES`.
 
 The form is RFC 1035; negative answers are RFC 2308's (and, for names that only have names below them, RFC 8020's), EDNS is RFC 6891.
 For a VIP ``foo.marathon`` in the zone ``l4lb.minuteman.internal``:
 
     foo.marathon.l4lb.minuteman.internal             A, AAAA   its addresses
     _vip._tcp.foo.marathon.l4lb.minuteman.internal   SRV       every TCP port that is served there (RFC 2782's form)
-    _80._tcp.foo.marathon.l4lb.minuteman.internal    SRV       that port, if it is
+    _80._tcp.foo.marathon.l4lb.minuteman.internal    SRV       that port, if it is served
 """
 
 from __future__ import annotations
@@ -50,18 +50,18 @@ _PLAIN_MAX_BYTES: Final = 512  # RFC 1035, 4.2.1
 _STREAM_MAX_BYTES: Final = 65535
 _NAME_MAX_BYTES: Final = 255  # RFC 1035, 2.3.4: with the lengths of its labels and the root's
 _ZONE_MAX_BYTES: Final = _NAME_MAX_BYTES - 64
-"""So that there is room for a label of full length before it, and for the names of the zone itself."""
+"""Leaves room for one full-length label, and so for the zone's own names."""
 _HEADER: Final = struct.Struct("!6H")
 _TTL_MAX_SECONDS: Final = 86400
-_NUMBER_BYTES: Final = 2
-"""A message begins with the number by which the client knows its answer."""
+_ID_BYTES: Final = 2
+"""The length of the id that begins a message."""
 _ANSWERS_MAX: Final = 1024
-"""Answers kept until the names change, of 1.7 KiB at most with their queries: making one takes some 100 times as long."""
+"""The size of the answer cache, at most 1.7 KiB per entry. Building an answer takes about 100 times as long as a hit."""
 _ADDITIONAL_MAX: Final = 2
-"""EDNS's record and a signature's are all that a query has there."""
+"""A query's additional section holds at most an EDNS record and a signature."""
 _SERIAL_MASK: Final = 0xFFFF_FFFF
 _NAMESERVER: Final = "ns"
-"""The one name of a zone that is of one label; a VIP's has two at least, its label and its framework."""
+"""Cannot collide with a VIP's name, which has at least two labels."""
 _OUTCOMES: Final = (
     *("noerror", "nodata", "nxdomain", "refused", "formerr", "notimp", "notauth", "badvers"),
     *("ignored", "truncated"),
@@ -72,23 +72,23 @@ _PROTOCOLS: Final = {f"_{protocol.name.lower()}": protocol for protocol in Proto
 
 @dataclass(frozen=True, slots=True)
 class ZoneConfig:
-    """The zones that names are in, and what is said of them.
+    """The DNS zones of named VIPs, and their TTLs.
 
     Raises:
-        ConfigurationError: Something that is no domain, no address, or no time.
+        ConfigurationError: An invalid domain, address or TTL.
     """
 
     zone: str = DEFAULT_ZONE
     aliases: tuple[str, ...] = ()
-    """Zones in which the same names are, such as dcos-net's ``l4lb.thisdcos.directory``."""
+    """Further zones with the same names, such as dcos-net's ``l4lb.thisdcos.directory``."""
     ttl_seconds: int = 5
-    """How long an address may be remembered: 0 to 86400. The predecessors' 5."""
+    """The TTL of addresses, 0 to 86400. The predecessors used 5."""
     negative_ttl_seconds: int = 1
-    """How long it may be remembered that there is nothing: 0 to 86400. Short, for a name is asked for before it is there."""
+    """The TTL of negative answers, 0 to 86400. Short, because clients query names before they exist."""
     nameserver_ttl_seconds: int = 3600
-    """How long the name of the server itself may be remembered: 0 to 86400."""
+    """The TTL of the name server's own records, 0 to 86400."""
     nameserver_addresses: tuple[str, ...] = ()
-    """Where this server is asked: the addresses of ``ns`` in each zone. One that stands for any (``0.0.0.0``, ``::``) is nobody's, and left out."""
+    """The addresses of ``ns`` in each zone. Wildcards (``0.0.0.0``, ``::``) are left out."""
 
     def __post_init__(self) -> None:
         for key, zones in (("zone", (self.zone,)), ("aliases", self.aliases)):
@@ -111,7 +111,7 @@ def _domain(key: str, text: str) -> dns.name.Name:
     except (dns.exception.DNSException, UnicodeError) as error:
         raise ConfigurationError(None, f"dns.{key}", f"{text!r} is not a domain: {error}") from None
     if name == dns.name.root:
-        raise ConfigurationError(None, f"dns.{key}", f"{text!r} is not a domain: a zone of names has a name")
+        raise ConfigurationError(None, f"dns.{key}", f"{text!r} is not a domain: the root cannot be the zone")
     if _wire_bytes(name) > _ZONE_MAX_BYTES:
         raise ConfigurationError(
             None, f"dns.{key}", f"{text!r} is too long: {_ZONE_MAX_BYTES - 2} characters leave room for names"
@@ -124,8 +124,8 @@ def _wire_bytes(name: dns.name.Name) -> int:
 
 
 @dataclass(slots=True)
-class _Found:
-    """What there is at a name, of the type that was asked for."""
+class _Lookup:
+    """The records at a name that match the queried type."""
 
     exists: bool
     answer: Sequence[dns.rdata.Rdata] = ()
@@ -137,15 +137,15 @@ class Responder:
     """Answers queries about named VIPs.
 
     Attributes:
-        counters: Queries by what came of them: ``noerror``, ``nodata``, ``nxdomain``, ``refused``, ``formerr``, ``notimp``,
+        counters: Queries by outcome: ``noerror``, ``nodata``, ``nxdomain``, ``refused``, ``formerr``, ``notimp``,
             ``notauth``, ``badvers``; ``ignored`` got no answer; ``truncated`` are among the others.
     """
 
     def __init__(self, config: ZoneConfig | None = None) -> None:
         self.config: Final = ZoneConfig() if config is None else config
         zones = [_domain("zone", zone) for zone in (self.config.zone, *self.config.aliases)]
-        self._zones = sorted(set(zones), key=lambda zone: (-len(zone.labels), zone))  # the innermost one is the one asked
-        self._nameservers = [one for one in self.config.nameserver_addresses if any(parse_address(one)[1])]
+        self._zones = sorted(set(zones), key=lambda zone: (-len(zone.labels), zone))  # the innermost zone wins
+        self._nameservers = [address for address in self.config.nameserver_addresses if any(parse_address(address)[1])]
         self._names: Mapping[str, NameRecord] = {}
         self._above: frozenset[str] = frozenset()
         self._serial = 1
@@ -153,10 +153,10 @@ class Responder:
         self.counters: Final = dict.fromkeys(_OUTCOMES, 0)
 
     def publish(self, names: Mapping[str, NameRecord]) -> list[str]:
-        """These are the names, without their zone, in lower case. The zones' serial goes up if that is anything new.
+        """Replace the names (lower case, without the zone), and increment the serial if they changed.
 
         Returns:
-            Names that cannot be asked for, since with the zone they are longer than a DNS name may be; in order.
+            The names that exceed the DNS length limit in every zone, aliases included; sorted.
         """
         if names != self._names:
             self._names = dict(names)
@@ -170,14 +170,14 @@ class Responder:
         """The answer to one message; None when it is to be ignored.
 
         Args:
-            query: As it came, without TCP's length.
-            stream: It came over TCP: the answer may be 65535 bytes. Otherwise it is as large as the client takes, and is cut short
-                (and marked so) where that is too little.
+            query: The message, without TCP's length prefix.
+            stream: It came over TCP, so the answer may have 65535 bytes. Otherwise it is truncated to the client's limit
+                (TC).
         """
-        if len(query) < _HEADER.size or query[2] & 0x80:  # who answers answers answers for ever
+        if len(query) < _HEADER.size or query[2] & 0x80:  # answering a response could loop forever
             self.counters["ignored"] += 1
             return None
-        question = query[_NUMBER_BYTES:], stream
+        question = query[_ID_BYTES:], stream
         known = self._answers.get(question)
         if known is None:
             known = self._make(query, stream=stream)
@@ -188,10 +188,10 @@ class Responder:
         wire, outcome = known
         self.counters[outcome] += 1
         self.counters["truncated"] += bool(wire[2] & 0x02)
-        return query[:_NUMBER_BYTES] + wire[_NUMBER_BYTES:]
+        return query[:_ID_BYTES] + wire[_ID_BYTES:]
 
     def _make(self, query: bytes, *, stream: bool) -> tuple[bytes, str]:
-        """An answer that is not remembered, and what came of the query."""
+        """Build an answer without the cache; return it with its outcome."""
         _, flags, questions, answers, authorities, additionals = _HEADER.unpack_from(query)
         if dns.opcode.from_flags(flags) != dns.opcode.QUERY:
             return _bare(flags, dns.rcode.NOTIMP)
@@ -204,7 +204,7 @@ class Responder:
         except (dns.exception.DNSException, ValueError):
             return _bare(flags, dns.rcode.FORMERR)
         response = dns.message.make_response(message, our_payload=PAYLOAD_MAX_BYTES, pad=0)
-        response.ednsflags |= message.ednsflags & dns.flags.DO  # RFC 3225, section 3: it is copied, also by who signs nothing
+        response.ednsflags |= message.ednsflags & dns.flags.DO  # RFC 3225, section 3: copied even if nothing is signed
         outcome = "badvers"
         if message.edns > 0:
             response.set_rcode(dns.rcode.BADVERS)
@@ -221,19 +221,19 @@ class Responder:
             response.set_rcode(dns.rcode.REFUSED)
             return "refused"
         response.flags |= dns.flags.AA
-        found = self._find(zone, name, question.rdtype)
-        if found.answer:
-            for rdata in found.answer:
-                _add(response.answer, name, found.ttl_seconds, rdata)
-            for owner, rdata in found.additional:
+        lookup = self._find(zone, name, question.rdtype)
+        if lookup.answer:
+            for rdata in lookup.answer:
+                _add(response.answer, name, lookup.ttl_seconds, rdata)
+            for owner, rdata in lookup.additional:
                 _add(response.additional, owner, self.config.ttl_seconds, rdata)
             return "noerror"
-        if not found.exists:
+        if not lookup.exists:
             response.set_rcode(dns.rcode.NXDOMAIN)
         _add(response.authority, zone, self.config.negative_ttl_seconds, self._soa(zone))
-        return "nodata" if found.exists else "nxdomain"
+        return "nodata" if lookup.exists else "nxdomain"
 
-    def _find(self, zone: dns.name.Name, name: dns.name.Name, rdtype: dns.rdatatype.RdataType) -> _Found:
+    def _find(self, zone: dns.name.Name, name: dns.name.Name, rdtype: dns.rdatatype.RdataType) -> _Lookup:
         labels = [label.decode("latin-1").lower() for label in name.labels[: -len(zone.labels)]]
         path = ".".join(labels)
         config = self.config
@@ -242,22 +242,22 @@ class Responder:
             apex = (self._soa(zone), dns.rdtypes.ANY.NS.NS(dns.rdataclass.IN, dns.rdatatype.NS, nameserver))
             wanted = _of_type(apex, rdtype)
             ttl = config.nameserver_ttl_seconds if rdtype == dns.rdatatype.NS else config.ttl_seconds
-            return _Found(exists=True, answer=wanted, ttl_seconds=ttl)
-        if any("." in label for label in labels):  # within a label, that is: it is none of ours
-            return _Found(exists=False)
+            return _Lookup(exists=True, answer=wanted, ttl_seconds=ttl)
+        if any("." in label for label in labels):  # our labels contain no dots
+            return _Lookup(exists=False)
         if path == _NAMESERVER:
             rdatas = _of_type(_address_rdatas(self._nameservers), rdtype)
-            return _Found(exists=True, answer=rdatas, ttl_seconds=config.nameserver_ttl_seconds)
+            return _Lookup(exists=True, answer=rdatas, ttl_seconds=config.nameserver_ttl_seconds)
         record = self._names.get(path)
         if record is not None:
             rdatas = _of_type(_address_rdatas(record.addresses), rdtype)
-            return _Found(exists=True, answer=rdatas, ttl_seconds=config.ttl_seconds)
+            return _Lookup(exists=True, answer=rdatas, ttl_seconds=config.ttl_seconds)
         if path in self._above:
-            return _Found(exists=True)
+            return _Lookup(exists=True)
         return self._find_ports(name, labels, rdtype)
 
-    def _find_ports(self, name: dns.name.Name, labels: list[str], rdtype: dns.rdatatype.RdataType) -> _Found:
-        """``_vip._tcp.NAME``, ``_80._tcp.NAME``, and ``_tcp.NAME``, at which there is nothing but which has names below it."""
+    def _find_ports(self, name: dns.name.Name, labels: list[str], rdtype: dns.rdatatype.RdataType) -> _Lookup:
+        """Look up ``_vip._tcp.NAME``, ``_80._tcp.NAME``, or the empty non-terminal ``_tcp.NAME``."""
         depth = 1 if labels[0] in _PROTOCOLS else 2
         protocol = _PROTOCOLS.get(labels[depth - 1]) if len(labels) > depth else None
         record = self._names.get(".".join(labels[depth:])) if protocol is not None else None
@@ -265,13 +265,13 @@ class Responder:
         if depth > 1:
             ports = [port for port in ports if labels[0] in {_ANY_PORT, f"_{port}"}]
         if record is None or not ports:
-            return _Found(exists=False)
+            return _Lookup(exists=False)
         if depth == 1 or rdtype not in {dns.rdatatype.SRV, dns.rdatatype.ANY}:
-            return _Found(exists=True)
+            return _Lookup(exists=True)
         target = dns.name.Name(name.labels[depth:])
         rdatas = [dns.rdtypes.IN.SRV.SRV(dns.rdataclass.IN, dns.rdatatype.SRV, 0, 0, port, target) for port in ports]
         additional = [(target, rdata) for rdata in _address_rdatas(record.addresses)]
-        return _Found(exists=True, answer=rdatas, ttl_seconds=self.config.ttl_seconds, additional=additional)
+        return _Lookup(exists=True, answer=rdatas, ttl_seconds=self.config.ttl_seconds, additional=additional)
 
     def _soa(self, zone: dns.name.Name) -> dns.rdata.Rdata:
         # Nobody transfers the zone: refresh, retry and expire are what the predecessors had.
@@ -291,8 +291,8 @@ class Responder:
 
 
 def _bare(flags: int, rcode: dns.rcode.Rcode) -> tuple[bytes, str]:
-    """A header and no more, for what is not understood; and what came of the query."""
-    kept = flags & 0x7800 | flags & dns.flags.RD  # the opcode, and whether recursion was wished for
+    """A header-only error response, with its outcome."""
+    kept = flags & 0x7800 | flags & dns.flags.RD  # the opcode and the RD flag
     return _HEADER.pack(0, dns.flags.QR | kept | rcode, 0, 0, 0, 0), rcode.name.lower()
 
 
@@ -302,13 +302,13 @@ def _parents(name: str) -> list[str]:
 
 
 def _address_rdatas(addresses: Sequence[str]) -> list[dns.rdata.Rdata]:
-    found: list[dns.rdata.Rdata] = []
+    rdatas: list[dns.rdata.Rdata] = []
     for address in addresses:
         if parse_address(address)[0] == IPV4:
-            found.append(dns.rdtypes.IN.A.A(dns.rdataclass.IN, dns.rdatatype.A, address))
+            rdatas.append(dns.rdtypes.IN.A.A(dns.rdataclass.IN, dns.rdatatype.A, address))
         else:
-            found.append(dns.rdtypes.IN.AAAA.AAAA(dns.rdataclass.IN, dns.rdatatype.AAAA, address))
-    return found
+            rdatas.append(dns.rdtypes.IN.AAAA.AAAA(dns.rdataclass.IN, dns.rdatatype.AAAA, address))
+    return rdatas
 
 
 def _of_type(rdatas: Sequence[dns.rdata.Rdata], rdtype: dns.rdatatype.RdataType) -> list[dns.rdata.Rdata]:

@@ -4,9 +4,8 @@
         server = DNSServer(responder, [Endpoint("198.51.100.1", 53)])
         await nursery.start(server.run)
 
-Invariants: a client costs a bounded amount of memory and time, and keeps nobody else from being answered; what cannot be answered is
-counted, and ends nothing. Whoever leaves a connection open is cut off after :attr:`ServerLimits.idle_seconds`, as is one that sends a
-message byte by byte: the clock runs until a message is whole.
+A client costs bounded memory and time, and cannot block others. Errors are counted and never stop the server. A connection is
+closed after :attr:`ServerLimits.idle_seconds` without a complete message, even if bytes keep trickling in.
 
 Bind the addresses that clients ask, not 0.0.0.0: on a host of several addresses, a datagram's answer would leave by another.
 """
@@ -31,12 +30,12 @@ _LENGTH_BYTES: Final = 2
 _DATAGRAM_MAX_BYTES: Final = 65536
 _PORT_TRIES: Final = 32
 _ERROR_PAUSE_SECONDS: Final = 0.05
-"""After the system refused to receive, so that a lasting refusal does not spin."""
+"""Pause after a receive error, so that a persistent one does not spin."""
 
 
 @dataclass(frozen=True, slots=True)
 class ServerLimits:
-    """What clients may cost.
+    """Resource limits for clients.
 
     Raises:
         ConfigurationError: One is not positive.
@@ -45,7 +44,7 @@ class ServerLimits:
     connections_max: int = 128
     """Connections at a time. Beyond, they are closed at once."""
     connections_per_source_max: int = 32
-    """Of these, from one address, so that no client takes them all."""
+    """Connections from one address, so that no client takes them all."""
     idle_seconds: float = 10.0
     """How long a connection may go without a whole message, and how long an answer may take to be read. RFC 7766 asks for seconds."""
     query_max_bytes: int = 4096
@@ -59,15 +58,15 @@ class ServerLimits:
 
 
 class DNSServer:
-    """Answers on UDP and TCP, at each of some endpoints.
+    """Serves DNS over UDP and TCP on one or more endpoints.
 
     Args:
-        responder: Who knows the answers.
-        endpoints: Where; port 0 lets the system choose one that is free for both.
-        limits: What clients may cost.
+        responder: Builds the answers.
+        endpoints: Where to listen; port 0 picks one that is free for both protocols.
+        limits: Resource limits for clients.
 
     Attributes:
-        endpoints: Where it answers, with the ports that were chosen; of use once :meth:`run` has started.
+        endpoints: Where to listen; port 0 picks one that is free for both protocols.
         counters: ``datagrams``, ``oversized``, ``unsent`` (the system took no answer), ``receive_errors``; ``connections``,
             ``connections_refused``, ``connections_timed_out``, ``connections_broken``, ``messages`` over TCP.
     """
@@ -85,14 +84,14 @@ class DNSServer:
 
     @property
     def connections(self) -> int:
-        """How many are open."""
+        """The number of open TCP connections."""
         return sum(self._open.values())
 
     async def run(self, *, task_status: trio.TaskStatus[tuple[Endpoint, ...]] = trio.TASK_STATUS_IGNORED) -> None:
-        """Answer until cancelled. As for ``nursery.start``, it has started once the sockets are bound, and gives their endpoints.
+        """Serve until cancelled. ``nursery.start`` returns the endpoints once they are bound.
 
         Raises:
-            ConfigurationError: An endpoint cannot be bound; nothing is.
+            ConfigurationError: An endpoint cannot be bound; none stays bound.
         """
         pairs: list[tuple[trio.socket.SocketType, trio.socket.SocketType]] = []
         try:
@@ -135,7 +134,7 @@ class DNSServer:
         async with stream:
             try:
                 source = str(stream.socket.getpeername()[0])
-            except OSError:  # gone before it was looked at
+            except OSError:  # already disconnected
                 self.counters["connections_broken"] += 1
                 return
             here = self._open.get(source, 0)
@@ -156,11 +155,11 @@ class DNSServer:
                     del self._open[source]
 
     async def _converse(self, stream: trio.SocketStream) -> None:
-        """One message after the other, in order, until the client has no more (RFC 7766)."""
+        """Answer messages in order until the client closes (RFC 7766)."""
         while True:
             with trio.fail_after(self._limits.idle_seconds):
                 length = int.from_bytes(await _receive_exactly(stream, _LENGTH_BYTES), "big")
-                if not length:  # the end, or a message of nothing
+                if not length:  # end of stream, or an empty message
                     return
                 if length > self._limits.query_max_bytes:
                     self.counters["oversized"] += 1
@@ -177,14 +176,14 @@ class DNSServer:
 
 
 async def _receive_exactly(stream: trio.SocketStream, size: int) -> bytes:
-    """So many bytes; none if the stream ends before."""
-    found = bytearray()
-    while len(found) < size:
-        chunk = await stream.receive_some(size - len(found))
+    """Read ``size`` bytes; return nothing if the stream ends first."""
+    data = bytearray()
+    while len(data) < size:
+        chunk = await stream.receive_some(size - len(data))
         if not chunk:
             return b""
-        found += chunk
-    return bytes(found)
+        data += chunk
+    return bytes(data)
 
 
 async def _bind(endpoint: Endpoint) -> tuple[trio.socket.SocketType, trio.socket.SocketType]:
@@ -206,21 +205,21 @@ async def _bind_one(endpoint: Endpoint, kind: socket.SocketKind) -> trio.socket.
         family = parse_address(endpoint.address)[0]
     except ValueError as error:
         raise ConfigurationError(None, "dns.listen", str(error)) from None
-    one, bound = trio.socket.socket(family, kind), False
+    sock, bound = trio.socket.socket(family, kind), False
     try:
         if family == IPV6:
-            one.setsockopt(trio.socket.IPPROTO_IPV6, trio.socket.IPV6_V6ONLY, 1)
+            sock.setsockopt(trio.socket.IPPROTO_IPV6, trio.socket.IPV6_V6ONLY, 1)
         if kind == trio.socket.SOCK_STREAM:
-            one.setsockopt(trio.socket.SOL_SOCKET, trio.socket.SO_REUSEADDR, 1)
-        await one.bind((endpoint.address, endpoint.port))
+            sock.setsockopt(trio.socket.SOL_SOCKET, trio.socket.SO_REUSEADDR, 1)
+        await sock.bind((endpoint.address, endpoint.port))
         if kind == trio.socket.SOCK_STREAM:
-            one.listen(_BACKLOG)
+            sock.listen(_BACKLOG)
     except OSError as error:
         what = "TCP" if kind == trio.socket.SOCK_STREAM else "UDP"
         raise ConfigurationError(None, "dns.listen", f"{endpoint} cannot be bound for {what}: {error.strerror}") from None
     else:
         bound = True
-        return one
+        return sock
     finally:
         if not bound:  # refused, or cancelled
-            one.close()
+            sock.close()

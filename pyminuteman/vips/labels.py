@@ -1,14 +1,11 @@
-"""What a label says: which port, of which task, answers at which VIP.
+"""Parses VIP labels: which port of which task serves which VIP. Pure.
 
-Pure. Invariants:
+1. An invalid label does not affect others, and keeps its last valid meaning. If there is none, its problem records that a VIP
+   may be lost (:attr:`LabelProblem.lost`).
+2. The meaning of a valid label does not depend on other labels, their order or history.
 
-1. A label that cannot be understood costs no other. It goes on meaning what it meant last; where that is not known, its problem says that
-   a VIP may be lost (:attr:`LabelProblem.lost`).
-2. What a label that can be understood asks for depends on the label alone: not on its neighbours, their order or what was said before.
-
-Two generations of rules are kept, so that a cluster that moves keeps its labels. The current ones are dcos-net's (2018 to 2020). The
-*legacy* ones are Minuteman's (2016 to 2018), for those whose labels only it would read; they know no IPv6. Where neither says what it
-means for certain, a label is refused with a reason, and not guessed at: ``docs/labels.md`` has the table of differences.
+Two rule sets let migrating clusters keep their labels: the current one is dcos-net's (2018 to 2020), the *legacy* one is
+Minuteman's (2016 to 2018, no IPv6). Ambiguous labels are refused with a reason. ``docs/labels.md`` lists the differences.
 """
 
 from __future__ import annotations
@@ -30,22 +27,22 @@ _PORT_MAX: Final = 65535
 _INDEX_MAX: Final = 65535
 """A task has no more ports than there are."""
 _TASK_KEY: Final = "vip_port"
-_SHOWN: Final = 80
+_MAX_SHOWN: Final = 80
 """How much of a value is shown in an error: labels may hold whole documents."""
 _PROTOCOLS: Final = {"tcp": Protocol.TCP, "udp": Protocol.UDP}
 _ADDRESS_SIGNS: Final = frozenset("0123456789.")
 
 Read = TypeVar("Read")
 LastValue = Callable[[str], str | None]
-"""The last value of the label with that key that could be understood."""
+"""Returns the last valid value of the label with that key."""
 
 
 class InvalidLabelError(MinutemanError, ValueError):
-    """A label was meant for a VIP and says none. Nothing comes of it; the text says what is accepted."""
+    """A VIP label is invalid. The message says what is accepted."""
 
 
 class NetworkScope(Enum):
-    """Whose port a port's number is (label ``network-scope``)."""
+    """Whether a port number is the host's or the container's (label ``network-scope``)."""
 
     HOST = "host"
     CONTAINER = "container"
@@ -53,13 +50,13 @@ class NetworkScope(Enum):
 
 @dataclass(frozen=True, slots=True)
 class LabelVIP:
-    """A VIP as its label has it.
+    """A VIP parsed from a label.
 
     Attributes:
         host: An address in its canonical text, or a name exactly as written: ``/foo``.
         port: 1 to 65535.
         named: Whether ``host`` is a name.
-        warning: What was understood but should be written otherwise; empty when nothing is to be said.
+        warning: Advice if the label is valid but should be rewritten; otherwise empty.
     """
 
     host: str
@@ -68,7 +65,7 @@ class LabelVIP:
     warning: str = ""
 
     def key(self, protocol: Protocol, framework: str) -> VIPKey:
-        """The VIP that is meant when a task of that framework says it.
+        """The key of this VIP for a task of that framework.
 
         Raises:
             InvalidVIPError: The name or the framework is too long, not printable, or nothing of it is left for DNS.
@@ -81,12 +78,12 @@ class LabelVIP:
 
 
 LostVIPs = tuple[tuple[Protocol, LabelVIP] | None, ...]
-"""VIPs that may be wanted, and of which nothing comes; None for one that cannot be told."""
+"""VIPs that invalid labels may have meant; None for an unidentifiable one."""
 
 
 @dataclass(frozen=True, slots=True)
 class LabelProblem:
-    """A label of which nothing comes, or (``warning``) something that should be written otherwise."""
+    """An invalid label or, with ``warning``, a valid one that should be rewritten."""
 
     key: str
     reason: str
@@ -96,21 +93,21 @@ class LabelProblem:
 
 @dataclass(frozen=True, slots=True)
 class PortLabels:
-    """What the labels of one port say.
+    """The parsed labels of one port.
 
     Attributes:
-        said: Keys and values that could be understood, now or last.
+        valid: Each key with its latest valid value.
     """
 
     vips: tuple[LabelVIP, ...] = ()
     scope: NetworkScope | None = None
     problems: tuple[LabelProblem, ...] = ()
-    said: tuple[tuple[str, str], ...] = ()
+    valid: tuple[tuple[str, str], ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
 class TaskVIP:
-    """What a task label says: the ``index``-th (from 0) of the task's resource ports answers at the VIP."""
+    """A parsed task label: the task's resource port number ``index`` (from 0) serves the VIP."""
 
     index: int
     protocol: Protocol
@@ -119,11 +116,11 @@ class TaskVIP:
 
 @dataclass(frozen=True, slots=True)
 class TaskLabels:
-    """What the labels of one task say; ``said`` as for a port."""
+    """The parsed labels of one task; ``valid`` as for a port."""
 
     vips: tuple[TaskVIP, ...] = ()
     problems: tuple[LabelProblem, ...] = ()
-    said: tuple[tuple[str, str], ...] = ()
+    valid: tuple[tuple[str, str], ...] = ()
 
 
 # -- keys --------------------------------------------------------------------------------------------------------------
@@ -138,17 +135,17 @@ def port_key(key: str, *, legacy: bool = False) -> bool:
 
 
 def task_key(key: str) -> int | None:
-    """The number of the port that a task's label of that key is about: ``vip_PORT0`` in any case; None for other keys.
+    """The port index in a task label's key (``vip_PORT0``, in any case); None for other keys.
 
     Raises:
-        InvalidLabelError: It begins so, and goes on without a number, or with one above 65535.
+        InvalidLabelError: The prefix is not followed by a number up to 65535.
     """
     lowered = key.lower()
     if not lowered.startswith(_TASK_KEY):
         return None
     digits = lowered[len(_TASK_KEY) :]
     if not (digits.isascii() and digits.isdigit() and len(digits) <= 5 and int(digits) <= _INDEX_MAX):  # noqa: PLR2004 - 65535
-        msg = f"{_shown(key)} is no key for a VIP: expected {_TASK_KEY}N with the number of a port (0 to {_INDEX_MAX})"
+        msg = f"{_shown(key)} is not a valid VIP key: expected {_TASK_KEY}N with the number of a port (0 to {_INDEX_MAX})"
         raise InvalidLabelError(msg)
     return int(digits)
 
@@ -163,10 +160,10 @@ def parse_port_value(value: str, *, legacy: bool = False) -> LabelVIP:
     ``inet_aton`` has it: ``10.1`` is 10.0.0.1.
 
     Raises:
-        InvalidLabelError: Something else.
+        InvalidLabelError: The text has another form.
     """
     if "://" in value:
-        msg = f"{_shown(value)} has a scheme; the protocol is the port's, and the label says only HOST:PORT"
+        msg = f"{_shown(value)} has a scheme; the protocol is the port's, so write only HOST:PORT"
         raise InvalidLabelError(msg)
     return _parse(value, legacy=legacy)
 
@@ -175,7 +172,7 @@ def parse_task_value(value: str, *, legacy: bool = False) -> tuple[Protocol, Lab
     """Read ``tcp://HOST:PORT`` or ``udp://HOST:PORT``. Legacy: the host is an IPv4 address.
 
     Raises:
-        InvalidLabelError: Something else.
+        InvalidLabelError: The text has another form.
     """
     scheme, divider, rest = value.partition("://")
     if not divider or scheme.lower() not in _PROTOCOLS:
@@ -192,7 +189,7 @@ def parse_protocol(text: str) -> Protocol:
     """``tcp`` or ``udp`` in any case; empty is TCP, as Mesos has it.
 
     Raises:
-        InvalidLabelError: Something else.
+        InvalidLabelError: The text has another form.
     """
     protocol = _PROTOCOLS.get(text.lower() or "tcp")
     if protocol is None:
@@ -203,7 +200,7 @@ def parse_protocol(text: str) -> Protocol:
 
 def _parse(value: str, *, legacy: bool) -> LabelVIP:
     host, colon, digits = value.partition(":") if legacy else value.rpartition(":")
-    host = host.strip()  # from a field of a form
+    host = host.strip()  # web forms leave blanks
     if not colon or not host:
         msg = f"{_shown(value)} is not HOST:PORT"
         raise InvalidLabelError(msg)
@@ -227,7 +224,7 @@ def _current(value: str, host: str, port: int) -> LabelVIP:
             msg = f"{_shown(value)}: {_shown(host)} is neither an IPv6 address nor a name (which has no colon or brackets)"
             raise InvalidLabelError(msg) from None
         if host.count(".") == 3 and _ADDRESS_SIGNS.issuperset(host):  # noqa: PLR2004 - as an IPv4 address has
-            msg = f"{_shown(value)}: {_shown(host)} is no IPv4 address (four numbers from 0 to 255, without zeros before them)"
+            msg = f"{_shown(value)}: {_shown(host)} is not an IPv4 address (four numbers from 0 to 255, without leading zeros)"
             raise InvalidLabelError(msg) from None
         return LabelVIP(host, port, named=True)
     if bracketed and ":" not in text:
@@ -248,7 +245,7 @@ def _lenient_ipv4(text: str) -> str | None:
 
 
 def _shown(text: str) -> str:
-    return repr(text if len(text) <= _SHOWN else f"{text[:_SHOWN]}...")
+    return repr(text if len(text) <= _MAX_SHOWN else f"{text[:_MAX_SHOWN]}...")
 
 
 # -- labels ------------------------------------------------------------------------------------------------------------
@@ -259,25 +256,25 @@ def _nothing(_key: str) -> None:
 
 
 class _Reader:
-    """Reads labels one by one, and gathers what is to be said of them."""
+    """Parses labels one by one, collecting problems and valid values."""
 
     def __init__(self, last: LastValue) -> None:
         self._last = last
         self.problems: list[LabelProblem] = []
-        self.said: list[tuple[str, str]] = []
+        self.valid: list[tuple[str, str]] = []
 
     def read(self, key: str, value: str, parse: Callable[[str], Read], lost: LostVIPs, name: str = "") -> Read | None:
-        """What the value means; where it means nothing, what the last one did that meant something.
+        """Parse a value, falling back on the last valid one.
 
         Args:
-            key: As it is written.
-            value: Likewise.
-            parse: Understands it, or raises InvalidLabelError.
-            lost: What may be lost where there is no last one.
-            name: One for all ways to write the key.
+            key: The key as written.
+            value: The value as written.
+            parse: Parses it, or raises InvalidLabelError.
+            lost: The VIPs that may be lost if there is no fallback.
+            name: The canonical form of the key.
         """
         try:
-            found = parse(value)
+            parsed = parse(value)
         except InvalidLabelError as error:
             before = self._last(name or key)
             if before is None:
@@ -286,9 +283,9 @@ class _Reader:
             self.problems.append(
                 LabelProblem(key, f"{error}; until it is corrected, its last valid value counts: {_shown(before)}")
             )
-            value, found = before, parse(before)
-        self.said.append((name or key, value))
-        return found
+            value, parsed = before, parse(before)
+        self.valid.append((name or key, value))
+        return parsed
 
     def warn(self, key: str, vip: LabelVIP) -> None:
         if vip.warning:
@@ -296,7 +293,7 @@ class _Reader:
 
 
 def read_port_labels(labels: Iterable[tuple[str, str]], *, legacy: bool = False, last: LastValue = _nothing) -> PortLabels:
-    """Everything that the labels of a port, keys and values, say. A VIP that two of them say counts once."""
+    """Parse a port's labels, given as keys and values. Duplicate VIPs count once."""
     vips: dict[LabelVIP, None] = {}
     scope: NetworkScope | None = None
     reader = _Reader(last)
@@ -308,10 +305,10 @@ def read_port_labels(labels: Iterable[tuple[str, str]], *, legacy: bool = False,
             if vip is not None:
                 vips[vip] = None
                 reader.warn(key, vip)
-    return PortLabels(tuple(vips), scope, tuple(reader.problems), tuple(reader.said))
+    return PortLabels(tuple(vips), scope, tuple(reader.problems), tuple(reader.valid))
 
 
-@lru_cache(maxsize=65536)  # the tasks of an app say the same, and to check a name takes long
+@lru_cache(maxsize=65536)  # an app's tasks share labels, and validating a name is slow
 def _port_vip(value: str, *, legacy: bool) -> LabelVIP:
     return _with_dns_name(value, parse_port_value(value, legacy=legacy))
 
@@ -340,7 +337,7 @@ def _scope(value: str) -> NetworkScope:
 
 
 def read_task_labels(labels: Iterable[tuple[str, str]], *, legacy: bool = False, last: LastValue = _nothing) -> TaskLabels:
-    """Everything that the labels of a task, keys and values, say of its ports."""
+    """Parse a task's labels, given as keys and values."""
     vips: dict[TaskVIP, None] = {}
     reader = _Reader(last)
     for key, value in labels:
@@ -351,11 +348,11 @@ def read_task_labels(labels: Iterable[tuple[str, str]], *, legacy: bool = False,
             continue
         if index is None:
             continue
-        found = reader.read(key, value, partial(_task_vip, legacy=legacy), (None,), f"{_TASK_KEY}{index}")
-        if found is not None:
-            vips[TaskVIP(index, *found)] = None
-            reader.warn(key, found[1])
-    return TaskLabels(tuple(vips), tuple(reader.problems), tuple(reader.said))
+        parsed = reader.read(key, value, partial(_task_vip, legacy=legacy), (None,), f"{_TASK_KEY}{index}")
+        if parsed is not None:
+            vips[TaskVIP(index, *parsed)] = None
+            reader.warn(key, parsed[1])
+    return TaskLabels(tuple(vips), tuple(reader.problems), tuple(reader.valid))
 
 
 def _meant(value: str, *, legacy: bool) -> tuple[Protocol, LabelVIP] | None:

@@ -1,13 +1,9 @@
 """The policy: who may claim which VIP. Pure.
 
-Invariants:
-
-1. The verdict depends on the policy and on the set of claims, not on the order in which they were heard, nor on any clock: it is the
-   same on every node that has heard the same.
-2. A place belongs to one claimant (source and principal) at a time. Others who claim it are kept waiting (*quarantined*), and one of
-   them has it when every claim of the first is gone. A named VIP's place is its DNS name, with all its ports; that of any other VIP is
-   its key.
-3. What is denied to all is denied whatever the rules say, and a claim that is refused owns nothing.
+1. The verdict depends on the policy and the set of claims, not on arrival order or clocks, so nodes with the same claims agree.
+2. A *place* (:func:`place_of`) belongs to one claimant (source and principal) at a time. Others are *quarantined* until all of
+   the owner's claims are gone.
+3. No rule overrides a denied address, and a refused claim owns nothing.
 """
 
 from __future__ import annotations
@@ -21,7 +17,7 @@ from typing import Final
 from pyminuteman.addresses import IPV4, IPV6, Address, Network, parse_address, parse_network
 from pyminuteman.errors import MinutemanError
 from pyminuteman.plain.readers import many, network, port_range, setting, switch, text, whole
-from pyminuteman.vips.claims import Claim
+from pyminuteman.vips.claims import Claim, describe_claimant
 from pyminuteman.vips.model import Backend, BackendKey, InvalidVIPError, VIPKey, VIPName
 from pyminuteman.vips.names import dns_name
 
@@ -32,7 +28,7 @@ _BITS: Final = {IPV4: 32, IPV6: 128}
 
 
 class InvalidPolicyError(MinutemanError, ValueError):
-    """A policy that says what cannot be. Nothing was changed; the text says what is accepted."""
+    """A policy is invalid. Nothing was changed; the message says what is accepted."""
 
 
 class Networks:
@@ -55,7 +51,6 @@ class Networks:
         }
 
     def __contains__(self, address: Address) -> bool:
-        """Whether the address is in one of them."""
         family, value = _number(address)
         return any(value >> shift == bits for shift, bits in self._by_family[family])
 
@@ -80,24 +75,24 @@ NEVER: Final = (
     ("broadcast", Networks("255.255.255.255")),
     ("an IPv4 address written as an IPv6 one", Networks("::ffff:0:0/96")),
 )
-"""What neither a VIP nor a backend may be at, and in what words."""
+"""Networks forbidden to VIPs and backends, with their descriptions."""
 GUARDED_PORTS: Final = frozenset({22, 61420})
 """Ports of hosts that no VIP leads to, by default: SSH, and the gossip of the members."""
 
 
 @dataclass(frozen=True, slots=True)
 class Rule:
-    """What some claimants may claim. The first rule that fits a claimant is the one that counts for it.
+    """The permissions of some claimants. The first rule that matches a claimant applies.
 
     Raises:
-        InvalidPolicyError: A port or range of ports that is none.
+        InvalidPolicyError: An invalid port or port range.
     """
 
     source: str = setting(ANYBODY, text(r".{1,255}", "the name of a source, or *"))
     """The source's name, or ``*``."""
     principal: str = setting(ANYBODY, text(r".{0,255}", "a principal, or *"))
     """The principal, or ``*``. Empty: the source itself."""
-    # Nowhere by default: who may claim any address may claim another's. A VIP in a range of names makes the name move on that had it.
+    # Empty by default, or a claimant could take another's address. A VIP in a range of names displaces the name there.
     vip_networks: Networks = setting(_NOWHERE, _NETWORKS)
     """Where VIPs by address may be. Not within the ranges of names."""
     names: bool = setting(True, switch)
@@ -111,16 +106,16 @@ class Rule:
     def __post_init__(self) -> None:
         for low, high in self.ports:
             if not 0 < low <= high <= _PORT_MAX:
-                msg = f"{low}-{high} is no range of ports (1 to {_PORT_MAX}, the lower one first)"
+                msg = f"{low}-{high} is not a range of ports (1 to {_PORT_MAX}, the lower one first)"
                 raise InvalidPolicyError(msg)
 
     def fits(self, claim: Claim) -> bool:
-        """Whether it is about this claimant."""
+        """Whether the rule matches the claim's source and principal."""
         return self.source in {ANYBODY, claim.source} and self.principal in {ANYBODY, claim.vip.principal}
 
 
 class RefusalReason(StrEnum):
-    """Why a claim, or a backend of it, does not count."""
+    """The reason for refusing a claim or one of its backends."""
 
     NO_RULE = "no rule of the policy is about this claimant"
     DENIED_ADDRESS = "nobody may claim this address"
@@ -136,15 +131,12 @@ class RefusalReason(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Refusal:
-    """A claim that does not count; or, with ``backend``, one that counts without that backend.
+    """A refused claim or, with ``backend``, one refused backend of an accepted claim.
 
     Attributes:
-        vip: What was claimed.
         claimant: Source and principal.
-        node: The node that said so.
-        reason: Why.
-        detail: What is to be said besides: whose the place is, which kind of address it is. May be empty.
-        backend: The backend that is left out; None when it is all of the claim.
+        node: The claiming node.
+        detail: The owner of the place, the kind of address, or the like. May be empty.
     """
 
     vip: VIPKey
@@ -155,19 +147,18 @@ class Refusal:
     backend: BackendKey | None = None
 
     def __str__(self) -> str:
-        """As a log has it."""
         source, principal = self.claimant
         what = f"{self.vip}" if self.backend is None else f"{self.vip}: backend {self.backend}"
-        who = f"{principal or 'nobody in particular'} (source {source or '?'}, node {self.node or '?'})"
+        who = describe_claimant(principal, source, self.node)
         return f"{what}, claimed by {who}: {self.reason}" + (f" ({self.detail})" if self.detail else "")
 
 
 @dataclass(frozen=True, slots=True)
 class Judgement:
-    """What came of claims.
+    """The result of applying a policy to claims.
 
     Attributes:
-        accepted: Claims that count, without the backends that do not; in the order of their places and claimants.
+        accepted: Accepted claims without their refused backends, sorted by place and claimant.
         refusals: The rest, with reasons, in the same order.
     """
 
@@ -175,13 +166,13 @@ class Judgement:
     refusals: tuple[Refusal, ...] = ()
 
     def new_since(self, before: Judgement) -> tuple[Refusal, ...]:
-        """Refusals that were not in an earlier judgement of the same places: each is an event, to be told once."""
+        """The refusals that were not in an earlier judgement of the same places."""
         known = frozenset(before.refusals)
         return tuple(refusal for refusal in self.refusals if refusal not in known)
 
 
 def place_of(key: VIPKey) -> str:
-    """What belongs to somebody when a VIP does: the DNS name, with all its ports, of a named one; the key of any other."""
+    """The unit of ownership: a named VIP's DNS name, with all its ports, or any other VIP's key."""
     if isinstance(key.host, str):
         return str(key)
     try:
@@ -192,7 +183,7 @@ def place_of(key: VIPKey) -> str:
 
 @dataclass(frozen=True, slots=True)
 class Policy:
-    """Who may claim what.
+    """The rules for claiming VIPs.
 
     The default lets everybody claim names, with backends that their source vouches for, and nobody claim addresses.
     """
@@ -205,7 +196,7 @@ class Policy:
     """Ports of hosts that no VIP may lead to, besides this daemon's. Add those of the hosts' own services."""
 
     def judge(self, claims: Iterable[Claim], hosts: Collection[str] = ()) -> Judgement:
-        """What counts of these claims, which have to be all claims on their places (:func:`place_of`), or all there are.
+        """Accept or refuse claims. They must include all claims on their places (:func:`place_of`).
 
         Args:
             claims: In any order.
@@ -217,15 +208,15 @@ class Policy:
         accepted: list[Claim] = []
         refusals: list[Refusal] = []
         for place in sorted(by_place):
-            lawful: list[Claim] = []
+            allowed: list[Claim] = []
             for claim in sorted(by_place[place], key=_precedence):
                 refusal = self._refuse(claim, hosts)
                 if refusal is None:
-                    lawful.append(claim)
+                    allowed.append(claim)
                 else:
                     refusals.append(refusal)
-            for claim in lawful:
-                owner = lawful[0].claimant
+            for claim in allowed:
+                owner = allowed[0].claimant
                 if claim.claimant == owner:
                     accepted.append(self._without_refused_backends(claim, hosts, refusals))
                 else:
@@ -233,8 +224,8 @@ class Policy:
                     refusals.append(_refusal(claim, RefusalReason.QUARANTINED, detail))
         return Judgement(tuple(accepted), tuple(refusals))
 
-    def minds_hosts(self, claim: Claim, addresses: Collection[str]) -> bool:
-        """Whether it bears on a claim that hosts are at these addresses, or are not."""
+    def depends_on_hosts(self, claim: Claim, addresses: Collection[str]) -> bool:
+        """Whether the verdict on a claim depends on these addresses being hosts."""
         guarded = self.guarded_ports
         return claim.vip.key.host in addresses or any(
             place is not None and place.port in guarded and place.address in addresses
@@ -246,7 +237,7 @@ class Policy:
         return next((rule for rule in self.rules if rule.fits(claim)), None)
 
     def _refuse(self, claim: Claim, hosts: Collection[str]) -> Refusal | None:
-        """Why the claim would not count even if it were the only one."""
+        """The refusal that a claim gets regardless of other claims, if any."""
         key, rule = claim.vip.key, self._rule(claim)
         if isinstance(key.host, str):
             kind = "the address of a host" if key.host in hosts else self._denied(key.host)
@@ -276,7 +267,7 @@ class Policy:
     def _refuse_backend(
         self, backend: Backend, claim: Claim, rule: Rule | None, hosts: Collection[str]
     ) -> tuple[RefusalReason, str] | None:
-        """Why the backend does not count. Where this or that host reaches it is as much of it as its address is."""
+        """The reason to refuse a backend, if any. Its host-local endpoint is checked too."""
         places = [backend.key] if backend.local is None else [backend.key, backend.local]
         for place in places:
             if kind := self._denied(place.address):
@@ -289,13 +280,13 @@ class Policy:
         return None
 
     def _denied(self, address: str) -> str:
-        """What kind of address it is, if nobody may be there; else nothing."""
+        """The description of a denied address; empty if it is allowed."""
         return _never(address) or ("denied by the policy" if self.denied.texts and address in self.denied else "")
 
 
 @lru_cache(maxsize=4096)
 def _number(address: Address) -> tuple[int, int]:
-    """Its family, and its bits as a number. Kept, for many backends are on few hosts."""
+    """An address as family and integer. Cached, because many backends share few hosts."""
     family, packed = parse_address(address)
     return family, int.from_bytes(packed, "big")
 
@@ -319,7 +310,7 @@ def _refuse_host(host: str | VIPName, rule: Rule) -> tuple[RefusalReason, str] |
 
 
 def _precedence(claim: Claim) -> tuple[int, tuple[str, str], str, tuple[int, bool, tuple[str, ...], int]]:
-    """Who is first at a place: the lesser order, then the lesser claimant; the rest only orders what is written of them."""
+    """The lower order wins, then the lesser claimant; the other fields only make the output deterministic."""
     return claim.order, claim.claimant, claim.node, claim.vip.key.sort_key
 
 

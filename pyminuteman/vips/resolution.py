@@ -1,10 +1,8 @@
 """Resolves one VIP: which of its backends take connections, and why the others do not. Pure.
 
-Invariants:
-
-1. Every backend is a destination with the weight it should have, or there is an :class:`Exclusion` that says why not.
-2. A service that has backends to which connections may go never ends up with none: where none of them is reachable, those that are
-   likeliest to be are kept (*fail open*), and where none is healthy, all are. What its source or an operator has set to 0 stays at 0.
+1. Every backend becomes a destination with its intended weight, or has an :class:`Exclusion` with the reason.
+2. A service *fails open*: if no backend is reachable, the likeliest ones are kept, and if none is healthy, all are. Weight 0
+   from a source or operator stays 0.
 3. The same VIP under the same conditions gives the same destinations, in the same order.
 """
 
@@ -24,16 +22,16 @@ from pyminuteman.vips.address_book import AddressBook
 from pyminuteman.vips.model import VIP, WEIGHT_MAX, Backend, BackendKey, InvalidVIPError, VIPKey
 
 _ROWS_KEPT: Final = 1 << 15
-"""Destinations that are not built anew: those in use are held by the desired state anyway, so that one costs some 200 bytes more."""
+"""The size of the destination cache. The desired state holds those in use anyway, so an entry adds about 200 bytes."""
 Target = tuple[VIPKey | None, BackendKey]
 """A backend behind one VIP; or, with None, behind every VIP that has it."""
 
 
 class Reach(IntEnum):
-    """The reachability of a host, from worst to best; ``bool`` of it is whether it is to be counted on at all."""
+    """The reachability of a host, from worst to best. Only DOWN is falsy."""
 
     DOWN = 0
-    """It is not: its backends are taken away."""
+    """Unreachable: its backends are removed."""
     SUSPECT = 1
     """It has fallen silent, and may be back in a moment: its backends keep their connections, and get no new ones."""
     UP = 2
@@ -61,11 +59,8 @@ class Exclusion:
     """A backend that takes no new connections.
 
     Attributes:
-        vip: Of which VIP.
-        backend: Which.
-        held: Whether it is in the table, with weight 0, so that its connections go on; otherwise it is left out.
-        reason: Why.
-        detail: What is to be said besides: the host, the text of the error. May be empty.
+        held: Whether it stays in the table with weight 0, keeping its connections; otherwise it is left out.
+        detail: The host, an error message, or the like. May be empty.
     """
 
     vip: VIPKey
@@ -75,19 +70,17 @@ class Exclusion:
     detail: str = ""
 
     def __str__(self) -> str:
-        """As a log has it."""
         verdict = "takes no new connections" if self.held else "is left out"
         return f"{self.vip}: {self.backend} {verdict}: {self.reason}" + (f" ({self.detail})" if self.detail else "")
 
 
 @dataclass(frozen=True, slots=True)
 class FailedOpen:
-    """A service that would have lost all its backends, and keeps some against better knowledge.
+    """A service that keeps unreachable or unhealthy backends because it has no others.
 
     Attributes:
-        vip: Of which VIP.
-        service: Which service it is in the kernel.
-        reason: DOWN or SUSPECT: no host is reachable, and those of this class are kept. UNHEALTHY: no reachable one is healthy.
+        reason: DOWN or SUSPECT: no host is reachable, and those in this state are kept. UNHEALTHY: no reachable backend is
+            healthy.
     """
 
     vip: VIPKey
@@ -95,13 +88,12 @@ class FailedOpen:
     reason: Reason
 
     def __str__(self) -> str:
-        """As a log has it."""
         return f"{self.vip} ({self.service}) fails open: all of its backends would be out, because {self.reason}"
 
 
 @dataclass(frozen=True, slots=True)
 class Adjustments:
-    """What bears on weights besides what sources say.
+    """Weight overrides: drains, operator weights, failed checks.
 
     Raises:
         InvalidVIPError: A weight out of its range.
@@ -114,9 +106,9 @@ class Adjustments:
     drained_agents: frozenset[str] = frozenset()
     """Hosts whose backends are all drained, by address in canonical form."""
     weights: Mapping[Target, int] = field(default_factory=dict)
-    """Operators' weights in place of the sources', 0 to 65535. For one VIP beats for every VIP."""
+    """Operator weights, 0 to 65535. A weight for one VIP takes precedence over one for all VIPs."""
     silent: Mapping[BackendKey, Reach] = field(default_factory=dict)
-    """Backends that did not answer this node, or were out when it began, while their host is not heard: as if the host were so."""
+    """The reachability of backends on unheard hosts that failed their probes or were out at startup."""
 
     def __post_init__(self) -> None:
         for (vip, backend), weight in self.weights.items():
@@ -126,7 +118,6 @@ class Adjustments:
 
     @property
     def is_empty(self) -> bool:
-        """Whether nothing does, as nearly always."""
         return not (self.unhealthy or self.drained or self.drained_agents or self.weights or self.silent)
 
     def weigh(self, vip: VIPKey, backend: Backend) -> tuple[int, Reason]:
@@ -152,12 +143,12 @@ _NO_ADJUSTMENTS = Adjustments()
 
 @dataclass(frozen=True, slots=True)
 class Conditions:
-    """What VIPs are resolved under.
+    """The inputs of resolution, besides the VIP and its addresses.
 
     Attributes:
         reach: The reachability of the host of that address.
-        own_addresses: This host's, in canonical form: always reachable, and the addresses whose port mappings are passed by.
-        adjustments: What bears on weights.
+        own_addresses: This host's, in canonical form. They are always reachable, and their port mappings are bypassed.
+        adjustments: Weight overrides.
     """
 
     reach: Callable[[str], Reach]
@@ -165,7 +156,7 @@ class Conditions:
     adjustments: Adjustments = _NO_ADJUSTMENTS
 
     def reach_of(self, backend: Backend) -> Reach:
-        """Of the host that it runs on; one that is on no member counts as reachable."""
+        """The reachability of a backend's host; UP if it has none."""
         return Reach.UP if not backend.agent or backend.agent in self.own_addresses else self.reach(backend.agent)
 
 
@@ -184,12 +175,12 @@ class _Candidate(NamedTuple):
     destination: Destination
     reach: Reach
     fails: bool = False
-    weighed: Reason | None = None
-    """Why its weight is 0, if not because its source says so."""
+    zero_reason: Reason | None = None
+    """The reason if its weight is 0; None without adjustments."""
 
 
 def resolve(vip: VIP, book: AddressBook, conditions: Conditions) -> Resolution:
-    """What the kernel should hold for a VIP. Settings and backends that it could not hold are left out with a reason."""
+    """Resolve a VIP into IPVS services. Settings and backends that the kernel cannot hold are left out with a reason."""
     of_family: dict[int, list[Backend]] = {
         IPV4: [backend for backend in vip.backends if ":" not in backend.address],
         IPV6: [backend for backend in vip.backends if ":" in backend.address],
@@ -223,51 +214,51 @@ def resolve(vip: VIP, book: AddressBook, conditions: Conditions) -> Resolution:
 def _destinations(
     vip: VIP, backends: Sequence[Backend], conditions: Conditions, exclusions: list[Exclusion]
 ) -> tuple[tuple[Destination, ...], list[Reason]]:
-    """The destinations of one service, and as what it failed open."""
+    """The destinations of one service, and its reasons for failing open."""
     candidates = _candidates(vip, backends, conditions, exclusions)
-    eligible = [one for one in candidates if one.destination.weight]
-    best = max({one.reach for one in eligible}, default=Reach.UP)
+    eligible = [candidate for candidate in candidates if candidate.destination.weight]
+    best = max({candidate.reach for candidate in eligible}, default=Reach.UP)
     failed = [] if best is Reach.UP else [Reason.SUSPECT if best is Reach.SUSPECT else Reason.DOWN]
-    standing = [one for one in eligible if one.reach is best]
-    any_healthy = not all(one.fails for one in standing)
+    standing = [candidate for candidate in eligible if candidate.reach is best]
+    any_healthy = not all(candidate.fails for candidate in standing)
     if standing and not any_healthy:
         failed.append(Reason.UNHEALTHY)
-    if len(standing) == len(candidates) and not any(one.fails for one in standing):
-        return tuple([one.destination for one in candidates]), failed
-    found: list[Destination] = []
-    for backend, destination, reach, fails, weighed in candidates:
-        held, detail, reason = True, "", weighed
+    if len(standing) == len(candidates) and not any(candidate.fails for candidate in standing):
+        return tuple([candidate.destination for candidate in candidates]), failed
+    destinations: list[Destination] = []
+    for backend, destination, reach, fails, zero_reason in candidates:
+        held, detail, reason = True, "", zero_reason
         if reach < best:
             held, detail = reach is Reach.SUSPECT, backend.agent
             reason = Reason.SUSPECT if held else Reason.DOWN
         elif not destination.weight:
-            reason = weighed or _why_zero(backend)
+            reason = zero_reason or _why_zero(backend)
         elif fails and any_healthy:
             reason = Reason.UNHEALTHY
         else:
-            found.append(destination)
+            destinations.append(destination)
             continue
         exclusions.append(Exclusion(vip.key, backend.key, held, reason, detail))
         if held:
-            found.append(_row(destination.address, destination.port, 0, destination.forward))
-    assert not eligible or any(one.weight for one in found), "a service that may have connections has a backend for them"
-    return tuple(found), failed
+            destinations.append(_row(destination.address, destination.port, 0, destination.forward))
+    assert not eligible or any(row.weight for row in destinations), "failing open leaves at least one backend"
+    return tuple(destinations), failed
 
 
 def _candidates(vip: VIP, backends: Sequence[Backend], conditions: Conditions, exclusions: list[Exclusion]) -> list[_Candidate]:
     """The backends that the kernel can hold, with the weights that they have if all is well."""
-    found: list[_Candidate] = []
+    candidates: list[_Candidate] = []
     places: dict[tuple[str, int], BackendKey] = {}
     adjustments, own = conditions.adjustments, conditions.own_addresses
     are_adjusted, forward = not adjustments.is_empty, vip.settings.forward
     reaches = {agent: conditions.reach_of(one) for agent, one in {backend.agent: backend for backend in backends}.items()}
-    # Two backends of a VIP are never at one place, but for those that this host reaches elsewhere than others do.
-    may_meet = any(backend.local is not None and backend.agent in own for backend in backends)
+    # Two backends of a VIP can collide only through their host-local endpoints.
+    may_collide = any(backend.local is not None and backend.agent in own for backend in backends)
     for backend in backends:
-        place = _place(vip, backend, own) if may_meet else backend.key
-        weight, reach, fails, weighed = backend.weight, reaches[backend.agent], False, None
+        place = _place(vip, backend, own) if may_collide else backend.key
+        weight, reach, fails, zero_reason = backend.weight, reaches[backend.agent], False, None
         if are_adjusted:
-            weight, weighed = adjustments.weigh(vip.key, backend)
+            weight, zero_reason = adjustments.weigh(vip.key, backend)
             fails = adjustments.fails(vip.key, backend)
             reach = min(reach, adjustments.silent.get(backend.key, reach))
         try:
@@ -275,21 +266,21 @@ def _candidates(vip: VIP, backends: Sequence[Backend], conditions: Conditions, e
         except InvalidDestinationError as error:
             exclusions.append(Exclusion(vip.key, backend.key, held=False, reason=Reason.INVALID, detail=str(error)))
             continue
-        if may_meet and (first := places.setdefault((place.address, place.port), backend.key)) != backend.key:
+        if may_collide and (first := places.setdefault((place.address, place.port), backend.key)) != backend.key:
             exclusions.append(Exclusion(vip.key, backend.key, held=False, reason=Reason.DUPLICATE, detail=str(first)))
             continue
-        found.append(_Candidate(backend, destination, reach, fails, weighed))
-    return found
+        candidates.append(_Candidate(backend, destination, reach, fails, zero_reason))
+    return candidates
 
 
 @lru_cache(maxsize=_ROWS_KEPT)
 def _row(address: str, port: int, weight: int, forward: ForwardingMethod) -> Destination:
-    """A VIP is resolved whenever one of its backends changes, and building the others' destinations anew was three quarters of that."""
+    """Cached: rebuilding unchanged destinations took three quarters of the time to resolve a VIP."""
     return Destination(address, port, weight, forward)
 
 
 def _place(vip: VIP, backend: Backend, own_addresses: frozenset[str]) -> BackendKey:
-    """Where this host reaches it. Only masquerading can lead to another port than the one that clients ask for."""
+    """The endpoint at which this host reaches a backend. Only masquerading can change the port."""
     local = backend.local
     if (
         local is not None

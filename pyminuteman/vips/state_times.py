@@ -1,6 +1,6 @@
-"""Since when each backend takes connections, or does not. Pure.
+"""Tracks when each backend last went into or out of service. Pure.
 
-Of a VIP there is one time for all its backends, and one for each that has changed since: where nothing happens that is one entry a VIP.
+A VIP has one time for all its backends, plus one per backend that has changed since, so a quiet VIP costs one entry.
 """
 
 from __future__ import annotations
@@ -14,23 +14,23 @@ from pyminuteman.vips.model import BackendKey, VIPKey
 from pyminuteman.vips.resolution import Resolution
 from pyminuteman.vips.sorted_map import differing
 
-_WAITING_MOST: Final = 64
+_MAX_WAITING: Final = 64
 
 
 class VIPTimes(NamedTuple):
-    """Of one VIP; not to be changed. Seconds of the epoch."""
+    """The state change times of one VIP, in seconds of the epoch. Immutable."""
 
     first: float
     """When it was first seen: for the backends that are not in ``changed``."""
     changed: Mapping[BackendKey, float] = {}
 
     def of(self, backend: BackendKey) -> float:
-        """Since when that backend is as it is."""
+        """When a backend entered its current state."""
         return self.changed.get(backend, self.first)
 
 
 class StateTimes:
-    """Follows what VIPs come to. To take something down costs nothing; the work is done by :meth:`known` or :meth:`catch_up`."""
+    """State change times of all VIPs. :meth:`note` queues; :meth:`known` and :meth:`catch_up` do the work."""
 
     def __init__(self) -> None:
         self._seen: Mapping[VIPKey, Resolution] = {}
@@ -39,18 +39,18 @@ class StateTimes:
         self._work: deque[tuple[VIPKey, Resolution | None, Resolution, float]] = deque()
 
     def note(self, resolutions: Mapping[VIPKey, Resolution], at: float) -> None:
-        """This is so from then on, in seconds of the epoch."""
+        """Queue the resolutions in effect from ``at``, in seconds of the epoch."""
         self._waiting.append((resolutions, at))
-        if len(self._waiting) > _WAITING_MOST:
+        if len(self._waiting) > _MAX_WAITING:
             at_once(self.catch_up())
 
     def known(self) -> dict[VIPKey, VIPTimes]:
-        """Of each VIP, up to now."""
+        """The up-to-date times of each VIP."""
         at_once(self.catch_up())
         return self._times.copy()
 
     def catch_up(self) -> Pieces[None]:
-        """Work out what was noted. Who comes in between goes on where this is."""
+        """Process the queue. Another call during a pause continues the same work."""
         while self._waiting or self._work:
             if not self._work:
                 resolutions, at = self._waiting.popleft()
@@ -67,11 +67,11 @@ class StateTimes:
 
 
 def _changed(times: VIPTimes, old: Resolution, new: Resolution, at: float) -> VIPTimes:
-    was, now = ({one.backend: one.held for one in resolution.exclusions} for resolution in (old, new))
+    was, now = ({exclusion.backend: exclusion.held for exclusion in resolution.exclusions} for resolution in (old, new))
     other = {backend for backend in was.keys() | now.keys() if was.get(backend) != now.get(backend)}
     changed = times.changed
     if old.vip is not new.vip:
-        there = {backend.key for backend in new.vip.backends}
-        other = (other & there) | (there - {backend.key for backend in old.vip.backends})
-        changed = {backend: since for backend, since in changed.items() if backend in there}
+        present = {backend.key for backend in new.vip.backends}
+        other = (other & present) | (present - {backend.key for backend in old.vip.backends})
+        changed = {backend: since for backend, since in changed.items() if backend in present}
     return times._replace(changed={**changed, **dict.fromkeys(other, at)}) if other or changed is not times.changed else times

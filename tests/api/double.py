@@ -17,7 +17,7 @@ from pyminuteman.controller.histogram import Histogram
 from pyminuteman.controller.kernel_status import KernelStatus
 from pyminuteman.controller.node_api import NoSuchThing, NotNow, Reloaded
 from pyminuteman.controller.outcomes import Latency, Outcome
-from pyminuteman.controller.status import DrainProgress, Moment, Observation, Override, RunnerStatus, StoreObserved
+from pyminuteman.controller.status import DrainProgress, Moment, Observation, Override, RunnerStatus, StoreSummary
 from pyminuteman.errors import ConfigurationError
 from pyminuteman.health.monitor import Health
 from pyminuteman.host.findings import StepStatus
@@ -86,7 +86,7 @@ def observation(**changes: Any) -> Observation:
         me=record(ME, "one", "10.0.0.1", addresses=("192.0.2.1",), tags=(("rack", "a"),), keys=(b"\x01\x02",)),
         members={OTHER: member, DEAD: dead},
         neighbours=(OTHER,),
-        store=StoreObserved("gossip", ready=True, entries=3),
+        store=StoreSummary("gossip", ready=True, entries=3),
         runners=(
             RunnerStatus(
                 "web",

@@ -21,7 +21,7 @@ from pyminuteman.api.options import METRICS_LABELS
 from pyminuteman.api.part_metrics import API, HEALTH, MEMBERSHIP, STORE
 from pyminuteman.api.process import process_exposition
 from pyminuteman.controller.kernel_status import KernelStatus
-from pyminuteman.controller.status import FaultObserved, Faults, Observation, Override
+from pyminuteman.controller.status import EntryFault, Faults, Observation, Override
 from pyminuteman.http_client import HttpClient, HttpError
 from pyminuteman.ipvs import ServiceKey
 from pyminuteman.ipvs.shrinkage import Shrinkage
@@ -68,7 +68,7 @@ def everything() -> Observation:
     """A node with something in every list, and of whatever may be null both."""
     seen = observation()
     held = Shrinkage(((ServiceKey.tcp("11.0.0.1", 80), 7),), lost=7, present=10)
-    faults = Faults({"claim": 1, "mark": 0}, (FaultObserved("claim", str(OTHER), "vip/1", "no VIP"),), 1, {str(WEB): "no room"})
+    faults = Faults({"claim": 1, "mark": 0}, (EntryFault("claim", str(OTHER), "vip/1", "no VIP"),), 1, {str(WEB): "no room"})
     dead = Backend("10.0.0.3", 80, agent="10.0.0.3")
     table = DesiredTable()
     table.replace([Claim(VIP(key, (dead,))) for key in (VIPKey.tcp("fd00::1", 80), VIPKey.tcp(VIPName("/", "marathon"), 80))])

@@ -35,7 +35,7 @@ def running(tmp_path: Path) -> Iterator[Running]:
     found.end()
 
 
-def test_it_asks(run: Run, running: Running) -> None:
+def test_async_client_reads_routes(run: Run, running: Running) -> None:
     async def main() -> None:
         async with AsyncDaemonClient(running.path) as client:
             status = await client.status()
@@ -55,7 +55,7 @@ def test_it_asks(run: Run, running: Running) -> None:
     run(main)
 
 
-def test_it_has_things_done(run: Run, running: Running) -> None:
+def test_async_client_makes_changes(run: Run, running: Running) -> None:
     async def main() -> None:
         async with AsyncDaemonClient(running.path) as client:
             await client.drain(node="two", reason="disk")
@@ -100,7 +100,7 @@ def test_events_until_the_daemon_ends(run: Run, running: Running) -> None:
     run(main)
 
 
-def test_what_the_daemon_says_no_to(run: Run, running: Running) -> None:
+def test_async_client_raises_for_rejected_requests(run: Run, running: Running) -> None:
     async def main() -> None:
         async with AsyncDaemonClient(running.path) as client:
             with pytest.raises(DaemonRefused, match='there is no node "nobody"; see /v1/members') as caught:
@@ -120,15 +120,15 @@ def test_each_call_has_a_deadline(run: Run, running: Running) -> None:
 
     async def main() -> None:
         async with AsyncDaemonClient(running.path, timeout_seconds=0.2) as client:
-            with pytest.raises(DaemonUnreachable, match=r"no answer within 0\.2 s\): ask again"):
+            with pytest.raises(DaemonUnreachable, match=r"no answer within 0\.2 s\): retry"):
                 await client.status()
-            with pytest.raises(DaemonUnreachable, match="it may have been done all the same"):
+            with pytest.raises(DaemonUnreachable, match="the change may have been made"):
                 await client.drain(node="two")
 
     run(main)
 
 
-def test_where_no_daemon_runs(run: Run, tmp_path: Path) -> None:
+def test_async_client_without_a_daemon(run: Run, tmp_path: Path) -> None:
     async def said(path: Path) -> str:
         async with AsyncDaemonClient(path) as client:
             with pytest.raises(DaemonUnreachable) as caught:
@@ -152,14 +152,16 @@ HELLO = b'event: hello\ndata: {"life": "a", "id": 7}\n\n'
 @pytest.mark.parametrize(
     ("answer", "error", "said"),
     [
-        (b"", DaemonUnreachable, "broke off"),
-        (OK % (2, b"no"), DaemonUnreachable, "is no minuteman"),
-        (OK % (2, b"{}"), DaemonUnreachable, "missing required field `software`.*have both of one release"),
+        (b"", DaemonUnreachable, "request to the daemon at .* failed"),
+        (OK % (2, b"no"), DaemonUnreachable, "is not minuteman"),
+        (OK % (2, b"{}"), DaemonUnreachable, "missing required field `software`.*use the same release for both"),
         (b"HTTP/1.1 403 Forbidden\r\nContent-Length: 0\r\n\r\n", DaemonForbidden, "run this as root"),
         (b"HTTP/1.1 500 Oops\r\nContent-Length: 2\r\n\r\n[]", DaemonRefused, "it answered 500"),
     ],
 )
-def test_answers_that_are_none(run: Run, tmp_path: Path, answer: bytes, error: type[Exception], said: str) -> None:
+def test_async_client_rejects_malformed_responses(
+    run: Run, tmp_path: Path, answer: bytes, error: type[Exception], said: str
+) -> None:
     async def main() -> None:
         async with AsyncDaemonClient(tmp_path / "s", timeout_seconds=2) as client:
             with pytest.raises(error, match=said):
@@ -170,8 +172,11 @@ def test_answers_that_are_none(run: Run, tmp_path: Path, answer: bytes, error: t
     thread.join(5)
 
 
-@pytest.mark.parametrize(("rest", "said"), [(b"0\r\n\r\n", "ended without a word"), (b"5\r\nid", "broke off")])
-def test_a_stream_that_breaks_off_is_said_so(run: Run, tmp_path: Path, rest: bytes, said: str) -> None:
+@pytest.mark.parametrize(
+    ("rest", "said"),
+    [(b"0\r\n\r\n", "closed the event stream unexpectedly"), (b"5\r\nid", "request to the daemon at .* failed")],
+)
+def test_async_client_raises_for_a_broken_stream(run: Run, tmp_path: Path, rest: bytes, said: str) -> None:
     async def main() -> None:
         async with AsyncDaemonClient(tmp_path / "s", timeout_seconds=2) as client, client.events() as events:
             assert (events.life, events.last) == ("a", 7)
@@ -183,10 +188,10 @@ def test_a_stream_that_breaks_off_is_said_so(run: Run, tmp_path: Path, rest: byt
     thread.join(5)
 
 
-def test_another_version_of_the_api(run: Run, tmp_path: Path) -> None:
+def test_async_client_rejects_another_api_version(run: Run, tmp_path: Path) -> None:
     async def main() -> None:
         async with AsyncDaemonClient(tmp_path / "s") as client:
-            with pytest.raises(DaemonUnreachable, match=r"version 2 of the API.*have both of one release"):
+            with pytest.raises(DaemonUnreachable, match=r"version 2 of the API.*use the same release for both"):
                 await client.drains()
 
     body = b'{"version": 2, "drains": []}'
@@ -196,7 +201,7 @@ def test_another_version_of_the_api(run: Run, tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("library", ["asyncio", "trio"])
-def test_the_example_of_the_documentation(running: Running, library: str) -> None:
+def test_documented_async_client_example(running: Running, library: str) -> None:
     page = (ROOT / "docs/library.md").read_text()
     (code,) = [block for block in re.findall(r"(?ms)^```python\n(.*?)^```$", page) if "AsyncDaemonClient" in block]
     for shown, meant in (("AsyncDaemonClient()", f"AsyncDaemonClient({str(running.path)!r})"), ('"web2"', '"two"')):
@@ -216,7 +221,7 @@ def test_the_example_of_the_documentation(running: Running, library: str) -> Non
     assert lines[2:] == [f"drained: {OTHER}\n"]
 
 
-def test_it_needs_no_more_than_its_extra() -> None:
+def test_async_client_needs_only_its_extra() -> None:
     spared = {"starlette", "jinja2", "click", "cryptography", "pyminuteman.controller.status"}
     script = f"import sys, pyminuteman.api.async_client; print(*{spared} & set(sys.modules))"
     done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True)

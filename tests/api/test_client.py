@@ -26,7 +26,7 @@ def running(tmp_path: Path) -> Iterator[Running]:
     found.end()
 
 
-def test_it_asks_and_has_things_done(running: Running) -> None:
+def test_client_reads_and_makes_changes(running: Running) -> None:
     with DaemonClient(running.path) as client:
         assert client.get("/v1/status")["node"]["name"] == "one"
         assert client.get("/v1/events", {"format": "json", "since": "0"})["events"] == []
@@ -38,7 +38,7 @@ def test_it_asks_and_has_things_done(running: Running) -> None:
     assert running.double.done[0] == ("drain", OTHER, "root", "disk")
 
 
-def test_what_the_daemon_says_no_to(running: Running) -> None:
+def test_client_raises_for_rejected_requests(running: Running) -> None:
     with DaemonClient(running.path) as client:
         with pytest.raises(DaemonRefused, match='there is no node "nobody"; see /v1/members') as caught:
             client.post("/v1/drain", {"node": "nobody"})
@@ -61,7 +61,7 @@ def test_events_as_they_happen_until_the_daemon_ends(running: Running) -> None:
         assert list(found) == []
 
 
-def test_a_connection_that_was_closed_meanwhile_is_made_anew(tmp_path: Path) -> None:
+def test_client_reopens_a_closed_connection(tmp_path: Path) -> None:
     running = Running(tmp_path / "api.sock", ServerLimits(idle_seconds=0.05))
     try:
         with DaemonClient(running.path) as client:
@@ -73,7 +73,7 @@ def test_a_connection_that_was_closed_meanwhile_is_made_anew(tmp_path: Path) -> 
         running.end()
 
 
-def test_where_no_daemon_runs(tmp_path: Path) -> None:
+def test_client_without_a_daemon(tmp_path: Path) -> None:
     with DaemonClient(tmp_path / "api.sock") as client, pytest.raises(DaemonUnreachable, match="no daemon runs here") as caught:
         client.get("/v1/status")
     assert code_for(caught.value) == UNAVAILABLE
@@ -88,15 +88,15 @@ def test_where_no_daemon_runs(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("answer", "error", "said"),
     [
-        (b"", DaemonUnreachable, "broke off"),
-        (b"SSH-2.0\r\n", DaemonUnreachable, "broke off"),
-        (OK % (2, b"no"), DaemonUnreachable, "is no minuteman"),
-        (OK % (9, b"no"), DaemonUnreachable, "broke off"),
+        (b"", DaemonUnreachable, "request to the daemon at .* failed"),
+        (b"SSH-2.0\r\n", DaemonUnreachable, "request to the daemon at .* failed"),
+        (OK % (2, b"no"), DaemonUnreachable, "is not minuteman"),
+        (OK % (9, b"no"), DaemonUnreachable, "request to the daemon at .* failed"),
         (b"HTTP/1.1 403 Forbidden\r\nContent-Length: 0\r\n\r\n", DaemonForbidden, "run this as root"),
         (b"HTTP/1.1 500 Oops\r\nContent-Length: 2\r\n\r\n[]", DaemonRefused, "it answered 500"),
     ],
 )
-def test_answers_that_are_none(tmp_path: Path, answer: bytes, error: type[Exception], said: str) -> None:
+def test_client_rejects_malformed_responses(tmp_path: Path, answer: bytes, error: type[Exception], said: str) -> None:
     thread = answering(tmp_path / "s", answer)
     with DaemonClient(tmp_path / "s", timeout_seconds=2) as client, pytest.raises(error, match=said):
         client.get("/v1/status")
@@ -107,14 +107,14 @@ def test_a_change_is_not_made_twice(tmp_path: Path) -> None:
     thread = answering(tmp_path / "s", OK % (2, b"{}") + b"", b"")
     with DaemonClient(tmp_path / "s", timeout_seconds=2) as client:
         client.get("/v1/status")
-        with pytest.raises(DaemonUnreachable, match="it may have been done all the same"):
+        with pytest.raises(DaemonUnreachable, match="the change may have been made"):
             client.post("/v1/reload")
-        with pytest.raises(DaemonUnreachable, match="ask again"):
+        with pytest.raises(DaemonUnreachable, match="retry, and check its log"):
             client.get("/v1/status")
     thread.join(5)
 
 
-def test_no_permission_is_not_no_daemon(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_permission_denied_differs_from_unreachable(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def connect(*_: object) -> None:
         raise PermissionError(13, "Permission denied")
 
@@ -124,7 +124,7 @@ def test_no_permission_is_not_no_daemon(tmp_path: Path, monkeypatch: pytest.Monk
     assert code_for(caught.value) == NOT_PERMITTED
 
 
-def test_a_verb_starts_at_once() -> None:
+def test_client_avoids_slow_imports() -> None:
     code = (
         "import pyminuteman.api.client, sys; print(*[name for name in ('trio', 'httpx2', 'starlette') if name in sys.modules])"
     )
@@ -132,11 +132,14 @@ def test_a_verb_starts_at_once() -> None:
     assert done.stdout.strip() == ""
 
 
-def test_a_stream_that_breaks_off_is_said_so(tmp_path: Path) -> None:
+def test_client_raises_for_a_broken_stream(tmp_path: Path) -> None:
     chunk = b'id: 1\nevent: sync\ndata: {"id": 1, "kind": "sync"}\n\n'
     head = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n"
     for number, (rest, said) in enumerate(
-        ((b"0\r\n\r\n", "ended without a word"), (b"5\r\nid", "ended without a word|broke off"))
+        (
+            (b"0\r\n\r\n", "closed the event stream unexpectedly"),
+            (b"5\r\nid", "closed the event stream unexpectedly|request to the daemon at .* failed"),
+        )
     ):
         path = tmp_path / f"s{number}"
         thread = answering(path, head + b"%x\r\n%b\r\n" % (len(chunk), chunk) + rest)
@@ -152,7 +155,7 @@ def test_an_answer_of_unknown_length_is_not_read(tmp_path: Path) -> None:
     thread = answering(tmp_path / "s", b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n1\r\n1\r\n0\r\n\r\n")
     with (
         DaemonClient(tmp_path / "s", timeout_seconds=2) as client,
-        pytest.raises(DaemonUnreachable, match="how long its answer is"),
+        pytest.raises(DaemonUnreachable, match="Content-Length is missing"),
     ):
         client.get("/v1/status")
     thread.join(5)

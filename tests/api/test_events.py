@@ -59,7 +59,7 @@ async def opened(path: Path, target: str = "/v1/events", **headers: str) -> Read
 
 
 @pytest.mark.trio
-async def test_what_happens_is_told_as_it_happens(tmp_path: Path) -> None:
+async def test_events_are_streamed_live(tmp_path: Path) -> None:
     double = Double()
     double.events.add("member_up", "long ago")
     async with unix_api(tmp_path, double):
@@ -79,7 +79,7 @@ async def test_what_happens_is_told_as_it_happens(tmp_path: Path) -> None:
 
 
 @pytest.mark.trio
-async def test_who_comes_back_hears_what_was_missed(tmp_path: Path) -> None:
+async def test_a_reconnecting_reader_gets_missed_events(tmp_path: Path) -> None:
     double = Double(events=Log(keep=5))
     for number in range(1, 11):
         double.events.add("sync", f"number {number}")
@@ -113,7 +113,7 @@ async def test_who_comes_back_hears_what_was_missed(tmp_path: Path) -> None:
 
 
 @pytest.mark.trio
-async def test_a_place_is_of_one_life_of_the_daemon(tmp_path: Path) -> None:
+async def test_a_stream_position_belongs_to_one_daemon_run(tmp_path: Path) -> None:
     double = Double()
     for number in range(1, 4):
         double.events.add("sync", f"number {number}")
@@ -143,7 +143,7 @@ async def test_a_place_is_of_one_life_of_the_daemon(tmp_path: Path) -> None:
 
 @pytest.mark.trio
 @pytest.mark.parametrize("query", ["since=-1", "since=x", "since=99999999999999999999", "since=²", "format=xml", "life=1"])
-async def test_numbers_that_are_none(tmp_path: Path, query: str) -> None:
+async def test_invalid_event_ids_are_rejected(tmp_path: Path, query: str) -> None:
     async with unix_api(tmp_path, Double()) as (client, _):
         with pytest.raises(HttpError) as caught:
             await client.json("GET", f"/v1/events?{query}")
@@ -151,7 +151,7 @@ async def test_numbers_that_are_none(tmp_path: Path, query: str) -> None:
 
 
 @pytest.mark.trio
-async def test_at_the_end_they_say_goodbye(tmp_path: Path) -> None:
+async def test_streams_send_bye_at_shutdown(tmp_path: Path) -> None:
     path = tmp_path / "api.sock"
     with trio.fail_after(5):
         async with open_api(Double(), ApiOptions(socket=path)) as api:
@@ -166,7 +166,7 @@ async def test_at_the_end_they_say_goodbye(tmp_path: Path) -> None:
 
 
 @pytest.mark.trio
-async def test_there_may_be_so_many(tmp_path: Path) -> None:
+async def test_the_number_of_streams_is_limited(tmp_path: Path) -> None:
     async with unix_api(tmp_path, Double(), streams=2) as (client, api):
         streams = [await opened(tmp_path / "api.sock") for _ in range(2)]
         with pytest.raises(HttpError) as caught:
@@ -181,7 +181,7 @@ async def test_there_may_be_so_many(tmp_path: Path) -> None:
 
 
 @pytest.mark.trio
-async def test_a_reader_that_takes_nothing_is_cut(tmp_path: Path) -> None:
+async def test_a_stalled_reader_is_disconnected(tmp_path: Path) -> None:
     double = Double()
     async with unix_api(tmp_path, double, server_limits=ServerLimits(send_seconds=0.2)) as (_, api):
         stream = await opened(tmp_path / "api.sock")
@@ -193,8 +193,8 @@ async def test_a_reader_that_takes_nothing_is_cut(tmp_path: Path) -> None:
 
 
 @pytest.mark.trio
-async def test_silence_is_broken_by_comments(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("pyminuteman.api.event_stream._BREATH_SECONDS", 0.05)
+async def test_idle_streams_get_keepalives(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("pyminuteman.api.event_stream._KEEPALIVE_SECONDS", 0.05)
     async with unix_api(tmp_path, Double()):
         stream = await opened(tmp_path / "api.sock")
         assert (await stream.until(b": still here")).count(b": still here") >= 1

@@ -77,7 +77,7 @@ def all_names() -> dict[str, str]:
     return found
 
 
-def test_prometheus_reads_what_is_told() -> None:
+def test_prometheus_parses_the_metrics() -> None:
     found = told()
     backend = {
         "service": "tcp://11.0.0.1:80",
@@ -139,7 +139,7 @@ def test_fewer_labels_make_sums() -> None:
     assert (sample.labels, sample.value) == ({"service": "tcp://11.0.0.1:80", "local_port": "80"}, 4)
 
 
-def test_marks_and_unknown_protocols_are_told_as_node_exporter_does() -> None:
+def test_marks_and_unknown_protocols_are_labelled_as_in_node_exporter() -> None:
     mark, nothing = Service.fwmark(26), Counters()
     services = {one.key: ServiceStatistics(one, nothing, Rates()) for one in (mark, Service.fwmark(7, family=10))}
     found = told(statistics=services)
@@ -187,7 +187,7 @@ def test_namespaces_of_containers_are_one_row() -> None:
     assert rows(told()["minuteman_namespaces"], "state")["running",] == 0
 
 
-def test_what_a_source_has_in_view_is_a_gauge_and_keeps_its_rows_among_the_counters() -> None:
+def test_source_objects_are_exported_as_both_gauge_and_counter() -> None:
     status = SourceStatus(counters={"states": 9, "tasks": 3, "warnings": 0})
     found = told(runners=(replace(observation().runners[0], status=status),))
     assert found["minuteman_source_objects"].type == "gauge"
@@ -196,20 +196,21 @@ def test_what_a_source_has_in_view_is_a_gauge_and_keeps_its_rows_among_the_count
     assert events == {("states",): 9, ("tasks",): 3, ("warnings",): 0}
 
 
-def test_what_sources_set_and_do_not_count_up_is_known_for_a_gauge() -> None:
+def test_source_counters_that_are_assigned_are_listed_as_gauges() -> None:
     found = set()
-    for path in (ROOT / "pyminuteman/sources").glob("*.py"):
+    for path in (ROOT / "pyminuteman/sources").rglob("*.py"):
         text = path.read_text()
         found |= set(re.findall(r'counters\["(\w+)"\] = (?:int|len)\(', text))
         found |= {
             name
-            for update in re.findall(r"counters\.update\((.*?)\n\s*\)\n", text, re.DOTALL)
+            for update in re.findall(r"counters\.update\((.*?)\)\n", text, re.DOTALL)
             for name in re.findall(r"(\w+)=", update)
         }
+        found.update(*re.findall(r'counters\["(\w+)"\], counters\["(\w+)"\] = .*\.counts\n', text))
     assert found == SOURCE_GAUGES
 
 
-def test_a_name_adds_no_rows() -> None:
+def test_a_name_cannot_inject_metric_rows() -> None:
     evil = 'a"} 1\nminuteman_vips 99\\'
     seen = observation()
     runner = replace(seen.runners[0], name=evil)
@@ -227,14 +228,14 @@ def test_any_text_is_a_label(one: str, other: str) -> None:
     assert sample.labels == {"one": one, "other": other}
 
 
-def test_open_metrics_for_who_asks() -> None:
+def test_open_metrics_on_request() -> None:
     pieces = metrics.exposition(observation(), {}, METRICS_LABELS)
     found = {family.name: family for family in open_metrics_families(b"".join(metrics.as_open_metrics(pieces)).decode())}
     assert found["minuteman_ipvs_backend_connections"].type == "counter"
     assert found["minuteman_sync_duration_seconds"].type == "histogram"
 
 
-def test_a_node_that_has_just_begun() -> None:
+def test_metrics_of_a_starting_node() -> None:
     found = told(
         runners=(replace(observation().runners[0], state=None, status=SourceStatus(reason="no"), age_seconds=None),),
         kernels=(KernelStatus(),),
@@ -261,7 +262,7 @@ def test_faults_are_counted_by_kind() -> None:
     assert rows(found["minuteman_untold_vips"]) == {(): 1}
 
 
-def test_a_failed_open_is_told() -> None:
+def test_failing_open_is_exported() -> None:
     found = told(
         runners=(replace(observation().runners[0], state=SourceState()),),
         judgement=type(observation().judgement)(),
@@ -271,7 +272,7 @@ def test_a_failed_open_is_told() -> None:
     assert rows(found["minuteman_refused_claims"], "reason") == {("none",): 0}
 
 
-def test_numbers_without_a_name_are_told_all_the_same() -> None:
+def test_undocumented_counters_are_exported() -> None:
     found = told(membership_metrics={"brand_new_total": 3, "gauge": 1.5})
     assert found["minuteman_membership_brand_new_total"].type == "counter"
     assert rows(found["minuteman_membership_gauge"]) == {(): 1.5}
@@ -292,7 +293,7 @@ def test_long_families_come_in_pieces_of_whole_lines() -> None:
 
 
 @pytest.mark.trio
-async def test_all_that_the_parts_count_has_a_name() -> None:
+async def test_every_component_counter_is_documented() -> None:
     bind = Endpoint.parse("127.0.0.1:0")
     async with (
         open_membership(name="one", bind=bind) as one,
@@ -312,12 +313,13 @@ def test_names_that_the_sources_of_this_package_count_are_known() -> None:
         counted |= {f"{name}_total" for name in re.findall(r'_counters\["(\w+)"\] \+=', path.read_text())}
     assert counted
     assert {name for name in counted if not name.startswith(MEMBERSHIP.elsewhere)} - set(MEMBERSHIP.texts) == {
-        "opened_total"
-    }  # of the keyring, which tells only what it refused
+        "opened_total",
+        "senders_forgotten_total",
+    }  # the keyring's: only its refusals are metrics
 
 
 @pytest.mark.trio
-async def test_scrapes_within_a_second_are_one(tmp_path: Path) -> None:
+async def test_scrapes_are_cached_for_a_second(tmp_path: Path) -> None:
     double = Double()
     async with unix_api(tmp_path, double) as (client, _):
         for accept, expected in (("*/*", "text/plain; version=0.0.4"), (metrics.OPEN_METRICS, metrics.OPEN_METRICS)):
@@ -369,7 +371,7 @@ def rules() -> list[dict[str, Any]]:
     return [rule for group in document["groups"] for rule in group["rules"]]
 
 
-def test_the_rules_look_at_what_is_exported_and_say_what_to_do() -> None:
+def test_alert_rules_use_exported_metrics_and_give_advice() -> None:
     found = {name for rule in rules() for name in EXPRESSION_NAMES.findall(rule["expr"])}
     recorded = {rule["record"] for rule in rules() if "record" in rule}
     assert found - exported() - recorded == set()
@@ -388,7 +390,7 @@ def test_each_alert_has_its_place_in_the_operations_manual() -> None:
     assert headings == {rule["alert"] for rule in rules() if "alert" in rule}
 
 
-def test_each_alert_is_told_with_its_cause_what_to_look_at_and_what_to_do() -> None:
+def test_each_alert_documents_cause_diagnosis_and_remedy() -> None:
     sections = re.split(r"(?m)^#+ (.+)$", OPERATIONS.read_text())
     told = dict(zip(sections[1::2], sections[2::2], strict=True))
     for alert in (rule["alert"] for rule in rules() if "alert" in rule):
@@ -396,7 +398,7 @@ def test_each_alert_is_told_with_its_cause_what_to_look_at_and_what_to_do() -> N
         assert parts == ["Cause", "Look at", "Do"], alert
 
 
-def test_promtool_takes_the_rules_and_what_the_dashboard_asks(tmp_path: Path) -> None:
+def test_promtool_accepts_rules_and_dashboard_queries(tmp_path: Path) -> None:
     asked = [text for text in expressions(json.loads(DASHBOARD.read_text())) if not text.startswith("label_values(")]
     plain = [text.replace("$__rate_interval", "5m").replace("$instance", ".*").replace("$service", ".*") for text in asked]
     groups = [{"name": "dashboard", "rules": [{"record": f"dashboard:{at}", "expr": text} for at, text in enumerate(plain)]}]

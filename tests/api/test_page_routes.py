@@ -56,7 +56,7 @@ async def test_files_are_a_fixed_list(tmp_path: Path) -> None:
 
 
 @pytest.mark.trio
-async def test_without_a_page_there_is_the_api(tmp_path: Path) -> None:
+async def test_the_api_works_without_a_page(tmp_path: Path) -> None:
     async with unix_api(tmp_path, Double()) as (client, _):
         with pytest.raises(HttpError) as caught:
             await client.json("GET", "/")

@@ -10,14 +10,14 @@ from pyminuteman.api.openapi import document
 from tests.api.recording import RECORDED, answers, metrics_text, written
 
 
-def test_the_openapi_document() -> None:
+def test_openapi_document_matches_the_recording() -> None:
     assert document() == json.loads((RECORDED / "openapi.json").read_text())
 
 
 @pytest.mark.trio
-async def test_an_answer_of_each_route() -> None:
+async def test_responses_match_the_recording() -> None:
     assert written(await answers()) == (RECORDED / "answers.json").read_text()
 
 
-def test_the_metrics() -> None:
+def test_metrics_match_the_recording() -> None:
     assert metrics_text() == (RECORDED / "metrics.txt").read_text()

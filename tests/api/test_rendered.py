@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from pyminuteman.api.answers import entity_tag
-from pyminuteman.api.rendered import gathered
+from pyminuteman.api.rendered import gather
 
 
-def test_many_pieces_become_few() -> None:
+def test_small_pieces_are_joined_into_chunks() -> None:
     pieces = [b"%d," % number * 100 for number in range(5000)]
-    body = gathered(pieces)
+    body = gather(pieces)
     assert b"".join(body.pieces) == b"".join(pieces)
     assert 2 < len(body.pieces) < 20
     assert body.tag == entity_tag(b"".join(pieces))
-    assert gathered([]).pieces == (b"",)
+    assert gather([]).pieces == (b"",)

@@ -119,13 +119,13 @@ async def test_drains_name_who_did_it(tmp_path: Path) -> None:
         ("/v1/reload", {"now": 1}, 400, "bad_request", "unknown key"),
         ("/v1/confirm", {"namespace": "x", "id": "0" * 16}, 404, "no_such_thing", "no namespace"),
         ("/v1/confirm", {"id": "0" * 16}, 409, "not_now", "nothing is held back"),
-        ("/v1/confirm", {}, 400, "bad_request", "id is missing: set what you confirm"),
+        ("/v1/confirm", {}, 400, "bad_request", "id is missing: name the plan to confirm"),
         ("/v1/confirm", {"id": "0" * 15}, 400, "bad_request", "16 hexadecimal digits"),
         ("/v1/confirm", {"id": 7}, 400, "bad_request", "id"),
     ],
 )
 @pytest.mark.trio
-async def test_what_is_wrong_with_a_request_is_said(
+async def test_invalid_requests_are_explained(
     tmp_path: Path, *, path: str, body: object, status: int, code: str, said: str
 ) -> None:
     double = Double()
@@ -150,7 +150,7 @@ async def test_errors_without_a_route_look_like_the_others(tmp_path: Path) -> No
 
 
 @pytest.mark.trio
-async def test_a_pushed_source_counts_as_a_whole_or_not(tmp_path: Path) -> None:
+async def test_a_push_is_all_or_nothing(tmp_path: Path) -> None:
     double = Double()
     vip = {"listen": "tcp://11.0.0.1:80", "backend": [{"address": "10.0.0.5", "port": 8080}]}
     async with unix_api(tmp_path, double) as (client, _):
@@ -166,12 +166,12 @@ async def test_a_pushed_source_counts_as_a_whole_or_not(tmp_path: Path) -> None:
         assert all(f"vip[{number}].listen: " in error["message"] for number in range(1, 21))
         assert error["message"].endswith("; and 9 more")
         status, error = await refused(client, "PUT", "/v1/sources/other", body={})
-        assert (status, error["code"], error["hint"][:17]) == (404, "no_such_source", "there are: pushed")
+        assert (status, error["code"], error["hint"][:20]) == (404, "no_such_source", "push sources: pushed")
     assert [name for name, *_ in double.done] == ["push"]
 
 
 @pytest.mark.trio
-async def test_an_error_of_ours_is_one_of_the_answers(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+async def test_internal_errors_use_the_error_format(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     double = Double()
     double.plain_config = lambda: 1 / 0  # type: ignore[method-assign,assignment,return-value]
     async with unix_api(tmp_path, double) as (client, _):
@@ -183,7 +183,7 @@ async def test_an_error_of_ours_is_one_of_the_answers(tmp_path: Path, caplog: py
 
 
 @pytest.mark.trio
-async def test_what_is_gone_can_still_be_set_free(tmp_path: Path) -> None:
+async def test_a_vanished_target_can_be_undrained(tmp_path: Path) -> None:
     """Marks outlive what they are about."""
     gone, node = BackendKey("10.9.9.9", 1), NodeId(bytes(15) + b"\x63")
     mark, vip = Override("root", 0.0), VIPKey.tcp("11.9.9.9", 9)
@@ -197,7 +197,7 @@ async def test_what_is_gone_can_still_be_set_free(tmp_path: Path) -> None:
 
 
 @pytest.mark.trio
-async def test_a_vip_may_be_written_in_any_way_that_is_one(tmp_path: Path) -> None:
+async def test_any_valid_vip_spelling_is_accepted(tmp_path: Path) -> None:
     six, backend = VIPKey.tcp("fd00::1", 80), BackendKey("10.9.9.9", 1)
     double = Double(observation(backend_drains={(six, backend): Override("root", 0.0)}))
     async with unix_api(tmp_path, double) as (client, _):
@@ -233,7 +233,7 @@ async def test_a_node_cannot_take_another_ones_id_for_its_name(tmp_path: Path) -
 
 @pytest.mark.trio
 @pytest.mark.parametrize("body", [b"\xff", b'{"node":"two","node":"one"}', b"[" * 50_000, b'{"reason":"\\ud800","node":"two"}'])
-async def test_bodies_that_are_no_json(tmp_path: Path, body: bytes) -> None:
+async def test_non_json_bodies_are_rejected(tmp_path: Path, body: bytes) -> None:
     double = Double()
     async with unix_api(tmp_path, double), await trio.open_unix_socket(str(tmp_path / "api.sock")) as stream:
         await stream.send_all(http("POST", "/v1/drain", body, Content_Type="application/json; charset=utf-8"))
@@ -243,7 +243,7 @@ async def test_bodies_that_are_no_json(tmp_path: Path, body: bytes) -> None:
 
 
 @pytest.mark.trio
-async def test_a_document_as_a_whole_may_be_none(tmp_path: Path) -> None:
+async def test_a_malformed_pushed_document_is_rejected(tmp_path: Path) -> None:
     async with unix_api(tmp_path, Double()) as (client, _):
         status, error = await refused(client, "PUT", "/v1/sources/pushed", body={"version": 2})
         assert (status, error["code"]) == (422, "no_vips")
@@ -255,7 +255,7 @@ async def test_a_document_as_a_whole_may_be_none(tmp_path: Path) -> None:
 
 
 @pytest.mark.trio
-async def test_who_looks_on_is_told_of_what_has_changed(tmp_path: Path) -> None:
+async def test_backends_since_lists_only_changes(tmp_path: Path) -> None:
     double = Double()
     async with unix_api(tmp_path, double) as (client, _):
         first = await client.json("GET", "/v1/backends")
@@ -272,7 +272,7 @@ async def test_who_looks_on_is_told_of_what_has_changed(tmp_path: Path) -> None:
 
 
 @pytest.mark.trio
-async def test_statistics_of_the_backends_of_some(tmp_path: Path) -> None:
+async def test_statistics_list_backends_of_selected_vips(tmp_path: Path) -> None:
     async with unix_api(tmp_path, Double()) as (client, _):
         asked = [await client.json("GET", f"/v1/statistics{query}") for query in ("", f"?of=x&of={WEB}", "?of=")]
     assert [len(one["services"][0]["backends"]) for one in asked] == [1, 1, 0]
@@ -280,7 +280,7 @@ async def test_statistics_of_the_backends_of_some(tmp_path: Path) -> None:
 
 
 @pytest.mark.trio
-async def test_no_vip_is_not_that_of_services_without_one(tmp_path: Path) -> None:
+async def test_an_empty_filter_does_not_match_services_without_a_vip(tmp_path: Path) -> None:
     async with unix_api(tmp_path, Double(observation(desired=DesiredState()))) as (client, _):
         (service,) = (await client.json("GET", "/v1/statistics?of="))["services"]
     assert (service["vip"], service["backends"]) == ("", [])

@@ -114,7 +114,7 @@ async def test_peers_are_known_by_the_kernel(place: Path) -> None:
     assert [(verb, by) for verb, _, by, _ in double.done] == [("drain", "nobody")]
 
 
-def test_what_is_there_is_not_taken(tmp_path: Path) -> None:
+def test_an_occupied_socket_path_is_left_alone(tmp_path: Path) -> None:
     path = tmp_path / "api.sock"
     with listening_unix(path):
         with pytest.raises(ConfigurationError, match="another process listens there"), listening_unix(path):
@@ -122,7 +122,7 @@ def test_what_is_there_is_not_taken(tmp_path: Path) -> None:
         with socket.socket(socket.AF_UNIX) as client:
             client.connect(str(path))
     path.write_text("mine")
-    with pytest.raises(ConfigurationError, match="no socket; it was left alone"), listening_unix(path):
+    with pytest.raises(ConfigurationError, match="not a socket; it was left alone"), listening_unix(path):
         pass
     assert path.read_text() == "mine"
     with pytest.raises(ConfigurationError, match="mkdir -p"), listening_unix(tmp_path / "no" / "api.sock"):
@@ -163,7 +163,7 @@ def test_options_that_would_be_open_to_others_are_refused(tmp_path: Path, token_
         ("ä" * 16, 0o600, "ASCII"),
     ],
 )
-def test_token_files_that_are_no_good(tmp_path: Path, text: str, mode: int, said: str) -> None:
+def test_invalid_token_files_are_rejected(tmp_path: Path, text: str, mode: int, said: str) -> None:
     path = tmp_path / "tokens"
     path.write_text(text)
     path.chmod(mode)
@@ -173,7 +173,7 @@ def test_token_files_that_are_no_good(tmp_path: Path, text: str, mode: int, said
     link.symlink_to(path)
     with pytest.raises(ConfigurationError, match="cannot be read"):
         load_tokens(link)
-    with pytest.raises(ConfigurationError, match="is no plain file"):
+    with pytest.raises(ConfigurationError, match="is not a regular file"):
         load_tokens(tmp_path)
 
 
@@ -190,6 +190,7 @@ async def test_tcp_needs_a_token_for_all_but_healthz(token_file: Path) -> None:
             assert headers["www-authenticate"].startswith("Basic")
         for wrong in ("Bearer x", f"Bearer {SECRET}x", "Basic !", "Basic eDp5", f"Digest {SECRET}", "Bearer \xff"):
             assert (await ask(http("GET", "/v1/status", Host=host, Authorization=wrong)))[0] in {400, 401}
+        assert (await ask(http("GET", "/v1/status", Host=host, Authorization="Basic é")))[0] == 401
         assert (await ask(http("GET", "/healthz", Host=host)))[0] == 200
         for good in (f"Bearer {SECRET}", f"bearer {READER}", f"Basic {basic}"):
             assert (await ask(http("GET", "/v1/status", Host=host, Authorization=good)))[0] == 200
@@ -205,7 +206,7 @@ async def test_tcp_needs_a_token_for_all_but_healthz(token_file: Path) -> None:
 
 
 @pytest.mark.trio
-async def test_pages_of_other_sites_get_nowhere(token_file: Path) -> None:
+async def test_cross_site_requests_are_rejected(token_file: Path) -> None:
     double = Double()
     options = ApiOptions(socket=None, tcp=LOOPBACK, token_file=token_file, hosts=("lb.example",))
     async with open_api(double, options) as api:
@@ -244,7 +245,7 @@ async def test_pages_of_other_sites_get_nowhere(token_file: Path) -> None:
 
 
 @pytest.mark.trio
-async def test_browsers_are_told_to_be_careful(tmp_path: Path) -> None:
+async def test_responses_have_security_headers(tmp_path: Path) -> None:
     path = tmp_path / "api.sock"
     async with open_api(Double(), ApiOptions(socket=path)):
         for target in ("/v1/status", "/nothing", "/metrics"):
@@ -293,7 +294,7 @@ async def test_a_certificate_stands_for_a_token(tmp_path: Path) -> None:
 
 
 @pytest.mark.trio
-async def test_tokens_and_certificates_are_read_anew(tmp_path: Path, token_file: Path) -> None:
+async def test_tokens_and_certificates_are_reloaded(tmp_path: Path, token_file: Path) -> None:
     authority = trustme.CA()
     pem = tmp_path / "server.pem"
     authority.issue_cert("127.0.0.1").private_key_and_cert_chain_pem.write_to_path(pem)
@@ -315,7 +316,7 @@ async def test_tokens_and_certificates_are_read_anew(tmp_path: Path, token_file:
         assert status == 200
         pem.write_text("nonsense")
         token_file.write_text("another-token-of-twenty")  # noqa: ASYNC240 - a file of the test
-        with pytest.raises(ConfigurationError, match="no certificate or key without a password"):
+        with pytest.raises(ConfigurationError, match="cannot read a certificate or unencrypted key"):
             api.renewal(options)
         assert await ask(api.tcp, SECRET) == (200, serial)  # all as it was
         authority.issue_cert("127.0.0.1").private_key_and_cert_chain_pem.write_to_path(pem)
@@ -326,7 +327,7 @@ async def test_tokens_and_certificates_are_read_anew(tmp_path: Path, token_file:
 
 
 @pytest.mark.trio
-async def test_names_and_labels_and_who_signs_clients_are_taken_at_work(tmp_path: Path, token_file: Path) -> None:
+async def test_hosts_labels_and_client_ca_are_reloaded(tmp_path: Path, token_file: Path) -> None:
     options = ApiOptions(socket=None, tcp=LOOPBACK, token_file=token_file, hosts=("lb.example",))
     async with open_api(Double(), options) as api:
         assert api.tcp is not None
@@ -376,7 +377,7 @@ async def test_names_and_labels_and_who_signs_clients_are_taken_at_work(tmp_path
 
 
 @pytest.mark.trio
-async def test_clients_that_never_finish_the_handshake_are_let_go(tmp_path: Path, token_file: Path) -> None:
+async def test_unfinished_tls_handshakes_are_dropped(tmp_path: Path, token_file: Path) -> None:
     pem = tmp_path / "server.pem"
     trustme.CA().issue_cert("127.0.0.1").private_key_and_cert_chain_pem.write_to_path(pem)
     options = ApiOptions(socket=None, tcp=LOOPBACK, token_file=token_file, cert=pem, key=pem)

@@ -58,12 +58,12 @@ def summary(one: Observation) -> schema.Summary:
     return status_view(one).summary
 
 
-def test_all_is_well() -> None:
+def test_summary_of_a_healthy_cluster() -> None:
     found = summary(seen())
     assert (found.verdict, found.text, found.findings, found.drained) == ("good", "All is well: 2 VIPs, 3 nodes", [], [])
 
 
-def test_a_node_is_down_and_whom_that_affects() -> None:
+def test_summary_names_a_down_node_and_affected_vips() -> None:
     times = {WEB: VIPTimes(WALL - 900, {THREE: WALL - 59})}
     found = summary(
         seen({"two": MemberStatus.ALIVE, "three": MemberStatus.DOWN}, desired=desired(down="10.0.0.3"), state_times=times)
@@ -104,12 +104,12 @@ def test_unknown_is_neither_good_nor_bad() -> None:
     assert (starting.verdict, starting.text) == ("unknown", "Starting: the kernel's table is not up to date yet")
 
 
-def test_a_problem_of_this_node_is_never_well() -> None:
+def test_a_local_problem_prevents_a_good_verdict() -> None:
     found = summary(seen(kernels=(KernelStatus(last_sync_at=WALL, error="not permitted"),)))
     assert (found.verdict, found.text, found.findings[0].state) == ("bad", "not permitted", "problem")
 
 
-def test_of_many_the_first_are_named() -> None:
+def test_summary_truncates_long_lists() -> None:
     table = DesiredTable()
     keys = [VIPKey.tcp(f"11.0.1.{at}", 80) for at in range(9)]
     table.replace([Claim(VIP(key, (Backend(HOSTS[0], 1, agent=HOSTS[0]), Backend(HOSTS[1], 1))), "file", "n1") for key in keys])
@@ -129,7 +129,7 @@ def test_of_many_the_first_are_named() -> None:
         (desired(weight=0), "empty"),
     ],
 )
-def test_the_state_of_a_vip_in_a_word(state: DesiredState, expected: str) -> None:
+def test_vip_states(state: DesiredState, expected: str) -> None:
     assert vip_state(state.resolutions[WEB]) == expected
 
 
@@ -139,6 +139,6 @@ def test_all_backends_fail_and_are_kept() -> None:
     assert "web.marathon: all backends fail their health checks, and are kept in use" in found.text
 
 
-def test_a_drained_node_that_is_down_is_both() -> None:
+def test_a_node_can_be_listed_as_both_drained_and_down() -> None:
     found = summary(replace(seen({"two": MemberStatus.DOWN}), node_drains={OTHER: DRAIN}))
     assert [one.text for one in (*found.findings, *found.drained)] == ["two down", "two drained by anna: new disk"]

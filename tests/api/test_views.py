@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from pyminuteman.addresses import NodeId
-from pyminuteman.api.answers import dumped
+from pyminuteman.api.answers import dump_chunks
 from pyminuteman.api.problems import node_state, problems, source_state
 from pyminuteman.api.schema import Problem
 from pyminuteman.api.traffic_views import history_view, service_text, statistics_view
@@ -23,7 +23,7 @@ from pyminuteman.api.views import (
 from pyminuteman.api.vip_views import backends_view, legacy_vips_view
 from pyminuteman.api.vip_words import vip_name
 from pyminuteman.controller.kernel_status import KernelStatus
-from pyminuteman.controller.status import FaultObserved, Faults, Moment, Names, Observation, Override, StoreObserved, rfc3339
+from pyminuteman.controller.status import EntryFault, Faults, Moment, Names, Observation, Override, StoreSummary, rfc3339
 from pyminuteman.host.findings import StepStatus
 from pyminuteman.ipvs import Rates, ServiceKey
 from pyminuteman.ipvs.shrinkage import Shrinkage
@@ -43,7 +43,7 @@ MARKED = {"by": "root", "at": "2026-11-28T04:17:59.123Z", "reason": "disk"}
 
 def written(view: object) -> Any:
     """As whoever asks reads it."""
-    return json.loads(b"".join(dumped(view)))
+    return json.loads(b"".join(dump_chunks(view)))
 
 
 def backends(seen: Observation) -> Any:
@@ -76,7 +76,7 @@ def test_times_are_rfc_3339() -> None:
     )
 
 
-def test_status() -> None:
+def test_status_view() -> None:
     found = status(observation())
     assert found["node"] == {
         "id": str(ME),
@@ -121,7 +121,7 @@ HELD = Shrinkage(((ServiceKey.tcp("11.0.0.1", 80), 7),), lost=7, present=10)
         ({"runners": (), "kernels": (KernelStatus(error="no"),)}, "degraded", {"sync_failed"}),
         ({"runners": (), "kernels": (KernelStatus(last_sync_at=1.0), KernelStatus(namespace="ns"))}, "running", set()),
         ({"runners": (), "kernels": (KernelStatus(namespace="ns", held=HELD),)}, "held", {"held_back"}),
-        ({"runners": (), "store": StoreObserved("etcd", ready=False, problem="away")}, "degraded", {"store"}),
+        ({"runners": (), "store": StoreSummary("etcd", ready=False, problem="away")}, "degraded", {"store"}),
         ({"runners": (), "host": (StepStatus("masquerade", ok=False, reason="no nft"),)}, "degraded", {"host"}),
     ],
 )
@@ -132,7 +132,7 @@ def test_the_state_of_a_node(changes: dict[str, Any], state: str, kinds: set[str
     assert status(seen)["state"] == state
 
 
-def test_what_is_wrong_with_many_namespaces_hides_nothing_else() -> None:
+def test_many_failing_namespaces_do_not_hide_other_problems() -> None:
     kernels = tuple(KernelStatus(namespace=f"c{number}", error="no") for number in range(200))
     found = problems(observation(kernels=(KernelStatus(error="own"), *kernels)))
     assert [one.text for one in found[:2]] == ["own", "namespace c0: no"]
@@ -140,7 +140,7 @@ def test_what_is_wrong_with_many_namespaces_hides_nothing_else() -> None:
     assert found[11].kind == "source_problem"
 
 
-def test_what_is_held_back_is_told() -> None:
+def test_status_reports_held_back_plans() -> None:
     kernel = KernelStatus(namespace="ns", held=HELD)
     seen = observation(kernels=(kernel,))
     assert status(seen)["kernel"][0]["held_back"] == {
@@ -148,17 +148,17 @@ def test_what_is_held_back_is_told() -> None:
         "text": "7 of 10 destinations (70 %)",
         "services": ["tcp 11.0.0.1:80"],
     }
-    assert problems(seen)[0].text == "namespace ns: held back, for it would take away 7 of 10 destinations (70 %)"
+    assert problems(seen)[0].text == "namespace ns: held back: the plan would remove 7 of 10 destinations (70 %)"
 
 
-def test_what_does_not_count_and_what_could_not_be_said_is_told() -> None:
+def test_status_reports_unreadable_entries_and_unpublished_vips() -> None:
     assert status(observation())["faults"] == {"counts": {}, "shown": []}
     faults = Faults(
         {"claim": 7, "mark": 1, "health": 2},
         (
-            FaultObserved("claim", str(OTHER), "vip/1", "no VIP"),
-            FaultObserved("mark", "", "drain/x", "no mark"),
-            FaultObserved("health", str(OTHER), "unhealthy/10.0.0.1:80", "not its host"),
+            EntryFault("claim", str(OTHER), "vip/1", "no VIP"),
+            EntryFault("mark", "", "drain/x", "no mark"),
+            EntryFault("health", str(OTHER), "unhealthy/10.0.0.1:80", "not its host"),
         ),
         9,
         {f"tcp://11.0.0.{number}:80": "no room" for number in range(120)},
@@ -171,8 +171,8 @@ def test_what_does_not_count_and_what_could_not_be_said_is_told() -> None:
     assert (len(told["untold"]), told["untold"][0]) == (100, {"vip": "tcp://11.0.0.0:80", "reason": "no room"})
     found = [one.text for one in problems(seen) if one.kind in {"unreadable", "untold"}]
     assert found == [
-        "7 claims cannot be read, as vip/1 of two: no VIP",
-        "1 marks cannot be read, as drain/x: no mark",
+        "7 claims cannot be read, such as vip/1 of two: no VIP",
+        "1 marks cannot be read, such as drain/x: no mark",
         "120 VIPs are not published completely, such as tcp://11.0.0.0:80: no room",
     ]
     assert problems(observation(faults=Faults({"health": 2}, faults.shown[2:]))) == problems(observation())
@@ -213,7 +213,7 @@ def test_what_fails_open_or_has_no_address_is_a_problem() -> None:
     assert found["vips"][1]["backends"][0]["state"] == "out"
 
 
-def test_members() -> None:
+def test_members_view() -> None:
     seen = observation(node_drains={OTHER: MARK})
     one, dead, other = members(seen)["members"]
     assert one == {
@@ -237,14 +237,14 @@ def test_members() -> None:
     assert (other["drained"], other["drain"], other["neighbours"]) == (True, MARKED, [str(ME)])
 
 
-def test_backends_of_hosts_that_are_no_members_count_for_none() -> None:
+def test_backends_on_non_members_count_for_no_node() -> None:
     table = DesiredTable()
     table.replace([Claim(VIP(WEB, (Backend("10.0.0.1", 1, agent="10.0.0.1"), Backend("10.9.9.9", 1, agent="10.9.9.9"))))])
     found = members(observation(desired=table.refresh(lambda _: Reach.UP)))["members"]
     assert [row["backends"] for row in found] == [1, 0, 0]
 
 
-def test_links_are_told_once_and_none_of_the_dead() -> None:
+def test_topology_lists_links_once_and_omits_those_of_down_nodes() -> None:
     found = topology(observation(node_drains={OTHER: MARK}))
     assert found["links"] == [[str(ME), str(OTHER)]]
     assert [(node["name"], node["drained"]) for node in found["nodes"]] == [("one", False), ("three", False), ("two", True)]
@@ -388,7 +388,7 @@ def test_outcomes_without_a_latency() -> None:
     assert row["outcomes"] == {"opened": 9, "failed": 1, "reset": 0, "latency_ms": None}
 
 
-def test_the_predecessors_shape() -> None:
+def test_legacy_vips_view() -> None:
     assert written(legacy_vips_view(observation())) == [
         {
             "vip": "11.0.0.1:80",
@@ -403,7 +403,7 @@ def test_the_predecessors_shape() -> None:
     ]
 
 
-def test_statistics() -> None:
+def test_statistics_view() -> None:
     seen = observation()
     found = statistics(seen)
     assert (found["version"], found["time"]) == (1, "2026-11-28T04:18:00.123Z")
@@ -432,7 +432,7 @@ def test_names_of_vips() -> None:
     assert (vip_name(WEB), vip_name(NAMED)) == ("", "foo.marathon")
 
 
-def test_events() -> None:
+def test_events_view() -> None:
     found = written(events_view([Event(3, WALL, "sync", "text", {"a": 1})], life="0" * 16, oldest=1, newest=3))
     assert found == {
         "version": 1,

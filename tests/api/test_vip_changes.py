@@ -10,17 +10,17 @@ from pyminuteman.api.vip_changes import VIPChanges
 from pyminuteman.vips.model import VIPKey
 
 
-def test_a_copy_that_is_told_of_changes_is_true() -> None:
+def test_a_copy_updated_from_changes_stays_equal() -> None:
     rng, changes = Random(7), VIPChanges("a")  # noqa: S311
     now: dict[VIPKey, Any] = {}
-    word, copy = changes.look(now), dict(now)
+    word, copy = changes.update(now), dict(now)
     for _ in range(300):
         now = dict(now)
         for _ in range(rng.randrange(3)):
             key = VIPKey.tcp(f"11.0.0.{rng.randrange(20)}", 80)
             if now.pop(key, None) is None or rng.random() < 0.5:
                 now[key] = object()
-        last = changes.look(now)
+        last = changes.update(now)
         if rng.random() < 0.5:
             found = changes.since(word)
             assert found is not None
@@ -30,13 +30,13 @@ def test_a_copy_that_is_told_of_changes_is_true() -> None:
             word = last
 
 
-def test_what_is_not_known_is_everything(monkeypatch: Any) -> None:
+def test_an_unknown_cursor_requires_a_full_listing(monkeypatch: Any) -> None:
     monkeypatch.setattr(vip_changes, "_GONE_KEPT", 1)
     changes = VIPChanges("a")
-    first = changes.look({VIPKey.tcp("11.0.0.1", 80): object()})  # type: ignore[dict-item]
+    first = changes.update({VIPKey.tcp("11.0.0.1", 80): object()})  # type: ignore[dict-item]
     assert changes.since(first) == []
     assert [changes.since(word) for word in ("", "b-1", "a-", "a-2", "a--1", "a-1²", "a-" + "1" * 30)] == [None] * 7
     for number in range(2, 6):  # each takes the place of the one before
-        last = changes.look({VIPKey.tcp(f"11.0.0.{number}", 80): object()})  # type: ignore[dict-item]
+        last = changes.update({VIPKey.tcp(f"11.0.0.{number}", 80): object()})  # type: ignore[dict-item]
     assert changes.since(first) is None
     assert changes.since(last) is not None

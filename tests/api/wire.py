@@ -7,8 +7,6 @@ from collections.abc import Callable
 import trio
 from trio.testing import wait_all_tasks_blocked
 
-__all__ = ["answered", "http", "read_until", "until"]
-
 
 def http(method: str, path: str, body: bytes = b"", **headers: str) -> bytes:
     """A request; the connection is closed after it, unless ``Connection`` says otherwise."""

@@ -36,14 +36,14 @@ def shown(page: Path) -> str:
     return page.read_text().partition(report.MARKS[0])[2].partition(report.MARKS[1])[0].strip()
 
 
-def test_the_pages_show_the_figures_of_the_run_that_is_kept() -> None:
+def test_the_pages_show_the_figures_of_the_saved_run() -> None:
     text = report.markdown(kept())
     assert (report.RESULTS / "headline.md").read_text() == text
     assert shown(report.PAGE) == text.strip()
     assert shown(report.FRONT_PAGE) == report.front_page(kept()).strip()
 
 
-def test_what_is_kept_has_the_requests_of_the_picture_and_their_figures() -> None:
+def test_the_saved_run_has_the_plotted_requests_and_their_figures() -> None:
     data = kept()
     for run in data["runs"]:
         if "requests" in run:
@@ -71,7 +71,7 @@ def missed(*runs: Any) -> list[str]:
     return [text for text, met in verdicts(*runs).items() if met is False]
 
 
-def test_aims_are_met_when_they_are() -> None:
+def test_met_aims_are_reported_as_met() -> None:
     assert missed(run()) == []
     assert set(verdicts().values()) == {None}
 
@@ -89,7 +89,7 @@ def test_aims_are_met_when_they_are() -> None:
         ({"requests": [[1.0, 1.0, None, 1.1, "refused", ""]]}, "the last request that failed"),  # nothing had happened yet
     ],
 )
-def test_an_aim_that_is_missed_is_said(changed: dict[str, Any], said: str) -> None:
+def test_a_missed_aim_is_reported(changed: dict[str, Any], said: str) -> None:
     (text,) = missed(run(**changed))
     assert said in text
 
@@ -111,14 +111,14 @@ def test_latency_counts_from_when_a_request_was_meant_to_begin() -> None:
     assert answers["begun_late_ms"]["median"] == pytest.approx(300)
 
 
-def test_an_answer_from_the_dead_would_show() -> None:
+def test_a_response_from_a_dead_node_is_detected() -> None:
     rows = [
         [at, at, at, at + 0.1, "ok", "n2"] for at in (1.5, 2.05, 2.5)
     ]  # the second while links went down, one after the other
     assert run(requests=rows)["answers"]["answered_by_dead"] == 1
 
 
-def test_a_run_that_broke_off_is_in_no_figure_and_is_said() -> None:
+def test_an_aborted_run_is_excluded_and_reported() -> None:
     data = kept()
     broken = {"experiment": data["runs"][0]["experiment"], "error": "TimeoutError: n3"}
     more = data | {"runs": [*data["runs"], broken]}
@@ -126,7 +126,7 @@ def test_a_run_that_broke_off_is_in_no_figure_and_is_said() -> None:
     assert "TimeoutError: n3" in report.front_page(more)
 
 
-def test_each_size_has_its_verdicts_and_a_machine_that_is_full_is_said() -> None:
+def test_each_size_has_verdicts_and_saturation_is_reported() -> None:
     one = next(run for run in kept()["runs"] if run["experiment"]["form"] == "daemons")
     size = one["experiment"] | {"nodes": 3000, "tasks": 3000}
     slow = one | {"experiment": size, "gone_seconds": {}, "rest": one["rest"] | {"busy_percent": 93.0}}
@@ -139,7 +139,7 @@ def test_each_size_has_its_verdicts_and_a_machine_that_is_full_is_said() -> None
     assert "With 3000 nodes, daemons wait" in report.limit(data)
 
 
-def test_a_busy_machine_is_said() -> None:
+def test_a_busy_machine_is_reported() -> None:
     assert "was busy" in report.about(kept() | {"load_before": 2.0})
     assert "was busy" not in report.about(kept() | {"load_before": 0.1})
 
@@ -154,19 +154,19 @@ def test_the_plan_is_five_two_and_two_runs_in_turns_and_one_without_repair() -> 
     assert [one.form for one in arguments(["--quick"]).planned] == ["daemons", "static"]
 
 
-def test_only_a_whole_run_is_kept_unasked() -> None:
+def test_only_a_full_run_is_saved_by_default() -> None:
     saves = {words: arguments(words.split()).save for words in ("", "--quick", "--runs 1", "--nodes 10", "--runs 1 --save")}
     assert saves == {"": True, "--quick": False, "--runs 1": False, "--nodes 10": False, "--runs 1 --save": True}
 
 
 @pytest.mark.parametrize("words", ["--nodes 3", "--nodes x", "--runs 0"])
-def test_a_run_that_cannot_be_is_refused(words: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_invalid_run_options_are_refused(words: str, capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit):
         arguments(words.split())
     assert words.split(maxsplit=1)[0] in capsys.readouterr().err
 
 
-def test_an_experiment_is_what_it_was_after_its_way_through_json() -> None:
+def test_an_experiment_round_trips_through_json() -> None:
     one = Experiment(nodes=40, seed=3)
     assert Experiment.of(json.loads(json.dumps(one.as_data()))) == one
     assert len(one.dead()) == 5
@@ -179,7 +179,7 @@ def test_an_experiment_is_what_it_was_after_its_way_through_json() -> None:
         Experiment(nodes=3, tasks=1000)
 
 
-def test_rows_of_the_dead_are_told_from_the_others() -> None:
+def test_rows_of_dead_nodes_are_identified() -> None:
     rows = [Destination("10.61.0.3", 8000), Destination("10.61.0.2", 8001, weight=0), Destination("10.61.0.2", 8000, weight=10)]
     table = Snapshot.of({Service.tcp("11.0.0.1", 80): rows, Service.tcp("11.0.1.1", 80): [Destination("10.61.0.1", 8000)]})
     assert Casualties(["10.61.0.2"], 2)(table) == (1, 2, 0)
@@ -196,7 +196,7 @@ Traceback (most recent call last):
 """
 
 
-def test_what_a_daemon_logs_tells_when_the_kernel_had_it_and_never_too_early() -> None:
+def test_kernel_update_times_from_the_log_are_never_too_early() -> None:
     lines = logs.lines_of(LOG)
     begin = lines[0].at
     assert [line.kind for line in lines] == ["sync", "member_suspect", "sync", "sync", "member_down"]
@@ -215,13 +215,13 @@ def test_what_a_daemon_logs_tells_when_the_kernel_had_it_and_never_too_early() -
     }
 
 
-def test_a_processor_is_as_busy_as_its_ticks_say() -> None:
+def test_cpu_load_is_computed_from_ticks() -> None:
     before = costs.Processor.of("cpu  100 0 50 800 50 0 0 0 0 0")
     assert before.percent_until(costs.Processor.of("cpu  120 5 55 860 60 0 0 0 0 0")) == pytest.approx(30)
     assert before.percent_until(before) == 0
 
 
-def test_what_this_process_costs_can_be_read() -> None:
+def test_process_resource_usage_is_read() -> None:
     import os  # noqa: PLC0415
 
     found = costs.memory(os.getpid())

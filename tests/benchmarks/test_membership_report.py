@@ -23,7 +23,7 @@ def call(code: str, given: object) -> Any:
     return json.loads(done.stdout)
 
 
-def test_the_pages_show_the_figures_of_the_run_that_is_kept() -> None:
+def test_the_pages_show_the_figures_of_the_saved_run() -> None:
     done = subprocess.run([sys.executable, BENCHMARK / "report.py"], capture_output=True, text=True, check=True)
     shown = (BENCHMARK / "README.md").read_text().partition(MARKS[0])[2].partition(MARKS[1])[0]
     assert shown.strip() == done.stdout.strip()
@@ -54,7 +54,7 @@ def test_the_last_survivor_of_each_victim_counts_and_of_each_repetition_the_last
     assert (found["all_pairs"]["count"], found["all_pairs"]["least"], found["missing"]) == (2, 0.4, 0)
 
 
-def test_a_victim_that_a_survivor_never_heard_of_is_in_no_time_and_is_said() -> None:
+def test_an_undetected_victim_is_excluded_from_timings_and_reported() -> None:
     found = detection(repetition({"a": [0.1, 0.4], "b": [0.2]}, missing=1))
     assert found["last"]["count"] == 1
     assert found["all_pairs"] is None
@@ -62,7 +62,7 @@ def test_a_victim_that_a_survivor_never_heard_of_is_in_no_time_and_is_said() -> 
 
 
 @pytest.mark.parametrize(("missing", "met"), [(0, True), (1, False)])
-def test_an_aim_is_missed_when_one_was_never_told_however_soon_the_others_were(missing: int, met: bool) -> None:
+def test_one_missing_detection_misses_the_aim(missing: int, met: bool) -> None:
     record = {**repetition({"a": [0.1, 0.2], "b": [0.1, 0.2][missing:]}, missing), "down_seconds": {}, "missing_down": 0}
     code = (
         "import aims, figures; found = {'detection': given}; figures.at_rest = lambda *_: None; "

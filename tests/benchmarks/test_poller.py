@@ -18,7 +18,7 @@ WEB = Service.tcp("11.0.0.1", 80)
 
 
 @pytest.mark.kernel
-def test_it_tells_when_a_weight_is_another_and_when_a_backend_takes_connections() -> None:
+def test_the_poller_reports_weight_changes_and_usable_backends() -> None:
     with IPVSTable(scope=Scope.everything()) as table, Poller("11.0.0.1", 80, "10.0.0.5") as poller:
         for weight, for_ready in ((1, None), (2, None), (0, False), (3, True), (None, False), (4, None)):
             poller.look(for_ready=for_ready)

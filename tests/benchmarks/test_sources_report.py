@@ -24,7 +24,7 @@ def kept() -> Any:
     return json.loads((RESULTS / "sources.json").read_text())
 
 
-def test_the_pages_show_the_figures_of_the_run_that_is_kept() -> None:
+def test_the_pages_show_the_figures_of_the_saved_run() -> None:
     text = report.markdown(kept())
     assert (RESULTS / "sources.md").read_text() == text
     shown = report.PAGE.read_text().partition(report.MARKS[0])[2].partition(report.MARKS[1])[0]
@@ -38,7 +38,7 @@ def test_the_page_shows_how_soon_kernels_knew_of_containers() -> None:
     assert all(len(values) >= 30 for values in data["seconds"].values())
 
 
-def test_the_run_that_is_kept_is_one_of_everything() -> None:
+def test_the_saved_run_is_complete() -> None:
     data = kept()
     assert data["parsing"].keys() == parsing.INPUTS.keys()
     assert all(found["whole_ms"]["n"] >= 7 for found in data["parsing"].values())
@@ -55,13 +55,13 @@ def test_an_aim_that_is_missed_is_marked(milliseconds: float, verdict: str) -> N
     assert rows[3].endswith("| not measured |")
 
 
-def test_a_busy_machine_is_said() -> None:
+def test_a_busy_machine_is_reported() -> None:
     data = kept()
     assert "was busy" in report.about(data | {"load_before": 2.0})
     assert "was busy" not in report.about(data | {"load_before": 0.1})
 
 
-def test_what_the_process_said_beside_its_work_is_shown() -> None:
+def test_unexpected_process_output_is_reported() -> None:
     usual = (
         "scope: x\nthe table is as desired: 1 service\nedit 1 destination: 1 of 1 operations done in 0.1 ms\nended; it stays\n"
     )
@@ -79,7 +79,7 @@ def test_percentiles_are_values_that_were_measured() -> None:
         spread([])
 
 
-def test_each_change_is_followed_by_its_own_notes() -> None:
+def test_timestamps_are_attributed_to_their_change() -> None:
     notes = [("event", 1.001), ("state", 1.002), ("state", 1.003), ("event", 2.005), ("woken", 2.004), ("woken", 2.006)]
     found = inside.parts([1.0, 2.0], notes)
     assert found == {"event": [1.0, 5.0], "state": [2.0], "woken": [6.0]}

@@ -25,7 +25,7 @@ def shown(page: Path) -> str:
     return page.read_text().partition(report.MARKS[0])[2].partition(report.MARKS[1])[0]
 
 
-def test_the_pages_show_the_figures_of_the_run_that_is_kept() -> None:
+def test_the_pages_show_the_figures_of_the_saved_run() -> None:
     made = report.markdown(kept())
     assert shown(report.PAGE).strip() == made.strip()
     assert (report.HERE / "results" / "store.md").read_text() == made
@@ -56,7 +56,7 @@ def test_a_slow_restart_is_a_missed_aim_and_a_small_one_is_none() -> None:
     assert report.aims(data)[2].got is None
 
 
-def test_what_a_run_did_not_measure_is_said_not_to_be() -> None:
+def test_missing_measurements_are_reported() -> None:
     data = deepcopy(kept())
     data["spread"] = [one for one in data["spread"] if one["nodes"] != 1000]
     assert report.aimed(data).count("not measured") == 2
@@ -65,7 +65,7 @@ def test_what_a_run_did_not_measure_is_said_not_to_be() -> None:
     assert "etcd was left out: there is none." in report.markdown(data)
 
 
-def test_who_never_had_a_change_is_told() -> None:
+def test_a_node_that_missed_a_change_is_reported() -> None:
     data = deepcopy(kept())
     large(data)["changes"][0] |= {"seconds_last": None, "missing": 2}
     (row,) = [row for row in report.changes(data).splitlines() if row.startswith("| 1,000 ")]
@@ -86,7 +86,7 @@ def contents(core: StoreCore) -> list[tuple[str, object, bytes]]:
     return [tuple(entry) for entry in core.replica.owners.entries("")]
 
 
-def test_every_replica_begins_with_what_all_nodes_say_and_no_comparison_finds_a_difference() -> None:
+def test_preloaded_replicas_are_complete_and_identical() -> None:
     world, wire, cores = built()
     everything = sorted(
         (name, core.replica.me.node, said) for number, core in enumerate(cores) for name, said in entries(number, BACKENDS)
@@ -112,7 +112,7 @@ def test_a_change_goes_to_all_and_what_is_shared_stays_as_it_was() -> None:
     assert len({core.replica.owners.hashes.root for core in cores}) == 1
 
 
-def test_a_change_costs_what_it_costs_where_nothing_is_shared(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_shared_state_does_not_alter_the_cost_of_a_change(monkeypatch: pytest.MonkeyPatch) -> None:
     shared = spread.measure(NODES, backends=BACKENDS, changes=3)
 
     def say(cores: list[StoreCore], backends: int, now: float) -> None:

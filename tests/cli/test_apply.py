@@ -37,7 +37,7 @@ OLD_RULES = OLD.splitlines()
 KEY = ServiceKey.tcp("11.0.0.1", 80)
 
 
-def test_plan_says_3_and_then_0(cli: Any) -> None:
+def test_plan_exits_3_with_changes_and_0_without(cli: Any) -> None:
     web = cli.file("web.toml", WEB)
     planned = cli("plan", web, expect=3)
     assert planned.stdout.splitlines() == WEB_RULES
@@ -68,7 +68,7 @@ def test_without_a_scope_nothing_else_is_removed(cli: Any) -> None:
     assert cli.rules == WEB_RULES + OLD_RULES
 
 
-def test_removing_services_takes_a_yes(cli: Any) -> None:
+def test_removing_services_needs_confirmation(cli: Any) -> None:
     cli.load(OLD)
     web = cli.file("web.toml", WEB)
     scope = ("--scope", "11.0.0.0/24")
@@ -110,7 +110,7 @@ def test_scope_of_the_file(cli: Any) -> None:
     assert "-D" not in cli("plan", web, "--scope", "11.0.0.1", expect=3).stdout
     outside = cli("plan", web, "--scope", "12.0.0.0/8", expect=78)
     assert "web.toml: line 3: tcp 11.0.0.1:80 is outside the scope (12.0.0.0/8)" in outside.stderr
-    assert "is no network" in cli("plan", web, "--scope", "x", expect=2).stderr
+    assert "is not a network" in cli("plan", web, "--scope", "x", expect=2).stderr
 
 
 def test_empty_files_are_refused(cli: Any) -> None:
@@ -298,7 +298,7 @@ def test_import_reports_failures_by_line(cli: Any) -> None:
 
 @settings(suppress_health_check=[HealthCheck.function_scoped_fixture], max_examples=25)
 @given(table=tables())
-def test_every_table_survives(cli: Any, table: dict[Service, tuple[Destination, ...]]) -> None:
+def test_every_table_survives_export_and_import(cli: Any, table: dict[Service, tuple[Destination, ...]]) -> None:
     """list -o json, export -o toml: applying either to the table it came from changes nothing."""
     cli.fake.services.clear()
     IPVSTable(scope=Scope.everything(), backend=cli.fake).converge(table)
@@ -309,19 +309,19 @@ def test_every_table_survives(cli: Any, table: dict[Service, tuple[Destination, 
 
 
 @pytest.mark.parametrize("name", ["web.toml", "everything.toml", "web.json", "web.rules"])
-def test_examples(cli: Any, examples: Path, name: str) -> None:
+def test_example_tables(cli: Any, examples: Path, name: str) -> None:
     path = str(examples / name)
     cli("plan", path, expect=3)
     cli("apply", path)
     cli("plan", path)
 
 
-def test_examples_agree(cli: Any, examples: Path) -> None:
+def test_example_tables_agree(cli: Any, examples: Path) -> None:
     cli("apply", str(examples / "web.json"))
     cli("plan", str(examples / "web.rules"))
 
 
-def test_a_port_that_routing_does_not_reach_is_refused_where_it_is_new(cli: Any) -> None:
+def test_a_new_routed_destination_with_another_port_is_refused(cli: Any) -> None:
     """The kernel would show it, and the server on the service's port would answer."""
     table = '[[service]]\nprotocol = "tcp"\naddress = "11.0.0.1"\nport = 80\nscheduler = "rr"\n'
     table += 'destination = [{ address = "10.0.0.5", port = 8080, forward = "route" }]\n'

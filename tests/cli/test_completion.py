@@ -59,18 +59,18 @@ def test_names_are_completed(complete: Any, line: str, found: list[str]) -> None
     assert complete(*line.split(" ")) == found
 
 
-def test_nothing_where_there_is_no_daemon(complete: Any, running: Running) -> None:
+def test_no_completions_without_a_daemon(complete: Any, running: Running) -> None:
     running.end()
     assert complete("drain", "node", "t") == []
 
 
-def test_nothing_when_it_does_not_answer_in_time(complete: Any, running: Running) -> None:
+def test_no_completions_after_a_timeout(complete: Any, running: Running) -> None:
     running.double.stuck = True
     before = time.perf_counter()
     assert complete("drain", "node", "t") == []
     assert time.perf_counter() - before < 3 * completion._SECONDS
 
 
-def test_a_name_that_a_shell_would_carry_out_is_not_offered(complete: Any, running: Running) -> None:
+def test_names_with_shell_metacharacters_are_not_completed(complete: Any, running: Running) -> None:
     running.double.seen = replace(running.double.seen, me=record(ME, "t$(reboot)", "10.0.0.1"))
     assert complete("drain", "node", "t") == ["three", "two"]

@@ -60,10 +60,10 @@ def held(running: Running, *namespaces: str) -> None:
 # Reading
 
 
-def test_status_says_what_is_wrong_and_what_is_there(verb: Any) -> None:
+def test_status_shows_problems_and_components(verb: Any) -> None:
     said = verb("status").stdout
     assert said.startswith("degraded: node one of cluster test, at 10.0.0.1:61420\n")
-    assert "  ! source_problem: source web: 1 left out, as" in said
+    assert "  ! source_problem: source web: 1 left out, such as" in said
     assert "members: 2 alive, 0 suspect, 1 down, 0 left\n" in said
     assert "  web    good     1 VIP   1s ago  file:/etc/minuteman/vips.d\n" in said
     assert "  empty  waiting  0 VIPs  never   push:\n" in said
@@ -93,8 +93,8 @@ def test_status_says_what_is_held_back_and_what_to_do(verb: Any, running: Runnin
     held(running, "", "it's")
     said = verb("status").stdout
     assert said.startswith("held: ")
-    assert "held back, for it would take away 9 of 9 destinations (100 %):\n  tcp 11.0.0.1:80\n" in said
-    assert said.count("for it would take away") == 2  # once a table
+    assert "held back: the plan would remove 9 of 9 destinations (100 %):\n  tcp 11.0.0.1:80\n" in said
+    assert said.count("the plan would remove") == 2  # once a table
     assert "minuteman confirm --namespace ''\n" in said
     assert "minuteman confirm --namespace 'it'\"'\"'s'\n" in said
 
@@ -153,7 +153,7 @@ def test_vips_and_members(verb: Any, cli: Console, running: Running) -> None:
     assert json.loads(verb("members", "list", "-o", "json").stdout)["members"][0]["me"]
 
 
-def test_names_of_others_do_not_draw_on_the_terminal(verb: Any, running: Running) -> None:
+def test_control_characters_in_names_do_not_reach_the_terminal(verb: Any, running: Running) -> None:
     evil = record(ME, "one\x1b]0;x\x07\nINJECTED", "10.0.0.1")
     running.double.seen = replace(running.double.seen, me=evil, cluster="c\x1b[2J")
     for words in (["status"], ["members", "list"], ["backends"], ["vips", "list"]):
@@ -206,7 +206,7 @@ def test_backends_and_weights(verb: Any, running: Running) -> None:
     ]
 
 
-def test_the_last_backend_of_a_vip_is_asked_about(verb: Any, running: Running) -> None:
+def test_taking_out_the_last_backend_needs_confirmation(verb: Any, running: Running) -> None:
     for words in (["drain", "backend", "10.0.0.1:8080"], ["weight", "10.0.0.1:8080", "0"]):
         refused = verb(*words, expect=2)
         assert "tcp://11.0.0.1:80 -> 10.0.0.1:8080 (in): no other takes connections" in refused.stderr
@@ -232,7 +232,7 @@ def test_the_last_backend_of_a_vip_is_asked_about(verb: Any, running: Running) -
         (["confirm", "--namespace", "blue"], 1, "the daemon has no network namespace 'blue'; it has ''"),
     ],
 )
-def test_what_cannot_be_done(verb: Any, running: Running, words: list[str], code: int, said: str) -> None:
+def test_invalid_changes_are_refused(verb: Any, running: Running, words: list[str], code: int, said: str) -> None:
     assert said in verb(*words, expect=code).stderr
     assert running.double.done == []
 
@@ -256,7 +256,7 @@ def test_confirm_shows_what_is_held_back_first(
     monkeypatch.setattr(running.double, "confirm", confirm)
     held(running, "", "blue")
     refused = verb("confirm", expect=2).stderr
-    assert "blue: it takes away 9 of 9 destinations" in refused
+    assert "blue: removes 9 of 9 destinations" in refused
     assert confirmed == []
     verb("confirm", "--namespace", "blue", "--yes")
     assert confirmed == ["blue"]
@@ -299,7 +299,7 @@ VERBS = [
 
 
 @pytest.mark.parametrize("words", VERBS, ids=" ".join)
-def test_where_no_daemon_runs(cli: Console, tmp_path: Path, words: list[str], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_verbs_without_a_daemon(cli: Console, tmp_path: Path, words: list[str], monkeypatch: pytest.MonkeyPatch) -> None:
     path = tmp_path / "none.sock"
     assert f"no daemon runs here: there is no {path}" in cli(*words, "--socket", str(path), group="", expect=69).stderr
     monkeypatch.setenv("MINUTEMAN_SOCKET", str(path))
@@ -314,7 +314,7 @@ def test_where_no_daemon_runs(cli: Console, tmp_path: Path, words: list[str], mo
 
 @pytest.mark.parametrize(
     ("answer", "said"),
-    [(b"[]", "version None"), (b'{"version": 2}', "version 2"), (b'{"version": 1, "vips": 3}', "not of a shape")],
+    [(b"[]", "version None"), (b'{"version": 2}', "version 2"), (b'{"version": 1, "vips": 3}', "has an unexpected format")],
 )
 def test_a_daemon_of_another_release(cli: Console, tmp_path: Path, answer: bytes, said: str) -> None:
     thread = answering(tmp_path / "s", OK % (len(answer), answer))
@@ -322,7 +322,7 @@ def test_a_daemon_of_another_release(cli: Console, tmp_path: Path, answer: bytes
     thread.join(5)
 
 
-def test_a_verb_starts_without_what_it_does_not_need() -> None:
+def test_verbs_avoid_unneeded_imports() -> None:
     script = "import sys; from pyminuteman.cli import main; main(['status', '--socket', '/nonexistent']); print(*sys.modules)"
     done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True)
     assert not {"trio", "rich", "starlette", "pyminuteman.cli.dump"} & set(done.stdout.split())
@@ -331,7 +331,7 @@ def test_a_verb_starts_without_what_it_does_not_need() -> None:
 # Watching
 
 
-def test_events_that_are_kept_and_their_kinds(verb: Any, running: Running) -> None:
+def test_watch_replays_and_filters_events(verb: Any, running: Running) -> None:
     for kind in ("member_up", "sync", "member_down"):
         running.double.events.add(kind, f"of {kind}\x1b")
     said = verb("watch", "--since", "0", "--count", "2", "--kind", "member_up", "--kind", "member_down").stdout.splitlines()
@@ -375,7 +375,7 @@ def watching() -> Iterator[Any]:
         one.process.communicate()
 
 
-def test_live_until_interrupted(running: Running, watching: Any) -> None:
+def test_watch_runs_until_interrupted(running: Running, watching: Any) -> None:
     running.double.events.add("member_up", "first")
     watch = watching(running.path, "--since", "0")
     assert watch.line().rstrip().endswith("member_up      first")
@@ -385,7 +385,7 @@ def test_live_until_interrupted(running: Running, watching: Any) -> None:
     assert watch.end() == (0, "")
 
 
-def test_a_restart_of_the_daemon_is_lived_through(tmp_path: Path, watching: Any) -> None:
+def test_watch_survives_a_daemon_restart(tmp_path: Path, watching: Any) -> None:
     path = tmp_path / "api.sock"
     first = Running(path)
     first.double.events.add("sync", "a")
@@ -401,10 +401,10 @@ def test_a_restart_of_the_daemon_is_lived_through(tmp_path: Path, watching: Any)
     code, said = watch.end()
     assert code == 0
     assert "the daemon has ended; waiting up to 30 s for it to be back" in said
-    assert "the daemon has started anew" in said
+    assert "the daemon has restarted" in said
 
 
-def test_a_daemon_that_does_not_come_back(tmp_path: Path, watching: Any) -> None:
+def test_watch_gives_up_on_a_daemon_that_stays_down(tmp_path: Path, watching: Any) -> None:
     path = tmp_path / "api.sock"
     running = Running(path)
     running.double.events.add("sync", "a")
@@ -419,7 +419,7 @@ def test_a_daemon_that_does_not_come_back(tmp_path: Path, watching: Any) -> None
 # What is said of rare things
 
 
-def test_rare_things_are_told_as_well() -> None:
+def test_rare_states_are_formatted() -> None:
     status: dict[str, Any] = {
         "state": "waiting", "node": {"name": "n", "id": "1", "endpoint": "e", "started_at": "2026-11-28T04:17:00.000Z"}, "cluster": "c", "software": "s",
         "problems": [], "kernel": [], "members": {}, "sources": [], "host": [{"step": "dummy", "ok": False, "reason": "no right"}],
@@ -435,7 +435,7 @@ def test_rare_things_are_told_as_well() -> None:
     vip = {"vip": "v", "name": "n", "addresses": [], "scheduler": "rr", "failed_open": ["all fail"], "backends": []}
     assert list(backend_lines({"vips": [vip], "refused": [], "conflicts": ["two say so"]}, now)) == [
         "v at no address  rr",
-        "  ! all are taken all the same: all fail",
+        "  ! all backends are kept in use: all fail",
         "  (no backends)",
         "conflict: two say so",
     ]

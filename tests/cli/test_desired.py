@@ -50,7 +50,7 @@ def test_schema_has_the_same_keys() -> None:
         assert kinds[kind]["additionalProperties"] is False
 
 
-def test_defaults() -> None:
+def test_desired_state_defaults() -> None:
     plain = {"service": [{"protocol": "tcp", "address": "11.0.0.1", "port": 80, "destination": [{"address": "10.0.0.5"}]}]}
     assert from_plain(plain).services == {Service.tcp("11.0.0.1", 80): (Destination("10.0.0.5", 80),)}
     tunnelled = {"address": "10.0.0.5", "forward": "tunnel", "tunnel": {"type": "gue", "port": 6080}}
@@ -59,7 +59,7 @@ def test_defaults() -> None:
     assert row.tunnel == Tunnel(type=row.tunnel.type, port=6080) if row.tunnel else False
 
 
-def test_statistics_are_passed_over() -> None:
+def test_statistics_are_ignored_on_input() -> None:
     row = {"address": "10.0.0.5", "statistics": {"active_connections": 3}}
     service = {"fwmark": 7, "family": "ipv6", "statistics": {"anything": [1]}, "destination": [{**row, "address": "fd00::5"}]}
     assert len(from_plain({"version": 1, "kernel": {"x": 1}, "service": [service]}).services) == 1
@@ -119,7 +119,7 @@ ROW = {"address": "10.0.0.5"}
         ({"address": "11.0.0.1", "port": 5}, "service[0]", "protocol is missing"),
     ],
 )
-def test_refusals(service: dict[str, Any], place: str, reason: str) -> None:
+def test_invalid_services_are_rejected(service: dict[str, Any], place: str, reason: str) -> None:
     with pytest.raises(Invalid) as caught:
         from_plain({"service": [service]})
     assert place_text(caught.value.place) == place
@@ -140,7 +140,7 @@ def test_refusals(service: dict[str, Any], place: str, reason: str) -> None:
         ({"scope": ["11.0.0.0/8"]}, "scope", "expected a table"),
     ],
 )
-def test_refusals_of_the_whole(data: object, place: str, reason: str) -> None:
+def test_invalid_documents_are_rejected(data: object, place: str, reason: str) -> None:
     with pytest.raises(Invalid) as caught:
         from_plain(data)
     assert place_text(caught.value.place) == place

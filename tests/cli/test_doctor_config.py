@@ -14,7 +14,7 @@ from pyminuteman.addresses import Endpoint
 from pyminuteman.cli import doctor, doctor_config
 from pyminuteman.cli.application import Application
 from pyminuteman.cli.root import root
-from pyminuteman.host.diagnosis import Patient
+from pyminuteman.host.diagnosis import HostCheckOptions
 from pyminuteman.host.findings import Finding, Severity
 from pyminuteman.host.reach import is_own
 from pyminuteman.host.setup import HostSettings
@@ -28,7 +28,7 @@ host = {device = "vips0", announce = "route", masquerade = "nft", guard = false,
 namespaces = {directory = "/run/pods"}
 api = {socket = "/run/other.sock", tcp = "127.0.0.1:61421", token_file = "TOKEN"}
 """
-USUAL = Patient(state_directory=Path("/var/lib/minuteman"), api_socket=Path("/run/minuteman/api.sock"))
+USUAL = HostCheckOptions(state_directory=Path("/var/lib/minuteman"), api_socket=Path("/run/minuteman/api.sock"))
 
 
 class Doctor:
@@ -36,8 +36,8 @@ class Doctor:
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch, directory: Path) -> None:
         self.file = directory / "config.toml"
-        self.asked: list[Patient] = []
-        monkeypatch.setattr(doctor, "examine", lambda patient: self.asked.append(patient) or ())
+        self.asked: list[HostCheckOptions] = []
+        monkeypatch.setattr(doctor, "examine", lambda check_options: self.asked.append(check_options) or ())
         monkeypatch.setattr(doctor, "fix", lambda _: pytest.fail("nothing is to be put right"))
         monkeypatch.setattr(doctor, "undo", lambda _: pytest.fail("nothing is to be taken back"))
 
@@ -46,7 +46,7 @@ class Doctor:
         assert result.exit_code == expect, result.output
         return result
 
-    def __call__(self, *words: str, text: str = WHOLE) -> Patient:
+    def __call__(self, *words: str, text: str = WHOLE) -> HostCheckOptions:
         token = self.file.with_name("token")
         token.write_text("0123456789abcdef-write")
         token.chmod(0o600)
@@ -60,8 +60,8 @@ def ask(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Doctor:
     return Doctor(monkeypatch, tmp_path)
 
 
-def test_each_setting_that_bears_on_it_is_taken(ask: Doctor) -> None:
-    assert ask() == Patient(
+def test_doctor_uses_every_relevant_setting(ask: Doctor) -> None:
+    assert ask() == HostCheckOptions(
         host=HostSettings(
             device="vips0",
             announce="route",
@@ -84,12 +84,12 @@ def test_each_setting_that_bears_on_it_is_taken(ask: Doctor) -> None:
     )
 
 
-def test_options_say_otherwise(ask: Doctor, tmp_path: Path) -> None:
+def test_doctor_options_override_the_configuration(ask: Doctor, tmp_path: Path) -> None:
     usual = ask()
-    patient = ask(
+    check_options = ask(
         "--device", "minuteman", "--guard", "--contact", "192.0.2.9", "--key-file", str(tmp_path / "k"), "--nodes", "7"
     )
-    assert patient == replace(
+    assert check_options == replace(
         usual,
         host=replace(usual.host, device="minuteman", guard=True),
         contacts=(Endpoint("192.0.2.9", 61420),),
@@ -100,7 +100,7 @@ def test_options_say_otherwise(ask: Doctor, tmp_path: Path) -> None:
     assert ask("--set", "node.bind=127.0.0.1:7001").contacts == (Endpoint("127.0.0.1", 7000), Endpoint("192.0.2.1", 7000))
 
 
-def test_where_the_daemon_sets_up_nothing_nothing_is_asked_of_that(ask: Doctor) -> None:
+def test_doctor_skips_disabled_host_setup(ask: Doctor) -> None:
     host = ask(text='cluster = {insecure = true}\nhost = {setup = false}\nnode = {bind = "0.0.0.0:0"}').host
     assert (host.announce, host.masquerade, host.guard, host.portmap_bypass, host.sysctls) == (
         "none",
@@ -118,7 +118,7 @@ def test_a_port_of_another_host_is_not_ours() -> None:
     assert not is_own(Endpoint("192.0.2.1", 1))
 
 
-def test_the_usual_place_counts_if_something_is_there(ask: Doctor, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_doctor_reads_the_default_configuration_if_it_exists(ask: Doctor, monkeypatch: pytest.MonkeyPatch) -> None:
     there = ask()
     (option,) = (one for one in doctor.doctor_command.params if one.name == "path")
     monkeypatch.setattr(option, "default", ask.file)
@@ -129,12 +129,12 @@ def test_the_usual_place_counts_if_something_is_there(ask: Doctor, monkeypatch: 
     ask.file.unlink()
     done = ask.run("--all")
     assert ask.asked.pop() == USUAL
-    assert "there is no configuration: the usual is looked at" in done.output
+    assert "there is no configuration: the defaults are checked" in done.output
     for words in (["--config", "x"], ["--set", "node.name=x"]):
         assert "--no-config goes with neither" in ask.run("--no-config", *words, expect=2).output
 
 
-def test_one_that_is_no_good_is_found_and_nothing_is_done_by_it(ask: Doctor) -> None:
+def test_an_invalid_configuration_is_reported_and_blocks_repairs(ask: Doctor) -> None:
     ask.file.write_text("[node]\nnmae = 'x'\n")
     done = ask.run("--config", str(ask.file), expect=1)
     assert "line 2" in done.output
@@ -145,16 +145,14 @@ def test_one_that_is_no_good_is_found_and_nothing_is_done_by_it(ask: Doctor) -> 
     assert "nowhere.toml: it cannot be read" in ask.run("--config", str(ask.file.with_name("nowhere.toml")), expect=1).output
 
 
-def test_what_is_odd_is_told(ask: Doctor) -> None:
+def test_doctor_reports_configuration_warnings(ask: Doctor) -> None:
     ask.file.write_text(WHOLE.replace("TOKEN", "/nonexistent/token"))
     done = ask.run("--config", str(ask.file), "-o", "json")
     found = json.loads(done.stdout)["findings"]
     assert [(one["id"], one["severity"]) for one in found if "token" in one["what"]] == [("config.remark", "warning")]
 
 
-def test_a_container_engine_that_no_source_reads_is_told_of(
-    ask: Doctor, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_doctor_suggests_a_source_for_a_container_engine(ask: Doctor, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     engine = tmp_path / "docker.sock"
     monkeypatch.setattr(doctor_config, "_ENGINES", (engine, tmp_path / "podman.sock"))
 
@@ -171,9 +169,7 @@ def test_a_container_engine_that_no_source_reads_is_told_of(
         assert suggestion('name = "containers"\nplace = "docker:"') == []
 
 
-def test_a_user_is_told_what_can_be_seen_and_not_to_take_the_daemons_files(
-    ask: Doctor, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
-) -> None:
+def test_doctor_hides_file_findings_from_other_users(ask: Doctor, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     found = [
         Finding("files.journal", Severity.WARNING, "cannot be read", ""),
         Finding("rights.net_admin", Severity.ERROR, "missing", ""),

@@ -105,7 +105,7 @@ def test_drain_usage(cli: Any, words: list[str]) -> None:
     assert cli("drain", *words, expect=2).stderr.startswith("Usage: ")
 
 
-def test_drain_tells_of_persistence(cli: Any) -> None:
+def test_drain_warns_of_persistence(cli: Any) -> None:
     cli.load("\n".join(WEB_RULES))
     numbers = DestinationStatistics(Counters(), Rates(), Connections(1, 0, 4))
     cli.fake.count(KEY, numbers, Destination("10.0.0.5", 80))

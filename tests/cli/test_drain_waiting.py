@@ -51,31 +51,29 @@ def left(running: Running, *nodes: Any, unknown: tuple[Any, ...] = ()) -> None:
     running.double.seen = replace(seen, drain_progress=progress)
 
 
-def test_it_waits_for_the_last_node(drain: Any, cli: Console, running: Running) -> None:
+def test_drain_waits_for_the_last_node(drain: Any, cli: Console, running: Running) -> None:
     cli.at_sleep = [lambda: left(running, OTHER), lambda: left(running, unknown=(OTHER,)), lambda: left(running)]
     said = drain("backend", BACKEND, "--wait", "1m")
     assert said.stdout == f"done: drain backend {BACKEND}\n"
     assert [line for line in said.stderr.splitlines() if line] == [
         "draining: connections at one, two",
         "draining: connections at two",
-        "draining: not known of two",
+        "draining: no report from two",
         "no node has connections to it",
     ]
     assert len(cli.slept) == 3
     assert [one[:2] for one in running.double.done] == [("drain", (None, TWO))]
 
 
-def test_when_the_time_is_up_it_says_what_is_left(drain: Any, cli: Console, running: Running) -> None:
+def test_drain_timeout_lists_pending_nodes(drain: Any, cli: Console, running: Running) -> None:
     cli.at_sleep = [lambda: left(running, ME, unknown=(OTHER,))]
     said = drain("node", "two", "--yes", "--wait", "2s", expect=exit_codes.TIME_UP)
-    assert "the time is up: connections at one; not known of two. It stays drained\n" in said.stderr
+    assert "the time is up: connections at one; no report from two. It stays drained\n" in said.stderr
     assert sum(cli.slept) == pytest.approx(2)
     assert [one[0] for one in running.double.done] == ["drain"]
 
 
-def test_a_command_is_run_when_it_is_unused_and_then_it_is_put_back(
-    drain: Any, cli: Console, running: Running, tmp_path: Path
-) -> None:
+def test_drain_runs_the_command_and_then_undrains(drain: Any, cli: Console, running: Running, tmp_path: Path) -> None:
     mark = tmp_path / "stopped"
     stop = (sys.executable, "-c", f"open({str(mark)!r}, 'x')")
     cli.at_sleep = [lambda: left(running) if not mark.exists() else pytest.fail("too early")]
@@ -92,26 +90,28 @@ def test_a_command_is_run_when_it_is_unused_and_then_it_is_put_back(
         (("/nowhere/docker", "stop", "web"), "/nowhere/docker: No such file or directory; it stays drained"),
     ],
 )
-def test_a_command_that_fails_leaves_it_drained(drain: Any, running: Running, command: tuple[str, ...], text: str) -> None:
+def test_a_failing_command_leaves_the_backend_drained(
+    drain: Any, running: Running, command: tuple[str, ...], text: str
+) -> None:
     running.double.left = ()
     assert text in drain("backend", BACKEND, "--wait", "60", "--", *command, expect=exit_codes.FAILED).stderr
     assert [one[0] for one in running.double.done] == ["drain"]
 
 
-def test_a_command_is_not_run_before_its_time(drain: Any, tmp_path: Path) -> None:
+def test_the_command_is_not_run_before_the_drain_finishes(drain: Any, tmp_path: Path) -> None:
     stop = (sys.executable, "-c", f"open({str(tmp_path / 'stopped')!r}, 'x')")
     drain("backend", BACKEND, "--wait", "1s", "--", *stop, expect=exit_codes.TIME_UP)
     assert "a COMMAND goes with --wait" in drain("backend", BACKEND, "--", *stop, expect=exit_codes.USAGE).stderr
     assert not (tmp_path / "stopped").exists()
 
 
-def test_somebody_else_may_undo_it_meanwhile(drain: Any, cli: Console, running: Running) -> None:
+def test_waiting_stops_if_the_drain_is_undone(drain: Any, cli: Console, running: Running) -> None:
     def undo() -> None:
         running.double.seen = replace(running.double.seen, drain_progress={})
 
     cli.at_sleep = [undo]
     said = drain("backend", BACKEND, "--vip", "11.0.0.1:80", "--wait", "60", expect=exit_codes.FAILED)
-    assert "it is drained no more: somebody has undone that" in said.stderr
+    assert "the drain was undone while waiting" in said.stderr
 
 
 def test_a_daemon_that_has_not_read_its_own_drain_yet_is_waited_for(drain: Any, cli: Console, running: Running) -> None:
@@ -119,18 +119,18 @@ def test_a_daemon_that_has_not_read_its_own_drain_yet_is_waited_for(drain: Any, 
     read = replace(running.double.seen, drain_progress={(None, TWO): DrainProgress(DRAIN)})
     cli.at_sleep = [lambda: setattr(running.double, "seen", read)]
     said = drain("backend", BACKEND, "--wait", "60")
-    assert "draining: not known of this node\n" in said.stderr
+    assert "draining: no report from this node\n" in said.stderr
     assert said.stderr.endswith("no node has connections to it\n")
 
 
-def test_what_is_drained_is_listed_with_those_who_have_connections_to_it(drain: Any, running: Running) -> None:
+def test_drain_list_shows_nodes_with_connections(drain: Any, running: Running) -> None:
     assert drain("list").stderr == "nothing is drained\n"
     drain("node", "two", "--yes", "--reason", "disk")
     left(running, OTHER, unknown=(ME,))
     running.tell("sync")
     said = drain().stdout.splitlines()
     assert said[0].split() == ["DRAINED", "FOR", "LEFT", "BY", "REASON"]
-    assert re.fullmatch(r"node two  \S+  connections at two; not known of one  root  disk", said[1])
+    assert re.fullmatch(r"node two  \S+  connections at two; no report from one  root  disk", said[1])
     left(running)
     running.tell("sync")
     assert re.fullmatch(r"node two  \S+  none  root  disk", drain("list").stdout.splitlines()[1])

@@ -12,8 +12,8 @@ import pytest
 
 from pyminuteman.addresses import Endpoint
 from pyminuteman.cli import dump, dump_sources
-from pyminuteman.cli.dump_parts import BYTES_MOST, Absent, Part, collect, limited, scrubbed
-from pyminuteman.host.diagnosis import Patient
+from pyminuteman.cli.dump_parts import MAX_PART_BYTES, Absent, Part, collect, limited, scrubbed
+from pyminuteman.host.diagnosis import HostCheckOptions
 from pyminuteman.ipvs import NotPermitted
 from tests.api.test_client import Running
 from tests.cli.conftest import Console
@@ -38,12 +38,12 @@ def quick(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Path:
     (proc / "sys/net/ipv4/vs").mkdir(parents=True)
     (proc / "sys/net/ipv4/vs/conntrack").write_text("1\n")
     monkeypatch.setattr(dump_sources, "PROC", proc)
-    monkeypatch.setattr("pyminuteman.host.diagnosis.examine", lambda _patient: [])
+    monkeypatch.setattr("pyminuteman.host.diagnosis.examine", lambda _check_options: [])
     return proc
 
 
 @pytest.mark.usefixtures("quick")
-def test_all_that_there_is(cli: Console, tmp_path: Path) -> None:
+def test_dump_contains_all_parts(cli: Console, tmp_path: Path) -> None:
     running, config = Running(tmp_path / "api.sock"), tmp_path / "config.toml"
     config.write_text("[cluster]\ninsecure = true\n")
     cli.load("-A -t 11.0.0.1:80 -s rr\n-a -t 11.0.0.1:80 -r 10.0.0.5:8080 -m -w 2\n")
@@ -82,15 +82,15 @@ def test_all_that_there_is(cli: Console, tmp_path: Path) -> None:
 
 
 @pytest.fixture
-def asked(quick: Path, monkeypatch: pytest.MonkeyPatch) -> list[Patient]:
+def asked(quick: Path, monkeypatch: pytest.MonkeyPatch) -> list[HostCheckOptions]:
     """What doctor is asked to look at."""
     del quick
-    patients: list[Patient] = []
-    monkeypatch.setattr("pyminuteman.host.diagnosis.examine", lambda patient: patients.append(patient) or [])
-    return patients
+    checked: list[HostCheckOptions] = []
+    monkeypatch.setattr("pyminuteman.host.diagnosis.examine", lambda check_options: checked.append(check_options) or [])
+    return checked
 
 
-def test_doctor_looks_as_the_configuration_says(cli: Console, tmp_path: Path, asked: list[Patient]) -> None:
+def test_dump_runs_doctor_with_the_configuration(cli: Console, tmp_path: Path, asked: list[HostCheckOptions]) -> None:
     config = tmp_path / "config.toml"
     config.write_text(
         '[cluster]\nname = "east"\ninsecure = true\n[node]\nbind = "127.0.0.1:7000"\nstate_directory = "/var/lib/other"\n'
@@ -98,10 +98,10 @@ def test_doctor_looks_as_the_configuration_says(cli: Console, tmp_path: Path, as
     )
     words = ("dump", "--config", str(config), "--timeout", "5")
     cli(*words, "--output", str(tmp_path / "1"), group="", expect=4)
-    (patient,) = asked
-    assert (patient.host.device, patient.host.masquerade, patient.cluster) == ("vips0", "nft", "east")
-    assert (patient.bind, patient.insecure) == (Endpoint("127.0.0.1", 7000), True)
-    assert (patient.state_directory, patient.api_socket) == (Path("/var/lib/other"), Path("/run/other.sock"))
+    (check_options,) = asked
+    assert (check_options.host.device, check_options.host.masquerade, check_options.cluster) == ("vips0", "nft", "east")
+    assert (check_options.bind, check_options.insecure) == (Endpoint("127.0.0.1", 7000), True)
+    assert (check_options.state_directory, check_options.api_socket) == (Path("/var/lib/other"), Path("/run/other.sock"))
     none = str(tmp_path / "none")
     cli(*words, "--output", str(tmp_path / "2"), "--device", "minuteman", "--socket", none, group="", expect=4)
     assert (asked[1].host.device, asked[1].cluster, asked[1].api_socket) == ("minuteman", "east", Path(none))
@@ -109,8 +109,8 @@ def test_doctor_looks_as_the_configuration_says(cli: Console, tmp_path: Path, as
     assert [one["id"] for one in json.loads(files["doctor.json"])["findings"] if one["severity"] == "ok"] == ["config"]
 
 
-def test_a_configuration_that_is_no_good_is_a_finding_and_the_usual_is_looked_at(
-    cli: Console, tmp_path: Path, asked: list[Patient], monkeypatch: pytest.MonkeyPatch
+def test_dump_reports_an_invalid_configuration_and_checks_defaults(
+    cli: Console, tmp_path: Path, asked: list[HostCheckOptions], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     config = tmp_path / "config.toml"
     (option,) = (one for one in dump.dump_command.params if one.name == "configured")
@@ -123,12 +123,12 @@ def test_a_configuration_that_is_no_good_is_a_finding_and_the_usual_is_looked_at
         cli("dump", "--output", str(target), "--socket", str(tmp_path / "none"), group="", expect=4)
         found += json.loads(contents(target)[0]["doctor.json"])["findings"]
     assert [(one["id"], one["severity"]) for one in found] == [("config", "info"), ("config", "error")]
-    usual = Patient(state_directory=Path("/var/lib/minuteman"), api_socket=tmp_path / "none")
+    usual = HostCheckOptions(state_directory=Path("/var/lib/minuteman"), api_socket=tmp_path / "none")
     assert asked == [usual, usual]
 
 
 @pytest.mark.usefixtures("quick")
-def test_without_the_daemon_the_rest_is_there(cli: Console, tmp_path: Path) -> None:
+def test_dump_works_without_the_daemon(cli: Console, tmp_path: Path) -> None:
     target = tmp_path / "d.tar.gz"
     done = cli("dump", "--output", str(target), "--socket", str(tmp_path / "none"), group="", expect=4)
     assert "without the daemon's part: no daemon runs here" in done.stderr
@@ -140,7 +140,7 @@ def test_without_the_daemon_the_rest_is_there(cli: Console, tmp_path: Path) -> N
 
 
 @pytest.mark.usefixtures("quick")
-def test_what_is_not_permitted_is_told(cli: Console, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_dump_reports_permission_errors(cli: Console, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def refuse(_netns: str | None) -> Any:
         raise NotPermitted(1, "GET_INFO")
 
@@ -151,7 +151,7 @@ def test_what_is_not_permitted_is_told(cli: Console, tmp_path: Path, monkeypatch
     assert contents(target)[1]["parts"]["ipvs/rules.txt"]["reason"] == str(NotPermitted(1, "GET_INFO"))
 
 
-def test_nothing_is_overwritten(cli: Console, tmp_path: Path) -> None:
+def test_dump_overwrites_nothing(cli: Console, tmp_path: Path) -> None:
     target = tmp_path / "d.tar.gz"
     target.write_text("mine")
     (tmp_path / "link").symlink_to(tmp_path / "elsewhere")
@@ -161,7 +161,7 @@ def test_nothing_is_overwritten(cli: Console, tmp_path: Path) -> None:
     assert not (tmp_path / "elsewhere").exists()
 
 
-def test_a_part_whose_time_is_up_keeps_nobody(cli: Console, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_timed_out_part_does_not_block_the_dump(cli: Console, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     never = threading.Event()
     parts = [Part("slow.txt", lambda: str(never.wait()), 0.05), Part("fast.txt", lambda: "x")]
     monkeypatch.setattr(dump, "host_parts", lambda *_, **__: parts)
@@ -175,7 +175,7 @@ def test_a_part_whose_time_is_up_keeps_nobody(cli: Console, tmp_path: Path, monk
     assert files["fast.txt"] == "x"
 
 
-def test_parts() -> None:
+def test_collecting_dump_parts() -> None:
     def fail(error: Exception) -> str:
         raise error
 
@@ -183,14 +183,14 @@ def test_parts() -> None:
     assert collect(Part("a", lambda: fail(FileNotFoundError(2, "No such file")))).state == "absent"
     assert collect(Part("a", lambda: fail(PermissionError(13, "Permission denied")))).reason == "[Errno 13] Permission denied"
     assert collect(Part("a", lambda: fail(KeyError("x")))).reason == "KeyError('x')"
-    cut = collect(Part("a", lambda: "x" * (BYTES_MOST + 1)))
+    cut = collect(Part("a", lambda: "x" * (MAX_PART_BYTES + 1)))
     assert cut.truncated
-    assert len(cut.content) == BYTES_MOST
+    assert len(cut.content) == MAX_PART_BYTES
     assert list(limited(["a\n", "b\n"], 2)) == ["a\n", "b\n"]
     assert scrubbed('"http://bob:secret@etcd:2379/x" tcp://11.0.0.1:80') == '"http://***@etcd:2379/x" tcp://11.0.0.1:80'
 
 
-def test_programs() -> None:
+def test_dump_of_program_output() -> None:
     assert "LOOPBACK" in dump_sources._program(["ip", "address", "show", "dev", "lo"])
     with pytest.raises(Absent, match="there is no nonesuch on this machine"):
         dump_sources._program(["nonesuch"])
@@ -198,7 +198,7 @@ def test_programs() -> None:
         dump_sources._program(["ip", "address", "show", "dev", "nonesuch0"])
 
 
-def test_of_a_log_there_is_the_end(tmp_path: Path) -> None:
+def test_dump_keeps_the_tail_of_a_log(tmp_path: Path) -> None:
     log = tmp_path / "log"
     log.write_bytes(b"first\n" * 200_000 + b"last \xff\n")
     text = dump_sources._tail(log)

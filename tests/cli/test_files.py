@@ -147,12 +147,12 @@ WEB = '[[service]]\nprotocol = "tcp"\naddress = "11.0.0.1"\nport = 80\n'
         ("a.toml", WEB + 'scope = {networks = ["x"]}', "line 5 (service[0].scope): unknown key"),
     ],
 )
-def test_faults(tmp_path: Path, name: str, content: str | bytes, said: str) -> None:
+def test_errors_in_table_files(tmp_path: Path, name: str, content: str | bytes, said: str) -> None:
     assert said in fault(tmp_path / name, content)
 
 
 def test_a_file_that_never_ends(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("pyminuteman.cli.files._MOST_BYTES", 2 << 20)
+    monkeypatch.setattr("pyminuteman.cli.files._MAX_BYTES", 2 << 20)
     with pytest.raises(ConfigurationError, match="/dev/zero: it has more than 2 MiB"):
         read_source("/dev/zero")
 
@@ -162,7 +162,7 @@ def test_rules_may_be_comments_where_a_table_may_be_empty(tmp_path: Path) -> Non
     assert read_source(str(tmp_path / "a.rules"), allow_empty=True).table.services == {}
 
 
-def test_no_file(tmp_path: Path) -> None:
+def test_missing_table_file(tmp_path: Path) -> None:
     for path, said in ((tmp_path / "none", "No such file"), (tmp_path, "Is a directory"), (tmp_path / "x" / "y", "No such")):
         with pytest.raises(ConfigurationError, match="cannot be read") as caught:
             read_source(str(path))
@@ -181,7 +181,7 @@ def test_no_file(tmp_path: Path) -> None:
         (' \n{"service": []}', "json"),
     ],
 )
-def test_sniffing(tmp_path: Path, content: str, kind: str) -> None:
+def test_file_format_detection(tmp_path: Path, content: str, kind: str) -> None:
     path = tmp_path / "no-extension"
     path.write_text(content)
     assert read_source(str(path)).format == kind
@@ -190,7 +190,7 @@ def test_sniffing(tmp_path: Path, content: str, kind: str) -> None:
 def test_scope_of_the_file_is_located(tmp_path: Path) -> None:
     path = tmp_path / "a.toml"
     path.write_text(f'\nscope.networks = ["11.0.0.1/8"]\n{WEB}')
-    with pytest.raises(ConfigurationError, match=r"line 2 \(scope\): scope '11.0.0.1/8' is no network"):
+    with pytest.raises(ConfigurationError, match=r"line 2 \(scope\): scope '11.0.0.1/8' is not a network"):
         read_source(str(path)).scope(())
     with pytest.raises(ConfigurationError, match=r"line 3: tcp 11.0.0.1:80 is outside the scope \(12.0.0.0/8\)"):
         read_source(str(path)).scope(("12.0.0.0/8",))
@@ -238,6 +238,6 @@ def test_scopes(words: list[str], inside: list[str], outside: list[str]) -> None
 
 
 @pytest.mark.parametrize("word", ["", "x", "fwmark:", "fwmark:0", "fwmark:9-7", "fwmark:4294967296", "11.0.0.1/8", "fwmark:0x"])
-def test_no_scopes(word: str) -> None:
+def test_invalid_scopes(word: str) -> None:
     with pytest.raises(ValueError, match="scope"):
         parse_scope([word])

@@ -40,9 +40,9 @@ def test_a_new_key_goes_to_a_file_of_its_owner(cli: Console, tmp_path: Path) -> 
     assert (result.stdout, result.stderr) == ("", f"wrote the key {key} to {path}\n")
 
 
-def test_a_file_is_not_lost_by_accident(cli: Console, path: Path) -> None:
+def test_a_key_file_is_not_overwritten_by_accident(cli: Console, path: Path) -> None:
     result = cli("generate", "--output", str(path), group="keys", expect=78)
-    assert result.stderr == f"minuteman: {path}: is there already, and was left as it is\n"
+    assert result.stderr == f"minuteman: {path}: already exists, and was not changed\n"
     assert load_key_file(path) == [A, B]
     cli("generate", "--output", str(path), "--force", group="keys")
     assert len(load_key_file(path)) == 1
@@ -84,7 +84,7 @@ def test_comments_stay_with_their_keys(cli: Console, path: Path) -> None:
     assert path.read_text().splitlines()[2:] == ["# of autumn", B.text, "# of spring", A.text]
 
 
-def test_using_what_is_used_writes_nothing(cli: Console, path: Path) -> None:
+def test_using_the_current_key_writes_nothing(cli: Console, path: Path) -> None:
     before = path.stat().st_ino
     cli("use", str(path), str(A), group="keys")
     assert path.stat().st_ino == before
@@ -96,17 +96,17 @@ def test_using_what_is_used_writes_nothing(cli: Console, path: Path) -> None:
         (("use", "{path}", "00000000"), "no key 00000000 in this file: `minuteman keys list` shows which there are"),
         (("show", "{path}", "00000000"), "no key 00000000 in this file"),
         (("remove", "{path}", "00000000"), "no key 00000000 in this file"),
-        (("remove", "{path}", str(A)), f"the key {A} seals: use another one first"),
+        (("remove", "{path}", str(A)), f"the key {A} is the primary key: use another one first"),
     ],
 )
-def test_a_step_that_makes_no_sense_changes_nothing(cli: Console, path: Path, words: tuple[str, ...], reason: str) -> None:
+def test_an_invalid_rotation_step_changes_nothing(cli: Console, path: Path, words: tuple[str, ...], reason: str) -> None:
     result = cli(*(word.format(path=path) for word in words), group="keys", expect=78)
     assert result.stderr.startswith(f"minuteman: {path}: {reason}")
     assert load_key_file(path) == [A, B]
 
 
 @pytest.mark.parametrize("verb", ["use", "remove", "show"])
-def test_what_is_no_id_is_wrong_usage(cli: Console, path: Path, verb: str) -> None:
+def test_an_invalid_key_id_is_a_usage_error(cli: Console, path: Path, verb: str) -> None:
     assert "'alice' is not a key id" in cli(verb, str(path), "alice", group="keys", expect=2).stderr
 
 
@@ -126,8 +126,8 @@ def test_a_file_others_may_read_is_refused_with_the_remedy(cli: Console, path: P
         assert f"chmod 600 {path}" in result.stderr
 
 
-def test_what_is_no_key_on_standard_input_is_not_repeated(cli: Console, path: Path) -> None:
-    for stdin, said in ((b"my password", "line 1: not a key"), (b"\xff\xff", "what came is not text")):
+def test_an_invalid_key_on_standard_input_is_not_echoed(cli: Console, path: Path) -> None:
+    for stdin, said in ((b"my password", "line 1: not a key"), (b"\xff\xff", "the input is not text")):
         result = cli("add", str(path), "--stdin", group="keys", stdin=stdin, expect=78)
         assert result.stderr.startswith(f"minuteman: standard input: {said}")
         assert "password" not in result.stderr
@@ -149,6 +149,6 @@ def test_the_help_tells_how_to_rotate(cli: Console) -> None:
     assert "--stdin" in text
 
 
-def test_a_terminal_is_told_that_it_is_a_secret(cli: Console, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_printing_a_key_to_a_terminal_warns(cli: Console, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("pyminuteman.cli.keys.files.is_terminal", lambda _stream: True)
     assert "this is a secret" in cli("generate", group="keys").stderr

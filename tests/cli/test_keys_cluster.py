@@ -133,7 +133,7 @@ def keys(cli: Console, cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> Any
     return call
 
 
-def test_status_tells_who_uses_and_who_lacks_which(keys: Any, cli: Console, cluster: Cluster) -> None:
+def test_keys_status_shows_who_uses_and_lacks_each_key(keys: Any, cli: Console, cluster: Cluster) -> None:
     cluster.write(NEW, OLD, nodes=("one",))
     cluster.write(OLD, NEW, nodes=("two",))
     cluster.become("three", MemberStatus.DOWN)
@@ -192,14 +192,14 @@ def test_a_rotation_of_the_whole_cluster(keys: Any, cluster: Cluster) -> None:
     assert [verb for _, verb in steps] == ["list"] * 2 + ["add"] * 2 + ["use"] * 2 + ["remove"] * 2
 
 
-def test_a_node_that_cannot_be_reached_stops_it_before_anything_is_changed(keys: Any, cluster: Cluster) -> None:
+def test_an_unreachable_node_stops_rotation_before_any_change(keys: Any, cluster: Cluster) -> None:
     (cluster.directory / "two.unreachable").touch()
     said = keys("rotate", expect=exit_codes.FAILED).stderr
     assert "two: Connection refused\nnothing was changed\n" in said
     assert cluster.all_hold([OLD])
 
 
-def test_it_is_taken_up_again_where_it_was_interrupted(keys: Any, cli: Console, cluster: Cluster) -> None:
+def test_an_interrupted_rotation_can_be_resumed(keys: Any, cli: Console, cluster: Cluster) -> None:
     cluster.write(OLD, NEW, nodes=("one", "three"))
     assert "an earlier rotation has not ended" in keys("rotate", expect=exit_codes.FAILED).stderr
     assert set(cluster.held()["two"]) == {OLD}
@@ -208,7 +208,7 @@ def test_it_is_taken_up_again_where_it_was_interrupted(keys: Any, cli: Console, 
         raise KeyboardInterrupt
 
     cli.at_sleep = [interrupt]
-    again = f"to go on: minuteman keys rotate {cluster.file} --to {NEW}"
+    again = f"to resume: minuteman keys rotate {cluster.file} --to {NEW}"
     assert again in keys("rotate", "--to", str(NEW), expect=exit_codes.INTERRUPTED).stderr
     keys("rotate", "--to", str(NEW))
     assert cluster.all_hold([NEW])
@@ -217,7 +217,7 @@ def test_it_is_taken_up_again_where_it_was_interrupted(keys: Any, cli: Console, 
 def test_a_node_that_is_away_is_named_and_may_be_left_out(keys: Any, cluster: Cluster) -> None:
     cluster.become("three", MemberStatus.DOWN)
     said = keys("rotate", expect=exit_codes.FAILED).stderr
-    assert "three (down): away, and would be cut off" in said
+    assert "three (down): unreachable, and would be cut off" in said
     assert cluster.all_hold([OLD])
     assert "there is no node tree" in keys("rotate", "--without", "tree", expect=exit_codes.FAILED).stderr
     said = keys("rotate", "--without", "three").stderr
@@ -227,6 +227,6 @@ def test_a_node_that_is_away_is_named_and_may_be_left_out(keys: Any, cluster: Cl
     assert held["one"] == held["two"] != [OLD]
 
 
-def test_a_dry_run_only_looks(keys: Any, cluster: Cluster) -> None:
+def test_a_rotation_dry_run_changes_nothing(keys: Any, cluster: Cluster) -> None:
     assert "3 nodes can be reached" in keys("rotate", "--dry-run").stderr
     assert cluster.all_hold([OLD])

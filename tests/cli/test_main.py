@@ -98,7 +98,7 @@ def test_every_verb_is_in_one_section_of_the_help() -> None:
         ("undrain 10.0.0.5:80", "undrain backend 10.0.0.5:80"),
     ],
 )
-def test_what_was_probably_meant(capsys: pytest.CaptureFixture[str], typed: str, meant: str) -> None:
+def test_mistyped_verbs_get_a_suggestion(capsys: pytest.CaptureFixture[str], typed: str, meant: str) -> None:
     assert main(typed.split()) == 2
     assert f"Did you mean 'minuteman {meant}'?" in capsys.readouterr().err
 

@@ -47,7 +47,7 @@ def rss_mb(node: NodeProcess) -> float:
     return int(found[1]) / 1024
 
 
-def test_a_node_says_that_it_is_up_and_what_it_sees(start: Start) -> None:
+def test_a_node_prints_its_own_up_event_and_its_state(start: Start) -> None:
     before = time.time_ns()
     one = start("--name", "one")
     assert list(one.me) == ["time_ns", "event", "node", "name", "address"]
@@ -73,7 +73,7 @@ def test_a_node_says_that_it_is_up_and_what_it_sees(start: Start) -> None:
     assert one.talk == two.talk == ""
 
 
-def test_what_is_killed_is_suspect_then_down(start: Start) -> None:
+def test_a_killed_node_is_suspect_then_down(start: Start) -> None:
     one = start("--name", "one")
     two, three = (start("--name", name, contact=one) for name in ("two", "three"))
     for node in (one, two):
@@ -85,7 +85,7 @@ def test_what_is_killed_is_suspect_then_down(start: Start) -> None:
     assert one.state()["members"][three.id]["status"] == "down"
 
 
-def test_two_of_one_name(start: Start) -> None:
+def test_two_nodes_with_one_name(start: Start) -> None:
     one = start("--name", "twin")
     two = start("--name", "twin", contact=one)
     conflict = one.wait_for(lambda event: event["event"] == "conflict", "conflict")
@@ -93,7 +93,7 @@ def test_two_of_one_name(start: Start) -> None:
     assert "twin" in conflict["reason"]
 
 
-def test_text_for_people(start: Start) -> None:
+def test_members_run_text_output(start: Start) -> None:
     one = start("--name", "one")
     command = [sys.executable, "-m", "pyminuteman", "members", "run", "--name", "two", "--bind", "127.0.0.1:0"]
     with subprocess.Popen(
@@ -230,7 +230,7 @@ def test_a_reader_that_sleeps_does_not_stop_the_node(start: Start) -> None:
         assert two.process.wait(20) == 0
 
 
-def test_the_second_signal_is_now(start: Start) -> None:
+def test_a_second_signal_stops_the_node_at_once(start: Start) -> None:
     one = start()
     one.process.send_signal(signal.SIGTERM)
     one.process.send_signal(signal.SIGINT)  # another one, for two of a kind may arrive as one
@@ -251,7 +251,7 @@ def test_the_second_signal_is_now(start: Start) -> None:
         (["--bind", "0.0.0.0:0"], 78, "use --key-file, or --insecure to allow it"),
         (["--bind", "fe80::1"], 78, "bind: fe80::1 is link-local"),
         (["--bind", "127.0.0.1:0", "--advertise", "::"], 78, "advertise: :: means every address"),
-        (["--bind", "127.0.0.1:0", "--dual-stack"], 78, "dual_stack: it goes with an address of [::]"),
+        (["--bind", "127.0.0.1:0", "--dual-stack"], 78, "dual_stack: requires a bind address of [::]"),
         (["--bind", "127.0.0.1:0", "--key-file", "/nowhere"], 78, "--key-file: /nowhere: cannot be read"),
         (["--bind", "127.0.0.1:0", "--state-dir", "/dev/null/x"], 78, "/dev/null/x: cannot be used as the state directory"),
         (["--bind", "127.0.0.1:0", "--name", ""], 78, "name: '' is not 1 to 64 bytes"),
@@ -262,7 +262,7 @@ def test_the_second_signal_is_now(start: Start) -> None:
         (["--bind", "192.0.2.1:1", "--insecure"], 1, "cannot listen on 192.0.2.1:1: Cannot assign requested address"),
     ],
 )
-def test_bad_input_is_told_what_is_accepted(options: list[str], code: int, words: str) -> None:
+def test_usage_errors_show_the_accepted_forms(options: list[str], code: int, words: str) -> None:
     done = run(*options)
     assert done.returncode == code, done
     assert words in done.stderr
@@ -285,7 +285,7 @@ def test_real_time_priority_or_a_reason(start: Start) -> None:
     ):
         assert one.talk == ""
     else:
-        assert "at normal priority, for real-time priority is" in one.talk
+        assert "at normal priority, because real-time priority is" in one.talk
 
 
 @needs(root())  # else there is nothing to give up
@@ -299,7 +299,7 @@ def test_real_time_priority_refused() -> None:
     assert "granted=False, reason='not permitted" in done.stdout
 
 
-def test_it_is_small(start: Start) -> None:
+def test_a_node_has_a_small_footprint(start: Start) -> None:
     one = start()
     two = start(contact=one)
     one.wait_event("up", two.id)

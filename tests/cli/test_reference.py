@@ -22,13 +22,13 @@ def reference(monkeypatch: pytest.MonkeyPatch) -> ModuleType:
     return importlib.import_module("cli_reference")
 
 
-def test_the_reference_is_what_the_commands_say(reference: ModuleType) -> None:
+def test_the_reference_matches_the_help(reference: ModuleType) -> None:
     assert (ROOT / "docs/reference/command-line.md").read_text() == reference.page(), (
         f"write it anew: {sys.executable} tools/cli_reference.py > docs/reference/command-line.md"
     )
 
 
-def test_every_verb_has_its_place(reference: ModuleType) -> None:
+def test_every_verb_is_documented(reference: ModuleType) -> None:
     """Among the tasks by its whole name, or in its group's section."""
     sections = CLI.split("\n## ")
     top = click.Context(root, info_name="minuteman", **root.context_settings)

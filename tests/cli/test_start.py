@@ -64,7 +64,7 @@ BEING = {
         ("run --config CONFIG --user nobody:of:that:name", 78, "pyminuteman.daemon.app", BEING),
     ],
 )
-def test_what_is_not_used_is_not_loaded(tmp_path: Path, words: str, code: int, loaded: str, spared: set[str]) -> None:
+def test_unused_modules_are_not_imported(tmp_path: Path, words: str, code: int, loaded: str, spared: set[str]) -> None:
     config = tmp_path / "config.toml"
     config.write_text(CONFIG)
     script = "import sys; from pyminuteman.cli import main; code = main(sys.argv[1:]); print(); print(code, *sys.modules)"

@@ -53,7 +53,7 @@ def full(cli: Any) -> Any:
     return cli
 
 
-def test_a_service_that_is_not_there_is_told_without_an_error_number(cli: Any) -> None:
+def test_a_missing_service_is_reported_without_an_errno(cli: Any) -> None:
     assert cli("list", "-t", "11.0.0.1:81", expect=1).stderr == "minuteman: read tcp 11.0.0.1:81: there is no such service\n"
 
 
@@ -244,7 +244,7 @@ def test_daemons(cli: Any) -> None:
     assert cli("daemons").stdout == ""
     cli(*start)
     cli("daemons", "start", "backup", "--interface", "eth0")
-    assert "one of this role runs already" in cli(*start, expect=1).stderr
+    assert "a daemon of this role is already running" in cli(*start, expect=1).stderr
     text = cli("daemons").stdout
     assert text == cli("daemons", "list").stdout
     assert text.startswith("master sync daemon (mcast=eth0, syncid=5, maxlen=1472, group=224.0.0.81, port=8848, ttl=1)\nbackup")

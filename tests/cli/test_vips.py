@@ -96,14 +96,14 @@ def test_show_as_json_holds_the_documents_the_services_and_the_remarks(vips: Vip
     assert (data["failed_open"], data["conflict"]) == ([], [])
 
 
-def test_what_is_wrong_is_left_out_and_said_with_its_line(vips: Vips) -> None:
+def test_invalid_entries_are_skipped_and_reported_with_their_line(vips: Vips) -> None:
     shown = vips("show", "-o", "ipvsadm", web=WEB + '[[vip]]\nlisten = "tcp://11.0.0.2:0"\n', expect=4)
     assert shown.stdout.splitlines() == WEB_RULES
     assert "left out: " in shown.stderr
     assert "line 12" in shown.stderr
 
 
-def test_sources_that_disagree_are_joined_and_that_is_said(vips: Vips) -> None:
+def test_conflicting_sources_are_merged_and_reported(vips: Vips) -> None:
     shown = vips("show", "-o", "ipvsadm", one=WEB, two=WEB.replace("weight = 2", "weight = 9"))
     assert shown.stdout.splitlines() == WEB_RULES
     assert "tcp://11.0.0.1:80: backend 10.0.0.5:8080: " in shown.stderr
@@ -115,7 +115,7 @@ def test_a_backend_of_this_host_is_reached_past_its_port_mapping(vips: Vips) -> 
     assert "10.0.0" in vips("show", "--address", "10.0.0", web=MAPPED, expect=2).stderr
 
 
-def test_without_a_complete_state_it_says_of_each_source_why(vips: Vips, tmp_path: Path) -> None:
+def test_a_timeout_gives_the_reason_for_each_source(vips: Vips, tmp_path: Path) -> None:
     missing = tmp_path / "missing.toml"
     refused = vips("show", "--timeout", "0.6", f"--source=file:{missing}", expect=1, web=WEB, broken="[[vip\n")
     assert refused.stdout == ""
@@ -124,13 +124,13 @@ def test_without_a_complete_state_it_says_of_each_source_why(vips: Vips, tmp_pat
     assert f"{missing}: there is no such file" in reason
 
 
-def test_a_source_that_is_none_is_a_usage_error_that_names_the_kinds(vips: Vips) -> None:
+def test_an_invalid_source_is_a_usage_error_that_names_the_kinds(vips: Vips) -> None:
     assert "file, " in vips("show", "--source", "/etc/vips", expect=2).stderr
     assert "nonsense" in vips("show", "--source", "nonsense:x", expect=2).stderr
     assert "--source" in vips("show", expect=2).stderr
 
 
-def test_examples(cli: Any) -> None:
+def test_example_vip_files(cli: Any) -> None:
     shown = cli("show", f"--source=file:{EXAMPLES}", "-o", "ipvsadm", group="vips")
     assert shown.stderr == ""
     lines = shown.stdout.splitlines()
@@ -152,7 +152,7 @@ def test_examples(cli: Any) -> None:
 # -- apply -------------------------------------------------------------------------------------------------------------
 
 
-def test_apply_carries_out_what_is_missing_and_then_nothing(vips: Vips) -> None:
+def test_apply_is_idempotent(vips: Vips) -> None:
     vips.cli.load(OLD)
     applied = vips("apply", web=WEB)
     assert applied.stdout.splitlines() == WEB_RULES
@@ -171,7 +171,7 @@ def test_apply_knows_which_backends_are_on_this_host(vips: Vips, monkeypatch: py
     assert "-r 10.0.0.5:80" in vips("apply", "--dry-run", "--address", "10.0.0.6", web=MAPPED).stdout
 
 
-def test_apply_as_json_says_what_became_of_it(vips: Vips) -> None:
+def test_apply_reports_results_as_json(vips: Vips) -> None:
     plain = json.loads(vips("apply", "-o", "json", web=WEB).stdout)
     assert (plain["operations"], plain["done"], plain["failed"]) == (3, 3, [])
 
@@ -186,7 +186,7 @@ def test_a_dry_run_changes_nothing(vips: Vips) -> None:
     assert plain["summary"] == {"add_service": 1, "add_destination": 2}
 
 
-def test_what_would_lose_too_much_wants_a_yes(vips: Vips) -> None:
+def test_a_large_loss_needs_confirmation(vips: Vips) -> None:
     vips("apply", web=WEB)
     vips.cli.load(OLD)
     one = WEB.replace(SIX, "")
@@ -202,7 +202,7 @@ def test_what_would_lose_too_much_wants_a_yes(vips: Vips) -> None:
     assert vips.cli.rules == []
 
 
-def test_on_a_terminal_it_asks(cli: Any) -> None:
+def test_apply_prompts_on_a_terminal(cli: Any) -> None:
     cli.interactive = True
     cli.load(OLD)
     words = ("apply", f"--source=file:{cli.file('none.toml', NOTHING)}", "--scope", "11.0.0.0/8")
@@ -212,7 +212,7 @@ def test_on_a_terminal_it_asks(cli: Any) -> None:
     assert cli.rules == []
 
 
-def test_apply_waits_until_what_goes_has_drained(vips: Vips) -> None:
+def test_apply_waits_for_removed_backends_to_drain(vips: Vips) -> None:
     drain = WEB.replace(':80"\n', ':80"\ndrain = 30\n', 1)
     vips("apply", web=drain)
     fake = vips.cli.fake
@@ -277,8 +277,8 @@ SLIPS: dict[str, tuple[str | bytes, str]] = {
     "twice": (four(1, 2, 1, 4), "11.0.0.1:80 is described twice, first as vip[0]"),
     "twice, with another's backends": (four(1).replace("0.1:80", "0.3:80") + four(2, 3, 4), f"{THREE} is described twice"),
     "key at the top": ("vips = 1\n" + four(), "line 1 (vips): unknown key"),
-    "no TOML": (four() + "[[vip]\n", "line 13, column 6: |nothing of this file counts until it is right"),
-    "cut off": (four()[:-40], "nothing of this file counts until it is right; what the kernel has stays"),
+    "no TOML": (four() + "[[vip]\n", "line 13, column 6: |this file is ignored until it is fixed"),
+    "cut off": (four()[:-40], "this file is ignored until it is fixed, and no VIP is removed"),
     "empty": ("", "it is empty"),
     "blank": ("\n \n", "it is empty"),
     "another encoding": (four().encode() + b"# caf\xe9\n", "this is not UTF-8 text"),
@@ -303,7 +303,7 @@ def test_a_vip_that_is_described_wrongly_stays_exactly_as_it_is(vips: Vips, slip
     assert vips.cli.rules == [line for line in before if "11.0.0.3:" not in line]
 
 
-def test_what_is_right_counts_beside_what_is_wrong(vips: Vips) -> None:
+def test_valid_entries_apply_beside_invalid_ones(vips: Vips) -> None:
     vips("apply", web=four(1, 2))
     text = four(1).replace("weight = 7", "weight = 0") + four(2, 3).replace("tcp://11.0.0.2", "tcp:/11.0.0.2")
     applied = vips("apply", "--scope", "everything", "--yes", web=text, expect=4)
@@ -346,7 +346,7 @@ def test_rules_that_the_kernel_has_and_vips_cannot_hold_stay(vips: Vips, more: s
     assert vips.cli.rules == before
 
 
-def test_what_the_kernel_refuses_is_told_and_the_rest_is_done(vips: Vips) -> None:
+def test_kernel_errors_are_reported_and_the_rest_is_applied(vips: Vips) -> None:
     applied = vips("apply", web=WEB + '[[vip]]\nlisten = "tcp://11.0.0.2:80"\nscheduler = "nonesuch"\n', expect=4)
     assert "failed: -A -t 11.0.0.2:80 -s nonesuch: No such file or directory" in applied.stderr
     assert vips.cli.rules == WEB_RULES
@@ -377,16 +377,16 @@ def test_options_that_do_not_go_together_are_refused(vips: Vips, words: list[str
 
 def test_the_help_says_what_signals_do(cli: Any) -> None:
     shown = cli("apply", "--help", group="vips").stdout
-    assert "\n    USR1        do what is held back after all\n" in shown
+    assert "\n    USR1        apply held-back changes\n" in shown
     assert "Exit codes" not in shown, "they are in the help of minuteman itself"
 
 
-def test_watching_is_handed_what_the_options_say(vips: Vips, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_options_are_passed_to_the_watch_command(vips: Vips, monkeypatch: pytest.MonkeyPatch) -> None:
     """What it does is in test_vips_watch and tests/kernel/test_vips_apply."""
     seen: list[Any] = []
 
-    async def run(keeper: Any) -> int:
-        seen.append(keeper)
+    async def run(watcher: Any) -> int:
+        seen.append(watcher)
         return 0
 
     monkeypatch.setattr("pyminuteman.cli.vips.watch.WatchCommand.run", run)
@@ -409,15 +409,15 @@ def test_watching_is_handed_what_the_options_say(vips: Vips, monkeypatch: pytest
     vips("apply", "--watch", web=WEB)
     vips("apply", "--watch", "--check=http:/x", "--check-interval=0.1", web=WEB)
     one, two, _ = seen
-    assert [keeper.check is None for keeper in seen] == [False, True, False]
-    assert [keeper.check_policy.interval_seconds for keeper in seen] == [2, 2, 0.1]
-    assert [keeper.check_policy.undecided_interval_seconds for keeper in seen] == [0.5, 0.5, 0.1]
+    assert [watcher.check is None for watcher in seen] == [False, True, False]
+    assert [watcher.check_policy.interval_seconds for watcher in seen] == [2, 2, 0.1]
+    assert [watcher.check_policy.undecided_interval_seconds for watcher in seen] == [0.5, 0.5, 0.1]
     assert isinstance(one.application, Application)
     assert str(one.scope) == "11.0.0.0/8"
-    assert (one.audit_seconds, one.most_loss_percent, one.drain_seconds, one.as_json, one.yes) == (5, 10, 7, True, True)
-    assert (two.scope, two.audit_seconds, two.most_loss_percent, two.as_json, two.yes) == (None, 60, 50, False, False)
+    assert (one.audit_seconds, one.max_loss_percent, one.drain_seconds, one.as_json, one.yes) == (5, 10, 7, True, True)
+    assert (two.scope, two.audit_seconds, two.max_loss_percent, two.as_json, two.yes) == (None, 60, 50, False, False)
 
 
-def test_a_backend_that_the_daemon_would_refuse_is_told(vips: Vips) -> None:
+def test_a_backend_that_the_daemon_would_refuse_gets_a_warning(vips: Vips) -> None:
     said = vips("apply", web=WEB.replace("10.0.0.5", "127.0.0.1")).stderr
     assert "backend 127.0.0.1:8080 (loopback) works on this host alone, and the daemon refuses it" in said

@@ -19,7 +19,7 @@ import pytest
 import trio
 
 from pyminuteman.cli.application import Application
-from pyminuteman.cli.vips.sources import Feeds
+from pyminuteman.cli.vips.sources import SourceSet
 from pyminuteman.cli.vips.watch import WatchCommand
 from pyminuteman.errors import ConfigurationError
 from pyminuteman.health.backends import parse_check
@@ -92,34 +92,34 @@ class Spoken:
 
 
 class Setting:
-    """A keeper on a fake kernel."""
+    """A watcher on a fake kernel."""
 
     def __init__(self, capsys: pytest.CaptureFixture[str]) -> None:
         self.fake = FakeKernel()
-        self.fake.close = lambda: None  # type: ignore[method-assign]  # it outlives the keeper
+        self.fake.close = lambda: None  # type: ignore[method-assign]  # it outlives the watcher
         self.sources = [Spoken()]
         self.talk = self.data = ""
         self._capsys = capsys
         self.code: int | None = None
 
-    def keeper(self, **options: Any) -> WatchCommand:
+    def watcher(self, **options: Any) -> WatchCommand:
         application = Application(open_backend=lambda _netns: self.fake)
-        return WatchCommand(application, Feeds(self.sources), DesiredTable(), rng=Random(1), **options)  # noqa: S311 - of a test
+        return WatchCommand(application, SourceSet(self.sources), DesiredTable(), rng=Random(1), **options)  # noqa: S311 - of a test
 
     @asynccontextmanager
     async def running(self, **options: Any) -> AsyncIterator[WatchCommand]:
         """Ends it by SIGTERM."""
-        keeper = self.keeper(**options)
+        watcher = self.watcher(**options)
         self.talk = self.data = ""
 
         async def run() -> None:
-            self.code = await keeper.run()
+            self.code = await watcher.run()
 
         with trio.fail_after(30):
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(run)
                 await self.until(lambda: "scope: " in self.talk)
-                yield keeper
+                yield watcher
                 os.kill(os.getpid(), signal.SIGTERM)
         self.read()
         assert self.code == 0
@@ -165,7 +165,7 @@ def setting(capsys: pytest.CaptureFixture[str]) -> Setting:
 
 
 @pytest.mark.trio
-async def test_the_kernel_follows_the_source_and_what_is_others_stays(setting: Setting) -> None:
+async def test_the_kernel_follows_the_source_and_foreign_services_stay(setting: Setting) -> None:
     setting.load_foreign()
     (source,) = setting.sources
     async with setting.running():
@@ -183,7 +183,7 @@ async def test_the_kernel_follows_the_source_and_what_is_others_stays(setting: S
 
 
 @pytest.mark.trio
-async def test_nothing_is_done_before_every_source_has_said_all(setting: Setting) -> None:
+async def test_nothing_is_applied_before_every_source_is_complete(setting: Setting) -> None:
     one, two = setting.sources = [Spoken("one"), Spoken("two")]
     setting.load(WEB, API)
     before = setting.rules
@@ -198,7 +198,7 @@ async def test_nothing_is_done_before_every_source_has_said_all(setting: Setting
 
 
 @pytest.mark.trio
-async def test_several_sources_are_joined_and_where_they_disagree_that_is_said(setting: Setting) -> None:
+async def test_watch_merges_sources_and_reports_conflicts(setting: Setting) -> None:
     one, two = setting.sources = [Spoken("one"), Spoken("two")]
     async with setting.running():
         one.say(vip(WEB, 1))
@@ -214,7 +214,7 @@ async def test_a_source_that_fails_keeps_its_last_good_state(setting: Setting) -
         source.say(vip(WEB, 1))
         await setting.becomes(*rows(WEB, 1))
         source.fail("it is gone")
-        await setting.said("spoken: it is gone; what was last read stands")
+        await setting.said("spoken: it is gone; keeping its last good state")
         await setting.until(lambda: setting.fake.reads > 20)
         assert setting.rules == rows(WEB, 1)
         source.say(vip(WEB, 1), problems=(SourceProblem("vip[1]", "has no port"),))
@@ -235,7 +235,7 @@ async def test_a_start_that_finds_all_as_desired_writes_nothing(setting: Setting
 
 
 @pytest.mark.trio
-async def test_what_others_change_is_put_right_at_the_next_audit_or_when_told_to_look(setting: Setting) -> None:
+async def test_outside_changes_are_repaired_at_an_audit_or_on_sighup(setting: Setting) -> None:
     (source,) = setting.sources
     async with setting.running(audit_seconds=0.1):
         source.say(vip(WEB, 1))
@@ -251,7 +251,7 @@ async def test_what_others_change_is_put_right_at_the_next_audit_or_when_told_to
 
 
 @pytest.mark.trio
-async def test_who_keeps_changing_what_is_ours_is_told_of(setting: Setting) -> None:
+async def test_a_competing_writer_is_reported(setting: Setting) -> None:
     (source,) = setting.sources
     async with setting.running(audit_seconds=0.05):
         source.say(vip(WEB, 1))
@@ -295,7 +295,7 @@ async def test_audits_come_however_often_the_sources_change(setting: Setting) ->
 
 
 @pytest.mark.trio
-async def test_nothing_is_held_back_by_memory_alone(setting: Setting) -> None:
+async def test_nothing_is_held_back_on_cached_state_alone(setting: Setting) -> None:
     (source,) = setting.sources
     async with setting.running(audit_seconds=3600):
         source.say(vip(WEB, 1, 2, 3, 4, 5))
@@ -347,13 +347,13 @@ async def test_when_half_of_a_source_is_back_the_rest_stays_until_it_is_quiet(
         source.say(*(() if weight is None else (vip(one, 1, weight=weight) for one in (WEB, API, new))))
         await setting.said("held back: 3 of 3")
         source.say(vip(WEB, 1), vip(API, 1, 2), *out)
-        await setting.said("held back: 1 of 3 destinations (33 %) would be lost after more was to be")
+        await setting.said("held back: 1 of 3 destinations (33 %) would be lost, the rest of a larger loss")
         await setting.becomes(*rows(WEB, 1), *rows(API, 1, 2), *rows(new, 1))
         await setting.becomes(*rows(WEB, 1), *rows(API, 1, 2), *([] if weight is None else rows(new, 1, weight=0)))
 
 
 @pytest.mark.trio
-async def test_of_many_losses_a_screenful_is_said(setting: Setting) -> None:
+async def test_long_lists_of_losses_are_truncated(setting: Setting) -> None:
     (source,) = setting.sources
     setting.load(*(Service.tcp(f"11.0.1.{n}", 80) for n in range(1, 31)))
     async with setting.running(scope=Scope.everything()):
@@ -372,7 +372,7 @@ async def test_with_yes_nothing_is_held_back(setting: Setting) -> None:
 
 
 @pytest.mark.trio
-async def test_a_backend_that_goes_drains_for_as_long_as_its_vip_says_and_without_that_not_at_all(setting: Setting) -> None:
+async def test_a_removed_backend_drains_only_for_its_vips_drain_time(setting: Setting) -> None:
     (source,) = setting.sources
     async with setting.running(drain_seconds=600):
         source.say(vip(WEB, 1, 2, drain=600), vip(API, 1, 2))
@@ -388,7 +388,7 @@ async def test_a_backend_that_goes_drains_for_as_long_as_its_vip_says_and_withou
 @pytest.mark.trio
 async def test_a_vip_that_goes_drains_too_and_comes_back_at_once(setting: Setting) -> None:
     (source,) = setting.sources
-    async with setting.running(most_loss_percent=100):
+    async with setting.running(max_loss_percent=100):
         source.say(vip(WEB, 1, drain=600))
         await setting.becomes(*rows(WEB, 1))
         setting.fake.connect(WEB.key, Destination("10.0.0.1", 8080), 1)
@@ -410,21 +410,21 @@ async def test_services_that_no_source_ever_named_drain_as_the_option_says(setti
 
 @pytest.mark.trio
 @pytest.mark.parametrize("scope", [None, Scope.everything()])
-async def test_what_may_be_wanted_stays_as_it_is_until_that_is_known(setting: Setting, scope: Scope | None) -> None:
+async def test_services_of_unknown_vips_are_kept(setting: Setting, scope: Scope | None) -> None:
     (source,) = setting.sources
-    async with setting.running(scope=scope, most_loss_percent=50.0) as keeper:
+    async with setting.running(scope=scope, max_loss_percent=50.0) as watcher:
         source.say(vip(WEB, 1, 2, 3), vip(API, 1))
         await setting.becomes(*rows(WEB, 1, 2, 3), *rows(API, 1))
-        keeper.desired.set_unknown([VIPKey.tcp("11.0.0.1", 80)])
+        watcher.desired.set_unknown([VIPKey.tcp("11.0.0.1", 80)])
         source.say(vip(API, 1, 2))
         await setting.becomes(*rows(WEB, 1, 2, 3), *rows(API, 1, 2))
-        keeper.desired.set_unknown([])
+        watcher.desired.set_unknown([])
         source.say(vip(API, 1, 2, 3))
         await setting.said("held back: 3 of 5")
 
 
 @pytest.mark.trio
-async def test_what_is_outside_the_scope_is_left_out_and_said(setting: Setting) -> None:
+async def test_services_outside_the_scope_are_skipped_and_reported(setting: Setting) -> None:
     (source,) = setting.sources
     setting.load_foreign()
     async with setting.running(scope=Scope.networks("11.0.0.0/31"), audit_seconds=0.05):
@@ -436,7 +436,7 @@ async def test_what_is_outside_the_scope_is_left_out_and_said(setting: Setting) 
 
 
 @pytest.mark.trio
-async def test_when_the_kernel_refuses_the_rest_is_done_and_that_is_tried_again(setting: Setting) -> None:
+async def test_refused_operations_are_retried_and_the_rest_is_applied(setting: Setting) -> None:
     (source,) = setting.sources
     key = VIPKey.tcp("11.0.0.2", 80)
     async with setting.running():
@@ -448,7 +448,7 @@ async def test_when_the_kernel_refuses_the_rest_is_done_and_that_is_tried_again(
 
 
 @pytest.mark.trio
-async def test_an_opponent_who_never_stops_is_said_and_outlasted(setting: Setting) -> None:
+async def test_a_persistent_competing_writer_is_reported_and_outlasted(setting: Setting) -> None:
     (source,) = setting.sources
     async with setting.running():
         source.say(vip(WEB, 1))
@@ -461,7 +461,7 @@ async def test_an_opponent_who_never_stops_is_said_and_outlasted(setting: Settin
 
 
 @pytest.mark.trio
-async def test_when_the_table_cannot_be_read_that_is_said_and_tried_again(setting: Setting) -> None:
+async def test_a_failed_table_read_is_reported_and_retried(setting: Setting) -> None:
     (source,) = setting.sources
     async with setting.running():
         source.say(vip(WEB, 1))
@@ -475,23 +475,23 @@ async def test_when_the_table_cannot_be_read_that_is_said_and_tried_again(settin
 
 
 @pytest.mark.trio
-async def test_without_the_right_to_the_table_it_does_not_even_start(setting: Setting) -> None:
+async def test_watch_does_not_start_without_permission(setting: Setting) -> None:
     setting.fake.denied = True
     with pytest.raises(NotPermitted):
-        await setting.keeper().run()
+        await setting.watcher().run()
 
 
 @pytest.mark.trio
-async def test_a_source_that_cannot_be_opened_ends_it_with_an_error_that_has_a_text(setting: Setting) -> None:
+async def test_a_source_that_cannot_be_opened_ends_watch_with_a_message(setting: Setting) -> None:
     setting.sources[0].broken = ConfigurationError(None, "--source", "needs another extra")
     with pytest.raises(ConfigurationError, match="needs another extra"):
-        await setting.keeper().run()
+        await setting.watcher().run()
 
 
 @pytest.mark.trio
-async def test_told_to_look_again_it_opens_those_that_fail_anew_and_no_others(setting: Setting) -> None:
+async def test_sighup_reopens_only_failing_sources(setting: Setting) -> None:
     one, two = setting.sources = [Spoken("one"), Spoken("two")]
-    async with setting.running() as keeper:
+    async with setting.running() as watcher:
         one.say(vip(WEB, 1))
         two.say(vip(API, 1))
         await setting.becomes(*rows(WEB, 1), *rows(API, 1))
@@ -507,15 +507,15 @@ async def test_told_to_look_again_it_opens_those_that_fail_anew_and_no_others(se
         def refuse() -> Spoken:
             raise SourceError("its certificate cannot be read")
 
-        keeper.feeds._factories = [one, refuse]
+        watcher.source_set._factories = [one, refuse]
         two.fail("again")
         os.kill(os.getpid(), signal.SIGHUP)
-        await setting.said("two: its certificate cannot be read; it is read as before")
+        await setting.said("two: its certificate cannot be read; keeping its previous settings")
         await setting.until(lambda: two.opened == 3)
 
 
 @pytest.mark.trio
-async def test_a_source_that_ends_is_opened_again_and_not_in_a_hurry(setting: Setting) -> None:
+async def test_a_source_that_ends_is_reopened_after_a_delay(setting: Setting) -> None:
     (source,) = setting.sources
     async with setting.running():
         source.say(vip(WEB, 1))
@@ -529,7 +529,7 @@ async def test_a_source_that_ends_is_opened_again_and_not_in_a_hurry(setting: Se
 
 
 @pytest.mark.trio
-async def test_as_json_it_is_a_line_a_change(setting: Setting) -> None:
+async def test_watch_prints_a_json_line_per_change(setting: Setting) -> None:
     (source,) = setting.sources
     async with setting.running(as_json=True):
         source.say(vip(WEB, 1, drain=600))
@@ -594,12 +594,12 @@ async def test_a_backend_that_fails_its_check_gets_weight_0_and_its_weight_back(
         ("exec:/bin/check", CommandCheck(("/bin/check", "10.0.0.5", "80"))),
     ],
 )
-def test_a_check_is_written_by_its_kind(text: str, check: Check) -> None:
+def test_check_option_syntax(text: str, check: Check) -> None:
     assert parse_check(text)(Backend("10.0.0.5", 80)) == check
 
 
 @pytest.mark.parametrize("text", ["", "tcp:80", "icmp", "http:health", "exec:check", "exec:"])
-def test_a_check_that_is_none_is_refused_before_there_is_a_backend(text: str) -> None:
+def test_an_invalid_check_is_refused_before_there_is_a_backend(text: str) -> None:
     with pytest.raises(InvalidCheckError):
         parse_check(text)
 
@@ -628,7 +628,7 @@ async def test_what_is_pushed_is_followed_and_a_broken_push_changes_nothing(sett
         assert await push(document(vip(WEB, 1), vip(API, 2))) == b"200"
         await setting.becomes(*rows(WEB, 1), *rows(API, 2))
         assert await push(b"{") == b"400"
-        await setting.said("what was last read stands")
+        await setting.said("keeping its last good state")
         reads = setting.fake.reads
         await setting.until(lambda: setting.fake.reads > reads + 5)
         assert setting.rules == [*rows(WEB, 1), *rows(API, 2)]

@@ -158,20 +158,20 @@ class InC:
         return iter(())
 
     def answers(self, now: float) -> Iterator[Answer]:
-        out = ffi.new("struct pmm_said *")
-        while lib.pmm_detector_say(self._detector, now, out):
+        out = ffi.new("struct pmm_output *")
+        while lib.pmm_detector_poll(self._detector, now, out):
             node = bytes(ffi.buffer(out.node))
-            if out.what == lib.PMM_SILENT:
+            if out.kind == lib.PMM_SILENT:
                 yield "silent", node, DisconnectReason.PATH if out.number else DisconnectReason.FAILED
                 continue
             to = Endpoint.unpack(bytes(ffi.buffer(out.to.packed, out.to.size)))
             message: object
-            if out.what == lib.PMM_HEARTBEAT:
+            if out.kind == lib.PMM_HEARTBEAT:
                 message = Heartbeat(out.number, out.echo, out.held, 0)
-            elif out.what == lib.PMM_PROBE:
+            elif out.kind == lib.PMM_PROBE:
                 message = Probe(out.number)
             else:
-                message = (IndirectProbe if out.what == lib.PMM_INDIRECT_PROBE else IndirectReply)(out.number, NodeId(node))
+                message = (IndirectProbe if out.kind == lib.PMM_INDIRECT_PROBE else IndirectReply)(out.number, NodeId(node))
             yield from said(to, message, identify=bool(out.identify))
         assert lib.pmm_detector_next(self._detector, now) > now
 
@@ -233,14 +233,14 @@ _QUIET: list[Moment] = [(0.01, [])] * 60
 @example([(0.01, [("heartbeat", number, 1 + at % 9, 0, 0) for number in (1, 2, 3)]) for at in range(80)])
 @example([(0.05, [("heard_indirectly", 1, probe) for probe in range(1, 200)]) for _ in range(60)])
 @example([(0.3, []), (0.02, [("asked", 1, 7, 8)]), (0.01, [("heard", 1)])])
-def test_both_say_the_same(script: list[Moment]) -> None:
+def test_python_and_c_detectors_agree(script: list[Moment]) -> None:
     whole = [_BEGIN, *script, *_QUIET]
     for python, c in zip(run(InPython(CONFIG), whole), run(InC(CONFIG), whole), strict=True):
         assert python == c
 
 
 @pytest.mark.parametrize("make", [InPython, InC])
-def test_a_dead_neighbour_among_living_ones_is_silent_in_time(make: type[InPython | InC]) -> None:
+def test_a_dead_neighbour_is_reported_silent_in_time(make: type[InPython | InC]) -> None:
     living: list[Moment] = [(0.01, [("heard", number) for number in range(2, 6)])] * 100
     told = [
         (now, answer) for now, answers, _ in run(make(CONFIG), [_BEGIN, *living]) for answer in answers if answer[0] == "silent"

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 from collections.abc import Iterator, Sequence
 from typing import Any
 
@@ -49,7 +50,7 @@ class InPython:
             if self._table.is_newer(record):
                 self._gossip.add(record, node_id(source), now, urgent=urgent)
             else:
-                self._gossip.has_it(record, node_id(source))
+                self._gossip.mark_known(record, node_id(source))
 
     def own(self, record: EncodedRecord, now: float, *, urgent: bool, members: int) -> None:
         self._gossip.add_own(record, now, urgent=urgent, members=members)
@@ -83,18 +84,23 @@ class InC:
         for peer in PEERS:
             lib.pmm_gossip_link(self._gossip, peer.id)
 
-    def sieve(self, message: bytes, source: int, now: float) -> bytes:
-        out = ffi.new("uint8_t[]", len(message) + 5)
-        size = lib.pmm_gossip_sieve(self._gossip, node_id(source), message, len(message), out, now)
-        return bytes(ffi.buffer(out, size))
+    def bring(self, source: int, now: float, *records: EncodedRecord) -> int:
+        """A neighbour's message of these: whether any is news."""
+        (payload,), _ = pack([Records(records)], None, limit=9000)
+        return lib.pmm_gossip_receive(self._gossip, node_id(source), payload[1:], len(payload) - 1, now)  # type: ignore[no-any-return]
+
+    def news(self, source: int, now: float) -> tuple[EncodedRecord, ...]:
+        """What a neighbour has brought and the loop not taken."""
+        out = ffi.new("uint8_t[]", 9000)
+        size = lib.pmm_gossip_news(self._gossip, node_id(source), out, 9000, now)
+        return records_in(bytes(ffi.buffer(out, size))) if size else ()
 
     def hear(self, records: Sequence[EncodedRecord], source: int, now: float, *, urgent: bool) -> None:
-        (payload,), _ = pack([Records(tuple(records))], None, limit=9000)
-        if news := self.sieve(payload[1:], source, now):
-            for record in records_in(news):
-                self.passed.append(record)
-                assert self._table.is_newer(record)
-                self.add(record, source, now, urgent=urgent)
+        self.bring(source, now, *records)
+        for record in self.news(source, now):
+            self.passed.append(record)
+            assert self._table.is_newer(record)
+            self.add(record, source, now, urgent=urgent)
 
     def add(self, record: EncodedRecord, source: int, now: float, *, urgent: bool) -> None:
         element = packb(record)
@@ -109,7 +115,7 @@ class InC:
 
     def messages(self, now: float) -> Iterator[tuple[bytes, bytes]]:
         neighbour, out = ffi.new("uint8_t[16]"), ffi.new("uint8_t[]", self._room)
-        while size := lib.pmm_gossip_say(self._gossip, now, neighbour, out, self._room):
+        while size := lib.pmm_gossip_poll(self._gossip, now, neighbour, out, self._room):
             yield bytes(neighbour), bytes(ffi.buffer(out, size))
 
     def due(self, now: float) -> Sent:
@@ -134,7 +140,7 @@ _event = st.one_of(_heard, _heard, _heard, st.tuples(st.just("own"), st.sampled_
 @settings(max_examples=200)
 @given(st.lists(st.tuples(st.sampled_from([0.0, 0.001, 0.004, 0.02, 0.15]), _event, st.booleans()), max_size=40))
 @example([(0.0, ("own", 3), False), (0.15, ("own", 1000), False)])
-def test_both_pass_on_the_same(script: list[tuple[float, tuple[Any, ...], bool]]) -> None:
+def test_python_and_c_gossip_forward_the_same_records(script: list[tuple[float, tuple[Any, ...], bool]]) -> None:
     python, c, now = InPython(), InC(), START
     for number, (pause, event, urgent) in enumerate([*script, (1.0, ("own", 3), True), (1.0, ("own", 3), False)]):
         now = round(now + pause, 6)
@@ -146,7 +152,7 @@ def test_both_pass_on_the_same(script: list[tuple[float, tuple[Any, ...], bool]]
                 each.hear([word(*which) for which in event[1]], event[2], now, urgent=urgent)
 
 
-def test_what_is_known_wakes_nobody() -> None:
+def test_a_known_record_does_not_wake_the_loop() -> None:
     gossip = InC()
     news = [word(number) for number in range(10, 30)]
     for source in (1, 2, 3):
@@ -155,38 +161,67 @@ def test_what_is_known_wakes_nobody() -> None:
     assert gossip.due(START + 1) == {}, "and who sent it is not told"
 
 
-def test_who_sends_it_before_the_loop_has_taken_it_is_not_told_either() -> None:
+def test_a_record_is_not_forwarded_to_a_neighbour_that_sent_a_duplicate() -> None:
     gossip = InC()
-    (payload,), _ = pack([Records((word(10),))], None, limit=1000)
-    assert gossip.sieve(payload[1:], 1, START) == payload[1:]
-    assert gossip.sieve(payload[1:], 2, START + 0.01) == b""
+    assert gossip.bring(1, START, word(10)) == 1
+    assert gossip.bring(2, START + 0.01, word(10)) == 0
+    assert gossip.news(1, START + 0.02) == (word(10),)
     gossip.add(word(10), 1, START + 0.02, urgent=False)
     assert gossip.due(START + 1) == {node_id(3): {word(10)}}
 
 
-def test_what_the_loop_refuses_is_offered_again() -> None:
+def test_a_late_loop_gets_only_the_newest_record_of_each_node() -> None:
     gossip = InC()
-    (payload,), _ = pack([Records((word(10),))], None, limit=1000)
-    message = payload[1:]
-    assert gossip.sieve(message, 1, START) == message
-    assert gossip.sieve(message, 2, START + 0.1) == b""
-    assert gossip.sieve(message, 2, START + 0.3) == message
+    for version in range(1, 200):
+        for source in (1, 2, 3):
+            gossip.bring(source, START + version, word(10, version), word(11))
+    assert [gossip.news(source, START + 300) for source in (1, 2, 3)] == [(word(11), word(10, 199)), (), ()]
 
 
-def test_a_word_in_our_own_name_always_passes() -> None:
+def test_a_rejected_record_is_offered_again() -> None:
     gossip = InC()
-    (payload,), _ = pack([Records((word(0),))], None, limit=1000)
-    for _ in range(2):
-        assert gossip.sieve(payload[1:], 1, START) == payload[1:]
+    gossip.bring(1, START, word(10))
+    assert gossip.bring(2, START + 1, word(10)) == 0, "it still waits"
+    assert gossip.news(1, START + 2) == (word(10),)
+    assert gossip.bring(2, START + 2.1, word(10)) == 0
+    assert gossip.bring(2, START + 2.3, word(10)) == 1
 
 
-def test_what_was_forgotten_is_news_again() -> None:
+def test_a_former_neighbours_record_is_accepted_from_another() -> None:
+    """The loop does not listen to one that it has dropped."""
+    gossip = InC()
+    gossip.bring(1, START, word(10))
+    gossip.unlink(node_id(1))
+    assert gossip.bring(1, START, word(10)) < 0
+    assert gossip.news(1, START) == ()
+    assert gossip.bring(2, START, word(10)) == 1
+
+
+def test_a_record_with_our_own_id_goes_to_the_loop() -> None:
+    gossip = InC()
+    assert gossip.bring(1, START, word(10), word(0)) < 0
+    assert gossip.news(1, START) == ()
+
+
+def test_a_forgotten_record_counts_as_new() -> None:
     gossip = InC()
     gossip.hear([word(10)], 1, START, urgent=False)
     gossip.forget(node_id(10))
     assert gossip.due(START + 1) == {}
-    (payload,), _ = pack([Records((word(10),))], None, limit=1000)
-    assert gossip.sieve(payload[1:], 1, START + 1) == payload[1:]
+    assert gossip.bring(1, START + 1, word(10)) == 1
+    gossip.forget(node_id(10))
+    assert gossip.news(1, START + 1) == (word(10),), "it spoke again before it was forgotten"
+
+
+def test_the_backlog_for_the_loop_is_bounded() -> None:
+    gossip = InC()
+    for number in range(3000):
+        gossip.bring(1, START, EncodedRecord(number.to_bytes(16, "big"), EPOCH, 1, bytes(8000)))
+    assert len(gossip.news(1, START)) == 1, "a datagram has room for one"
+    taken = 1
+    while gossip.news(1, START):
+        taken += 1
+    assert 400 < taken < 600
 
 
 def test_many_records_go_in_several_datagrams_and_one_too_large_in_none() -> None:
@@ -200,7 +235,7 @@ def test_many_records_go_in_several_datagrams_and_one_too_large_in_none() -> Non
     assert sorted(record for message in messages for record in records_in(message)) == sorted(news)
 
 
-def test_a_neighbour_that_takes_the_place_of_a_former_one_is_told_everything() -> None:
+def test_a_neighbour_in_a_reused_slot_gets_all_records() -> None:
     gossip = InC()
     gossip.hear([word(10)], 1, START, urgent=False)
     gossip.unlink(node_id(1))
@@ -208,10 +243,11 @@ def test_a_neighbour_that_takes_the_place_of_a_former_one_is_told_everything() -
     assert gossip.due(START + 1)[node_id(4)] == {word(10)}
 
 
-def test_what_is_no_message_of_records_passes_as_it_is() -> None:
+def test_messages_other_than_records_go_to_the_loop() -> None:
     gossip = InC()
     (payload,), _ = pack([Records((word(10), word(11)))], None, limit=1000)
     whole = payload[1:]
     gossip.hear([word(10)], 1, START, urgent=False)
     for message in (whole[:-1], whole + b"\x01", b"\x92\x21\xc4\x00", b"\x92\x20\x91\x95" + whole[4:], b"\x92"):
-        assert gossip.sieve(message, 2, START) == message
+        assert lib.pmm_gossip_receive(gossip._gossip, node_id(2), message, len(message), START) == -errno.EINVAL
+    assert gossip.news(2, START) == ()

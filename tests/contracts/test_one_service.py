@@ -82,14 +82,14 @@ def test_the_plan_for_one_service_is_what_setting_it_does(table: IPVSTable) -> N
     ],
     ids=["gone", "changed", "another service"],
 )
-def test_what_others_did_to_the_service_is_seen(table: IPVSTable, subject: Subject, theirs: list, expected: list) -> None:
+def test_external_changes_to_a_service_are_seen(table: IPVSTable, subject: Subject, theirs: list, expected: list) -> None:
     table.set_service(WEB, [A, B])
     assert subject.do(*theirs) == {}
     assert list(table.set_service(WEB, [A, B]).plan) == expected
     assert table[WEB] == (A, B)
 
 
-def test_what_is_refused_is_reported_and_the_rest_is_done(table: IPVSTable) -> None:
+def test_a_refused_operation_is_reported_and_the_rest_applied(table: IPVSTable) -> None:
     unknown = Service.tcp("11.0.0.1", 80, scheduler="nonesuch")
     with pytest.raises(ApplyError, match="ip_vs_nonesuch"):
         table.set_service(unknown, [])

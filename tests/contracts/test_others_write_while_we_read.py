@@ -141,7 +141,7 @@ def test_a_row_that_comes_twice_is_not_removed(reader: Reader) -> None:
     assert reader.others.read() == Snapshot.of({WEB: OURS})
 
 
-def test_a_row_that_is_hidden_exists_to_who_adds_it(reader: Reader) -> None:
+def test_adding_a_row_missed_by_the_dump_reports_that_it_exists(reader: Reader) -> None:
     fill(reader, *OURS, *THEIRS)
     reader.during[Command.ADD_DESTINATION] = [remove_theirs(reader)]
     hidden = set(OURS) - set(reader.backend.read()[WEB])
@@ -160,7 +160,7 @@ def test_a_row_that_is_hidden_is_neither_a_failure_nor_removed(reader: Reader) -
     assert reader.others.read() == Snapshot.of({WEB: OURS})
 
 
-def test_a_row_that_was_there_before_is_looked_for_again(reader: Reader) -> None:
+def test_a_known_row_missing_from_a_dump_is_read_again(reader: Reader) -> None:
     fill(reader, *OURS, *THEIRS)
     before = reader.backend.read()
     reader.during[Command.ADD_DESTINATION] = [remove_theirs(reader)]
@@ -175,7 +175,7 @@ def test_a_service_that_comes_twice_is_there_once(reader: Reader) -> None:
     assert reader.during == {Command.ADD_SERVICE: []}
 
 
-def test_a_service_that_was_there_before_is_looked_for_again(reader: Reader) -> None:
+def test_a_known_service_missing_from_a_dump_is_read_again(reader: Reader) -> None:
     reader.write(*map(AddService, [*OTHER_SERVICES, *SERVICES]))
     before = reader.backend.read()
     reader.during[Command.ADD_SERVICE] = [lambda: reader.write(*map(RemoveService, OTHER_SERVICES))]

@@ -43,7 +43,7 @@ def test_destinations_may_come_in_any_order_and_collection(puppet: NetlinkBacken
 
 
 @pytest.mark.parametrize(("table", "error", "reason"), IMPOSSIBLE)
-def test_a_table_that_cannot_be_is_refused(puppet: NetlinkBackend, table: dict, error: type[Exception], reason: str) -> None:
+def test_an_invalid_table_is_refused(puppet: NetlinkBackend, table: dict, error: type[Exception], reason: str) -> None:
     with pytest.raises(error, match=reason):
         puppet.pack(list(table), list(table.values()))
 

@@ -135,7 +135,7 @@ def test_a_row_that_is_added_again_counts_from_zero(double: Subject) -> None:
 # Settings
 
 
-def test_version_and_size_are_told(subject: Subject) -> None:
+def test_version_and_size_are_reported(subject: Subject) -> None:
     information = subject.backend.information()
     assert information.version >= (1, 2, 1)
     assert information.connection_table_size >= 256
@@ -189,7 +189,7 @@ def test_a_master_and_a_backup_are_listed_with_every_setting_and_stopped(subject
     assert subject.backend.sync_daemons() == ()
 
 
-def test_what_is_left_at_0_takes_the_kernels_defaults(subject: Subject, interface: str) -> None:
+def test_sync_daemon_settings_of_0_take_the_kernels_defaults(subject: Subject, interface: str) -> None:
     start(subject, SyncDaemon(SyncRole.MASTER, interface))
     (daemon,) = subject.backend.sync_daemons()
     assert daemon == SyncDaemon(SyncRole.MASTER, interface, 0, 1472, "224.0.0.81", 8848, 1)
@@ -225,14 +225,14 @@ def test_a_daemon_may_use_an_ipv6_group(subject: Subject, interface: str) -> Non
 @pytest.mark.usefixtures("interface")
 def test_one_daemon_of_each_role_and_no_more(subject: Subject) -> None:
     start(subject, MASTER)
-    with pytest.raises(KernelError, match=r"start the master .* one of this role runs already") as caught:
+    with pytest.raises(KernelError, match=r"start the master .* a daemon of this role is already running") as caught:
         subject.backend.start_sync_daemon(MASTER)
     assert (type(caught.value), caught.value.errno) == (KernelError, EEXIST)
     subject.backend.stop_sync_daemon(SyncRole.MASTER)
 
 
 def test_stopping_a_daemon_that_does_not_run_is_esrch(subject: Subject) -> None:
-    with pytest.raises(KernelError, match=r"stop the backup .* none of this role runs") as caught:
+    with pytest.raises(KernelError, match=r"stop the backup .* no daemon of this role is running") as caught:
         subject.backend.stop_sync_daemon(SyncRole.BACKUP)
     assert (type(caught.value), caught.value.errno) == (KernelError, ESRCH)
 
@@ -265,7 +265,7 @@ def test_daemons_and_mixed_families_exclude_each_other(subject: Subject) -> None
 # Rights, and the end
 
 
-def test_without_the_right_everything_is_eperm(double: Subject) -> None:
+def test_without_the_capability_every_call_is_eperm(double: Subject) -> None:
     double.do(AddService(WEB))
     double.doubles_only().denied = True
     backend = double.backend
@@ -319,7 +319,7 @@ GRE = Destination("10.0.0.1", 80, 1, ForwardingMethod.TUNNEL, tunnel=Tunnel(Tunn
         (Features.STATS64, GRE.tunnel),
     ],
 )
-def test_what_an_old_kernel_does_not_know_it_ignores(double: Subject, lacking: Features, read_back: Tunnel) -> None:
+def test_an_old_kernel_ignores_unknown_attributes(double: Subject, lacking: Features, read_back: Tunnel) -> None:
     double.doubles_only().features = Features.ALL & ~lacking
     assert double.backend.read().features == Features.ALL  # an empty table shows nothing
     assert double.do(AddService(WEB), AddDestination(WEB, GRE), EditDestination(WEB, GRE)) == {}
@@ -347,6 +347,6 @@ def test_32_bit_counters_serve_where_there_are_no_others(double: Subject) -> Non
     assert double.backend.statistics()[WEB.key].destinations == {A: numbers(100)}
 
 
-def test_a_plan_of_nothing_needs_no_right(double: Subject) -> None:
+def test_an_empty_plan_needs_no_capability(double: Subject) -> None:
     double.doubles_only().denied = True
     assert double.backend.execute(Plan()) == {}

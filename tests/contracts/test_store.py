@@ -118,7 +118,7 @@ async def until(condition: Callable[[], object]) -> None:
 
 
 @engines
-async def test_what_one_node_says_all_see_as_its_own(engine: Engine) -> None:
+async def test_all_nodes_see_an_entry_with_its_owner(engine: Engine) -> None:
     async with stores(engine, 2) as (_, (one, other)):
         await one.put_own("vips/a", b"1")
         await other.put_own("vips/a", b"2")
@@ -182,7 +182,7 @@ async def test_the_entries_of_a_node_that_leaves_go_and_its_store_has_ended(engi
 
 
 @engines
-async def test_a_newcomer_sees_what_was_said_before(engine: Engine) -> None:
+async def test_a_new_node_sees_earlier_entries(engine: Engine) -> None:
     async with stores(engine, 1) as (nodes, (one,)):
         await one.change_own({"a": b"1", "b": b"2"})
         await one.update(SharedKey.counter("c"), Add(5))
@@ -221,7 +221,7 @@ async def test_a_value_of_each_kind_is_written_read_and_removed(engine: Engine) 
 
 
 @engines
-async def test_changes_at_one_time_are_merged_as_the_kind_has_it(engine: Engine) -> None:
+async def test_concurrent_changes_merge_by_the_rules_of_their_kind(engine: Engine) -> None:
     async with stores(engine, 2) as (_, (one, other)):
         counter, hosts = SharedKey.counter("n"), SharedKey.set("hosts")
         async with trio.open_nursery() as nursery:
@@ -246,7 +246,7 @@ async def test_operations_in_one_call_are_done_in_order(engine: Engine) -> None:
 
 
 @engines
-async def test_what_cannot_be_done_to_a_shared_value_is_refused(engine: Engine) -> None:
+async def test_an_invalid_operation_on_a_shared_value_is_refused(engine: Engine) -> None:
     async with stores(engine, 1) as (_, (one,)):
         with pytest.raises(InvalidOperationError):
             await one.update(SharedKey.set("s"), Add(1))
@@ -286,7 +286,7 @@ async def test_a_watch_begins_with_everything_and_then_names_what_changed(engine
 
 
 @engines
-async def test_what_nobody_reads_is_gathered_and_too_much_of_it_is_everything(engine: Engine) -> None:
+async def test_unread_changes_are_coalesced_and_overflow_reports_everything(engine: Engine) -> None:
     async with stores(engine, 1) as (_, (one,)), one.watch() as watch:
         await following(watch)
         for value in (b"1", b"2", b"3"):
@@ -342,7 +342,7 @@ async def test_an_export_is_imported_elsewhere_and_reads_the_same(engine: Engine
 
 
 @engines
-async def test_what_is_no_export_is_refused_and_changes_nothing(engine: Engine) -> None:
+async def test_an_invalid_export_is_refused_and_changes_nothing(engine: Engine) -> None:
     async with stores(engine, 1) as (_, (one,)):
         with pytest.raises(ConfigurationError, match="not JSON"):
             await import_store(one, "{")

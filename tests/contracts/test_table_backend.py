@@ -259,7 +259,7 @@ def test_a_gue_tunnel_without_a_port_is_einval(subject: Subject) -> None:
 # Batches
 
 
-def test_an_error_does_not_stop_what_comes_behind_it(subject: Subject) -> None:
+def test_an_error_does_not_stop_later_operations(subject: Subject) -> None:
     plan = [AddDestination(WEB, A), AddService(WEB), AddService(WEB), AddDestination(WEB, B), EditDestination(WEB, A)]
     assert subject.do(*plan) == {0: ESRCH, 2: EEXIST, 4: ENOENT}
     assert subject.backend.read() == Snapshot.of({WEB: [B]})
@@ -334,7 +334,7 @@ def test_flush_removes_everything(subject: Subject) -> None:
 
 
 @given(before=tables(), after=tables())
-def test_the_difference_is_that_of_the_readable_diff(double: Subject, before: dict, after: dict) -> None:
+def test_the_backends_diff_matches_the_reference_diff(double: Subject, before: dict, after: dict) -> None:
     current, wanted = Snapshot.of(before), Snapshot.of(after)
     assert double.backend.diff(current, wanted) == diff(current, wanted, scope=Scope.everything())
 

@@ -58,7 +58,7 @@ def states(backends: int = 40) -> list[DesiredState]:
     return [nothing, *map(when, (Reach.UP, Reach.SUSPECT, Reach.DOWN))]
 
 
-async def test_the_kernels_come_first(nursery: trio.Nursery) -> None:
+async def test_change_events_wait_for_the_kernel_sync(nursery: trio.Nursery) -> None:
     listener = Listener()
     nothing, up, suspect, _ = states()
     nursery.start_soon(listener.news.run)
@@ -73,7 +73,7 @@ async def test_the_kernels_come_first(nursery: trio.Nursery) -> None:
     assert listener.told == [("refused", 100.0), ("vip_added", 100.0), *[("backend_out", 101.0)] * 40]
 
 
-async def test_a_kernel_that_hangs_silences_nobody(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
+async def test_a_hung_kernel_does_not_suppress_events(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
     listener = Listener()
     nothing, up, *_ = states()
     nursery.start_soon(listener.news.run)
@@ -85,7 +85,7 @@ async def test_a_kernel_that_hangs_silences_nobody(autojump_clock: MockClock, nu
     assert autojump_clock.current_time() > KERNEL_SECONDS
 
 
-async def test_nothing_is_nothing_to_tell(nursery: trio.Nursery) -> None:
+async def test_no_change_emits_no_event(nursery: trio.Nursery) -> None:
     listener = Listener()
     nothing, up, *_ = states()
     nursery.start_soon(listener.news.run)
@@ -101,7 +101,7 @@ async def test_nothing_is_nothing_to_tell(nursery: trio.Nursery) -> None:
     assert listener.told[1:] == [("vip_added", 100.0)]
 
 
-async def test_others_have_their_turn_between_a_few_events(nursery: trio.Nursery) -> None:
+async def test_other_tasks_run_between_batches_of_events(nursery: trio.Nursery) -> None:
     listener = Listener()
     _, up, suspect, _ = states()
     listener.kernel.has_caught_up.set()
@@ -120,7 +120,7 @@ async def test_others_have_their_turn_between_a_few_events(nursery: trio.Nursery
     assert len(listener.told) == 40
 
 
-async def test_what_is_left_is_told_at_the_end() -> None:
+async def test_queued_events_are_flushed_on_cancellation() -> None:
     listener = Listener()
     nothing, up, suspect, down = states()
     async with trio.open_nursery() as nursery:
@@ -132,7 +132,7 @@ async def test_what_is_left_is_told_at_the_end() -> None:
     assert [kind for kind, _ in listener.told] == ["vip_added", *["backend_out"] * 80]
 
 
-async def test_of_very_many_changes_the_last_ones_are_told_as_one(nursery: trio.Nursery) -> None:
+async def test_changes_beyond_the_queue_limit_are_merged(nursery: trio.Nursery) -> None:
     listener = Listener()
     nothing, up, suspect, down = states(backends=1)
     listener.news.note(nothing, up, [])

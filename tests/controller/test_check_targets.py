@@ -37,7 +37,7 @@ def targets(sources: Sources) -> CheckTargets:
     return found
 
 
-def test_backends_of_tcp_vips_on_this_host_are_asked() -> None:
+def test_local_backends_of_tcp_vips_are_checked() -> None:
     here, there = Backend("10.0.0.1", 1), Backend("10.0.0.2", 1)
     contained = Backend("172.16.0.9", 1, agent="10.0.0.1")
     datagrams = VIP(VIPKey(Protocol.UDP, "11.0.0.2", 53), (Backend("10.0.0.1", 53),))
@@ -57,7 +57,7 @@ def test_of_several_sources_the_first_that_has_a_backend_checked_counts() -> Non
         assert {key: target.policy.interval_seconds for key, target in found.items()} == {BackendKey("10.0.0.1", 1): seconds}
 
 
-def test_backends_on_hosts_without_a_daemon_are_asked_and_those_here_that_others_want() -> None:
+def test_backends_without_a_daemon_and_local_backends_of_other_nodes_are_checked() -> None:
     away, member, mine = Backend("192.0.2.1", 1), Backend("10.0.0.2", 1), Backend("10.0.0.1", 1)
     sources = Sources(runners=[runner("often", VIP(VIPKey.tcp("11.0.0.1", 80), (away, member, mine)))], target=ask)
     found = targets(sources)
@@ -66,7 +66,7 @@ def test_backends_on_hosts_without_a_daemon_are_asked_and_those_here_that_others
     assert set(found.of_others([mine, others], partial(ask, "seldom"))) == {others.key}
 
 
-def test_after_any_changes_the_same_are_asked_as_by_a_node_that_begins() -> None:
+def test_incremental_check_targets_equal_fresh_ones() -> None:
     rng = Random(1)  # noqa: S311 - of a test
     one, other = runner("often"), runner("seldom")
     sources = Sources(runners=[one, other], target=ask)

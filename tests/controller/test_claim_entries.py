@@ -58,7 +58,7 @@ def told(table: ClaimTable, owner: NodeId, entries: dict[str, bytes]) -> ClaimTa
     st.lists(claims(), max_size=4, unique_by=lambda claim: (claim.vip.key, *claim.claimant)), st.randoms(use_true_random=False)
 )
 @settings(deadline=None)
-def test_what_is_encoded_is_read_again_in_whatever_order_it_comes(said: list[Claim], random: object) -> None:
+def test_claim_entries_round_trip_in_any_order(said: list[Claim], random: object) -> None:
     entries = list(encode(said).items())
     random.shuffle(entries)  # type: ignore[attr-defined]
     table = told(ClaimTable(), ONE, dict(entries))
@@ -103,7 +103,7 @@ def test_a_backend_waits_for_its_head_and_a_claim_ends_with_it() -> None:
     assert table.take_touched() == set()
 
 
-def test_a_backend_that_is_being_stopped_may_go_on_after_all() -> None:
+def test_a_halted_backend_can_resume() -> None:
     entries = encode([Claim(VIP(WEB, (Backend("10.0.0.1", 8080, weight=0, is_halted=True),)), "file")])
     (halted,) = (key for key in entries if key.startswith(HALTED))
     table = told(ClaimTable(), ONE, entries)
@@ -112,7 +112,7 @@ def test_a_backend_that_is_being_stopped_may_go_on_after_all() -> None:
     assert [one.is_halted for claim in table.all() for one in claim.vip.backends] == [False]
 
 
-def test_each_owner_speaks_for_itself() -> None:
+def test_claims_of_different_owners_are_independent() -> None:
     entries = encode([Claim(VIP(WEB, (Backend("10.0.0.1", 8080),)), "file")])
     table = told(told(ClaimTable(), ONE, entries), TWO, entries)
     assert {claim.node for claim in table.claims(WEB)} == {str(ONE), str(TWO)}
@@ -149,7 +149,7 @@ def test_each_owner_speaks_for_itself() -> None:
         [6, "11.0.0.1", 80, ["wlc", 4, None, None, 0, 0], "", "file", 0],
     ],
 )
-def test_a_head_that_is_none_is_left_out_and_named(plain: object) -> None:
+def test_a_malformed_head_is_skipped_and_reported(plain: object) -> None:
     value = msgpack.packb(plain)
     with pytest.raises((ValueError, TypeError)):
         decode_head(value)
@@ -174,7 +174,7 @@ def test_a_head_that_is_none_is_left_out_and_named(plain: object) -> None:
         ("FD00::1/80", [1, "", None, False]),
     ],
 )
-def test_a_backend_that_is_none_is_left_out_and_the_rest_stands(place: str, plain: object) -> None:
+def test_a_malformed_backend_is_skipped_and_the_claim_stays(place: str, plain: object) -> None:
     entries = encode([Claim(VIP(WEB, (Backend("10.0.0.2", 80),)), "file")])
     head = next(iter(entries))
     table = told(ClaimTable(), ONE, entries)
@@ -185,7 +185,7 @@ def test_a_backend_that_is_none_is_left_out_and_the_rest_stands(place: str, plai
 
 @given(st.binary(max_size=64), st.text(max_size=30))
 @settings(deadline=None)
-def test_no_bytes_of_others_raise_anything(value: bytes, rest: str) -> None:
+def test_arbitrary_claim_bytes_never_raise(value: bytes, rest: str) -> None:
     table = ClaimTable()
     table.update(ONE, f"vip/{rest}", value)
     table.update(ONE, f"vip/{rest}/10.0.0.1/80", value)
@@ -203,7 +203,7 @@ PAIRS = [(head, BACKEND) for right in (HEAD, NAMED_HEAD) for head in (right, *ne
 
 
 @pytest.mark.parametrize("head_first", [True, False])
-def test_no_field_of_others_raises_anything(head_first: bool) -> None:
+def test_arbitrary_claim_fields_never_raise(head_first: bool) -> None:
     for head, backend in PAIRS:
         entries = {"vip/0011223344556677": head, "vip/0011223344556677/10.0.0.1/80": backend}
         table = ClaimTable()
@@ -225,7 +225,7 @@ steps = st.lists(
 
 @given(steps)
 @settings(deadline=None)
-def test_what_a_table_holds_depends_on_what_is_said_now_and_each_change_names_its_place(
+def test_the_claim_table_ignores_history_and_reports_touched_places(
     said: list[tuple[NodeId, int, str]],
 ) -> None:
     right = encode(
@@ -260,7 +260,7 @@ def test_the_longest_entry_of_ours_is_read() -> None:
     assert decode_head(value).key == claim.vip.key
 
 
-def test_faults_are_counted_without_end_and_named_up_to_a_limit() -> None:
+def test_all_faults_are_counted_and_a_limited_number_listed() -> None:
     table = ClaimTable()
     table.update(ONE, "elsewhere/1", b"\xc1")
     for number in range(FAULTS_KEPT + 5):
@@ -271,7 +271,7 @@ def test_faults_are_counted_without_end_and_named_up_to_a_limit() -> None:
     assert (table.faults_total, table.faults_now, len(table.faults)) == (FAULTS_KEPT + 5, FAULTS_KEPT + 3, FAULTS_KEPT - 1)
 
 
-def test_what_later_versions_say_besides_is_passed_over_and_counted() -> None:
+def test_extra_claim_fields_are_ignored_and_counted() -> None:
     claim = Claim(VIP(WEB, (Backend("10.0.0.2", 80, 3),), SETTINGS), "file")
     entries = encode([claim])
     table = told(ClaimTable(), ONE, entries)

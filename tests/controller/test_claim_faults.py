@@ -7,13 +7,13 @@ from pyminuteman.controller.claim_entries import FAULTS_KEPT, ClaimTable
 from pyminuteman.controller.claim_faults import gather
 from pyminuteman.controller.health_reports import HealthReports
 from pyminuteman.controller.overrides import read_overrides
-from pyminuteman.controller.status import FaultObserved
+from pyminuteman.controller.status import EntryFault
 from pyminuteman.kv.operations import SharedKey
 
 ONE = NodeId(b"1" * 16)
 
 
-def test_of_each_kind_all_are_counted_and_some_are_shown() -> None:
+def test_faults_of_each_kind_are_counted_and_sampled() -> None:
     claims = ClaimTable()
     claims.update(ONE, "vip/1", b"")
     claims.update(ONE, "vip/2", b"")
@@ -26,7 +26,7 @@ def test_of_each_kind_all_are_counted_and_some_are_shown() -> None:
     kinds = [one.kind for one in found.shown]
     assert (kinds[:2], kinds.count("health")) == (["claim", "mark"], FAULTS_KEPT)
     assert found.shown[1:3] == (
-        FaultObserved("mark", "", "drain/node/x", "no register"),
-        FaultObserved("health", str(ONE), "unhealthy/x", "it names no backend"),
+        EntryFault("mark", "", "drain/node/x", "no register"),
+        EntryFault("health", str(ONE), "unhealthy/x", "it names no backend"),
     )
     assert (found.shown[0].node, found.shown[0].key) == (str(ONE), "vip/1")

@@ -13,11 +13,11 @@ import trio
 from pyminuteman.addresses import Endpoint
 from pyminuteman.controller.claim_entries import ClaimTable, encode
 from pyminuteman.controller.claim_reader import ClaimReader
-from pyminuteman.controller.time_slice import in_slices
 from pyminuteman.kv import StoreLimits, open_store
 from pyminuteman.kv.store import Changes, Store
 from pyminuteman.membership import open_membership
 from pyminuteman.pieces import at_once as finish
+from pyminuteman.time_slice import in_slices
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.model import VIP, Backend, VIPKey
 
@@ -61,7 +61,7 @@ def no_collection() -> Iterator[None]:
 
 
 @pytest.mark.trio
-async def test_a_table_is_as_the_store_whether_it_hears_at_once_or_in_slices() -> None:
+async def test_the_claim_table_matches_the_store_with_or_without_slicing() -> None:
     async with stores() as (one, two):
         tables = ClaimTable(), ClaimTable()
         whole, sliced = (ClaimReader(one, table) for table in tables)
@@ -83,7 +83,7 @@ async def test_a_table_is_as_the_store_whether_it_hears_at_once_or_in_slices() -
 
 
 @pytest.mark.trio
-async def test_what_counts_here_alone_stands_in_place_of_what_the_store_has() -> None:
+async def test_local_claims_mask_store_entries() -> None:
     async with stores() as (one, _):
         table = ClaimTable()
         reader = ClaimReader(one, table)
@@ -106,7 +106,7 @@ async def test_what_counts_here_alone_stands_in_place_of_what_the_store_has() ->
 
 @pytest.mark.trio
 @pytest.mark.usefixtures("no_collection")
-async def test_hearing_much_lets_others_run_and_hearing_it_again_costs_little() -> None:
+async def test_a_large_update_yields_and_repeating_it_is_cheap() -> None:
     async with stores() as (one, _):
         table = ClaimTable()
         reader = ClaimReader(one, table)

@@ -20,7 +20,7 @@ def said(healthy: bool, before: dict[str, bytes], *, confirmed: bool = True) -> 
     return verdicts({DATABASE: Health(healthy, confirmed, 0.0, "" if healthy else "refused")}, before)
 
 
-def test_only_who_has_answered_once_can_be_bad() -> None:
+def test_only_a_backend_that_has_answered_once_can_be_bad() -> None:
     assert said(False, {}) == {}
     good = said(True, {})
     assert good == {GOOD_WORD: b""}
@@ -47,7 +47,7 @@ def test_a_verdict_stands_until_there_is_another_over_a_restart_too() -> None:
         ([ONE], [ONE], [THREE], True),
     ],
 )
-def test_one_good_word_of_a_claimant_keeps_a_backend(
+def test_one_good_verdict_of_a_claimant_keeps_a_backend(
     claimants: list[NodeId], bad: list[NodeId], good: list[NodeId], is_out: bool
 ) -> None:
     nodes = frozenset(map(str, claimants))
@@ -59,5 +59,5 @@ def test_one_good_word_of_a_claimant_keeps_a_backend(
     assert found == ({(SQL, DATABASE)} if is_out else set())
 
 
-def test_a_word_about_nothing_is_passed_over() -> None:
+def test_a_verdict_that_names_no_backend_is_ignored() -> None:
     assert failing([Entry(f"{BAD}nobody", ONE, b"")], lambda _: (), lambda _: {SQL: frozenset([str(ONE)])}) == set()

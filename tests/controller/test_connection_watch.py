@@ -59,7 +59,7 @@ def counts(watch: ConnectionWatch) -> tuple[int, int, int] | None:
 
 
 @pytest.mark.trio
-async def test_a_look_counts_and_joins() -> None:
+async def test_a_reading_counts_connections_and_adds_latencies() -> None:
     reader = Scripted(line(1), line(2, "SYN_RECV", 3), line(3, "SYN_RECV", 59))
     reader.metrics = {ONE.address: TCPMetric(0.02, 0.01, 0.0)}
     watch = ConnectionWatch(reader)
@@ -109,7 +109,7 @@ async def test_readings_are_an_interval_and_up_to_the_jitter_apart(mock_clock: M
 
 
 @pytest.mark.trio
-async def test_a_table_that_is_too_long_is_left_alone_and_said_once(caplog: pytest.LogCaptureFixture) -> None:
+async def test_an_oversized_connection_table_is_skipped_and_logged_once(caplog: pytest.LogCaptureFixture) -> None:
     reader = Scripted(*(line(port) for port in range(1, 11)))
     watch = ConnectionWatch(reader, lines_max=10)
     await watch.look()
@@ -150,7 +150,7 @@ async def test_a_reading_that_fails_counts_nothing_and_the_next_goes_on(
 
 
 @pytest.mark.trio
-async def test_without_tcp_metrics_there_are_outcomes_without_latency_and_that_is_said_once(
+async def test_missing_tcp_metrics_omit_latency_and_are_logged_once(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     reader = Scripted(line(1))
@@ -187,7 +187,7 @@ async def test_a_failed_reading_does_not_forget_that_latencies_are_missing(caplo
 
 
 @pytest.mark.trio
-async def test_services_that_went_are_forgotten_at_the_next_look() -> None:
+async def test_removed_services_are_forgotten_at_the_next_reading() -> None:
     watch = ConnectionWatch(Scripted(line(1)))
     await watch.look()
     watch.keep_only([ServiceKey.tcp("11.0.0.2", 80)])
@@ -200,7 +200,7 @@ async def test_services_that_went_are_forgotten_at_the_next_look() -> None:
 
 
 @pytest.mark.trio
-async def test_whoever_cancels_waits_for_no_more_than_a_thousand_lines() -> None:
+async def test_cancellation_takes_at_most_a_thousand_lines() -> None:
     under_way = threading.Event()
 
     class Endless(Scripted):
@@ -223,7 +223,7 @@ async def test_whoever_cancels_waits_for_no_more_than_a_thousand_lines() -> None
 
 
 @pytest.mark.trio
-async def test_two_looks_at_once_are_one_after_the_other() -> None:
+async def test_concurrent_readings_are_serialised() -> None:
     reader = Scripted(line(1))
     watch = ConnectionWatch(reader)
     async with trio.open_nursery() as nursery:
@@ -233,22 +233,22 @@ async def test_two_looks_at_once_are_one_after_the_other() -> None:
 
 
 @pytest.mark.parametrize("wrong", [{"interval_seconds": 0}, {"jitter_seconds": -1}, {"lines_max": 0}], ids=str)
-def test_numbers_that_make_no_sense_are_refused(wrong: dict[str, float]) -> None:
+def test_invalid_watch_parameters_are_refused(wrong: dict[str, float]) -> None:
     with pytest.raises(ValueError, match="more than 0"):
         ConnectionWatch(Scripted(), **wrong)  # type: ignore[arg-type]
 
 
 @pytest.mark.trio
-async def test_a_backend_that_is_taken_out_has_the_table_read_closely_for_a_while() -> None:
+async def test_removing_a_backend_starts_fast_polling() -> None:
     reader, events = Scripted(line(1), line(2, "SYN_RECV", 59)), EventLog()
     watch = ConnectionWatch(reader)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(watch.follow, events)
         await wait_all_tasks_blocked()
-        events.tell("source_good", "this is no reason")
+        events.emit("source_good", "this is no reason")
         await trio.sleep(0.3)
         assert not reader.asked
-        events.tell("backend_out", "10.0.0.5:8080 takes no new connections")
+        events.emit("backend_out", "10.0.0.5:8080 takes no new connections")
         with trio.fail_after(20):
             while counts(watch) != (1, 0, 1):  # noqa: ASYNC110 - readings tell nobody
                 await trio.sleep(0.01)

@@ -56,7 +56,7 @@ class Node:
 
     def __init__(self, own: Mapping[str, bytes] | None = None, others: Mapping[str, bytes] | None = None) -> None:
         limits = StoreLimits()
-        self.replica = Replica(Actor(ME, 2), limits=limits, random=seeded("controller", 1), wall_offset=0.0, alone_seconds=0.0)
+        self.replica = Replica(Actor(ME, 2), limits=limits, rng=seeded("controller", 1), wall_offset=0.0, alone_seconds=0.0)
         if others:
             log = Log(OTHER, 1, base=1)
             for item in others.items():
@@ -104,7 +104,7 @@ def test_a_source_that_cannot_be_read_after_a_restart_changes_nothing() -> None:
     assert node.look(broken).unknown == set(), "its store remembers what it said"
 
 
-def test_without_a_memory_all_that_the_kernel_has_may_be_wanted() -> None:
+def test_without_earlier_claims_every_kernel_service_may_be_wanted() -> None:
     node = Node()
     node.begin({SERVICE: {}})
     for said in (SourceSnapshot("file", None), SourceSnapshot("file", SourceState(unknown=frozenset({None})))):
@@ -113,7 +113,7 @@ def test_without_a_memory_all_that_the_kernel_has_may_be_wanted() -> None:
     assert node.look(SourceSnapshot("file", SourceState())).unknown == set()
 
 
-def test_what_is_for_this_node_alone_is_in_no_store_and_may_be_wanted() -> None:
+def test_local_only_claims_bypass_the_store_and_may_be_wanted() -> None:
     node = Node(own=claimed(on(HERE)))
     node.begin()
     assert node.look(SourceSnapshot("here", None, "none")).unknown == {None}
@@ -132,7 +132,7 @@ def test_while_the_store_was_never_read_the_kernel_stays_as_it_is_and_only_gains
     assert {service.key.address for service in node.look(said).services} == {"11.0.0.1", "11.0.0.2"}
 
 
-def test_the_backends_of_a_host_that_is_not_heard_are_asked() -> None:
+def test_backends_of_an_unheard_host_are_probed() -> None:
     node = Node(others=claimed(on(HERE), on(THERE)))
     there = record(2, THERE)
     node.members = members((there, MemberStatus.ALIVE))
@@ -159,7 +159,7 @@ def test_a_daemon_that_restarts_takes_no_backend_with_it(status: MemberStatus) -
         assert node.weights().get(THERE, 0) == weight
 
 
-def test_a_node_that_begins_alone_asks_the_hosts_of_its_last_life() -> None:
+def test_a_node_that_starts_alone_probes_previously_known_hosts() -> None:
     node = Node(others=claimed(on(HERE), on(THERE)))
     node.begin({SERVICE: {BackendKey(HERE, 8080): 1}})
     assert node.weights() == {HERE: 1}, "it was out, and is until it answers"
@@ -171,7 +171,7 @@ def test_a_node_that_begins_alone_asks_the_hosts_of_its_last_life() -> None:
     assert node.controller.probes.targets == {}
 
 
-def test_only_what_was_there_when_the_node_began_is_asked_of_hosts_that_nobody_knows() -> None:
+def test_on_unknown_hosts_only_inherited_backends_are_probed() -> None:
     node = Node(others=claimed(on(HERE), on(THERE)))
     third, fourth = record(3, "10.0.0.3"), record(4, "10.0.0.4")
     node.members = members((third, MemberStatus.ALIVE), (fourth, MemberStatus.ALIVE))
@@ -209,7 +209,7 @@ def test_a_drain_is_about_the_connections_that_it_covers() -> None:
     assert not left(NodeId(b"\7" * 16))
 
 
-def test_an_answer_puts_back_nothing_that_may_be_drained() -> None:
+def test_a_probe_does_not_restore_a_possibly_drained_backend() -> None:
     node = Node(others=claimed(on(HERE), on(THERE)))
     node.begin({SERVICE: {BackendKey(HERE, 8080): 1, BackendKey(THERE, 8080): 0}})
     node.controller.overrides = Overrides(node_drains={OTHER: Override("ann", 0.0, "disk")})
@@ -221,7 +221,7 @@ def test_an_answer_puts_back_nothing_that_may_be_drained() -> None:
     assert node.weights() == {HERE: 1, THERE: 1}
 
 
-def test_a_host_of_the_last_life_is_a_member_still() -> None:
+def test_a_host_known_before_the_restart_is_still_a_member() -> None:
     node = Node(own=claimed(on(THERE)))
     node.begin()
     node.say(SourceSnapshot("file", SourceState.of([VIP(WEB, (Backend(THERE, 8080), Backend(OUTSIDE, 8080)))])))
@@ -239,7 +239,7 @@ def test_only_backends_whose_host_runs_no_daemon_are_checked_from_here() -> None
     assert found == [False, False, False, False, True]
 
 
-def test_what_is_said_of_health_depends_on_whose_backend_it_is() -> None:
+def test_health_entries_depend_on_who_claims_the_backend() -> None:
     node = Node(own={f"{GOOD}{OUTSIDE}:8080": b""})
     own, here, outside = BackendKey(HERE, 1), BackendKey(HERE, 2), BackendKey(OUTSIDE, 8080)
     ill = Health(healthy=False, confirmed=True, since=0.0, reason="refused")
@@ -256,7 +256,7 @@ def test_what_is_said_of_health_depends_on_whose_backend_it_is() -> None:
 
 
 @pytest.mark.parametrize("healthy", [True, False])
-def test_what_was_said_of_health_stands_until_checks_have_decided(healthy: bool) -> None:
+def test_health_entries_stay_until_checks_have_decided(healthy: bool) -> None:
     backend = BackendKey(HERE, 1)
     word = health_words.report_key(backend)
     node = Node(own={word: b"refused"})
@@ -267,14 +267,14 @@ def test_what_was_said_of_health_stands_until_checks_have_decided(healthy: bool)
         assert node.controller.health_entries(decided, own, here) == ({} if healthy else {word: b"refused still"})
 
 
-def test_backends_here_are_those_of_tcp() -> None:
+def test_backends_here_lists_only_tcp_backends() -> None:
     udp = VIPKey.udp("11.0.0.1", 53)
     node = Node(others=claimed(on(HERE), on(THERE)) | claimed(on(HERE, 53), key=udp))
     node.begin()
     assert [one.key for one in node.controller.backends_here()] == [BackendKey(HERE, 8080)]
 
 
-def test_after_any_changes_a_node_desires_what_one_that_hears_all_at_once_does() -> None:
+def test_the_incremental_desired_state_equals_a_fresh_one() -> None:
     rng, node = seeded("changes", 1), Node()
     third = NodeId(b"\3" * 16)
     hosts = {ME: HERE, OTHER: THERE, third: "10.0.0.3"}

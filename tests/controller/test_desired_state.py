@@ -39,7 +39,7 @@ def kinds(before: DesiredState, after: DesiredState) -> list[str]:
     return [kind for kind, _, _ in vip_events(before, after)]
 
 
-def test_a_claim_comes_is_told_of_and_goes() -> None:
+def test_adding_and_removing_a_claim_emits_events() -> None:
     view = builder()
     empty = view.refresh({})
     entries = say(view, ONE, Claim(VIP(KEYS[0], (HERE, THERE)), "file"))
@@ -59,7 +59,7 @@ def test_a_claim_comes_is_told_of_and_goes() -> None:
     assert view.judgement.accepted == ()
 
 
-def test_who_has_a_backend_behind_which_vips_is_known_by_its_place() -> None:
+def test_placed_lists_the_vips_of_a_backend() -> None:
     view = builder()
     say(view, ONE, Claim(VIP(KEYS[0], (HERE, THERE)), "file"))
     view.refresh({})
@@ -68,7 +68,7 @@ def test_who_has_a_backend_behind_which_vips_is_known_by_its_place() -> None:
     assert view.claimants(THERE.key) == {KEYS[0]: {claim.node}}
 
 
-def test_a_vip_that_fails_open_is_told_of_once() -> None:
+def test_a_vip_that_fails_open_is_reported_once() -> None:
     view = builder()
     say(view, ONE, Claim(VIP(KEYS[0], (THERE,)), "file"))
     state = view.refresh({})
@@ -78,7 +78,7 @@ def test_a_vip_that_fails_open_is_told_of_once() -> None:
     assert kinds(down, view.refresh({"10.0.0.2": Reach.DOWN})) == []
 
 
-def test_what_has_not_changed_is_not_looked_at_and_what_still_fails_open_not_told_again() -> None:
+def test_unchanged_vips_are_skipped_and_failing_open_is_not_reported_again() -> None:
     view = builder()
     say(view, ONE, Claim(VIP(KEYS[0], (THERE,)), "file"), Claim(VIP(KEYS[1], (HERE,)), "file"))
     before = view.refresh({"10.0.0.2": Reach.DOWN})
@@ -90,7 +90,7 @@ def test_what_has_not_changed_is_not_looked_at_and_what_still_fails_open_not_tol
     assert kinds(before, after) == []
 
 
-def test_a_backend_that_is_still_out_for_the_same_reason_is_not_told_of_again() -> None:
+def test_a_backend_that_is_still_out_for_the_same_reason_is_not_reported_again() -> None:
     view = builder()
     say(view, ONE, Claim(VIP(KEYS[0], (HERE, THERE)), "file"))
     before = view.refresh({"10.0.0.2": Reach.DOWN})
@@ -98,7 +98,7 @@ def test_a_backend_that_is_still_out_for_the_same_reason_is_not_told_of_again() 
     assert kinds(before, view.refresh({"10.0.0.2": Reach.DOWN})) == []
 
 
-def test_refusals_are_told_once_and_judged_again_when_policy_or_hosts_change() -> None:
+def test_refusals_are_reported_once_and_judged_again_when_policy_or_hosts_change() -> None:
     view = builder(Policy())
     say(view, ONE, Claim(VIP(KEYS[0], (HERE,)), "file"))
     assert view.refresh({}).services == {}
@@ -126,7 +126,7 @@ claims = st.builds(
 
 @given(st.lists(st.tuples(st.sampled_from([ONE, TWO]), claims, st.booleans()), max_size=8))
 @settings(deadline=None, max_examples=60)
-def test_the_outlook_depends_on_what_is_said_and_not_on_its_history(steps: list[tuple[NodeId, Claim, bool]]) -> None:
+def test_the_desired_state_does_not_depend_on_history(steps: list[tuple[NodeId, Claim, bool]]) -> None:
     walked = builder()
     said: dict[tuple[NodeId, str], bytes] = {}
     for owner, claim, stays in steps:

@@ -59,24 +59,24 @@ async def _asked(name: str, port: int, seconds: float = 10) -> list[str]:
 
 
 @pytest.mark.trio
-async def test_a_name_that_is_too_long_keeps_no_other_back_and_is_told_of_once() -> None:
+async def test_an_overlong_dns_name_is_reported_once_and_blocks_no_other() -> None:
     told: list[tuple[str, str]] = []
 
-    def tell(kind: str, text: str, _data: Mapping[str, Any]) -> None:
+    def emit(kind: str, text: str, _data: Mapping[str, Any]) -> None:
         told.append((kind, text))
 
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as free:
         free.bind((ADDRESS, 0))
         port = free.getsockname()[1]
     long = ".".join(["x" * 60] * 4)
-    async with open_names(Endpoint(ADDRESS, port), "l4lb.example", tell) as names:
+    async with open_names(Endpoint(ADDRESS, port), "l4lb.example", emit) as names:
         assert names is not None
         for _ in range(2):
             names.publish(DesiredState(names={"foo.marathon": NameRecord(("11.0.0.1",)), long: NameRecord(("11.0.0.2",))}))
         assert await _asked("foo.marathon.l4lb.example", port) == ["11.0.0.1"]
         counted = names.metrics()
         assert (counted["queries_noerror_total"], counted["queries_nxdomain_total"], counted["datagrams_total"]) == (1, 0, 1)
-        assert told == [("refused", f"{long}.l4lb.example is longer than a DNS name may be: it cannot be asked for")]
+        assert told == [("refused", f"{long}.l4lb.example is longer than a DNS name may be: it cannot be resolved")]
         names.publish(DesiredState())
         names.publish(DesiredState(names={long: NameRecord(("11.0.0.2",))}))
         assert len(told) == 2
@@ -95,7 +95,7 @@ async def test_names_are_in_the_zone_that_every_daemon_has_and_in_the_configured
 
 
 @pytest.mark.trio
-async def test_a_port_that_is_taken_holds_up_nothing_and_is_taken_when_it_is_free() -> None:
+async def test_a_busy_dns_port_is_retried_without_blocking() -> None:
     told: list[tuple[str, str]] = []
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as other:
         other.bind((ADDRESS, 0))
@@ -117,7 +117,7 @@ async def test_a_port_that_is_taken_holds_up_nothing_and_is_taken_when_it_is_fre
 
 
 @pytest.mark.trio
-async def test_where_names_are_asked_for_nowhere_nothing_is_published() -> None:
+async def test_without_a_dns_bind_no_names_are_served() -> None:
     async with open_names(None, "l4lb.minuteman", lambda *_: None) as names:
         assert names is None
 

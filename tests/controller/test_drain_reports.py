@@ -14,7 +14,7 @@ DRAIN = Override("ann", 1700000000.25, "disk")
 BUSY, DONE, SILENT = node_id(1), node_id(2), node_id(3)
 
 
-def test_who_has_said_nothing_is_unknown_and_neither_busy_nor_done() -> None:
+def test_a_node_without_a_drain_report_is_unknown() -> None:
     reports = {BUSY: report(DRAIN, connected=True), DONE: report(DRAIN, connected=False)}
     assert progress(DRAIN, reports, (BUSY, DONE, SILENT)) == DrainProgress(DRAIN, frozenset({BUSY}), frozenset({SILENT}))
     assert progress(DRAIN, reports, (DONE,)) == DrainProgress(DRAIN)
@@ -31,11 +31,11 @@ def test_who_has_said_nothing_is_unknown_and_neither_busy_nor_done() -> None:
         packb([DRAIN.at, "no"]),
     ],
 )
-def test_a_report_on_an_earlier_drain_or_of_another_shape_says_nothing(value: bytes) -> None:
+def test_stale_and_malformed_drain_reports_are_ignored(value: bytes) -> None:
     assert progress(DRAIN, {DONE: value}, (DONE,)) == DrainProgress(DRAIN, unknown=frozenset({DONE}))
 
 
-def test_later_versions_may_say_more() -> None:
+def test_drain_reports_may_have_extra_fields() -> None:
     assert progress(DRAIN, {DONE: packb([DRAIN.at, False, 17])}, (DONE,)) == DrainProgress(DRAIN)
 
 

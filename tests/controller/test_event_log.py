@@ -8,7 +8,7 @@ def test_events_are_numbered_and_the_oldest_makes_room() -> None:
     log = EventLog(3, clock=lambda: 7.0)
     assert (log.oldest, log.newest, log.since(0)) == (0, 0, [])
     for number in range(5):
-        event = log.tell("sync", f"number {number}", {"number": number})
+        event = log.emit("sync", f"number {number}", {"number": number})
     assert event.id == log.newest == 5
     assert log.oldest == 3
     assert [one.id for one in log.since(0)] == [3, 4, 5]
@@ -19,23 +19,23 @@ def test_events_are_numbered_and_the_oldest_makes_room() -> None:
     assert log.since(4)[0].time == 7.0
 
 
-def test_each_log_is_of_a_life_of_its_own() -> None:
+def test_each_event_log_has_its_own_id() -> None:
     assert EventLog(life="0123456789abcdef").life == "0123456789abcdef"
     lives = {EventLog().life for _ in range(3)}
     assert len(lives) == 3
     assert all(len(life) == 16 and int(life, 16) >= 0 for life in lives)
 
 
-def test_a_kind_that_nobody_listens_for_is_a_mistake_of_ours() -> None:
-    with pytest.raises(ValueError, match="no kind of event"):
-        EventLog().tell("backend_gone", "")
+def test_an_unknown_event_kind_is_refused() -> None:
+    with pytest.raises(ValueError, match="not an event kind"):
+        EventLog().emit("backend_gone", "")
 
 
 @pytest.mark.trio
 @pytest.mark.usefixtures("autojump_clock")
-async def test_who_waits_is_woken_by_a_later_event_only() -> None:
+async def test_a_waiter_is_woken_only_by_a_later_event() -> None:
     log = EventLog()
-    log.tell("sync", "before")
+    log.emit("sync", "before")
     woken: list[float] = []
 
     async def wait(number: int) -> None:
@@ -48,7 +48,7 @@ async def test_who_waits_is_woken_by_a_later_event_only() -> None:
         nursery.start_soon(wait, 1)
         nursery.start_soon(wait, 2)
         await trio.sleep(1)
-        log.tell("sync", "second")
+        log.emit("sync", "second")
         await trio.sleep(1)
-        log.tell("sync", "third")
+        log.emit("sync", "third")
     assert [round(at - began) for at in woken] == [0, 1, 2]

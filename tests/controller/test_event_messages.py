@@ -35,7 +35,7 @@ TWO = Record(id=NodeId(b"2" * 16), epoch=1, version=1, name="web1", endpoint=End
         (MemberUpdated(ONE, TWO), "member_updated"),
     ],
 )
-def test_of_a_member_its_name_and_id_are_told(notification: Notification, kind: str) -> None:
+def test_member_events_have_name_and_id(notification: Notification, kind: str) -> None:
     told = member_event(notification)
     assert told is not None
     assert (told[0], told[2]) == (kind, {"node": str(ONE.id), "name": "web1"})
@@ -63,7 +63,7 @@ def test_of_a_member_its_name_and_id_are_told(notification: Notification, kind: 
         (ViewChanged(()), None),
     ],
 )
-def test_what_else_is_told(notification: Notification, told: EventMessage | None) -> None:
+def test_events_of_other_membership_notifications(notification: Notification, told: EventMessage | None) -> None:
     assert member_event(notification) == told
     assert told is None or told[0] in KINDS
     assert not is_about_member(notification)

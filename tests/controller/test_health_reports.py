@@ -25,7 +25,7 @@ def test_the_host_of_a_backend_is_believed() -> None:
     assert read((ONE, report_key(HERE)), (ONE, report_key(SIX))) == ({(None, HERE), (None, SIX)}, ())
 
 
-def test_words_of_others_do_not_count_and_are_faults() -> None:
+def test_health_reports_from_other_hosts_are_faults() -> None:
     nobody = NodeId(b"3" * 16)
     for owner in (TWO, nobody):
         assert read((owner, report_key(HERE))) == (set(), ((owner, report_key(HERE), "it is not on a host of that node"),))
@@ -33,7 +33,7 @@ def test_words_of_others_do_not_count_and_are_faults() -> None:
     assert (found.unhealthy, len(found.faults)) == (set(), 1)
 
 
-def test_a_container_is_on_the_host_that_the_claims_say_and_behind_those_vips_alone() -> None:
+def test_a_report_on_a_container_applies_only_to_vips_that_place_it_on_that_host() -> None:
     assert read((ONE, report_key(CONTAINER))) == ({(WEB, CONTAINER)}, ())
     assert read((TWO, report_key(CONTAINER))) == ({(API, CONTAINER)}, ())
 
@@ -46,11 +46,11 @@ def test_a_backend_that_no_vip_has_is_no_fault() -> None:
     "key", ["unhealthy/", "unhealthy/x", "unhealthy/10.0.0.1:0", "unhealthy/10.0.0.1:+1", "unhealthy/10.0.0.1:\u00b2",
             "unhealthy/10.0.0.1:08080", "unhealthy/[10.0.0.1]:8080", "unhealthy/x:80", "unhealthy/10.0.0.1:99999999999999999999"]
 )  # fmt: skip
-def test_what_names_no_backend_is_a_fault(key: str) -> None:
+def test_a_report_key_without_a_backend_is_a_fault(key: str) -> None:
     assert read((ONE, key)) == (set(), ((ONE, key, "it names no backend"),))
 
 
-def test_who_says_so_and_why() -> None:
+def test_reasons_gives_the_reporting_node_and_text() -> None:
     said = [(f"unhealthy/{HERE}", ONE, b"refused"), (f"checked/bad/{SIX}", TWO, b"\xff" * 999), ("unhealthy/nobody", ONE, b"")]
     found = reasons(Entry(*one) for one in said)
     assert found == {HERE: (ONE, "refused"), SIX: (TWO, "\ufffd" * 200)}

@@ -23,9 +23,9 @@ def rows(*numbers: int, weight: int = 1) -> tuple[Destination, ...]:
 class Table:
     """A kernel's table that is brought up to what is desired, as far as that is not held back; and a clock."""
 
-    def __init__(self, most_percent: float = 50.0, **services: tuple[Destination, ...]) -> None:
+    def __init__(self, max_percent: float = 50.0, **services: tuple[Destination, ...]) -> None:
         self.now = 1000.0
-        self.most_percent = most_percent
+        self.max_percent = max_percent
         self.losses = Losses()
         self.current = Snapshot.of(_named(services))
 
@@ -38,7 +38,7 @@ class Table:
             wanted,
             Scope.everything(),
             now=self.now,
-            most_percent=self.most_percent,
+            max_percent=self.max_percent,
             known_out=lambda _service: (),
             confirmed=self.losses.held if confirm else None,
         )
@@ -67,7 +67,7 @@ def test_a_source_that_loses_all_loses_nothing_in_the_kernel(weight: int | None)
     assert (table.losses.held, sum(row.weight for found in table.current.values() for row in found)) == (None, 0)
 
 
-def test_what_is_lost_in_steps_is_one_loss() -> None:
+def test_losses_in_quick_steps_add_up() -> None:
     table = Table(web=rows(1, 2, 3, 4), api=rows(1, 2, 3, 4))
     assert table.want(web=rows(1, 2), api=rows(1, 2, 3, 4)) == {"web": 2, "api": 4}
     assert table.want(web=rows(1, 2), api=rows(1, 2)) == {"web": 2, "api": 2}
@@ -76,21 +76,21 @@ def test_what_is_lost_in_steps_is_one_loss() -> None:
     assert table.want(after=QUIET_SECONDS, web=rows(1, 2), api=rows(1)) == {"web": 2, "api": 1}
 
 
-def test_what_is_lost_at_leisure_is_not_held_back() -> None:
+def test_slow_losses_are_not_held_back() -> None:
     table = Table(web=rows(1, 2, 3, 4), api=rows(1, 2, 3, 4))
     for left in (3, 2, 1):
         there = rows(*range(1, left + 1))
         assert table.want(after=QUIET_SECONDS, web=there, api=there) == {"web": left, "api": left}
 
 
-def test_who_is_replaced_one_by_one_is_never_held_back() -> None:
+def test_a_rolling_replacement_is_never_held_back() -> None:
     table = Table(web=rows(1, 2))
     for number in range(3, 20):
         assert table.want(web=rows(number)) == {"web": 1}
         assert table.want(web=rows(number, number + 1)) == {"web": 2}
 
 
-def test_the_rest_of_a_loss_stays_until_nothing_else_was_asked_for_in_a_while() -> None:
+def test_the_rest_of_a_loss_is_held_until_the_source_is_quiet() -> None:
     table = Table(web=rows(1, 2, 3, 4), api=rows(1, 2, 3, 4))
     assert table.want() == ALL
     for count in (1, 2, 3):  # one after the other is back, and counts at once
@@ -106,14 +106,14 @@ def test_the_rest_of_a_loss_stays_until_nothing_else_was_asked_for_in_a_while() 
     assert table.want(after=due - table.now, new=rows(1), **wanted) == {"web": 5, "api": 3, "new": 1}
 
 
-def test_what_is_wanted_again_is_no_longer_held_back() -> None:
+def test_a_hold_ends_when_the_backends_are_wanted_again() -> None:
     table = Table(web=rows(1, 2, 3, 4))
     table.want()
     assert table.want(web=rows(1, 2, 3, 4, weight=9)) == {"web": 4}
     assert (table.losses.held, table.losses.spared) == (None, {})
 
 
-def test_a_part_of_what_was_confirmed_is_confirmed() -> None:
+def test_a_confirmation_covers_a_smaller_loss() -> None:
     table = Table(web=rows(1, 2, 3, 4), api=rows(1, 2, 3, 4))
     table.want()
     assert table.want(confirm=True, web=rows(1)) == {"web": 1}
@@ -122,10 +122,10 @@ def test_a_part_of_what_was_confirmed_is_confirmed() -> None:
     assert table.want(confirm=True) == ALL
 
 
-def test_another_share_has_it_judged_anew() -> None:
+def test_a_new_loss_limit_rejudges_the_hold() -> None:
     table = Table(web=rows(1, 2, 3, 4))
     table.want()
-    table.most_percent = 80.0
+    table.max_percent = 80.0
     assert table.want(web=rows(1)) == {"web": 1}
 
 
@@ -133,7 +133,7 @@ def desired(table: DesiredTable, reach: Reach = Reach.UP) -> DesiredState:
     return table.refresh(lambda agent: reach if agent == "10.0.1.2" else Reach.UP)
 
 
-def test_what_is_known_to_be_out_is_so_at_either_of_its_places() -> None:
+def test_known_out_covers_both_endpoints_of_a_backend() -> None:
     key = VIPKey.tcp("11.0.0.1", 80)
     backends = (
         Backend("10.0.1.1", 8080, agent="10.0.1.1", local=BackendKey("172.17.0.2", 80)),
@@ -157,7 +157,7 @@ def test_what_is_known_to_be_out_is_so_at_either_of_its_places() -> None:
     assert places - {Destination("10.0.1.1", 8080).key, Destination("172.17.0.2", 80).key} <= set(out(WEB.key.packed)) <= places
 
 
-def test_unsettled_is_what_nobody_desires_otherwise() -> None:
+def test_a_desired_service_is_not_unsettled() -> None:
     assert WEB.key not in Unsettled()
     both = DesiredState(services={WEB: ()}, unknown=frozenset({WEB.key, API.key}))
     assert [service.key in Unsettled(both) for service in (WEB, API, NEW)] == [False, True, False]
@@ -165,7 +165,7 @@ def test_unsettled_is_what_nobody_desires_otherwise() -> None:
     assert [service.key in Unsettled(every) for service in (WEB, API, NEW)] == [False, True, True]
 
 
-def test_a_name_stays_as_long_as_what_it_leads_to() -> None:
+def test_a_dns_name_stays_while_its_service_is_kept() -> None:
     one, two = (NameRecord((f"11.0.0.{number}",), ((Protocol.TCP, 80),)) for number in (1, 2))
     before = DesiredState(names={"one": one, "two": two})
     for names in ({}, {"one": NameRecord()}):

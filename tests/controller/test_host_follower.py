@@ -45,7 +45,7 @@ class Host:
 
 @asynccontextmanager
 async def following(host: Host, told: list[tuple[str, ...]]) -> AsyncIterator[HostFollower]:
-    one = HostFollower(host, tell=told.append, limiter=None, rng=Random(1))  # noqa: S311 - of a test
+    one = HostFollower(host, on_errors=told.append, limiter=None, rng=Random(1))  # noqa: S311 - of a test
     async with trio.open_nursery() as nursery:
         nursery.start_soon(one.run)
         with trio.fail_after(20):
@@ -54,7 +54,7 @@ async def following(host: Host, told: list[tuple[str, ...]]) -> AsyncIterator[Ho
 
 
 @pytest.mark.trio
-async def test_it_is_told_of_what_changes_and_of_nothing_else() -> None:
+async def test_the_host_is_updated_only_on_changes() -> None:
     host, then = Host(), list[int]()
     async with following(host, []) as one:
         await one.caught_up()  # with nothing to follow
@@ -73,7 +73,7 @@ async def test_it_is_told_of_what_changes_and_of_nothing_else() -> None:
 
 
 @pytest.mark.trio
-async def test_of_what_comes_meanwhile_the_newest_counts_and_an_audit_is_not_forgotten() -> None:
+async def test_the_newest_host_update_wins_and_keeps_a_pending_audit() -> None:
     host, then = Host(), list[int]()
     async with following(host, []) as one:
         one.follow(frozenset(), audit=False, then=lambda: then.append(0))
@@ -97,7 +97,7 @@ async def test_of_what_comes_meanwhile_the_newest_counts_and_an_audit_is_not_for
 
 
 @pytest.mark.trio
-async def test_what_cannot_be_done_is_told_and_tried_again_until_it_can() -> None:
+async def test_a_failed_host_update_is_reported_and_retried() -> None:
     host, told, then = Host(), list[tuple[str, ...]](), list[int]()
     async with following(host, told) as one:
         host.failing = {"before", "after"}

@@ -13,7 +13,7 @@ from pyminuteman.api.problems import problems
 from pyminuteman.controller.event_log import EventLog
 from pyminuteman.controller.isolation import GRACE_SECONDS, isolation
 from pyminuteman.controller.running_node import RunningNode
-from pyminuteman.controller.status import StoreObserved
+from pyminuteman.controller.status import StoreSummary
 from pyminuteman.kv import open_store
 from pyminuteman.membership import Key, Keyring, Member, Membership, MemberStatus, open_membership
 from tests.api.double import observation, record
@@ -42,7 +42,7 @@ def test_a_node_is_alone_when_there_should_be_others() -> None:
     assert told(gone, contacts=(gone.record.endpoint,)) == "", "it said goodbye"
 
 
-def test_those_who_were_known_are_named_after_a_while() -> None:
+def test_isolation_names_lost_members_after_the_grace_period() -> None:
     lost = [member(number, MemberStatus.UNHEARD, 98.0) for number in range(2, 9)]
     assert told(*lost) == ""
     text = told(*lost, now=105.0)
@@ -53,18 +53,18 @@ def test_those_who_were_known_are_named_after_a_while() -> None:
     ("count", "clue"),
     [("unknown_key", "a key that this node lacks"), ("cluster", "of another cluster"), ("forged", "could not be opened")],
 )
-def test_what_came_and_could_not_be_opened_is_a_clue(count: str, clue: str) -> None:
+def test_refused_datagrams_are_a_clue_to_isolation(count: str, clue: str) -> None:
     text = told(contacts=(CONTACT,), **{f"refused_{count}_total": 3})
     assert "; 3 datagrams came that " in text
     assert clue in text
     assert "nothing came" not in text
 
 
-def test_it_is_a_problem_of_members_and_not_of_the_store() -> None:
-    store = StoreObserved("gossip", ready=True, problem="no neighbour is reachable")
+def test_isolation_is_a_membership_problem_and_not_a_store_problem() -> None:
+    store = StoreSummary("gossip", ready=True, problem="no neighbour is reachable")
     for why, kinds in (("", {"store"}), ("web2 is not heard", {"isolated"})):
         assert {one.kind for one in problems(observation(isolation=why, store=store))} & {"store", "isolated"} == kinds
-    disk = StoreObserved("gossip", ready=True, problem="the disk is full")
+    disk = StoreSummary("gossip", ready=True, problem="the disk is full")
     assert {"store", "isolated"} <= {one.kind for one in problems(observation(isolation="no", store=disk))}
 
 
@@ -75,7 +75,7 @@ def alone(membership: Membership, contacts: list[Endpoint]) -> str:
 
 
 @pytest.mark.trio
-async def test_two_nodes_with_other_keys_say_so() -> None:
+async def test_nodes_with_different_keys_report_the_mismatch() -> None:
     bind = Endpoint("127.0.0.1", 0)
     async with open_membership(name="one", bind=bind, keyring=Keyring([Key.generate()], cluster="a")) as one:
         contacts = [one.me.endpoint]
@@ -89,12 +89,12 @@ async def test_two_nodes_with_other_keys_say_so() -> None:
             assert alone(one, []) == "", "it has no contacts"
             assert f"tried: {contacts[0]}" in alone(two, contacts)
             assert "sealed with a key" in alone(one, [two.me.endpoint])
-            seen = StoreObserved("gossip", ready=False, problem=store.problem)
+            seen = StoreSummary("gossip", ready=False, problem=store.problem)
             assert "store" not in {one.kind for one in problems(observation(isolation="no", store=seen))}
 
 
 @pytest.mark.trio
-async def test_it_is_told_once_and_again_when_it_happens_again() -> None:
+async def test_isolation_is_reported_once_per_occurrence() -> None:
     events, members = EventLog(), [member(2, MemberStatus.UNHEARD)]
     membership = SimpleNamespace(me=ME, contacts=(), members=lambda: dict(enumerate(members)), metrics=dict)
     node: Any = SimpleNamespace(membership=membership, events=events, started_at=0.0)

@@ -8,7 +8,7 @@ from random import Random
 
 import pytest
 
-from pyminuteman.controller.kernel_sync import Done, KernelSync
+from pyminuteman.controller.kernel_sync import KernelSync, SyncResult
 from pyminuteman.controller.ledger import Ledger
 from pyminuteman.controller.options import ReconcilerOptions
 from pyminuteman.ipvs import Destination, IPVSTable, Service, ServiceKey, Timeouts
@@ -40,7 +40,7 @@ class Side:
         )
         self.announced: list[frozenset[ServiceKey]] = []
 
-    def look(self, state: DesiredState, now: float, *, audit: bool, confirms: bool, held: Done | None) -> Done:
+    def look(self, state: DesiredState, now: float, *, audit: bool, confirms: bool, held: SyncResult | None) -> SyncResult:
         self.now = now
         if self.forgets:
             self.programmer._last = None
@@ -51,7 +51,7 @@ class Side:
         self.announced.append(done.served)
         return done
 
-    def came_to(self, done: Done) -> tuple[object, ...]:
+    def came_to(self, done: SyncResult) -> tuple[object, ...]:
         told = replace(done, made=None, report=None)  # type: ignore[arg-type]
         return told, done.report.draining, self.kernel.read(), self.ledger.keys, self.programmer._drains
 
@@ -63,7 +63,7 @@ def random_claim(rng: Random, key: VIPKey) -> Claim:
 
 
 @pytest.mark.parametrize("seed", range(6))
-def test_what_changed_comes_to_the_same_as_all(seed: int) -> None:
+def test_a_partial_sync_equals_a_full_sync(seed: int) -> None:
     rng = Random(seed)  # noqa: S311 - of a test
     one, all_ = Side(forgets=False), Side(forgets=True)
     desired, now, held, parts = DesiredTable(), 0.0, None, 0

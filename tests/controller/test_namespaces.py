@@ -15,7 +15,7 @@ import pytest
 import trio
 
 from pyminuteman.controller.ledger import Ledger
-from pyminuteman.controller.namespaces import Namespaces, Place, Serving
+from pyminuteman.controller.namespaces import ManagedNamespace, Namespaces, Place
 from pyminuteman.controller.options import ReconcilerOptions
 from pyminuteman.controller.reconciler import Reconciler
 from pyminuteman.host.findings import Severity
@@ -63,7 +63,7 @@ def inode(namespace: Inside) -> int:
 # Entries
 
 
-def test_a_file_that_holds_the_path_of_a_namespace_is_one(directory: Path, blue: Inside, red: Inside) -> None:
+def test_a_file_with_a_namespace_path_is_a_valid_entry(directory: Path, blue: Inside, red: Inside) -> None:
     (directory / "5cf1a2c4-blue").write_text(blue.path)
     (directory / "red").write_text(red.path + "\n")
     (directory / ".hidden").write_text("whatever")
@@ -74,7 +74,7 @@ def test_a_file_that_holds_the_path_of_a_namespace_is_one(directory: Path, blue:
     assert again.entries["red"].descriptor is None, "what is known is not opened again"
 
 
-def test_a_mounted_namespace_is_one(directory: Path, blue: Inside) -> None:
+def test_a_mounted_namespace_is_a_valid_entry(directory: Path, blue: Inside) -> None:
     (directory / "blue").touch()
     subprocess.run(["mount", "--bind", blue.path, directory / "blue"], check=True)
     try:
@@ -95,12 +95,12 @@ def test_a_mounted_namespace_is_one(directory: Path, blue: Inside) -> None:
         (b"/\0", "it does not hold one absolute path"),
         (b"/" * 5000, "it does not hold one absolute path"),
         (b"/no/such", "/no/such: No such file or directory"),
-        (b"/etc/passwd", "/etc/passwd is no network namespace"),
-        (b"/proc/self/ns/mnt", "/proc/self/ns/mnt is a namespace, and none of the network"),
+        (b"/etc/passwd", "/etc/passwd is not a network namespace"),
+        (b"/proc/self/ns/mnt", "/proc/self/ns/mnt is a namespace, but not a network namespace"),
         (b"/proc/self/ns/net", "it is the network namespace of the host, which has the table anyway"),
     ],
 )
-def test_a_file_that_holds_anything_else_is_told(directory: Path, content: bytes, reason: str) -> None:
+def test_a_file_that_holds_anything_else_is_reported(directory: Path, content: bytes, reason: str) -> None:
     (directory / "one").write_bytes(content)
     found = seen(directory)
     assert found.entries == {}
@@ -108,7 +108,7 @@ def test_a_file_that_holds_anything_else_is_told(directory: Path, content: bytes
     assert found.problems["one"].startswith(reason)
 
 
-def test_what_is_neither_is_told_and_keeps_nobody_out(directory: Path, blue: Inside) -> None:
+def test_an_invalid_entry_is_reported_and_blocks_no_other(directory: Path, blue: Inside) -> None:
     (directory / "blue").write_text(blue.path)
     (directory / "link").symlink_to(blue.path)
     (directory / "sub").mkdir()
@@ -127,7 +127,7 @@ def test_what_is_neither_is_told_and_keeps_nobody_out(directory: Path, blue: Ins
     )
 
 
-def test_too_many_are_told_and_those_that_are_served_stay(directory: Path, blue: Inside, red: Inside) -> None:
+def test_excess_namespaces_are_reported_and_served_ones_stay(directory: Path, blue: Inside, red: Inside) -> None:
     (directory / "blue").write_text(blue.path)
     (directory / "red").write_text(red.path)
     found = seen(directory, {"red": inode(red)}, most=1)
@@ -144,7 +144,7 @@ def test_a_directory_that_anybody_may_write_to_is_not_believed(directory: Path, 
     assert "cannot be read: No such file" in seen(directory / "none").problems[DIRECTORY]
 
 
-def test_doctor_says_which_are_served_and_why_others_are_not(directory: Path, blue: Inside) -> None:
+def test_doctor_lists_served_and_rejected_namespaces(directory: Path, blue: Inside) -> None:
     (directory / "blue").write_text(blue.path)
     (directory / "old").write_text("/no/such")
     before = descriptors()
@@ -200,17 +200,17 @@ class Bench:
         self.on_exit = options.pop("on_exit", "keep")
         self.max_loss_percent = options.pop("max_loss_percent", 100.0)
         self.node = Node(state(vip(2)))
-        times = {"look_seconds": 0.05, "again_seconds": 0.05} | options
-        self.namespaces = Namespaces(directory, make=self.make, ledgers=ledgers, tell=self.tell, **times)
+        times = {"scan_seconds": 0.05, "rescan_seconds": 0.05} | options
+        self.namespaces = Namespaces(directory, make=self.make, ledgers=ledgers, emit=self.emit, **times)
 
-    def tell(self, kind: str, text: str, data: Mapping[str, Any]) -> None:
+    def emit(self, kind: str, text: str, data: Mapping[str, Any]) -> None:
         assert "namespace" in data
         self.told.append((kind, text))
 
     def texts(self, kind: str = "namespace") -> list[str]:
         return [text for one, text in self.told if one == kind]
 
-    def make(self, place: Place) -> Serving:
+    def make(self, place: Place) -> ManagedNamespace:
         if place.name in self.unmade:
             raise OSError("no memory")
         kernel = self.kernels.setdefault(Path(place.path).stat().st_ino, Kernel())
@@ -227,8 +227,8 @@ class Bench:
             scope=MANAGED, drain_seconds=0, max_loss_percent=self.max_loss_percent, on_exit=self.on_exit
         )
         ledger = Ledger(place.ledger, boot="this")
-        return Serving(
-            Reconciler(place.name, open_table=open_table, ledger=ledger, options=options, tell=self.tell, limiter=place.limiter)
+        return ManagedNamespace(
+            Reconciler(place.name, open_table=open_table, ledger=ledger, options=options, emit=self.emit, limiter=place.limiter)
         )
 
     def has(self, namespace: Inside) -> bool:
@@ -294,7 +294,7 @@ async def test_another_namespace_of_the_same_name_starts_anew_and_the_same_one_g
 
 
 @pytest.mark.trio
-async def test_each_holds_back_what_it_would_lose_and_keeps_what_may_be_wanted(
+async def test_each_namespace_holds_back_its_losses_and_keeps_unsettled_services(
     directory: Path, blue: Inside, red: Inside
 ) -> None:
     (directory / "blue").write_text(blue.path)
@@ -316,7 +316,7 @@ async def test_each_holds_back_what_it_would_lose_and_keeps_what_may_be_wanted(
 
 
 @pytest.mark.trio
-async def test_a_damaged_ledger_of_one_is_set_aside_and_its_services_are_found_again(directory: Path, blue: Inside) -> None:
+async def test_a_damaged_namespace_ledger_is_set_aside_and_its_services_recovered(directory: Path, blue: Inside) -> None:
     entry, name = directory / "blue", f"{inode(blue)}.json"
     entry.write_text(blue.path)
     async with bench(directory, forget_seconds=0.1) as one:
@@ -334,7 +334,7 @@ async def test_a_damaged_ledger_of_one_is_set_aside_and_its_services_are_found_a
 
 
 @pytest.mark.trio
-async def test_what_is_wrong_is_told_once_and_tried_until_it_is_right(directory: Path, blue: Inside) -> None:
+async def test_a_bad_entry_is_reported_once_and_retried(directory: Path, blue: Inside) -> None:
     entry = directory / "blue"
     async with bench(directory) as one:
         entry.write_text("/no/such")
@@ -374,7 +374,7 @@ async def test_a_directory_that_comes_later_is_found_and_one_that_cannot_be_read
 
 
 @pytest.mark.trio
-async def test_one_that_cannot_be_made_is_told_and_tried_again(directory: Path, blue: Inside, red: Inside) -> None:
+async def test_a_reconciler_that_cannot_be_built_is_reported_and_retried(directory: Path, blue: Inside, red: Inside) -> None:
     (directory / "blue").write_text(blue.path)
     (directory / "red").write_text(red.path)
     async with bench(directory) as one:
@@ -385,7 +385,7 @@ async def test_one_that_cannot_be_made_is_told_and_tried_again(directory: Path, 
 
 
 @pytest.mark.trio
-async def test_one_that_is_stuck_or_broken_delays_nobody(directory: Path, blue: Inside, red: Inside) -> None:
+async def test_a_stuck_or_broken_namespace_delays_no_other(directory: Path, blue: Inside, red: Inside) -> None:
     (directory / "blue").write_text(blue.path)
     async with bench(directory) as one:
         one.stuck["blue"] = threading.Event()

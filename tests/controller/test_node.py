@@ -83,7 +83,7 @@ async def cluster(
                 open_table=lambda scope, drain, kernel=kernel: IPVSTable(scope=scope, drain=drain, backend=kernel),  # type: ignore[misc]
                 ledger=Ledger(directory / f"{number}" / "ledger.json"),
                 options=ReconcilerOptions(**{"scope": MANAGED, "drain_seconds": 0} | options),
-                tell=events.tell,
+                emit=events.emit,
             )
             node = Node(
                 NodeParts(
@@ -124,7 +124,7 @@ def vip(*backends: Backend) -> VIP:
 
 
 @pytest.mark.trio
-async def test_what_one_node_says_is_in_every_kernel_and_goes_when_it_says_no_more(tmp_path: Path) -> None:
+async def test_a_claim_reaches_every_kernel_and_goes_when_withdrawn(tmp_path: Path) -> None:
     async with cluster(3, tmp_path, max_loss_percent=100) as hosts:
         hosts[0].source.push([vip(Backend("10.0.0.1", 8080))])
         hosts[1].source.push([vip(Backend("10.0.0.2", 8080, weight=3))])
@@ -139,7 +139,7 @@ async def test_what_one_node_says_is_in_every_kernel_and_goes_when_it_says_no_mo
 
 
 @pytest.mark.trio
-async def test_operators_marks_are_obeyed_everywhere_and_undone(tmp_path: Path) -> None:
+async def test_overrides_are_applied_and_undone_on_every_node(tmp_path: Path) -> None:
     async with cluster(2, tmp_path) as (one, two):
         one.source.push([vip(Backend("10.0.0.1", 8080), Backend("10.0.0.2", 8080), Backend("10.0.0.7", 8080))])
         await until(lambda: len(one.weights()) == len(two.weights()) == 3)
@@ -160,7 +160,7 @@ async def test_operators_marks_are_obeyed_everywhere_and_undone(tmp_path: Path) 
 
 
 @pytest.mark.trio
-async def test_all_know_who_has_connections_to_what_is_drained(tmp_path: Path) -> None:
+async def test_every_node_sees_the_drain_progress(tmp_path: Path) -> None:
     async with cluster(3, tmp_path) as hosts:
         one, two, three = hosts
         one.source.push([vip(Backend("10.0.0.1", 8080), Backend("10.0.0.2", 8080))])
@@ -195,7 +195,7 @@ def told(node: Node) -> list[str]:
 
 
 @pytest.mark.trio
-async def test_every_node_tells_once_who_laid_a_mark_down_and_who_undid_it(tmp_path: Path) -> None:
+async def test_every_node_reports_once_who_set_and_undid_an_override(tmp_path: Path) -> None:
     async with cluster(2, tmp_path) as (one, two):
         backend = (None, BackendKey("10.0.0.7", 8080))
         expected = []
@@ -215,7 +215,7 @@ async def test_every_node_tells_once_who_laid_a_mark_down_and_who_undid_it(tmp_p
 
 
 @pytest.mark.trio
-async def test_a_node_that_starts_anew_obeys_old_marks_and_does_not_tell_them_again(tmp_path: Path) -> None:
+async def test_a_restarted_node_applies_old_overrides_without_events(tmp_path: Path) -> None:
     async with cluster(1, tmp_path) as (one,):
         backend = (None, BackendKey("10.0.0.7", 8080))
         await one.node.drain(backend, by="ann", reason="disk")
@@ -230,7 +230,7 @@ async def test_a_node_that_starts_anew_obeys_old_marks_and_does_not_tell_them_ag
 
 
 @pytest.mark.trio
-async def test_who_undid_a_mark_is_forgotten_by_a_verb_that_comes_an_hour_later(tmp_path: Path) -> None:
+async def test_undo_records_are_removed_by_a_command_an_hour_later(tmp_path: Path) -> None:
     async with cluster(2, tmp_path) as (one, two):
         first, second = ((None, BackendKey("10.0.0.7", port)) for port in (1, 2))
         for verb in (one.node.drain, one.node.undrain):
@@ -244,7 +244,7 @@ async def test_who_undid_a_mark_is_forgotten_by_a_verb_that_comes_an_hour_later(
 
 
 @pytest.mark.trio
-async def test_a_second_claimant_is_refused_everywhere_and_told_of(tmp_path: Path) -> None:
+async def test_a_second_claimant_is_refused_everywhere_and_reported(tmp_path: Path) -> None:
     async with cluster(2, tmp_path) as (one, two):
         one.source.push([vip(Backend("10.0.0.1", 8080))])
         await until(lambda: len(one.weights()) == len(two.weights()) == 1)
@@ -267,7 +267,7 @@ async def test_a_member_that_leaves_takes_its_backends_with_it(tmp_path: Path) -
 
 
 @pytest.mark.trio
-async def test_what_is_not_published_counts_on_its_own_node_alone(tmp_path: Path) -> None:
+async def test_unpublished_claims_apply_only_locally(tmp_path: Path) -> None:
     async with cluster(2, tmp_path, feed_options=PublishOptions("none"), max_loss_percent=100) as (one, two):
         one.source.push([vip(Backend("10.0.0.1", 8080), Backend("10.0.0.7", 8080))])
         two.source.push([vip(Backend("10.0.0.2", 8080))])
@@ -282,7 +282,7 @@ async def test_what_is_not_published_counts_on_its_own_node_alone(tmp_path: Path
 
 
 @pytest.mark.trio
-async def test_what_the_store_has_no_room_for_hides_nothing_else_and_is_told_of_once(tmp_path: Path) -> None:
+async def test_store_overflow_is_reported_once_and_blocks_nothing_else(tmp_path: Path) -> None:
     async with cluster(2, tmp_path, limits=StoreLimits(value_max_bytes=200)) as (one, two):
         long = VIP(VIPKey.tcp(VIPName("/" + "x" * 190, "marathon"), 80), (Backend("10.0.0.1", 1),), principal="y" * 60)
         one.source.push([long, vip(Backend("10.0.0.1", 8080))])
@@ -297,7 +297,7 @@ async def test_what_the_store_has_no_room_for_hides_nothing_else_and_is_told_of_
 
 
 @pytest.mark.trio
-async def test_only_its_own_host_says_that_a_backend_is_unhealthy(tmp_path: Path) -> None:
+async def test_only_its_own_host_can_report_a_backend_unhealthy(tmp_path: Path) -> None:
     async with cluster(2, tmp_path) as (one, two):
         backends = Backend("10.0.0.1", 8080), Backend("10.0.0.2", 8080), Backend("172.17.0.2", 80, agent="10.0.0.2")
         await two.node.store.put_own("unhealthy/172.17.0.2:80", b"refused")  # before anybody knows of it
@@ -315,7 +315,7 @@ async def test_only_its_own_host_says_that_a_backend_is_unhealthy(tmp_path: Path
 
 
 @pytest.mark.trio
-async def test_how_backends_of_others_are_checked_counts_from_the_reload_on(tmp_path: Path) -> None:
+async def test_a_reload_changes_the_checks_of_other_nodes_backends(tmp_path: Path) -> None:
     async with cluster(2, tmp_path) as (one, two), trio.open_nursery() as nursery:
         (listener,) = await nursery.start(partial(trio.serve_tcp, host="127.0.0.1"), trio.aclose_forcefully, 0)
         target = Target(TCPCheck("127.0.0.1", listener.socket.getsockname()[1]), CheckPolicy())
@@ -328,13 +328,13 @@ async def test_how_backends_of_others_are_checked_counts_from_the_reload_on(tmp_
                     runners=one.node.runners, options={"web": PublishOptions()}, target_here=lambda _, wanted=wanted: wanted
                 )  # type: ignore[misc]
             )
-            one.node.look_again()
+            one.node.resync()
             await until(lambda wanted=wanted: bool(one.node.monitor.known()) == (wanted is not None), 3)  # type: ignore[misc]
         nursery.cancel_scope.cancel()
 
 
 @pytest.mark.trio
-async def test_another_namespace_is_told_what_is_desired_and_kept_as_the_host_is(tmp_path: Path) -> None:
+async def test_another_namespace_gets_the_hosts_desired_state_and_options(tmp_path: Path) -> None:
     async with cluster(1, tmp_path, max_loss_percent=100) as hosts, trio.open_nursery() as nursery:
         node = hosts[0].node
         hosts[0].source.push([vip(Backend("10.0.0.1", 8080))])
@@ -347,7 +347,7 @@ async def test_another_namespace_is_told_what_is_desired_and_kept_as_the_host_is
             open_table=lambda scope, drain: IPVSTable(scope=scope, drain=drain, backend=kernel),
             ledger=Ledger(None),
             options=ReconcilerOptions(scope=MANAGED, drain_seconds=0),
-            tell=node.events.tell,
+            emit=node.events.emit,
         )
         node.admit(other)
         nursery.start_soon(other.run)

@@ -66,7 +66,7 @@ def sample(name: str) -> list[Connection]:
         ("ip_vs_conn/proc_ip_vs_conn2", 20, 2, (3, 0, 0, 1)),
     ],
 )
-def test_the_samples_are_counted_as_the_originals_rule_says_and_once(
+def test_sample_connections_are_counted_once_by_the_original_rule(
     name: str, interval: float, jitter: float, want: tuple[int, int, int, int]
 ) -> None:
     tracker = Outcomes(interval_seconds=interval, jitter_seconds=jitter)
@@ -74,7 +74,7 @@ def test_the_samples_are_counted_as_the_originals_rule_says_and_once(
     assert sums(look(tracker, *sample(name), now=1)) == want
 
 
-def test_the_samples_rows_say_what_went_where() -> None:
+def test_sample_connections_are_counted_by_service_and_backend() -> None:
     reading = look(Outcomes(), *sample("minuteman/proc_ip_vs_conn3"))
     rows = {f"{service.address}:{service.port} {backend}": one for (service, backend), one in reading.backends.items()}
     assert rows == {
@@ -87,20 +87,20 @@ def test_the_samples_rows_say_what_went_where() -> None:
 # Once each
 
 
-def test_an_open_one_is_counted_once_and_again_when_it_was_gone_meanwhile() -> None:
+def test_an_open_connection_is_counted_again_only_after_it_was_gone() -> None:
     assert after([OPEN], [OPEN], [replace(OPEN, state="TIME_WAIT")]) == (1, 0, 0, 0)
     assert after([OPEN], [], [OPEN]) == (2, 0, 0, 0)
 
 
 @pytest.mark.parametrize("state", ["ESTABLISHED", "FIN_WAIT", "TIME_WAIT", "CLOSE_WAIT", "LAST_ACK", "LISTEN"])
-def test_a_half_open_one_is_counted_when_it_is_decided(state: str) -> None:
+def test_a_half_open_connection_is_counted_when_decided(state: str) -> None:
     assert after([HALF]) == (0, 0, 0, 1)
     assert after([HALF], [HALF]) == (0, 0, 0, 1)
     assert after([HALF], [replace(HALF, state=state)]) == (1, 0, 0, 0)
 
 
 @pytest.mark.parametrize("state", ["SYN_SENT", "SYN_RECV", "SYNACK"])
-def test_one_about_to_die_half_open_has_failed_and_dies_without_another_word(state: str) -> None:
+def test_an_expiring_half_open_connection_fails_once(state: str) -> None:
     dying = replace(HALF, state=state, expires_seconds=21)
     assert after([dying]) == (0, 1, 0, 0)
     assert after([HALF], [dying], []) == (0, 1, 0, 0)
@@ -114,27 +114,27 @@ def test_the_window_is_the_longest_time_to_the_next_reading() -> None:
 
 @pytest.mark.parametrize("state", ["SYN_SENT", "SYN_RECV"])
 @pytest.mark.parametrize(("window", "failed"), [(100, 1), (25, 0)])
-def test_half_open_ones_fail_by_the_window_as_in_minuteman(state: str, window: float, failed: int) -> None:
+def test_half_open_connections_fail_by_the_window_as_in_minuteman(state: str, window: float, failed: int) -> None:
     tracker = Outcomes(interval_seconds=window, jitter_seconds=0)
     assert sums(look(tracker, replace(HALF, state=state, expires_seconds=50))) == (0, failed, 0, 1 - failed)
 
 
-def test_one_that_opens_after_all_counts_as_both() -> None:
+def test_a_failed_connection_that_opens_counts_as_both() -> None:
     assert after([replace(HALF, expires_seconds=5)], [OPEN], [OPEN]) == (1, 1, 0, 0)
 
 
-def test_one_that_is_reset_after_it_had_failed_has_failed() -> None:
+def test_a_reset_after_a_failure_is_not_counted() -> None:
     assert after([replace(HALF, expires_seconds=5)], [replace(OPEN, state="CLOSE")]) == (0, 1, 0, 0)
 
 
-def test_one_first_seen_reset_is_neither_opened_nor_failed() -> None:
+def test_a_connection_first_seen_reset_is_neither_opened_nor_failed() -> None:
     refused = replace(HALF, state="CLOSE", expires_seconds=9)
     assert after([refused], [refused]) == (0, 0, 1, 0)
     assert after([HALF], [refused]) == (0, 0, 1, 0)
     assert after([OPEN], [refused]) == (1, 0, 0, 0)
 
 
-def test_a_half_open_one_that_vanished_was_reset_before_its_time_and_had_failed_after_it() -> None:
+def test_a_vanished_half_open_connection_is_reset_before_expiry_and_failed_after() -> None:
     assert after([HALF], [], step=20) == (0, 0, 1, 0)
     assert after([HALF], [], step=59) == (0, 1, 0, 0)
 
@@ -166,7 +166,7 @@ def test_a_port_that_went_to_another_backend_is_another_connection() -> None:
     assert after([OPEN], [replace(OPEN, destination="10.0.0.6")]) == (2, 0, 0, 0)
 
 
-def test_one_that_is_listed_twice_counts_once() -> None:
+def test_a_connection_listed_twice_counts_once() -> None:
     assert after([OPEN, OPEN]) == (1, 0, 0, 0)
     assert after([HALF, HALF]) == (0, 0, 0, 1)
     assert after([HALF, OPEN], [OPEN, HALF]) == (1, 0, 0, 0)
@@ -184,12 +184,12 @@ def test_one_that_is_listed_twice_counts_once() -> None:
     ],
     ids=str,
 )
-def test_what_is_no_tcp_connection_is_not_judged(other: Connection) -> None:
+def test_only_tcp_connections_are_counted(other: Connection) -> None:
     reading = look(Outcomes(), other)
     assert (reading.backends, reading.metrics["connections"]) == ({}, 0)
 
 
-def test_ipv6_counts_as_well() -> None:
+def test_ipv6_connections_are_counted() -> None:
     reading = look(Outcomes(), SIX, replace(SIX, destination=ONE.address, destination_port=ONE.port))
     assert list(reading.backends) == [(DNS, ONE), (DNS, BackendKey("fd00::5", 53))]
 
@@ -197,7 +197,7 @@ def test_ipv6_counts_as_well() -> None:
 # Latency
 
 
-def test_each_that_opens_gives_one_sample_of_its_backends_address() -> None:
+def test_each_opened_connection_gives_one_latency_sample() -> None:
     tracker = Outcomes()
     metrics = {ONE.address: METRIC}
     two = [OPEN, replace(OPEN, client_port=4712)]
@@ -212,7 +212,7 @@ def test_each_that_opens_gives_one_sample_of_its_backends_address() -> None:
     assert again == row
 
 
-def test_nothing_known_of_an_address_is_no_latency() -> None:
+def test_an_address_without_metrics_has_no_latency() -> None:
     row = look(Outcomes(), OPEN, metrics={"10.0.0.6": METRIC}).backends[WEB, ONE]
     assert (row.opened, row.latency, row.latency_seconds) == (1, None, None)
 
@@ -220,12 +220,12 @@ def test_nothing_known_of_an_address_is_no_latency() -> None:
 @pytest.mark.parametrize(
     "one", [HALF, replace(HALF, expires_seconds=1), replace(OPEN, state="CLOSE")], ids=lambda one: one.state
 )
-def test_one_that_did_not_open_gives_no_sample(one: Connection) -> None:
+def test_an_unopened_connection_gives_no_latency_sample(one: Connection) -> None:
     reading = look(Outcomes(), one, metrics={ONE.address: METRIC, WEB.address: METRIC})
     assert (reading.backends[WEB, ONE].latency, reading.services) == (None, {})
 
 
-def test_what_is_known_of_the_virtual_address_is_the_services() -> None:
+def test_metrics_of_the_virtual_address_give_the_service_latency() -> None:
     other = replace(OPEN, destination="10.0.0.6")
     reading = look(Outcomes(), OPEN, other, SIX, metrics={WEB.address: TCPMetric(9.0, 0.5, 0.0)})
     assert {service: one.counts[-1] for service, one in reading.services.items()} == {WEB: 2}
@@ -300,7 +300,7 @@ def test_services_that_are_gone_are_forgotten_but_not_their_connections() -> Non
     ],
     ids=str,
 )
-def test_numbers_that_make_no_sense_are_refused(wrong: dict[str, float]) -> None:
+def test_invalid_outcome_parameters_are_refused(wrong: dict[str, float]) -> None:
     with pytest.raises(ValueError, match="more than 0"):
         Outcomes(**wrong)  # type: ignore[arg-type]
 
@@ -373,7 +373,7 @@ def towards(backend: str, port: int, state: str, expires: int = 60, client: str 
     return Connection("TCP", client, port, "11.0.0.1", 80, backend, 8080, state, expires)
 
 
-def test_what_the_kernel_throws_away_with_a_backend_has_failed_unless_its_client_gets_another() -> None:
+def test_a_connection_dropped_with_its_backend_fails_unless_the_client_gets_another() -> None:
     tracker = Outcomes()
     elsewhere = towards("10.0.0.6", 100, "ESTABLISHED", 900)
     there = [towards("10.0.0.5", port, "SYN_RECV") for port in (1, 2, 3)] + [towards("10.0.0.5", 4, "ESTABLISHED", 900)]
@@ -386,26 +386,26 @@ def test_what_the_kernel_throws_away_with_a_backend_has_failed_unless_its_client
     assert sums(look(tracker, elsewhere, moved, now=26)) == (4, 3, 0, 0)
 
 
-def test_one_that_was_not_listed_while_its_backend_is_there_has_not_failed() -> None:
+def test_a_missing_connection_of_a_listed_backend_has_not_failed() -> None:
     tracker = Outcomes()
     both = [towards("10.0.0.5", port, "ESTABLISHED", 900) for port in (1, 2)]
     look(tracker, *both)
     assert sums(look(tracker, both[0], now=1)) == (2, 0, 0, 0)
 
 
-def test_what_is_gone_after_a_long_time_may_have_ended_by_itself() -> None:
+def test_a_connection_gone_after_a_long_gap_has_not_failed() -> None:
     tracker = Outcomes()
     look(tracker, towards("10.0.0.5", 1, "SYN_RECV"), towards("10.0.0.5", 2, "ESTABLISHED", 900))
     assert sums(look(tracker, now=20)) == (1, 0, 1, 0)
 
 
-def test_one_that_is_half_open_until_its_time_is_up_has_failed_at_once() -> None:
+def test_an_expired_half_open_connection_fails_at_once() -> None:
     tracker = Outcomes(interval_seconds=2, jitter_seconds=0)
     look(tracker, towards("10.0.0.5", 1, "SYN_RECV", 3))
     assert sums(look(tracker, now=4)) == (0, 1, 0, 0)
 
 
-def test_what_was_not_counted_when_it_was_open_does_not_fail_either() -> None:
+def test_an_uncounted_connection_does_not_fail() -> None:
     tracker = Outcomes(backends_max=1)
     look(tracker, towards("10.0.0.5", 1, "ESTABLISHED", 900), towards("10.0.0.6", 1, "ESTABLISHED", 900))
     assert sums(look(tracker, now=1)) == (1, 1, 0, 0)

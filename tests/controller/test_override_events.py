@@ -27,7 +27,7 @@ def told(before: Overrides, after: Overrides, since: float = 0.0) -> list[tuple[
     return [(kind, text) for kind, text, _ in override_events(before, after, since=since)]
 
 
-def test_marks_are_told_with_who_and_why() -> None:
+def test_override_events_have_author_and_reason() -> None:
     assert list(override_events(Overrides(), LAID, since=5.0)) == [
         (
             "drained",
@@ -47,7 +47,7 @@ def test_marks_are_told_with_who_and_why() -> None:
     ]
 
 
-def test_what_is_undone_is_told_with_who_and_why() -> None:
+def test_undo_events_have_author_and_reason() -> None:
     expected = [
         ("undrained", f"node {NODE.short} is put back by bob"),
         ("undrained", "10.0.0.1:8080 of tcp://11.0.0.1:80 is put back by ann: disk"),
@@ -58,7 +58,7 @@ def test_what_is_undone_is_told_with_who_and_why() -> None:
     assert [data.get("weight", "none") for *_, data in override_events(LAID, UNDONE, since=0.0)] == ["none", "none", None]
 
 
-def test_each_is_told_once_and_again_when_it_is_laid_down_anew() -> None:
+def test_an_override_emits_one_event_each_time_it_is_set() -> None:
     assert told(LAID, LAID) == told(UNDONE, UNDONE) == []
     assert told(UNDONE, Overrides()) == []  # what is left of it is forgotten
     later = Overrides({NODE: Override("ann", 9.0, "disk")}, LAID.backend_drains, LAID.weights)
@@ -67,12 +67,12 @@ def test_each_is_told_once_and_again_when_it_is_laid_down_anew() -> None:
     assert told(LAID, heavier) == [("weight", "10.0.0.1:8080 is given weight 8 by ann: disk")]
 
 
-def test_what_is_older_than_the_process_is_not_told() -> None:
+def test_overrides_older_than_the_process_emit_no_event() -> None:
     assert told(Overrides(), LAID, since=5.5) == [("drained", "10.0.0.1:8080 of tcp://11.0.0.1:80 is drained by bob")]
     assert told(Overrides(), LAID, since=7.0) == told(Overrides(), UNDONE, since=7.0) == []
 
 
-def test_of_what_has_just_gone_nobody_is_named() -> None:
+def test_a_vanished_override_has_no_author_in_its_event() -> None:
     assert told(LAID, Overrides(), since=7.0) == [
         ("undrained", f"node {NODE.short} is put back"),
         ("undrained", "10.0.0.1:8080 of tcp://11.0.0.1:80 is put back"),

@@ -40,7 +40,7 @@ async def opened() -> AsyncIterator[GossipStore]:
 
 
 @pytest.mark.trio
-async def test_marks_are_read_as_they_were_laid_down_and_gone_when_removed() -> None:
+async def test_overrides_round_trip_and_can_be_removed() -> None:
     async with opened() as store:
         await overrides.drain(store, NODE, by="ann", reason="disk", at=5.0)
         for target in TARGETS:
@@ -65,7 +65,7 @@ async def test_marks_are_read_as_they_were_laid_down_and_gone_when_removed() -> 
 
 
 @pytest.mark.trio
-async def test_what_is_not_there_is_not_undone_and_nothing_is_undone_twice() -> None:
+async def test_undoing_an_absent_or_undone_override_does_nothing() -> None:
     async with opened() as store:
         await overrides.undrain(store, NODE, by="ann", reason="", at=1.0)
         await overrides.clear_weight(store, TARGETS[0], by="ann", reason="", at=1.0)
@@ -81,7 +81,7 @@ async def test_what_is_not_there_is_not_undone_and_nothing_is_undone_twice() -> 
 
 
 @pytest.mark.trio
-async def test_what_was_undone_is_forgotten_in_time_and_what_stands_is_not() -> None:
+async def test_undo_records_expire_and_active_overrides_stay() -> None:
     async with opened() as store:
         for number in range(1, 4):
             target = (None, BackendKey("10.0.0.1", number))
@@ -94,7 +94,7 @@ async def test_what_was_undone_is_forgotten_in_time_and_what_stands_is_not() -> 
         assert found.node_drains == {NODE: Override("ann", 1.0)}
 
 
-def test_what_marks_come_to() -> None:
+def test_overrides_become_adjustments() -> None:
     mark = Override("ann", 1.0)
     found = Overrides({NODE: mark}, {(None, BACKEND): mark}, {(WEB, BACKEND): (3, mark)})
     adjustments = found.adjustments(lambda node: ["10.0.0.9"] if node == NODE else [], frozenset({(None, BACKEND)}))
@@ -134,7 +134,7 @@ GOOD = [6, "11.0.0.1", 80]
         ("weight/10.0.0.1/8080/*", ["a", 1.0, "", None, [None, "10.0.0.1", 80], 1, True]),
     ],
 )
-def test_a_mark_that_is_none_does_not_count(name: str, plain: object) -> None:
+def test_a_malformed_override_is_ignored(name: str, plain: object) -> None:
     found = read_overrides({SharedKey.register(name): msgpack.packb(plain)})
     assert replace(found, faults=()) == Overrides(malformed=1)
     assert [key for key, _ in found.faults] == [name]
@@ -149,7 +149,7 @@ NAMED_MARK = ["ann", 1.0, "hot", 7, [[6, ["/a", "b"], 80], "10.0.0.1", 8080], 1]
     ["drain/node/" + "00" * 16]
     + [f"{kind}/10.0.0.1/8080/{vip}" for kind in ("drain/backend", "weight") for vip in ("*", WEB, "tcp:///a@b:80")],
 )
-def test_no_field_of_others_raises_anything(name: str) -> None:
+def test_arbitrary_override_fields_never_raise(name: str) -> None:
     samples = [MARK, NAMED_MARK, [*MARK, True], [*NAMED_MARK, True]]
     for plain in chain(samples, *map(nearly, samples)):
         found = read_overrides({SharedKey.register(name): msgpack.packb(plain)})
@@ -165,7 +165,7 @@ def test_no_field_of_others_raises_anything(name: str) -> None:
         assert found.adjustments(lambda _node: (), frozenset()), plain
 
 
-def test_the_last_moment_that_has_a_text_is_read() -> None:
+def test_the_latest_rfc3339_time_is_accepted() -> None:
     name = "drain/node/" + "00" * 16
     value = msgpack.packb(["ä" * 500, 253_402_300_799.9999, "\U0001f600" * 500, None, None, 1])
     (mark,) = read_overrides({SharedKey.register(name): value}).node_drains.values()
@@ -174,14 +174,14 @@ def test_the_last_moment_that_has_a_text_is_read() -> None:
 
 @pytest.mark.trio
 @pytest.mark.parametrize("weight", [-1, 65536, True, 1.5])
-async def test_a_weight_that_nobody_would_read_is_not_written(weight: int) -> None:
+async def test_an_invalid_weight_is_not_written(weight: int) -> None:
     async with opened() as store:
         with pytest.raises(InvalidVIPError, match="is not a weight"):
             await overrides.set_weight(store, (None, BACKEND), weight, by="bob", reason="", at=7.0)
         assert store.shared() == {}
 
 
-def test_other_values_are_no_marks() -> None:
+def test_other_shared_values_are_not_overrides() -> None:
     assert read_overrides({SharedKey.flag("drain/node/x"): True, SharedKey.register("else"): b""}) == Overrides()
     assert read_overrides({SharedKey.register("drain/node/x"): 5}) == Overrides(
         malformed=1, faults=(("drain/node/x", "no register"),)
@@ -191,11 +191,11 @@ def test_other_values_are_no_marks() -> None:
 
 
 @given(st.binary(max_size=60))
-def test_no_bytes_raise(value: bytes) -> None:
+def test_arbitrary_override_bytes_never_raise(value: bytes) -> None:
     read_overrides({SharedKey.register("weight/10.0.0.1/8080/*"): value, SharedKey.register("drain/node/" + "00" * 16): value})
 
 
-def test_what_later_versions_say_besides_is_passed_over() -> None:
+def test_extra_override_fields_are_ignored() -> None:
     name = "weight/10.0.0.1/8080/*"
     plain = ["root", 1.0, "disk", 7, [None, "10.0.0.1", 8080], 1]
     now = read_overrides({SharedKey.register(name): msgpack.packb(plain)})

@@ -38,7 +38,7 @@ def said(
     return set(found.published.names.values()), set(found.local.names.values())
 
 
-def test_a_source_that_has_not_spoken_leaves_what_was_said_of_it() -> None:
+def test_an_unread_source_keeps_its_claims() -> None:
     claims = table(
         (ME, Claim(vip(0), "a", str(ME))), (ME, Claim(vip(1), "b", str(ME))), (OTHER, Claim(vip(2), "a", str(OTHER)))
     )
@@ -46,7 +46,7 @@ def test_a_source_that_has_not_spoken_leaves_what_was_said_of_it() -> None:
     assert said(claims, SourceSnapshot("a", SourceState()), SourceSnapshot("b", None)) == ({str(KEYS[1])}, set())
 
 
-def test_a_vip_whose_description_is_not_understood_stays_as_it_was_said() -> None:
+def test_a_vip_with_an_invalid_description_keeps_its_claim() -> None:
     claims = table(*((ME, Claim(vip(number, THERE), "a", str(ME))) for number in range(3)))
     before = [("a", KEYS[0]), ("a", KEYS[2])]
     for unknown, stands in (({KEYS[1]}, {1}), ({None}, {2}), ({None, KEYS[1]}, {1, 2}), ({KEYS[3]}, set()), ((), set())):
@@ -57,13 +57,13 @@ def test_a_vip_whose_description_is_not_understood_stays_as_it_was_said() -> Non
         )
 
 
-def test_what_is_for_this_node_alone_is_kept_apart() -> None:
+def test_local_only_claims_are_kept_apart() -> None:
     both = SourceState.of([vip(0), vip(1, "10.0.0.9")])
     assert said(ClaimTable(), SourceSnapshot("a", both, "none")) == (set(), {str(KEYS[0]), str(KEYS[1])})
     assert said(ClaimTable(), SourceSnapshot("a", both, "own")) == ({str(KEYS[0])}, set())
 
 
-def test_what_is_remembered_changes_nothing_of_what_is_said() -> None:
+def test_the_claim_cache_does_not_change_the_result() -> None:
     rng, memory, claims = Random(1), ClaimCache(), ClaimTable()  # noqa: S311 - of a test
     wanted: dict[str, dict[VIPKey, VIP]] = {"a": {}, "b": {}}
     hosts, worked_out, said_in_all = {THERE}, 0, 0

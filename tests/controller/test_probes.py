@@ -44,7 +44,7 @@ class Setting:
 
 
 @pytest.mark.parametrize("before", Reach)
-def test_what_was_known_stands_until_there_is_an_answer(before: Reach) -> None:
+def test_a_backend_keeps_its_state_until_a_probe_result(before: Reach) -> None:
     setting = Setting()
     setting.heard(before)
     assert setting.unheard() is setting.unheard() is before
@@ -54,7 +54,7 @@ def test_what_was_known_stands_until_there_is_an_answer(before: Reach) -> None:
     assert setting.unheard() is Reach.UP
 
 
-def test_who_does_not_answer_has_no_weight_and_goes_after_a_while() -> None:
+def test_a_silent_backend_gets_weight_0_and_is_later_removed() -> None:
     setting = Setting()
     setting.heard(Reach.UP)
     setting.answer(False, 2.0)
@@ -78,19 +78,21 @@ def test_who_does_not_answer_has_no_weight_and_goes_after_a_while() -> None:
         ({SERVICE: {WEB.key: 3}}, Reach.UP),
     ],
 )
-def test_a_node_that_begins_goes_on_from_its_kernel(kernel: dict[ServiceKey, dict[BackendKey, int]], reach: Reach) -> None:
+def test_a_starting_node_inherits_backend_states_from_the_kernel(
+    kernel: dict[ServiceKey, dict[BackendKey, int]], reach: Reach
+) -> None:
     setting = Setting()
     setting.probes.begin(kernel, setting.placed(HOST))
     assert setting.unheard() is setting.unheard() is reach
-    assert setting.probes.has_left
-    assert setting.probes.is_left(WEB.key)
+    assert setting.probes.has_inherited
+    assert setting.probes.is_inherited(WEB.key)
     assert setting.probes.was_out(WEB.key) == (reach is not Reach.UP)
     setting.answer(True, 1.0)
     assert setting.unheard() is Reach.UP
-    assert not setting.probes.has_left
+    assert not setting.probes.has_inherited
 
 
-def test_of_a_name_the_kernel_says_nothing_and_the_worst_of_two_vips_counts() -> None:
+def test_named_vips_inherit_nothing_and_the_worse_of_two_states_wins() -> None:
     named = VIP(VIPKey.tcp(VIPName("/web", "file"), 80), (WEB,))
     for vips in ((named, VIP_OF_WEB), (VIP_OF_WEB, named)):
         setting = Setting(*vips)
@@ -106,7 +108,7 @@ def test_of_a_name_the_kernel_says_nothing_and_the_worst_of_two_vips_counts() ->
         VIP(KEY, (WEB,), VIPSettings(forward=ForwardingMethod.TUNNEL)),
     ],
 )
-def test_where_a_backend_cannot_be_asked_its_host_is(vip: VIP) -> None:
+def test_the_host_is_probed_when_the_backend_cannot_be(vip: VIP) -> None:
     setting = Setting(vip)
     setting.unheard()
     assert {target.check for target in setting.probes.targets.values()} == {TCPCheck(HOST, 61420, refusal_passes=True)}

@@ -34,7 +34,7 @@ class Log:
     def __init__(self) -> None:
         self.texts: list[str] = []
 
-    def tell(self, kind: str, text: str, data: Mapping[str, Any]) -> None:
+    def emit(self, kind: str, text: str, data: Mapping[str, Any]) -> None:
         assert kind == "refused"
         assert data
         self.texts.append(text)
@@ -47,7 +47,7 @@ async def publisher(**limits: int) -> AsyncIterator[tuple[Publisher, Store, Log]
         open_store(membership, limits=StoreLimits(**limits), alone_seconds=0.1) as store,
     ):
         log = Log()
-        yield Publisher(store, log.tell, ("vip/", "unhealthy/")), store, log
+        yield Publisher(store, log.emit, ("vip/", "unhealthy/")), store, log
 
 
 @pytest.fixture
@@ -59,7 +59,7 @@ def no_collection() -> Iterator[None]:
 
 
 @pytest.mark.trio
-async def test_what_is_too_large_hides_no_other_and_takes_its_backends_with_it() -> None:
+async def test_an_oversized_claim_is_refused_with_its_backends_and_blocks_no_other() -> None:
     async with publisher(value_max_bytes=100) as (one, store, log):
         good = [claim(number) for number in range(50)]
         bad = [claim(0, 3, name="/" + letter * 200) for letter in "xyz"]
@@ -81,13 +81,13 @@ async def test_what_is_too_large_hides_no_other_and_takes_its_backends_with_it()
 
 
 @pytest.mark.trio
-async def test_when_there_is_no_more_room_what_comes_first_is_said_and_what_was_said_is_kept_true() -> None:
+async def test_a_full_store_keeps_earlier_claims_and_still_updates_them() -> None:
     async with publisher(own_keys_max=10) as (one, store, log):
         first, second, third = claim(1, 4), claim(2, 6), claim(3)
         assert await one.publish(claim_entries([first, second, third]), {}) is None
         assert set(store.own()) == set(list(encode([first, second]))[:10])
         assert set(one.unpublished) == {str(second.vip.key), str(third.vip.key)}
-        reason = "this node would say 11 keys; the limit is 10 (store.own_keys_max)"
+        reason = "this node would have 11 keys; the limit is 10 (store.own_keys_max)"
         assert log.texts == [f"2 VIPs, {second.vip.key} first, are not published, or not completely: {reason}"]
         heavier = VIP(first.vip.key, tuple(Backend(row.address, 80, 7) for row in first.vip.backends))
         assert await one.publish(claim_entries([Claim(heavier, "file"), second, third]), {}) is None
@@ -99,7 +99,7 @@ async def test_when_there_is_no_more_room_what_comes_first_is_said_and_what_was_
 
 
 @pytest.mark.trio
-async def test_thousands_that_there_is_no_room_for_cost_few_writes_and_few_words() -> None:
+async def test_a_large_overflow_costs_few_writes_and_events() -> None:
     async with publisher(own_keys_max=1000) as (one, store, log):
         writes = 0
         change = store.change_own
@@ -123,7 +123,7 @@ async def test_thousands_that_there_is_no_room_for_cost_few_writes_and_few_words
 
 
 @pytest.mark.trio
-async def test_room_that_others_may_make_is_looked_for_again() -> None:
+async def test_publishing_is_retried_when_others_may_make_room() -> None:
     async with publisher(entries_max=10) as (one, store, log):
         assert await one.publish(claim_entries([claim(number) for number in range(6)]), {}) == 60.0
         assert len(store.own()) == 10
@@ -164,7 +164,7 @@ async def test_a_long_change_lets_others_run_and_takes_no_backend_away_before_th
 
 
 @pytest.mark.trio
-async def test_what_cannot_be_written_down_hides_no_other_either() -> None:
+async def test_an_unencodable_claim_blocks_no_other() -> None:
     async with publisher() as (one, store, log):
         half = Claim(VIP(VIPKey.tcp("11.0.9.9", 80)), "half of a pair: \ud800")
         await one.publish(claim_entries([half, claim(1)]), {})
@@ -173,7 +173,7 @@ async def test_what_cannot_be_written_down_hides_no_other_either() -> None:
 
 
 @pytest.mark.trio
-async def test_a_store_that_is_out_of_reach_is_told_of_once_and_tried_again() -> None:
+async def test_a_store_that_is_unreachable_is_reported_once_and_tried_again() -> None:
     async with publisher() as (one, store, log):
         change = store.change_own
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from pyminuteman.addresses import Endpoint, NodeId
-from pyminuteman.controller.reachability import Hosts, addresses_of, hosts_of, hosts_of_members
+from pyminuteman.controller.reachability import Hosts, addresses_of, hosts_of_members
 from pyminuteman.membership.effects import MemberStatus
 from pyminuteman.membership.members import Member
 from pyminuteman.membership.records import MemberState, Record
@@ -41,7 +41,7 @@ def members(*those: tuple[Record, MemberStatus]) -> dict[NodeId, Member]:
     return {one.id: Member(one, status, 0.0) for one, status in those}
 
 
-def test_a_host_is_in_reach_as_its_member_is_at_every_address() -> None:
+def test_a_host_is_reachable_as_its_member_is_at_every_address() -> None:
     found = hosts_of_members(
         members((record(1, "10.0.0.1", "10.1.0.1"), ALIVE), (record(2, "10.0.0.2"), SUSPECT), (record(3, "10.0.0.3"), LEFT))
     )
@@ -57,7 +57,7 @@ def test_an_unheard_host_is_neither_good_nor_bad() -> None:
 
 
 @pytest.mark.parametrize(("status", "is_unheard"), [(ALIVE, False), (SUSPECT, True), (DOWN, True), (LEFT, False)])
-def test_a_daemon_that_said_it_restarts_says_nothing_of_its_host_by_its_silence(status: MemberStatus, is_unheard: bool) -> None:
+def test_a_host_is_unheard_while_its_daemon_restarts(status: MemberStatus, is_unheard: bool) -> None:
     one = record(1, "10.0.0.1")
     assert ("10.0.0.1" in hosts_of_members(members((one, status)), [one.id]).unheard) == is_unheard
 
@@ -68,7 +68,6 @@ def test_of_two_members_at_one_address_the_one_that_is_there_counts(old: MemberS
     for first, second in ((one, other), (other, one)):
         assert hosts_of_members(members((first, old), (second, ALIVE))) == Hosts({"10.0.0.1": Reach.UP}, {}, alone=False)
     assert hosts_of_members(members((one, DOWN), (other, UNHEARD))) == Hosts({}, {"10.0.0.1": 61420})
-    assert hosts_of([other, one]) == hosts_of([one, other]) == {"10.0.0.1": one.id}
 
 
 def test_an_address_is_named_once() -> None:

@@ -98,7 +98,7 @@ class Bench:
             open_table=lambda scope, drain: IPVSTable(scope=scope, drain=drain, backend=kernel),
             ledger=ledger,
             options=ReconcilerOptions(**({"scope": MANAGED, "max_loss_percent": 100.0, "drain_seconds": 0} | options)),
-            tell=lambda kind, text, _data: self.told.append((kind, text)),
+            emit=lambda kind, text, _data: self.told.append((kind, text)),
             host=host,
             synced=self.synced.append,
         )
@@ -161,7 +161,7 @@ async def test_no_address_is_there_without_its_service() -> None:
 
 
 @pytest.mark.trio
-async def test_what_drains_keeps_its_address_until_it_is_gone() -> None:
+async def test_a_draining_service_keeps_its_address() -> None:
     kernel = Kernel()
     async with bench(kernel, host=True, audit_seconds=3600) as one:
         assert one.host is not None
@@ -196,7 +196,7 @@ async def test_ipvs_does_not_wait_for_a_host_that_is_held_up() -> None:
 
 
 @pytest.mark.trio
-async def test_a_host_that_cannot_be_set_up_is_told_of_and_tried_again() -> None:
+async def test_a_host_that_cannot_be_set_up_is_reported_and_tried_again() -> None:
     async with bench(host=True, audit_seconds=3600) as one:
         assert one.host is not None
         one.host.broken = True
@@ -225,7 +225,7 @@ async def test_a_restart_with_nothing_changed_writes_nothing(tmp_path: Path) -> 
 
 
 @pytest.mark.trio
-async def test_what_is_somebody_elses_is_left_alone_and_told_of_once() -> None:
+async def test_a_foreign_service_is_left_alone_and_reported_once() -> None:
     kernel = Kernel()
     outside, unwanted = ServiceKey.tcp("12.0.0.1", 80), ServiceKey.tcp("11.0.0.9", 80)
     put(kernel, WEB, outside, unwanted)
@@ -246,7 +246,7 @@ def slip_in(kernel: FakeKernel, *keys: ServiceKey) -> None:
 
 
 @pytest.mark.trio
-async def test_what_somebody_made_since_the_table_was_read_is_not_taken_over(tmp_path: Path) -> None:
+async def test_a_service_created_since_the_last_reading_is_not_taken_over(tmp_path: Path) -> None:
     kernel, ledger = Kernel(), tmp_path / "ledger.json"
     async with bench(kernel, ledger, host=True, audit_seconds=3600) as one:
         await one.carry_out(state(vip(1, "11.0.0.2")))
@@ -264,7 +264,7 @@ async def test_what_somebody_made_since_the_table_was_read_is_not_taken_over(tmp
 
 
 @pytest.mark.trio
-async def test_nor_is_what_somebody_makes_between_the_reading_and_the_adding() -> None:
+async def test_a_service_created_between_reading_and_adding_is_not_taken_over() -> None:
     class Busy(Kernel):
         fast = False
 
@@ -313,7 +313,7 @@ def unsure(wanted: DesiredState, *keys: ServiceKey | None) -> DesiredState:
 
 @pytest.mark.trio
 @pytest.mark.parametrize("unknown", [WEB, None])
-async def test_what_may_be_wanted_stays_as_it_is_until_that_is_known(tmp_path: Path, unknown: ServiceKey | None) -> None:
+async def test_an_unsettled_service_stays_unchanged(tmp_path: Path, unknown: ServiceKey | None) -> None:
     kernel, path = Kernel(), tmp_path / "ledger.json"
     other = vip(1, "11.0.0.2")
     async with bench(kernel, path) as one:
@@ -335,7 +335,7 @@ async def test_what_may_be_wanted_stays_as_it_is_until_that_is_known(tmp_path: P
 
 
 @pytest.mark.trio
-async def test_what_was_wanted_in_this_life_and_is_no_more_goes_whatever_cannot_be_read() -> None:
+async def test_a_withdrawn_service_goes_despite_unreadable_sources() -> None:
     async with bench(host=True) as one:
         await one.carry_out(unsure(state(vip(1), vip(1, "11.0.0.2")), None))
         await until(lambda: one.synced)
@@ -344,7 +344,7 @@ async def test_what_was_wanted_in_this_life_and_is_no_more_goes_whatever_cannot_
 
 
 @pytest.mark.trio
-async def test_the_end_that_operators_ask_for_takes_what_may_be_wanted_too() -> None:
+async def test_removal_on_exit_includes_unsettled_services() -> None:
     kernel = Kernel()
     async with bench(kernel, on_exit="flush") as one:
         await one.carry_out(state(vip(1)))
@@ -385,7 +385,7 @@ async def test_a_great_loss_is_held_back_and_all_else_is_done() -> None:
 
 
 @pytest.mark.trio
-async def test_just_what_was_held_back_is_confirmed() -> None:
+async def test_only_the_held_back_change_can_be_confirmed() -> None:
     async with bench(max_loss_percent=50.0) as one:
         await one.carry_out(state(vip(10)))
         await one.carry_out(state(vip(2)))
@@ -403,7 +403,7 @@ async def test_just_what_was_held_back_is_confirmed() -> None:
 
 
 @pytest.mark.trio
-async def test_what_was_confirmed_is_that_loss_and_no_other() -> None:
+async def test_a_confirmation_does_not_cover_another_loss() -> None:
     async with bench(max_loss_percent=50.0) as one:
         await one.carry_out(state(vip(4)))
         await one.carry_out(state(vip(1)))
@@ -428,7 +428,7 @@ async def test_a_rest_that_is_held_back_goes_when_the_source_is_quiet(monkeypatc
 
 
 @pytest.mark.trio
-async def test_what_operators_take_out_of_service_is_never_held_back() -> None:
+async def test_operator_overrides_are_never_held_back() -> None:
     table = DesiredTable()
     table.replace([Claim(vip(4), "file")])
     async with bench(max_loss_percent=0.0) as one:
@@ -462,7 +462,7 @@ async def test_a_name_stays_while_its_service_does() -> None:
 
 
 @pytest.mark.trio
-async def test_what_somebody_else_changed_is_put_right_by_an_audit() -> None:
+async def test_an_audit_repairs_outside_changes() -> None:
     kernel = Kernel()
     async with bench(kernel, audit_seconds=0.05) as one:
         await one.carry_out(state(vip(2)))
@@ -491,7 +491,7 @@ async def test_a_service_that_somebody_removed_is_back_before_the_next_audit() -
 
 
 @pytest.mark.trio
-async def test_audits_are_rare_while_somebody_fights_us_and_then_as_set() -> None:
+async def test_audits_slow_down_during_repeated_interference_and_then_recover() -> None:
     kernel = Kernel()
     async with bench(kernel, audit_seconds=0.2) as one:
         await one.carry_out(state(vip(2)))
@@ -507,7 +507,7 @@ async def test_audits_are_rare_while_somebody_fights_us_and_then_as_set() -> Non
 
 
 @pytest.mark.trio
-async def test_of_many_desires_only_the_newest_is_carried_out() -> None:
+async def test_only_the_newest_desired_state_is_applied() -> None:
     async with bench() as one:
         states = [state(vip(number)) for number in range(1, 30)]
         for wanted in states * 10:
@@ -517,7 +517,7 @@ async def test_of_many_desires_only_the_newest_is_carried_out() -> None:
 
 
 @pytest.mark.trio
-async def test_a_failure_is_told_counted_and_tried_again() -> None:
+async def test_a_failure_is_reported_counted_and_tried_again() -> None:
     kernel = Kernel()
     async with bench(kernel) as one:
         bad = VIP(VIPKey.tcp("11.0.0.1", 80), (Backend("10.0.0.1", 80),), VIPSettings("nosuch"))
@@ -530,7 +530,7 @@ async def test_a_failure_is_told_counted_and_tried_again() -> None:
 
 
 @pytest.mark.trio
-async def test_at_the_end_the_table_stays_or_what_is_ours_goes() -> None:
+async def test_on_exit_keeps_or_removes_our_services() -> None:
     for on_exit, left in (("keep", {"11.0.0.1", "12.0.0.1"}), ("flush", {"12.0.0.1"}), ("drain", {"12.0.0.1"})):
         kernel = Kernel()
         put(kernel, ServiceKey.tcp("12.0.0.1", 80))
@@ -540,7 +540,7 @@ async def test_at_the_end_the_table_stays_or_what_is_ours_goes() -> None:
 
 
 @pytest.mark.trio
-async def test_at_the_end_a_ledger_that_cannot_be_written_is_told_and_raises_nothing(
+async def test_at_the_end_a_ledger_that_cannot_be_written_is_reported_and_raises_nothing(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     path, kernel = tmp_path / "ledger.json", Kernel()
@@ -567,7 +567,7 @@ DAMAGED = [
 ]
 
 
-def test_a_ledger_of_another_boot_says_nothing(tmp_path: Path) -> None:
+def test_a_ledger_of_another_boot_is_ignored(tmp_path: Path) -> None:
     path = tmp_path / "ledger.json"
     ledger = Ledger(path, boot="one")
     ledger.add([WEB])
@@ -602,7 +602,7 @@ def test_a_damaged_ledger_is_set_aside(tmp_path: Path, content: bytes) -> None:
 
 
 @pytest.mark.trio
-async def test_after_a_damaged_ledger_what_is_just_as_we_want_it_is_ours(tmp_path: Path) -> None:
+async def test_after_ledger_damage_exactly_matching_services_are_ours(tmp_path: Path) -> None:
     kernel, path = Kernel(), tmp_path / "ledger.json"
     async with bench(kernel, path) as one:
         await one.carry_out(state(vip(2), vip(2, "11.0.0.2")))
@@ -643,7 +643,7 @@ async def test_when_the_ledger_cannot_be_written_nothing_is_added_and_the_rest_i
 
 
 @pytest.mark.trio
-async def test_statistics_are_of_what_is_ours_and_a_second_old_at_most() -> None:
+async def test_statistics_cover_our_services_and_are_at_most_a_second_old() -> None:
     kernel = Kernel()
     put(kernel, ServiceKey.tcp("12.0.0.1", 80))
     async with bench(kernel) as one:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from pyminuteman.controller.held_back import Losses
-from pyminuteman.controller.kernel_sync import Done
+from pyminuteman.controller.kernel_sync import SyncResult
 from pyminuteman.controller.reconciler_status import StatusReporter
 from pyminuteman.ipvs import ApplyReport, NotConverged, NotPermitted, Service, ServiceKey
 from pyminuteman.ipvs.plan import AddService, Plan
@@ -20,20 +20,20 @@ class Told:
     def __init__(self, name: str = "") -> None:
         self.events: list[tuple[str, str]] = []
         self.data: list[dict[str, Any]] = []
-        self.reporter = StatusReporter(name, self._tell)
+        self.reporter = StatusReporter(name, self._emit)
 
-    def _tell(self, kind: str, text: str, data: Any) -> None:
+    def _emit(self, kind: str, text: str, data: Any) -> None:
         self.events.append((kind, text))
         self.data.append(dict(data))
 
 
-def done(*, made: ApplyReport | None = None, foreign: tuple[ServiceKey, ...] = (), held: Shrinkage | None = None) -> Done:
+def done(*, made: ApplyReport | None = None, foreign: tuple[ServiceKey, ...] = (), held: Shrinkage | None = None) -> SyncResult:
     nothing = ApplyReport(Plan(), 0.0)
-    losses = Losses(held, most_percent=50.0)
-    return Done(made or nothing, nothing, services=2, destinations=5, foreign=foreign, losses=losses)
+    losses = Losses(held, max_percent=50.0)
+    return SyncResult(made or nothing, nothing, services=2, destinations=5, foreign=foreign, losses=losses)
 
 
-def test_a_failure_is_told_once_counted_each_time_and_told_again_after_it_was_well() -> None:
+def test_a_sync_failure_is_always_counted_and_reported_once_until_recovery() -> None:
     told = Told()
     for _ in range(3):
         told.reporter.failed(NotPermitted(1, "GET_INFO"))
@@ -46,25 +46,25 @@ def test_a_failure_is_told_once_counted_each_time_and_told_again_after_it_was_we
     assert len(told.events) == 2
 
 
-def test_who_raced_us_without_a_report_is_no_error_of_the_kernel() -> None:
+def test_a_lost_race_without_a_report_counts_no_kernel_error() -> None:
     told = Told()
     told.reporter.failed(NotConverged(3, Plan(), None))
     assert not told.reporter.status.errors
     assert told.events[0][0] == "sync_failed"
 
 
-def test_the_ledgers_problem_is_told_if_it_has_one() -> None:
+def test_the_ledgers_problem_is_reported_if_it_has_one() -> None:
     told = Told("blue")
-    told.reporter.problem_of_ledger("")
+    told.reporter.ledger_problem("")
     assert told.events == []
-    told.reporter.problem_of_ledger("it cannot be read")
+    told.reporter.ledger_problem("it cannot be read")
     assert told.events == [("sync_failed", "blue: it cannot be read")]
     assert told.data == [{"namespace": "blue"}]
 
 
-def test_it_is_in_the_status_for_as_long_as_services_are_foreign() -> None:
+def test_a_ledger_problem_is_in_the_status_while_services_are_foreign() -> None:
     told = Told()
-    told.reporter.problem_of_ledger("it is damaged")
+    told.reporter.ledger_problem("it is damaged")
     assert told.reporter.status.error == "it is damaged"
     for foreign, error in (((WEB,), "it is damaged"), ((), ""), ((WEB,), "it is damaged")):
         told.reporter.done(done(foreign=foreign), at=1.0, took=0.1, programmed=None)
@@ -72,7 +72,7 @@ def test_it_is_in_the_status_for_as_long_as_services_are_foreign() -> None:
     assert [kind for kind, _ in told.events].count("sync_failed") == 1
 
 
-def test_what_is_done_is_told_each_time_and_what_lasts_only_when_it_changes() -> None:
+def test_syncs_are_always_reported_and_lasting_conditions_only_on_change() -> None:
     told = Told()
     made = ApplyReport(Plan.of([AddService(Service(WEB, "rr"))]), 0.002)
     for _ in range(2):
@@ -93,7 +93,7 @@ def test_of_many_foreign_services_some_are_named() -> None:
     assert len(told.data[0]["services"]) == 100
 
 
-def test_what_is_held_back_is_told_when_it_begins_and_when_it_changes() -> None:
+def test_a_hold_is_reported_when_it_begins_and_changes() -> None:
     told = Told()
     loss, less = Shrinkage(((WEB, 10),), lost=10, present=19), Shrinkage(((WEB, 4),), lost=4, present=19)
     for held in (loss, loss, less, None, loss):

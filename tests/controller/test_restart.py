@@ -12,7 +12,7 @@ import trio.testing
 
 from pyminuteman.addresses import Endpoint
 from pyminuteman.controller.controller import RESTARTING as KEY
-from pyminuteman.controller.restart import take_back, telling_the_end
+from pyminuteman.controller.restart import announce_exit, clear_restart
 from pyminuteman.kv import GossipStore, StoreUnavailable, open_store
 from pyminuteman.membership import Membership, MemberStatus, open_membership
 from pyminuteman.testing.memory_transport import MemoryNetwork
@@ -40,12 +40,12 @@ async def until(condition: Callable[[], object]) -> None:
 
 
 @pytest.mark.trio
-async def test_a_restart_is_told_before_the_node_is_missed_and_leaving_is_leaving() -> None:
+async def test_a_restart_is_announced_in_time_and_differs_from_leaving() -> None:
     network = MemoryNetwork(delay_seconds=(0.0002, 0.001))
     async with node(network, 1) as (first, seen), node(network, 2):
         async with node(network, 3) as (third, store):
             await store.put_own("vip/a", b"1")
-            async with telling_the_end(third, store, lambda: False):
+            async with announce_exit(third, store, lambda: False):
                 assert seen.get(store.me, KEY) is None
             await until(lambda: seen.get(store.me, KEY) == b"")
             assert first.members()[store.me].status is MemberStatus.ALIVE
@@ -55,7 +55,7 @@ async def test_a_restart_is_told_before_the_node_is_missed_and_leaving_is_leavin
         async with node(network, 4) as (fourth, store):
             await store.put_own("vip/a", b"1")
             await until(lambda: seen.get(store.me, "vip/a"))
-            async with telling_the_end(fourth, store, lambda: True):
+            async with announce_exit(fourth, store, lambda: True):
                 pass
             await until(lambda: first.members()[store.me].status is MemberStatus.LEFT)
             assert seen.get_all("vip/a").keys() == {third.me.id}
@@ -66,7 +66,7 @@ async def test_an_end_by_an_error_is_a_restart_too() -> None:
     network = MemoryNetwork(delay_seconds=(0.0002, 0.001))
     async with node(network, 1) as (_, seen), node(network, 2) as (second, store):
         with pytest.raises(ZeroDivisionError):
-            async with telling_the_end(second, store, lambda: False):
+            async with announce_exit(second, store, lambda: False):
                 raise ZeroDivisionError
         await until(lambda: seen.get(store.me, KEY) == b"")
 
@@ -84,12 +84,12 @@ class Refusing:
         return await self.store.delete_own(key)
 
 
-def test_it_is_taken_back_when_the_node_works_again_however_long_the_store_refuses() -> None:
+def test_the_restart_announcement_is_withdrawn_despite_store_errors() -> None:
     async def run() -> None:
         async with node(MemoryNetwork(), 1) as (_, store), trio.open_nursery() as nursery:
             await store.put_own(KEY, b"")
             ready = trio.Event()
-            nursery.start_soon(take_back, Refusing(store), ready)
+            nursery.start_soon(clear_restart, Refusing(store), ready)
             await trio.sleep(10)
             assert store.own() == {KEY: b""}
             ready.set()

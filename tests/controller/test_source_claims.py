@@ -32,7 +32,7 @@ def test_a_backend_at_the_address_of_a_member_is_on_that_host() -> None:
     assert [backend.agent for backend in claim.vip.backends] == [THERE, ""]
 
 
-def test_own_keeps_what_is_here() -> None:
+def test_publish_own_keeps_only_local_backends() -> None:
     here, there = Backend(HERE, 1), Backend(THERE, 1)
     container = Backend("172.17.0.2", 80, agent=HERE)
     vips = [VIP(WEB, (here, there, container)), VIP(VIPKey.tcp("11.0.0.2", 80), (there,))]
@@ -53,7 +53,7 @@ def test_a_source_that_is_bound_to_networks_vouches_for_no_address_beyond_them()
     assert claim.vouched == {HERE}
 
 
-def test_who_stands_keeps_its_place_and_a_newcomer_comes_after_it() -> None:
+def test_an_existing_claimant_keeps_its_order_and_a_new_one_follows() -> None:
     vip = VIP(WEB, (), principal="b")
     standing = [Claim(VIP(WEB, principal="a"), "file", "m", 3), Claim(VIP(WEB, principal="b"), "file", "m", 5)]
     assert [claim.order for claim in said([vip], standing=lambda _key: standing)] == [5]

@@ -61,7 +61,7 @@ async def test_a_source_fails_then_is_stale_and_only_then_withdrawn(autojump_clo
 
 
 @pytest.mark.trio
-async def test_one_lost_request_is_nobodys_business(autojump_clock: MockClock) -> None:
+async def test_a_brief_source_failure_is_not_reported(autojump_clock: MockClock) -> None:
     events, reader = EventLog(), Reader()
     runner = SourceRunner("web", reader, events=events, changed=lambda: None)
     async with trio.open_nursery() as nursery:

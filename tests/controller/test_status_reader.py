@@ -43,7 +43,7 @@ class Check:
 
 
 @pytest.mark.trio
-async def test_a_look_at_real_parts() -> None:
+async def test_observe_reads_real_components() -> None:
     bind = Endpoint.parse("127.0.0.1:0")
     async with (
         open_membership(name="one", bind=bind) as one,

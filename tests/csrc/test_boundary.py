@@ -42,7 +42,7 @@ def test_every_function_of_the_header_is_in_the_module() -> None:
 
 
 @pytest.mark.parametrize("name", LAYOUTS)
-def test_each_field_stands_where_the_other_side_looks_for_it(name: str) -> None:
+def test_field_offsets_match_in_c_and_python(name: str) -> None:
     layout, fields = LAYOUTS[name]
     assert layout.size == ffi.sizeof(name)
     values: list[object] = []
@@ -101,7 +101,7 @@ def test_a_diff_that_does_not_fit_writes_nothing() -> None:
     assert lib.pmm_diff(none, 0, null, service, 2, null, out, 2) == 2
 
 
-def test_closing_nothing_is_no_error() -> None:
+def test_closing_null_is_no_error() -> None:
     lib.pmm_close(ffi.NULL)
 
 

@@ -33,7 +33,7 @@ def test_a_ring_that_may_remember_no_sender_forgets_each_at_once() -> None:
 @pytest.mark.parametrize(
     "place", ["127.0.0.1:0", "0.0.0.0:9", "224.0.0.1:9", "255.255.255.255:9", "[::1]:0", "[::]:9", "[ff02::1]:9"]
 )
-def test_who_cannot_be_reached_where_he_says_is_not_answered_there(place: str) -> None:
+def test_a_sender_with_an_invalid_endpoint_gets_no_reply(place: str) -> None:
     """What he said is left to the loop, which refuses it. The network here leads nowhere, in case it is answered after all."""
     with own_namespace(), closing(NetworkTransport(Endpoint("127.0.0.1", 0))) as transport:
         node = make_node(0)

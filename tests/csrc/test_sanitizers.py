@@ -34,7 +34,7 @@ SUITES = [
     "tests/membership/test_pulse.py",
     "tests/membership/test_keyring.py",
 ]
-PULSE = ("detector", "gossip", "pulse", "replay", "ring", "words")
+PULSE = ("detector", "gossip", "message", "pulse", "replay", "ring")
 
 
 def preload(name: str) -> str:
@@ -101,7 +101,7 @@ def test_the_threads_of_the_pulse_do_not_race(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("name", build.FUZZERS)
-def test_what_reads_takes_whatever_a_fuzzer_thinks_of_in_some_seconds(tmp_path: Path, name: str) -> None:
+def test_parsers_survive_a_short_fuzz_run(tmp_path: Path, name: str) -> None:
     fuzzer = build.build(name, tmp_path / name, tool("clang"))
     if fuzzer is None:
         missing("libFuzzer (apt-get install libclang-rt-14-dev)")

@@ -26,17 +26,17 @@ static int open_end(struct end *end, char name)
 	const struct pmm_options options = {
 		.interval = 0.002,
 		.jitter = 0.1,
-		.timeout_least = 0.005,
-		.timeout_most = 0.01,
-		.timeout_stretched_most = 1,
+		.timeout_min = 0.005,
+		.timeout_max = 0.01,
+		.timeout_stretched_max = 1,
 		.direct_failure = 1,
 		.stall = 0.04,
 		.window = 32,
 		.helpers = 3,
-		.payload_most = 1000,
+		.payload_max = 1000,
 		.gossip_batch = 0.002,
 		.gossip_urgent = 0.001,
-		.health_most = 8,
+		.health_max = 8,
 	};
 	struct sockaddr_in address = { .sin_family = AF_INET, .sin_addr.s_addr = htonl(INADDR_LOOPBACK) };
 	socklen_t size = sizeof(address);
@@ -89,7 +89,7 @@ static void *loop(void *argument)
 		record.version = (uint64_t)i;
 		pmm_pulse_add(end->pulse, &record, other->node, i & 1);
 		pmm_pulse_own(end->pulse, element, sizeof(element), i & 1, 2);
-		pmm_pulse_has(end->pulse, record.node, 1, record.version, other->node);
+		pmm_pulse_mark_known(end->pulse, record.node, 1, record.version, other->node);
 		if (i % 100 == 0)
 			pmm_pulse_forget(end->pulse, record.node);
 		while (pmm_pulse_take(end->pulse, &event, payload, sizeof(payload)) >= 0)

@@ -52,7 +52,7 @@ def test_the_ports_of_the_daemon_are_guarded_whatever_the_configuration_says(tmp
     assert 0 not in policy_of(replace(config, node=NodeConfig(bind=Endpoint("127.0.0.1", 0)))).guarded_ports
 
 
-def test_the_rights_that_a_configuration_takes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_capabilities_follow_the_configuration(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("pyminuteman.daemon.composition.first_free_port", lambda: 1024)
     monkeypatch.setattr("pyminuteman.daemon.composition.takes_raw_sockets", lambda name: name == "iptables")
     nft = '[host]\nmasquerade = "nft"\n'
@@ -74,7 +74,7 @@ def test_the_rights_that_a_configuration_takes(tmp_path: Path, monkeypatch: pyte
     assert rights_of(over_tcp) == {Capability.NET_ADMIN, Capability.NET_BIND_SERVICE}
 
 
-def test_a_rule_that_names_a_source_binds_who_writes_it(tmp_path: Path) -> None:
+def test_a_rule_that_names_a_source_limits_its_backends(tmp_path: Path) -> None:
     text = """
 [[source]]
 name = "pushed"
@@ -113,7 +113,7 @@ place = "consul:http://10.0.0.1:8500"
         ("docker:https://10.0.0.7:2376", NodeConfig(bind=Endpoint("10.0.0.5", 7000)), ()),
     ],
 )
-def test_containers_of_this_host_are_where_others_know_it(place: str, node: NodeConfig, hosts: tuple[str, ...]) -> None:
+def test_local_containers_use_the_advertised_address(place: str, node: NodeConfig, hosts: tuple[str, ...]) -> None:
     source = reader_of(SourceConfig(name="containers", place=place), node)
     assert isinstance(source, DockerSource)
     assert source.options.hosts == hosts
@@ -129,7 +129,7 @@ def test_the_kind_of_a_source_counts_however_it_is_written(tmp_path: Path) -> No
 
 @needs_etcd
 @pytest.mark.trio
-async def test_the_store_is_in_an_etcd_that_asks_who_we_are(own_etcd: EtcdMember, tmp_path: Path) -> None:
+async def test_the_etcd_store_authenticates(own_etcd: EtcdMember, tmp_path: Path) -> None:
     (tmp_path / "password").write_text("secret\n")
     (tmp_path / "password").chmod(0o600)
     text = f"""
@@ -153,9 +153,7 @@ async def test_the_store_is_in_an_etcd_that_asks_who_we_are(own_etcd: EtcdMember
 
 
 @pytest.mark.trio
-async def test_an_etcd_that_does_not_answer_is_given_up_as_soon_as_its_page_says(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_an_unresponsive_etcd_times_out_as_documented(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("pyminuteman.kv.etcd.TIMEOUT_SECONDS", 0.1)
     member = SimpleNamespace(me=SimpleNamespace(id=NodeId.parse("11" * 16)))
     with socket.create_server(("127.0.0.1", 0)) as mute:

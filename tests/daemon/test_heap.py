@@ -66,14 +66,14 @@ def test_large_blocks_are_mapped_however_many_were_freed_and_threads_share_one_h
     assert _run("dense") == [1, 1]
 
 
-def test_the_librarys_defaults_are_otherwise() -> None:
+def test_the_default_allocator_settings_behave_differently() -> None:
     mapped, heaps = _run("default")
     assert mapped == 0, "a block that was freed raises the limit"
     assert heaps > 1
 
 
 @pytest.mark.trio
-async def test_old_objects_are_looked_through_once_a_day(monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock) -> None:
+async def test_full_garbage_collection_runs_daily(monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock) -> None:
     found: list[float] = []
     monkeypatch.setattr(gc, "collect", lambda: found.append(autojump_clock.current_time()))
     before = gc.get_threshold()

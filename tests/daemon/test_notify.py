@@ -60,7 +60,7 @@ def notifier(manager: Manager, address: str) -> Iterator[Notifier]:  # noqa: ARG
     made.close()
 
 
-def test_a_life_is_told(manager: Manager, notifier: Notifier) -> None:
+def test_lifecycle_states_reach_the_service_manager(manager: Manager, notifier: Notifier) -> None:
     notifier.ready("3 services")
     before = time.clock_gettime_ns(time.CLOCK_MONOTONIC) // 1000
     notifier.reloading()
@@ -85,11 +85,11 @@ def test_a_status_is_one_line_and_is_sent_once(manager: Manager, notifier: Notif
     assert len(message["STATUS"]) == 500
 
 
-def test_what_the_environment_says_is_taken_out_of_it(manager: Manager, address: str) -> None:
+def test_notify_variables_are_removed_from_the_environment(manager: Manager, address: str) -> None:
     environment = {"NOTIFY_SOCKET": address, "WATCHDOG_USEC": "30000000", "WATCHDOG_PID": str(os.getpid()), "HOME": "/"}
     notifier = Notifier.from_environment(environment)
     assert environment == {"HOME": "/"}
-    assert (notifier.is_heard, notifier.watchdog_seconds) == (True, 30.0)
+    assert (notifier.has_manager, notifier.watchdog_seconds) == (True, 30.0)
     notifier.ready()
     assert manager.heard() == [{"READY": "1"}]
     notifier.close()
@@ -106,7 +106,7 @@ def test_what_the_environment_says_is_taken_out_of_it(manager: Manager, address:
         ("", "", 0.0),
     ],
 )
-def test_the_watchdog_is_who_it_is_meant_for(pid: str, microseconds: str, seconds: float) -> None:
+def test_the_watchdog_applies_only_to_its_pid(pid: str, microseconds: str, seconds: float) -> None:
     environment = {"WATCHDOG_USEC": microseconds, "WATCHDOG_PID": pid}
     assert Notifier.from_environment(environment).watchdog_seconds == seconds
 
@@ -130,7 +130,7 @@ async def test_without_a_manager_nothing_happens_and_nothing_fails(address: str)
 
 
 @pytest.mark.trio
-async def test_what_must_be_known_is_kept_until_it_is_taken(manager: Manager, notifier: Notifier) -> None:
+async def test_undelivered_states_are_retried(manager: Manager, notifier: Notifier) -> None:
     manager.fill()
     notifier.ready("up")
     notifier.reloading()
@@ -167,7 +167,7 @@ async def test_a_loop_that_does_not_turn_does_not_beat(manager: Manager, notifie
 
 
 @pytest.mark.trio
-async def test_who_is_stuck_does_not_beat_and_says_why(manager: Manager, notifier: Notifier) -> None:
+async def test_a_stuck_daemon_stops_watchdog_pings_and_reports_why(manager: Manager, notifier: Notifier) -> None:
     reason = ["the kernel has not answered for 90 s"]
     notifier.status("3 services")
     async with trio.open_nursery() as nursery:

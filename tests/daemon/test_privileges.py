@@ -12,7 +12,7 @@ from pyminuteman.daemon.privileges import RightsMissing, User, drop, needed
 from pyminuteman.errors import ConfigurationError
 
 
-def test_what_a_configuration_takes() -> None:
+def test_needed_capabilities_by_feature() -> None:
     assert needed() == {Capability.NET_ADMIN}
     assert needed(namespaces=True) == {Capability.NET_ADMIN, Capability.SYS_ADMIN}
     assert needed(legacy_iptables=True) == {Capability.NET_ADMIN, Capability.NET_RAW}
@@ -41,7 +41,7 @@ def test_users_by_name_and_number() -> None:
         ("0", "is root"),
     ],
 )
-def test_users_that_will_not_do(text: str, reason: str) -> None:
+def test_invalid_users_are_refused(text: str, reason: str) -> None:
     with pytest.raises(ConfigurationError, match=reason):
         User.named(text)
 
@@ -58,7 +58,7 @@ def test_with_other_threads_nothing_is_dropped() -> None:
     thread.join()
 
 
-def test_what_the_kernel_says_of_this_thread() -> None:
+def test_privileges_are_read_from_the_kernel() -> None:
     now = Privileges.now()
     assert (now.uid, now.gid) == (os.geteuid(), os.getegid())
     assert now.may(Capability.NET_ADMIN) == bool(now.effective >> 12 & 1)

@@ -17,7 +17,7 @@ from pyminuteman.controller.node_api import Reloaded
 from pyminuteman.daemon import composition as make
 from pyminuteman.daemon.config.load import load_config
 from pyminuteman.daemon.config.settings import DaemonConfig
-from pyminuteman.daemon.reloading import Reloading
+from pyminuteman.daemon.reloading import Reloader
 from pyminuteman.errors import ConfigurationError, MinutemanError
 from pyminuteman.health.monitor import open_monitor
 from pyminuteman.ipvs import IPVSTable
@@ -84,7 +84,7 @@ class Files:
 class Bench:
     """The node at work."""
 
-    def __init__(self, files: Files, reloading: Reloading, kernel: FakeKernel) -> None:
+    def __init__(self, files: Files, reloading: Reloader, kernel: FakeKernel) -> None:
         self.files, self.reloading, self.kernel, self.node = files, reloading, kernel, reloading.node
 
     async def reload(self) -> Reloaded:
@@ -102,7 +102,7 @@ class Bench:
     async def looked(self) -> None:
         """The kernel's table was read once more, and all is as desired."""
         before = self.node.reconcilers[""].status.syncs_total
-        self.node.look_again()
+        self.node.resync()
         await until(lambda: self.node.reconcilers[""].status.syncs_total > before)
 
 
@@ -113,7 +113,7 @@ async def bench(files: Files) -> AsyncIterator[Bench]:
         membership = await stack.enter_async_context(make.membership_of(config))
         own = make.own_addresses(config, membership)
         reconciler = make.reconciler(
-            config, tell=events.tell, open_table=lambda scope, drain: IPVSTable(scope=scope, drain=drain, backend=kernel)
+            config, emit=events.emit, open_table=lambda scope, drain: IPVSTable(scope=scope, drain=drain, backend=kernel)
         )
         node = Node(
             NodeParts(
@@ -126,7 +126,7 @@ async def bench(files: Files) -> AsyncIterator[Bench]:
                 own_addresses=own,
             )
         )
-        reloading = Reloading(config=config, load=files.load, node=node, set_policy=view.set_policy)
+        reloading = Reloader(config=config, load=files.load, node=node, set_policy=view.set_policy)
         reloading.begin()
         nursery.start_soon(node.run)
         with trio.fail_after(30):
@@ -167,7 +167,7 @@ async def test_reloads_that_change_nothing_write_nothing(files: Files) -> None:
 
 
 @pytest.mark.trio
-async def test_what_does_not_read_changes_nothing(files: Files) -> None:
+async def test_an_invalid_reload_changes_nothing(files: Files) -> None:
     async with bench(files) as one:
         await until(lambda: one.weights() == ALL)
         good = one.reloading.config
@@ -186,7 +186,7 @@ async def test_what_does_not_read_changes_nothing(files: Files) -> None:
 
 
 @pytest.mark.trio
-async def test_what_takes_a_restart_is_said_until_it_is_so_and_a_key_that_is_set_back_counts(files: Files) -> None:
+async def test_a_pending_restart_is_reported_until_the_key_is_reverted(files: Files) -> None:
     async with bench(files) as one:
         files.sections["node"] += '\nname = "web1"'
         files.sections["log"] = 'level = "error"'
@@ -224,7 +224,7 @@ async def test_sources_come_and_go_and_those_that_stay_are_not_opened_again(file
 
 
 @pytest.mark.trio
-async def test_a_source_that_is_read_elsewhere_keeps_its_state_until_it_has_spoken_there(files: Files) -> None:
+async def test_a_moved_source_keeps_its_state_until_it_is_read(files: Files) -> None:
     async with bench(files) as one:
         await until(lambda: one.weights() == ALL)
         operations = one.kernel.operations
@@ -251,7 +251,7 @@ async def test_a_source_that_is_read_elsewhere_keeps_its_state_until_it_has_spok
 
 
 @pytest.mark.trio
-async def test_what_is_told_of_a_source_follows(files: Files) -> None:
+async def test_a_reload_applies_publish_options(files: Files) -> None:
     async with bench(files) as one:
         await until(lambda: bool(one.node.store.own()) and one.weights() == ALL)
         operations = one.kernel.operations
@@ -267,7 +267,7 @@ async def test_what_is_told_of_a_source_follows(files: Files) -> None:
 
 
 @pytest.mark.trio
-async def test_when_a_silent_source_is_withdrawn_follows(files: Files) -> None:
+async def test_a_reload_applies_silence_settings(files: Files) -> None:
     async with bench(files) as one:
         await until(lambda: one.weights() == ALL)
         files.vips("files", None)
@@ -304,7 +304,7 @@ FAST = "interval_seconds = 0.05\nrise = 1\nfall = 1"
 
 
 @pytest.mark.trio
-async def test_each_source_has_its_backends_checked_as_it_says(files: Files) -> None:
+async def test_each_source_uses_its_own_health_check(files: Files) -> None:
     path = script(files.directory)
     for port in (8080, 1, 2):
         (files.directory / f"sick-{port}").touch()
@@ -359,7 +359,7 @@ async def test_of_two_sources_that_want_a_backend_the_first_that_has_it_checked_
 
 
 @pytest.mark.trio
-async def test_the_policy_follows(files: Files) -> None:
+async def test_a_reload_applies_the_policy(files: Files) -> None:
     async with bench(files) as one:
         await until(lambda: one.weights() == ALL)
         files.sections["policy"] = 'denied = ["11.0.0.1"]'
@@ -371,7 +371,7 @@ async def test_the_policy_follows(files: Files) -> None:
 
 
 @pytest.mark.trio
-async def test_how_the_table_is_kept_follows(files: Files) -> None:
+async def test_a_reload_applies_ipvs_options(files: Files) -> None:
     async with bench(files) as one:
         await until(lambda: one.weights() == ALL)
         reconciler = one.node.reconcilers[""]
@@ -418,7 +418,7 @@ async def test_how_the_table_is_kept_follows(files: Files) -> None:
 
 
 @pytest.mark.trio
-async def test_what_becomes_of_the_table_at_the_end_follows(files: Files) -> None:
+async def test_a_reload_applies_on_exit(files: Files) -> None:
     async with bench(files) as one:
         await until(lambda: one.weights() == ALL)
         files.sections["ipvs"] += '\non_exit = "flush"'
@@ -428,7 +428,7 @@ async def test_what_becomes_of_the_table_at_the_end_follows(files: Files) -> Non
 
 
 @pytest.mark.trio
-async def test_how_often_the_kernel_is_read_follows(files: Files) -> None:
+async def test_a_reload_applies_the_audit_interval(files: Files) -> None:
     async with bench(files) as one:
         await until(lambda: one.weights() == ALL)
         files.sections["ipvs"] += "\naudit_seconds = 1"
@@ -439,7 +439,7 @@ async def test_how_often_the_kernel_is_read_follows(files: Files) -> None:
 
 
 @pytest.mark.trio
-async def test_the_log_follows_and_remarks_are_in_it(files: Files, capsys: pytest.CaptureFixture[str]) -> None:
+async def test_a_reload_applies_log_settings_and_logs_warnings(files: Files, capsys: pytest.CaptureFixture[str]) -> None:
     async with bench(files) as one:
         files.sections["log"] = 'level = "warning"\nformat = "json"'
         files.sections["ipvs"] += '\nadopt = "everything"'
@@ -464,7 +464,7 @@ class API:
 
 
 @pytest.mark.trio
-async def test_the_api_follows_and_a_broken_file_of_it_changes_nothing(files: Files) -> None:
+async def test_a_reload_applies_api_settings_unless_a_file_is_invalid(files: Files) -> None:
     async with bench(files) as one:
         api = one.reloading.api = API()
         api.broken = True

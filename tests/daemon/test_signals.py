@@ -26,23 +26,23 @@ async def after(*numbers: int, started: bool = True) -> tuple[bool, bool, bool]:
     orders = SignalHandler(Notifier(), at_once)
     if started:
         orders.started(SimpleNamespace(), end)  # type: ignore[arg-type]
-    await orders.obey(signals())
+    await orders.run(signals())
     return end.cancel_called, at_once.cancel_called, orders.leaves
 
 
-async def test_the_second_time_it_ends_at_once() -> None:
+async def test_a_second_stop_signal_exits_at_once() -> None:
     assert await after() == (False, False, False)
     assert await after(signal.SIGTERM) == (True, False, False)
     assert await after(signal.SIGINT, signal.SIGTERM) == (True, True, False)
 
 
-async def test_who_leaves_is_not_hurried_by_the_first_word_of_a_service_manager() -> None:
+async def test_the_first_sigterm_does_not_interrupt_leaving() -> None:
     assert await after(signal.SIGUSR2) == (True, False, True)
     assert await after(signal.SIGUSR2, signal.SIGTERM) == (True, False, True)
     assert await after(signal.SIGUSR2, signal.SIGTERM, signal.SIGTERM) == (True, True, True)
 
 
-async def test_a_start_ends_at_once_and_can_do_nothing_else_yet(caplog: pytest.LogCaptureFixture) -> None:
+async def test_during_startup_only_stop_signals_act(caplog: pytest.LogCaptureFixture) -> None:
     assert await after(signal.SIGHUP, signal.SIGUSR1, started=False) == (False, False, False)
     assert [record.getMessage().split()[0] for record in caplog.records] == ["SIGHUP", "SIGUSR1"]
     assert await after(signal.SIGTERM, started=False) == (False, True, False)

@@ -54,7 +54,7 @@ async def test_a_port_that_is_taken_is_waited_for(tmp_path: Path, caplog: pytest
 
 
 @pytest.mark.trio
-async def test_what_no_waiting_cures_comes_out_at_once() -> None:
+async def test_a_permanent_startup_error_is_raised_at_once() -> None:
     @asynccontextmanager
     async def wrong() -> AsyncIterator[None]:
         raise ConfigurationError(None, "key", "wrong")
@@ -65,7 +65,7 @@ async def test_what_no_waiting_cures_comes_out_at_once() -> None:
             await enter(stack, wrong, Notifier())
 
 
-def test_pauses_are_bounded_and_each_new_hindrance_is_told(caplog: pytest.LogCaptureFixture) -> None:
+def test_retry_pauses_are_bounded_and_each_new_reason_is_logged(caplog: pytest.LogCaptureFixture) -> None:
     hindrances = ["no route"] * 8 + ["no disk"] * 2
     times = []
 
@@ -110,12 +110,15 @@ async def test_a_socket_that_another_process_has_holds_up_nothing(tmp_path: Path
             assert await trio.to_thread.run_sync(state, path) in {"running", "degraded", "starting"}
     assert not path.exists()
     said = [record.getMessage() for record in caplog.records if record.name == "pyminuteman.daemon"]
-    assert [line.partition(":")[0] for line in said] == ["there is no API yet, and all else goes on", "the API is open now"]
+    assert [line.partition(":")[0] for line in said] == [
+        "there is no API yet; the daemon runs without it",
+        "the API is open now",
+    ]
     assert "another process listens there already" in said[0]
 
 
 @pytest.mark.trio
-async def test_it_ends_while_it_waits_and_what_no_waiting_cures_comes_out(tmp_path: Path) -> None:
+async def test_waiting_for_the_api_can_be_ended_and_permanent_errors_are_raised(tmp_path: Path) -> None:
     path, reloading = tmp_path / "api.sock", SimpleNamespace(api=None)
     with trio.fail_after(20):
         async with serving(Double(), ApiOptions(socket=tmp_path / "no/api.sock"), reloading):  # type: ignore[arg-type]

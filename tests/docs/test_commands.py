@@ -100,7 +100,7 @@ CHECKS = {"minuteman": check_minuteman, "make": check_make, "python": check_pyth
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
-def test_the_commands_are_there(page: Path) -> None:
+def test_documented_commands_exist(page: Path) -> None:
     for program, *words in commands(page.read_text()):
         try:
             CHECKS[Path(program).name](words)
@@ -108,7 +108,7 @@ def test_the_commands_are_there(page: Path) -> None:
             raise AssertionError(f"{program} {shlex.join(words)}: {error}") from error
 
 
-def test_somebody_carries_out_each_block() -> None:
+def test_each_block_is_run_by_a_test() -> None:
     pages = {str(page.relative_to(ROOT)): page for page in PAGES if any(language == "sh" for _, language, *_ in blocks(page))}
     assert pages.keys() == TYPED.keys()
     assert [
@@ -128,7 +128,7 @@ def test_somebody_carries_out_each_block() -> None:
         "```sh\nls && python benchmarks/start.py --run\n```",
     ],
 )
-def test_one_that_is_not_there_is_found(text: str) -> None:
+def test_an_unknown_command_is_detected(text: str) -> None:
     ((program, *words),) = commands(text)
     with pytest.raises(AssertionError):
         CHECKS[program](words)

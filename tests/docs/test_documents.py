@@ -26,7 +26,7 @@ rm -rf /
 """
 
 
-def test_commands_are_taken_with_their_machines_and_answers(tmp_path: Path) -> None:
+def test_commands_are_parsed_with_their_machines_and_output(tmp_path: Path) -> None:
     page = tmp_path / "page.md"
     page.write_text(TEXT)
     assert steps(page) == [
@@ -37,7 +37,7 @@ def test_commands_are_taken_with_their_machines_and_answers(tmp_path: Path) -> N
 
 
 @pytest.mark.parametrize("text", ["```console\nls\n```\n", "```console\nweb1# ls\n"])
-def test_what_cannot_be_carried_out_is_a_mistake(text: str, tmp_path: Path) -> None:
+def test_a_block_that_cannot_run_is_an_error(text: str, tmp_path: Path) -> None:
     page = tmp_path / "page.md"
     page.write_text(text)
     with pytest.raises(AssertionError, match=r"page\.md"):

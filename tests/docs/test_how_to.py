@@ -41,7 +41,7 @@ def operate(machines: Machines) -> None:
             machines.carry_out(step)
 
 
-def test_the_pages_do_what_they_say(tmp_path: Path) -> None:
+def test_the_documented_steps_work(tmp_path: Path) -> None:
     with Machines(["web1", "web2", "web3"], tmp_path, WORDS) as machines:
         begin(machines)
         operate(machines)

@@ -26,7 +26,7 @@ def anchors(page: Path) -> set[str]:
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
-def test_links_lead_to_what_is_there(page: Path) -> None:
+def test_link_targets_exist(page: Path) -> None:
     for link in _LINK.findall(prose(page)):
         if re.match(r"[a-z]+:", link):
             continue

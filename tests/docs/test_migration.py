@@ -65,6 +65,6 @@ def test_keepalived_hands_its_table_over(tmp_path: Path) -> None:
 
 
 @pytest.mark.kernel(timeout=300)
-def test_what_dcos_net_leaves_is_taken_over(tmp_path: Path) -> None:
+def test_state_left_by_dcos_net_is_taken_over(tmp_path: Path) -> None:
     tool("iptables-legacy", "iptables")
     move_from_dcos_net(tmp_path)

@@ -107,6 +107,6 @@ def service(machines: Machines) -> None:
 
 
 @pytest.mark.kernel(timeout=300)
-def test_the_pages_do_what_they_say(tmp_path: Path) -> None:
+def test_the_documented_steps_work(tmp_path: Path) -> None:
     with Machines(["web1", "web2"], tmp_path, WORDS) as machines:
         one_host(machines)

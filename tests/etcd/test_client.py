@@ -117,7 +117,7 @@ async def test_a_moment_that_is_compacted_while_it_is_read_is_given_up_for_a_lat
 
 
 @pytest.mark.trio
-async def test_more_than_we_would_hold_is_refused_whole(client: EtcdClient, prefix: bytes) -> None:
+async def test_a_prefix_over_the_limit_is_rejected(client: EtcdClient, prefix: bytes) -> None:
     for at in range(3):
         await put(client, prefix + b"%d" % at, b"x" * 100)
     with pytest.raises(EtcdTooLarge, match="more than 2 keys"):
@@ -200,7 +200,7 @@ async def test_the_next_endpoint_answers_when_one_does_not_and_is_asked_first_fr
 
 
 @pytest.mark.trio
-async def test_one_that_has_too_many_requests_is_left_for_another(shared_etcd: EtcdCluster, prefix: bytes) -> None:
+async def test_an_overloaded_member_causes_failover(shared_etcd: EtcdCluster, prefix: bytes) -> None:
     with answering(429, b'{"error":"etcdserver: too many requests","code":8,"message":"etcdserver: too many requests"}') as url:
         async with EtcdClient([url, shared_etcd.urls[0]], QUICK) as client:
             await put(client, prefix + b"k", b"v")
@@ -229,7 +229,7 @@ async def test_when_none_answers_the_error_says_what_each_did() -> None:
 
 
 @pytest.mark.trio
-async def test_one_that_is_frozen_costs_no_more_than_its_timeouts(own_etcd: EtcdMember) -> None:
+async def test_a_frozen_member_costs_only_its_timeouts(own_etcd: EtcdMember) -> None:
     options = HttpOptions(timeout_seconds=0.5)
     async with EtcdClient([own_etcd.url], options) as client:
         await put(client, b"k", b"v")
@@ -274,15 +274,17 @@ def answering(status: int, body: bytes) -> Iterator[str]:
 @pytest.mark.parametrize(
     ("status", "body", "error", "text"),
     [
-        (404, b"404 page not found", EtcdAnswerInvalid, "as no etcd"),
-        (200, b"[]", EtcdAnswerInvalid, "no JSON object"),
-        (200, b"<html>", EtcdUnavailable, "no JSON"),
+        (404, b"404 page not found", EtcdAnswerInvalid, "expected the v3 API of etcd"),
+        (200, b"[]", EtcdAnswerInvalid, "not a JSON object"),
+        (200, b"<html>", EtcdUnavailable, "not JSON"),
         (502, b"<html>", EtcdUnavailable, "answered 502"),
         (302, b"", EtcdAnswerInvalid, "answered 302"),
     ],
 )
 @pytest.mark.trio
-async def test_what_is_no_etcd_is_told_by_its_url(status: int, body: bytes, error: type[EtcdError], text: str) -> None:
+async def test_a_server_that_is_not_etcd_is_reported_with_its_url(
+    status: int, body: bytes, error: type[EtcdError], text: str
+) -> None:
     with answering(status, body) as url:
         async with EtcdClient([url], QUICK) as client:
             with pytest.raises(error, match=text) as caught:
@@ -294,10 +296,10 @@ async def test_what_is_no_etcd_is_told_by_its_url(status: int, body: bytes, erro
     ("body", "text"),
     [
         (b"", "broken off"),
-        (b"{", "no JSON"),
+        (b"{", "not JSON"),
         (b'{"error":{"grpc_code":14,"message":"etcdserver: no leader"}}', "no leader"),
-        (b"{\n", "no JSON"),
-        (b"{}\n", "no JSON object"),
+        (b"{\n", "not JSON"),
+        (b"{}\n", "not a JSON object"),
         (b'{"result":{"header":{"revision":"3"},"canceled":true}}\n', "no reason given"),
     ],
 )
@@ -376,7 +378,7 @@ async def test_a_change_of_users_makes_jwts_old_and_new_ones_are_taken(tmp_path:
 
 
 @pytest.mark.trio
-async def test_a_token_of_a_file_goes_as_it_is(own_etcd: EtcdMember, tmp_path: Path) -> None:
+async def test_a_token_from_a_file_is_sent_without_a_scheme(own_etcd: EtcdMember, tmp_path: Path) -> None:
     (tmp_path / "password").write_text("secret")
     async with EtcdClient([own_etcd.url], QUICK, EtcdCredentials("root", tmp_path / "password")) as client:
         await enable_users(client)

@@ -48,14 +48,14 @@ def test_the_history_moves_on_change_by_change() -> None:
     assert contents.follow([gone(b"x", 13)], 13) == {b"x"}
 
 
-def test_what_has_been_told_already_changes_nothing() -> None:
+def test_repeated_events_change_nothing() -> None:
     contents = filled(A, B)
     assert contents.follow([put(b"a", 9, b"old"), gone(b"b", 10)], 10) == set()
     assert contents[b"a"] == A
     assert contents.revision == 10
 
 
-def test_what_we_wrote_is_there_before_the_history_tells_of_it() -> None:
+def test_own_writes_are_visible_before_their_events() -> None:
     contents = filled(A)
     assert contents.ahead([put(b"a", 15, b"mine"), put(b"n", 15)]) == {b"a", b"n"}
     assert contents.revision == 10
@@ -66,7 +66,7 @@ def test_what_we_wrote_is_there_before_the_history_tells_of_it() -> None:
     assert contents[b"a"].value == b"after mine"
 
 
-def test_what_we_deleted_does_not_come_back_by_what_came_before() -> None:
+def test_older_events_do_not_undo_own_deletions() -> None:
     contents = filled(A)
     assert contents.ahead([gone(b"a", 15)]) == {b"a"}
     assert contents.follow([put(b"a", 14)], 14) == set()
@@ -75,7 +75,7 @@ def test_what_we_deleted_does_not_come_back_by_what_came_before() -> None:
     assert b"a" in contents
 
 
-def test_ahead_is_not_behind() -> None:
+def test_own_writes_do_not_replace_newer_values() -> None:
     contents = filled(A)
     assert contents.ahead([put(b"a", 10, b"old")]) == set()
     contents.ahead([put(b"a", 15)])
@@ -108,9 +108,7 @@ _history = st.lists(st.tuples(st.sampled_from([b"a", b"b", b"c"]), st.booleans()
 
 
 @given(_history, st.data())
-def test_however_we_hear_of_it_we_end_where_the_history_does(
-    changes: list[tuple[bytes, bool, bool]], data: st.DataObject
-) -> None:
+def test_any_mix_of_updates_converges_to_the_history(changes: list[tuple[bytes, bool, bool]], data: st.DataObject) -> None:
     """Some changes are ours and put in ahead at any moment; readings come in between; the watch tells all, some of it twice."""
     history = [
         put(key, at, str(at).encode()) if is_put else gone(key, at) for at, (key, is_put, _) in enumerate(changes, start=2)

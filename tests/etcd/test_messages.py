@@ -199,7 +199,7 @@ def test_a_refusal_nested_too_deeply_is_one_all_the_same() -> None:
     assert isinstance(read_refusal(400, "[" * 100_000), EtcdAnswerInvalid)
 
 
-def test_whoever_must_say_who_they_are_is_told_from_whoever_may_not() -> None:
+def test_unauthenticated_is_distinguished_from_forbidden() -> None:
     assert is_unauthenticated(EtcdRefused("etcdserver: invalid auth token", 16))
     assert is_unauthenticated(EtcdRefused("etcdserver: user name is empty", 3))
     assert is_unauthenticated(EtcdRefused("etcdserver: revision of auth store is old", 3))
@@ -246,7 +246,13 @@ def test_an_answer_of_another_form_never_passes_for_an_empty_one(answer: object)
 
 @pytest.mark.parametrize(
     "message",
-    [3, {}, {"result": 3}, {"error": 3}, {"result": {"header": HEADER, "events": [{"type": "PAT", "kv": kv(b"a")}]}}],
+    [
+        3,
+        {},
+        {"result": 3},
+        {"error": 3},
+        *({"result": {"header": HEADER, "events": [{"type": kind, "kv": kv(b"a")}]}} for kind in ("PAT", ["PUT"])),
+    ],
 )
 def test_a_message_of_another_form_is_refused(message: object) -> None:
     with pytest.raises(EtcdAnswerInvalid):

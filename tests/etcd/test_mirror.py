@@ -55,7 +55,7 @@ async def following(mirror: PrefixMirror) -> AsyncIterator[Follower]:
 
 
 @pytest.mark.trio
-async def test_what_was_there_is_told_at_once_and_then_each_change(client: EtcdClient, prefix: bytes) -> None:
+async def test_the_mirror_reports_existing_keys_and_then_changes(client: EtcdClient, prefix: bytes) -> None:
     await put(client, prefix + b"a", b"1")
     async with following(mirror_of(client, prefix)) as follower:
         await eventually(lambda: follower.mirror.watches == 1)
@@ -137,7 +137,7 @@ async def test_a_quiet_prefix_is_read_once_however_often_others_have_the_history
 
 
 @pytest.mark.trio
-async def test_an_etcd_that_tells_how_far_a_quiet_watch_has_come_is_believed(tmp_path: Path) -> None:
+async def test_progress_notifications_advance_the_revision(tmp_path: Path) -> None:
     with EtcdCluster(tmp_path, extra=("--experimental-watch-progress-notify-interval", "100ms")) as cluster:
         async with EtcdClient(cluster.urls, QUICK) as client, EtcdClient(cluster.urls, QUICK) as other:
             mirror = mirror_of(client, b"/")
@@ -167,7 +167,7 @@ async def test_a_restart_costs_one_failure_and_no_reading(own_etcd: EtcdMember) 
 
 
 @pytest.mark.trio
-async def test_an_etcd_set_up_anew_is_noticed_and_what_it_lacks_is_told(own_etcd: EtcdMember) -> None:
+async def test_a_rebuilt_cluster_is_detected_and_missing_keys_are_reported(own_etcd: EtcdMember) -> None:
     """At the same URLs and with the same token it has the same cluster id: only its revision tells."""
     async with EtcdClient([own_etcd.url], QUICK) as client, EtcdClient([own_etcd.url], QUICK) as other:
         for at in range(20):
@@ -215,7 +215,7 @@ async def test_a_message_that_is_too_long_is_made_up_for_by_a_reading(
 
 
 @pytest.mark.trio
-async def test_too_much_is_an_error_and_not_a_part(client: EtcdClient, prefix: bytes) -> None:
+async def test_an_oversized_prefix_is_an_error_not_a_partial_copy(client: EtcdClient, prefix: bytes) -> None:
     for at in range(3):
         await put(client, prefix + b"%d" % at, b"")
     mirror = mirror_of(client, prefix, most_keys=2)

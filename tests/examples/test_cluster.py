@@ -85,14 +85,14 @@ def test_steps() -> None:
         ([], "give --script"),
     ],
 )
-def test_what_it_cannot_do(options: list[str], words: str) -> None:
+def test_invalid_options_are_usage_errors(options: list[str], words: str) -> None:
     done = run(*options)
     assert done.returncode == 2
     assert words in done.stderr
     assert "Traceback" not in done.stderr
 
 
-def test_stopped_half_way_it_takes_its_nodes_along() -> None:
+def test_an_interrupted_example_stops_its_nodes() -> None:
     command = [sys.executable, str(EXAMPLE), "--nodes", "3", "--port", "21520", "--script", "wait 600"]
     with subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, text=True) as process:
         assert process.stdout is not None

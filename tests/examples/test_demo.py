@@ -97,7 +97,7 @@ def test_shares_count_answers() -> None:
     assert shares([]) == {}
 
 
-def test_deviation_counts_who_is_missing_and_who_should_not_be_there() -> None:
+def test_deviation_counts_missing_and_unexpected_backends() -> None:
     expected = stage.as_equal_shares(["a", "b", "c", "d"])
     assert expected == {"a": 0.25, "b": 0.25, "c": 0.25, "d": 0.25}
     assert worst_deviation(expected, expected) == worst_deviation({}, {}) == 0
@@ -114,7 +114,7 @@ def test_deviation_counts_who_is_missing_and_who_should_not_be_there() -> None:
         (7.9, 2.0, False),  # over before
     ],
 )
-def test_what_a_panic_excuses(started: float, seconds: float, excused: bool) -> None:
+def test_failures_excused_by_a_panic(started: float, seconds: float, excused: bool) -> None:
     repair = stage.Repair(began=10.0, zero_seconds=0.31, gone_seconds=1.0)
     assert repair.excuses(Request(started, seconds, "", "no answer in time")) == excused
 
@@ -124,7 +124,7 @@ def test_percentile(percent: float, value: float) -> None:
     assert (percentile([4, 1, 3, 2], percent), percentile([], percent)) == (value, 0)
 
 
-def test_words() -> None:
+def test_formatting_of_figures() -> None:
     assert (sparkline([0, 5, 10, 20], 10), sparkline([0, 0], 0)) == ("▁▅██", "▁▁")
     assert percentages({"n1": 1 / 3, "n2": 2 / 3}) == "n1 33 %, n2 67 %"
     assert (
@@ -216,7 +216,7 @@ def test_failed_claim_fails_the_demo(capsys: pytest.CaptureFixture[str], tmp_pat
     assert json.loads((tmp_path / "summary.json").read_text()) == SUMMARY
 
 
-def test_inside_that_ends_without_a_word_fails_the_demo(capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_silent_exit_of_the_inner_process_fails_the_demo(capsys: pytest.CaptureFixture[str]) -> None:
     assert launcher._report(launcher.Show(PlainScreen()), 0, None) == 1
     assert launcher._report(launcher.Show(PlainScreen()), 125, None) == 125
     assert "without a summary" in capsys.readouterr().err
@@ -276,7 +276,7 @@ GOOD = b"HTTP/1.0 200 OK\r\nContent-Length: 2\r\n\r\nn1"
         (b"HTTP/1.0 503 No\r\n\r\nn1", "", "half an answer"),
     ],
 )
-def test_client_tells_what_became_of_a_request(serve: Callable[..., int], answer: bytes, backend: str, error: str) -> None:
+def test_client_reports_the_outcome_of_a_request(serve: Callable[..., int], answer: bytes, backend: str, error: str) -> None:
     client = load.Client(50, ("127.0.0.1", serve(answer)))
     client.stopping = True  # only what is asked for here
     client.start()
@@ -396,7 +396,7 @@ def test_page_is_passed_on_byte_for_byte(way: tuple[PageServer, socket.socket]) 
     assert b"Cookie" not in asked[0]
 
 
-def test_a_stream_comes_as_it_is_said_and_ends_with_its_reader(way: tuple[PageServer, socket.socket]) -> None:
+def test_a_stream_is_relayed_live_and_ends_with_its_reader(way: tuple[PageServer, socket.socket]) -> None:
     server, listener = way
     reader = http.client.HTTPConnection("127.0.0.1", server.port, timeout=20)
     reader.request("GET", "/n0/v1/events")
@@ -433,7 +433,9 @@ def _say_on(connection: socket.socket) -> None:
         ("PUT", "/n0/v1/sources/x", "", 501),
     ],
 )
-def test_what_is_not_passed_on(way: tuple[PageServer, socket.socket], method: str, path: str, host: str, status: int) -> None:
+def test_requests_that_are_not_relayed(
+    way: tuple[PageServer, socket.socket], method: str, path: str, host: str, status: int
+) -> None:
     server, listener = way
     connection = http.client.HTTPConnection("127.0.0.1", server.port, timeout=20)
     connection.request(method, path, headers={"Host": host} if host else {})

@@ -2,17 +2,16 @@
 
 from __future__ import annotations
 
-import os
 import re
 import subprocess
-import sys
 from collections.abc import Iterator
-from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
 
-from pyminuteman.testing.docker_engine import Dockerd, open_dockerd, why_no_dockerd
+from benchmarks.sources.engine_restart import restart, two_hosts
+from pyminuteman.testing.daemon_cluster import DaemonCluster
+from pyminuteman.testing.docker_engine import Dockerd, why_no_dockerd
 from tests.support.documents import typed
 from tests.support.tools import needs, tool
 from tests.support.waiting import until
@@ -21,6 +20,8 @@ pytestmark = [needs(why_no_dockerd()), pytest.mark.kernel(timeout=300)]
 
 EXAMPLE = Path(__file__).parents[2] / "examples/docker"
 SECONDS = 60.0
+
+
 UPLINK = """set -e
 ip link add uplink type dummy && ip link set uplink up
 ip address add 192.0.2.10/24 dev uplink
@@ -29,23 +30,20 @@ ip route add default via 192.0.2.1
 
 
 @pytest.fixture(scope="module")
-def engine(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Dockerd]:
-    """On a host with an uplink, in the guest, whose kernel has no nftables and where nothing mounts cgroups."""
-    programs = tmp_path_factory.mktemp("programs")
-    for name in ("iptables", "ip6tables"):
-        (programs / name).symlink_to(tool(f"{name}-legacy", "iptables"))
-    with ExitStack() as stack:
-        subprocess.run(["mount", "-t", "cgroup2", "none", "/sys/fs/cgroup"], check=True)
-        stack.callback(subprocess.run, ["umount", "/sys/fs/cgroup"], check=True)
-        patch = stack.enter_context(pytest.MonkeyPatch.context())
-        patch.setenv("PATH", f"{programs}:{Path(sys.executable).parent}:{os.environ['PATH']}")
-        made = stack.enter_context(open_dockerd())
+def hosts(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[DaemonCluster, Dockerd]]:
+    """The first one has an engine, and an uplink."""
+    with two_hosts(tmp_path_factory.mktemp("hosts")) as (cluster, made):
         subprocess.run([*made.inside, "sh", "-c", UPLINK], check=True)
         made.docker("tag", "web", "busybox")
-        yield made
+        yield cluster, made
 
 
-def test_the_page_does_what_it_says(engine: Dockerd, tmp_path: Path) -> None:
+@pytest.fixture
+def engine(hosts: tuple[DaemonCluster, Dockerd]) -> Dockerd:
+    return hosts[1]
+
+
+def test_the_documented_steps_work(engine: Dockerd, tmp_path: Path) -> None:
     start, balance, look = typed(EXAMPLE / "README.md")
     if subprocess.run(["docker", "compose", "version"], capture_output=True, check=False).returncode:
         tool("docker-compose")
@@ -79,3 +77,10 @@ def test_a_container_on_an_ipvlan_is_reached_at_its_own_address(engine: Dockerd)
     command = [*engine.inside, "minuteman", "vips", "show", "--source", "docker:"]
     shown = subprocess.run(command, capture_output=True, text=True, check=True).stdout
     assert re.search(r"tcp://11\.0\.0\.9:80 .*\n +-> 10\.9\.0\.2:80 +1\n", shown), shown
+
+
+def test_a_restart_of_the_engine_loses_no_request_and_changes_no_table(hosts: tuple[DaemonCluster, Dockerd]) -> None:
+    """Docker publishes ports one by one: without us, the last of these would refuse connections for a second or more."""
+    found = restart(*hosts, 4, "published")
+    assert (found["failed"], found["writes"]) == (0, 0)
+    assert found["requests"] > 100

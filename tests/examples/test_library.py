@@ -16,7 +16,7 @@ from tests.conftest import ROOT
 PROGRAM = ROOT / "examples/library.py"
 
 
-def test_it_does_what_it_says() -> None:
+def test_the_example_works_as_documented() -> None:
     done = subprocess.run([sys.executable, PROGRAM], capture_output=True, text=True, check=True, timeout=60)
     silent, service, destination, last = done.stdout.splitlines()
     assert "left out: " in silent
@@ -27,7 +27,7 @@ def test_it_does_what_it_says() -> None:
     assert last == f"tcp 11.0.0.1:80 goes to {backend[1]}"
 
 
-def test_mypy_passes_it_in_its_strict_mode() -> None:
+def test_the_example_passes_strict_mypy() -> None:
     done = subprocess.run(
         [sys.executable, "-m", "mypy", "--strict", PROGRAM],
         cwd=ROOT,
@@ -39,7 +39,7 @@ def test_mypy_passes_it_in_its_strict_mode() -> None:
 
 
 @pytest.mark.skipif(shutil.which("node") is None, reason="pyright runs on node")
-def test_pyright_passes_it_in_its_strict_mode(tmp_path: Path) -> None:
+def test_the_example_passes_strict_pyright(tmp_path: Path) -> None:
     settings = {"typeCheckingMode": "strict", "include": [str(PROGRAM)], "extraPaths": [str(ROOT)], "pythonVersion": "3.11"}
     (tmp_path / "pyrightconfig.json").write_text(json.dumps(settings))
     done = subprocess.run(

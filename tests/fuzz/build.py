@@ -10,7 +10,7 @@ from pathlib import Path
 ROOT = Path(__file__).parents[2]
 FUZZERS = {
     "fuzz_decode": ("libnl-genl-3.0", ["decode"]),
-    "fuzz_pulse": ("libcrypto", ["detector", "gossip", "replay", "ring", "words"]),
+    "fuzz_pulse": ("libcrypto", ["detector", "gossip", "message", "replay", "ring"]),
 }
 """Of each its library, and the parts of csrc that it calls."""
 

@@ -7,21 +7,23 @@
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
-static void read_again(const uint8_t *payload, size_t size, const struct pmm_words *words)
+static void read_again(const uint8_t *payload, size_t size, const struct pmm_message *message)
 {
-	struct pmm_said said = { .what = words->what, .number = words->number, .echo = words->echo, .held = words->held };
-	uint8_t written[PMM_WORDS_MAX];
-	struct pmm_words again;
+	struct pmm_output output = {
+		.kind = message->kind, .number = message->number, .echo = message->echo, .held = message->held
+	};
+	uint8_t written[PMM_MESSAGE_MAX];
+	struct pmm_message again;
 	size_t length;
 
-	if (words->target)
-		memcpy(said.node, words->target, PMM_NODE_SIZE);
-	length = pmm_words_write(&said, words->hash, written + 1);
+	if (message->target)
+		memcpy(output.node, message->target, PMM_NODE_SIZE);
+	length = pmm_message_write(&output, message->hash, written + 1);
 	written[0] = payload[0];
-	pmm_words_read(written, length + 1, &again);
-	if (length + 1 > size || again.what != words->what || again.number != words->number || again.echo != words->echo ||
-	    again.held != words->held || again.hash != words->hash || !again.target != !words->target ||
-	    (words->target && memcmp(again.target, words->target, PMM_NODE_SIZE)))
+	pmm_message_read(written, length + 1, &again);
+	if (length + 1 > size || again.kind != message->kind || again.number != message->number ||
+	    again.echo != message->echo || again.held != message->held || again.hash != message->hash ||
+	    !again.target != !message->target || (message->target && memcmp(again.target, message->target, PMM_NODE_SIZE)))
 		abort();
 }
 
@@ -30,7 +32,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 	static const uint8_t cluster[8] = "fuzzing", ours[PMM_BOOT_SIZE] = "ours", theirs[PMM_BOOT_SIZE] = "theirs";
 	static const uint8_t node[PMM_NODE_SIZE] = "node";
 	const struct pmm_options options = {
-		.interval = 0.2, .timeout_least = 0.04, .timeout_most = 0.5, .stall = 0.04, .window = 4
+		.interval = 0.2, .timeout_min = 0.04, .timeout_max = 0.5, .stall = 0.04, .window = 4
 	};
 	uint8_t datagram[PMM_DATAGRAM_MAX + 64], plain[PMM_DATAGRAM_MAX];
 	struct pmm_ring *sender = NULL, *receiver = NULL;
@@ -39,7 +41,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 	static const uint8_t theirs_node[PMM_NODE_SIZE] = "their node";
 	uint8_t news[PMM_DATAGRAM_MAX], again[PMM_DATAGRAM_MAX];
 	struct pmm_gossip *gossip = NULL;
-	struct pmm_words words;
+	struct pmm_message message;
 	size_t left;
 	int64_t sealed, length;
 
@@ -52,19 +54,22 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 	if (length != (int64_t)size ||
 	    pmm_ring_open(receiver, datagram, (size_t)sealed, plain, sizeof(plain), &opened) != -PMM_REPLAYED)
 		abort();
-	pmm_words_read(plain, size, &words);
-	if (words.what) {
-		read_again(plain, size, &words);
-		pmm_detector_watch(detector, words.target ? words.target : node, &words.from, 0.2, 1);
-		pmm_detector_heartbeat(detector, words.target ? words.target : node, (uint16_t)words.number, words.echo,
-				       words.held, 2);
+	pmm_message_read(plain, size, &message);
+	if (message.kind) {
+		read_again(plain, size, &message);
+		pmm_detector_watch(detector, message.target ? message.target : node, &message.from, 0.2, 1);
+		pmm_detector_heartbeat(detector, message.target ? message.target : node, (uint16_t)message.number, message.echo,
+				       message.held, 2);
 	}
 	if (pmm_gossip_new(&gossip, 0.02, 0.01, node))
 		abort();
 	pmm_gossip_link(gossip, theirs_node);
-	left = pmm_gossip_sieve(gossip, theirs_node, plain, size, news, 1);
-	if (left > size + 2 || (left && pmm_gossip_sieve(gossip, theirs_node, news, left, again, 1) > left))
-		abort();
+	if (pmm_gossip_receive(gossip, theirs_node, plain, size, 1) == 1) {
+		left = pmm_gossip_news(gossip, theirs_node, news, sizeof(news), 1);
+		if (!left || left > size + 2 || pmm_gossip_news(gossip, theirs_node, again, sizeof(again), 1) ||
+		    pmm_gossip_receive(gossip, theirs_node, news, left, 1))
+			abort();
+	}
 	pmm_gossip_free(gossip);
 	pmm_detector_free(detector);
 	pmm_ring_free(sender);

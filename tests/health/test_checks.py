@@ -98,20 +98,20 @@ def closed_port() -> int:
 
 
 @pytest.mark.trio
-async def test_whoever_takes_connections_passes() -> None:
+async def test_a_tcp_check_passes_on_a_listening_port() -> None:
     async with serving(lambda stream: stream.receive_some()) as port:
         await TCPCheck("127.0.0.1", port).run()
 
 
 @pytest.mark.usefixtures("loopback6")
 @pytest.mark.trio
-async def test_over_ipv6_likewise() -> None:
+async def test_a_tcp_check_passes_over_ipv6() -> None:
     with socket.create_server(("::1", 0), family=socket.AF_INET6) as server:
         await TCPCheck("::1", server.getsockname()[1]).run()
 
 
 @pytest.mark.trio
-async def test_where_nobody_listens_it_fails_and_says_where() -> None:
+async def test_a_closed_port_fails_and_is_named() -> None:
     port = closed_port()
     assert await failure(TCPCheck("127.0.0.1", port)) == f"127.0.0.1:{port}: Connection refused"
 
@@ -133,7 +133,7 @@ async def test_a_listener_whose_queue_is_full_holds_the_check_until_its_deadline
 
 
 @pytest.mark.trio
-async def test_the_port_that_it_came_from_can_be_listened_at_just_after() -> None:
+async def test_the_source_port_of_a_check_can_be_bound_right_after() -> None:
     ports = trio.open_memory_channel[int](1)
 
     async def remember(stream: trio.abc.Stream) -> None:
@@ -147,7 +147,7 @@ async def test_the_port_that_it_came_from_can_be_listened_at_just_after() -> Non
 
 
 @pytest.mark.trio
-async def test_a_socket_that_is_connected_to_itself_is_nobody() -> None:
+async def test_a_self_connected_socket_fails_the_check() -> None:
     with trio.socket.socket() as sock:
         await sock.bind(("127.0.0.1", 0))
         await sock.connect(sock.getsockname())
@@ -156,7 +156,7 @@ async def test_a_socket_that_is_connected_to_itself_is_nobody() -> None:
 
 
 @pytest.mark.trio
-async def test_when_it_is_we_who_have_no_free_port_the_backend_is_not_blamed(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_without_a_free_local_port_the_backend_is_not_blamed(monkeypatch: pytest.MonkeyPatch) -> None:
     async def no_port(_self: object, _address: object) -> None:
         raise OSError(99, "Cannot assign requested address")
 
@@ -169,7 +169,7 @@ async def test_when_it_is_we_who_have_no_free_port_the_backend_is_not_blamed(mon
 @pytest.mark.parametrize(
     ("address", "port"), [("nonsense", 80), ("localhost", 80), ("10.0.0.1", 0), ("10.0.0.1", 65536), ("::", True)]
 )
-def test_an_address_or_port_that_is_none_is_refused(address: str, port: int) -> None:
+def test_an_address_or_port_that_is_invalid_is_refused(address: str, port: int) -> None:
     with pytest.raises(InvalidCheckError, match=r"nonsense|localhost|1 to 65535"):
         TCPCheck(address, port)
 
@@ -209,11 +209,11 @@ async def test_statuses_that_are_named_pass_and_no_others() -> None:
         (b"HTTP/1.1 500 Oops\r\n\r\n", "answered 500"),
         (b"HTTP/1.1 20", "closed within an answer"),
         (b"", "closed without an answer"),
-        (b"SSH-2.0-OpenSSH_9.2\r\n", "speaks no HTTP/1: SSH-2.0-OpenSSH_9.2"),
-        (b"HTTP/1.1 2000 OK\r\n", "speaks no HTTP/1"),
-        (b"HTTP/2 200\r\n", "speaks no HTTP/1"),
-        (b"\x1b]0;owned\x07\xff\r\n", "speaks no HTTP/1:  ]0;owned"),
-        (b"x" * 100_000, "speaks no HTTP/1: " + "x" * 120),
+        (b"SSH-2.0-OpenSSH_9.2\r\n", "is not HTTP/1: SSH-2.0-OpenSSH_9.2"),
+        (b"HTTP/1.1 2000 OK\r\n", "is not HTTP/1"),
+        (b"HTTP/2 200\r\n", "is not HTTP/1"),
+        (b"\x1b]0;owned\x07\xff\r\n", "is not HTTP/1:  ]0;owned"),
+        (b"x" * 100_000, "is not HTTP/1: " + "x" * 120),
     ],
 )
 @pytest.mark.trio
@@ -271,7 +271,7 @@ def certificate(directory: Path) -> Path:
 
 
 @pytest.mark.trio
-async def test_https_trusts_whom_it_is_told_to_and_nobody_else(tmp_path: Path) -> None:
+async def test_https_trusts_only_the_given_certificates(tmp_path: Path) -> None:
     path = certificate(tmp_path)
     server = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
     server.load_cert_chain(path)
@@ -298,7 +298,7 @@ async def test_https_trusts_whom_it_is_told_to_and_nobody_else(tmp_path: Path) -
         {"port": 0},
     ],
 )
-def test_what_would_break_the_request_is_refused(wrong: dict[str, Any]) -> None:
+def test_invalid_http_check_fields_are_refused(wrong: dict[str, Any]) -> None:
     with pytest.raises(InvalidCheckError):
         HTTPCheck(**({"address": "127.0.0.1", "port": 80} | wrong))
 
@@ -328,7 +328,7 @@ async def test_a_command_that_ends_with_0_passes() -> None:
     ],
 )
 @pytest.mark.trio
-async def test_other_ends_fail_and_show_the_first_line_of_what_was_written(text: str, reason: str) -> None:
+async def test_other_exits_fail_and_show_the_first_output_line(text: str, reason: str) -> None:
     assert await failure(script(text)) == reason
 
 
@@ -361,11 +361,11 @@ async def test_a_command_has_no_capability_and_gets_none() -> None:
 
 
 @pytest.mark.trio
-async def test_a_command_that_cannot_be_deprived_is_not_run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_command_is_not_run_if_capabilities_cannot_be_dropped(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def refuse() -> None:
         raise PermissionError(1, "the kernel refuses to set capabilities")
 
-    monkeypatch.setattr("pyminuteman.health.checks.give_up_all", refuse)
+    monkeypatch.setattr("pyminuteman.health.checks.drop_all_capabilities", refuse)
     with pytest.raises(PermissionError, match="refuses to set"):
         await script(f"touch {tmp_path}/run").run()
     assert not (tmp_path / "run").exists()
@@ -383,7 +383,7 @@ async def test_without_room_for_a_thread_the_backend_is_not_blamed(monkeypatch: 
 
 
 @pytest.mark.trio
-async def test_what_writes_without_end_is_killed_long_before_the_deadline() -> None:
+async def test_endless_output_kills_the_command_before_the_deadline() -> None:
     assert await failure(CommandCheck(("/usr/bin/yes",))) == f"/usr/bin/yes wrote more than {OUTPUT_MAX_BYTES} bytes"
 
 
@@ -484,7 +484,7 @@ async def test_without_a_free_descriptor_the_backend_is_not_blamed(monkeypatch: 
         {"exit_codes": frozenset({256})},
     ],
 )
-def test_a_command_that_is_none_is_refused(wrong: dict[str, Any]) -> None:
+def test_a_command_that_is_invalid_is_refused(wrong: dict[str, Any]) -> None:
     with pytest.raises(InvalidCheckError):
         CommandCheck(**({"command": ("/bin/true",)} | wrong))
 

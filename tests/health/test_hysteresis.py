@@ -37,7 +37,7 @@ def fed(policy: CheckPolicy, results: str) -> Hysteresis:
         ("---+++--", True),
     ],
 )
-def test_it_takes_so_many_alike_in_a_row(results: str, healthy: bool) -> None:
+def test_health_changes_after_enough_equal_results_in_a_row(results: str, healthy: bool) -> None:
     assert fed(POLICY, results).healthy is healthy
 
 
@@ -46,13 +46,13 @@ def test_a_backend_that_starts_unhealthy_has_to_pass_first() -> None:
     assert [fed(policy, "+" * n).healthy for n in range(4)] == [False, False, True, True]
 
 
-def test_what_it_is_taken_for_is_confirmed_by_results_too() -> None:
+def test_results_confirm_the_initial_state() -> None:
     assert [fed(POLICY, "+" * n).confirmed for n in range(3)] == [False, False, True]
     assert [fed(POLICY, "-" * n).confirmed for n in range(4)] == [False, False, False, True]
     assert not fed(POLICY, "+-+-").confirmed
 
 
-def test_only_the_result_that_changes_it_says_so() -> None:
+def test_record_returns_true_only_on_a_change() -> None:
     state = Hysteresis(POLICY, Random(1), 0.0)
     assert [state.record(result == "+", 0.0) for result in "---+++---"] == [
         *(False, False, True),
@@ -75,7 +75,7 @@ def test_while_nothing_is_decided_checks_come_at_the_shorter_interval() -> None:
 
 
 @given(st.text("+-", max_size=60), st.integers(1, 5), st.integers(1, 5), st.booleans())
-def test_between_two_changes_are_as_many_results_as_it_takes(results: str, rise: int, fall: int, starts: bool) -> None:
+def test_health_changes_are_at_least_rise_or_fall_results_apart(results: str, rise: int, fall: int, starts: bool) -> None:
     state = Hysteresis(CheckPolicy(rise=rise, fall=fall, starts_healthy=starts), Random(1), 0.0)
     for at, result in enumerate(results, 1):
         changed = state.record(result == "+", 0.0)
@@ -107,7 +107,7 @@ def test_the_next_check_is_due_within_the_jitter_of_its_interval(seed: int, jitt
         rise=st.just(1),
     ),
 )
-def test_a_death_is_known_within_the_time_that_the_policy_says(seed: int, policy: CheckPolicy) -> None:
+def test_a_dead_backend_is_detected_within_the_policys_bound(seed: int, policy: CheckPolicy) -> None:
     state = Hysteresis(policy, Random(seed), 0.0)
     state.record(True, 0.0)
     died = now = 0.0
@@ -133,7 +133,7 @@ def test_a_death_is_known_within_the_time_that_the_policy_says(seed: int, policy
         {"jitter": -0.1},
     ],
 )
-def test_what_is_out_of_range_is_refused_with_the_range(wrong: dict[str, Any]) -> None:
+def test_an_out_of_range_policy_value_is_refused_with_the_range(wrong: dict[str, Any]) -> None:
     with pytest.raises(InvalidCheckError, match=f"{next(iter(wrong))} .* number from [0-9.]+ to [0-9]"):
         CheckPolicy(**wrong)
 

@@ -120,7 +120,7 @@ async def test_checks_that_hang_fail_at_their_deadline(autojump_clock: MockClock
 
 
 @pytest.mark.trio
-async def test_those_that_hang_hold_up_nobody_who_answers(autojump_clock: MockClock) -> None:
+async def test_hung_checks_do_not_delay_others(autojump_clock: MockClock) -> None:
     """A hundred hang, and there are only four places at a time."""
     good, bad = Scripted(), [Scripted("h") for _ in range(100)]
     targets = {f"bad{n}": Target(check, POLICY) for n, check in enumerate(bad)}
@@ -142,7 +142,7 @@ async def test_those_that_hang_hold_up_nobody_who_answers(autojump_clock: MockCl
 
 
 @pytest.mark.trio
-async def test_never_more_run_than_may(autojump_clock: MockClock) -> None:
+async def test_the_concurrency_limit_holds(autojump_clock: MockClock) -> None:
     check = Scripted()
     async with open_monitor(concurrency=3, dice=Random(1)) as monitor:
         monitor.watch({str(n): Target(check, POLICY) for n in range(500)})
@@ -165,9 +165,7 @@ async def test_checks_of_many_backends_do_not_come_all_at_once(autojump_clock: M
 
 @pytest.mark.parametrize(("answer", "reason"), [("e", "Too many open files"), ("b", "ZeroDivisionError")])
 @pytest.mark.trio
-async def test_a_check_that_could_not_be_made_says_nothing_of_the_backend(
-    autojump_clock: MockClock, answer: str, reason: str
-) -> None:
+async def test_a_check_that_cannot_run_is_void(autojump_clock: MockClock, answer: str, reason: str) -> None:
     check = Scripted()
     async with open_monitor(dice=Random(1)) as monitor:
         monitor.watch({"web": Target(check, POLICY)})
@@ -183,7 +181,7 @@ async def test_a_check_that_could_not_be_made_says_nothing_of_the_backend(
 
 
 @pytest.mark.trio
-async def test_a_deadline_that_we_slept_through_says_nothing_of_the_backend(mock_clock: MockClock) -> None:
+async def test_a_timeout_during_a_local_stall_is_void(mock_clock: MockClock) -> None:
     check = Scripted("h")
     async with open_monitor(dice=Random(1)) as monitor:
         monitor.watch({"web": Target(check, POLICY)})
@@ -226,7 +224,7 @@ async def test_targets_that_stay_keep_their_state_and_changed_ones_their_verdict
 
 
 @pytest.mark.trio
-async def test_an_answer_that_comes_when_nobody_asks_any_more_is_dropped(autojump_clock: MockClock) -> None:
+async def test_the_result_of_a_removed_target_is_dropped(autojump_clock: MockClock) -> None:
     class Last:
         async def run(self) -> None:
             await trio.lowlevel.checkpoint()
@@ -242,7 +240,7 @@ async def test_an_answer_that_comes_when_nobody_asks_any_more_is_dropped(autojum
 
 
 @pytest.mark.trio
-async def test_whoever_reads_late_sees_how_things_are_and_not_how_they_came_to_be(autojump_clock: MockClock) -> None:
+async def test_a_late_subscriber_sees_only_the_latest_state(autojump_clock: MockClock) -> None:
     check, gone = Scripted(), Scripted("-")
     target = Target(check, CheckPolicy(rise=1, fall=1))
     async with open_monitor(dice=Random(1)) as monitor:
@@ -267,7 +265,7 @@ async def test_whoever_reads_late_sees_how_things_are_and_not_how_they_came_to_b
 
 
 @pytest.mark.trio
-async def test_news_of_a_target_that_is_no_more_wakes_nobody_up(autojump_clock: MockClock) -> None:
+async def test_a_removed_target_wakes_no_subscriber(autojump_clock: MockClock) -> None:
     async with open_monitor(dice=Random(1)) as monitor:
         with monitor.changes() as changes:
             monitor.watch({"web": Target(Scripted("-"), POLICY)})

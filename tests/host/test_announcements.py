@@ -51,7 +51,7 @@ def routed(address: str) -> str:
     return done.stdout.split()[0] if done.stdout else "unreachable"
 
 
-def test_what_is_announced_is_local_until_it_is_withdrawn(vips: VIPAddresses) -> None:
+def test_an_announced_address_is_local_until_withdrawn(vips: VIPAddresses) -> None:
     assert vips.present() == frozenset()
     assert routed(ONE) != "local"
     vips.announce([ONE, SIX])
@@ -62,7 +62,7 @@ def test_what_is_announced_is_local_until_it_is_withdrawn(vips: VIPAddresses) ->
     assert routed(ONE) != "local"
 
 
-def test_what_is_there_already_or_gone_already_is_a_success(vips: VIPAddresses) -> None:
+def test_announce_and_withdraw_are_idempotent(vips: VIPAddresses) -> None:
     vips.announce([ONE, SIX])
     vips.announce([ONE, TWO, SIX, MORE, "FD01:0::1"])
     assert vips.present() == {ONE, TWO, SIX, MORE}
@@ -71,7 +71,7 @@ def test_what_is_there_already_or_gone_already_is_a_success(vips: VIPAddresses) 
     vips.announce([])
 
 
-def test_some_thousands_at_once(vips: VIPAddresses) -> None:
+def test_thousands_of_addresses_are_announced_at_once(vips: VIPAddresses) -> None:
     many = {f"11.{n // 250}.1.{n % 250 + 1}" for n in range(2000)} | {f"fd01::{n:x}" for n in range(1, 500)}
     vips.announce(many)
     assert vips.present() == many
@@ -79,7 +79,7 @@ def test_some_thousands_at_once(vips: VIPAddresses) -> None:
     assert vips.present() == frozenset()
 
 
-def test_what_is_not_ours_is_left_alone(vips: VIPAddresses) -> None:
+def test_foreign_addresses_are_left_alone(vips: VIPAddresses) -> None:
     ip("link add other type bridge", "link set other up", f"addr add {TWO}/32 dev other", "addr add 10.0.0.1/24 dev minuteman")
     ip("route add local 11.0.0.7 dev minuteman scope host table local")
     vips.announce([ONE])
@@ -91,7 +91,7 @@ def test_what_is_not_ours_is_left_alone(vips: VIPAddresses) -> None:
     assert routed("11.0.0.7") == "local"
 
 
-def test_a_refusal_is_told_by_address_and_the_others_are_there(vips: VIPAddresses) -> None:
+def test_refused_addresses_are_reported_and_the_rest_announced(vips: VIPAddresses) -> None:
     for device in ("lo", "minuteman"):
         write_sysctl(f"net.ipv6.conf.{device}.disable_ipv6", "1")
     with pytest.raises(HostSetupError, match="1 of 2 addresses could not be announced on minuteman") as caught:
@@ -101,7 +101,7 @@ def test_a_refusal_is_told_by_address_and_the_others_are_there(vips: VIPAddresse
     assert vips.present() == {ONE}
 
 
-def test_without_the_device_it_says_how_to_make_it(mode: Announce) -> None:
+def test_a_missing_device_error_has_the_command_to_create_it(mode: Announce) -> None:
     vips = VIPAddresses(device="nothing", mode=mode)
     assert vips.present() == frozenset()
     vips.withdraw([ONE])
@@ -123,14 +123,14 @@ def test_a_device_that_was_made_anew_is_found(vips: VIPAddresses) -> None:
     assert vips.present() == {ONE}
 
 
-def test_a_closed_one_opens_itself_again(vips: VIPAddresses) -> None:
+def test_vip_addresses_reopens_after_close(vips: VIPAddresses) -> None:
     vips.announce([ONE])
     vips.close()
     vips.close()
     assert vips.present() == {ONE}
 
 
-def test_several_threads_may_use_one(vips: VIPAddresses) -> None:
+def test_vip_addresses_is_thread_safe(vips: VIPAddresses) -> None:
     sets = [{f"11.{n}.0.{m}" for m in range(1, 60)} for n in range(4)]
     threads = [threading.Thread(target=vips.announce, args=(part,)) for part in sets]
     for thread in threads:
@@ -149,7 +149,7 @@ def test_inside_connections_come_from_an_address_of_the_namespace() -> None:
     ip("link add minuteman type bridge", "link set minuteman up", "address add 10.1.0.1/24 dev minuteman")
     with VIPAddresses(mode=Announce.INSIDE) as vips:
         with pytest.raises(
-            HostSetupError, match="the namespace has no IPv4 address that connections could come from; it is tried"
+            HostSetupError, match="the namespace has no IPv4 address that connections could come from; will retry"
         ):
             vips.announce([ONE, SIX])
         assert vips.present() == {SIX}
@@ -178,15 +178,15 @@ def test_inside_connections_come_from_an_address_of_the_namespace() -> None:
 
 
 @pytest.mark.parametrize("name", ["", "sixteen-letters-", "a/b", "a b", "a\0b"])
-def test_a_name_that_is_none_is_refused(name: str) -> None:
-    with Links() as links, pytest.raises(HostSetupError, match="is no device's name"):
+def test_an_invalid_device_name_is_refused(name: str) -> None:
+    with Links() as links, pytest.raises(HostSetupError, match="is not a valid device name"):
         links.get(name)
 
 
 def test_a_namespace_that_is_not_there_is_an_error() -> None:
     with pytest.raises(HostSetupError, match="/no/such cannot be opened: No such file"):
         Links("/no/such")
-    with pytest.raises(HostSetupError, match="it is no network namespace"):
+    with pytest.raises(HostSetupError, match="it is not a network namespace"):
         Links("/proc/self/ns/mnt")
     closed = Links()
     closed.close()
@@ -194,12 +194,12 @@ def test_a_namespace_that_is_not_there_is_an_error() -> None:
         closed.get("lo")
 
 
-def test_an_address_that_is_none_is_refused(vips: VIPAddresses) -> None:
+def test_an_invalid_address_is_refused(vips: VIPAddresses) -> None:
     with pytest.raises(ValueError, match=r"11\.0\.0"):
         vips.announce(["11.0.0"])
 
 
-def test_a_kernel_without_such_devices_says_which_module() -> None:
+def test_an_unsupported_device_kind_names_its_module() -> None:
     with Links() as links:
         assert links.get("nothing") is None
         with pytest.raises(HostSetupError, match="no-such-kind; load its module: modprobe no-such-kind"):

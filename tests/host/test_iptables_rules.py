@@ -61,7 +61,7 @@ def of_version(content: Listed, version: int) -> Listed:
 
 @pytest.mark.parametrize("version", [4, 6])
 @pytest.mark.parametrize(("masquerade", "guard", "bypass"), list(product([False, True], repeat=3)))
-def test_what_is_installed_is_whole_and_goes_without_a_trace(version: int, masquerade: bool, guard: bool, bypass: bool) -> None:
+def test_installed_chains_are_complete_and_removed_cleanly(version: int, masquerade: bool, guard: bool, bypass: bool) -> None:
     parts = Parts(masquerade, guard, bypass)
     saved = carried_out(OTHERS, rules.install(version, WANTED, parts, OTHERS))
     for other in (Parts(*choice) for choice in product([False, True], repeat=3)):
@@ -76,7 +76,7 @@ def test_what_is_installed_is_whole_and_goes_without_a_trace(version: int, masqu
     assert carried_out(saved, rules.remove(saved)) == OTHERS
 
 
-def test_parts_that_are_not_wanted_any_more_go() -> None:
+def test_disabled_rule_groups_are_removed() -> None:
     saved = carried_out(OTHERS, rules.install(4, WANTED, Parts(), OTHERS))
     saved = carried_out(saved, rules.install(4, WANTED, Parts(guard=False, bypass=False), saved))
     assert {chain for chains in saved.values() for chain in chains if "MINUTEMAN" in chain} == {"MINUTEMAN-MASQUERADE"}
@@ -84,7 +84,7 @@ def test_parts_that_are_not_wanted_any_more_go() -> None:
     assert rules.is_whole(4, saved, Parts(masquerade=False))
 
 
-def test_changes_lead_to_the_same_as_writing_anew() -> None:
+def test_incremental_updates_equal_a_fresh_install() -> None:
     less = Listed.of(["11.0.0.1"], [ServiceKey.tcp("11.0.0.1", 81)])
     saved = carried_out(OTHERS, rules.install(4, less, Parts(), OTHERS))
     saved = carried_out(saved, rules.update(4, WANTED - less, less - WANTED, Parts()))
@@ -114,7 +114,7 @@ def test_only_vips_are_masqueraded() -> None:
         assert (change.count("MASQUERADE -m"), change.count("\n")) == (1, 7)  # by what changes, not by what is there
 
 
-def test_where_nobody_lists_vips_all_is_masqueraded_but_what_is_others() -> None:
+def test_without_a_daemon_all_but_foreign_services_are_masqueraded() -> None:
     unlisted = Listed(WANTED.addresses, all_but=frozenset({"12.0.0.1", "fd02::1"}))
     every = "-m ipvs --vdir ORIGINAL --vmethod MASQ -j MASQUERADE"
     assert masquerade(4, unlisted) == ["-m ipvs --vaddr 12.0.0.1 -j RETURN", every]
@@ -122,7 +122,7 @@ def test_where_nobody_lists_vips_all_is_masqueraded_but_what_is_others() -> None
 
 
 @pytest.mark.parametrize("rule", ["-m ipvs --ipvs --vdir ORIGINAL", "-m ipvs --vdir ORIGINAL"])
-def test_a_rule_for_all_alone_reads_the_same(rule: str) -> None:
+def test_a_lone_catch_all_masquerade_rule_is_parsed(rule: str) -> None:
     """As it was written before rules were by VIP, and as either iptables-save shows it."""
     saved = carried_out(OTHERS, rules.install(4, WANTED, Parts(), OTHERS))
     saved["nat"]["MINUTEMAN-MASQUERADE"] = [f"{rule} --vmethod MASQ -j MASQUERADE"]
@@ -139,7 +139,7 @@ def test_a_jump_that_is_not_first_any_more_is_put_there_again() -> None:
     assert saved["nat"]["OUTPUT"][1:] == ["-j DOCKER"]
 
 
-def test_rules_that_somebody_changed_are_not_whole() -> None:
+def test_altered_chains_are_detected() -> None:
     saved = carried_out(OTHERS, rules.install(4, WANTED, Parts(), OTHERS))
     saved["nat"]["MINUTEMAN-MASQUERADE"] = []
     assert not rules.is_whole(4, saved, Parts())

@@ -1,4 +1,4 @@
-"""What doctor looks at besides set-up: each thing is broken, and found."""
+"""Doctor's checks other than set-up: each fault is injected and must be found."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from pyminuteman.addresses import Endpoint, HostPort
 from pyminuteman.capabilities import Capability, Privileges
 from pyminuteman.host import clock, diagnosis, limits, network_settings
 from pyminuteman.host.clock import ClockWatch, check_synchronised
-from pyminuteman.host.diagnosis import Patient
+from pyminuteman.host.diagnosis import HostCheckOptions
 from pyminuteman.host.errors import HostSetupError
 from pyminuteman.host.files import check_api_socket, check_key_file, check_state_directory
 from pyminuteman.host.findings import Finding, Severity
@@ -81,7 +81,7 @@ def test_the_key_file(tmp_path: Path) -> None:
     path.chmod(0o640)
     assert (check_key_file(path).severity, check_key_file(path).fixable) == (ERROR, True)
     link.symlink_to(path)
-    assert "no ordinary file" in check_key_file(link).what
+    assert "not a regular file" in check_key_file(link).what
     path.chmod(0o600)
     assert check_key_file(path).severity == OK
 
@@ -119,7 +119,7 @@ def test_another_manager_of_ipvs_that_runs(tmp_path: Path, name: str, severity: 
     assert (len(found) == 2) == (severity is INFO)
 
 
-def test_a_process_of_such_a_name_is_found(tmp_path: Path) -> None:
+def test_a_manager_is_found_by_process_name(tmp_path: Path) -> None:
     program = tmp_path / "keepalived"
     program.symlink_to(tool("sleep"))
     with subprocess.Popen([program, "60"]) as process:
@@ -247,12 +247,12 @@ def test_settings_follow_from_what_is_wanted() -> None:
 
 
 @pytest.mark.parametrize("name", ["", "net..x", "../x", "net.//.x", "net.x\0"])
-def test_a_name_that_is_no_settings_is_refused(name: str) -> None:
-    with pytest.raises(HostSetupError, match="is no setting's name"):
+def test_an_invalid_sysctl_name_is_refused(name: str) -> None:
+    with pytest.raises(HostSetupError, match="is not a valid sysctl name"):
         read_sysctl(name)
 
 
-def test_a_setting_that_is_not_there_or_refuses() -> None:
+def test_missing_and_unwritable_sysctls() -> None:
     assert read_sysctl("net.ipv4.no_such_thing") is None
     with pytest.raises(HostSetupError, match="cannot be set to 1: No such file"):
         write_sysctl("net.ipv4.no_such_thing", "1")
@@ -261,13 +261,13 @@ def test_a_setting_that_is_not_there_or_refuses() -> None:
 
 
 @pytest.mark.parametrize(("value", "is_well"), [("0", False), ("1", True), ("3", True)])
-def test_what_is_on_in_another_way_is_left_so(value: str, is_well: bool) -> None:
+def test_a_sysctl_enabled_with_another_value_is_kept(value: str, is_well: bool) -> None:
     """conn_reuse_mode has bits: 2 and 3 do more than 1."""
     (reuse,) = (one for one in settings() if one.name == "net.ipv4.vs.conn_reuse_mode")
     assert reuse.suits(value) == is_well
 
 
-def test_undo_writes_nothing_else_that_a_journal_says() -> None:
+def test_undo_ignores_unrelated_sysctls_in_the_journal() -> None:
     """The daemon's user may write it, and root carries it out."""
     (forward,) = (one for one in settings(forward=True) if one.name == "net.ipv4.ip_forward")
     journal = Journal()
@@ -307,7 +307,7 @@ def test_a_clock_that_jumps(monkeypatch: pytest.MonkeyPatch) -> None:
     assert (watch.check().severity, "-3.500 s" in watch.check().what) == (WARNING, True)
 
 
-def test_the_kernel_is_asked_whether_its_clock_is_kept() -> None:
+def test_clock_synchronisation_is_checked() -> None:
     found = check_synchronised()
     asked = subprocess.run([tool("python3"), "-c", "import ctypes; print(ctypes.CDLL(None).adjtimex(bytes(400)))"], capture_output=True, text=True, check=True)  # fmt: skip
     assert (found.severity is WARNING) == (asked.stdout.strip() == "5")
@@ -370,7 +370,7 @@ def test_a_member_answers(ring: Ring, address: str) -> None:
     assert "with a datagram of 1200 bytes, in " in found["gossip.mtu"][1]
 
 
-def test_a_member_does_not_answer_who_has_another_key_or_cluster_or_none() -> None:
+def test_a_member_ignores_probes_with_a_wrong_key_or_cluster() -> None:
     found: list[dict[str, tuple[Severity, str]]] = []
 
     def work(contact: Endpoint) -> None:
@@ -385,7 +385,7 @@ def test_a_member_does_not_answer_who_has_another_key_or_cluster_or_none() -> No
     assert [one["gossip.udp"][0] for one in found] == [ERROR, ERROR, INFO]
 
 
-def test_it_is_told_which_of_udp_and_tcp_fails() -> None:
+def test_udp_and_tcp_failures_are_reported_separately() -> None:
     found: dict[str, dict[str, tuple[Severity, str]]] = {}
 
     def work(contact: Endpoint) -> None:
@@ -401,12 +401,12 @@ def test_it_is_told_which_of_udp_and_tcp_fails() -> None:
     assert "over TCP: no answer" in found["tcp"]["gossip.tcp"][1]
 
 
-def test_nobody_there_is_told_apart_from_no_answer() -> None:
+def test_a_refused_probe_is_distinguished_from_a_timeout() -> None:
     found = asked(Endpoint("127.0.0.1", 61420), Keyring([KEY], cluster="minuteman"))
     assert {key: ("refused" in what) for key, (_, what) in found.items()} == {"gossip.tcp": True, "gossip.udp": True}
 
 
-def test_a_way_that_lets_no_full_datagram_pass() -> None:
+def test_a_path_that_drops_full_datagrams_is_reported() -> None:
     """Small ones do: the member is alive, and hears no news."""
     found: dict[str, tuple[Severity, str]] = {}
 
@@ -420,7 +420,7 @@ def test_a_way_that_lets_no_full_datagram_pass() -> None:
     assert "with a datagram of 1200 bytes: no answer" in found["gossip.mtu"][1]
 
 
-def test_a_way_that_cuts_datagrams_up_lets_them_pass() -> None:
+def test_a_path_that_fragments_datagrams_passes() -> None:
     """As the kernel cuts up those of the transport, which does not forbid it."""
     found: dict[str, tuple[Severity, str]] = {}
     with Inside() as there:
@@ -435,7 +435,7 @@ def test_a_way_that_cuts_datagrams_up_lets_them_pass() -> None:
     assert {key: severity for key, (severity, _) in found.items()} == {"gossip.tcp": OK, "gossip.udp": OK, "gossip.mtu": OK}
 
 
-def test_a_router_that_wants_datagrams_smaller_lets_them_pass_at_the_next_try() -> None:
+def test_a_probe_is_retried_after_path_mtu_discovery() -> None:
     """It says so once; then the kernel knows, and cuts them up."""
     found: dict[str, tuple[Severity, str]] = {}
     with Inside() as router, Inside() as there:
@@ -461,7 +461,7 @@ def test_a_router_that_wants_datagrams_smaller_lets_them_pass_at_the_next_try() 
     assert {key: severity for key, (severity, _) in found.items()} == {"gossip.tcp": OK, "gossip.udp": OK, "gossip.mtu": OK}
 
 
-def test_asking_leaves_no_descriptor_behind() -> None:
+def test_probing_leaks_no_descriptor() -> None:
     before = os.listdir("/proc/self/fd")  # noqa: PTH208
     asked(Endpoint("127.0.0.1", 61420), PlainRing(cluster="minuteman"))
     check_gossip_port(Endpoint("127.0.0.1", 61420))
@@ -469,7 +469,9 @@ def test_asking_leaves_no_descriptor_behind() -> None:
 
 
 @pytest.mark.parametrize(("value", "severity"), [(None, None), ("1", OK), ("0", WARNING)])
-def test_counters_that_stand_still(monkeypatch: pytest.MonkeyPatch, value: str | None, severity: Severity | None) -> None:
+def test_disabled_counter_estimation_is_reported(
+    monkeypatch: pytest.MonkeyPatch, value: str | None, severity: Severity | None
+) -> None:
     monkeypatch.setattr(network_settings, "read_sysctl", lambda *_: value)
     found = check_counters()
     assert (None if found is None else found.severity) == severity
@@ -487,6 +489,6 @@ def test_a_contact_that_is_a_name(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(diagnosis, "is_own", lambda _: False)
     monkeypatch.setattr(diagnosis, "check_contact", lambda endpoint, *_: [str(endpoint)])
     contacts = [HostPort("gossip.example", 7), HostPort("lost.example", 7), Endpoint("10.0.0.1", 7)]
-    good, bad, fixed = diagnosis._contacts(Patient(contacts=contacts))
+    good, bad, fixed = diagnosis._contacts(HostCheckOptions(contacts=contacts))
     assert (good, fixed) == ("127.0.0.1:7", "10.0.0.1:7")
     assert (bad.id, bad.severity, bad.what) == ("gossip.name", ERROR, "lost.example:7: Name or service not known")

@@ -50,7 +50,7 @@ def test_services_become_addresses_and_ports() -> None:
 
 @pytest.mark.parametrize("numeric", [False, True])
 @pytest.mark.parametrize(("masquerade", "guard", "bypass"), list(product([False, True], repeat=3)))
-def test_what_is_installed_is_read_back(masquerade: bool, guard: bool, bypass: bool, numeric: bool) -> None:
+def test_installed_sets_are_read_back(masquerade: bool, guard: bool, bypass: bool, numeric: bool) -> None:
     parts = Parts(masquerade, guard, bypass)
     assert bool(parts) == (masquerade or guard or bypass)
     shown = listing(nft_table.install(WANTED, parts), numeric=numeric)
@@ -59,7 +59,7 @@ def test_what_is_installed_is_read_back(masquerade: bool, guard: bool, bypass: b
         assert nft_table.is_whole(shown, other) == (other == parts)
 
 
-def test_where_nobody_lists_vips_others_are_read_back() -> None:
+def test_foreign_addresses_are_read_back_without_a_daemon() -> None:
     for others in (frozenset[str](), frozenset({"12.0.0.1", "fd02::1"})):
         unlisted = Listed(WANTED.addresses, WANTED.ports, others)
         shown = listing(nft_table.install(unlisted, Parts()))
@@ -74,7 +74,7 @@ def test_where_nobody_lists_vips_others_are_read_back() -> None:
     assert (unlisted | unlisted) == unlisted
 
 
-def test_changes_lead_to_the_same_as_writing_anew() -> None:
+def test_incremental_updates_equal_a_fresh_install() -> None:
     less = Listed.of(["11.0.0.1"], [ServiceKey.tcp("11.0.0.1", 80)])
     commands = [*nft_table.install(less, Parts()), *nft_table.update(WANTED - less, less - WANTED)]
     assert nft_table.listed(listing(commands)) == WANTED
@@ -101,7 +101,7 @@ def test_the_hooks_are_where_they_must_be() -> None:
     assert {chain["policy"] for name, chain in chains.items() if name != "guarded"} == {"accept"}
 
 
-def test_it_is_all_in_our_own_table() -> None:
+def test_nft_commands_touch_only_our_table() -> None:
     for commands, table in ((nft_table.install(WANTED, Parts()), "minuteman"), (nft_table.probe(Parts()), "minuteman_probe")):
         for command in commands:
             for inside in command.values():
@@ -114,7 +114,7 @@ def test_the_probe_removes_what_it_adds() -> None:
 
 
 @pytest.mark.parametrize("broken", ["rule gone", "rule more", "order", "priority", "comment gone"])
-def test_a_table_that_somebody_changed_is_not_whole(broken: str) -> None:
+def test_an_altered_nft_table_is_detected(broken: str) -> None:
     shown = listing(nft_table.install(WANTED, Parts()))
     items = shown["nftables"]
     rules = [at for at, item in enumerate(items) if item.get("rule", {}).get("chain") == "guarded"]

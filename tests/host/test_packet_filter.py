@@ -93,7 +93,7 @@ def test_the_guard_rejects_datagrams_and_lets_icmp_pass(firewall: VIPFirewall) -
     assert 0 in kinds  # the reply
 
 
-def test_connections_that_were_there_stay(firewall: VIPFirewall) -> None:
+def test_the_guard_keeps_established_connections(firewall: VIPFirewall) -> None:
     with socket.create_server((VIP, 22)) as server:
         # conntrack knows connections from the moment on that anything asks for it
         firewall.set_to(Listed.of([VIP], [ServiceKey.tcp(VIP, 22)]))
@@ -129,7 +129,7 @@ def variant_of(engine: Engine) -> set[str]:
     return {"iptables-legacy"} if getattr(engine, "_variant", "") == "-legacy" else {"iptables-nft"}
 
 
-def test_what_is_as_it_should_be_is_not_written_again(firewall: VIPFirewall) -> None:
+def test_unchanged_rules_are_not_rewritten(firewall: VIPFirewall) -> None:
     assert firewall.set_to(ALL)
     handles = everything()
     assert not firewall.set_to(ALL)
@@ -140,7 +140,7 @@ def test_what_is_as_it_should_be_is_not_written_again(firewall: VIPFirewall) -> 
     assert everything() == handles
 
 
-def test_to_admit_keeps_what_an_earlier_life_had_listed(firewall: VIPFirewall) -> None:
+def test_admit_keeps_the_vips_of_an_earlier_process(firewall: VIPFirewall) -> None:
     firewall.set_to(ALL)
     again = VIPFirewall(firewall.engine, PARTS)
     more = Listed.of([], [ServiceKey.udp("11.0.0.2", 53)])
@@ -148,7 +148,7 @@ def test_to_admit_keeps_what_an_earlier_life_had_listed(firewall: VIPFirewall) -
     assert again.engine.read(PARTS) == ALL | more
 
 
-def test_the_daemons_first_word_ends_what_held_without_it(engine: Engine) -> None:
+def test_the_daemons_first_update_ends_catch_all_masquerade(engine: Engine) -> None:
     if reason := type(engine)().probe(Parts()):  # with masquerade, for which iptables takes xt_ipvs
         pytest.skip(f"this kernel cannot masquerade by {engine.name}: {reason}")
     firewall, unlisted = VIPFirewall(engine, Parts()), Listed(ALL.addresses, all_but=frozenset({"12.0.0.1"}))
@@ -159,7 +159,7 @@ def test_the_daemons_first_word_ends_what_held_without_it(engine: Engine) -> Non
     assert engine.read(Parts()) == ALL
 
 
-def test_what_rules_still_list_is_kept_when_they_are_written_anew(firewall: VIPFirewall) -> None:
+def test_listed_vips_survive_a_reinstall(firewall: VIPFirewall) -> None:
     firewall.set_to(ALL)
     if firewall.engine.name == "nft":
         subprocess.run(["nft", "flush", "chain", "inet", "minuteman", "guard"], check=True)
@@ -206,7 +206,7 @@ def test_jumps_that_others_pushed_down_are_first_again() -> None:
     assert rules.count("MINUTEMAN") == 1
 
 
-def test_rules_of_others_stay_when_ours_go(firewall: VIPFirewall) -> None:
+def test_removing_our_rules_keeps_foreign_ones(firewall: VIPFirewall) -> None:
     others(firewall.engine)
     before = everything()
     firewall.set_to(ALL)
@@ -230,7 +230,7 @@ def test_another_tool_takes_over_what_the_first_one_listed() -> None:
     assert everything() == before
 
 
-def test_parts_that_are_not_wanted_any_more_go(firewall: VIPFirewall) -> None:
+def test_disabled_rule_groups_are_removed(firewall: VIPFirewall) -> None:
     firewall.set_to(ALL)
     less = VIPFirewall(firewall.engine, Parts(masquerade=False, guard=False))
     less.set_to(Listed.of([VIP]))

@@ -23,7 +23,7 @@ from pyminuteman.host.firewall import EngineName, takes_raw_sockets
         ({}, "auto", False),
     ],
 )
-def test_by_the_programs_that_are_there(
+def test_raw_socket_need_follows_from_the_installed_tools(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, programs: dict[str, str], name: EngineName, expected: bool
 ) -> None:
     for link, program in programs.items():

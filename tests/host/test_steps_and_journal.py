@@ -1,4 +1,4 @@
-"""Steps are carried out in order and taken back in the other, and what was before is remembered on disk."""
+"""Set-up steps, their rollback, and the undo journal."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ class Toy:
         return True
 
 
-def test_only_what_is_needed_is_done() -> None:
+def test_only_needed_steps_are_applied() -> None:
     log: list[str] = []
     steps = [Toy("a", log), Toy("b", log, "right"), Toy("c", log, fixable=False), Toy("d", log)]
     assert [found.severity for found in run_steps(steps)] == ["ok", "ok", "error", "ok"]
@@ -59,28 +59,28 @@ def test_only_what_is_needed_is_done() -> None:
 
 
 @pytest.mark.parametrize("how", ["apply", "silently"])
-def test_a_step_that_fails_takes_back_those_before_it_and_no_others(how: str) -> None:
+def test_a_failed_step_rolls_back_only_this_runs_steps(how: str) -> None:
     log: list[str] = []
     steps = [Toy("a", log, "right"), Toy("b", log), Toy("c", log, fails=how), Toy("d", log)]
     with pytest.raises(HostSetupError) as caught:
         run_steps(steps)
     assert caught.value.step == "c"
     assert str(caught.value) == (
-        "c: no; try harder" if how == "apply" else "c: it was put right, and still: it is wrong; turn it"
+        "c: no; try harder" if how == "apply" else "c: still failing after the fix: it is wrong; turn it"
     )
     assert log == ["+b", "+c", "-c", "-b"]
     assert [step.state for step in steps] == ["right", "wrong", "wrong", "wrong"]
 
 
-def test_what_could_not_be_taken_back_is_told() -> None:
+def test_a_failed_rollback_is_reported() -> None:
     log: list[str] = []
     steps = [Toy("a", log), Toy("b", log, fails="undo"), Toy("c", log, fails="apply")]
-    with pytest.raises(HostSetupError, match="no; taking back what was done failed, too: b: stuck; try harder"):
+    with pytest.raises(HostSetupError, match="no; the rollback failed too: b: stuck; try harder"):
         run_steps(steps)
     assert log[-3:] == ["-c", "-b", "-a"]
 
 
-def test_the_first_value_stands(tmp_path: Path) -> None:
+def test_the_journal_keeps_the_first_value(tmp_path: Path) -> None:
     journal = Journal(tmp_path)
     journal.remember("1", "sysctl x", {"value": "0"})
     journal.remember("1", "sysctl x", {"value": "1", "more": "2"})
@@ -93,7 +93,7 @@ def test_the_first_value_stands(tmp_path: Path) -> None:
     assert [path.name for path in tmp_path.iterdir()] == [FILE_NAME]
 
 
-def test_doctor_and_the_daemon_keep_what_the_other_one_remembers(tmp_path: Path) -> None:
+def test_two_journal_writers_keep_each_others_entries(tmp_path: Path) -> None:
     daemon, doctor = Journal(tmp_path), Journal(tmp_path)
     doctor.remember("1", "sysctl x", {"value": "0"})
     daemon.remember("1", "device", {"minuteman": "absent"})
@@ -106,7 +106,7 @@ def test_doctor_and_the_daemon_keep_what_the_other_one_remembers(tmp_path: Path)
     assert Journal(tmp_path).steps("1") == ["firewall"]
 
 
-def test_an_earlier_boot_is_forgotten(tmp_path: Path) -> None:
+def test_a_journal_of_an_earlier_boot_is_ignored(tmp_path: Path) -> None:
     Journal(tmp_path).remember("1", "device", {"minuteman": "absent"})
     document = json.loads((tmp_path / FILE_NAME).read_text())
     (tmp_path / FILE_NAME).write_text(json.dumps(document | {"boot": "another"}))
@@ -118,9 +118,7 @@ NO_JOURNAL = ["", "{", "[]", "\0", "[" * 100_000, '{"version": 2}', f'{{"version
 
 
 @pytest.mark.parametrize("text", NO_JOURNAL, ids=range(len(NO_JOURNAL)))
-def test_a_journal_that_is_none_is_set_aside_and_costs_the_undo_alone(
-    tmp_path: Path, text: str, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_an_invalid_journal_is_set_aside(tmp_path: Path, text: str, caplog: pytest.LogCaptureFixture) -> None:
     path = tmp_path / FILE_NAME
     path.write_text(text)
     looked = check_journal(tmp_path)
@@ -136,7 +134,7 @@ def test_a_journal_that_is_none_is_set_aside_and_costs_the_undo_alone(
 
 
 @pytest.mark.parametrize("make", [os.mkfifo, os.mkdir, lambda path: path.symlink_to(path)], ids=["pipe", "directory", "loop"])
-def test_no_kind_of_file_keeps_a_journal_from_being_made(tmp_path: Path, make: Callable[[Path], None]) -> None:
+def test_a_journal_opens_whatever_kind_of_file_is_there(tmp_path: Path, make: Callable[[Path], None]) -> None:
     make(tmp_path / FILE_NAME)
     journal = Journal(tmp_path)
     assert journal.problem
@@ -144,7 +142,7 @@ def test_no_kind_of_file_keeps_a_journal_from_being_made(tmp_path: Path, make: C
     assert Journal(tmp_path).recall("1", "device") == {"minuteman": "absent"}
 
 
-def test_one_that_cannot_be_set_aside_either_is_remembered_for_a_while(tmp_path: Path) -> None:
+def test_an_unmovable_journal_falls_back_to_memory(tmp_path: Path) -> None:
     (tmp_path / FILE_NAME).mkdir()
     (tmp_path / f"{FILE_NAME}.damaged" / "full").mkdir(parents=True)
     journal = Journal(tmp_path)
@@ -153,20 +151,20 @@ def test_one_that_cannot_be_set_aside_either_is_remembered_for_a_while(tmp_path:
     assert journal.recall("1", "device") == {"minuteman": "absent"}
 
 
-def test_what_cannot_be_remembered_is_not_to_be_done(tmp_path: Path) -> None:
+def test_an_unwritable_journal_raises(tmp_path: Path) -> None:
     journal = Journal(tmp_path / "missing")
     with pytest.raises(HostSetupError, match=r"cannot be written: No such file.*make the state directory"):
         journal.remember("1", "device", {"minuteman": "absent"})
     assert journal.recall("1", "device") == {}
 
 
-def test_without_a_directory_it_is_remembered_for_a_while() -> None:
+def test_a_journal_without_a_directory_is_kept_in_memory() -> None:
     journal = Journal()
     journal.remember("1", "device", {"minuteman": "absent"})
     assert journal.recall("1", "device") == {"minuteman": "absent"}
 
 
-def test_a_namespace_is_known_by_what_it_is() -> None:
+def test_namespace_id_is_independent_of_the_path() -> None:
     assert namespace_id(None) == namespace_id("/proc/self/ns/net")
     with pytest.raises(HostSetupError, match="network namespace /no/such cannot be opened: No such file"):
         namespace_id("/no/such")
@@ -177,3 +175,13 @@ def test_findings_as_plain_data() -> None:
     assert found.plain() == {"id": "a.b", "severity": "warning", "what": "what", "why": "why", "fix": "fix", "fixable": True}
     assert [Finding("a", severity, "", "").ok for severity in Severity] == [True, True, False, False]
     assert str(HostSetupError("device", "no")) == "device: no"
+
+
+def test_a_journal_that_was_damaged_once_keeps_what_others_write_later(tmp_path: Path) -> None:
+    daemon = Journal(tmp_path)
+    daemon.remember("1", "first", {"a": "0"})
+    (tmp_path / FILE_NAME).write_text("{")
+    daemon.remember("1", "second", {"b": "0"})
+    Journal(tmp_path).remember("1", "doctor", {"c": "0"})
+    daemon.remember("1", "third", {"d": "0"})
+    assert Journal(tmp_path).steps("1") == ["doctor", "first", "second", "third"]

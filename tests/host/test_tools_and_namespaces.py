@@ -1,4 +1,4 @@
-"""Programs that are started for the kernel's sake, and work done in other namespaces: bounded, and nothing left behind."""
+"""Running tools and entering namespaces: limits hold and nothing leaks."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def test_a_program_that_is_not_there() -> None:
     assert tools.run(["no-such-program"]) == tools.Answer(127, error="there is no no-such-program on this machine")
 
 
-def test_what_a_program_says_is_one_line_of_some_length() -> None:
+def test_stderr_is_truncated_to_one_line() -> None:
     answer = tools.run(["sh", "-c", "cat; printf 'a\\n%0500d\\n' 7 >&2; exit 3"], stdin="in")
     assert (answer.code, answer.output, len(answer.error), "\n" in answer.error) == (3, "in", 300, False)
 
@@ -49,7 +49,7 @@ def test_a_program_runs_in_the_namespace_that_is_named() -> None:
         assert said != tools.run(["readlink", "/proc/self/ns/net"]).output
 
 
-def test_our_threads_stay_where_they_are() -> None:
+def test_in_namespace_does_not_move_the_calling_thread() -> None:
     mine = namespace_id(None)
     with Inside() as there:
         assert in_namespace(there.path, lambda: namespace_id(None)) == namespace_id(there.path) != mine
@@ -57,7 +57,7 @@ def test_our_threads_stay_where_they_are() -> None:
         assert in_namespace(None, threading.get_native_id) == threading.get_native_id()
 
 
-def test_what_is_raised_there_is_raised_here() -> None:
+def test_in_namespace_propagates_exceptions() -> None:
     def fail() -> None:
         raise KeyError("there")
 
@@ -80,7 +80,7 @@ def test_no_descriptor_is_left_behind() -> None:
         assert os.listdir("/proc/self/fd") == before  # noqa: PTH208
 
 
-def test_a_program_keeps_the_capability_of_one_who_is_not_root() -> None:
+def test_a_tool_inherits_capabilities_without_root() -> None:
     """Without ambient capabilities it would lose them at its start."""
     if not Privileges.now().may(Capability.NET_ADMIN):
         missing("CAP_NET_ADMIN")
@@ -93,7 +93,7 @@ def test_a_program_keeps_the_capability_of_one_who_is_not_root() -> None:
     assert int(done.stdout.split()[1], 16) == 1 << Capability.NET_ADMIN, done.stderr
 
 
-def test_the_thread_that_starts_a_program_keeps_its_rights_to_itself() -> None:
+def test_running_a_tool_leaves_the_callers_capabilities_unchanged() -> None:
     def held() -> list[str]:
         return [line for line in Path("/proc/thread-self/status").read_text().splitlines() if line.startswith("Cap")]
 

@@ -1,4 +1,4 @@
-"""What may be given for an address, and what is said of arguments of other types, at once."""
+"""Accepted address types, and errors for arguments of the wrong type."""
 
 from __future__ import annotations
 
@@ -87,14 +87,12 @@ WRONG: dict[str, tuple[Callable[[], object], type[Exception], str]] = {
 
 
 @pytest.mark.parametrize(("give", "error", "said"), WRONG.values(), ids=WRONG)
-def test_what_is_of_another_type_is_refused_with_what_is_right(
-    give: Callable[[], object], error: type[Exception], said: str
-) -> None:
+def test_a_type_error_names_the_expected_type(give: Callable[[], object], error: type[Exception], said: str) -> None:
     with pytest.raises(error, match=re.escape(said)):
         give()
 
 
-def test_a_service_will_do_for_its_key() -> None:
+def test_a_service_is_accepted_as_its_key() -> None:
     one = table()
     one.converge({WEB: [Destination("10.0.0.1", 80)]})
     assert one.statistics(WEB) == one.statistics(KEY)

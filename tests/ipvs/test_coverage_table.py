@@ -19,7 +19,7 @@ ROWS = [
 TABLE = {"".join(cells[0]): ["".join(cell) for cell in cells[1:]] for cells in ROWS}
 
 
-def test_every_name_of_the_header_is_there_and_no_other() -> None:
+def test_the_coverage_table_lists_exactly_the_headers_names() -> None:
     if not HEADER.exists():
         missing("linux/ip_vs.h (apt-get install linux-libc-dev)")
     names = set(re.findall(r"^\s+(IPVS_\w+)\b", HEADER.read_text(), re.MULTILINE))
@@ -27,7 +27,7 @@ def test_every_name_of_the_header_is_there_and_no_other() -> None:
 
 
 @pytest.mark.parametrize("name", TABLE)
-def test_the_files_do_it_and_the_test_is_there(name: str) -> None:
+def test_the_coverage_table_cites_real_files_and_tests(name: str) -> None:
     sent, read, test = TABLE[name]
     for file in {sent, read} - {"-"}:
         assert re.search(rf"\b{name}\b", (ROOT / file).read_text()), file

@@ -35,7 +35,7 @@ def packer() -> Packer:
 
 
 @given(states=st.lists(tables(), min_size=2, max_size=4), data=st.data())
-def test_what_is_packed_is_what_is_desired_whatever_was_before(states: list[dict], data: st.DataObject) -> None:
+def test_incremental_packing_equals_full_packing(states: list[dict], data: st.DataObject) -> None:
     packer = Packer(EVERYTHING, pack_table)
     desired: dict = {}
     current = Snapshot()
@@ -47,22 +47,22 @@ def test_what_is_packed_is_what_is_desired_whatever_was_before(states: list[dict
         desired = dict(desired.values())
         wanted = packer.pack(desired)
         assert wanted == table_to_hold(Snapshot.of(desired))
-        news = packer.news(current, wanted)
-        if news is not None:
-            for known, seen in zip(news, differing(current, wanted, EVERYTHING), strict=True):
+        cached = packer.cached_changes(current, wanted)
+        if cached is not None:
+            for known, seen in zip(cached, differing(current, wanted, EVERYTHING), strict=True):
                 assert known.restricted(seen.entries) == seen
-                assert (current if known is news[0] else wanted).restricted(known.entries) == known
+                assert (current if known is cached[0] else wanted).restricted(known.entries) == known
         current = wanted.seen_with(current.features)
 
 
-def test_who_changes_some_services_is_told_which(packer: Packer) -> None:
+def test_the_packer_reports_the_changed_services(packer: Packer) -> None:
     rows = (A, B)
     before = packer.pack({WEB: rows, DNS: (A,)})
     after = packer.pack({WEB: rows, DNS: (B,)})
-    assert packer.news(before, after) == (Snapshot.of({DNS: [A]}), Snapshot.of({DNS: [B]}))
-    assert packer.news(Snapshot.of({WEB: rows, DNS: (A,)}), after) is None  # equal, which takes a look
-    assert packer.news(before, Snapshot()) is None
-    assert packer.news(after, packer.pack({WEB: rows})) is None  # one is gone, which is no news of those that there are
+    assert packer.cached_changes(before, after) == (Snapshot.of({DNS: [A]}), Snapshot.of({DNS: [B]}))
+    assert packer.cached_changes(Snapshot.of({WEB: rows, DNS: (A,)}), after) is None  # equal, but not cached
+    assert packer.cached_changes(before, Snapshot()) is None
+    assert packer.cached_changes(after, packer.pack({WEB: rows})) is None  # removals are not cached
 
 
 def test_a_snapshot_is_packed_already(packer: Packer) -> None:
@@ -77,12 +77,12 @@ def test_a_list_is_packed_each_time_for_it_may_have_changed(packer: Packer) -> N
     assert packer.pack({WEB: rows}) == Snapshot.of({WEB: [A, B]})
 
 
-def test_the_same_again_is_the_very_same_table(packer: Packer) -> None:
+def test_unchanged_input_returns_the_cached_table(packer: Packer) -> None:
     rows = (A, B)
     assert packer.pack({WEB: rows}) is packer.pack({WEB: rows})
 
 
-def test_of_two_services_with_one_key_either_may_be_new(packer: Packer) -> None:
+def test_a_duplicate_key_is_refused_whichever_service_is_new(packer: Packer) -> None:
     rows = (A,)
     packer.pack({WEB: rows})
     with pytest.raises(InvalidServiceError, match=r"tcp 11\.0\.0\.1:80 is described twice"):
@@ -100,7 +100,7 @@ def test_of_two_services_with_one_key_either_may_be_new(packer: Packer) -> None:
         (Snapshot.of({FOREIGN: ()}), OutsideScope),
     ],
 )
-def test_what_was_refused_is_refused_again(wrong: dict, error: type[Exception]) -> None:
+def test_invalid_input_is_refused_on_every_call(wrong: dict, error: type[Exception]) -> None:
     packer = Packer(Scope.networks("11.0.0.0/8"), pack_table)
     for _ in range(2):
         packer.pack({WEB: [A]})

@@ -39,7 +39,7 @@ def test_destinations_sort_by_family_address_and_port(some: list[Destination]) -
     assert [row.key for row in sorted(some)] == sorted(row.key for row in some)
 
 
-def test_things_of_another_kind_are_neither_equal_nor_in_order() -> None:
+def test_other_types_are_neither_equal_nor_orderable() -> None:
     row = Destination("10.0.0.1", 80)
     assert row != "10.0.0.1:80"
     assert row < Destination("10.0.0.2", 1)
@@ -47,17 +47,17 @@ def test_things_of_another_kind_are_neither_equal_nor_in_order() -> None:
         assert row < "10.0.0.2"  # type: ignore[operator]
 
 
-def test_a_destination_reads_well() -> None:
+def test_destination_formatting() -> None:
     assert str(Destination("fd00:0::1", 80)) == "[fd00::1]:80"
     assert repr(Destination("10.0.0.1", 80, 3, ForwardingMethod.ROUTE)) == "<Destination 10.0.0.1:80 weight 3 route>"
 
 
-def test_families_are_told_from_addresses() -> None:
+def test_the_family_follows_from_the_address() -> None:
     assert Destination("10.0.0.1", 80).family == IPV4
     assert Destination("::1", 80).family == IPV6
 
 
-def test_a_tunnel_is_ipip_unless_said_otherwise() -> None:
+def test_a_tunnel_defaults_to_ipip() -> None:
     assert Destination("10.0.0.1", 80, 1, TUNNEL).tunnel == Tunnel(TunnelType.IPIP)
     assert Destination("10.0.0.1", 80).tunnel is None
 
@@ -93,12 +93,12 @@ def test_a_tunnel_is_ipip_unless_said_otherwise() -> None:
         (lambda: Tunnel(TunnelType.GUE, 1, TunnelFlags(3)), "GUE tunnel: checksum flags"),
     ],
 )
-def test_what_the_kernel_would_refuse_cannot_be_built(build: Callable[[], object], reason: str) -> None:
+def test_invalid_settings_are_refused_at_construction(build: Callable[[], object], reason: str) -> None:
     with pytest.raises(InvalidDestinationError, match=reason):
         build()
 
 
-def test_what_others_left_in_the_kernel_can_be_looked_at() -> None:
+def test_unusual_kernel_records_can_be_unpacked() -> None:
     """Methods and tunnels that have no name keep their numbers."""
     packed = DESTINATION.pack(IPV4, bytes([10, 0, 0, 1]), b"\0\x50", 2**32 - 1, 1, 2, 7, 0, 0, 0)
     destination = Destination.from_packed(packed)

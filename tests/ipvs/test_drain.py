@@ -49,7 +49,7 @@ def test_a_removed_destination_takes_no_new_connections_and_keeps_the_old_ones()
     assert setting.rows() == (A0, B)
 
 
-def test_it_is_removed_when_its_connections_have_ended() -> None:
+def test_a_drain_ends_when_its_connections_have_ended() -> None:
     setting = Setting()
     setting.fake.connections.append("TCP 0A000009 8A3C 0B000001 0050 0A000001 1F90 FIN_WAIT 110")
     for active, inactive in [(2, 0), (1, 5), (0, 1)]:
@@ -62,7 +62,7 @@ def test_it_is_removed_when_its_connections_have_ended() -> None:
     assert setting.rows() == (B,)
 
 
-def test_it_is_removed_when_its_time_is_up_whatever_is_connected() -> None:
+def test_a_drain_ends_at_its_deadline_despite_connections() -> None:
     setting = Setting()
     setting.fake.connect(WEB.key, A, 99)
     assert setting.converge(B) == [(A, 10.0)]
@@ -73,7 +73,7 @@ def test_it_is_removed_when_its_time_is_up_whatever_is_connected() -> None:
     assert setting.rows() == (B,)
 
 
-def test_without_a_connection_it_still_goes_by_way_of_weight_0() -> None:
+def test_an_idle_destination_gets_weight_0_before_removal() -> None:
     """A connection may begin between our look at the counts and the removal; at weight 0 none can."""
     setting = Setting()
     assert len(setting.converge(B)) == 1
@@ -81,7 +81,7 @@ def test_without_a_connection_it_still_goes_by_way_of_weight_0() -> None:
     assert setting.rows() == (B,)
 
 
-def test_one_that_is_desired_again_gets_its_weight_back() -> None:
+def test_a_draining_destination_desired_again_regains_its_weight() -> None:
     setting = Setting()
     setting.fake.connect(WEB.key, A, 1)
     setting.converge(B)
@@ -181,12 +181,12 @@ def test_a_drain_is_quiet_when_nothing_changes() -> None:
 
 
 @pytest.mark.parametrize("seconds", [0, -1.0, float("nan")])
-def test_a_drain_takes_some_time(seconds: float) -> None:
+def test_the_drain_timeout_must_be_positive(seconds: float) -> None:
     with pytest.raises(ValueError, match="is not positive"):
         DrainPolicy(seconds)
 
 
-def test_statistics_of_the_fake_are_there_for_the_asking() -> None:
+def test_the_fake_kernel_reports_statistics() -> None:
     assert DestinationStatistics.from_packed(bytes(96)).connections.active == 0
 
 
@@ -200,3 +200,12 @@ def test_services_may_drain_each_for_a_time_of_its_own() -> None:
     assert setting.converge(B) == []
     assert setting.rows() == (B,)
     assert DrainPolicy(drain_udp=False, timeout_of=lambda _key: 5.0).timeout(DNS.key) == 0
+
+
+def test_a_drain_that_ends_without_a_change_forgets_its_deadline() -> None:
+    setting = Setting()
+    setting.fake.connect(WEB.key, A, 1)
+    setting.converge(B)
+    assert setting.converge(A0, B) == []
+    setting.clock.now += 60
+    assert setting.converge(B) == [(A0, 10.0)]

@@ -42,20 +42,20 @@ def draining_table(
 
 
 @pytest.mark.parametrize("state", ["TIME_WAIT", "CLOSE", "CLOSED"])
-def test_an_ended_connection_holds_nothing_back(state: str) -> None:
+def test_an_ended_connection_does_not_delay_a_drain(state: str) -> None:
     assert draining_table([line(state)], active=0, inactive=1) == 0
 
 
 @pytest.mark.parametrize("state", ["FIN_WAIT", "SYN_RECV", "LAST_ACK", "CLOSE_WAIT"])
-def test_one_that_is_halted_does(state: str) -> None:
+def test_a_stalled_connection_delays_a_drain(state: str) -> None:
     assert draining_table([line("TIME_WAIT"), line(state)], active=0, inactive=2) == 1
 
 
-def test_an_established_one_does_and_the_list_is_not_read() -> None:
+def test_an_established_connection_delays_a_drain_without_a_scan() -> None:
     assert draining_table([], active=1, inactive=0) == 1
 
 
-def test_connections_of_others_do_not() -> None:
+def test_unrelated_connections_do_not_delay_a_drain() -> None:
     others = [
         line("FIN_WAIT", destination="0A000005"),
         line("FIN_WAIT", virtual="0B000002"),
@@ -64,7 +64,7 @@ def test_connections_of_others_do_not() -> None:
     assert draining_table(others, active=0, inactive=1) == 0
 
 
-def test_of_a_firewall_mark_every_virtual_address_counts() -> None:
+def test_a_firewall_mark_matches_every_virtual_address() -> None:
     assert draining_table([line("FIN_WAIT", virtual="0B000007")], active=0, inactive=1, service=Service.fwmark(7)) == 1
 
 
@@ -95,9 +95,7 @@ def test_udp_to_a_destination_of_port_0_holds_it_back_if_asked_for() -> None:
 
 @pytest.mark.parametrize("forward", [ForwardingMethod.ROUTE, ForwardingMethod.TUNNEL])
 @pytest.mark.parametrize(("expires", "left"), [(119, 1), (115, 1), (114, 0), (3, 0)])
-def test_where_replies_go_past_us_a_closing_connection_has_ended_once_it_is_quiet(
-    forward: ForwardingMethod, expires: int, left: int
-) -> None:
+def test_a_quiet_fin_wait_connection_has_ended_under_direct_return(forward: ForwardingMethod, expires: int, left: int) -> None:
     leaves = Destination(LEAVES.address, LEAVES.port, forward=forward)
     assert draining_table([line("FIN_WAIT", expires=expires)], 0, 1, leaves=leaves) == left
     assert draining_table([line("FIN_WAIT", expires=expires)], 0, 1) == 1, "masqueraded: we see the server end it"
@@ -150,7 +148,7 @@ def draining(kernel: FakeKernel, clock: Callable[[], float] = lambda: 0.0) -> IP
     return table
 
 
-def test_one_reading_answers_for_all_services_and_nobody_waits_for_it(slow: Slow) -> None:
+def test_one_background_scan_serves_all_services(slow: Slow) -> None:
     slow.connections = [line("FIN_WAIT"), line("TIME_WAIT")]
     table, wanted = draining(slow), dict.fromkeys(WEBS, (STAYS,))
     new = Service.tcp("11.0.0.2", 80)
@@ -163,7 +161,7 @@ def test_one_reading_answers_for_all_services_and_nobody_waits_for_it(slow: Slow
     assert slow.readings == 2, "one for all, and another one for that which is left"
 
 
-def test_what_took_connections_again_since_the_reading_began_is_read_anew(slow: Slow) -> None:
+def test_a_destination_reused_during_a_scan_is_scanned_again(slow: Slow) -> None:
     table, wanted = draining(slow), dict.fromkeys(WEBS, (STAYS,))
     table.converge(wanted)
     table.converge({**wanted, WEBS[0]: (STAYS, LEAVES)})
@@ -174,7 +172,7 @@ def test_what_took_connections_again_since_the_reading_began_is_read_anew(slow: 
 
 
 @pytest.mark.parametrize("what", ["too many", "too slow", "refused"])
-def test_a_list_that_cannot_be_read_leaves_it_to_the_deadline(what: str) -> None:
+def test_an_unreadable_connection_list_drains_until_the_deadline(what: str) -> None:
     now = [0.0]
 
     class Kernel(FakeKernel):
@@ -193,7 +191,7 @@ def test_a_list_that_cannot_be_read_leaves_it_to_the_deadline(what: str) -> None
     assert settled(table, wanted) == 0
 
 
-def test_closing_ends_a_reading(slow: Slow) -> None:
+def test_closing_the_table_cancels_a_scan(slow: Slow) -> None:
     table, before = draining(slow), set(threading.enumerate())
     table.converge(dict.fromkeys(WEBS, (STAYS,)))
     (reading,) = set(threading.enumerate()) - before

@@ -1,4 +1,4 @@
-"""What an error number becomes, and what the errors say."""
+"""Error classes and messages."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ START, STOP = 9, 10
         (errno.EINVAL, Command.ADD_SERVICE, KernelError),
     ],
 )
-def test_a_number_and_a_command_make_a_class(number: int, command: int, kind: type[KernelError]) -> None:
+def test_errno_and_command_select_the_error_class(number: int, command: int, kind: type[KernelError]) -> None:
     error = kernel_error(number, command, "do it", "words")
     assert type(error) is kind
     assert (error.errno, error.operation, error.text) == (number, "do it", "words")
@@ -69,11 +69,11 @@ def test_a_number_and_a_command_make_a_class(number: int, command: int, kind: ty
             "do it: No data available; the kernel's answer was lost, so it may have been done",
         ),
         (errno.ECANCELED, Command.ADD_SERVICE, "do it: Operation canceled; not tried, after an earlier failure"),
-        (errno.EEXIST, START, "do it: File exists; one of this role runs already"),
-        (errno.ESRCH, STOP, "do it: No such process; none of this role runs"),
+        (errno.EEXIST, START, "do it: File exists; a daemon of this role is already running"),
+        (errno.ESRCH, STOP, "do it: No such process; no daemon of this role is running"),
     ],
 )
-def test_an_error_says_what_it_means(number: int, command: int, text: str) -> None:
+def test_kernel_errors_have_hints(number: int, command: int, text: str) -> None:
     assert str(kernel_error(number, command, "do it")) == text
 
 
@@ -81,7 +81,7 @@ def test_an_invalid_destination_may_be_the_loopback_devices_fault() -> None:
     assert "ip link set lo up" in str(kernel_error(errno.EINVAL, Command.ADD_DESTINATION, "add"))
 
 
-def test_the_kernels_own_words_are_quoted() -> None:
+def test_the_kernels_message_is_quoted() -> None:
     assert str(kernel_error(errno.EINVAL, 0, "add", "no eels")) == 'add: Invalid argument; the kernel says "no eels"'
 
 
@@ -103,7 +103,7 @@ def test_a_plan_that_failed_in_part_lists_the_first_failures() -> None:
     assert len(str(ApplyError(report(2))).splitlines()) == 3
 
 
-def test_a_table_that_did_not_converge_tells_what_is_left_and_why() -> None:
+def test_not_converged_lists_remaining_operations_and_causes() -> None:
     text = str(NotConverged(3, report(1).plan, report(1)))
     assert text.startswith("after 3 attempts 10 operations are still needed (another writer")
     assert "-r 10.0.0.1:0 -m -w 1: File exists" in text

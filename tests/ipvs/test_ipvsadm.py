@@ -81,7 +81,7 @@ def test_a_destination_is_one_line(destination: Destination, rest: str) -> None:
     assert format_destination(WEB.key, destination, thresholds=True) == f"-a -t 10.0.0.1:80 -r {rest}"
 
 
-def test_a_mark_of_ipv6_says_so_in_every_line() -> None:
+def test_an_ipv6_mark_has_its_option_on_every_line() -> None:
     table = {Service.fwmark(8, family=IPV6): [Destination("fd00::5", 80)]}
     assert format_table(table) == "-A -f 8 -6 -s wlc\n-a -f 8 -6 -r [fd00::5]:80 -m -w 1\n"
 
@@ -92,7 +92,7 @@ def test_thresholds_are_left_out_unless_asked_for() -> None:
     assert format_table(table, thresholds=True).endswith(" -w 1 -x 9 -y 0\n")
 
 
-def test_what_others_left_in_the_kernel_is_written_all_the_same() -> None:
+def test_unusual_kernel_records_are_formatted() -> None:
     odd = ServiceKey.from_packed(bytes([0, 2, 47, 0, 1, 2, 3, 4]) + bytes(16))
     assert format_key(odd) == "--protocol-47 1.2.3.4:0"
     row = Destination.from_packed(DESTINATION.pack(2, bytes([10, 0, 0, 1]), b"\0\x50", 1, 0, 0, TUNNEL, 9, 0, 3))
@@ -129,7 +129,7 @@ def test_services_stand_by_family_and_protocol_and_marks_last() -> None:
 
 
 @given(tables())
-def test_what_was_written_is_read_again(table: dict) -> None:
+def test_format_and_parse_round_trip(table: dict) -> None:
     """But for what the text cannot say: forwarding to another port without NAT."""
     said = {
         service: [

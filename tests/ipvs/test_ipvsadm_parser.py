@@ -110,12 +110,12 @@ def test_comments_and_blank_lines_are_passed_over() -> None:
     assert parse("# ipvsadm.rules\n\n   \n-A -t 10.0.0.1:80 # the web\n") == {WEB: []}
 
 
-def test_a_comment_takes_no_other_line_with_it_whatever_it_ends_in() -> None:
+def test_a_backslash_does_not_continue_a_comment() -> None:
     text = "# web \\\n-A -t 11.0.0.1:80 -s rr # main \\\n-A -t 11.0.0.1:81 \\\n  -s rr # other \\\n-A -t 11.0.0.1:82 -s rr\n"
     assert [service.key.port for service in parse_table(text)] == [80, 81, 82]
 
 
-def test_a_last_line_that_would_go_on_ends_with_the_file() -> None:
+def test_a_continuation_at_the_end_of_the_file_is_accepted() -> None:
     assert parse("-A -t 10.0.0.1:80 \\") == {WEB: []}
 
 

@@ -13,7 +13,7 @@ from tests.support.puppet import PuppetKernel
 
 
 @pytest.mark.parametrize("seconds", [0, -1.0, float("nan")])
-def test_a_timeout_takes_some_time(seconds: float) -> None:
+def test_the_netlink_timeout_must_be_positive(seconds: float) -> None:
     with pytest.raises(ValueError, match="is not positive"):
         NetlinkBackend(timeout_seconds=seconds)
 

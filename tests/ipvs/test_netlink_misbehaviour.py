@@ -113,7 +113,7 @@ def test_a_service_attribute_that_is_too_short_is_an_error(make: Make, wrong: in
 
 
 @pytest.mark.parametrize("family", [0, 1, 3, 7, 255])
-def test_a_family_that_is_none_is_an_error(make: Make, family: int) -> None:
+def test_an_invalid_family_is_an_error(make: Make, family: int) -> None:
     parts = [netlink.u16(1, family) if kind == 1 else part for kind, part in FULL.items()]
     _, backend = make(misbehave=only(GET_SERVICE, service_of(*parts)))
     fails(backend, EBADMSG)
@@ -152,7 +152,7 @@ def test_counters_of_an_odd_size_count_as_nothing(make: Make) -> None:
 
 
 @pytest.mark.parametrize("nested", [10, 12])
-def test_a_nest_of_counters_that_is_torn_is_passed_over_or_refused(make: Make, nested: int) -> None:
+def test_truncated_nested_counters_are_skipped_or_refused(make: Make, nested: int) -> None:
     torn = netlink.attribute(nested, struct.pack("=HH", 400, 1) + b"ab")
     _, backend = make(misbehave=only(GET_SERVICE, service_of(*FULL.values(), torn)))
     (one,) = backend.statistics().values()
@@ -200,7 +200,7 @@ def test_a_daemon_without_a_state_is_an_error(make: Make) -> None:
     assert caught.value.errno == EBADMSG
 
 
-def test_an_interface_of_any_bytes_can_be_told(make: Make) -> None:
+def test_an_interface_name_may_have_any_bytes(make: Make) -> None:
     daemon = SyncDaemon(SyncRole.BACKUP, b"\xffeth\xfe".decode("utf-8", "surrogateescape"), 1, 1100, "ff02::1", 3, 4)
     puppet, backend = make()
     puppet.fake.interfaces.add(daemon.interface)
@@ -252,30 +252,30 @@ def mangle_last(change: Callable[[bytes], list[bytes]]) -> object:
     return only(GET_SERVICE, lambda _, answer: [*answer[:-1], *change(answer[-1])])
 
 
-def test_an_end_with_an_error_is_that_error(make: Make) -> None:
+def test_an_error_in_nlmsg_done_is_raised(make: Make) -> None:
     _, backend = make(misbehave=only(GET_DEST, lambda request, _: [netlink.done(request.sequence, -EBUSY)]))
     fails(backend, EBUSY)
 
 
 @pytest.mark.parametrize("number", [1, 2**31 - 1, -(2**31), -4096])
-def test_an_error_number_that_is_none_is_nonsense(make: Make, number: int) -> None:
+def test_an_invalid_errno_is_a_protocol_error(make: Make, number: int) -> None:
     _, backend = make(misbehave=only(GET_SERVICE, lambda request, _: [netlink.done(request.sequence, number)]))
     fails(backend, EBADMSG)
 
 
-def test_an_error_message_without_room_for_its_number_is_nonsense(make: Make) -> None:
+def test_a_truncated_error_message_is_a_protocol_error(make: Make) -> None:
     short = only(GET_SERVICE, lambda request, _: [netlink.message(netlink.NLMSG_ERROR, 0, request.sequence, b"ab")])
     _, backend = make(misbehave=short)
     fails(backend, EBADMSG)
 
 
-def test_an_end_without_a_number_is_an_end(make: Make) -> None:
+def test_nlmsg_done_without_an_errno_ends_the_dump(make: Make) -> None:
     bare = only(GET_DEST, lambda request, _: [netlink.message(netlink.NLMSG_DONE, 2, request.sequence, b"")])
     _, backend = make(misbehave=bare)
     assert backend.read().destination_count == 0
 
 
-def test_a_row_without_its_generic_header_is_nonsense(make: Make) -> None:
+def test_a_row_without_a_generic_header_is_a_protocol_error(make: Make) -> None:
     bare = only(GET_SERVICE, lambda request, _: [netlink.message(netlink.FAMILY, 2, request.sequence, b"")])
     _, backend = make(misbehave=bare)
     fails(backend, EBADMSG)
@@ -365,7 +365,7 @@ def test_an_acknowledgement_that_never_comes_leaves_the_outcome_unknown(make: Ma
     assert backend.execute(plan)[0] == (EEXIST, "")
 
 
-def test_what_was_answered_before_the_silence_is_known(make: Make) -> None:
+def test_acknowledgements_before_a_timeout_are_kept(make: Make) -> None:
     puppet, backend = make(filled=False, timeout_seconds=0.2)
     puppet.misbehave = lambda request, answer: [] if request.flags & netlink.F_ACK else answer
     assert backend.execute(Plan.of([AddService(WEB)] * 3)) == {0: (ENODATA, ""), 1: (EEXIST, ""), 2: (ENODATA, "")}
@@ -399,14 +399,14 @@ def test_a_socket_closed_among_changes_leaves_them_unknown(make: Make) -> None:
 
 @pytest.mark.parametrize("capped", [True, False])
 @pytest.mark.parametrize("words", ["no", "", "x" * 500, "ümlaut"])
-def test_the_kernels_words_are_passed_on(make: Make, words: str, capped: bool) -> None:
+def test_extended_ack_messages_are_passed_on(make: Make, words: str, capped: bool) -> None:
     puppet, backend = make(capped=capped)
     puppet.fake.fail(1, 22, words)
     plan = Plan.of([AddDestination(WEB, Destination("10.9.9.9", port)) for port in (1, 2, 3)])
     assert backend.execute(plan) == {1: (22, words[:127])}
 
 
-def test_words_of_a_refused_call_are_in_its_error(make: Make) -> None:
+def test_a_refused_calls_error_has_the_extended_ack(make: Make) -> None:
     def refuse(request: Request, _: list[bytes]) -> list[bytes]:
         return [netlink.error(request, 5, "disk full of eels")]
 
@@ -418,7 +418,7 @@ def test_words_of_a_refused_call_are_in_its_error(make: Make) -> None:
     assert backend.timeouts().tcp == 900
 
 
-def test_words_whose_place_is_wrong_are_left_out(make: Make) -> None:
+def test_a_misplaced_extended_ack_is_ignored(make: Make) -> None:
     def refuse(request: Request, _: list[bytes]) -> list[bytes]:
         body = struct.pack("=i", -5) + HEADER.pack(5, 0, 0, 0, 0)
         flags = netlink.F_ACK_TLVS
@@ -430,7 +430,7 @@ def test_words_whose_place_is_wrong_are_left_out(make: Make) -> None:
     assert (caught.value.errno, caught.value.text) == (5, "")
 
 
-def test_more_words_than_are_kept_are_dropped_and_the_errors_are_not(make: Make) -> None:
+def test_excess_extended_acks_are_dropped_but_not_their_errors(make: Make) -> None:
     puppet, backend = make(filled=False)
     for nth in range(1200):
         puppet.fake.fail(nth, 22, "w" * 127)
@@ -439,7 +439,7 @@ def test_more_words_than_are_kept_are_dropped_and_the_errors_are_not(make: Make)
     assert {text for _, text in failed.values()} == {"", "w" * 127}
 
 
-def test_a_command_that_is_none_and_a_service_that_is_not_there_are_not_sent(make: Make) -> None:
+def test_invalid_commands_and_service_indices_are_not_sent(make: Make) -> None:
     _, backend = make(filled=False)
     good = Plan.of([AddService(WEB), AddDestination(WEB, ROWS[0]), AddDestination(WEB, ROWS[1])])
     operations = bytearray(good.operations)
@@ -456,7 +456,7 @@ def test_requests_are_packed_and_none_is_longer_than_a_socket_takes(make: Make) 
     assert max(puppet.datagrams) <= 64 * 1024
 
 
-def test_an_opener_that_fails_is_told_of() -> None:
+def test_an_opener_failure_is_reported() -> None:
     with pytest.raises(IPVSUnavailableError, match="modprobe ip_vs"):
         NetlinkBackend(opener=lambda *_: -93)
     with pytest.raises(KernelError) as caught:

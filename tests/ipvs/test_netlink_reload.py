@@ -71,7 +71,7 @@ CALLS = {
 
 
 @pytest.mark.parametrize("call", CALLS.values(), ids=CALLS)
-def test_a_call_goes_on_with_a_new_socket(
+def test_a_call_is_retried_after_a_module_reload(
     kernel: ReloadedKernel, backend: NetlinkBackend, call: Callable[[NetlinkBackend], object]
 ) -> None:
     kernel.reload()
@@ -82,7 +82,7 @@ def test_a_call_goes_on_with_a_new_socket(
 
 
 @pytest.mark.parametrize("stop_on_error", [False, True])
-def test_what_the_new_module_refuses_is_told_at_its_place(
+def test_errors_after_a_reload_keep_their_plan_index(
     kernel: ReloadedKernel, backend: NetlinkBackend, stop_on_error: bool
 ) -> None:
     kernel.reload()

@@ -41,16 +41,22 @@ def test_a_ledger_covers_what_is_listed() -> None:
     assert dns not in Scope.services([web])
 
 
-def test_no_network_is_no_scope() -> None:
+def test_a_network_scope_needs_valid_networks() -> None:
     with pytest.raises(ValueError, match=r"at least one network; Scope.everything\(\) is the whole table"):
         Scope.networks()
     with pytest.raises(ValueError, match="bits set beyond"):
         Scope.networks("11.0.0.1/8")
 
 
-def test_a_scope_says_what_it_covers() -> None:
+def test_scope_formatting() -> None:
     scope = (Scope.networks("11.0.0.0/8", "fd00::/8") | Scope.fwmarks(7, range(10, 20))) - Scope.services([])
     assert str(scope) == "11.0.0.0/8 fd00::/8 or fwmark 7 fwmark 10-19 without 0 listed services"
     assert repr(Scope.everything()) == "<Scope everything>"
     assert Scope.everything().is_everything
     assert not scope.is_everything
+
+
+def test_a_stepped_range_of_marks_is_described_with_its_step() -> None:
+    assert str(Scope.fwmarks(range(10, 20, 4))) == "fwmark 10-18 step 4"
+    assert str(Scope.fwmarks(range(3, 0, -1))) == "fwmark 1-3"
+    assert str(Scope.fwmarks(range(5, 5))) == "no fwmark"

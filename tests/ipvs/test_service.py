@@ -57,7 +57,7 @@ def test_keys_sort_as_they_are_listed() -> None:
     assert listed[0] < listed[1] <= listed[1] < listed[-1]
 
 
-def test_things_of_another_kind_are_neither_equal_nor_in_order() -> None:
+def test_other_types_are_neither_equal_nor_orderable() -> None:
     key, service = KEY, Service(KEY)
     assert service != key
     assert service.key != "tcp 11.0.0.1:80"
@@ -78,7 +78,7 @@ def test_things_of_another_kind_are_neither_equal_nor_in_order() -> None:
         (ServiceKey.from_packed(bytes([0, 2, 47, 0, 1, 2, 3, 4]) + bytes(16)), "protocol 47 1.2.3.4:0"),
     ],
 )
-def test_a_key_reads_well(key: ServiceKey, text: str) -> None:
+def test_service_key_formatting(key: ServiceKey, text: str) -> None:
     assert str(key) == text
     assert repr(key) == f"<ServiceKey {text}>"
 
@@ -119,7 +119,7 @@ def test_a_key_reads_well(key: ServiceKey, text: str) -> None:
         (lambda: Service.tcp("::1", 1, persistence=Persistence(1, "255.0.0.0")), "a prefix length, 1 to 128"),
     ],
 )
-def test_what_the_kernel_would_refuse_cannot_be_built(build: Callable[[], object], reason: str) -> None:
+def test_invalid_settings_are_refused_at_construction(build: Callable[[], object], reason: str) -> None:
     with pytest.raises(InvalidServiceError, match=reason):
         build()
 
@@ -152,7 +152,7 @@ def test_every_way_to_build_a_service() -> None:
     assert Service(KEY) != Service(KEY, "rr")
 
 
-def test_what_others_left_in_the_kernel_can_be_looked_at() -> None:
+def test_unusual_kernel_records_can_be_unpacked() -> None:
     """Nothing is validated: odd flags and names that are not text."""
     packed = KEY.packed + b"\xff" * 16 + b"a\xfe".ljust(16, b"\0") + (0x8041).to_bytes(4, "little") + bytes(4) + b"\xff\0\xff\0"
     service = Service.from_packed(packed)

@@ -21,7 +21,7 @@ def loss(current: dict[Service, tuple[Destination, ...]], wanted: dict[Service, 
     return found.lost, found.present
 
 
-def test_a_service_that_goes_loses_all_and_one_that_stays_what_it_has_fewer() -> None:
+def test_loss_is_counted_for_removed_and_shrunk_services() -> None:
     found = shrinkage(
         Snapshot.of({WEB: rows(1, 2, 3), API: rows(1, 2, 3, 4)}), Snapshot.of({API: rows(1, 2, 3)}), Scope.everything()
     )
@@ -41,7 +41,7 @@ def test_what_one_service_gains_does_not_make_up_for_what_another_loses() -> Non
     assert loss({WEB: rows(1, 2), API: rows(1)}, {WEB: (), API: rows(1, 2, 3)}) == (2, 3)
 
 
-def test_what_drains_already_counts_neither_as_present_nor_as_lost() -> None:
+def test_draining_backends_count_as_neither_present_nor_lost() -> None:
     assert loss({WEB: rows(1) + rows(2, 3, weight=0)}, {WEB: rows(1)}) == (0, 1)
     assert loss({WEB: rows(1, 2) + rows(3, weight=0)}, {}) == (2, 2)
 
@@ -60,14 +60,14 @@ def out(*numbers: int) -> KnownOut:
     return lambda _service: {row.key for row in rows(*numbers)}
 
 
-def test_what_is_known_to_be_out_is_no_loss_whether_it_gets_weight_0_or_goes() -> None:
+def test_backends_known_to_be_out_are_no_loss() -> None:
     current = Snapshot.of({WEB: rows(1, 2, 3, 4)})
     for wanted in (rows(1) + rows(2, 3, 4, weight=0), rows(1)):
         assert shrinkage(current, Snapshot.of({WEB: wanted}), EVERYTHING, out(2, 3, 4))[:3] == ((), 0, 1)
         assert shrinkage(current, Snapshot.of({WEB: wanted}), EVERYTHING, out(2, 3))[1:3] == (1, 2)
 
 
-def test_what_is_spared_stays_as_it_is_and_all_else_is_as_wanted() -> None:
+def test_sparing_keeps_working_backends_and_applies_other_changes() -> None:
     current = Snapshot.of({WEB: rows(1, 2, 3, weight=5) + rows(4, weight=0), API: rows(1)})
     wanted = Snapshot.of(
         {Service.tcp("11.0.0.1", 80, scheduler="rr"): rows(1, weight=7) + rows(2, 3, weight=0) + rows(5, weight=0)}
@@ -80,21 +80,21 @@ def test_what_is_spared_stays_as_it_is_and_all_else_is_as_wanted() -> None:
     }
 
 
-def test_a_loss_is_known_by_what_is_lost_whatever_else_there_is() -> None:
+def test_loss_identity_depends_only_on_the_losses() -> None:
     one = Shrinkage(((WEB.key, 7),), 7, 10)
     assert one.identity == Shrinkage(((WEB.key, 7),), 7, 20, 3).identity
     assert one.identity != Shrinkage(((WEB.key, 6),), 6, 10).identity
     assert str(Shrinkage(((WEB.key, 3),), 3, 7, 3)) == "3 of 7 destinations (60 % with 3 just before)"
 
 
-def test_what_is_out_of_scope_is_none_of_ours() -> None:
+def test_services_out_of_scope_are_no_loss() -> None:
     current = Snapshot.of({WEB: rows(1, 2), API: rows(1)})
     found = shrinkage(current, Snapshot(), Scope.services([API.key]))
     assert (found.lost, found.present) == (1, 1)
     assert str(found) == "1 of 1 destination (100 %)"
 
 
-def test_of_nothing_nothing_is_lost() -> None:
+def test_an_empty_table_loses_nothing() -> None:
     found = shrinkage(Snapshot(), Snapshot.of({WEB: rows(1)}), EVERYTHING)
     assert (found.percent, found.exceeds(0)) == (0.0, False)
 

@@ -96,7 +96,7 @@ IMPOSSIBLE = [
 
 
 @pytest.mark.parametrize(("table", "error", "reason"), IMPOSSIBLE)
-def test_a_table_that_cannot_be_is_refused(table: dict, error: type[Exception], reason: str) -> None:
+def test_an_invalid_table_is_refused(table: dict, error: type[Exception], reason: str) -> None:
     with pytest.raises(error, match=reason):
         Snapshot.of(table)
 

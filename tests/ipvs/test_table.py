@@ -116,7 +116,7 @@ def test_a_snapshot_can_be_put_back(table: IPVSTable, fake: FakeKernel) -> None:
         ({WEB: None}, ValueError),
     ],
 )
-def test_a_table_that_cannot_be_is_refused_before_anything_is_read(
+def test_an_invalid_table_is_refused_before_reading(
     table: IPVSTable, fake: FakeKernel, desired: dict, error: type[Exception]
 ) -> None:
     with pytest.raises(error):
@@ -133,7 +133,7 @@ def test_unchanged_tuples_are_packed_once(table: IPVSTable) -> None:
 
 
 @pytest.mark.parametrize(("scope", "others"), [(ELEVEN, True), (ELEVEN, False), (Scope.everything(), False)])
-def test_by_memory_there_is_nothing_to_do_the_second_time(fake: FakeKernel, scope: Scope, others: bool) -> None:
+def test_a_second_cached_converge_does_nothing(fake: FakeKernel, scope: Scope, others: bool) -> None:
     if not others:
         fake.services.clear()
     table = IPVSTable(scope=scope, backend=fake)
@@ -169,7 +169,7 @@ def test_a_service_that_somebody_else_added_meanwhile_is_edited(table: IPVSTable
     assert ours(fake) == Snapshot.of({WEB: [A]})
 
 
-def test_with_no_attempt_left_what_was_settled_is_not_looked_at_again(table: IPVSTable, fake: FakeKernel) -> None:
+def test_a_race_settled_on_the_last_attempt_is_not_rechecked(table: IPVSTable, fake: FakeKernel) -> None:
     table.converge({WEB: [A]})
     fake.before_execute.append(lambda: fake.execute(Plan.of([AddDestination(WEB, replace(B, weight=9))])))
     report = table.converge({WEB: [A, B]}, attempts=1)
@@ -177,7 +177,7 @@ def test_with_no_attempt_left_what_was_settled_is_not_looked_at_again(table: IPV
     assert ours(fake) == Snapshot.of({WEB: [A, B]})
 
 
-def test_what_somebody_else_removed_meanwhile_is_gone_all_the_same(table: IPVSTable, fake: FakeKernel) -> None:
+def test_a_concurrent_removal_counts_as_done(table: IPVSTable, fake: FakeKernel) -> None:
     table.converge({WEB: [A, B], DNS: [C]})
     fake.before_execute.append(lambda: fake.execute(Plan.of([RemoveDestination(WEB, B), RemoveService(DNS)])))
     report = table.converge({WEB: [A]})
@@ -186,7 +186,7 @@ def test_what_somebody_else_removed_meanwhile_is_gone_all_the_same(table: IPVSTa
 
 
 @pytest.mark.parametrize("theirs", [RemoveService(WEB), RemoveDestination(WEB, A)], ids=["service", "destination"])
-def test_what_somebody_else_removed_and_we_wanted_is_planned_for_again(
+def test_a_desired_row_removed_concurrently_is_added_again(
     table: IPVSTable, fake: FakeKernel, theirs: RemoveService | RemoveDestination
 ) -> None:
     table.converge({WEB: [A]})
@@ -196,7 +196,7 @@ def test_what_somebody_else_removed_and_we_wanted_is_planned_for_again(
     assert ours(fake) == Snapshot.of({WEB: [Destination(A.address, A.port, 9), B]})
 
 
-def test_an_opponent_who_never_rests_is_given_up_on(table: IPVSTable, fake: FakeKernel) -> None:
+def test_converge_gives_up_against_a_persistent_writer(table: IPVSTable, fake: FakeKernel) -> None:
     table.converge({WEB: [A]})
 
     nine = Destination(A.address, A.port, 9)
@@ -229,7 +229,7 @@ def test_an_opponent_who_never_rests_is_given_up_on(table: IPVSTable, fake: Fake
     assert caught.value.report.errors == {0: (ENOENT, "")}
 
 
-def test_a_lost_answer_is_looked_after(table: IPVSTable, fake: FakeKernel) -> None:
+def test_converge_recovers_from_a_lost_reply(table: IPVSTable, fake: FakeKernel) -> None:
     for done in (True, False):
         fake.fail(0, ENODATA, done=done)
         report = table.converge({WEB: [A]} if done else {})
@@ -243,7 +243,7 @@ def test_what_was_canceled_is_tried_again(table: IPVSTable, fake: FakeKernel) ->
     assert ours(fake) == Snapshot.of({WEB: [A]})
 
 
-def test_what_no_second_attempt_can_mend_is_an_error_at_once(table: IPVSTable, fake: FakeKernel) -> None:
+def test_a_permanent_error_is_not_retried(table: IPVSTable, fake: FakeKernel) -> None:
     unknown = Service.tcp("11.0.0.1", 80, scheduler="nonesuch")
     with pytest.raises(ApplyError, match="modprobe ip_vs_nonesuch") as caught:
         table.converge({unknown: [A], DNS: [B]})
@@ -264,7 +264,7 @@ def test_an_edit_that_fails_after_an_add_that_existed_is_not_settled(table: IPVS
 # Adding what nobody has
 
 
-def test_services_are_added_that_nobody_has_and_those_that_are_there_are_left(table: IPVSTable, fake: FakeKernel) -> None:
+def test_add_services_leaves_existing_services_unchanged(table: IPVSTable, fake: FakeKernel) -> None:
     table.snapshot()
     fake.execute(Plan.of([AddService(WEB), AddDestination(WEB, A)]))  # since then
     reads = fake.reads
@@ -298,9 +298,7 @@ def test_without_an_audit_nothing_is_read_and_only_changes_are_made(table: IPVST
     assert ours(fake) == {}
 
 
-def test_the_table_as_it_is_remembered_is_what_was_made_and_not_what_others_made_of_it(
-    table: IPVSTable, fake: FakeKernel
-) -> None:
+def test_a_cached_snapshot_omits_outside_changes(table: IPVSTable, fake: FakeKernel) -> None:
     table.converge({WEB: [A]})
     reads = fake.reads
     fake.services.clear()
@@ -321,12 +319,12 @@ def test_what_was_packed_and_is_the_same_tuple_is_not_packed_again(table: IPVSTa
         table.pack({Service.tcp("12.0.0.1", 80): rows})
 
 
-def test_the_first_time_there_is_nothing_to_remember(table: IPVSTable, fake: FakeKernel) -> None:
+def test_the_first_converge_reads_even_without_audit(table: IPVSTable, fake: FakeKernel) -> None:
     table.converge({WEB: [A]}, audit=False)
     assert fake.reads == 1
 
 
-def test_a_look_at_some_services_leaves_the_others_as_they_are(table: IPVSTable, fake: FakeKernel) -> None:
+def test_converge_with_only_leaves_other_services_unchanged(table: IPVSTable, fake: FakeKernel) -> None:
     other = Service.tcp("11.0.0.7", 80)
     table.converge({WEB: (A,), other: (A,), DNS: (A,)})
     assert len(table.converge({WEB: (A, B)}, audit=False, only=[WEB.key, other.key]).plan) == 2
@@ -336,14 +334,14 @@ def test_a_look_at_some_services_leaves_the_others_as_they_are(table: IPVSTable,
     assert fake.reads == reads
 
 
-def test_what_others_did_is_seen_at_the_next_audit(table: IPVSTable, fake: FakeKernel) -> None:
+def test_outside_changes_are_seen_at_the_next_audit(table: IPVSTable, fake: FakeKernel) -> None:
     table.converge({WEB: [A]})
     fake.execute(Plan.of([RemoveDestination(WEB, A)]))
     assert not table.converge({WEB: [A]}, audit=False).plan
     assert list(table.converge({WEB: [A]}).plan) == [AddDestination(WEB, A)]
 
 
-def test_a_failure_is_no_thing_to_remember(table: IPVSTable, fake: FakeKernel) -> None:
+def test_a_failure_invalidates_the_cache(table: IPVSTable, fake: FakeKernel) -> None:
     table.converge({WEB: [A]})
     fake.fail(0, EINVAL)
     with pytest.raises(ApplyError):
@@ -353,7 +351,7 @@ def test_a_failure_is_no_thing_to_remember(table: IPVSTable, fake: FakeKernel) -
     assert fake.reads == reads + 1
 
 
-def test_after_a_plan_of_ones_own_the_table_is_read_again(table: IPVSTable, fake: FakeKernel) -> None:
+def test_apply_invalidates_the_cache(table: IPVSTable, fake: FakeKernel) -> None:
     table.converge({WEB: [A]})
     table.apply(Plan.of([AddDestination(WEB, B)]))
     reads = fake.reads
@@ -361,7 +359,7 @@ def test_after_a_plan_of_ones_own_the_table_is_read_again(table: IPVSTable, fake
     assert fake.reads == reads + 1
 
 
-def test_memory_of_something_that_is_gone_is_mended_by_a_second_look(table: IPVSTable, fake: FakeKernel) -> None:
+def test_a_stale_cache_is_repaired_by_a_second_attempt(table: IPVSTable, fake: FakeKernel) -> None:
     table.converge({WEB: [A]})
     fake.execute(Plan.of([RemoveService(WEB)]))
     report = table.converge({WEB: [Destination(A.address, A.port, 9)]}, audit=False)
@@ -372,7 +370,7 @@ def test_memory_of_something_that_is_gone_is_mended_by_a_second_look(table: IPVS
 # Applying
 
 
-def test_past_a_failure_the_others_are_carried_out(table: IPVSTable, fake: FakeKernel) -> None:
+def test_apply_continues_after_a_failure(table: IPVSTable, fake: FakeKernel) -> None:
     with pytest.raises(ApplyError, match="1 of 3 operations failed") as caught:
         table.apply(Plan.of([AddService(WEB), EditDestination(WEB, A), AddDestination(WEB, B)]))
     assert list(caught.value.report.applied) == [AddService(WEB), AddDestination(WEB, B)]
@@ -392,7 +390,7 @@ def long_plan(count: int) -> Plan:
     )
 
 
-def test_progress_is_told_now_and_then(table: IPVSTable) -> None:
+def test_progress_is_reported_periodically(table: IPVSTable) -> None:
     told: list[tuple[int, int]] = []
     table.apply(long_plan(4500), progress=lambda *progress: told.append(progress))
     assert told == [(2000, 4501), (4000, 4501), (4501, 4501)]
@@ -448,7 +446,7 @@ def test_zeroing(table: IPVSTable) -> None:
         table.zero(DNS.key)
 
 
-def test_what_the_backend_says_is_passed_on(table: IPVSTable, fake: FakeKernel) -> None:
+def test_the_table_passes_on_backend_results(table: IPVSTable, fake: FakeKernel) -> None:
     table.converge({WEB: [A]})
     fake.connections.append("TCP 0A000009 8A3C 0B000001 0050 0A000001 1F90 ESTABLISHED 899")
     assert [str(one) for one in table.connections()] == ["TCP 10.0.0.9:35388 > 11.0.0.1:80 > 10.0.0.1:8080 ESTABLISHED 899"]
@@ -486,7 +484,7 @@ def test_closing_a_table_closes_its_backend(fake: FakeKernel) -> None:
         table.snapshot()
 
 
-def test_a_second_thread_is_told_so(table: IPVSTable, fake: FakeKernel) -> None:
+def test_a_second_thread_gets_table_busy(table: IPVSTable, fake: FakeKernel) -> None:
     told: list[BaseException] = []
 
     def other() -> None:

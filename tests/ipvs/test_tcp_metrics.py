@@ -73,7 +73,7 @@ def at(family: int, change: Misbehave) -> Misbehave:
     return lambda request, answer: change(request, answer) if request.type == family else answer
 
 
-def test_rows_of_a_puppet_are_read_and_the_table_after_them(make: Make) -> None:
+def test_metrics_and_then_the_table_are_read_from_a_puppet(make: Make) -> None:
     six = netlink.metric_attributes(SIX, age_ms=2**40, rtt=MAXIMUM, deviation=1)
     bare = netlink.metric_attributes(bytes(4), age_ms=0, rtt=0, deviation=0)
     fast_open = netlink.attribute(1, FOUR) + netlink.u16(7, 1460)
@@ -94,7 +94,7 @@ def test_no_rows_of_a_puppet_are_no_metrics_and_many_come_in_several_datagrams(m
     assert len(make(rows).tcp_metrics()) == 500
 
 
-def test_a_puppet_without_the_family_says_so_and_goes_on(make: Make) -> None:
+def test_a_puppet_without_tcp_metrics_raises_and_stays_usable(make: Make) -> None:
     backend = make(None)
     fails(backend, ENOENT)
     fails(backend, ENOENT)
@@ -138,7 +138,7 @@ def test_a_misbehaviour_of_silence_has_its_deadline_and_the_next_call_a_new_sock
     assert list(backend.tcp_metrics()) == ["10.0.0.5"]
 
 
-def test_an_interrupted_puppet_says_so(make: Make) -> None:
+def test_an_interrupted_metrics_dump_of_a_puppet_raises(make: Make) -> None:
     def interrupt(request: netlink.Request, _: list[bytes]) -> list[bytes]:
         flags = netlink.F_MULTI | netlink.F_DUMP_INTR
         return [

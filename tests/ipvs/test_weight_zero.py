@@ -78,13 +78,13 @@ def test_other_schedulers_get_what_is_desired(scheduler: str) -> None:
     assert kernel.read() == Snapshot.of({web(scheduler): (A0, B)})
 
 
-def test_a_snapshot_is_held_to_the_same(table: IPVSTable, kernel: Watched) -> None:
+def test_weight_0_rules_apply_to_snapshots(table: IPVSTable, kernel: Watched) -> None:
     table.converge(Snapshot.of({web(): (A0, B)}))
     assert kernel.read() == Snapshot.of({web("mh", PORT | FALLBACK): (A0, B)})
 
 
 @pytest.mark.parametrize("scheduler", ["mh", "sh"])
-def test_what_drains_has_somewhere_else_to_send_its_clients(kernel: Watched, scheduler: str) -> None:
+def test_a_draining_hash_service_gets_the_fallback_flag(kernel: Watched, scheduler: str) -> None:
     table = IPVSTable(scope=Scope.everything(), backend=kernel, drain=DrainPolicy(60))
     table.converge({web(scheduler): (A, B)})
     kernel.connect(web().key, A, 1)
@@ -124,7 +124,7 @@ services = st.builds(web, st.sampled_from(["mh", "sh", "dh", "rr"]), st.sampled_
 
 
 @given(steps=st.lists(st.tuples(services, rows), min_size=2, max_size=5), drains=st.booleans())
-def test_nobody_is_refused_on_the_way_who_is_served_at_both_ends(steps: list, drains: bool) -> None:
+def test_no_client_is_refused_midway_through_a_plan(steps: list, drains: bool) -> None:
     kernel = Watched()
     table = IPVSTable(scope=Scope.everything(), backend=kernel, drain=DrainPolicy(60) if drains else None)
     served = False

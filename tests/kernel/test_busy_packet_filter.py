@@ -42,7 +42,7 @@ async def until(true: Callable[[], object], seconds: float) -> None:
 
 
 @pytest.mark.trio
-async def test_ipvs_does_not_wait_for_it_and_no_connection_ends_at_the_host(tmp_path: Path) -> None:
+async def test_ipvs_does_not_wait_for_a_busy_packet_filter_and_no_connection_ends_at_the_host(tmp_path: Path) -> None:
     ip("link set lo up", "addr add 10.1.0.1/32 dev lo", "addr add 10.1.0.2/32 dev lo")
     here = f"/proc/{os.getpid()}/ns/net"
     setup = HostSetup(HostSettings(masquerade="iptables"), netns=here, journal=Journal(tmp_path))
@@ -52,7 +52,7 @@ async def test_ipvs_does_not_wait_for_it_and_no_connection_ends_at_the_host(tmp_
         open_table=lambda scope, drain: IPVSTable(scope=scope, drain=drain, netns=here),
         ledger=Ledger(tmp_path / "ledger.json"),
         options=ReconcilerOptions(managed=("11.0.0.0/8",), drain_seconds=0, audit_seconds=3600.0, max_loss_percent=100.0),
-        tell=lambda *_: None,
+        emit=lambda *_: None,
         host=setup,
     )
 

@@ -126,7 +126,7 @@ def rtt_by_iproute2(address: str) -> float:
 
 
 @pytest.mark.trio
-async def test_what_became_of_connections_and_how_long_they_took(place: Place) -> None:
+async def test_connection_outcomes_and_durations_are_measured(place: Place) -> None:
     with contextlib.ExitStack() as stack:
         table = stack.enter_context(IPVSTable(scope=Scope.everything()))
         ports = (SERVED, REFUSED, DROPPED)
@@ -177,7 +177,7 @@ async def test_what_became_of_connections_and_how_long_they_took(place: Place) -
         assert of(reading, place, SERVED).opened == 3
 
 
-def test_no_connections_to_anywhere_are_no_metrics() -> None:
+def test_without_connections_there_are_no_metrics() -> None:
     with NetlinkBackend() as reader:
         assert reader.tcp_metrics() == {}
         assert list(parse_connections(reader.connection_lines())) == []

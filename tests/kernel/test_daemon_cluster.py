@@ -129,7 +129,7 @@ def has_heard(cluster: DaemonCluster, node: int) -> bool:
         return False
 
 
-def test_a_cluster_balances_repairs_itself_and_obeys(cluster: DaemonCluster) -> None:
+def test_a_cluster_balances_repairs_itself_and_applies_commands(cluster: DaemonCluster) -> None:
     until = cluster.wait_until
     backends = [Backend(cluster, node) for node in range(SIZE)]
     until(lambda: announced(cluster, 0), "the VIP's address is there, which it is a moment after IPVS")

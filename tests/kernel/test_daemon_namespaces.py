@@ -274,7 +274,7 @@ def test_containers_reach_vips_from_inside(daemon: Daemon, containers: tuple[Con
             answerer.close()
 
 
-def test_without_the_right_it_says_what_to_do_and_serves_the_host(
+def test_without_the_capability_the_daemon_names_the_fix_and_serves_the_host(
     daemon: Daemon, containers: tuple[Container, Container]
 ) -> None:
     blue, _ = containers

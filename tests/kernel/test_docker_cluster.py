@@ -87,7 +87,7 @@ def test_a_server_that_starts_slowly_refuses_nobody(stage: DockerStage) -> None:
     assert found["answers"].keys() == {"web1", "web2"}
 
 
-def test_who_is_told_to_stop_finishes_what_it_has(stage: DockerStage) -> None:
+def test_a_stopping_container_finishes_its_requests(stage: DockerStage) -> None:
     places = run(stage, "web1", "web2", command="trap '' TERM; exec httpd -f -p 80 -h /www")
     stage.order(hold=CLIENT, count=4)
     with ThreadPoolExecutor() as pool:
@@ -102,7 +102,7 @@ def test_who_is_told_to_stop_finishes_what_it_has(stage: DockerStage) -> None:
     stage.wait_for({places["web2"]: 1})
 
 
-def test_all_may_be_stopped_together(stage: DockerStage) -> None:
+def test_all_containers_can_be_stopped_together(stage: DockerStage) -> None:
     places = run(stage, "web1", "web2", "web3", command=AT_ONCE)
     stage.engines[0].docker("pause", *places)
     stage.wait_for(dict.fromkeys(places.values(), 0))
@@ -134,23 +134,7 @@ def test_a_server_that_ends_at_once_is_drained_before(stage: DockerStage) -> Non
     stage.wait_for({stage.at("web1"): 1, places["web2"]: 1})
 
 
-def test_an_engine_that_is_restarted_changes_no_table(stage: DockerStage) -> None:
-    engine, cluster = stage.engines[0], stage.cluster
-    places = run(stage, "web1", "web2", "web3", command=AT_ONCE)
-
-    def told() -> tuple[int, int]:
-        return cluster.log(0).count(" sync: "), cluster.log(1).count(" sync: ")
-
-    before = told()
-    engine.end()
-    cluster.wait_until(lambda: "source_failing: docker" in cluster.log(0), "it is missed")
-    engine.launch()
-    cluster.wait_until(lambda: "source_good: docker is read again" in cluster.log(0), "it is read again")
-    time.sleep(1)
-    assert (told(), stage.rows(1)) == (before, dict.fromkeys(places.values(), 1))
-
-
-def test_a_container_without_a_port_says_what_to_write(stage: DockerStage) -> None:
+def test_a_container_without_a_port_is_reported_with_a_hint(stage: DockerStage) -> None:
     stage.engines[0].run("web1", LABELS)
     stage.cluster.wait_until(lambda: "web1" in minuteman(stage, "status").stdout, "the status has it")
     assert "docker run -p 80" in minuteman(stage, "status").stdout

@@ -78,7 +78,7 @@ def rules() -> int:
     return shown.count("MINUTEMAN") + nft.stdout.count("chain")
 
 
-def test_a_fresh_host_is_put_right_and_taken_back(doctor: Doctor) -> None:
+def test_doctor_fixes_a_fresh_host_and_undoes_it(doctor: Doctor) -> None:
     names = (CONNTRACK, NODEST, TEMPLATE)
     doctor.findings()  # has the kernel load what it is asked for
     before = [read_sysctl(name) for name in names], device_state(), rules()
@@ -93,9 +93,9 @@ def test_a_fresh_host_is_put_right_and_taken_back(doctor: Doctor) -> None:
     again = doctor("--fix", expect=0)
     assert "done:" not in again.stderr
     undone = doctor("--undo", expect=0)
-    assert "taken back: firewall" in undone.stderr
+    assert "undone: firewall" in undone.stderr
     assert ([read_sysctl(name) for name in names], device_state(), rules()) == before
-    assert doctor("--undo", expect=0).stderr == "there was nothing to take back\n"
+    assert doctor("--undo", expect=0).stderr == "there was nothing to undo\n"
 
 
 def delete_rules() -> None:
@@ -120,7 +120,7 @@ BREAKAGES: dict[str, tuple[str, str, Callable[[], object]]] = {
 }
 
 
-def test_whatever_is_broken_is_found_and_put_right(healthy: Doctor) -> None:
+def test_doctor_finds_and_fixes_each_fault(healthy: Doctor) -> None:
     for what, (identity, severity, breaks) in BREAKAGES.items():
         breaks()
         found = healthy.findings()
@@ -162,7 +162,7 @@ def test_forwarding_is_written_only_when_that_is_asked_for(doctor: Doctor) -> No
     assert read_sysctl("net.ipv4.ip_forward") == "0"
 
 
-def test_the_daemons_configuration_says_what_is_needed(doctor: Doctor, tmp_path: Path) -> None:
+def test_doctor_takes_requirements_from_the_configuration(doctor: Doctor, tmp_path: Path) -> None:
     key = tmp_path / "key"
     save_key_file(key, [Key.generate()])
     file = tmp_path / "config.toml"
@@ -179,7 +179,7 @@ api = {{tcp = "127.0.0.1:61421", token_file = "{key}"}}
     )
     with socket.create_server(("127.0.0.1", 61421)):
         found = doctor.findings("--config", str(file))
-    assert (found["config"]["severity"], found["config"]["what"]) == ("ok", f"{file} is good")
+    assert (found["config"]["severity"], found["config"]["what"]) == ("ok", f"{file} is valid")
     assert found["host.device"]["what"] == "there is no device vips0"
     assert "host.firewall" not in found
     assert "sysctl.net.ipv6.conf.all.forwarding" in found
@@ -188,11 +188,11 @@ api = {{tcp = "127.0.0.1:61421", token_file = "{key}"}}
     assert found["rights.net_bind_service"]["severity"] == "ok"
     assert found["rights.sys_admin"]["severity"] == "ok"
     assert found["files.key"]["severity"] == "ok"
-    assert "127.0.0.1:61999 is not reached" in found["gossip.tcp"]["what"]  # and this host itself is not asked
+    assert "127.0.0.1:61999 is unreachable" in found["gossip.tcp"]["what"]  # and this host itself is not asked
     # What is said here counts; the rest is as the file has it.
     other = doctor.findings("--config", str(file), "--device", "lo", "--contact", "127.0.0.2:7")
     assert other["host.device"]["severity"] == "ok"
-    assert "127.0.0.2:7 is not reached" in other["gossip.tcp"]["what"]
+    assert "127.0.0.2:7 is unreachable" in other["gossip.tcp"]["what"]
     doctor("--fix", "--config", str(file))
     assert "vips0" in subprocess.run(["ip", "-br", "link"], capture_output=True, text=True, check=True).stdout
     doctor("--undo", "--config", str(file), expect=0)
@@ -211,20 +211,20 @@ def test_a_scheduler_that_the_kernel_does_not_have(healthy: Doctor) -> None:
     healthy("--scheduler", "nosuch", expect=1)
 
 
-def test_a_service_of_somebody_at_the_place_for_trying_is_left_alone(doctor: Doctor) -> None:
+def test_a_foreign_service_at_the_probe_address_is_left_alone(doctor: Doctor) -> None:
     ipvsadm("-A", "-t", "192.0.2.255:1", "-s", "sh")
     assert doctor.findings("--scheduler", "rr")["kernel.scheduler.rr"]["severity"] == "info"
     assert ipvsadm("-Sn") == "-A -t 192.0.2.255:1 -s sh\n"
 
 
-def test_a_look_changes_nothing(healthy: Doctor) -> None:
+def test_a_diagnosis_changes_nothing(healthy: Doctor) -> None:
     ipvsadm("-A", "-t", "11.0.0.1:80", "-s", "rr")
     before = ipvsadm("-Sn"), rules(), healthy.state.joinpath("host-undo.json").read_bytes()
     healthy()
     assert (ipvsadm("-Sn"), rules(), healthy.state.joinpath("host-undo.json").read_bytes()) == before
 
 
-def test_rights_of_files_are_put_right(healthy: Doctor, tmp_path: Path) -> None:
+def test_doctor_fixes_file_permissions(healthy: Doctor, tmp_path: Path) -> None:
     key = tmp_path / "key"
     key.touch()
     key.chmod(0o644)
@@ -232,7 +232,7 @@ def test_rights_of_files_are_put_right(healthy: Doctor, tmp_path: Path) -> None:
     words = ("--key-file", str(key))
     found = healthy.findings(*words)
     assert (found["files.key"]["severity"], found["files.state_directory"]["severity"]) == ("error", "error")
-    assert "done: files.key: put right" in healthy("--fix", *words, expect=0).stderr
+    assert "done: files.key: fixed" in healthy("--fix", *words, expect=0).stderr
     assert (key.stat().st_mode & 0o777, healthy.state.stat().st_mode & 0o777) == (0o600, 0o755)
 
 
@@ -247,13 +247,13 @@ def test_another_namespace(tmp_path: Path) -> None:
         assert (device_state(), there.run(device_state)) == ("up", "absent")
 
 
-def test_a_journal_that_cannot_be_read_is_told_of_and_set_aside(doctor: Doctor) -> None:
+def test_an_unreadable_journal_is_reported_and_set_aside(doctor: Doctor) -> None:
     doctor.state.mkdir(mode=0o700)
     journal = doctor.state / "host-undo.json"
     journal.write_text("nonsense")
     found = doctor.findings()["files.journal"]
     assert (found["severity"], found["fixable"], journal.read_text()) == ("warning", True, "nonsense")
-    assert "done: files.journal: put right" in doctor("--fix", expect=0).stderr
+    assert "done: files.journal: fixed" in doctor("--fix", expect=0).stderr
     assert device_state() == "up"
     assert doctor.state.joinpath("host-undo.json.damaged").read_text() == "nonsense"
     assert doctor.findings()["files.journal"]["severity"] == "info"
@@ -287,7 +287,7 @@ def theirs(doctor: Doctor) -> Doctor:
     return doctor
 
 
-def test_what_root_writes_belongs_to_the_daemons_user(theirs: Doctor) -> None:
+def test_files_written_by_root_belong_to_the_daemons_user(theirs: Doctor) -> None:
     def remembered() -> Mapping[str, str]:
         with nobody():
             return Journal(theirs.state).recall(namespace_id(None), "device")
@@ -307,13 +307,15 @@ def test_what_root_writes_belongs_to_the_daemons_user(theirs: Doctor) -> None:
     assert theirs.findings()["files.state_directory"]["severity"] == "ok"
 
 
-def test_a_journal_of_roots_costs_the_daemon_its_undo_alone(theirs: Doctor) -> None:
+def test_a_root_owned_journal_affects_only_undo(theirs: Doctor) -> None:
     os.chown(theirs.state / "host-undo.json", 0, 0)
     with nobody():
         journal = Journal(theirs.state)
         journal.remember("1", "device", {"minuteman": "absent"})
         assert Journal(theirs.state).steps("1") == ["device"]
-    assert f"Permission denied (files there are to be the daemon's: chown -R nobody: {theirs.state})" in journal.problem
+    assert (
+        f"Permission denied (files there must belong to the daemon's user: chown -R nobody: {theirs.state})" in journal.problem
+    )
     assert "it is set aside as host-undo.json.damaged" in journal.problem
 
 
@@ -323,7 +325,7 @@ def test_a_journal_of_roots_costs_the_daemon_its_undo_alone(theirs: Doctor) -> N
         (["--fix", "--undo"], "not both"),
         (["--bind", "nonsense:x"], "--bind"),
         (["--contact", "10.0.0.1:99999"], "--contact"),
-        (["--insecure", "--key-file", "x"], "a cluster has a key"),
+        (["--insecure", "--key-file", "x"], "--key-file or --insecure, not both"),
         (["--announce", "loudly"], "--announce"),
         (["--timeout", "0"], "--timeout"),
     ],
@@ -333,6 +335,6 @@ def test_wrong_usage(doctor: Doctor, words: list[str], message: str) -> None:
 
 
 def test_bad_values_are_findings_or_errors_and_no_tracebacks(doctor: Doctor) -> None:
-    assert "is no device's name" in doctor("--device", "no/name", "--fix", expect=1).stderr
+    assert "is not a valid device name" in doctor("--device", "no/name", "--fix", expect=1).stderr
     assert "cannot be opened" in doctor("--netns", "/no/such", "--fix", expect=1).stderr
-    assert "could not be looked at" in doctor("--netns", "/no/such").stdout
+    assert "could not be checked" in doctor("--netns", "/no/such").stdout

@@ -106,9 +106,7 @@ def first_accepted(servers: dict[str, socket.socket]) -> tuple[str, socket.socke
 
 @pytest.mark.parametrize("port", [0, 80])
 @pytest.mark.parametrize("mark", [0, MARK])
-def test_who_has_sent_his_request_and_closed_his_half_gets_his_answer(
-    servers: dict[str, socket.socket], mark: int, port: int
-) -> None:
+def test_a_half_closed_connection_gets_its_response(servers: dict[str, socket.socket], mark: int, port: int) -> None:
     service = Service.fwmark(mark) if mark else Service.tcp(VIP, port, persistence=Persistence() if not port else None)
     row = Destination(BACKENDS[0].address, port)
     with IPVSTable(scope=Scope.everything(), drain=DrainPolicy(60)) as table:

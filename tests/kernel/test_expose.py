@@ -363,7 +363,7 @@ def test_keepalived_moves_the_address(
         ("", [f"{PUBLIC}:80"], False),
     ],
 )
-def test_what_keepalived_asks_is_answered_by_the_kernel(lines: str, words: list[str], works: bool) -> None:
+def test_the_keepalived_check_follows_the_kernel_table(lines: str, words: list[str], works: bool) -> None:
     ipvsadm("-R", stdin=lines)
     done = subprocess.run([EXPOSE / "keepalived/check-vip", *words], check=False)
     assert (done.returncode == 0) == works

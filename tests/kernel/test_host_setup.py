@@ -132,7 +132,7 @@ def test_a_host_port_of_others_does_not_capture_a_vip(client: Inside, table: IPV
             assert client.run(lambda: greeting("10.6.0.1", 80)) == "container"
 
 
-def test_what_is_routed_to_a_backend_keeps_its_sender(table: IPVSTable) -> None:
+def test_traffic_routed_to_a_backend_keeps_its_source_address(table: IPVSTable) -> None:
     dns = Service.udp(VIP, 53, scheduler="rr")
     with Inside() as backend, Inside() as client, HostSetup(SETTINGS) as setup:
         wire(backend, "b", 5)
@@ -281,7 +281,7 @@ def test_without_a_daemon_vips_that_come_later_are_masqueraded(ask: Ask, table: 
         assert found.severity == "info"  # its address has gone from our device
 
 
-def test_masquerade_and_its_sysctl_are_what_makes_it_work(client: Inside, table: IPVSTable) -> None:
+def test_vips_need_masquerade_and_its_sysctl(client: Inside, table: IPVSTable) -> None:
     with HostSetup(SETTINGS) as setup:
         setup.set_up()
         serve(setup, table, DESIRED)
@@ -376,7 +376,7 @@ def hear(router: Inside, device: str) -> None:
 
 
 @pytest.mark.parametrize("device", ["up0", "Up0.5"])
-def test_a_host_that_forwards_keeps_what_it_has_of_routers_and_undo_restores_the_rest(tmp_path: Path, device: str) -> None:
+def test_a_forwarding_host_keeps_router_advertisements_and_undo_restores_the_rest(tmp_path: Path, device: str) -> None:
     conf = f"net.ipv6.conf.{device.replace('.', '/')}"
     with Inside() as router:
         ip(f"link add {device} type veth peer name r1 netns {router.path.split('/')[4]}", f"link set {device} up")
@@ -468,13 +468,13 @@ def test_one_capability_is_enough(tmp_path: Path) -> None:
     assert (done.stdout, done.stderr) == (f"[]\n['{VIP}'] False 65534\nTrue\n", "")
 
 
-def test_without_it_the_error_says_what_is_missing(tmp_path: Path) -> None:
+def test_the_error_names_the_missing_capability(tmp_path: Path) -> None:
     done = unprivileged(tmp_path, "-all")
     assert "HostSetupError" in done.stderr
     assert "CAP_NET_ADMIN" in done.stderr
 
 
-def test_entering_another_namespace_takes_more_and_says_so(tmp_path: Path) -> None:
+def test_entering_another_namespace_names_the_extra_capability(tmp_path: Path) -> None:
     with Inside() as there:
         path = tmp_path / "netns"
         path.touch()
@@ -483,7 +483,7 @@ def test_entering_another_namespace_takes_more_and_says_so(tmp_path: Path) -> No
             done = unprivileged(tmp_path, "-all,+net_admin,+net_raw", str(path))
         finally:
             subprocess.run([tool("umount"), str(path)], check=True)
-    assert "that takes CAP_SYS_ADMIN; CAP_NET_ADMIN alone is enough for our own namespace only" in done.stderr
+    assert "that needs CAP_SYS_ADMIN; CAP_NET_ADMIN alone is enough for our own namespace only" in done.stderr
 
 
 def rules() -> str:

@@ -122,7 +122,7 @@ def check_both_ways(desired: dict) -> None:
         assert not table.plan(desired)
 
 
-def test_the_lines_of_a_plan_are_what_ipvsadm_would_be_told() -> None:
+def test_the_lines_of_a_plan_are_ipvsadm_commands() -> None:
     desired = sayable(everything_ipvsadm_has())
     with IPVSTable(scope=Scope.everything()) as table:
         there = str(table.plan(desired))

@@ -131,7 +131,7 @@ def in_a_child(work: Callable[[], object]) -> str:
     return text
 
 
-def test_without_the_right_neither_reading_nor_writing() -> None:
+def test_reading_and_writing_need_the_capability() -> None:
     with IPVSTable(scope=Scope.everything()) as table:
         table.converge({WEB: [A]})
 
@@ -152,7 +152,7 @@ def test_without_the_right_neither_reading_nor_writing() -> None:
         assert table.snapshot() == Snapshot.of({WEB: [A]})
 
 
-def test_without_the_right_another_namespace_cannot_be_entered(other: str) -> None:
+def test_entering_another_namespace_needs_the_capability(other: str) -> None:
     assert "Permission denied" in in_a_child(lambda: NetlinkBackend(netns=other))
 
 

@@ -110,7 +110,7 @@ def test_members_and_vips(cluster: DaemonCluster) -> None:
     assert line == [f"tcp://{VIP}:80", "2", "0", "0", VIP, "files"]
 
 
-def test_a_weight_is_obeyed_by_all_and_taken_back(cluster: DaemonCluster) -> None:
+def test_a_weight_override_applies_on_all_nodes_and_can_be_cleared(cluster: DaemonCluster) -> None:
     backend = f"{cluster.address(1)}:{PORT}"
     told = minuteman(cluster, 0, "weight", backend, "7", "--reason", "half its disks", "--dry-run").stdout
     assert told == f"would give weight 7 to backend {backend}\n"
@@ -132,7 +132,7 @@ def test_a_weight_is_obeyed_by_all_and_taken_back(cluster: DaemonCluster) -> Non
     assert "there is no backend 192.0.2.1:1" in minuteman(cluster, 0, "weight", "192.0.2.1:1", "2", expect=1).stderr
 
 
-def test_what_happens_is_watched_as_it_happens(cluster: DaemonCluster) -> None:
+def test_events_are_streamed_live(cluster: DaemonCluster) -> None:
     last = cluster.ask(1, "/v1/events?format=json&since=0")["events"][-1]["id"]
     words = ["watch", "--since", str(last), "--kind", "backend_out", "--kind", "backend_in", "--count", "2", "-o", "json"]
     command = cluster.namespaces.command_inside(1, [*COMMAND, *words, "--socket", str(cluster.socket(1))])
@@ -152,7 +152,7 @@ def test_what_happens_is_watched_as_it_happens(cluster: DaemonCluster) -> None:
     settled(cluster)
 
 
-def test_a_reload_says_what_has_changed_and_a_bad_one_changes_nothing(cluster: DaemonCluster) -> None:
+def test_a_reload_lists_changes_and_an_invalid_one_changes_nothing(cluster: DaemonCluster) -> None:
     file = cluster.directory(1) / "config.toml"
     good = file.read_text()
     assert minuteman(cluster, 1, "reload").stderr.endswith("nothing has changed\n")
@@ -171,7 +171,7 @@ def test_a_reload_says_what_has_changed_and_a_bad_one_changes_nothing(cluster: D
     settled(cluster)
 
 
-def test_what_is_held_back_is_shown(cluster: DaemonCluster) -> None:
+def test_held_back_changes_are_shown(cluster: DaemonCluster) -> None:
     assert minuteman(cluster, 0, "confirm", "--yes").stderr == "nothing is held back\n"
     more = [f"11.0.0.{number}" for number in (2, 3)]
     cluster.say(0, vips(cluster, 0, VIP, *more))

@@ -49,7 +49,7 @@ def _reconciler(ledger: Ledger, table: type[IPVSTable], told: list[str]) -> Reco
         open_table=lambda scope, drain: table(scope=scope, drain=drain, netns=here),
         ledger=ledger,
         options=ReconcilerOptions(scope=MANAGED, drain_seconds=0, audit_seconds=3600.0, max_loss_percent=100.0),
-        tell=lambda kind, text, _data: told.append(f"{kind}: {text}"),
+        emit=lambda kind, text, _data: told.append(f"{kind}: {text}"),
     )
 
 
@@ -75,17 +75,17 @@ async def _race(path: Path, table: type[IPVSTable], between: Callable[[], object
 
 
 @pytest.mark.trio
-async def test_a_service_that_somebody_made_since_the_last_reading_stays_theirs(tmp_path: Path) -> None:
+async def test_a_foreign_service_created_since_the_last_read_stays_foreign(tmp_path: Path) -> None:
     await _race(tmp_path / "ledger.json", IPVSTable, lambda: ipvsadm("-R", stdin=THEIRS))
 
 
 @pytest.mark.trio
-async def test_so_does_one_that_is_made_in_the_moment_before_ours(tmp_path: Path) -> None:
+async def test_a_foreign_service_created_just_before_ours_stays_foreign(tmp_path: Path) -> None:
     await _race(tmp_path / "ledger.json", Raced, lambda: None)
 
 
 @pytest.mark.trio
-async def test_a_table_that_somebody_emptied_is_full_again_when_its_services_are_read(tmp_path: Path) -> None:
+async def test_a_flushed_table_is_restored_when_its_services_are_read(tmp_path: Path) -> None:
     one = _reconciler(Ledger(tmp_path / "ledger.json"), IPVSTable, [])
     with NetlinkBackend() as reader:
         async with trio.open_nursery() as nursery:

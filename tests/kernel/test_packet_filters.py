@@ -149,7 +149,7 @@ def set_up(stack: ExitStack, engine: str, **more: bool) -> HostSetup:
 
 
 @pytest.mark.parametrize("engine", MASQUERADES, indirect=True)
-def test_host_set_up_masquerades_and_guards_by_each(engine: str, asks: dict[str, Ask]) -> None:
+def test_host_setup_masquerades_and_guards_with_each_packet_filter(engine: str, asks: dict[str, Ask]) -> None:
     with ExitStack() as stack:
         setup = set_up(stack, engine)
         stack.enter_context(Greeter("0.0.0.0", 22, b"ssh"))  # noqa: S104 - that is the point

@@ -67,7 +67,7 @@ def masks(now: Privileges) -> list[int]:
     return [now.effective, now.permitted, now.inheritable, now.bounding, now.ambient]
 
 
-def test_a_user_with_the_one_right_programs_the_kernel() -> None:
+def test_a_user_with_one_capability_programs_the_kernel() -> None:
     ip = tool("ip", "iproute2")
 
     def work() -> list[object]:
@@ -88,7 +88,7 @@ def test_a_user_with_the_one_right_programs_the_kernel() -> None:
     assert Path("/proc/thread-self/net/fib_trie").read_text().count("11.0.0.1") == 2
 
 
-def test_the_user_has_no_other_right_and_gets_none_back() -> None:
+def test_the_user_has_no_other_capability_and_regains_none() -> None:
     secret = Path("/run/secret")
     secret.write_text("")
     secret.chmod(0o600)
@@ -109,7 +109,7 @@ def test_the_user_has_no_other_right_and_gets_none_back() -> None:
     assert in_a_child(work) == [[NET_ADMIN] * 5, True, [True] * 7]
 
 
-def test_root_may_stay_root_and_has_only_what_is_kept() -> None:
+def test_root_retains_only_the_kept_capabilities() -> None:
     def work() -> list[object]:
         now = drop(needed())
         with IPVSTable(scope=Scope.everything()) as table:
@@ -122,7 +122,7 @@ def test_root_may_stay_root_and_has_only_what_is_kept() -> None:
     assert in_a_child(work) == [0, [NET_ADMIN] * 5, NET_ADMIN, True]
 
 
-def test_programs_have_the_right_only_if_it_is_handed_on() -> None:
+def test_children_have_the_capability_only_if_it_is_passed_on() -> None:
     def work(*, hand_on: bool) -> list[object]:
         now = drop(needed(), NOBODY, hand_on=hand_on)
         text = subprocess.run(["/bin/cat", "/proc/self/status"], capture_output=True, text=True, check=True).stdout
@@ -151,7 +151,7 @@ def test_a_check_has_none_of_the_daemons_rights(user: User | None) -> None:
     assert "CapEff: 0000000000000000 RTNETLINK answers: Operation not permitted" in said
 
 
-def test_other_namespaces_take_another_right() -> None:
+def test_other_namespaces_need_another_capability() -> None:
     holder = subprocess.Popen([tool("unshare", "util-linux"), "--net", tool("sleep"), "60"], stdout=subprocess.DEVNULL)
     own = os.readlink("/proc/thread-self/ns/net")  # noqa: PTH115
     while os.readlink(f"/proc/{holder.pid}/ns/net") == own:  # noqa: PTH115
@@ -181,7 +181,7 @@ def test_other_namespaces_take_another_right() -> None:
     assert ipvsadm("-Sn") == ""
 
 
-def test_dropped_twice_is_dropped_once() -> None:
+def test_dropping_privileges_is_idempotent() -> None:
     """As under a unit that has done it all, and whose filter forbids the calls."""
 
     def work() -> bool:
@@ -192,7 +192,7 @@ def test_dropped_twice_is_dropped_once() -> None:
     assert in_a_child(work) is True
 
 
-def test_what_was_dropped_cannot_be_kept() -> None:
+def test_a_dropped_capability_cannot_be_kept() -> None:
     def work() -> None:
         drop(needed(), NOBODY)
         drop(needed(namespaces=True), NOBODY)
@@ -204,7 +204,7 @@ def test_what_was_dropped_cannot_be_kept() -> None:
     )
 
 
-def test_somebody_who_is_nobody_cannot_become_another() -> None:
+def test_an_unprivileged_user_cannot_switch_user() -> None:
     def work() -> None:
         drop(needed(), NOBODY)
         drop(needed(), User("daemon", 1, 1))

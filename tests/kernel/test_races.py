@@ -80,7 +80,7 @@ def in_scope(table: IPVSTable) -> Snapshot:
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_between_two_calls_others_may_do_what_they_like(seed: int) -> None:
+def test_the_table_converges_despite_external_changes_between_calls(seed: int) -> None:
     dice = random.Random(seed)
     ipvsadm("-R", stdin=FOREIGN)
     with IPVSTable(scope=OURS) as table:
@@ -95,7 +95,7 @@ def test_between_two_calls_others_may_do_what_they_like(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", range(2))
-def test_while_we_converge_others_may_do_what_they_like(seed: int) -> None:
+def test_the_table_converges_despite_concurrent_external_changes(seed: int) -> None:
     """As long as they stop some time: the first call after that makes it right."""
     dice = random.Random(seed)
     over = threading.Event()
@@ -174,7 +174,7 @@ def die_half_way(desired: dict[Service, tuple[Destination, ...]], dice: random.R
 
 
 @pytest.mark.parametrize("count", [20, 300, 4000])
-def test_what_is_desired_stays_while_others_add_and_remove_rows_of_its_service(count: int) -> None:
+def test_desired_rows_survive_concurrent_changes_to_their_service(count: int) -> None:
     """With a writer of its own process, some hundred rows a second."""
     web = Service.tcp("11.0.0.1", 80, scheduler="rr")
     ours = tuple(Destination(f"10.0.{n // 250}.{n % 250 + 1}", 8080) for n in range(count))

@@ -72,7 +72,7 @@ def has_started(cluster: DaemonCluster, node: int) -> bool:
     return bool(cluster.ask(node, "/v1/status")["state"] == "running")
 
 
-def test_a_restart_takes_nothing_from_the_others_and_leaving_does(cluster: DaemonCluster) -> None:
+def test_peers_keep_backends_on_a_restart_and_drop_them_on_a_leave(cluster: DaemonCluster) -> None:
     backend = cluster.address(2)
     cluster.signal(0, signal.SIGTERM)
     assert cluster.wait_ended(0) == 0
@@ -106,7 +106,7 @@ def other_daemon(directory: Path, more: str = "") -> Path:
     return config
 
 
-def test_a_second_daemon_in_one_namespace_refuses_and_who_only_has_the_name_hinders_nobody(tmp_path: Path) -> None:
+def test_a_second_daemon_in_a_namespace_is_refused_but_a_name_squatter_is_ignored(tmp_path: Path) -> None:
     with run(other_daemon(tmp_path / "one")) as first:
         until((tmp_path / "one/api.sock").exists)
         with run(other_daemon(tmp_path / "two")) as second:
@@ -133,7 +133,7 @@ def test_a_second_daemon_in_one_namespace_refuses_and_who_only_has_the_name_hind
         squatter.kill()
 
 
-def test_what_passes_is_waited_for_and_the_wait_ends_when_it_is_told_to(tmp_path: Path) -> None:
+def test_startup_waits_out_transient_errors_and_can_be_interrupted(tmp_path: Path) -> None:
     disk = tmp_path / "disk"
     config = other_daemon(tmp_path / "one")
     disk.mkdir()

@@ -38,7 +38,7 @@ def test_every_module_is_there() -> None:
     assert (done.returncode, done.stderr) == (0, "")
 
 
-def test_it_is_what_the_daemon_would_write() -> None:
+def test_shipped_sysctls_match_the_daemons() -> None:
     """Under the unit it cannot write: what it wants must be shipped, or be the kernel's own value."""
     shipped = dict(line.split(" = ") for line in lines(SYSTEMD / "sysctl.d/50-minuteman.conf"))
     wanted = {one.name: one.value for one in sysctls.settings() if one.is_written}

@@ -105,7 +105,7 @@ def test_other_namespaces_take_a_drop_in() -> None:
         assert {name: answers[name] for name in FORBIDDEN} == FORBIDDEN | changed
 
 
-def test_a_daemon_for_one_namespace_takes_no_right_more() -> None:
+def test_a_daemon_for_one_namespace_needs_no_extra_capability() -> None:
     with other_namespace() as path, confined("NET_ADMIN") as systemd:
         name = Path(path).name
         systemd.control("start", f"minuteman@{name}")
@@ -152,7 +152,7 @@ def test_a_service_ends_for_a_restart_and_leaves_with_its_host() -> None:
 
 
 @pytest.mark.parametrize(("code", "again"), [(78, False), (6, False), (1, True)])
-def test_what_does_not_heal_by_itself_is_not_started_again(code: int, again: bool) -> None:
+def test_a_permanent_failure_is_not_restarted(code: int, again: bool) -> None:
     with Systemd(f"/bin/sh -c 'exit {code}'") as systemd:
         systemd.control("start", "minuteman", check=False)
         if again:

@@ -29,7 +29,7 @@ def cluster(tmp_path: Path) -> Iterator[DaemonCluster]:
             raise
 
 
-def test_a_backend_without_a_daemon_is_checked_by_who_claims_it(cluster: DaemonCluster) -> None:
+def test_a_backend_without_a_daemon_is_checked_by_the_node_that_claims_it(cluster: DaemonCluster) -> None:
     until = cluster.wait_until
     backends = [Backend(cluster, node) for node in range(SIZE)]
     outside, never = key(cluster, 2), f"{cluster.address(2)}:9"
@@ -53,7 +53,7 @@ def test_a_backend_without_a_daemon_is_checked_by_who_claims_it(cluster: DaemonC
         backend.listener.close()
 
 
-def test_who_died_before_a_daemon_began_stays_out(cluster: DaemonCluster) -> None:
+def test_a_node_that_died_before_the_daemon_started_stays_excluded(cluster: DaemonCluster) -> None:
     until = cluster.wait_until
     backends = [Backend(cluster, node) for node in range(SIZE)]
     for node in range(SIZE):

@@ -97,7 +97,7 @@ def test_the_daemon_runs() -> None:
         assert ipvsadm("-Sn") == table(1, 2), "ready means that the table is in the kernel"
         assert_unprivileged(systemd)
         assert priorities(systemd) == {(os.SCHED_OTHER, 0)}
-        assert "ordinary priority, for real-time priority is not permitted" in systemd.said()
+        assert "ordinary priority, because real-time priority is not permitted" in systemd.said()
         assert systemd.show("minuteman", "StatusText")
         socket = Path(f"{systemd.root}/run/minuteman/api.sock").stat()
         assert socket.st_mode & 0o777 == 0o660

@@ -40,7 +40,7 @@ print("done")
 """
 
 
-def test_valgrind_has_nothing_to_say_of_our_code() -> None:
+def test_valgrind_reports_no_errors_in_our_code() -> None:
     """Only reports with one of our functions in their stack count: Python has its quirks, and cffi when it loads a module."""
     command = [tool("valgrind"), "--leak-check=full", "--show-leak-kinds=definite", "--errors-for-leak-kinds=definite"]
     command += ["--num-callers=40", "--error-limit=no", sys.executable, "-c", SCRIPT]

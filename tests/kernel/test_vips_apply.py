@@ -132,7 +132,7 @@ def test_a_broken_file_changes_nothing_and_says_why(watch: Callable[..., Watcher
     put(web, vip(1, 2) + "[[vip.backend]\n")
     watcher.said(f"{web}: line 11")
     watcher.send(signal.SIGHUP)
-    watcher.said("looking at everything again")
+    watcher.said("rechecking the table and sources")
     ipvsadm("-d", "-t", "11.0.0.1:80", "-r", "10.1.0.2:8080")
     becomes(rules(1, 2))  # what the file said before is kept up, and not only left alone
     put(web, vip(1, 2).replace("drain", "drian"))
@@ -154,7 +154,7 @@ def test_a_broken_file_changes_nothing_and_says_why(watch: Callable[..., Watcher
     [
         (("tcp://11.0.0.1", "tpc://11.0.0.1"), "none is removed until this is corrected"),
         (("drain = 0", 'drain = "soon"'), "tcp://11.0.0.1:80 stays as it is"),
-        (("[[vip]]", "[[vip]"), "nothing of this file counts until it is right; what the kernel has stays"),
+        (("[[vip]]", "[[vip]"), "this file is ignored until it is fixed, and no VIP is removed"),
     ],
 )
 def test_a_vip_that_is_described_wrongly_before_the_start_stays_as_it_is(
@@ -171,7 +171,7 @@ def test_a_vip_that_is_described_wrongly_before_the_start_stays_as_it_is(
     put(api, vip(4, 5, host="11.0.0.2"))
     becomes(rules(1, 2, weight=3), rules(4, 5, host="11.0.0.2"))
     watcher.send(signal.SIGHUP)
-    watcher.said("looking at everything again")
+    watcher.said("rechecking the table and sources")
     put(api, vip(4, 5, 6, 7, host="11.0.0.2"))
     becomes(rules(1, 2, weight=3), rules(4, 5, 6, 7, host="11.0.0.2"))
     put(web, "# none\n")
@@ -214,7 +214,7 @@ def test_killed_in_the_middle_of_its_work_the_next_one_finishes(watch: Callable[
     assert again.end() == 0
 
 
-def test_what_goes_drains_while_it_has_connections(watch: Callable[..., Watcher], directory: Path) -> None:
+def test_removed_rows_drain_while_they_have_connections(watch: Callable[..., Watcher], directory: Path) -> None:
     ip("link set lo up", *(f"addr add {address}/32 dev lo" for address in ("11.0.0.1", "10.1.0.1", "10.1.0.2")))
     web = directory / "web.toml"
     put(web, vip(1, 2, drain=600))
@@ -232,7 +232,7 @@ def test_what_goes_drains_while_it_has_connections(watch: Callable[..., Watcher]
     assert watcher.end() == 0
 
 
-def test_what_would_lose_too_much_waits_for_a_signal(watch: Callable[..., Watcher], directory: Path) -> None:
+def test_a_change_over_the_loss_limit_waits_for_a_signal(watch: Callable[..., Watcher], directory: Path) -> None:
     web = directory / "web.toml"
     put(web, vip(1, 2, 3))
     watcher = watch(f"--source=file:{directory}")

@@ -81,18 +81,18 @@ messages: st.SearchStrategy[Message] = st.one_of(
 
 
 @given(messages)
-def test_a_message_is_what_it_was(message: Message) -> None:
+def test_a_message_survives_encoding(message: Message) -> None:
     assert decode(encode(message)) == message
 
 
 @given(log_parts())
-def test_an_owner_that_speaks_for_itself_is_not_named(part: LogPart) -> None:
+def test_a_log_part_sent_by_its_owner_omits_the_owner(part: LogPart) -> None:
     origin = actor(0)._replace(node=part.owner)
     short = encode(part, origin=origin)
     assert decode(short, origin=origin) == part
     assert len(encode(part)) >= len(short) + 18
     assert decode(encode(part, origin=actor(999)), origin=actor(999)) == part
-    with pytest.raises(RemoteStoreError, match="whose log"):
+    with pytest.raises(RemoteStoreError, match="without an owner"):
         decode(short)
 
 
@@ -162,7 +162,7 @@ BROKEN: dict[str, bytes] = {
 
 
 @pytest.mark.parametrize("broken", BROKEN.values(), ids=BROKEN)
-def test_what_no_store_writes_is_refused(broken: bytes) -> None:
+def test_a_malformed_store_message_is_rejected(broken: bytes) -> None:
     with pytest.raises(RemoteStoreError):
         decode(broken)
 
@@ -172,7 +172,7 @@ def test_too_large_a_payload_is_refused_unread() -> None:
         decode(b"\x01" + bytes(PAYLOAD_MAX_BYTES))
 
 
-def test_claims_of_a_size_cost_nothing() -> None:
+def test_a_false_length_allocates_nothing() -> None:
     for claim in (
         b"\x01\xdd\xff\xff\xff\xff",
         b"\x01\x92\x02\xdd\xff\xff\xff\xff",

@@ -77,9 +77,7 @@ def test_joining_is_commutative_associative_and_idempotent(history: tuple[Kind, 
 
 
 @given(histories(), st.randoms(use_true_random=False))
-def test_deltas_in_any_order_and_any_number_say_what_the_states_say(
-    history: tuple[Kind, list[State], list[State]], rng: object
-) -> None:
+def test_deltas_converge_in_any_order_and_multiplicity(history: tuple[Kind, list[State], list[State]], rng: object) -> None:
     kind, states, deltas = history
     whole = reduce(State.join, states)
     order = deltas + deltas[::2]
@@ -97,7 +95,7 @@ def test_every_living_dot_is_in_its_context(history: tuple[Kind, list[State], li
         assert all(state.context.has(dot) for dot in state.dots)
 
 
-def test_two_items_under_one_dot_come_to_the_same_everywhere() -> None:
+def test_a_reused_dot_still_converges() -> None:
     dot = Dot(actor(1), 1)
     states = [State({dot: Item(None, value)}, Context.of([dot])) for value in (b"x", b"y", None, 3)]
     assert len({str(reduce(State.join, order)) for order in permutations(states)}) == 1
@@ -106,7 +104,7 @@ def test_two_items_under_one_dot_come_to_the_same_everywhere() -> None:
 # -- registers ---------------------------------------------------------------------------------------------------------
 
 
-def test_of_two_registers_written_at_one_time_the_later_clock_wins() -> None:
+def test_the_later_clock_wins_concurrent_register_writes() -> None:
     one, other = pair(Kind.REGISTER)
     one.does(Assign(b"late"), now=2000.0)
     other.does(Assign(b"early"), now=1000.0)
@@ -124,7 +122,7 @@ def test_a_clock_that_is_ahead_does_not_win_for_good() -> None:
 # -- counters ----------------------------------------------------------------------------------------------------------
 
 
-def test_both_of_two_additions_at_one_time_count() -> None:
+def test_concurrent_additions_both_count() -> None:
     one, other = pair(Kind.COUNTER)
     one.does(Add(5), Add(-2))
     other.does(Add(10))
@@ -201,7 +199,7 @@ def test_what_is_in_no_field_of_a_map_is_not_read() -> None:
 
 
 @pytest.mark.parametrize("kind", Kind)
-def test_a_removed_value_is_gone_and_what_is_done_meanwhile_stays(kind: Kind) -> None:
+def test_a_removal_spares_concurrent_changes(kind: Kind) -> None:
     write = {
         Kind.REGISTER: Assign(b"x"),
         Kind.COUNTER: Add(1),
@@ -232,9 +230,9 @@ def test_numbers_up_to_the_floor_are_not_given_again() -> None:
 
 
 def test_an_operation_that_the_kind_does_not_know_is_refused() -> None:
-    with pytest.raises(InvalidOperationError, match="Add cannot be done to a set, only AddElement, RemoveElement, Remove"):
+    with pytest.raises(InvalidOperationError, match="Add cannot be applied to a set, only AddElement, RemoveElement, Remove"):
         check_operation(Kind.SET, Add(1))
-    with pytest.raises(InvalidOperationError, match="Enable cannot be done to a register"):
+    with pytest.raises(InvalidOperationError, match="Enable cannot be applied to a register"):
         InMap(SharedKey.register("r"), Enable())
     with pytest.raises(InvalidOperationError, match="no maps"):
         InMap(SharedKey.map("m"), Remove())
@@ -246,7 +244,7 @@ def test_an_operation_that_the_kind_does_not_know_is_refused() -> None:
 
 
 @pytest.mark.parametrize("key", ["", "a\n", "x" * 256, "ü" * 128, None, b"bytes"])
-def test_what_is_no_key(key: str) -> None:
+def test_invalid_keys_are_rejected(key: str) -> None:
     with pytest.raises(InvalidKeyError, match="is not a key"):
         check_key(key)
     with pytest.raises(InvalidKeyError, match="is not a key"):

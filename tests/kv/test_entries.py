@@ -45,7 +45,7 @@ def whole(log: Log, since: int = 0, part_bytes: int = 10**6) -> list[LogPart]:
 # -- writing -----------------------------------------------------------------------------------------------------------
 
 
-def test_each_change_is_a_version_and_what_changes_nothing_is_none() -> None:
+def test_each_change_is_a_version_and_a_no_op_is_none() -> None:
     log = begun(a=b"1")
     assert (log.version, log.base) == (2, 2)
     part = written(log, a=b"2", b=b"1", c=None)
@@ -55,7 +55,7 @@ def test_each_change_is_a_version_and_what_changes_nothing_is_none() -> None:
     assert said(log) == {"a": b"2", "b": b"1"}
 
 
-def test_a_life_that_says_nothing_has_begun_all_the_same() -> None:
+def test_an_empty_log_still_begins() -> None:
     other = empty()
     assert not other.complete
     (part,) = whole(begun())
@@ -77,7 +77,7 @@ def test_parts_that_come_twice_or_late_change_nothing() -> None:
     assert said(other) == {"b": b"2"}
 
 
-def test_what_comes_beyond_a_gap_counts_at_once_and_the_version_waits() -> None:
+def test_changes_beyond_a_gap_apply_but_the_version_waits() -> None:
     log, other = begun(), empty()
     first = whole(log)[0]
     lost = written(log, a=b"1", b=b"1")
@@ -89,7 +89,7 @@ def test_what_comes_beyond_a_gap_counts_at_once_and_the_version_waits() -> None:
     assert (other.version, said(other)) == (log.version, said(log))
 
 
-def test_what_the_whole_transfer_does_not_name_is_gone_and_not_before_its_end() -> None:
+def test_unlisted_entries_are_deleted_when_the_transfer_ends() -> None:
     log, other = begun(a=b"1", b=b"1", c=b"1"), empty()
     other.receive(whole(log)[0])
     written(log, b=b"2")
@@ -128,7 +128,7 @@ def test_one_part_of_a_whole_log_is_no_proof_that_older_entries_stand() -> None:
         assert (said(other), other.version) == ({"c": b"1", "d": b"1"}, log.version)
 
 
-def test_what_others_have_forgotten_stays_forgotten_when_we_forget_less() -> None:
+def test_forgotten_deletions_stay_forgotten() -> None:
     """Else the next one who asks here is told of all deletions but those."""
     with patch.object(entries, "TOMBSTONES_KEPT", 2):
         log, other, third = begun(d=b"", a=b""), empty(), empty()
@@ -200,7 +200,7 @@ def test_too_many_gaps_are_refused_and_the_repair_brings_it_all() -> None:
     assert said(other) == said(log)
 
 
-def test_what_lapsed_is_shown_again_only_as_new_as_it_was() -> None:
+def test_a_lapsed_log_stays_hidden_until_it_reaches_its_floor() -> None:
     log = begun(a=b"1")
     old = whole(log)
     written(log, a=None)
@@ -214,7 +214,7 @@ def test_what_lapsed_is_shown_again_only_as_new_as_it_was() -> None:
     assert said(back) == {}
 
 
-def test_a_log_from_disk_remembers_no_deletion_so_who_lacks_one_gets_all() -> None:
+def test_a_restored_log_has_no_tombstones_so_it_is_sent_whole() -> None:
     log = Log.restored(OWNER, EPOCH, 1, 5, {"a": (3, b"1")})
     assert (said(log), log.version, log.complete) == ({"a": b"1"}, 5, True)
     assert [part.low for part in whole(log, 4)] == [0]
@@ -235,7 +235,7 @@ def test_tombstones_are_bounded_but_for_those_beyond_a_gap() -> None:
     assert (other.tombstones, said(other)) == (TOMBSTONES_KEPT, {})
 
 
-def test_what_a_part_adds_is_counted_before_it_is_taken() -> None:
+def test_growth_is_known_before_a_part_is_applied() -> None:
     log = begun(a=b"1")
     part = LogPart(OWNER, EPOCH, 1, 2, 5, 5, (Change(3, "a", b"2"), Change(4, "b", b"1"), Change(5, "c", None)))
     assert log.growth(part) == 1
@@ -265,7 +265,7 @@ steps = st.one_of(
 
 
 @pytest.mark.parametrize("tombstones", [0, 1, 2, TOMBSTONES_KEPT])
-def test_a_follower_without_gaps_has_what_its_owner_said_at_that_version(tombstones: int) -> None:
+def test_a_follower_without_gaps_equals_its_owner_at_that_version(tombstones: int) -> None:
     """Whatever is lost, late, doubled or cut, from the owner or from another follower."""
     with patch.object(entries, "TOMBSTONES_KEPT", tombstones):
         given_any_history()

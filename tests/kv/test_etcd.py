@@ -62,7 +62,7 @@ class Faults:
                 raise EtcdRefused("etcdserver: mvcc: database space exceeded", 8)
             case "life is set back":
                 session = self._store._session
-                await self._plain((), [Put(session._life_key, f"{session._life.name}:0".encode(), session._lease)])
+                await self._plain((), [Put(session._token_key, f"{session._token.name}:0".encode(), session._lease)])
             case "lease is lost":
                 await self._store._client.revoke(self._store._session._lease)
             case "hangs after it was done":
@@ -98,7 +98,7 @@ async def test_a_store_opens_without_its_etcd_and_is_ready_when_that_comes(own_e
         assert seen(store) == {"a": b"1"}
 
 
-async def test_while_it_is_away_reads_are_of_what_was_last_known_and_say_so(own_etcd: EtcdMember) -> None:
+async def test_reads_are_cached_and_a_problem_is_reported_while_etcd_is_down(own_etcd: EtcdMember) -> None:
     async with etcd_nodes([own_etcd.url]) as nodes:
         one, other = await nodes.add(), await nodes.add()
         await one.put_own("a", b"1")
@@ -121,7 +121,7 @@ async def test_while_it_is_away_reads_are_of_what_was_last_known_and_say_so(own_
         await eventually(lambda: one.problem == other.problem == "")
 
 
-async def test_who_writes_nothing_notices_too_that_it_is_away(own_etcd: EtcdMember) -> None:
+async def test_a_read_only_node_notices_that_etcd_is_down(own_etcd: EtcdMember) -> None:
     async with etcd_nodes([own_etcd.url], limits=shortly(2)) as nodes:
         store = await nodes.add()
         assert store.limits == shortly(2)
@@ -133,7 +133,7 @@ async def test_who_writes_nothing_notices_too_that_it_is_away(own_etcd: EtcdMemb
         await eventually(lambda: store.problem == "")
 
 
-async def test_many_who_wait_to_write_to_one_that_is_frozen_fail_together(own_etcd: EtcdMember) -> None:
+async def test_writes_queued_on_a_frozen_etcd_fail_together(own_etcd: EtcdMember) -> None:
     async with etcd_nodes([own_etcd.url], options=IMPATIENT) as nodes:
         store = await nodes.add()
         await store.put_own("a", b"1")
@@ -157,7 +157,7 @@ async def test_many_who_wait_to_write_to_one_that_is_frozen_fail_together(own_et
         assert seen(store) == {"a": b"1", "b": b"2"}
 
 
-async def test_an_etcd_set_up_anew_is_told_again_what_its_nodes_say(own_etcd: EtcdMember) -> None:
+async def test_entries_are_rewritten_to_a_recreated_etcd(own_etcd: EtcdMember) -> None:
     async with etcd_nodes([own_etcd.url], limits=shortly(3)) as nodes:
         one, other = await nodes.add(), await nodes.add()
         await one.change_own({f"k{number}": b"1" for number in range(300)})
@@ -234,7 +234,7 @@ async def test_a_shared_change_whose_answer_is_lost_is_told_as_such_and_made_onc
         assert await store.update(COUNTER, Add(100)) == 111
 
 
-async def test_what_is_held_up_on_its_way_comes_too_late(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_delayed_transaction_is_not_applied(monkeypatch: pytest.MonkeyPatch) -> None:
     async with etcd_nodes() as nodes:
         store, other = await nodes.add(), await nodes.add()
         await store.put_own("a", b"1")
@@ -248,7 +248,7 @@ async def test_what_is_held_up_on_its_way_comes_too_late(monkeypatch: pytest.Mon
         await eventually(lambda: seen(other) == {"a": b"2", "b": b""})
 
 
-async def test_what_comes_through_while_we_compare_is_seen_and_taken_back(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_write_that_lands_during_reconciliation_is_undone(monkeypatch: pytest.MonkeyPatch) -> None:
     """The worst moment: between the reading and the write that settles it."""
     async with etcd_nodes() as nodes:
         store = await nodes.add()
@@ -271,7 +271,7 @@ async def test_what_comes_through_while_we_compare_is_seen_and_taken_back(monkey
         await eventually(lambda: seen(store) == {"a": b"1", "b": b"2"})
 
 
-async def test_a_caller_who_does_not_wait_for_the_end_takes_it_back(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_cancelled_write_is_undone(monkeypatch: pytest.MonkeyPatch) -> None:
     async with etcd_nodes() as nodes:
         store, other = await nodes.add(), await nodes.add()
         await store.put_own("a", b"1")
@@ -286,7 +286,7 @@ async def test_a_caller_who_does_not_wait_for_the_end_takes_it_back(monkeypatch:
         await eventually(lambda: seen(other) == {"a": b"1", "b": b""})
 
 
-async def test_what_the_etcd_refuses_says_why_and_is_tried_no_further(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_write_refused_by_etcd_gives_the_reason_and_is_not_retried(monkeypatch: pytest.MonkeyPatch) -> None:
     async with etcd_nodes() as nodes:
         store = await nodes.add()
         await store.put_own("a", b"1")
@@ -298,7 +298,7 @@ async def test_what_the_etcd_refuses_says_why_and_is_tried_no_further(monkeypatc
         await eventually(lambda: not faults.plan and store.problem == "")
 
 
-async def test_many_who_count_at_once_all_count() -> None:
+async def test_concurrent_counter_updates_all_count() -> None:
     async with etcd_nodes() as nodes:
         stores = [await nodes.add() for _ in range(3)]
         async with trio.open_nursery() as nursery:
@@ -309,7 +309,7 @@ async def test_many_who_count_at_once_all_count() -> None:
         assert sum(store.metrics()["store_etcd_conflicts_total"] for store in stores) > 0
 
 
-async def test_whoever_is_always_too_late_is_told(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_endless_update_conflicts_raise(monkeypatch: pytest.MonkeyPatch) -> None:
     async with etcd_nodes() as nodes:
         store = await nodes.add()
 
@@ -354,7 +354,7 @@ async def test_a_restart_with_another_lease_takes_its_entries_along() -> None:
         await eventually(lambda: seen(other) == {"a": b"1", "b": b"2"})
 
 
-async def test_what_a_dead_node_said_goes_when_its_lease_ends() -> None:
+async def test_entries_of_a_dead_node_expire_with_its_lease() -> None:
     async with etcd_nodes(limits=shortly(0)) as nodes:
         one, other = await nodes.add(), await nodes.add()
         await one.put_own("a", b"1")
@@ -375,7 +375,7 @@ async def test_a_lease_is_kept_alive_beyond_its_time() -> None:
 
 
 @pytest.mark.parametrize("way", ["writing", "waiting"])
-async def test_a_lost_lease_is_replaced_and_all_is_said_again(way: str) -> None:
+async def test_a_lost_lease_is_replaced_and_entries_are_rewritten(way: str) -> None:
     async with etcd_nodes(limits=shortly(2 if way == "waiting" else 60)) as nodes:
         one, other = await nodes.add(), await nodes.add()
         await one.change_own({f"k{number}": b"1" for number in range(200)})
@@ -392,7 +392,7 @@ async def test_a_lost_lease_is_replaced_and_all_is_said_again(way: str) -> None:
         assert len(one.own()) == 200
 
 
-async def test_of_two_processes_of_one_node_the_later_has_the_word() -> None:
+async def test_the_later_process_of_a_node_fences_the_earlier() -> None:
     async with etcd_nodes(limits=shortly(2)) as nodes:
         first = await nodes.add(1)
         await first.put_own("a", b"1")
@@ -423,7 +423,7 @@ async def test_leaving_takes_everything_back_and_says_so_when_it_cannot(own_etcd
         with pytest.raises(StoreClosed):
             await one.leave()
         own_etcd.kill()
-        with pytest.raises(StoreUnavailable, match="goes when its lease ends"):
+        with pytest.raises(StoreUnavailable, match="remain until its lease ends"):
             await two.leave()
 
 
@@ -436,7 +436,7 @@ async def test_leaving_before_anything_was_written_is_leaving_all_the_same(own_e
             await store.wait_ready()
 
 
-async def test_a_lease_that_ended_while_leaving_is_as_good(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_leaving_succeeds_if_the_lease_expires_meanwhile(monkeypatch: pytest.MonkeyPatch) -> None:
     async with etcd_nodes() as nodes:
         store, other = await nodes.add(), await nodes.add()
         await store.put_own("a", b"1")
@@ -482,7 +482,7 @@ async def never(_lease: int) -> int:
 # -- an etcd that changes under our hands -------------------------------------------------------------------------------------
 
 
-async def test_a_life_that_was_set_back_as_by_a_backup_is_written_on(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_writes_continue_after_the_token_is_restored_from_a_backup(monkeypatch: pytest.MonkeyPatch) -> None:
     async with etcd_nodes() as nodes:
         store, other = await nodes.add(), await nodes.add()
         await store.put_own("a", b"1")
@@ -491,10 +491,10 @@ async def test_a_life_that_was_set_back_as_by_a_backup_is_written_on(monkeypatch
         await store.put_own("b", b"2")
         await eventually(lambda: seen(other) == {"a": b"1", "b": b"2"})
         faults.plan = ["life is set back", "", "life is set back"]
-        with pytest.raises(StoreUnavailable, match="again and again"):
+        with pytest.raises(StoreUnavailable, match="repeated write conflicts or lease losses"):
             await store.put_own("c", b"3")
         faults.plan = ["life is set back"] * 4
-        with pytest.raises(StoreUnavailable, match="again and again"):
+        with pytest.raises(StoreUnavailable, match="repeated write conflicts or lease losses"):
             await store.put_own("c", b"3")
         await eventually(lambda: store.problem == "")
         await store.put_own("c", b"3")
@@ -518,7 +518,7 @@ async def test_a_lease_that_is_lost_twice_is_replaced_twice(monkeypatch: pytest.
 # -- sizes, strangers, settings -------------------------------------------------------------------------------------------------
 
 
-async def test_more_than_a_transaction_holds_is_several() -> None:
+async def test_a_large_write_is_split_into_transactions() -> None:
     async with etcd_nodes() as nodes:
         one, other = await nodes.add(), await nodes.add()
         await one.change_own({f"k{number}": bytes(4096) for number in range(600)})
@@ -530,7 +530,7 @@ async def test_more_than_a_transaction_holds_is_several() -> None:
         await eventually(lambda: len(other.entries()) == 0)
 
 
-async def test_there_are_only_so_many_entries_in_all() -> None:
+async def test_total_entries_are_limited() -> None:
     async with etcd_nodes(limits=StoreLimits(entries_max=3)) as nodes:
         one, other = await nodes.add(), await nodes.add()
         await one.change_own({"a": b"", "b": b""})
@@ -540,7 +540,7 @@ async def test_there_are_only_so_many_entries_in_all() -> None:
         await other.put_own("a", b"")
 
 
-async def test_what_others_put_there_is_left_alone_and_written_over() -> None:
+async def test_foreign_etcd_data_is_ignored_and_overwritten() -> None:
     async with etcd_nodes() as nodes:
         store = await nodes.add()
         prefix = store._keys.prefix
@@ -554,7 +554,7 @@ async def test_what_others_put_there_is_left_alone_and_written_over() -> None:
             assert (await client.range(prefix + b"README")).items
 
 
-async def test_what_is_not_there_is_removed_without_a_word() -> None:
+async def test_removing_a_missing_key_is_no_error() -> None:
     async with etcd_nodes() as nodes:
         store, other = await nodes.add(), await nodes.add()
         assert await store.update(COUNTER, Remove()) is None
@@ -563,7 +563,7 @@ async def test_what_is_not_there_is_removed_without_a_word() -> None:
         await eventually(lambda: other.shared() == {})
 
 
-async def test_what_cannot_be_is_refused_at_the_start() -> None:
+async def test_invalid_arguments_are_rejected_on_opening() -> None:
     me = NodeId(b"\1" * 16)
     for arguments in (([], {}), (["nonsense"], {}), (["http://127.0.0.1:1"], {"prefix": "/"})):
         with pytest.raises(ConfigurationError):

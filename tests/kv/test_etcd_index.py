@@ -28,10 +28,10 @@ def change(index: StoreIndex, found: dict[bytes, bytes], gone: tuple[bytes, ...]
     return index.change([*found, *gone], {key: KeyValue(key, value, 1) for key, value in found.items()})
 
 
-def test_keys_are_such_as_people_can_read() -> None:
+def test_etcd_keys_are_human_readable() -> None:
     assert KEYS.own(ONE, "vips/a/b") == b"/s/own/" + b"01" * 16 + b"/vips/a/b"
     assert KEYS.own(ONE, "ü").startswith(KEYS.of_owner(ONE))
-    assert KEYS.life(ONE) == b"/s/lives/" + b"01" * 16
+    assert KEYS.token(ONE) == b"/s/lives/" + b"01" * 16
     assert KEYS.shared(SharedKey.set("a/b")) == b"/s/shared/set/a/b"
 
 
@@ -40,7 +40,7 @@ def test_keys_are_read_as_they_are_written(name: str) -> None:
     assert KEYS.read(KEYS.own(TWO, name)) == (TWO, name)
     for kind in (SharedKey.flag, SharedKey.map):
         assert KEYS.read(KEYS.shared(kind(name))) == kind(name)
-    assert KEYS.read(KEYS.life(ONE)) is None
+    assert KEYS.read(KEYS.token(ONE)) is None
 
 
 @pytest.mark.parametrize(
@@ -54,7 +54,7 @@ def test_other_keys_are_not_ours(key: bytes) -> None:
 
 def test_entries_are_found_by_owner_key_and_prefix_in_order() -> None:
     index = index_of(
-        {KEYS.own(TWO, "b"): b"2b", KEYS.own(ONE, "b"): b"1b", KEYS.own(ONE, "a/x"): b"1a", KEYS.life(ONE): b"x:1"}
+        {KEYS.own(TWO, "b"): b"2b", KEYS.own(ONE, "b"): b"1b", KEYS.own(ONE, "a/x"): b"1a", KEYS.token(ONE): b"x:1"}
     )
     assert index.get(ONE, "b") == b"1b"
     assert index.get(TWO, "a/x") is None
@@ -78,7 +78,7 @@ def test_changes_name_what_they_concern() -> None:
     assert index.entries("") == [Entry("z", TWO, b"")]
 
 
-def test_one_of_two_owners_may_go() -> None:
+def test_deleting_one_owners_entry_keeps_the_others() -> None:
     index = index_of({KEYS.own(ONE, "a"): b"1", KEYS.own(TWO, "a"): b"2"})
     change(index, {}, (KEYS.own(ONE, "a"),))
     assert index.entries("") == [Entry("a", TWO, b"2")]

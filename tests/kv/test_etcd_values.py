@@ -51,7 +51,7 @@ COUNTER, FLAG = SharedKey.counter("c"), SharedKey.flag("f")
         (b"x", [], b"x"),
     ],
 )
-def test_operations_do_what_the_kind_has_them_do(
+def test_operations_apply_according_to_the_kind(
     before: SharedValue | None, operations: list[Operation], after: SharedValue | None
 ) -> None:
     assert changed(before, operations) == after
@@ -84,7 +84,7 @@ _values = st.one_of(
 
 
 @given(_values)
-def test_what_is_written_is_read_again(value: tuple[Kind, SharedValue]) -> None:
+def test_a_shared_value_survives_encoding(value: tuple[Kind, SharedValue]) -> None:
     kind, written = value
     encoded = encode_value(written)
     assert decode_value(kind, encoded) == written
@@ -117,7 +117,7 @@ def test_what_is_written_is_read_again(value: tuple[Kind, SharedValue]) -> None:
         (Kind.MAP, b'{"flag:f":false}'),
     ],
 )
-def test_what_is_none_is_refused(kind: Kind, data: bytes) -> None:
+def test_an_invalid_shared_value_is_rejected(kind: Kind, data: bytes) -> None:
     with pytest.raises(RemoteStoreError):
         decode_value(kind, data)
 
@@ -130,7 +130,7 @@ _json = st.recursive(
 
 
 @given(st.sampled_from(list(Kind)), _json)
-def test_whatever_is_there_is_read_or_refused(kind: Kind, plain: object) -> None:
+def test_any_bytes_are_decoded_or_rejected(kind: Kind, plain: object) -> None:
     try:
         value = decode_value(kind, json.dumps(plain).encode())
     except RemoteStoreError:

@@ -53,7 +53,7 @@ def test_entries_are_found_by_owner_by_key_and_by_prefix() -> None:
 
 
 @given(st.lists(st.tuples(st.sampled_from("abcd"), st.none() | st.sampled_from([b"1", b"2"]), st.booleans()), max_size=20))
-def test_the_index_says_what_the_logs_say(changes: list[tuple[str, bytes | None, bool]]) -> None:
+def test_the_index_matches_the_logs(changes: list[tuple[str, bytes | None, bool]]) -> None:
     held = table()
     sources = [log(ONE), log(OTHER)]
     for source in sources:
@@ -80,7 +80,7 @@ def test_many_keys_at_once_are_in_order_all_the_same() -> None:
     assert [entry.key for entry in held.entries("k")] == [f"k{number:03}" for number in range(1, 310, 2)]
 
 
-def test_a_later_life_takes_over_when_all_that_it_began_with_is_here() -> None:
+def test_a_new_epoch_is_shown_once_its_initial_entries_arrive() -> None:
     held = table()
     feed(held, log(a=b"1", b=b"1", c=b"1"))
     held.changed.clear()
@@ -97,7 +97,7 @@ def test_a_later_life_takes_over_when_all_that_it_began_with_is_here() -> None:
     assert held.get(ONE, "c") is None
 
 
-def test_what_lapsed_comes_back_only_as_new_as_it_was() -> None:
+def test_a_lapsed_log_does_not_return_with_an_older_version() -> None:
     held = table()
     source = log(a=b"1")
     stale = list(source.since(0, part_bytes=10**6))
@@ -123,7 +123,7 @@ def test_what_lapsed_comes_back_only_as_new_as_it_was() -> None:
     assert held.get(ONE, "z") == b"", "whom the membership has forgotten is somebody new"
 
 
-def test_a_log_that_is_coming_when_its_owner_goes_is_remembered_too() -> None:
+def test_a_pending_log_raises_the_floor_when_its_owner_lapses() -> None:
     held = table()
     source = log(a=b"1", b=b"1")
     held.receive(next(source.since(0, part_bytes=1)))
@@ -189,7 +189,7 @@ def test_two_tables_with_the_same_logs_have_the_same_hashes_however_they_came_by
     assert len(one.rows(range(BUCKETS))) == 19
 
 
-def test_what_is_asked_for_is_what_is_missing() -> None:
+def test_a_want_requests_only_missing_versions() -> None:
     held = table()
     source = log(a=b"1")
     assert held.wanted(Row(ONE, EPOCH, 2)) == LogWant(ONE, EPOCH, 0)
@@ -222,7 +222,7 @@ def test_our_own_log_begins_and_is_written() -> None:
     assert held.entries("") == [Entry("b", ONE, b"2")]
 
 
-def test_the_disk_is_told_what_changed_and_of_a_log_under_repair_later() -> None:
+def test_changes_are_stored_but_logs_under_repair_wait() -> None:
     held = table()
     source = log(a=b"1", b=b"1")
     feed(held, source)

@@ -60,7 +60,7 @@ def test_what_is_written_is_loaded(path: Path) -> None:
     assert path.stat().st_mode & 0o777 == 0o600
 
 
-def test_what_is_gone_is_gone_from_the_disk(path: Path) -> None:
+def test_deletions_reach_the_disk(path: Path) -> None:
     with StoreDatabase(path) as database:
         database.write(Batch([stored(1, 2, a=b"1"), stored(2, 2, a=b"2")], [(SET, pack_state(a_state()))]))
         database.write(Batch([stored(1, 5, whole=True, c=b"1"), StoredLog(node(2), 0, 0, 0, True, (), ())], [(SET, None)]))
@@ -85,7 +85,7 @@ def test_a_database_of_something_else_is_refused(path: Path) -> None:
     with sqlite3.connect(path) as connection:
         connection.execute("CREATE TABLE theirs (x)")
     connection.close()
-    with pytest.raises(StoreDatabaseError, match="a database of something else"):
+    with pytest.raises(StoreDatabaseError, match="another application's database"):
         StoreDatabase(path)
 
 
@@ -95,7 +95,7 @@ def test_a_place_that_cannot_be_used_is_an_error(tmp_path: Path) -> None:
             StoreDatabase(path)
 
 
-def test_a_disk_that_refuses_leaves_what_was_there(path: Path) -> None:
+def test_a_failed_write_leaves_the_database_intact(path: Path) -> None:
     with StoreDatabase(path) as database:
         database.write(Batch([stored(1, 2, a=b"1")], []))
         with pytest.raises(StoreDatabaseError, match="NOT NULL"):
@@ -135,7 +135,7 @@ def test_a_database_whose_content_is_damaged_is_set_aside(path: Path, damage: st
     assert content(path) == {(1, "a"): (2, b"2")}
 
 
-def test_damage_that_cannot_be_set_aside_yet_is_gone_on_without(path: Path) -> None:
+def test_a_damaged_database_that_cannot_be_renamed_is_ignored(path: Path) -> None:
     path.write_bytes(b"no database at all " * 1000)
     path.with_name("store.db.damaged").mkdir()
     with StoreDatabase(path) as database:
@@ -203,7 +203,7 @@ with StoreDatabase(path) as database:
 @needs(root())  # it takes a mount
 @pytest.mark.parametrize("ending", ["clean", "killed"])
 @pytest.mark.parametrize("how", ["full", "read-only"])
-def test_what_is_on_a_disk_that_takes_nothing_is_read_and_it_is_written_to_later(tmp_path: Path, how: str, ending: str) -> None:
+def test_an_unwritable_database_is_read_and_written_later(tmp_path: Path, how: str, ending: str) -> None:
     done = subprocess.run(
         [
             "unshare",

@@ -16,7 +16,7 @@ from pyminuteman.kv.messages import Buckets, Change, LogPart, LogWant, Message, 
 from pyminuteman.kv.operations import Add, AddElement, Enable, Remove, SharedKey
 from pyminuteman.kv.owner_liveness import Presence
 from pyminuteman.kv.replica import Replica
-from pyminuteman.kv.replication import Cast, Output, Tell
+from pyminuteman.kv.replication import Broadcast, Output, SendTo
 from pyminuteman.kv.store import Entry, StoreLimits
 from tests.kv.support import EPOCH, actor, node
 
@@ -49,7 +49,7 @@ class Cluster:
 
     def add(self, number: int, *, epoch: int = EPOCH, entries: dict[str, bytes] | None = None) -> Replica:
         me = actor(number, epoch)
-        replica = Replica(me, limits=self.limits, random=random.Random(number), wall_offset=WALL_OFFSET)  # noqa: S311
+        replica = Replica(me, limits=self.limits, rng=random.Random(number), wall_offset=WALL_OFFSET)  # noqa: S311
         self.replicas[number] = replica
         for other in self.replicas.values():
             other.notice(me.node, epoch, Presence.ALIVE, self.now)
@@ -70,11 +70,11 @@ class Cluster:
         while waiting:
             sender, output = waiting.pop(0)
             me = self.replicas[sender].me
-            origin = me if isinstance(output, Cast) else None
+            origin = me if isinstance(output, Broadcast) else None
             payload = encode(output.message, origin=origin)
             self.bytes += len(payload)
             for number, replica in self.replicas.items():
-                told = isinstance(output, Cast) or output.to == node(number)
+                told = isinstance(output, Broadcast) or output.to == node(number)
                 if number == sender or not told or {number, sender} & self.cut_off:
                     continue
                 message = decode(payload, origin=origin)
@@ -116,7 +116,7 @@ def lost(cluster: Cluster, number: int, **changes: bytes | None) -> None:
 # -- telling and comparing ---------------------------------------------------------------------------------------------
 
 
-def test_what_one_says_all_have_at_once() -> None:
+def test_a_write_reaches_all_replicas_at_once() -> None:
     cluster = Cluster(4)
     cluster.says(1, x=b"1", y=b"1")
     cluster.says(2, x=b"2")
@@ -204,7 +204,7 @@ def test_replicas_that_always_differ_are_ready_all_the_same() -> None:
     assert one.handle(same, other.me.node, cluster.now) == [], "it has come meanwhile"
     for _ in range(2):
         differing = one.handle(Buckets(bytes(256), b"\xff" * 256), other.me.node, cluster.now)
-        assert isinstance(differing[0], Tell)
+        assert isinstance(differing[0], SendTo)
         assert isinstance(differing[0].message, Rows)
     assert one.is_ready
 
@@ -223,7 +223,7 @@ def test_answers_are_bounded_and_the_rest_comes_later() -> None:
     assert cluster.agreed
 
 
-def test_nobody_is_told_its_own_log_nor_asks_for_it() -> None:
+def test_an_owner_is_never_sent_its_own_log_and_never_requests_it() -> None:
     cluster = Cluster(2)
     cluster.says(1, x=b"1")
     one, other = cluster.replicas.values()
@@ -273,7 +273,7 @@ def test_entries_go_at_once_with_an_owner_that_leaves_and_a_lease_after_one_that
     assert three.counters["owners_lapsed"] == 2
 
 
-def test_an_owner_that_comes_back_brings_what_it_says_now() -> None:
+def test_a_returning_owner_brings_its_current_entries() -> None:
     cluster = Cluster(3)
     cluster.run(10)
     cluster.says(1, x=b"1", y=b"1")
@@ -292,7 +292,7 @@ def test_an_owner_that_comes_back_brings_what_it_says_now() -> None:
     assert cluster.everywhere(Entry("x", node(1), b"1"))
 
 
-def test_a_restart_that_says_the_same_is_seen_by_nobody() -> None:
+def test_a_restart_with_the_same_entries_is_invisible() -> None:
     cluster = Cluster(3)
     cluster.says(1, x=b"1", y=b"1")
     for replica in cluster.replicas.values():
@@ -305,7 +305,7 @@ def test_a_restart_that_says_the_same_is_seen_by_nobody() -> None:
     assert cluster.agreed
 
 
-def test_a_restart_without_disk_ends_what_was_said_before() -> None:
+def test_a_restart_without_disk_drops_the_old_entries() -> None:
     cluster = Cluster(3)
     cluster.says(1, x=b"1")
     del cluster.replicas[1]
@@ -313,7 +313,7 @@ def test_a_restart_without_disk_ends_what_was_said_before() -> None:
     assert cluster.everywhere()
 
 
-def test_a_delta_of_a_life_that_the_membership_has_not_told_of_yet_is_found_later() -> None:
+def test_a_delta_of_a_not_yet_known_epoch_is_repaired_later() -> None:
     cluster = Cluster(2)
     cluster.run(10)
     two = cluster.replicas[2]
@@ -326,21 +326,21 @@ def test_a_delta_of_a_life_that_the_membership_has_not_told_of_yet_is_found_late
     assert two.owners.get(node(1), "x") == b"1"
 
 
-def test_our_own_notices_change_nothing_and_a_new_epoch_says_all_again() -> None:
+def test_own_notices_are_ignored_and_a_new_epoch_republishes() -> None:
     cluster = Cluster(2)
     cluster.says(1, x=b"1")
     one, two = cluster.replicas.values()
     one.notice(node(1), EPOCH, Presence.LEFT, cluster.now)
     assert one.own() == {"x": b"1"}
     two.notice(node(1), EPOCH + 5, Presence.ALIVE, cluster.now)
-    cluster.carry(1, one.reborn(EPOCH + 5))
+    cluster.carry(1, one.change_epoch(EPOCH + 5))
     assert cluster.everywhere(Entry("x", node(1), b"1"))
     assert [row.epoch for row in two.owners.rows(range(64)) if row.owner == node(1)] == [EPOCH + 5]
     cluster.updates(1, FLAG, Enable())
     assert two.read(FLAG) is True
 
 
-def test_what_was_on_the_disk_is_there_at_once_and_stays_until_others_have_been_heard_for_a_lease() -> None:
+def test_restored_entries_last_for_a_lease_of_connected_time() -> None:
     before = Cluster(2)
     before.says(1, x=b"1")
     before.says(2, y=b"2")
@@ -352,7 +352,7 @@ def test_what_was_on_the_disk_is_there_at_once_and_stays_until_others_have_been_
     ]  # fmt: skip
     state = source.shared.state(FLAG)
     assert state is not None
-    again = Replica(actor(1, EPOCH + 1), limits=StoreLimits(), random=random.Random(1), wall_offset=WALL_OFFSET)  # noqa: S311
+    again = Replica(actor(1, EPOCH + 1), limits=StoreLimits(), rng=random.Random(1), wall_offset=WALL_OFFSET)  # noqa: S311
     mine = again.restore(restored, [(FLAG, state)], START)
     assert mine == {"x": b"1"}
     again.start(START, mine)
@@ -370,7 +370,7 @@ def test_what_was_on_the_disk_is_there_at_once_and_stays_until_others_have_been_
 # -- limits ------------------------------------------------------------------------------------------------------------
 
 
-def test_the_writer_is_told_of_every_limit_and_nothing_changes() -> None:
+def test_a_write_beyond_a_limit_raises_and_changes_nothing() -> None:
     limits = StoreLimits(value_max_bytes=10, own_keys_max=3, entries_max=4, shared_keys_max=1)
     cluster = Cluster(2, limits=limits)
     cluster.says(2, a=b"", b=b"")
@@ -380,7 +380,7 @@ def test_the_writer_is_told_of_every_limit_and_nothing_changes() -> None:
         ({"y": bytes(11)}, ValueTooLarge, "y: 11 bytes; the limit is 10"),
         ({"y": b"", "": b""}, InvalidKeyError, "is not a key"),
         ({"y": "text"}, InvalidOperationError, "the value of y is bytes, not str"),
-        ({"p": b"", "q": b"", "r": b""}, TooManyKeys, "this node would say 4 keys; the limit is 3"),
+        ({"p": b"", "q": b"", "r": b""}, TooManyKeys, "this node would have 4 keys; the limit is 3"),
         ({"p": b"", "q": b""}, TooManyKeys, "there would be 5 entries in all; the limit is 4"),
     ]
     for changes, error, text in refused:
@@ -388,7 +388,7 @@ def test_the_writer_is_told_of_every_limit_and_nothing_changes() -> None:
             one.change_own(changes)
     assert one.own() == {"x": b""}
     cluster.says(1, x=None, p=b"", q=b"")
-    with pytest.raises(InvalidOperationError, match="Add cannot be done to a flag"):
+    with pytest.raises(InvalidOperationError, match="Add cannot be applied to a flag"):
         one.update(FLAG, [Add(1)], cluster.now)
     with pytest.raises(InvalidKeyError):
         one.update(SharedKey.flag(""), [Enable()], cluster.now)
@@ -397,9 +397,9 @@ def test_the_writer_is_told_of_every_limit_and_nothing_changes() -> None:
         one.update(SharedKey.flag("more"), [Enable()], cluster.now)
 
 
-def test_what_others_say_beyond_a_limit_is_refused_and_counted() -> None:
+def test_remote_entries_beyond_a_limit_are_rejected_and_counted() -> None:
     cluster = Cluster(2)
-    small = Replica(actor(2), limits=StoreLimits(own_keys_max=1), random=random.Random(2), wall_offset=WALL_OFFSET)  # noqa: S311
+    small = Replica(actor(2), limits=StoreLimits(own_keys_max=1), rng=random.Random(2), wall_offset=WALL_OFFSET)  # noqa: S311
     small.notice(node(1), EPOCH, Presence.ALIVE, cluster.now)
     cluster.replicas[2] = small
     cluster.says(1, x=b"", y=b"")

@@ -59,7 +59,7 @@ def test_a_delta_that_says_nothing_new_changes_nothing() -> None:
 
 
 @given(st.lists(st.tuples(st.integers(0, 2), st.booleans(), st.sampled_from([b"a", b"b"]), st.booleans()), max_size=15))
-def test_tables_agree_once_they_have_told_each_other(steps: list[tuple[int, bool, bytes, bool]]) -> None:
+def test_tables_converge_after_an_exchange(steps: list[tuple[int, bool, bytes, bool]]) -> None:
     tables = [table(number) for number in range(3)]
     for which, adds, element, heard in steps:
         news = tables[which].update(SET, [AddElement(element) if adds else RemoveElement(element)], NOW)
@@ -73,7 +73,7 @@ def test_tables_agree_once_they_have_told_each_other(steps: list[tuple[int, bool
     assert len({one.read(SET) for one in tables}) == 1
 
 
-def test_removals_are_remembered_for_their_time_and_taken_from_nobody_after_it() -> None:
+def test_expired_tombstones_are_dropped_and_not_accepted_again() -> None:
     one, other = table(1), table(2)
     tell(other, one.update(SET, [AddElement(b"a")], NOW))
     old = everything(other)
@@ -118,7 +118,7 @@ def test_a_tombstone_of_others_only_is_forgotten_too() -> None:
     assert len(other) == 0
 
 
-def test_the_writer_is_told_of_limits_and_nothing_changes() -> None:
+def test_an_update_beyond_a_limit_raises_and_changes_nothing() -> None:
     one = table(keys_max=1, value_max_bytes=200)
     one.update(SET, [AddElement(b"a")], NOW)
     root = one.hashes.root
@@ -131,7 +131,7 @@ def test_the_writer_is_told_of_limits_and_nothing_changes() -> None:
     assert one.size(SET) < 100
 
 
-def test_what_others_say_beyond_the_limits_is_refused_and_counted() -> None:
+def test_remote_values_beyond_a_limit_are_rejected_and_counted() -> None:
     one = table(keys_max=1, value_max_bytes=100)
     big = table(2, value_max_bytes=10_000)
     late = State({}, Context(), int(NOW + CLOCK_SKEW_MAX_SECONDS + 1))
@@ -156,7 +156,7 @@ def test_rows_say_what_differs() -> None:
     assert table().named([hash_of_key(FLAG)]) == []
 
 
-def test_the_disk_is_told_what_changed_and_what_is_gone() -> None:
+def test_changed_and_deleted_values_are_queued_for_the_disk() -> None:
     one = table()
     one.update(FLAG, [Enable()], NOW)
     ((key, packed),) = one.take_unstored()

@@ -11,7 +11,7 @@ from pyminuteman.kv.sorted_keys import SortedKeys
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_as_a_sorted_set(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_sorted_keys_behave_as_a_sorted_set(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sorted_keys, "_BLOCK", 4)
     rng, keys, there = Random(seed), SortedKeys(), set[str]()  # noqa: S311
     for turn in range(600):
@@ -23,5 +23,5 @@ def test_as_a_sorted_set(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
         keys.change(new, gone)
         there = (there | new) - gone
         for prefix in ("", "b/", "b/1", "c/299", "d"):
-            assert list(keys.beginning(prefix)) == sorted(key for key in there if key.startswith(prefix))
+            assert list(keys.with_prefix(prefix)) == sorted(key for key in there if key.startswith(prefix))
     assert not there

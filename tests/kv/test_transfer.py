@@ -36,6 +36,7 @@ BROKEN: dict[str, tuple[Any, str]] = {
     "a value not in base64": (document(own={OWNER: {"k": "%"}}), "'%' is not base64"),
     "shared values that are an object": (document(shared={}), "shared: not a list"),
     "a shared value that is none": (document(shared=[1]), r"shared\[0\]: not an object"),
+    "a list as kind": (shared([], 1), r"shared\[0\].kind: \[\] is none of"),
     "an unknown kind": (shared("heap", 1), r"shared\[0\].kind: 'heap' is none of register, counter, flag, set, map"),
     "a name that is none": (shared("flag", True, name=5), r"shared\[0\].name: 5 is not a key"),
     "a register of a number": (shared("register", 1), r"shared\[0\].value: not a text"),
@@ -52,14 +53,14 @@ BROKEN: dict[str, tuple[Any, str]] = {
 
 @pytest.mark.trio
 @pytest.mark.parametrize(("broken", "text"), BROKEN.values(), ids=BROKEN)
-async def test_what_is_wrong_with_a_document_is_named(broken: Any, text: str) -> None:
+async def test_an_invalid_export_names_the_faulty_key(broken: Any, text: str) -> None:
     with pytest.raises(ConfigurationError, match=text):
         await import_store(UNTOUCHED, json.dumps(broken))
 
 
 @pytest.mark.trio
 @pytest.mark.parametrize("text", ["", "{", "[" * 100_000])
-async def test_what_is_no_json_is_refused(text: str) -> None:
+async def test_importing_invalid_json_is_rejected(text: str) -> None:
     with pytest.raises(ConfigurationError, match="not JSON"):
         await import_store(UNTOUCHED, text)
 

@@ -120,7 +120,7 @@ def is_a_store(store: GossipStore) -> Store:
 
 
 @in_jumping_time
-async def test_what_one_says_all_see_and_nobody_sees_who_has_left() -> None:
+async def test_entries_replicate_and_vanish_when_their_owner_leaves() -> None:
     async with a_cluster(5) as cluster:
         stores = cluster.stores
         for store in stores:
@@ -177,7 +177,7 @@ async def test_a_node_cut_off_from_all_keeps_what_it_has_and_says_why_it_may_be_
 
 
 @in_real_time
-async def test_what_a_node_said_it_says_again_after_a_restart_with_its_disk(tmp_path: Path) -> None:
+async def test_entries_are_republished_from_disk_after_a_restart(tmp_path: Path) -> None:
     async with a_cluster(2) as cluster:
         async with AsyncExitStack() as life:
             third = await cluster.add(onto=life, state=tmp_path, path=tmp_path / "store.db")
@@ -194,7 +194,7 @@ async def test_what_a_node_said_it_says_again_after_a_restart_with_its_disk(tmp_
 
 
 @in_real_time
-async def test_a_crash_and_restart_without_the_disk_ends_what_was_said(tmp_path: Path) -> None:
+async def test_a_crash_without_the_disk_drops_the_old_entries(tmp_path: Path) -> None:
     async with AsyncExitStack() as stack:
         cluster, limits = Cluster(stack), StoreLimits(lease_seconds=86_400)  # time may jump far while a thread is at the disk
         for _ in range(2):
@@ -214,7 +214,7 @@ async def test_a_crash_and_restart_without_the_disk_ends_what_was_said(tmp_path:
 
 
 @in_real_time
-async def test_a_node_that_starts_alone_knows_from_its_disk_what_the_others_said(tmp_path: Path) -> None:
+async def test_a_lone_node_loads_the_others_entries_from_disk(tmp_path: Path) -> None:
     other = StoredLog(node(7), EPOCH, 1, 2, True, (("k", 2, b"7"),), ())
     with StoreDatabase(tmp_path / "store.db") as database:
         database.write(Batch([other], []))
@@ -255,7 +255,7 @@ async def test_the_end_of_the_block_ends_the_store_and_hands_on_its_error(tmp_pa
 
 
 @in_real_time
-async def test_a_database_that_cannot_be_used_is_said_before_anything_starts(tmp_path: Path) -> None:
+async def test_an_unusable_database_fails_before_anything_starts(tmp_path: Path) -> None:
     async with AsyncExitStack() as stack:
         cluster = Cluster(stack)
         with pytest.raises(StoreDatabaseError):
@@ -294,7 +294,7 @@ async def test_a_fault_of_ours_ends_no_node(monkeypatch: pytest.MonkeyPatch, cap
 
 
 @in_jumping_time
-async def test_a_new_epoch_of_ours_says_everything_again() -> None:
+async def test_a_new_epoch_republishes_all_entries() -> None:
     async with a_cluster(2) as cluster:
         one, two = cluster.stores
         await one.put_own("k", b"1")
@@ -309,7 +309,7 @@ async def test_a_new_epoch_of_ours_says_everything_again() -> None:
 
 
 @in_jumping_time
-async def test_whom_the_membership_forgets_the_store_forgets(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_store_forgets_members_that_the_membership_forgets(monkeypatch: pytest.MonkeyPatch) -> None:
     async with a_cluster(2) as cluster:
         one, two = cluster.stores
         monkeypatch.setattr(cluster.memberships[1], "members", dict)
@@ -319,7 +319,7 @@ async def test_whom_the_membership_forgets_the_store_forgets(monkeypatch: pytest
         assert two.get(one.me, "k") is None
 
 
-def test_a_suspect_is_there_until_it_is_down() -> None:
+def test_a_suspect_counts_as_alive_until_it_is_down() -> None:
     assert [presence_of(status).value for status in MemberStatus] == ["alive", "alive", "away", "left", "alive"]
 
 
@@ -327,7 +327,7 @@ def test_a_suspect_is_there_until_it_is_down() -> None:
 
 
 @in_jumping_time
-async def test_a_disk_that_refuses_stops_nobody_and_is_tried_again(
+async def test_a_disk_error_is_not_fatal_and_is_retried(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     def refuse(*_: object) -> None:

@@ -59,7 +59,7 @@ async def test_too_many_keys_become_everything_and_are_counted() -> None:
         assert await anext(watch) == Changes(everything=True)
 
 
-async def test_who_watches_an_ended_store_sees_it_once() -> None:
+async def test_watching_an_ended_store_yields_once() -> None:
     watches = Watches(2)
     watches.end()
     with watches.watch("") as watch:

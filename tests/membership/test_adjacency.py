@@ -40,7 +40,7 @@ def recomputed(table: AdjacencyTable) -> int:
 # -- 1: the newest wins ------------------------------------------------------------------------------------------------
 
 
-def test_whatever_the_order_the_newest_word_of_each_life_wins() -> None:
+def test_the_newest_record_wins_in_any_order() -> None:
     words = [
         make_record(1, epoch=EPOCH, version=9, name="old life"),
         make_record(1, epoch=EPOCH + 1, version=1, name="new life"),
@@ -54,14 +54,14 @@ def test_whatever_the_order_the_newest_word_of_each_life_wins() -> None:
         assert table.record(node_id(1)) == words[-1]
 
 
-def test_the_same_word_again_is_no_news() -> None:
+def test_a_repeated_record_is_not_newer() -> None:
     table = make_table(make_record(1))
     assert not table.is_newer(make_record(1, name="a different body").encode())
     assert table.is_newer(make_record(1, version=2).encode())
     assert table.is_newer(make_record(2).encode())
 
 
-def test_what_a_record_changed_is_told() -> None:
+def test_offering_a_record_returns_the_change() -> None:
     table = make_table()
     first, second = make_record(1), make_record(1, version=2)
     assert table.offer(first.encode(), WALL) == Change(None, first, was_void=False)
@@ -98,20 +98,20 @@ def test_one_that_is_forgotten_may_come_again_as_a_newcomer() -> None:
 # -- 2: nobody but the owner raises a version --------------------------------------------------------------------------
 
 
-def test_a_word_about_us_that_we_have_not_said_is_noticed() -> None:
+def test_a_foreign_record_under_our_id_is_detected() -> None:
     table = make_table()
-    assert table.outdone(make_record(0, version=2).encode())
-    assert table.outdone(make_record(0, epoch=EPOCH + 5).encode())
-    assert table.outdone(make_record(0, name="the same version, another body").encode())
+    assert table.supersedes_own(make_record(0, version=2).encode())
+    assert table.supersedes_own(make_record(0, epoch=EPOCH + 5).encode())
+    assert table.supersedes_own(make_record(0, name="the same version, another body").encode())
 
 
-def test_our_own_words_and_those_about_others_are_not_held_for_it() -> None:
+def test_our_own_and_other_nodes_records_do_not_supersede_ours() -> None:
     table = make_table()
     table.put(make_record(0, version=3))
-    assert not table.outdone(make_record(0, version=3).encode())
-    assert not table.outdone(make_record(0, version=2).encode())
-    assert not table.outdone(make_record(0, epoch=EPOCH - 1, version=9).encode())
-    assert not table.outdone(make_record(1, version=9).encode())
+    assert not table.supersedes_own(make_record(0, version=3).encode())
+    assert not table.supersedes_own(make_record(0, version=2).encode())
+    assert not table.supersedes_own(make_record(0, epoch=EPOCH - 1, version=9).encode())
+    assert not table.supersedes_own(make_record(1, version=9).encode())
 
 
 # -- 3: epochs and versions within reason (threat 6) -------------------------------------------------------------------
@@ -136,7 +136,7 @@ def test_threat_6_a_version_that_jumps_is_refused_and_changes_nothing(version: i
     assert table.record(node_id(1)) == make_record(1)
 
 
-def test_threat_6_a_version_may_go_some_way_at_once_for_news_is_lost() -> None:
+def test_threat_6_a_version_may_skip_lost_updates() -> None:
     table = make_table(make_record(1))
     table.offer(make_record(1, version=1 + JUMP).encode(), WALL)
     table.offer(make_record(1, epoch=EPOCH + 1, version=JUMP).encode(), WALL)
@@ -144,7 +144,7 @@ def test_threat_6_a_version_may_go_some_way_at_once_for_news_is_lost() -> None:
         table.offer(make_record(1, epoch=EPOCH + 2, version=JUMP + 1).encode(), WALL)
 
 
-def test_threat_6_a_newcomer_may_have_lived_long_but_not_for_ever() -> None:
+def test_threat_6_the_first_version_of_a_newcomer_is_bounded() -> None:
     table = make_table()
     table.offer(make_record(1, version=2**40).encode(), WALL)
     with pytest.raises(RemoteProtocolError, match="jumps"):
@@ -197,7 +197,7 @@ def test_linked_neighbours_come_in_order_of_id() -> None:
     assert table.linked_neighbours(node_id(1)) == list(ids(*range(2, 9)))
 
 
-def test_claims_of_one_cut_off_as_failed_are_void_until_it_speaks_again() -> None:
+def test_links_of_a_failed_node_are_void_until_it_publishes_again() -> None:
     table = make_table(make_record(1, neighbours=[2]), make_record(2, neighbours=[1]))
     table.void(node_id(1))
     assert not table.are_linked(node_id(1), node_id(2))
@@ -318,7 +318,7 @@ def test_tables_of_different_sizes_are_compared_in_the_buckets_of_the_asker() ->
     assert {record.id for record in newer_here} >= {node_id(n) for n in range(2, 200)}
 
 
-def test_of_two_words_each_side_is_given_the_newer() -> None:
+def test_comparing_gives_each_side_the_newer_record() -> None:
     ours = make_table(make_record(1, version=5), make_record(2), make_record(3))
     theirs = make_table(make_record(1), make_record(2, epoch=EPOCH + 1), make_record(4))
     digest = theirs.digest_of_difference(ours.summary())

@@ -86,7 +86,7 @@ async def test_payloads_arrive_in_order_over_one_connection(make_ring: Callable[
 
 
 @in_jumping_time
-async def test_whoever_has_another_key_is_not_heard_and_hears_nothing() -> None:
+async def test_a_stream_with_another_key_gets_no_reply() -> None:
     other = partial(Keyring, [Key(bytes(32))], cluster="test")
     async with two_nodes(keyring, other) as (one, two, _):
         one.bulk.send(two.endpoint, b"secret")
@@ -97,7 +97,7 @@ async def test_whoever_has_another_key_is_not_heard_and_hears_nothing() -> None:
 
 
 @in_jumping_time
-async def test_no_byte_for_whoever_says_nothing_or_nonsense() -> None:
+async def test_a_silent_or_garbled_connection_gets_no_reply() -> None:
     async with two_nodes() as (_, two, network):
         stranger = network.transport("10.0.0.9:1")
         for said in (b"", b"GET / HTTP/1.1\r\n\r\n" * 10, bytes(50)):
@@ -111,7 +111,7 @@ async def test_no_byte_for_whoever_says_nothing_or_nonsense() -> None:
 
 
 @in_jumping_time
-async def test_who_drips_is_cut_off() -> None:
+async def test_a_slow_handshake_times_out() -> None:
     async with two_nodes() as (_, two, network):
         stream = await network.transport("10.0.0.9:1").connect(two.endpoint)
         before = trio.current_time()
@@ -123,7 +123,7 @@ async def test_who_drips_is_cut_off() -> None:
 
 
 @in_jumping_time
-async def test_who_has_a_key_and_nothing_to_say_is_cut_off_too() -> None:
+async def test_an_idle_authenticated_connection_times_out() -> None:
     async with two_nodes() as (one, two, _):
         stream = await one.transport.connect(two.endpoint)
         session = StreamSession(keyring(), server=False)
@@ -136,7 +136,7 @@ async def test_who_has_a_key_and_nothing_to_say_is_cut_off_too() -> None:
 
 
 @in_jumping_time
-async def test_too_many_connections_of_one_source_and_of_all() -> None:
+async def test_connections_are_limited_per_source_and_in_total() -> None:
     async with two_nodes() as (_, two, network):
         stranger = network.transport("10.0.0.9:1")
         streams = [await stranger.connect(two.endpoint) for _ in range(40)]
@@ -154,7 +154,7 @@ async def test_too_many_connections_of_one_source_and_of_all() -> None:
 
 
 @in_jumping_time
-async def test_too_often() -> None:
+async def test_connections_are_rate_limited() -> None:
     async with two_nodes() as (_, two, network):
         stranger = network.transport("10.0.0.9:1")
         for _ in range(100):
@@ -179,7 +179,7 @@ async def test_a_peer_that_is_away_costs_its_payloads_and_no_others() -> None:
 
 
 @in_jumping_time
-async def test_what_waits_is_bounded() -> None:
+async def test_the_send_queues_are_bounded() -> None:
     async with two_nodes() as (one, two, network):
         network.cut(one.endpoint, two.endpoint)
         for _ in range(300):

@@ -75,7 +75,7 @@ class Setting:
         self.census = Census(
             make_record(0),
             config=config,
-            random=seeded(),
+            rng=seeded(),
             active=self.active,
             counters=self.counters,
             wall_offset=WALL_OFFSET,
@@ -192,7 +192,7 @@ def test_a_new_accusation_sets_off_the_cascade_once() -> None:
     assert of_type(setting.hear(1, [0, 2], accused=[2, 7]), Accused) == [Accused(node_id(7))]
 
 
-def test_what_changed_about_a_member_is_told() -> None:
+def test_a_changed_record_notifies_member_updated() -> None:
     setting = Setting(1)
     known = setting.census.table.record(node_id(1))
     assert known is not None
@@ -211,7 +211,7 @@ def test_what_changed_about_a_member_is_told() -> None:
     assert told(setting.take(replace(known, version=known.version + 1))) == []
 
 
-def test_what_changed_about_one_never_seen_alive_is_not_told() -> None:
+def test_a_member_never_seen_alive_causes_no_update_notification() -> None:
     setting = Setting(1)
     setting.hear(9)
     assert told(setting.hear(9, tags=(("a", "b"),))) == []
@@ -220,7 +220,7 @@ def test_what_changed_about_one_never_seen_alive_is_not_told() -> None:
 # -- 2: reach is what decides ------------------------------------------------------------------------------------------
 
 
-def test_who_comes_into_reach_is_up_with_all_behind_it() -> None:
+def test_a_new_link_brings_up_all_members_behind_it() -> None:
     setting = Setting(1)
     assert setting.census.alive() == {node_id(0), node_id(1)}
     for number, neighbours in ((5, [1, 6]), (6, [5, 7]), (7, [6])):
@@ -260,13 +260,13 @@ def with_one_behind() -> Setting:
     return setting
 
 
-def test_who_falls_out_of_reach_is_suspect_at_once_when_accused() -> None:
+def test_an_accused_unreachable_member_is_suspect_at_once() -> None:
     setting = with_one_behind()
     steps = lose(setting, 5, accused=True)
     assert [notice.record.name for notice in told_of(steps, MemberSuspect)] == ["n5"]
 
 
-def test_and_after_a_grace_when_not() -> None:
+def test_an_unaccused_unreachable_member_is_suspect_after_the_grace_period() -> None:
     setting = with_one_behind()
     steps = lose(setting, 5, accused=False)
     assert told(steps) == []
@@ -292,7 +292,7 @@ def test_an_accusation_that_comes_after_the_loss_counts_too() -> None:
     assert [notice.record.name for notice in told_of(steps, MemberSuspect)] == ["n5"]
 
 
-def test_an_accusation_of_one_that_has_spoken_since_counts_for_nothing() -> None:
+def test_a_refuted_accusation_is_ignored() -> None:
     setting = with_one_behind()
     setting.hear(5, [1])
     before = versions(5, version=1)
@@ -305,14 +305,14 @@ def test_an_accusation_of_one_that_has_spoken_since_counts_for_nothing() -> None
     assert node_id(5) in setting.census.reach
 
 
-def test_an_accusation_by_one_out_of_reach_condemns_nobody() -> None:
+def test_an_accusation_by_an_unreachable_member_is_ignored() -> None:
     setting = with_one_behind()
     lose(setting, 5, accused=False)
     assert told(setting.hear(9, accused=[5])) == []
     assert setting.status(5) is MemberStatus.ALIVE
 
 
-def test_what_one_out_of_reach_has_accused_counts_when_a_path_leads_to_it() -> None:
+def test_accusations_apply_when_the_accuser_becomes_reachable() -> None:
     setting = with_one_behind()
     lose(setting, 5, accused=False)
     setting.hear(9, [1], accused=[5])
@@ -352,7 +352,7 @@ def test_reach_is_recomputed_at_a_pace() -> None:
     assert SETTLED + 0.002 <= timers(steps)[RefreshDue()] <= SETTLED + 0.003
 
 
-def test_where_a_part_comes_off_and_nobody_accuses_it_somebody_should_see() -> None:
+def test_an_unaccused_loss_triggers_healing() -> None:
     setting = with_one_behind()
     setting.hear(6, [5])
     setting.hear(5, [1, 6])
@@ -361,7 +361,7 @@ def test_where_a_part_comes_off_and_nobody_accuses_it_somebody_should_see() -> N
     assert of_type(lose(with_one_behind(), 5, accused=True), UnaccusedLoss) == []
 
 
-def test_what_was_said_of_a_member_before_it_came_back_does_not_condemn_it_the_next_time() -> None:
+def test_an_old_accusation_does_not_apply_after_a_return() -> None:
     setting = with_one_behind()
     lose(setting, 5, accused=True)
     setting.hear(1, [0, 5], accused=[5])
@@ -370,7 +370,7 @@ def test_what_was_said_of_a_member_before_it_came_back_does_not_condemn_it_the_n
     assert told(setting.refresh(SETTLED + 1)) == [], "it has its grace"
 
 
-def test_who_comes_in_while_reach_is_in_doubt_is_up_with_the_next_refresh() -> None:
+def test_a_member_gained_while_the_tree_is_stale_is_up_after_refresh() -> None:
     setting = with_one_behind()
     setting.hear(6, [2])
     setting.hear(1, [0])
@@ -378,7 +378,7 @@ def test_who_comes_in_while_reach_is_in_doubt_is_up_with_the_next_refresh() -> N
     assert ups(setting.refresh()) == {"n6"}
 
 
-def test_who_left_is_told_and_is_no_contact_any_more() -> None:
+def test_a_leave_is_notified_and_removes_the_contact() -> None:
     setting = with_one_behind()
     steps = setting.hear(5, state=MemberState.LEFT)
     assert [notice.record.name for notice in told_of(steps, MemberLeft)] == ["n5"]
@@ -389,7 +389,7 @@ def test_who_left_is_told_and_is_no_contact_any_more() -> None:
     assert ups(setting.hear(5, [1], epoch=EPOCH + 1)) == {"n5"}, "and a later life of it is a newcomer"
 
 
-def test_who_died_and_is_back_already_is_not_accused() -> None:
+def test_a_restarted_member_is_not_accused() -> None:
     setting = Setting(1, 2)
     setting.hear(1, [], epoch=EPOCH + 1, version=1, sender=2)
     setting.unlink(1, accuse=True)
@@ -398,20 +398,20 @@ def test_who_died_and_is_back_already_is_not_accused() -> None:
     assert accused_by_us(setting) == ids(2)
 
 
-def test_who_left_and_claims_links_is_not_heard() -> None:
+def test_a_left_record_with_links_is_rejected() -> None:
     setting = Setting(1)
     setting.hear(5, [1], state=MemberState.LEFT)
     assert node_id(5) not in setting.census.table
 
 
-def test_who_says_that_it_left_is_not_up_whoever_claims_a_link_to_it() -> None:
+def test_a_link_claim_does_not_revive_a_member_that_left() -> None:
     setting = Setting(1)
     setting.hear(5, [], state=MemberState.LEFT)
     assert told(setting.hear(1, [0, 5])) == []
     assert setting.status(5) is None
 
 
-def test_who_is_forgotten_leaves_no_trace() -> None:
+def test_a_forgotten_member_leaves_no_state() -> None:
     setting = with_one_behind()
     lose(setting, 5, accused=True)
     later = SETTLED + CONFIG.forget_after_seconds + 1
@@ -425,7 +425,7 @@ def test_who_is_forgotten_leaves_no_trace() -> None:
     assert of_type(setting.census.forget(later), ContactGone) == []
 
 
-def test_all_are_told_with_what_they_are_held_to_be() -> None:
+def test_all_members_are_listed_with_their_status() -> None:
     setting = with_one_behind()
     setting.hear(9)
     lose(setting, 5, accused=True)
@@ -451,7 +451,7 @@ def test_a_link_is_claimed_when_the_other_end_is_known_and_not_before() -> None:
     assert setting.census.me.neighbours == ids(1)
 
 
-def test_a_link_to_a_life_that_we_have_no_record_of_is_not_claimed_on_its_former_one() -> None:
+def test_a_link_to_an_unknown_epoch_is_not_claimed() -> None:
     setting = Setting()
     setting.hear(1, [0])
     setting.link(1, epoch=EPOCH + 1)
@@ -470,7 +470,7 @@ def test_every_change_of_links_is_a_new_version() -> None:
     assert (setting.census.me.version, setting.census.me.neighbours) == (version + 2, ids(1))
 
 
-def test_a_new_neighbour_is_told_of_us_and_one_that_has_just_joined_of_everybody() -> None:
+def test_a_new_neighbour_gets_our_record_and_a_joiner_gets_all() -> None:
     setting = Setting(1)
     (ours,) = said(setting.link(2), Records, to=2)
     assert [record.id for record in ours.records] == [node_id(0)]
@@ -527,7 +527,7 @@ def test_an_accusation_ends_when_the_accused_is_back_in_reach_or_linked_again() 
     assert accused_by_us(setting) == ()
 
 
-def test_an_accusation_ends_with_a_newer_word_of_the_accused_though_it_is_out_of_reach() -> None:
+def test_a_newer_record_ends_an_accusation_even_while_unreachable() -> None:
     setting = Setting(1, 2)
     setting.unlink(1, accuse=True)
     setting.refresh()
@@ -538,7 +538,7 @@ def test_an_accusation_ends_with_a_newer_word_of_the_accused_though_it_is_out_of
     assert accused_by_us(setting) == ()
 
 
-def test_whose_record_never_came_is_not_accused_for_nobody_can_claim_a_link_with_it() -> None:
+def test_a_peer_without_a_record_is_not_accused() -> None:
     setting = Setting(2)
     setting.link(1)
     setting.unlink(1, accuse=True)
@@ -565,7 +565,7 @@ def test_our_last_record_says_that_we_left_however_often_it_is_asked_for() -> No
 # -- 4: we refute ------------------------------------------------------------------------------------------------------
 
 
-def test_who_accuses_us_hears_of_us_and_so_does_everybody() -> None:
+def test_an_accusation_of_us_is_refuted_to_the_accuser_and_to_all() -> None:
     setting = Setting(1, 2)
     version = setting.census.me.version
     setting.flushed(SETTLED)
@@ -580,7 +580,7 @@ def test_who_accuses_us_hears_of_us_and_so_does_everybody() -> None:
     assert setting.counters["refutations"] == 1, "once an accusation"
 
 
-def test_what_is_said_in_our_name_within_our_life_is_outdone_by_the_next_version() -> None:
+def test_a_foreign_record_in_our_epoch_is_superseded_by_a_higher_version() -> None:
     setting = Setting(1)
     me = setting.census.me
     for forged in (replace(me, version=me.version + 100, tags=(("forged", ""),)), replace(me, tags=(("forged", ""),))):
@@ -593,7 +593,7 @@ def test_what_is_said_in_our_name_within_our_life_is_outdone_by_the_next_version
         assert told(steps) == []
 
 
-def test_our_own_words_that_come_back_are_nothing() -> None:
+def test_our_own_record_coming_back_is_ignored() -> None:
     setting = Setting(1)
     old = setting.census.me
     setting.census.publish(SETTLED)
@@ -601,7 +601,7 @@ def test_our_own_words_that_come_back_are_nothing() -> None:
     assert setting.counters["outdone"] == 0
 
 
-def test_a_later_life_in_our_name_is_outdone_by_a_still_later_one_and_told() -> None:
+def test_a_later_epoch_under_our_id_is_superseded_and_notified() -> None:
     setting = Setting(1)
     me = setting.census.me
     forged = replace(me, epoch=EPOCH + 7, name="somebody")
@@ -612,7 +612,7 @@ def test_a_later_life_in_our_name_is_outdone_by_a_still_later_one_and_told() -> 
     assert (setting.census.me.epoch, setting.census.me.version, setting.census.me.name) == (EPOCH + 8, 1, "n0")
 
 
-def test_a_goodbye_in_our_name_is_outdone_by_another_life_for_nothing_less_is_believed() -> None:
+def test_a_forged_leave_is_superseded_by_a_new_epoch() -> None:
     setting = Setting(1)
     me = setting.census.me
     steps = setting.take(replace(me, version=me.version + 1, state=MemberState.LEFT, neighbours=()))
@@ -631,7 +631,7 @@ def test_a_goodbye_in_our_name_is_outdone_by_another_life_for_nothing_less_is_be
     ],
     ids=["left", "another life", "without us", "what it may say"],
 )
-def test_what_a_neighbour_would_hardly_say_of_itself_it_is_shown(changes: dict[str, Any], odd: bool) -> None:
+def test_a_record_that_contradicts_a_link_is_sent_to_its_owner(changes: dict[str, Any], odd: bool) -> None:
     setting = Setting(1, 2)
     known = setting.census.table.record(node_id(1))
     assert known is not None
@@ -650,7 +650,7 @@ def test_a_neighbour_that_goes_under_another_epoch_is_still_the_neighbour() -> N
     assert make_peer(1, EPOCH + 1) in setting.active.peers()
 
 
-def test_who_speaks_under_an_epoch_that_is_over_is_shown_what_goes_round_in_its_name() -> None:
+def test_a_sender_with_an_old_epoch_is_sent_the_newer_record() -> None:
     setting = Setting(1)
     known = setting.census.table.record(node_id(1))
     assert known is not None
@@ -668,7 +668,7 @@ def test_two_processes_with_one_id_do_not_outbid_each_other_at_once() -> None:
     assert told_of(steps, EpochTaken) == [EpochTaken(EPOCH + 10)]
 
 
-def test_threat_6_what_is_beyond_reason_in_our_name_is_refused_and_outbids_nobody() -> None:
+def test_threat_6_an_implausible_record_under_our_id_is_rejected() -> None:
     setting = Setting(1)
     me = setting.census.me
     for forged in (replace(me, epoch=2**63), replace(me, version=me.version + 2**20 + 1)):
@@ -738,6 +738,17 @@ def test_tables_that_stay_different_for_a_while_are_compared_and_those_that_agre
     assert setting.counters["repairs"] == 2
 
 
+def test_tables_are_compared_with_one_neighbour_at_a_time() -> None:
+    """What one has makes our table equal to the others' as well."""
+    setting = Setting(1, 2)
+    ours, after = setting.census.table.hash, CONFIG.repair_after_seconds
+
+    def compared(now: float) -> list[int]:
+        return [one for one in (1, 2) if setting.census.compare(make_peer(one), ours + 1, now)]
+
+    assert [compared(SETTLED + times * after) for times in (0, 0.9, 1.1, 1.2)] == [[1], [], [2], []]
+
+
 def test_a_new_neighbour_is_compared_with_sooner() -> None:
     setting = Setting(1)
     soon = START + 1.01 * CONFIG.repair_after_seconds / 3
@@ -759,7 +770,7 @@ def test_a_summary_is_answered_with_what_we_have_where_it_differs() -> None:
     assert other.counters["records_repaired"] == 1
 
 
-def test_who_sees_that_its_word_does_not_count_says_it_anew_but_not_again_for_each_that_tells_it_so() -> None:
+def test_republishing_a_voided_record_is_rate_limited() -> None:
     ours, theirs = Setting(1), Setting(1)
     ours.census.publish(SETTLED, replace(ours.census.me, tags=(("a", "b"),)))
     known = ours.census.me.version
@@ -775,7 +786,7 @@ def test_who_sees_that_its_word_does_not_count_says_it_anew_but_not_again_for_ea
     assert ours.census.me.version == known + 2, "who counts it is not told anything"
 
 
-def test_whose_word_is_void_is_shown_so_when_linked_again_and_when_another_counts_it() -> None:
+def test_a_voided_node_is_prompted_to_republish() -> None:
     """It was frozen, and has not heard that it was taken for dead: without that it would say nothing new for long."""
     setting = Setting(1, 2)
     setting.unlink(1, accuse=True)
@@ -817,7 +828,7 @@ def test_candidates_are_members_in_reach_that_are_no_neighbours() -> None:
     assert setting.census.candidates(0) == []
 
 
-def test_who_watches_a_neighbour_too_is_asked_first_to_probe_it() -> None:
+def test_neighbours_of_the_target_are_preferred_as_probe_helpers() -> None:
     setting = with_one_behind()
     setting.hear(5, [1, 2])
     setting.hear(1, [0, 5])
@@ -850,7 +861,7 @@ _news = st.tuples(
 
 
 @given(st.lists(_news, max_size=8))
-def test_whatever_is_heard_what_is_told_adds_up_to_what_is_held(heard: Sequence[tuple[Any, ...]]) -> None:
+def test_notifications_always_add_up_to_the_member_statuses(heard: Sequence[tuple[Any, ...]]) -> None:
     setting, now = Setting(1, 2), SETTLED
     held = dict.fromkeys(map(node_id, (1, 2)), MemberStatus.ALIVE)
     due: dict[Any, float] = {}

@@ -95,7 +95,7 @@ def test_several_go_in_one_datagram_in_order(said: list[Message], sender: Peer |
     assert all(payload.messages for payload in datagrams + streams)
 
 
-def test_nothing_said_is_nothing_sent() -> None:
+def test_no_messages_make_no_payloads() -> None:
     assert pack((), peer(), limit=LIMIT) == ([], [])
 
 
@@ -256,7 +256,7 @@ def test_a_later_minor_version_is_read(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.parametrize("version", [0, 16, 255])
 def test_another_major_version_is_refused_with_the_reason(version: int) -> None:
     with pytest.raises(
-        RemoteProtocolError, match=f"protocol version {version}: this node speaks 1 to 1, so one of us is to be"
+        RemoteProtocolError, match=f"protocol version {version}: this node speaks 1 to 1, so one of the two must be"
     ):
         unpack(plain([2, 7], version=version))
 
@@ -381,7 +381,7 @@ PEER = [ID, 1, b"\x0a\0\0\1\0\1"]
         pytest.param(plain([49, bytes(24)]), id="announced odd"),
     ],
 )
-def test_what_no_writer_makes_is_refused_whole(payload: bytes) -> None:
+def test_a_malformed_payload_is_rejected_whole(payload: bytes) -> None:
     with pytest.raises(RemoteProtocolError):
         unpack(payload)
 

@@ -25,7 +25,7 @@ def test_far_sites_are_given_more_time_than_near_ones() -> None:
             assert getattr(near, field) < getattr(MembershipConfig.wan(), field), field
 
 
-def test_a_profile_that_is_none_is_refused() -> None:
+def test_an_unknown_profile_is_rejected() -> None:
     with pytest.raises(ConfigurationError, match="'moon'"):
         MembershipConfig.profile("moon")
 
@@ -53,7 +53,7 @@ def test_a_constant_out_of_its_range_is_refused_by_name(changes: dict[str, float
     assert caught.value.key == key
 
 
-def test_the_text_says_what_is_accepted() -> None:
+def test_a_range_error_names_the_accepted_range() -> None:
     with pytest.raises(ConfigurationError, match=r"heartbeat_jitter: 0\.6 is not from 0 to 0\.5"):
         MembershipConfig(heartbeat_jitter=0.6)
 

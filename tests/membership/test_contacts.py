@@ -29,7 +29,7 @@ from pyminuteman.membership.contacts import Contacts, addresses_of
         ("", None),
     ],
 )
-def test_what_is_an_address_what_a_name_and_what_neither(text: str, found: Endpoint | HostPort | None) -> None:
+def test_contacts_are_parsed_as_addresses_or_names(text: str, found: Endpoint | HostPort | None) -> None:
     if found is None:
         with pytest.raises(ValueError, match="is not NAME:PORT"):
             parse_contact(text, default_port=61420)
@@ -63,13 +63,13 @@ def resolver(monkeypatch: pytest.MonkeyPatch) -> Resolver:
 
 
 @pytest.mark.trio
-async def test_a_name_that_cannot_be_had_keeps_what_it_had(resolver: Resolver, caplog: pytest.LogCaptureFixture) -> None:
+async def test_a_failed_lookup_keeps_the_previous_addresses(resolver: Resolver, caplog: pytest.LogCaptureFixture) -> None:
     name, fixed = HostPort("a.example", 1), Endpoint("10.0.0.9", 1)
     contacts = Contacts([name, fixed, name])
     await contacts.look_up()
     await contacts.look_up()
     assert (contacts.endpoints, contacts.lost) == ((fixed,), [name])
-    assert caplog.messages == ["contact a.example:1: Name or service not known; it is looked up again"]
+    assert caplog.messages == ["contact a.example:1: Name or service not known; will retry"]
     resolver.known["a.example"] = ["10.0.0.1", "10.0.0.2", "10.0.0.1", "10.0.0.9"]
     await contacts.look_up()
     first, second = Endpoint("10.0.0.1", 1), Endpoint("10.0.0.2", 1)

@@ -82,7 +82,7 @@ def test_a_timeout_is_mean_and_four_deviations() -> None:
     assert answer_timeout([0.1, 0.3], 0.05, 10) == pytest.approx(0.2 + 4 * 0.1)
 
 
-def test_without_round_trips_the_timeout_is_between_hasty_and_blind() -> None:
+def test_without_round_trips_the_timeout_is_between_its_bounds() -> None:
     assert answer_timeout([], 0.05, 0.5) == pytest.approx(sqrt(0.05 * 0.5))
 
 
@@ -286,7 +286,7 @@ def test_without_helpers_the_neighbour_is_still_probed() -> None:
     assert setting.judge_until_done(START + OVERDUE)[0] == FAILED
 
 
-def test_what_is_heard_of_it_clears_it_and_the_false_alarm_is_counted() -> None:
+def test_any_message_clears_a_confirmation_and_counts_a_false_alarm() -> None:
     setting = Setting()
     _, now = setting.begin()
     setting.detector.heard(setting.watch().peer, now + 0.01)
@@ -295,7 +295,7 @@ def test_what_is_heard_of_it_clears_it_and_the_false_alarm_is_counted() -> None:
     assert timers(setting.judge(now + 0.02)) == {setting.deadline(): pytest.approx(now + 0.01 + OVERDUE)}
 
 
-def test_a_helper_that_heard_it_clears_it_too() -> None:
+def test_an_indirect_reply_clears_a_confirmation() -> None:
     setting = Setting()
     steps, now = setting.begin()
     (number,) = {probe.number for probe in said(steps, IndirectProbe)}
@@ -372,7 +372,7 @@ def test_health_stretches_timeouts_and_has_a_bound() -> None:
     assert setting.detector.timeout(setting.watch(), START) == 0.5
 
 
-def test_most_neighbours_silent_at_once_get_one_more_patient_round() -> None:
+def test_most_neighbours_silent_at_once_extends_the_confirmation() -> None:
     setting = Setting(neighbours=4)
     for number in (1, 2, 3):
         setting.begin(number)
@@ -384,7 +384,7 @@ def test_most_neighbours_silent_at_once_get_one_more_patient_round() -> None:
     assert setting.judge(when) == FAILED
 
 
-def test_an_answer_in_the_patient_round_clears_everything() -> None:
+def test_an_answer_in_the_extended_confirmation_clears_it() -> None:
     setting = Setting(neighbours=3)
     for number in (1, 2, 3):
         setting.begin(number)
@@ -411,7 +411,7 @@ def test_we_doubt_ourselves_when_most_neighbours_and_three_at_least_are_overdue(
     assert setting.detector.doubts_itself == doubts
 
 
-def test_time_that_we_did_not_run_is_given_back_to_everybody() -> None:
+def test_a_local_stall_extends_all_deadlines() -> None:
     setting = Setting(neighbours=2)
     steps, now = setting.begin(2)
     end = timers(steps)[setting.deadline(2)]
@@ -422,7 +422,7 @@ def test_time_that_we_did_not_run_is_given_back_to_everybody() -> None:
     assert setting.detector.fresh_deadline(setting.deadline(2), end) > end + 9
 
 
-def test_forgiveness_makes_nobody_heard_in_the_future() -> None:
+def test_a_stall_never_moves_last_heard_into_the_future() -> None:
     setting = Setting()
     setting.detector.forgive(10.0, START + 1.0)
     assert setting.watch().heard_at == START + 1
@@ -469,7 +469,7 @@ def test_a_confirmation_wakes_us_for_its_second_probe_and_for_its_end() -> None:
     assert setting.detector.fresh_deadline(setting.deadline(), now) == pytest.approx(now + UNMEASURED)
 
 
-def test_who_asks_about_a_neighbour_is_answered_when_that_is_heard() -> None:
+def test_an_indirect_probe_is_answered_when_the_neighbour_is_heard() -> None:
     setting = Setting()
     asker, question = make_peer(9), IndirectProbe(77, node_id(1))
     answer = Send(asker.endpoint, (IndirectReply(77, node_id(1)),))
@@ -482,7 +482,7 @@ def test_who_asks_about_a_neighbour_is_answered_when_that_is_heard() -> None:
     assert setting.detector.heard(setting.watch().peer, now + 0.02) == []
 
 
-def test_not_everybody_who_asks_is_remembered() -> None:
+def test_pending_indirect_probes_are_bounded() -> None:
     setting = Setting()
     for number in range(100):
         setting.detector.asked(IndirectProbe(number, node_id(1)), make_peer(9), START + 1)

@@ -39,7 +39,7 @@ def told(nodes: list[NodeProcess], *kinds: str) -> list[dict[str, Any]]:
     return [event for node in nodes for event in node.events if event["event"] in kinds]
 
 
-def test_two_seconds_make_nobody_suspect_it_and_it_blames_nobody(nodes: list[NodeProcess]) -> None:
+def test_a_two_second_interpreter_freeze_causes_no_suspicion(nodes: list[NodeProcess]) -> None:
     nodes[1].process.send_signal(signal.SIGUSR2)
     time.sleep(0.3)  # two signals at once would be handled in the order of their numbers, the question first
     asked = time.perf_counter()
@@ -51,7 +51,7 @@ def test_two_seconds_make_nobody_suspect_it_and_it_blames_nobody(nodes: list[Nod
     assert told(nodes, "suspect", "down", "unheard") == []
 
 
-def test_one_that_does_not_come_back_is_dead(nodes: list[NodeProcess]) -> None:
+def test_an_interpreter_that_stays_frozen_is_marked_down(nodes: list[NodeProcess]) -> None:
     nodes[1].process.send_signal(signal.SIGWINCH)
     began = time.perf_counter()
     nodes[0].wait_event("suspect", nodes[1].id)

@@ -47,14 +47,14 @@ def test_news_waits_a_moment_for_others_and_urgent_news_a_shorter_one() -> None:
     assert due(gossip.add(word(12), node_id(1), START + 0.002, urgent=True)) == START + 0.002 + URGENT
 
 
-def test_news_goes_to_every_neighbour_but_who_brought_it_and_whom_it_is_of() -> None:
+def test_a_record_goes_to_every_neighbour_but_its_source_and_owner() -> None:
     gossip = Gossip(CONFIG)
     gossip.add(word(10), node_id(1), START, urgent=False)
     gossip.add(word(2), node_id(3), START, urgent=False)
     assert flushed(gossip) == {1: [(2, 1)], 2: [(10, 1)], 3: [(10, 1)]}
 
 
-def test_who_has_nothing_new_to_hear_hears_nothing() -> None:
+def test_a_neighbour_with_all_records_is_sent_nothing() -> None:
     gossip = Gossip(CONFIG)
     gossip.add(word(1), node_id(2), START, urgent=False)
     assert flushed(gossip) == {3: [(1, 1)]}
@@ -68,21 +68,21 @@ def test_of_each_node_only_the_newest_goes_and_it_goes_once() -> None:
     assert flushed(gossip) == {}
 
 
-def test_who_sends_what_waits_for_it_needs_not_be_told() -> None:
+def test_a_neighbour_that_sends_a_queued_record_is_skipped() -> None:
     gossip = Gossip(CONFIG)
     gossip.add(word(10, 2), node_id(1), START, urgent=False)
-    gossip.has_it(word(10, 2), node_id(2))
-    gossip.has_it(word(10, 1), node_id(3))
-    gossip.has_it(word(11, 2), node_id(3))
+    gossip.mark_known(word(10, 2), node_id(2))
+    gossip.mark_known(word(10, 1), node_id(3))
+    gossip.mark_known(word(11, 2), node_id(3))
     assert flushed(gossip) == {3: [(10, 2)]}, "an older word of it, or one of another, is not the same"
 
 
-def test_who_had_the_word_before_is_told_the_next() -> None:
+def test_a_neighbour_with_the_previous_version_gets_the_next() -> None:
     gossip = Gossip(CONFIG)
     gossip.add(word(10, 1), node_id(1), START, urgent=False)
-    gossip.has_it(word(10, 1), node_id(2))
+    gossip.mark_known(word(10, 1), node_id(2))
     gossip.add(word(10, 2), node_id(3), START, urgent=False)
-    gossip.has_it(EncodedRecord(node_id(10), EPOCH - 1, 9, b""), node_id(1))
+    gossip.mark_known(EncodedRecord(node_id(10), EPOCH - 1, 9, b""), node_id(1))
     assert flushed(gossip) == {1: [(10, 2)], 2: [(10, 2)]}
 
 
@@ -149,7 +149,7 @@ def test_our_own_record_with_news_of_a_failure_goes_at_once() -> None:
     assert own(gossip, 4, START + 0.031) == pytest.approx(START + 0.03 + URGENT), "and what comes after it is no later"
 
 
-def test_what_is_nearly_due_goes_with_what_is() -> None:
+def test_nearly_due_gossip_is_sent_with_the_due_batch() -> None:
     gossip = Gossip(CONFIG)
     own(gossip, 1, START)
     gossip.add(word(10), node_id(1), START - 0.002, urgent=False)
@@ -160,7 +160,7 @@ _words = st.lists(st.tuples(st.integers(10, 13), st.integers(1, 3), st.booleans(
 
 
 @given(_words)
-def test_every_neighbour_hears_the_last_word_of_each_unless_it_brought_it(
+def test_every_neighbour_gets_each_newest_record_unless_it_sent_it(
     words: Sequence[tuple[int, int, bool, int]],
 ) -> None:
     gossip, last, now, wanted = Gossip(CONFIG), {}, START, None

@@ -68,7 +68,7 @@ class Setting:
         self.views = HyParView(
             make_peer(number),
             config=config,
-            random=seeded(seed),
+            rng=seeded(seed),
             candidates=lambda most: self.members[:most],
             doubtful=lambda node: node in {node_id(one) for one in self.doubtful},
         )
@@ -159,7 +159,7 @@ def test_a_node_does_not_ask_itself() -> None:
     assert sends(steps) == []
 
 
-def test_who_knows_nobody_waits_to_be_asked() -> None:
+def test_a_node_without_contacts_waits() -> None:
     setting = Setting()
     steps = setting.views.start(START, (), ())
     assert sends(steps) == []
@@ -210,7 +210,7 @@ def test_a_full_node_takes_a_newcomer_in_at_the_cost_of_a_random_link() -> None:
     assert gone == {1, 2, 3}
 
 
-def test_who_gives_way_is_told_of_the_newcomer_that_has_room() -> None:
+def test_an_evicted_neighbour_is_referred_to_the_newcomer() -> None:
     setting = Setting([1, 2, 3])
     steps = setting.neighbor(9, Priority.HIGH)
     ((peer, _, _),) = lost(steps)
@@ -219,7 +219,7 @@ def test_who_gives_way_is_told_of_the_newcomer_that_has_room() -> None:
     assert message == Disconnect(DisconnectReason.REPLACED, instead=make_peer(9))
 
 
-def test_one_that_is_silent_gives_way_first_and_is_accused_for_nobody_else_may_be_left_to() -> None:
+def test_a_silent_neighbour_is_evicted_first_and_accused() -> None:
     for seed in range(10):
         setting = Setting([1, 2, 3], seed=seed)
         setting.doubtful = {2}
@@ -229,7 +229,7 @@ def test_one_that_is_silent_gives_way_first_and_is_accused_for_nobody_else_may_b
 
 
 @pytest.mark.parametrize("priority", [Priority.LOW, Priority.WALK])
-def test_who_has_neighbours_is_turned_away_by_a_full_node_and_told_whom_to_ask(priority: Priority) -> None:
+def test_a_full_node_refuses_a_low_priority_request_with_referrals(priority: Priority) -> None:
     setting = Setting([1, 2, 3], [4])
     steps = setting.neighbor(9, priority)
     (reply,) = said(steps, NeighborReply, to=9)
@@ -240,7 +240,7 @@ def test_who_has_neighbours_is_turned_away_by_a_full_node_and_told_whom_to_ask(p
 
 
 @pytest.mark.parametrize("priority", list(Priority))
-def test_whoever_asks_is_taken_where_there_is_room(priority: Priority) -> None:
+def test_any_request_is_accepted_while_there_is_room(priority: Priority) -> None:
     setting = Setting([1])
     steps = setting.neighbor(9, priority)
     assert said(steps, NeighborReply, to=9)[0].accepted
@@ -259,13 +259,13 @@ def test_joins_beyond_the_rate_are_told_whom_to_ask_instead() -> None:
     assert said(setting.join(12, START + 0.5), JoinDenied) == [], "a moment later there is room again"
 
 
-def test_a_node_with_room_and_a_neighbour_that_joins_again_know_no_rate() -> None:
+def test_the_join_rate_limit_applies_only_when_evicting() -> None:
     setting = Setting(config=replace(SMALL, join_rate_per_second=0.1))
     for number in (10, 11, 12, 12, 12):
         assert said(setting.join(number), JoinDenied) == []
 
 
-def test_who_is_turned_away_asks_another_of_those_named() -> None:
+def test_a_denied_joiner_tries_a_referral() -> None:
     setting = Setting()
     (first,) = said(setting.views.start(START, [make_endpoint(1)], ()), Join)
     denied = JoinDenied(first.number, (make_peer(0), make_peer(7), make_peer(1)))
@@ -275,7 +275,7 @@ def test_who_is_turned_away_asks_another_of_those_named() -> None:
     assert setting.views.on_join_denied(denied, START) == [], "the answer counts once"
 
 
-def test_who_is_turned_away_without_a_name_or_has_a_neighbour_by_now_waits() -> None:
+def test_a_denied_joiner_waits_if_it_has_no_referral_or_has_a_neighbour() -> None:
     setting = Setting()
     (first,) = said(setting.views.start(START, [make_endpoint(1)], ()), Join)
     assert setting.views.on_join_denied(JoinDenied(first.number, ()), START) == []
@@ -346,7 +346,7 @@ def searching(*passive: int, active: Iterable[int] = ()) -> tuple[Setting, dict[
     return setting, asked(setting.search())
 
 
-def test_asking_makes_no_link_and_the_yes_does() -> None:
+def test_a_link_is_made_by_the_acceptance_not_the_request() -> None:
     setting, requests = searching(1)
     assert setting.active == set()
     assert made(setting.reply(requests[1].number, 1, 5, 6)) == [make_peer(1)]
@@ -355,7 +355,7 @@ def test_asking_makes_no_link_and_the_yes_does() -> None:
     assert setting.reply(requests[1].number, 1) == [], "the yes counts once"
 
 
-def test_a_yes_that_nobody_asked_for_makes_no_link_and_whoever_said_it_is_told() -> None:
+def test_an_unsolicited_acceptance_is_answered_with_disconnect() -> None:
     setting, requests = searching(1)
     told = {Disconnect(DisconnectReason.NOT_LINKED)}
     assert set(said(setting.reply(requests[1].number + 1, 1), Disconnect, to=1)) == told
@@ -365,7 +365,7 @@ def test_a_yes_that_nobody_asked_for_makes_no_link_and_whoever_said_it_is_told()
     assert made(setting.reply(requests[1].number, 1)) == [make_peer(1)], "and the request stands"
 
 
-def test_a_no_is_not_asked_again_and_another_is_asked_soon() -> None:
+def test_after_a_refusal_another_peer_is_asked_soon() -> None:
     setting, requests = searching(1)
     steps = setting.reply(requests[1].number, 1, 7, accepted=False)
     assert made(steps) == []
@@ -374,13 +374,13 @@ def test_a_no_is_not_asked_again_and_another_is_asked_soon() -> None:
     assert set(asked(setting.search())) == {7}
 
 
-def test_where_everybody_says_no_a_node_with_a_neighbour_is_in_no_hurry() -> None:
+def test_a_linked_node_backs_off_when_all_peers_refuse() -> None:
     setting, requests = searching(1, 2, active=[5])
     assert len(requests) == 2
     assert setting.reply(requests[1].number, 1, accepted=False) == []
 
 
-def test_a_yes_that_comes_when_there_is_no_room_any_more_is_declined() -> None:
+def test_an_acceptance_is_declined_once_the_view_is_full() -> None:
     setting, requests = searching(1, active=[5, 6])
     setting.neighbor(7)
     steps = setting.reply(requests[1].number, 1)
@@ -388,7 +388,7 @@ def test_a_yes_that_comes_when_there_is_no_room_any_more_is_declined() -> None:
     assert setting.active == {5, 6, 7}
 
 
-def test_the_heartbeat_of_one_whose_yes_was_lost_makes_the_link() -> None:
+def test_a_heartbeat_stands_in_for_a_lost_acceptance() -> None:
     setting, requests = searching(1)
     assert set(requests) == {1}
     steps = setting.views.on_heartbeat_of_stranger(make_peer(1), make_boot(1))
@@ -396,7 +396,7 @@ def test_the_heartbeat_of_one_whose_yes_was_lost_makes_the_link() -> None:
     assert setting.reply(requests[1].number, 1) == []
 
 
-def test_whoever_only_believes_in_a_link_is_told_that_there_is_none() -> None:
+def test_a_one_sided_link_is_answered_with_disconnect() -> None:
     setting, _ = searching(1)
     for stranger in (2, 3):
         steps = setting.views.on_heartbeat_of_stranger(make_peer(stranger), make_boot(stranger))
@@ -465,14 +465,14 @@ def test_with_half_of_its_links_left_a_node_looks_for_another_after_a_moment(lef
     assert pause == 0 if hurry else 0.5 * retry <= pause <= 1.5 * retry
 
 
-def test_who_leaves_is_no_contact_any_more() -> None:
+def test_a_leaving_peer_is_removed_from_the_passive_view() -> None:
     setting = Setting([1, 2])
     setting.disconnect(1, DisconnectReason.LEAVING)
     assert setting.active == {2}
     assert setting.passive == set()
 
 
-def test_who_has_lost_all_links_asks_contacts_too() -> None:
+def test_an_isolated_node_asks_its_contacts_again() -> None:
     setting = Setting([1])
     steps = setting.disconnect(1, DisconnectReason.REPLACED)
     assert timers(steps)[JoinDue()] == START + CONFIG.join_timeout_seconds
@@ -488,7 +488,7 @@ def test_a_goodbye_of_a_stranger_or_of_a_former_process_ends_nothing() -> None:
 
 
 @pytest.mark.parametrize(("active", "priority"), [([1], Priority.HIGH), ([1, 2], Priority.LOW)])
-def test_who_gave_way_to_a_newcomer_asks_the_newcomer(active: list[int], priority: Priority) -> None:
+def test_an_evicted_node_asks_the_newcomer(active: list[int], priority: Priority) -> None:
     steps = Setting(active).disconnect(1, DisconnectReason.REPLACED, instead=9)
     assert {number: message.priority for number, message in asked(steps).items()} == {9: priority}
 
@@ -524,7 +524,7 @@ def test_a_silent_link_is_dropped_and_only_the_dead_are_accused(reason: Disconne
     assert setting.views.drop(node_id(1), reason, START) == []
 
 
-def test_the_link_to_a_former_life_is_over_when_another_begins() -> None:
+def test_a_new_epoch_ends_the_old_link() -> None:
     setting = Setting([1, 2])
     steps = setting.views.supersede(node_id(1), START)
     assert lost(steps) == [(make_peer(1), DisconnectReason.REPLACED, False)]
@@ -637,7 +637,7 @@ def test_members_refill_a_passive_view_that_has_run_dry() -> None:
     assert set(requests) == {1, 7, 8}
 
 
-def test_who_does_not_answer_is_not_tried_again_before_others() -> None:
+def test_an_unresponsive_peer_is_not_retried_before_others() -> None:
     setting, requests = searching(1)
     setting.search()
     steps = setting.views.request_due(RequestDue(requests[1].number), START + TIMEOUT)
@@ -646,7 +646,7 @@ def test_who_does_not_answer_is_not_tried_again_before_others() -> None:
     assert setting.views.request_due(RequestDue(requests[1].number), START + TIMEOUT) == []
 
 
-def test_with_a_link_a_silence_is_no_hurry_and_a_contact_has_its_own_timer() -> None:
+def test_a_timeout_does_not_hurry_the_search_of_a_linked_node_or_a_join() -> None:
     setting, requests = searching(1, active=[5])
     assert setting.views.request_due(RequestDue(requests[1].number), START + TIMEOUT) == []
     alone = Setting()
@@ -671,7 +671,7 @@ def test_requests_under_way_are_bounded() -> None:
     assert len(asked(steps)) == 64
 
 
-def test_one_out_of_reach_is_asked_to_take_us_in_and_a_stranger_too() -> None:
+def test_healing_asks_unreachable_members_and_unknown_contacts() -> None:
     setting = Setting([1])
     steps = setting.views.heal(make_peer(9), START)
     assert {number: message.priority for number, message in asked(steps).items()} == {9: Priority.HIGH}
@@ -680,7 +680,7 @@ def test_one_out_of_reach_is_asked_to_take_us_in_and_a_stranger_too() -> None:
     assert reached(setting.views.knock(make_endpoint(8), START), Join) == {make_endpoint(8)}
 
 
-def test_the_yes_of_one_that_was_out_of_reach_is_worth_a_link() -> None:
+def test_an_acceptance_during_healing_may_evict_a_link() -> None:
     setting = Setting([1, 2, 3])
     (request,) = asked(setting.views.heal(make_peer(9), START)).values()
     steps = setting.reply(request.number, 9)
@@ -708,7 +708,7 @@ def test_a_shuffle_takes_some_contacts_on_a_walk_now_and_then() -> None:
     assert 0.5 * CONFIG.shuffle_interval_seconds <= again <= 1.5 * CONFIG.shuffle_interval_seconds
 
 
-def test_who_has_no_neighbour_has_nobody_to_shuffle_with_yet() -> None:
+def test_an_isolated_node_does_not_shuffle() -> None:
     steps = Setting(passive=[1]).views.shuffle_due(START)
     assert sends(steps) == []
     assert ShuffleDue() in timers(steps)
@@ -777,7 +777,7 @@ def test_contacts_that_nobody_asked_for_are_not_taken() -> None:
     assert setting.passive == {11}
 
 
-def test_who_is_forgotten_is_not_asked() -> None:
+def test_a_forgotten_peer_is_not_asked() -> None:
     setting = Setting([1, 2])
     setting.disconnect(1, DisconnectReason.FAILED)
     setting.views.forget(node_id(1))
@@ -818,7 +818,7 @@ def hear(views: HyParView, message: Message, sender: Peer, boot: bytes, now: flo
 
 
 @given(st.lists(st.tuples(_messages, _numbers, st.booleans()), max_size=8), st.sets(_numbers, max_size=3))
-def test_whatever_is_said_the_views_keep_their_bounds_and_steps_tell_of_every_link(
+def test_views_stay_bounded_and_report_every_link_under_any_messages(
     heard: Sequence[tuple[Message, int, bool]], doubtful: set[int]
 ) -> None:
     setting = Setting(passive=[1, 2])

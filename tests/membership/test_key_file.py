@@ -76,12 +76,12 @@ def test_a_byte_order_mark_is_no_key(path: Path) -> None:
         ("", "no key in it; `minuteman keys generate` makes one"),
         ("# nothing\n", "no key in it"),
         ("# one\nsecret words\n", "line 2: not a key: expected 32 bytes in base64"),
-        (f"{A.text}\n{B.text}\n{A.text}\n", f"line 3: the key {A} is there twice"),
+        (f"{A.text}\n{B.text}\n{A.text}\n", f"line 3: the key {A} is listed twice"),
         (b"\xff\xfd", "is not text"),
         ("#" * 70_000, "too large for a key file"),
     ],
 )
-def test_what_is_no_key_file_is_refused_with_the_line(path: Path, text: str | bytes, reason: str) -> None:
+def test_an_invalid_key_file_is_rejected_with_the_line_number(path: Path, text: str | bytes, reason: str) -> None:
     with pytest.raises(KeyringError, match=reason) as caught:
         load_key_file(write(path, text))
     assert str(caught.value).startswith(f"{path}: ")
@@ -102,7 +102,7 @@ def test_a_symbolic_link_is_refused(path: Path, tmp_path: Path) -> None:
         load_key_file(path)
 
 
-def test_what_is_no_file_is_refused_without_waiting(path: Path, tmp_path: Path) -> None:
+def test_a_non_regular_file_is_rejected_without_blocking(path: Path, tmp_path: Path) -> None:
     os.mkfifo(path, 0o600)
     for place in (path, tmp_path):
         with pytest.raises(KeyringError, match="is not a file"):
@@ -118,7 +118,7 @@ def test_what_cannot_be_read_is_refused_with_the_reason(path: Path) -> None:
 
 def test_a_file_is_replaced_only_when_that_is_asked_for(path: Path) -> None:
     save_key_file(path, [A], overwrite=False)
-    with pytest.raises(KeyringError, match=f"{path}: is there already, and was left as it is"):
+    with pytest.raises(KeyringError, match=f"{path}: already exists, and was not changed"):
         save_key_file(path, [B], overwrite=False)
     assert load_key_file(path) == [A]
     save_key_file(path, [B])
@@ -161,7 +161,7 @@ def test_the_owner_of_a_file_stays_its_owner(path: Path, monkeypatch: pytest.Mon
     assert asked == [(path.stat().st_uid, path.stat().st_gid)]
 
 
-def test_two_who_edit_at_once_lose_nothing(path: Path) -> None:
+def test_concurrent_edits_lose_no_key(path: Path) -> None:
     save_key_file(path, [A])
 
     def add_ten(_number: int) -> None:
@@ -174,7 +174,7 @@ def test_two_who_edit_at_once_lose_nothing(path: Path) -> None:
     assert len(load_key_entries(path)) == 41
 
 
-def test_an_edit_that_does_not_end_is_not_waited_for_longer_than_that(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_waiting_for_the_edit_lock_times_out(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(key_file, "_EDIT_TRIES", 3)
     with (
         editing_key_file(path),
@@ -191,7 +191,7 @@ def test_a_directory_that_is_not_there_cannot_be_edited_in(tmp_path: Path) -> No
         pytest.fail("there is nothing to edit")
 
 
-def test_text_alone_is_read_too() -> None:
+def test_a_key_file_is_parsed_from_text() -> None:
     assert parse_key_file(A.text) == [KeyEntry(A)]
     with pytest.raises(KeyringError, match="key file: line 1"):
         parse_key_file("x")

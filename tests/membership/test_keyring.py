@@ -114,14 +114,14 @@ def test_the_id_of_a_key_stays_what_it_is() -> None:
 
 
 @pytest.mark.parametrize("text", ["", "secret", "A" * 44, base64.b64encode(bytes(31)).decode(), "é" * 44, "A A" * 20])
-def test_what_is_no_key_is_refused_and_not_repeated(text: str) -> None:
+def test_an_invalid_key_is_rejected_and_not_quoted(text: str) -> None:
     with pytest.raises(KeyringError) as caught:
         Key.parse(text)
     assert not text or text not in str(caught.value)
 
 
 @pytest.mark.parametrize("text", ["", "1234567", "123456789a", "wxyzwxyz"])
-def test_what_is_no_key_id_is_refused(text: str) -> None:
+def test_an_invalid_key_id_is_rejected(text: str) -> None:
     with pytest.raises(KeyringError, match="is not a key id"):
         parse_key_id(text)
 
@@ -205,6 +205,8 @@ def test_a_ring_holds_no_more_senders_than_it_may(ring: Make) -> None:
     for _ in range(3):
         assert ours.open(ring().seal(b"x"))
     assert ours.counters["senders_forgotten"] == 1
+    assert ours.open_hello(first.seal_hello(b"hello")[1])
+    assert ours.counters["senders_forgotten"] == 1, "datagrams and hellos add to one counter"
     assert ours.open(old), "who was forgotten is not known to have said it"
 
 
@@ -222,9 +224,7 @@ def test_the_counter_runs_out_long_before_it_repeats(ring: Make) -> None:
     theirs = ring(next_counter=COUNTER_MAX)
     assert ring().open(theirs.seal(b"the last"))
     for _ in range(2):
-        with pytest.raises(
-            KeyringError, match=f"this process has sealed {COUNTER_MAX} messages, which is all that it may: restart"
-        ):
+        with pytest.raises(KeyringError, match=f"this process has sealed {COUNTER_MAX} messages, the maximum: restart"):
             theirs.seal(b"one too many")
     assert theirs.seal_hello(b"streams have a counter of their own")
 
@@ -299,12 +299,12 @@ def test_a_key_that_is_removed_opens_nothing_any_more() -> None:
     assert ours.open(theirs.seal(b"x")), "the counter goes on under the other key"
 
 
-def test_a_step_of_a_rotation_that_would_deafen_somebody_is_refused() -> None:
+def test_an_unsafe_rotation_step_is_rejected() -> None:
     ring = sealed_ring(A, B)
     for step, reason in (
         (lambda: ring.use(C.id), f"no key {C} in this keyring"),
         (lambda: ring.remove(C.id), f"no key {C} in this keyring"),
-        (lambda: ring.remove(A.id), f"the key {A} seals: use another one first"),
+        (lambda: ring.remove(A.id), f"the key {A} is the primary key: use another one first"),
         (lambda: ring.remove(B.id, used_elsewhere={B.id}), f"other nodes still seal with the key {B}"),
         (lambda: ring.stream_ciphers(C.id, b"salt"), f"no key {C} in this keyring"),
     ):
@@ -326,11 +326,11 @@ def test_a_ring_holds_no_more_keys_than_a_record_has_room_for() -> None:
 def test_a_ring_has_a_key_and_none_twice() -> None:
     with pytest.raises(KeyringError, match="needs a key: `minuteman keys generate`"):
         Keyring([], cluster="test")
-    with pytest.raises(KeyringError, match=f"the key {A} is there twice"):
+    with pytest.raises(KeyringError, match=f"the key {A} is listed twice"):
         sealed_ring(A, B, A)
 
 
-def test_other_keys_take_the_place_of_those_held_but_of_those_that_others_seal_with() -> None:
+def test_replacing_keys_retains_those_that_others_seal_with() -> None:
     ring = sealed_ring(A, B)
     said_before = sealed_ring(A).seal(b"x")
     assert ring.replace([C, B], used_elsewhere={A.id}) == (A.id,)
@@ -372,7 +372,7 @@ def test_a_ring_without_keys_takes_none() -> None:
             step(A.id)
 
 
-def test_key_files_are_to_be_had_here_too() -> None:
+def test_the_keyring_module_exports_the_key_file_functions() -> None:
     assert keyring_module.load_key_file.__module__ == "pyminuteman.membership.security.key_file"
 
 

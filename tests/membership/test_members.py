@@ -37,7 +37,7 @@ class Setting:
         self.members = Members(config, self.active)
         self.link(NEIGHBOUR, START)
         for number in range(1, count + 1):
-            self.members.came(make_record(number), START)
+            self.members.mark_reachable(make_record(number), START)
 
     def link(self, number: int, now: float = SETTLED) -> None:
         self.active.add(Link(make_peer(number), make_boot(number), 0.15))
@@ -51,8 +51,8 @@ class Setting:
         found = self.members.status(node_id(number))
         return None if found is None else found[0]
 
-    def went(self, number: int = 1, now: float = SETTLED, *, accused: bool = False) -> list[Step]:
-        return self.members.went(make_record(number), now, accused=accused)
+    def mark_unreachable(self, number: int = 1, now: float = SETTLED, *, accused: bool = False) -> list[Step]:
+        return self.members.mark_unreachable(make_record(number), now, accused=accused)
 
     def judge_until_done(self, steps: list[Step], number: int = 1) -> tuple[list[Step], float]:
         """Let the timers of a member fire until none is set; returns all steps, and when the last one fired."""
@@ -66,7 +66,7 @@ class Setting:
 
     def make_down(self, number: int = 1) -> float:
         """Have the member go down; returns when it did."""
-        return self.judge_until_done(self.went(number, accused=True), number)[1]
+        return self.judge_until_done(self.mark_unreachable(number, accused=True), number)[1]
 
 
 # -- 1: reachable is alive ----------------------------------------------------------------------------------------------
@@ -74,17 +74,17 @@ class Setting:
 
 def test_a_member_in_reach_is_alive_at_once() -> None:
     setting = Setting(0)
-    assert told(setting.members.came(make_record(1), START)) == [MemberUp(make_record(1))]
+    assert told(setting.members.mark_reachable(make_record(1), START)) == [MemberUp(make_record(1))]
     assert setting.members.status(node_id(1)) == (MemberStatus.ALIVE, START)
-    assert setting.members.came(make_record(1), START + 1) == [], "told once"
+    assert setting.members.mark_reachable(make_record(1), START + 1) == [], "told once"
     assert setting.members.reachable_count == 1
 
 
 def test_a_suspect_that_comes_into_reach_is_alive_at_once_and_that_is_the_whole_refutation() -> None:
     setting = Setting()
-    setting.went(accused=True)
+    setting.mark_unreachable(accused=True)
     assert setting.status() is MemberStatus.SUSPECT
-    assert told(setting.members.came(make_record(1), SETTLED + 0.1)) == [MemberUp(make_record(1))]
+    assert told(setting.members.mark_reachable(make_record(1), SETTLED + 0.1)) == [MemberUp(make_record(1))]
     assert setting.members.refuted == 1
     assert setting.members.unreachable == []
     assert setting.members.judge(DownDue(node_id(1), SETTLED), make_record(1), SETTLED + 60) == []
@@ -95,7 +95,7 @@ def test_a_suspect_that_comes_into_reach_is_alive_at_once_and_that_is_the_whole_
 
 def test_an_accused_member_out_of_reach_is_suspect_at_once() -> None:
     setting = Setting()
-    steps = setting.went(accused=True)
+    steps = setting.mark_unreachable(accused=True)
     assert told(steps) == [MemberSuspect(make_record(1))]
     assert timers(steps) == {DownDue(node_id(1), SETTLED): SETTLED + DOWN_AFTER}
     assert setting.members.status(node_id(1)) == (MemberStatus.SUSPECT, SETTLED)
@@ -103,7 +103,7 @@ def test_an_accused_member_out_of_reach_is_suspect_at_once() -> None:
 
 def test_an_unaccused_member_out_of_reach_has_its_grace_for_links_move() -> None:
     setting = Setting()
-    steps = setting.went()
+    steps = setting.mark_unreachable()
     assert timers(steps) == {OrphanDue(node_id(1), SETTLED): SETTLED + GRACE}
     assert told(steps) == []
     assert setting.status() is MemberStatus.ALIVE
@@ -113,24 +113,24 @@ def test_an_unaccused_member_out_of_reach_has_its_grace_for_links_move() -> None
 
 def test_a_link_that_moved_within_the_grace_is_never_noticed() -> None:
     setting = Setting()
-    setting.went()
-    assert setting.members.came(make_record(1), SETTLED + GRACE / 2) == []
+    setting.mark_unreachable()
+    assert setting.members.mark_reachable(make_record(1), SETTLED + GRACE / 2) == []
     assert setting.members.judge(OrphanDue(node_id(1), SETTLED), make_record(1), SETTLED + GRACE) == []
     assert setting.status() is MemberStatus.ALIVE
 
 
 def test_each_time_out_of_reach_has_a_grace_of_its_own() -> None:
     setting = Setting()
-    setting.went(now=SETTLED)
-    setting.members.came(make_record(1), SETTLED + 0.1)
-    setting.went(now=SETTLED + 0.2)
+    setting.mark_unreachable(now=SETTLED)
+    setting.members.mark_reachable(make_record(1), SETTLED + 0.1)
+    setting.mark_unreachable(now=SETTLED + 0.2)
     assert setting.members.judge(OrphanDue(node_id(1), SETTLED), make_record(1), SETTLED + GRACE) == []
     assert setting.status() is MemberStatus.ALIVE
 
 
 def test_an_accusation_within_the_grace_ends_it() -> None:
     setting = Setting()
-    setting.went()
+    setting.mark_unreachable()
     assert told(setting.members.accused(make_record(1), SETTLED + 0.1)) == [MemberSuspect(make_record(1))]
 
 
@@ -138,16 +138,16 @@ def test_an_accusation_changes_nothing_while_the_member_is_in_reach_or_unknown_o
     setting = Setting()
     assert setting.members.accused(make_record(1), SETTLED) == []
     assert setting.members.accused(make_record(2), SETTLED) == []
-    setting.went(accused=True)
+    setting.mark_unreachable(accused=True)
     assert setting.members.accused(make_record(1), SETTLED) == []
     assert setting.members.suspicions == 1
 
 
-def test_who_is_out_of_reach_already_or_never_was_in_reach_cannot_go() -> None:
+def test_marking_an_unreachable_or_unknown_member_unreachable_does_nothing() -> None:
     setting = Setting()
-    setting.went(accused=True)
-    assert setting.went(accused=True) == []
-    assert setting.went(2, accused=True) == []
+    setting.mark_unreachable(accused=True)
+    assert setting.mark_unreachable(accused=True) == []
+    assert setting.mark_unreachable(2, accused=True) == []
 
 
 # -- 3: a silent suspect is down ---------------------------------------------------------------------------------------
@@ -155,7 +155,7 @@ def test_who_is_out_of_reach_already_or_never_was_in_reach_cannot_go() -> None:
 
 def test_a_suspect_that_stays_out_of_reach_is_down_after_the_time_given() -> None:
     setting = Setting()
-    steps, when = setting.judge_until_done(setting.went())
+    steps, when = setting.judge_until_done(setting.mark_unreachable())
     assert told(steps) == [MemberSuspect(make_record(1)), MemberDown(make_record(1))]
     assert when == pytest.approx(SETTLED + GRACE + DOWN_AFTER)
     assert setting.members.status(node_id(1)) == (MemberStatus.DOWN, when)
@@ -164,9 +164,9 @@ def test_a_suspect_that_stays_out_of_reach_is_down_after_the_time_given() -> Non
 
 def test_the_time_of_a_former_suspicion_is_not_held_against_it() -> None:
     setting = Setting()
-    setting.went(accused=True)
-    setting.members.came(make_record(1), SETTLED + 0.1)
-    setting.went(now=SETTLED + 0.2, accused=True)
+    setting.mark_unreachable(accused=True)
+    setting.members.mark_reachable(make_record(1), SETTLED + 0.1)
+    setting.mark_unreachable(now=SETTLED + 0.2, accused=True)
     assert setting.members.judge(DownDue(node_id(1), SETTLED), make_record(1), SETTLED + DOWN_AFTER) == []
     assert setting.status() is MemberStatus.SUSPECT
 
@@ -180,10 +180,10 @@ def test_a_stranger_is_not_judged(timer: OrphanDue | DownDue | ReturnDue) -> Non
 
 
 @pytest.mark.parametrize("accused", [True, False])
-def test_without_neighbours_who_is_out_of_reach_is_unheard_at_once_and_never_suspect(accused: bool) -> None:
+def test_an_isolated_node_marks_members_unheard_and_never_suspect(accused: bool) -> None:
     setting = Setting()
     setting.unlink(NEIGHBOUR)
-    steps, now = setting.went(accused=accused), SETTLED
+    steps, now = setting.mark_unreachable(accused=accused), SETTLED
     assert told(steps) == [MemberUnheard(make_record(1))]
     for _ in range(40):
         ((timer, now),) = timers(steps).items()
@@ -195,7 +195,7 @@ def test_without_neighbours_who_is_out_of_reach_is_unheard_at_once_and_never_sus
 
 def test_without_neighbours_a_suspect_is_unheard_instead_of_down() -> None:
     setting = Setting()
-    setting.went(accused=True)
+    setting.mark_unreachable(accused=True)
     setting.unlink(NEIGHBOUR, SETTLED + 0.1)
     steps = setting.members.judge(DownDue(node_id(1), SETTLED), make_record(1), SETTLED + DOWN_AFTER)
     assert told(steps) == [MemberUnheard(make_record(1))]
@@ -205,10 +205,12 @@ def test_without_neighbours_a_suspect_is_unheard_instead_of_down() -> None:
 def test_an_unheard_member_is_up_when_it_is_heard_and_judged_when_somebody_else_is() -> None:
     setting = Setting(2)
     setting.unlink(NEIGHBOUR)
-    steps = setting.went(1)
-    setting.went(2)
-    assert told(setting.members.came(make_record(2), SETTLED)) == [], "it may be the old claim of one that died meanwhile"
-    assert told(setting.members.came(newer(make_record(2)), SETTLED)) == [MemberUp(newer(make_record(2)))]
+    steps = setting.mark_unreachable(1)
+    setting.mark_unreachable(2)
+    assert told(setting.members.mark_reachable(make_record(2), SETTLED)) == [], (
+        "it may be the old claim of one that died meanwhile"
+    )
+    assert told(setting.members.mark_reachable(newer(make_record(2)), SETTLED)) == [MemberUp(newer(make_record(2)))]
     setting.link(NEIGHBOUR, SETTLED + 1)
     ((timer, _),) = timers(steps).items()
     found = setting.members.judge(timer, make_record(1), SETTLED + 1 + GRACE)
@@ -220,12 +222,12 @@ def test_an_unheard_member_is_up_when_it_is_heard_and_judged_when_somebody_else_
     assert setting.status() is MemberStatus.SUSPECT
 
 
-def test_who_has_just_found_a_neighbour_waits_for_a_grace_before_it_judges() -> None:
+def test_suspicion_waits_for_a_grace_period_after_isolation() -> None:
     setting = Setting()
     setting.unlink(NEIGHBOUR, SETTLED)
     setting.link(NEIGHBOUR, SETTLED + 1)
     setting.link(91, SETTLED + 1.1)
-    steps = setting.went(now=SETTLED + 1.2, accused=True)
+    steps = setting.mark_unreachable(now=SETTLED + 1.2, accused=True)
     assert told(steps) == []
     assert timers(steps) == {OrphanDue(node_id(1), SETTLED + 1.2): SETTLED + 1 + GRACE}
     steps = setting.members.judge(OrphanDue(node_id(1), SETTLED + 1.2), make_record(1), SETTLED + 1 + GRACE)
@@ -239,7 +241,7 @@ def test_who_has_just_found_a_neighbour_waits_for_a_grace_before_it_judges() -> 
 def test_a_neighbour_is_not_suspect_for_what_records_say(accused: bool) -> None:
     setting = Setting()
     setting.link(1)
-    steps, now = setting.went(accused=accused), SETTLED
+    steps, now = setting.mark_unreachable(accused=accused), SETTLED
     for _ in range(10):
         assert told(steps) == []
         ((timer, now),) = timers(steps).items()
@@ -252,7 +254,7 @@ def test_a_neighbour_is_not_suspect_for_what_records_say(accused: bool) -> None:
 
 def test_a_suspect_that_is_a_neighbour_by_now_does_not_go_down() -> None:
     setting = Setting()
-    setting.went(accused=True)
+    setting.mark_unreachable(accused=True)
     setting.link(1)
     steps = setting.members.judge(DownDue(node_id(1), SETTLED), make_record(1), SETTLED + DOWN_AFTER)
     assert timers(steps) == {DownDue(node_id(1), SETTLED): SETTLED + 2 * DOWN_AFTER}
@@ -263,32 +265,32 @@ def test_a_suspect_that_is_a_neighbour_by_now_does_not_go_down() -> None:
 
 
 @pytest.mark.parametrize("accused", [False, True])
-def test_who_has_left_is_neither_suspect_nor_tried_again(accused: bool) -> None:
+def test_a_member_that_left_is_neither_suspect_nor_retried(accused: bool) -> None:
     setting = Setting()
     assert told(setting.members.left(make_record(1), SETTLED)) == [MemberLeft(make_record(1))]
     assert setting.members.left(make_record(1), SETTLED + 1) == []
-    assert setting.went(now=SETTLED + 1, accused=accused) == []
+    assert setting.mark_unreachable(now=SETTLED + 1, accused=accused) == []
     assert setting.members.status(node_id(1)) == (MemberStatus.LEFT, SETTLED)
     assert setting.members.unreachable == []
 
 
-def test_who_has_left_does_not_come_back_by_old_claims() -> None:
+def test_stale_claims_do_not_revive_a_member_that_left() -> None:
     setting = Setting()
     setting.members.left(make_record(1), SETTLED)
-    setting.went()
-    assert setting.members.came(make_record(1), SETTLED + 1) == []
+    setting.mark_unreachable()
+    assert setting.members.mark_reachable(make_record(1), SETTLED + 1) == []
     assert setting.status() is MemberStatus.LEFT
 
 
 def test_a_suspect_may_turn_out_to_have_left() -> None:
     setting = Setting()
-    setting.went(accused=True)
+    setting.mark_unreachable(accused=True)
     assert told(setting.members.left(make_record(1), SETTLED + 0.1)) == [MemberLeft(make_record(1))]
     assert setting.members.unreachable == []
     assert setting.members.judge(DownDue(node_id(1), SETTLED), make_record(1), SETTLED + DOWN_AFTER) == []
 
 
-def test_one_that_was_never_up_leaves_without_a_word() -> None:
+def test_a_member_that_was_never_up_leaves_without_notification() -> None:
     setting = Setting(0)
     assert setting.members.left(make_record(1), SETTLED) == []
     assert setting.status() is None
@@ -299,7 +301,7 @@ def test_a_later_life_of_one_that_left_is_a_newcomer() -> None:
     setting.members.left(make_record(1), SETTLED)
     setting.members.returned(node_id(1))
     again = make_record(1, epoch=2_000_000_000)
-    assert told(setting.members.came(again, SETTLED + 1)) == [MemberUp(again)]
+    assert told(setting.members.mark_reachable(again, SETTLED + 1)) == [MemberUp(again)]
     assert setting.members.refuted == 0
 
 
@@ -314,17 +316,17 @@ def test_a_later_life_of_one_that_did_not_leave_changes_nothing() -> None:
 # -- 7: one that was down comes back -----------------------------------------------------------------------------------
 
 
-def test_one_that_was_down_and_has_something_new_to_say_is_up_at_once() -> None:
+def test_a_down_member_with_a_newer_record_is_up_at_once() -> None:
     setting = Setting()
     now = setting.make_down() + 1
     again = newer(make_record(1))
-    assert told(setting.members.came(again, now)) == [MemberUp(again)]
+    assert told(setting.members.mark_reachable(again, now)) == [MemberUp(again)]
 
 
-def test_one_that_was_down_and_has_nothing_new_to_say_is_up_after_tables_were_compared() -> None:
+def test_a_down_member_with_the_same_record_is_up_after_tables_were_compared() -> None:
     setting = Setting()
     now = setting.make_down() + 1
-    steps = setting.members.came(make_record(1), now)
+    steps = setting.members.mark_reachable(make_record(1), now)
     assert told(steps) == []
     assert timers(steps) == {ReturnDue(node_id(1), now): now + CONFIG.repair_after_seconds}
     assert setting.status() is MemberStatus.DOWN
@@ -335,37 +337,37 @@ def test_one_that_was_down_and_has_nothing_new_to_say_is_up_after_tables_were_co
 def test_an_old_claim_that_is_gone_again_by_then_brings_nobody_up() -> None:
     setting = Setting()
     now = setting.make_down() + 1
-    setting.members.came(make_record(1), now)
-    assert told(setting.went(now=now + 0.1, accused=True)) == []
+    setting.members.mark_reachable(make_record(1), now)
+    assert told(setting.mark_unreachable(now=now + 0.1, accused=True)) == []
     assert setting.members.judge(ReturnDue(node_id(1), now), make_record(1), now + 1) == []
     assert setting.status() is MemberStatus.DOWN
     assert setting.members.downs == 1
 
 
-def test_each_return_waits_for_itself() -> None:
+def test_each_return_has_its_own_timer() -> None:
     setting = Setting()
     now = setting.make_down() + 1
-    setting.members.came(make_record(1), now)
-    setting.went(now=now + 0.1)
-    setting.members.came(make_record(1), now + 0.2)
+    setting.members.mark_reachable(make_record(1), now)
+    setting.mark_unreachable(now=now + 0.1)
+    setting.members.mark_reachable(make_record(1), now + 0.2)
     assert setting.members.judge(ReturnDue(node_id(1), now), make_record(1), now + 0.3) == []
     steps = setting.members.judge(ReturnDue(node_id(1), now + 0.2), make_record(1), now + 0.5)
     assert told(steps) == [MemberUp(make_record(1))]
 
 
-def test_a_newer_word_while_its_return_is_in_doubt_ends_the_doubt() -> None:
+def test_a_newer_record_confirms_a_pending_return() -> None:
     setting = Setting()
     now = setting.make_down() + 1
-    setting.members.came(make_record(1), now)
+    setting.members.mark_reachable(make_record(1), now)
     again = newer(make_record(1))
-    assert told(setting.members.came(again, now + 0.1)) == [MemberUp(again)]
+    assert told(setting.members.mark_reachable(again, now + 0.1)) == [MemberUp(again)]
     assert setting.members.judge(ReturnDue(node_id(1), now), again, now + 1) == []
 
 
 def test_one_that_leaves_while_its_return_is_in_doubt_has_left() -> None:
     setting = Setting()
     now = setting.make_down()
-    ((timer, due),) = timers(setting.members.came(make_record(1), now)).items()
+    ((timer, due),) = timers(setting.members.mark_reachable(make_record(1), now)).items()
     goodbye = newer(make_record(1), state=MemberState.LEFT)
     assert told(setting.members.left(goodbye, now + 0.1)) == [MemberLeft(goodbye)]
     assert isinstance(timer, ReturnDue)
@@ -376,14 +378,14 @@ def test_one_that_leaves_while_its_return_is_in_doubt_has_left() -> None:
 def test_one_that_comes_back_shortly_before_it_would_go_down_does_not() -> None:
     setting = Setting()
     setting.unlink(NEIGHBOUR)
-    steps = setting.went()  # unheard: its last word is remembered
+    steps = setting.mark_unreachable()  # unheard: its last word is remembered
     setting.link(NEIGHBOUR, SETTLED)
     while setting.status() is not MemberStatus.SUSPECT:
         ((timer, now),) = timers(steps).items()
         steps = setting.members.judge(timer, make_record(1), now)
     back = now + DOWN_AFTER - 0.1
     ((down, due),) = timers(steps).items()
-    returned = setting.members.came(make_record(1), back)
+    returned = setting.members.mark_reachable(make_record(1), back)
     again = setting.members.judge(down, make_record(1), due)
     assert told(again) == [], "it is reachable"
     assert timers(again) == {down: due + DOWN_AFTER}
@@ -403,13 +405,13 @@ def test_one_that_never_was_in_reach_is_tried_but_never_announced() -> None:
     assert setting.members.unreachable == [node_id(1)]
     assert setting.members.accused(make_record(1), SETTLED) == []
     assert sum(setting.members.count().values()) == 0
-    assert told(setting.members.came(make_record(1), SETTLED)) == [MemberUp(make_record(1))]
+    assert told(setting.members.mark_reachable(make_record(1), SETTLED)) == [MemberUp(make_record(1))]
     assert setting.members.unreachable == []
 
 
 def test_a_member_out_of_reach_is_forgotten_after_its_time_and_not_before() -> None:
     setting = Setting(2)
-    setting.went(accused=True)
+    setting.mark_unreachable(accused=True)
     forgotten_at = SETTLED + CONFIG.forget_after_seconds
     assert setting.members.to_forget(forgotten_at) == []
     assert setting.members.to_forget(forgotten_at + 1) == [node_id(1)]
@@ -419,17 +421,17 @@ def test_a_member_out_of_reach_is_forgotten_after_its_time_and_not_before() -> N
     assert setting.members.unreachable == []
 
 
-def test_who_has_left_is_forgotten_too() -> None:
+def test_a_member_that_left_is_forgotten_too() -> None:
     setting = Setting()
     setting.members.left(make_record(1), SETTLED)
-    setting.went()
+    setting.mark_unreachable()
     assert setting.members.to_forget(SETTLED + CONFIG.forget_after_seconds + 1) == [node_id(1)]
 
 
 def test_members_are_counted_by_what_they_are() -> None:
     setting = Setting(4)
     setting.make_down(1)
-    setting.went(2, accused=True)
+    setting.mark_unreachable(2, accused=True)
     setting.members.left(make_record(3), SETTLED)
     assert setting.members.count() == {"alive": 1, "suspect": 1, "down": 1, "left": 1, "unheard": 0}
 
@@ -442,16 +444,16 @@ def partitions(setting: Setting, numbers: range, now: float = SETTLED) -> list[P
     gone: list[NodeId] = []
     for number in numbers:
         gone.append(node_id(number))
-        steps += setting.went(number, now, accused=True)
+        steps += setting.mark_unreachable(number, now, accused=True)
     return told_of(steps, PartitionSuspected)
 
 
-def test_a_third_of_the_members_gone_at_once_is_more_likely_the_network() -> None:
+def test_losing_a_third_of_the_members_suggests_a_partition() -> None:
     assert partitions(Setting(8), range(1, 4)) == [PartitionSuspected(unreachable=3, reachable=6)]
 
 
 @pytest.mark.parametrize(("count", "gone"), [(2, 2), (20, 5)], ids=["two of three", "five of twenty-one"])
-def test_few_members_gone_are_deaths(count: int, gone: int) -> None:
+def test_losing_few_members_is_not_a_partition(count: int, gone: int) -> None:
     assert partitions(Setting(count), range(1, gone + 1)) == []
 
 
@@ -463,5 +465,5 @@ def test_a_second_partition_is_told_after_the_first_has_healed() -> None:
     setting = Setting(6)
     assert len(partitions(setting, range(1, 4))) == 1
     for number in (1, 2, 3):
-        setting.members.came(make_record(number), SETTLED + 1)
+        setting.members.mark_reachable(make_record(number), SETTLED + 1)
     assert len(partitions(setting, range(1, 4), SETTLED + 2)) == 1

@@ -44,7 +44,7 @@ class Setting:
         self.overlay = MulticastOverlay(
             make_peer(0),
             config=replace(CONFIG, **limits),
-            random=seeded(),
+            rng=seeded(),
             neighbours=lambda: self.neighbours,
             children=lambda _: self.children,
             is_unsure=lambda node: node in self.unsure,
@@ -115,17 +115,17 @@ def test_of_the_numbers_of_one_origin_the_newest_are_told_apart_and_older_ones_c
     assert setting.got(packet(newest - 4096)) == []
 
 
-def test_a_life_of_an_origin_that_is_silent_for_long_is_forgotten_and_one_that_speaks_is_not() -> None:
+def test_only_silent_origins_are_forgotten() -> None:
     setting, now = Setting(), START
     setting.got(packet(origin=8))
     for number in range(1, 25):
         setting.got(packet(number), now=now)
         now += CONFIG.multicast_keep_seconds
-    assert [origin for origin, _ in setting.overlay._heard] == [node_id(ORIGIN)]
+    assert [origin for origin, _ in setting.overlay._windows] == [node_id(ORIGIN)]
     assert setting.got(packet(1), now=now) == []
 
 
-def test_whoever_was_frozen_for_long_announces_nothing_that_others_have_forgotten() -> None:
+def test_expired_packets_are_not_announced_after_a_freeze() -> None:
     setting = Setting()
     setting.got(packet())
     assert setting.overlay.neighbour_made(make_peer(7), START + 20 * CONFIG.multicast_keep_seconds) == []
@@ -149,14 +149,14 @@ def test_a_child_that_is_no_neighbour_any_more_is_left_to_the_lazy_path() -> Non
     assert reached(steps, Multicast) == {make_endpoint(2)}
 
 
-def test_who_we_are_goes_along_only_to_those_who_may_not_know_us() -> None:
+def test_packets_carry_our_identity_only_to_unsure_neighbours() -> None:
     setting = Setting(children=[2, 3])
     setting.unsure.add(node_id(3))
     for steps in (setting.send(), setting.got(packet())):
         assert {send.to: send.identify for send in sends(steps)} == {make_endpoint(2): False, make_endpoint(3): True}
 
 
-def test_who_we_are_goes_along_with_the_second_announcement_always_and_with_the_first_where_needed() -> None:
+def test_the_second_announcement_always_carries_our_identity() -> None:
     setting = Setting()
     setting.unsure.add(node_id(3))
     setting.got(packet())
@@ -166,7 +166,7 @@ def test_who_we_are_goes_along_with_the_second_announcement_always_and_with_the_
         assert {send.to for send in announced if send.identify} == {make_endpoint(number) for number in named}
 
 
-def test_what_was_asked_for_comes_with_a_name() -> None:
+def test_a_requested_packet_carries_our_identity() -> None:
     setting = Setting()
     setting.got(packet())
     (answer,) = sends(setting.overlay.on_request(MulticastRequest((packet().id,)), make_peer(2)))
@@ -264,7 +264,7 @@ def test_what_comes_in_time_is_not_asked_for() -> None:
     assert setting.overlay.repaired == 1
 
 
-def test_what_was_announced_only_just_has_its_time() -> None:
+def test_a_just_announced_packet_is_not_requested_yet() -> None:
     setting = Setting()
     setting.hear(1)
     setting.hear(2, now=START + 0.9 * PATIENCE)
@@ -281,7 +281,7 @@ def test_one_announcer_after_the_other_is_asked() -> None:
     assert asked[3:] == asked[:3]
 
 
-def test_only_who_is_still_a_neighbour_is_asked() -> None:
+def test_only_current_neighbours_are_asked_for_packets() -> None:
     setting = Setting()
     setting.hear(1, 2, sender=1)
     setting.hear(2, sender=2)
@@ -293,7 +293,7 @@ def test_only_who_is_still_a_neighbour_is_asked() -> None:
     assert numbers(setting.missing(START + 1), MulticastRequest, 1) == [2], "1 is awaited no longer: nobody had it"
 
 
-def test_nobody_is_asked_for_ever() -> None:
+def test_packet_requests_are_retried_a_bounded_number_of_times() -> None:
     setting = Setting()
     steps, asked, now = setting.hear(1), 0, START
     while due := timers(steps):
@@ -304,7 +304,7 @@ def test_nobody_is_asked_for_ever() -> None:
     assert timers(setting.hear(1, now=now)) == {MissingDue(): now + PATIENCE}, "unless it is announced again"
 
 
-def test_who_asks_gets_what_is_kept() -> None:
+def test_a_request_is_answered_with_kept_packets() -> None:
     setting = Setting()
     setting.got(packet(1), sender=1)
     setting.got(packet(2), sender=1)
@@ -315,7 +315,7 @@ def test_who_asks_gets_what_is_kept() -> None:
     assert make_endpoint(3) not in reached(setting.overlay.announce_due(FRESH, START + ANNOUNCE), MulticastAnnounce)
 
 
-def test_who_asks_for_what_is_not_kept_gets_nothing() -> None:
+def test_a_request_for_unknown_packets_is_ignored() -> None:
     assert Setting().overlay.on_request(MulticastRequest((packet().id,)), make_peer(3)) == []
 
 
@@ -411,15 +411,15 @@ def test_no_more_than_64_packets_are_asked_of_one_neighbour_at_once() -> None:
 
 
 def test_origins_remembered_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(multicast, "_HEARD_MAX", 2)
+    monkeypatch.setattr(multicast, "_WINDOWS_MAX", 2)
     setting = Setting()
     for origin in (7, 8, 9):
         setting.got(packet(origin=origin))
     assert setting.got(packet(origin=9)) == setting.got(packet(origin=8)) == []
-    assert len(setting.overlay._heard) == 2
+    assert len(setting.overlay._windows) == 2
 
 
-def test_whoever_was_away_gets_all_that_a_neighbour_kept() -> None:
+def test_a_returning_node_gets_all_kept_packets() -> None:
     setting, now = Setting(), START
     steps = setting.hear(*range(1, 601))
     while due := timers(steps).get(MissingDue()):

@@ -132,7 +132,7 @@ def test_a_link_made_is_watched_claimed_and_told() -> None:
     assert reached(setting.run(0.01), Heartbeat) == {make_endpoint(1)}
 
 
-def test_who_joins_is_told_everything() -> None:
+def test_a_joiner_is_sent_all_records() -> None:
     setting = Setting(1, 2)
     effects = setting.hear(9, Join(1))
     (everything,) = said(effects, Records, to=9)
@@ -181,7 +181,7 @@ def test_an_accused_neighbour_of_ours_is_confirmed_at_once() -> None:
     assert reached(effects, Probe) == {make_endpoint(2)}
 
 
-def test_who_has_left_or_is_forgotten_is_no_contact_any_more() -> None:
+def test_left_and_forgotten_members_are_dropped_as_contacts() -> None:
     setting = Setting(1)
     setting.hear(1, NeighborReply(99, accepted=False, interval_ms=200))
     setting.hear(1, Shuffle(make_peer(5), 1, 1, (make_peer(6),)))
@@ -201,13 +201,13 @@ def torn(*, full: bool = False) -> tuple[Setting, list[Effect]]:
 
 
 @pytest.mark.parametrize("full", [False, True])
-def test_a_few_knock_on_a_part_that_came_off(full: bool) -> None:
+def test_a_few_nodes_reconnect_to_a_split_off_part(full: bool) -> None:
     setting, effects = torn(full=full)
     assert [message.priority for message in said(effects, Neighbor, to=5)] == [Priority.HIGH]
     assert node_id(5) in setting.node.reachable, "in its grace"
 
 
-def test_not_everybody_in_a_large_cluster_knocks() -> None:
+def test_not_every_node_of_a_large_cluster_reconnects() -> None:
     setting = Setting(1, 2)
     crowd = [make_record(number, neighbours=[1]) for number in range(10, 100)]
     numbers = [0, 5, *range(10, 70)]
@@ -241,7 +241,7 @@ def test_we_go_under_another_epoch_everywhere_when_ours_is_taken() -> None:
 # -- what the driver calls ---------------------------------------------------------------------------------------------
 
 
-def test_it_wants_to_be_woken_when_something_is_due_and_not_for_nothing() -> None:
+def test_next_wake_is_the_first_timer_with_work() -> None:
     node = make_node(0)
     assert node.next_wake == inf
     node.start(START)
@@ -338,13 +338,13 @@ def test_tags_that_are_too_large_are_refused_and_change_nothing() -> None:
     setting.node.update(setting.now, tags={"name": "123456"})
 
 
-def test_who_leaves_says_goodbye_to_all_neighbours_and_falls_silent() -> None:
+def test_leaving_notifies_all_neighbours_and_stops_the_node() -> None:
     setting = Setting(1, 2)
     effects = setting.node.leave(setting.now)
     assert reached(effects, Disconnect) == {make_endpoint(1), make_endpoint(2)}
     assert set(said(effects, Disconnect)) == {Disconnect(DisconnectReason.LEAVING)}
     (last,) = said(effects, Records, to=1)
-    assert Record.decode(last.records[0]).state is MemberState.LEFT
+    assert [Record.decode(record).state for record in last.records] == [MemberState.ALIVE, MemberState.LEFT]
     assert setting.node.leave(setting.now + 0.1) == effects, "again, in case the first was lost"
     assert setting.node.next_wake == inf
     assert setting.node.wake(setting.now + 1) == setting.hear(1, Probe(1)) == []
@@ -380,7 +380,7 @@ def test_a_datagram_with_an_epoch_far_ahead_of_our_clock_is_not_heard() -> None:
     assert said(setting.hear(9, Probe(1), epoch=ahead - 1), ProbeReply)
 
 
-def test_a_datagram_of_a_former_life_is_not_heard_but_shown_what_goes_round_in_its_name() -> None:
+def test_a_datagram_of_an_old_epoch_is_answered_with_the_newer_record() -> None:
     setting = Setting(1)
     setting.link(2, epoch=EPOCH + 1)
     effects = setting.hear(2, Probe(1), Disconnect(DisconnectReason.LEAVING), epoch=EPOCH)
@@ -391,7 +391,7 @@ def test_a_datagram_of_a_former_life_is_not_heard_but_shown_what_goes_round_in_i
     assert setting.metric("datagrams_old_epoch_total") == 1
 
 
-def test_the_same_life_from_another_process_is_somebody_else() -> None:
+def test_a_second_process_in_the_same_epoch_is_rejected() -> None:
     setting = Setting(1)
     assert setting.hear(1, Disconnect(DisconnectReason.LEAVING), boot=b"a copy") == []
     assert setting.metric("datagrams_impersonating_total") == 1
@@ -409,7 +409,7 @@ def test_a_later_life_ends_the_link_to_the_former_one_and_makes_its_own() -> Non
     assert setting.node.me.neighbours == ids(1, 2)
 
 
-def test_whoever_speaks_for_itself_is_not_dead_whatever_we_said() -> None:
+def test_a_message_from_an_accused_node_withdraws_the_accusation() -> None:
     setting = Setting(1, 2, 3)
     setting.run(1.0, 1, 2, 3)
     while 3 in setting.links:
@@ -520,7 +520,7 @@ def test_an_indirect_probe_is_done_where_the_record_says_and_its_answer_passed_o
     assert said(setting.hear(9, ProbeReply(probe.number)), IndirectReply, to=1) == [IndirectReply(7, node_id(9))]
 
 
-def test_who_is_asked_to_probe_a_neighbour_of_its_own_doubts_it_too() -> None:
+def test_an_indirect_probe_of_our_neighbour_starts_a_confirmation() -> None:
     setting = Setting(1, 2)
     setting.run(1.0, 1, 2)
     setting.run(0.15)
@@ -665,7 +665,7 @@ def test_a_dead_node_is_suspect_and_then_down_for_everybody(five: Cluster) -> No
         assert five.notified(number, PartitionSuspected) == []
 
 
-def test_who_was_frozen_for_a_moment_is_alive_again_without_a_rejoin(five: Cluster) -> None:
+def test_a_briefly_frozen_node_recovers_without_rejoining(five: Cluster) -> None:
     five.silent.add(4)
     while not five.notified(0, MemberSuspect):
         five.run(0.05)
@@ -676,7 +676,7 @@ def test_who_was_frozen_for_a_moment_is_alive_again_without_a_rejoin(five: Clust
     assert five.notified(4, LocalStall)
 
 
-def test_who_leaves_is_left_and_not_dead(five: Cluster) -> None:
+def test_a_leaving_node_is_left_and_not_down(five: Cluster) -> None:
     five.carry_out(4, five.nodes[4].leave(five.now))
     five.run(3.0)
     for number in range(4):
@@ -714,7 +714,7 @@ def test_a_multicast_reaches_everybody_once(five: Cluster) -> None:
     assert five.notified(3, Delivered) == []
 
 
-def test_two_halves_hold_each_other_for_lost_and_are_one_again_after_the_cut() -> None:
+def test_a_partition_is_detected_by_both_halves_and_heals() -> None:
     cluster = Cluster(6)
     cluster.run_until(lambda: cluster.is_whole, 3.0)
     cluster.run(1.0)
@@ -726,7 +726,7 @@ def test_two_halves_hold_each_other_for_lost_and_are_one_again_after_the_cut() -
     cluster.run_until(lambda: cluster.is_whole, 8.0)
 
 
-def test_a_node_cut_off_from_everybody_holds_nobody_for_dead(five: Cluster) -> None:
+def test_an_isolated_node_marks_no_member_down(five: Cluster) -> None:
     five.partition([4], range(4))
     five.run(4.0)
     assert five.notified(4, MemberDown) == []
@@ -734,9 +734,7 @@ def test_a_node_cut_off_from_everybody_holds_nobody_for_dead(five: Cluster) -> N
     five.run_until(lambda: five.is_whole, 8.0)
 
 
-def test_who_hears_nobody_any_more_gives_nobody_up_while_it_waits_for_its_last_neighbour(
-    five: Cluster, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_no_member_is_marked_down_while_all_neighbours_are_silent(five: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     """It waits for long after it has been busy; by then the time of those that it suspects is over."""
     detector = five.nodes[4]._detector
     timeout, patient = detector.timeout, detector.watches[node_id(0)]
@@ -796,7 +794,7 @@ def test_a_table_that_is_full_takes_nobody_else_and_counts_them() -> None:
     assert node.metrics()["records_dropped_total"] == node.metrics()["records_refused_total"] == 2
 
 
-def test_who_has_left_judges_nobody() -> None:
+def test_a_node_that_left_suspects_no_member() -> None:
     node = make_node()
     node.start(START)
     node.leave(START)

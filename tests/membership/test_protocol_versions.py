@@ -63,11 +63,11 @@ def setting(monkeypatch: pytest.MonkeyPatch) -> Setting:
     return Setting()
 
 
-def test_to_one_unknown_the_lowest_of_ours_is_written(setting: Setting) -> None:
+def test_an_unknown_peer_gets_our_lowest_protocol_version(setting: Setting) -> None:
     assert setting.version_written() == 1
 
 
-def test_to_one_known_the_highest_that_both_speak(setting: Setting) -> None:
+def test_a_known_peer_gets_the_highest_common_version(setting: Setting) -> None:
     setting.tell(Notify(MemberUp(replace(setting.record, protocol=(1, 3)))))
     assert setting.version_written() == 2
     rolled_back = replace(setting.record, protocol=(1, 1))
@@ -75,12 +75,12 @@ def test_to_one_known_the_highest_that_both_speak(setting: Setting) -> None:
     assert setting.version_written() == 1
 
 
-def test_to_one_that_speaks_as_we_do_the_highest(setting: Setting) -> None:
+def test_a_peer_with_our_versions_gets_the_highest(setting: Setting) -> None:
     setting.tell(Notify(MemberUp(replace(setting.record, protocol=(1, 2)))))
     assert setting.version_written() == 2
 
 
-def test_what_is_noted_is_bounded(setting: Setting, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_remembered_protocol_versions_are_bounded(setting: Setting, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(node_loop, "_PROTOCOLS_MAX", 2)
     for number in range(2, 9):
         setting.tell(Notify(MemberUp(make_record(number))))

@@ -40,7 +40,7 @@ from pyminuteman.membership.security.keyring import Key, Keyring, PlainRing, Rin
 from pyminuteman.membership.security.sealing import COUNTER_MAX
 from pyminuteman.membership.transport import NetworkTransport
 from pyminuteman.membership.wire import Differs, Event, Payload, Silent
-from tests.membership.support import make_node
+from tests.membership.support import make_node, make_record
 from tests.support.messages import node_id
 
 CONFIG = replace(MembershipConfig(), heartbeat_interval_seconds=0.05, timeout_min_seconds=0.15, timeout_max_seconds=0.3)
@@ -170,7 +170,67 @@ def test_heartbeats_go_at_their_pace_and_echo_what_came(setting: Setting) -> Non
     assert 0 < setting.pulse.detector.state(0).round_trips[0] < 0.05
 
 
-def test_a_heartbeat_that_has_waited_for_the_loop_measures_nobodys_way(setting: Setting) -> None:
+def test_a_new_neighbour_is_greeted_when_the_loop_has_said_yes(setting: Setting) -> None:
+    """It would take an earlier heartbeat for a stranger's, and say that there is no link."""
+    one = setting.neighbour(watched=False)
+    setting.pulse.detector.watch(one.me, one.ring.boot, 60.0, 0)
+    one.socket.settimeout(0.1)
+    with pytest.raises(TimeoutError):
+        one.hear()
+    one.socket.settimeout(5)
+    assert setting.pulse.take() is None, "for the loop asks when it has said what it had to say"
+    assert isinstance(one.hear()[1], Heartbeat)
+
+
+def test_news_that_wait_for_the_loop_come_before_a_table_that_differs_and_once(setting: Setting) -> None:
+    """The news may be the difference; and of each node only the newest is left when the loop comes late."""
+    one, two = setting.neighbour(1), setting.neighbour(2)
+    for version in range(1, 4):
+        for each in (one, two):
+            each.say(Records((make_record(9, version=version).encode(),)), named=False)
+            each.say(Heartbeat(version, 0, 0, setting.node.table_hash ^ 1))
+            each.has_been_heard()
+    events = setting.events(0.05)
+    payloads = [event for event in events if isinstance(event, Payload)]
+    assert [unpack(payload.plain).messages for payload in payloads] == [(Records((make_record(9, version=3).encode(),)),)]
+    assert payloads[0].boot == one.ring.boot, "the first that brought it"
+    assert [type(event) for event in events] == [Payload, Differs, Differs]
+
+
+def test_news_of_a_neighbour_that_the_loop_has_dropped_are_anothers(setting: Setting) -> None:
+    one, two = setting.neighbour(1), setting.neighbour(2)
+    for each in (one, two):
+        each.say(Records((make_record(9).encode(),)), named=False)
+        each.has_been_heard()
+        if each is one:
+            setting.pulse.detector.unwatch(one.me.id)
+    assert setting.event(Payload).boot == two.ring.boot
+
+
+def gossip_delay(setting: Setting, neighbour: Neighbour, *, urgent: bool = False, catch_up: bool = False) -> float:
+    """Seconds until a record is sent that was queued while the loop had unread input."""
+    neighbour.say(RecordRequest((node_id(9),)))
+    neighbour.has_been_heard()
+    began = time.perf_counter()
+    setting.pulse.gossip.add(make_record(9).encode(), node_id(9), 0, urgent=urgent)
+    while catch_up and setting.pulse.take():
+        pass
+    neighbour.hear_next(Records)
+    return time.perf_counter() - began
+
+
+@pytest.mark.parametrize(("urgent", "hold"), [(False, 0.2), (True, 0.03)])
+def test_gossip_waits_for_a_busy_loop_but_not_for_ever(setting: Setting, urgent: bool, hold: float) -> None:
+    assert gossip_delay(setting, setting.neighbour(), urgent=urgent) >= hold
+
+
+@pytest.mark.parametrize("reason", ["urgent", "catch_up"])
+def test_gossip_goes_sooner_when_urgent_or_when_the_loop_catches_up(setting: Setting, reason: str) -> None:
+    neighbour = setting.neighbour()
+    assert any(gossip_delay(setting, neighbour, **{reason: True}) < 0.2 for _ in range(10)), "a busy machine may delay some"
+
+
+def test_a_heartbeat_queued_for_the_loop_measures_no_round_trip(setting: Setting) -> None:
     other = setting.neighbour()
     other.hear_next(Heartbeat)
     setting.pulse.detector.heartbeat(other.me.id, Heartbeat(9, 1, 0, 0), 0)
@@ -191,7 +251,7 @@ def test_probes_are_answered_without_the_loop(setting: Setting) -> None:
     assert setting.pulse.take() is None
 
 
-def test_who_asks_about_a_neighbour_that_was_not_heard_lately_waits_for_it(setting: Setting) -> None:
+def test_an_indirect_probe_waits_for_a_quiet_neighbour(setting: Setting) -> None:
     one, stranger = setting.neighbour(), setting.neighbour(2, watched=False)
     one.hear_next(Heartbeat)
     time.sleep(CONFIG.timeout_min_seconds * 1.2)  # its silence: who was heard later than that is vouched for at once
@@ -201,7 +261,7 @@ def test_who_asks_about_a_neighbour_that_was_not_heard_lately_waits_for_it(setti
     assert stranger.hear_next(IndirectReply) == IndirectReply(5, one.me.id)
 
 
-def test_everything_else_is_for_the_loop(setting: Setting) -> None:
+def test_other_messages_are_passed_to_the_loop(setting: Setting) -> None:
     one, stranger = setting.neighbour(), setting.neighbour(2, watched=False)
     for each, named, messages in (
         (one, False, (RecordRequest((node_id(5),)),)),
@@ -274,7 +334,7 @@ def test_a_verdict_that_the_loop_comes_late_for_counts_no_longer(setting: Settin
     assert setting.pulse.take() is None
 
 
-def test_it_speaks_for_a_loop_that_works(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_pulse_sends_only_while_the_loop_responds(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(pulse_module, "SILENCE_SECONDS", 0.5)
     monkeypatch.setattr(pulse_module, "_TICK_SECONDS", 0.1)
     with ExitStack() as stack:
@@ -348,7 +408,7 @@ def test_no_nonce_is_used_twice_however_many_speak() -> None:
     assert len(set(used)) == len(used) == 2001
 
 
-def test_at_the_end_of_its_counter_it_says_nothing_more() -> None:
+def test_the_pulse_stops_sending_when_its_counter_is_exhausted() -> None:
     with ExitStack() as stack:
         setting = Setting(stack, lambda: Keyring([KEY], cluster="test", next_counter=COUNTER_MAX - 2))
         one = setting.neighbour(watched=False)
@@ -386,7 +446,7 @@ def test_keys_that_change_are_changed_for_the_pulse(setting: Setting) -> None:
     assert setting.ring.counters["unknown_key"] == 1
 
 
-def test_whatever_comes_it_goes_on(setting: Setting) -> None:
+def test_the_pulse_survives_arbitrary_datagrams(setting: Setting) -> None:
     """Noise, authentic nonsense, and what is cut off anywhere."""
     one = setting.neighbour()
     rng = random.Random(5)  # noqa: S311
@@ -451,11 +511,11 @@ def test_without_a_thread_there_is_no_pulse(monkeypatch: pytest.MonkeyPatch) -> 
     with ExitStack() as stack:
         transport = NetworkTransport(LOOPBACK)
         stack.callback(transport.close)
-        with pytest.raises(OSError, match=f"the pulse cannot begin: {os.strerror(errno.EAGAIN)}"):
+        with pytest.raises(OSError, match=f"cannot start the failure detector's thread: {os.strerror(errno.EAGAIN)}"):
             Pulse(transport, PlainRing(cluster="test"), CONFIG, node_id(0))
 
 
-def test_at_its_end_it_can_still_be_asked() -> None:
+def test_a_closed_pulse_can_still_be_queried() -> None:
     with ExitStack() as stack:
         setting = Setting(stack, lambda: PlainRing(cluster="test"))
         one = setting.neighbour()

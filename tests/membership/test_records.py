@@ -21,7 +21,7 @@ def test_a_record_comes_back_as_it_was(one: Record) -> None:
     assert Record.decode(one.encode()) == one
 
 
-def test_its_bytes_stay_what_they_are() -> None:
+def test_the_encoding_of_a_record_is_stable() -> None:
     one = Record(
         id=node_id(1),
         epoch=9,
@@ -51,21 +51,21 @@ def test_the_hash_is_the_same_on_every_machine() -> None:
 @pytest.mark.parametrize(
     ("changes", "reason"),
     [
-        ({"name": "é" * 33}, "66 bytes of name: others take 64"),
-        ({"addresses": ("::1",) * 17}, "17 addresses: others take 16"),
-        ({"tags": (("k", "v"),) * 65}, "65 tags: others take 64"),
-        ({"tags": (("k", "v" * 4096), ("l", "v" * 4096))}, r"a record of \d+ bytes: others take 8192"),
-        ({"neighbours": tuple(map(node_id, range(65)))}, "65 neighbours: others take 64"),
-        ({"accused": tuple(Version(node_id(number), 1, 1) for number in range(17))}, "17 accused: others take 16"),
-        ({"keys": (b"kkkk",) * 17}, "17 keys: others take 16"),
+        ({"name": "é" * 33}, "66 bytes of name: the limit is 64"),
+        ({"addresses": ("::1",) * 17}, "17 addresses: the limit is 16"),
+        ({"tags": (("k", "v"),) * 65}, "65 tags: the limit is 64"),
+        ({"tags": (("k", "v" * 4096), ("l", "v" * 4096))}, r"a record of \d+ bytes: the limit is 8192"),
+        ({"neighbours": tuple(map(node_id, range(65)))}, "65 neighbours: the limit is 64"),
+        ({"accused": tuple(Version(node_id(number), 1, 1) for number in range(17))}, "17 accused: the limit is 16"),
+        ({"keys": (b"kkkk",) * 17}, "17 keys: the limit is 16"),
     ],
 )
-def test_what_others_would_refuse_is_not_sent(changes: dict[str, Any], reason: str) -> None:
+def test_a_record_beyond_the_limits_is_not_encoded(changes: dict[str, Any], reason: str) -> None:
     with pytest.raises(LocalProtocolError, match=reason):
         record(**changes).encode()
 
 
-def test_the_largest_that_a_node_may_say_fits() -> None:
+def test_the_largest_allowed_record_fits() -> None:
     ids = tuple(sorted(node_id(number) for number in range(64)))
     one = record(
         name="n" * 64,
@@ -153,7 +153,7 @@ def test_fields_of_a_later_version_are_left_alone() -> None:
         (PROTOCOL, msgpack.ExtType(1, b"")),
     ],
 )
-def test_what_no_node_says_is_refused(at: int, value: object) -> None:
+def test_a_record_with_an_invalid_field_is_rejected(at: int, value: object) -> None:
     body = msgpack.packb([*FIELDS[:at], value, *FIELDS[at + 1 :]])
     with pytest.raises(RemoteProtocolError, match="record of 25000000"):
         decode(body)
@@ -174,7 +174,7 @@ def test_what_no_node_says_is_refused(at: int, value: object) -> None:
         msgpack.packb([*FIELDS, bytes(BODY_MAX_BYTES)]),
     ],
 )
-def test_what_is_no_record_at_all_is_refused(body: bytes) -> None:
+def test_a_malformed_record_body_is_rejected(body: bytes) -> None:
     with pytest.raises(RemoteProtocolError, match="record of 25000000"):
         decode(body)
 
@@ -219,5 +219,5 @@ def test_a_node_is_reached_at_the_address_of_one_host(text: str, fits: bool) -> 
     if fits:
         assert unpack_endpoint(endpoint.packed) == endpoint
     else:
-        with pytest.raises(ValueError, match="is no place to reach a node"):
+        with pytest.raises(ValueError, match="is not a usable node address"):
             unpack_endpoint(endpoint.packed)

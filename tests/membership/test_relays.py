@@ -31,7 +31,7 @@ def test_an_answer_is_passed_on_once() -> None:
     assert relays.on_reply(ProbeReply(number), make_peer(2)) == []
 
 
-def test_an_answer_of_somebody_else_is_none() -> None:
+def test_a_reply_from_another_node_is_not_relayed() -> None:
     relays = Relays()
     number = relayed(relays)
     assert relays.on_reply(ProbeReply(number), make_peer(3)) == []
@@ -55,7 +55,7 @@ def test_relayed_probes_have_numbers_far_from_those_of_our_own() -> None:
     assert relayed(Relays()) > 1 << 31
 
 
-def test_of_too_many_the_oldest_goes_without_an_answer() -> None:
+def test_the_oldest_relayed_probe_is_dropped_on_overflow() -> None:
     relays = Relays()
     numbers = [relayed(relays) for _ in range(257)]
     assert relays.on_reply(ProbeReply(numbers[0]), make_peer(2)) == []

@@ -103,14 +103,14 @@ def test_an_edge_between_two_out_of_reach_or_two_in_reach_brings_nobody() -> Non
     assert graph.claim(6, {5, 7}) == graph.claim(7, {6}) == []
 
 
-def test_an_edge_that_the_tree_does_not_use_may_go_without_a_word() -> None:
+def test_losing_an_unused_edge_changes_nothing() -> None:
     graph = Graph((0, 1), (0, 2), (1, 2))
     graph.claim(1, {0})
     assert not graph.reach.is_stale
     assert graph.nodes() == graph.searched()
 
 
-def test_one_that_loses_its_parent_hangs_on_another_as_near_to_us() -> None:
+def test_an_orphan_is_attached_to_another_parent_at_the_same_depth() -> None:
     graph = Graph((0, 1), (0, 2), (1, 3), (2, 3), (3, 4))
     for parent in (1, 2):
         graph.claim(parent, {0})

@@ -208,12 +208,12 @@ CLAIMS = {
 
 @pytest.mark.parametrize("stream", [False, True], ids=["datagram", "stream"])
 @pytest.mark.parametrize("payload", CLAIMS.values(), ids=CLAIMS)
-def test_row_4_a_claim_allocates_little_and_is_refused(payload: bytes, stream: bool) -> None:
+def test_row_4_a_false_length_allocates_little_and_is_refused(payload: bytes, stream: bool) -> None:
     assert peak(lambda: unpack(payload, stream=stream)) < 6_000_000
 
 
 @pytest.mark.parametrize("payload", CLAIMS.values(), ids=CLAIMS)
-def test_row_4_so_is_one_in_a_record(payload: bytes) -> None:
+def test_row_4_a_false_length_in_a_record_is_refused(payload: bytes) -> None:
     assert peak(lambda: Record.decode(EncodedRecord(node_id(1), 1, 1, payload[1:]))) < 1_000_000
 
 
@@ -361,7 +361,7 @@ def test_row_8_the_answer_to_a_hello_is_smaller_than_the_hello() -> None:
 @pytest.mark.parametrize("address", [bytes(4), b"\xff" * 4, b"\xe0\0\0\1", bytes(16), b"\xff\2" + bytes(14)])
 def test_row_8_no_peer_has_us_send_to_many(address: bytes) -> None:
     for endpoint in (address + b"\0\1", b"\x0a\0\0\1\0\0"):
-        with pytest.raises(RemoteProtocolError, match="no place to reach a node"):
+        with pytest.raises(RemoteProtocolError, match="not a usable node address"):
             unpack(b"\x01" + msgpack.packb([0, bytes(16), 1, endpoint]))
 
 

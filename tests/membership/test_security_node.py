@@ -118,7 +118,7 @@ def test_row_6_the_highest_epoch_in_our_name_does_not_lock_us_out() -> None:
         assert not told_of(effects, EpochTaken)
 
 
-def test_row_6_within_reason_we_go_above_what_is_said_in_our_name() -> None:
+def test_row_6_a_plausible_record_under_our_id_is_superseded() -> None:
     node = started()
     version = node.me.version
     assert is_well_said(node.handle(received(1, own(node, version=version + 1000)), START))
@@ -146,7 +146,7 @@ def test_row_6_a_datagram_of_the_far_future_is_not_heard() -> None:
     assert node.handle(received(2, Probe(1), epoch=TOP), START) == []
 
 
-def test_row_6_one_of_the_past_is_shown_what_goes_round_in_its_name_and_nothing_else() -> None:
+def test_row_6_an_old_epoch_is_sent_only_the_newer_record() -> None:
     (sent,) = started().handle(received(2, Probe(1), epoch=EPOCH - 1), START)
     assert isinstance(sent, Send)
     assert [type(message) for message in sent.messages] == [Records]
@@ -163,7 +163,7 @@ def test_row_7_members_are_bounded_and_those_beyond_counted() -> None:
     assert node.metrics()["records_dropped_total"] == 197 - 17
 
 
-def test_row_7_so_are_joins_from_names_without_end() -> None:
+def test_row_7_joins_from_endless_ids_are_bounded() -> None:
     node = started()
     for number in range(3, 400):
         assert is_well_said(node.handle(received(number, Join(1)), START + number / 1000))
@@ -173,14 +173,14 @@ def test_row_7_so_are_joins_from_names_without_end() -> None:
     assert len(node._admission._former) <= 64
 
 
-def test_row_7_so_are_probes_done_for_others() -> None:
+def test_row_7_relayed_probes_are_bounded() -> None:
     node = started()
     for number in range(2000):
         node.handle(received(1, IndirectProbe(number, node_id(2))), START + 10)
     assert len(node._relays._under_way) <= 256
 
 
-def test_row_7_so_are_packets_that_are_announced_and_never_come() -> None:
+def test_row_7_awaited_packets_are_bounded() -> None:
     node = started()
     ids = tuple(PacketId(node_id(1), EPOCH, number) for number in range(1, 10_001))
     for at in range(0, len(ids), 500):
@@ -188,7 +188,7 @@ def test_row_7_so_are_packets_that_are_announced_and_never_come() -> None:
     assert len(node._overlay._awaited) <= 4096
 
 
-def test_row_7_so_are_packets_that_are_kept() -> None:
+def test_row_7_kept_packets_are_bounded() -> None:
     config = replace(MembershipConfig(), multicast_keep_bytes=10_000)
     node = started(config)
     for number in range(1, 301):
@@ -299,7 +299,7 @@ datagrams = st.builds(
 
 @settings(suppress_health_check=[HealthCheck.too_slow, HealthCheck.data_too_large, HealthCheck.large_base_example])
 @given(st.lists(st.tuples(datagrams, st.sampled_from([0.0, 0.001, 0.1, 1.0, 40.0])), min_size=1, max_size=25))
-def test_whatever_is_said_is_survived_and_answered_in_the_language(story: list[tuple[Received, float]]) -> None:
+def test_arbitrary_messages_are_survived_and_get_valid_replies(story: list[tuple[Received, float]]) -> None:
     node = started(replace(MembershipConfig(), members_max=8))
     now = START
     for heard, pause in story:
@@ -398,7 +398,7 @@ async def closed(stream: trio.abc.Stream, within: float = inf) -> bool:
 
 
 @in_jumping_time
-async def test_row_10_who_says_nothing_or_little_is_cut_off() -> None:
+async def test_row_10_a_silent_or_slow_connection_is_closed() -> None:
     server = Listener()
     async with trio.open_nursery() as nursery:
         await nursery.start(server.exchange.run)
@@ -445,7 +445,7 @@ async def test_row_10_one_source_does_not_take_all_places() -> None:
 
 
 @in_jumping_time
-async def test_row_10_nor_do_all_sources_together_take_more_than_there_are() -> None:
+async def test_row_10_total_connections_are_bounded() -> None:
     server = Listener()
     async with trio.open_nursery() as nursery:
         await nursery.start(server.exchange.run)
@@ -458,7 +458,7 @@ async def test_row_10_nor_do_all_sources_together_take_more_than_there_are() -> 
 
 @pytest.mark.parametrize("data", [b"GET / HTTP/1.1\r\n\r\n" * 9, bytes(57), b"\xff" * 70_000], ids=["http", "zeros", "much"])
 @in_jumping_time
-async def test_row_10_who_says_something_else_is_cut_off_at_once(data: bytes) -> None:
+async def test_row_10_an_invalid_hello_is_closed_at_once(data: bytes) -> None:
     server = Listener()
     async with trio.open_nursery() as nursery:
         await nursery.start(server.exchange.run)

@@ -24,7 +24,7 @@ OTHER = NodeId(bytes(16))
 PEERS = (Peer(OTHER, 7, Endpoint("10.0.0.2", 61420)), Peer(NEW, 8, Endpoint("fd00::3", 1)))
 
 
-def test_a_new_directory(tmp_path: Path) -> None:
+def test_a_new_state_directory_is_created(tmp_path: Path) -> None:
     path = tmp_path / "some" / "where"
     with StateDirectory(path) as state:
         assert state.take_identity(1000.9, new=NEW) == Identity(NEW, 1000)
@@ -43,7 +43,7 @@ def test_the_id_stays_and_the_epoch_rises_whatever_the_clock_says(tmp_path: Path
         assert state.take_identity(0, new=OTHER) == Identity(NEW, 9001)
 
 
-def test_members(tmp_path: Path) -> None:
+def test_known_members_are_stored_and_loaded(tmp_path: Path) -> None:
     with StateDirectory(tmp_path) as state:
         state.store_members(PEERS)
         assert state.known_members() == PEERS
@@ -54,7 +54,7 @@ def test_members(tmp_path: Path) -> None:
         assert state.write_failures == 0
 
 
-def test_one_process_at_a_time(tmp_path: Path) -> None:
+def test_a_state_directory_is_locked_by_one_process(tmp_path: Path) -> None:
     with StateDirectory(tmp_path):
         with pytest.raises(ConfigurationError, match="another process uses this state directory"):
             StateDirectory(tmp_path)
@@ -85,7 +85,7 @@ def test_one_process_at_a_time(tmp_path: Path) -> None:
         b'{"id": "000102030405060708090a0b0c0d0e0f", "epoch": ' + b"9" * 5000 + b"}",
     ],
 )
-def test_damage_is_said_and_set_aside(tmp_path: Path, damage: bytes, caplog: pytest.LogCaptureFixture) -> None:
+def test_a_damaged_file_is_logged_and_set_aside(tmp_path: Path, damage: bytes, caplog: pytest.LogCaptureFixture) -> None:
     for name in ("identity.json", "members.json"):
         (tmp_path / name).write_bytes(damage)
     with StateDirectory(tmp_path) as state:
@@ -105,7 +105,7 @@ def test_more_in_a_file_than_is_known_is_left_alone(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("broken", ["fsync", "replace", "open"])
-def test_a_disk_that_refuses_is_no_end(
+def test_a_failed_write_is_not_fatal(
     tmp_path: Path, broken: str, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level(logging.WARNING)
@@ -123,7 +123,7 @@ def test_a_disk_that_refuses_is_no_end(
             state.store_members(PEERS)
         assert state.write_failures == 2
         assert [message for message in caplog.messages if "No space left" in message] == [
-            f"{tmp_path}/identity.json cannot be stored (No space left on device): the node goes on, and tries again"
+            f"{tmp_path}/identity.json cannot be stored (No space left on device): will retry"
         ]
         assert not list(tmp_path.glob("*.new"))
         assert json.loads((tmp_path / "identity.json").read_text())["epoch"] == 1000
@@ -159,7 +159,7 @@ def test_a_really_full_disk(tmp_path: Path) -> None:
     assert "No space left" in done.stderr
 
 
-def test_what_cannot_be_a_state_directory(tmp_path: Path) -> None:
+def test_an_unusable_state_directory_is_rejected(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
     (tmp_path / "link").mkdir()
     (tmp_path / "link" / "minuteman.lock").symlink_to(tmp_path / "file")
@@ -178,7 +178,7 @@ def test_a_file_that_cannot_be_read_is_left_where_it_is(tmp_path: Path, caplog: 
     assert "cannot be read" in caplog.text
 
 
-def test_one_that_cannot_be_set_aside(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_a_damaged_file_that_cannot_be_set_aside_is_not_fatal(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     (tmp_path / "members.json").write_text("{")
     (tmp_path / "members.json.damaged").mkdir()
     with StateDirectory(tmp_path) as state:

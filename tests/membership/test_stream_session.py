@@ -146,7 +146,7 @@ def test_a_hello_is_answered_once(ring: Make) -> None:
     ours, client = ring(), StreamSession(ring(), server=False)
     hello = client.client_hello()
     assert StreamSession(ours, server=True).feed(hello)
-    with pytest.raises(RemoteProtocolError, match="a hello that does not open"):
+    with pytest.raises(RemoteProtocolError, match="a hello that fails authentication"):
         StreamSession(ours, server=True).feed(hello)
 
 
@@ -160,7 +160,7 @@ def test_frames_recorded_on_one_stream_do_not_open_on_another() -> None:
     second = StreamSession(sealed_ring(), server=True)
     assert second.feed(hello)
     second.feed(frame)
-    with pytest.raises(RemoteProtocolError, match="a frame that does not open"):
+    with pytest.raises(RemoteProtocolError, match="a frame that fails authentication"):
         second.next()
 
 
@@ -200,7 +200,7 @@ def test_frames_out_of_place_do_not_open(change: str) -> None:
         "altered": one[:-1] + bytes((one[-1] ^ 1,)),
     }[change]
     server.feed(received)
-    with pytest.raises(RemoteProtocolError, match="a frame that does not open"):
+    with pytest.raises(RemoteProtocolError, match="a frame that fails authentication"):
         drained(server)
     assert not server.ready
     assert server.next() is None
@@ -245,15 +245,15 @@ def test_steps_out_of_order_are_our_mistake(ring: Make) -> None:
         with pytest.raises(LocalProtocolError, match="no frames before both hellos"):
             session.seal_frame(b"x")
         assert session.next() is None
-    with pytest.raises(LocalProtocolError, match="a client says hello"):
+    with pytest.raises(LocalProtocolError, match="only a client sends this hello"):
         server.client_hello()
     client.client_hello()
-    with pytest.raises(LocalProtocolError, match="says it once"):
+    with pytest.raises(LocalProtocolError, match="and only once"):
         client.client_hello()
 
 
 @both
-def test_a_client_that_has_not_said_hello_is_owed_nothing(ring: Make) -> None:
+def test_bytes_before_the_client_hello_are_rejected(ring: Make) -> None:
     client, _ = ends(ring)
     with pytest.raises(RemoteProtocolError, match="before the hello that they would answer"):
         client.feed(b"x")
@@ -262,7 +262,7 @@ def test_a_client_that_has_not_said_hello_is_owed_nothing(ring: Make) -> None:
 
 
 def test_a_reader_keeps_what_is_not_yet_a_frame() -> None:
-    reader = FrameReader(least=1, most=3)
+    reader = FrameReader(min_bytes=1, max_bytes=3)
     assert reader.next() is None
     reader.feed(b"\0\0\0")
     assert reader.next() is None

@@ -96,11 +96,11 @@ def test_a_large_cluster_is_not_coalesced_at_every_step() -> None:
         (Conflict(record(1), record(2), "x"), Conflict(record(1), record(2), "y"), Conflict(record(1), record(2), "y")),
     ],
 )
-def test_two_become_one(earlier: Notification, later: Notification, told: Notification) -> None:
+def test_two_related_notifications_are_merged(earlier: Notification, later: Notification, told: Notification) -> None:
     assert list(coalesce(deque([earlier, later]))) == [told]
 
 
-def test_different_things_stay_apart() -> None:
+def test_unrelated_notifications_are_not_merged() -> None:
     different: list[Notification] = [
         MemberUp(record(1)),
         MemberUp(record(2)),
@@ -118,7 +118,7 @@ KINDS = st.sampled_from([MemberUp, MemberSuspect, MemberDown, MemberLeft, Member
 
 
 @given(st.lists(st.tuples(st.integers(1, 5), KINDS), max_size=200), st.integers(1, 20))
-def test_however_late_the_last_state_is_there(news: list[tuple[int, type]], kept: int) -> None:
+def test_coalescing_keeps_the_last_state(news: list[tuple[int, type]], kept: int) -> None:
     made = inbox(kept)
     expected: dict[int, type] = {}
     for version, (node, kind) in enumerate(news, 2):

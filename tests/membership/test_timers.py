@@ -112,7 +112,7 @@ _edits = st.one_of(
 
 
 @given(st.lists(_edits, max_size=30))
-def test_it_behaves_as_a_sorted_list_of_what_is_set(edits: Sequence[tuple[str, int, float]]) -> None:
+def test_the_timer_heap_behaves_as_a_sorted_list(edits: Sequence[tuple[str, int, float]]) -> None:
     heap = TimerHeap()
     model: dict[Timer, float] = {}
     for edit, number, time in edits:

@@ -74,7 +74,7 @@ async def test_what_has_arrived_is_taken_in_one_go_and_in_order(open_transport: 
     assert taken == sent
 
 
-async def test_they_are_counted(open_transport: Open) -> None:
+async def test_datagrams_are_counted(open_transport: Open) -> None:
     one, two = open_transport(), open_transport()
     one.send(b"123", two.advertised)
     one.send(b"45", two.advertised)
@@ -148,7 +148,7 @@ async def test_another_family_is_not_reached(open_transport: Open, address: str)
         await one.connect(elsewhere)
 
 
-async def test_that_nobody_is_there_is_no_error(open_transport: Open) -> None:
+async def test_sending_to_a_closed_port_is_no_error(open_transport: Open) -> None:
     one, two, gone = open_transport(), open_transport(), open_transport()
     gone.close()
     for _ in range(3):
@@ -169,7 +169,7 @@ async def test_the_port_advertised_is_real_and_its_own(open_transport: Open, add
         open_transport(one.advertised.port)
 
 
-async def test_streams(open_transport: Open, address: str) -> None:
+async def test_streams_carry_bytes(open_transport: Open, address: str) -> None:
     one, two = open_transport(), open_transport()
     async with trio.open_nursery() as nursery:
         accepted: list[tuple[trio.abc.Stream, str]] = []

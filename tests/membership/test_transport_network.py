@@ -40,9 +40,9 @@ async def dial(transport: NetworkTransport, to: Endpoint) -> None:
         ("fe80::1", {}, "bind", "link-local"),
         ("fe80::1%lo", {}, "bind", "without a scope"),
         ("localhost", {}, "bind", "not an IP address"),
-        ("224.0.0.1", {}, "bind", "no address of one machine"),
-        ("255.255.255.255", {}, "bind", "no address of one machine"),
-        ("ff02::1", {}, "bind", "no address of one machine"),
+        ("224.0.0.1", {}, "bind", "not a unicast address"),
+        ("255.255.255.255", {}, "bind", "not a unicast address"),
+        ("ff02::1", {}, "bind", "not a unicast address"),
         ("127.0.0.1", {"advertise": Endpoint("0.0.0.0", 1)}, "advertise", "every address"),  # noqa: S104
         ("127.0.0.1", {"advertise": Endpoint("::", 1)}, "advertise", "every address"),
         ("127.0.0.1", {"advertise": Endpoint("fe80::1", 1)}, "advertise", "link-local"),
@@ -72,7 +72,7 @@ def test_bound_to_every_address_it_advertises_one_that_leads_to_the_contacts(ope
 
 
 def test_bound_to_every_address_without_a_route(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(routes, "ELSEWHERE", {IPV4: "127.0.0.5", IPV6: "::1"})
+    monkeypatch.setattr(routes, "REMOTE_ADDRESSES", {IPV4: "127.0.0.5", IPV6: "::1"})
     monkeypatch.setattr(routes, "is_loopback", lambda address: address != "127.0.0.5")
     with pytest.raises(ConfigurationError, match=r'node\.advertise = "10\.0\.0\.1"'):
         NetworkTransport(Endpoint("0.0.0.0", 0))  # noqa: S104

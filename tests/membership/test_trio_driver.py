@@ -121,7 +121,7 @@ async def read(inbox: trio.abc.ReceiveChannel[Notification], kind: Any, seconds:
 
 
 @in_jumping_time
-async def test_all_see_all() -> None:
+async def test_all_members_see_each_other() -> None:
     async with a_cluster(8) as cluster:
         ids = {node.me.id for node in cluster.nodes}
         for node in cluster.nodes:
@@ -158,7 +158,7 @@ async def test_one_that_falls_silent_is_suspect_then_down_and_then_back() -> Non
 
 
 @in_jumping_time
-async def test_who_leaves_has_left_and_is_not_down() -> None:
+async def test_a_leaving_member_is_left_and_not_down() -> None:
     async with a_cluster(4) as cluster:
         first = cluster.nodes[0]
         with first.notifications() as notifications:
@@ -172,7 +172,7 @@ async def test_who_leaves_has_left_and_is_not_down() -> None:
 
 
 @in_jumping_time
-async def test_who_will_be_back_does_not_leave() -> None:
+async def test_leave_at_end_false_does_not_leave() -> None:
     async with a_cluster(4) as cluster:
         first = cluster.nodes[0]
         with first.notifications() as notifications:
@@ -190,7 +190,7 @@ async def test_who_will_be_back_does_not_leave() -> None:
 
 
 @in_jumping_time
-async def test_who_is_cancelled_does_not_leave() -> None:
+async def test_a_cancelled_block_does_not_leave() -> None:
     async with a_cluster(3) as cluster:
         first = cluster.nodes[0]
         with first.notifications() as notifications, trio.CancelScope() as scope:
@@ -263,7 +263,7 @@ async def test_unicast_reaches_its_receiver_alone_whatever_its_size() -> None:
 
 
 @in_jumping_time
-async def test_what_cannot_be_sent() -> None:
+async def test_invalid_sends_are_rejected() -> None:
     async with a_cluster(1) as cluster:
         with pytest.raises(LocalProtocolError, match="payload"):
             await cluster.nodes[0].multicast("news", bytes(2 * 1024 * 1024))
@@ -345,7 +345,7 @@ async def test_with_keys_and_without_the_right_one() -> None:
 
 
 @in_jumping_time
-async def test_keys_are_changed_at_work_and_one_that_others_seal_with_is_held_on() -> None:
+async def test_keys_rotate_live_and_one_still_in_use_is_retained() -> None:
     old, new = Key.generate(), Key.generate()
     async with AsyncExitStack() as stack:
         cluster = Cluster(stack)
@@ -430,7 +430,7 @@ async def test_what_cannot_be_packed_is_a_fault_and_is_dropped(caplog: pytest.Lo
 
 
 @in_jumping_time
-async def test_a_fault_of_the_core_is_said_and_survived(
+async def test_a_fault_of_the_core_is_logged_and_survived(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     async with a_cluster(2) as cluster:
@@ -584,3 +584,38 @@ async def test_the_epoch_follows_the_wall_and_every_life_has_its_own_id() -> Non
     async with a_cluster(2) as cluster:
         assert cluster.nodes[0].me.id != cluster.nodes[1].me.id
         assert cluster.nodes[0].me.epoch > 1_700_000_000
+
+
+@pytest.mark.trio
+async def test_a_joiner_gets_a_lasting_link() -> None:
+    """On real sockets, where heartbeats go by themselves."""
+    async with (
+        open_membership(name="one", bind=Endpoint("127.0.0.1", 0), insecure=True) as one,
+        open_membership(name="two", bind=Endpoint("127.0.0.1", 0), contacts=[one.me.endpoint], insecure=True) as two,
+    ):
+        with trio.fail_after(10):
+            while not (one.members() and two.members()):  # noqa: ASYNC110 - nothing tells of both
+                await trio.sleep(0.01)
+        await trio.sleep(0.1)
+        assert [name for each in (one, two) for name in each.metrics() if name.startswith("links_lost")] == []
+
+
+@pytest.mark.trio
+async def test_a_member_that_leaves_right_after_joining_is_reported() -> None:
+    """On real sockets, where news of it would have waited for a moment yet."""
+    async with open_membership(name="one", bind=Endpoint("127.0.0.1", 0), insecure=True) as one:
+        with one.notifications() as notifications, trio.fail_after(10):
+            async with open_membership(
+                name="two", bind=Endpoint("127.0.0.1", 0), contacts=[one.me.endpoint], insecure=True
+            ) as two:
+                await two.wait_joined()
+            found = [kind async for kind in _until_left(notifications)]
+    assert found == [MemberUp, MemberLeft]
+
+
+async def _until_left(notifications: Any) -> AsyncIterator[type[Notification]]:
+    async for notification in notifications:
+        if isinstance(notification, MemberUp | MemberLeft):
+            yield type(notification)
+        if isinstance(notification, MemberLeft):
+            return

@@ -69,7 +69,7 @@ def test_a_link_that_is_removed_makes_room() -> None:
     assert view.peers() == [make_peer(2), make_peer(3)]
 
 
-def test_peers_leaves_out_whom_it_is_told_to() -> None:
+def test_peers_omits_the_excluded_nodes() -> None:
     assert active(5, 1, 2, 3).peers(node_id(1), node_id(3), node_id(9)) == [make_peer(2)]
 
 
@@ -83,7 +83,7 @@ def test_a_passive_view_remembers_the_later_life_of_a_node() -> None:
     assert list(view) == [make_peer(1, EPOCH + 1), make_peer(2)]
 
 
-def test_the_same_life_at_another_endpoint_is_the_newer_word() -> None:
+def test_the_same_epoch_at_another_endpoint_replaces_the_contact() -> None:
     view = passive(3, 1)
     moved = make_peer(1)._replace(endpoint=make_peer(9).endpoint)
     view.add(moved)

@@ -74,9 +74,7 @@ def nodes(start: Start) -> list[NodeProcess]:
     return made
 
 
-def test_all_see_all_and_what_falls_silent_is_suspect_then_down_and_comes_back(
-    namespaces: ClusterNamespaces, nodes: list[NodeProcess]
-) -> None:
+def test_a_silent_node_becomes_suspect_then_down_and_recovers(namespaces: ClusterNamespaces, nodes: list[NodeProcess]) -> None:
     victim = nodes[4]
     others = [node for node in nodes if node is not victim]
     seen = [len(node.events) for node in others]
@@ -112,7 +110,7 @@ def test_a_frozen_node_is_alive_again_when_it_thaws_and_blames_nobody(nodes: lis
     assert frozen.process.poll() is None
 
 
-def test_who_leaves_has_left_and_is_never_down(nodes: list[NodeProcess]) -> None:
+def test_a_leaving_node_is_marked_left_and_never_down(nodes: list[NodeProcess]) -> None:
     gone, *others = reversed(nodes)
     gone.end()
     for node in others:
@@ -123,7 +121,7 @@ def test_who_leaves_has_left_and_is_never_down(nodes: list[NodeProcess]) -> None
         assert node.state()["members"][gone.id]["status"] == "left"
 
 
-def test_who_comes_back_with_its_state_is_the_same_in_a_new_life(start: Start, tmp_path: Path) -> None:
+def test_a_node_restarted_with_its_state_keeps_its_id_in_a_new_epoch(start: Start, tmp_path: Path) -> None:
     state = ["--state-dir", str(tmp_path / "state")]
     others = [start(number) for number in range(3)]
     first = start(3, *state)
@@ -139,7 +137,7 @@ def test_who_comes_back_with_its_state_is_the_same_in_a_new_life(start: Start, t
         assert len(found["members"]) == 4
 
 
-def test_another_key_another_cluster_and_no_key_are_not_heard(start: Start, tmp_path: Path) -> None:
+def test_nodes_with_a_wrong_key_wrong_cluster_or_no_key_are_rejected(start: Start, tmp_path: Path) -> None:
     ours = [start(number) for number in range(3)]
     wrong = tmp_path / "wrong"
     save_key_file(wrong, [Key.generate()])

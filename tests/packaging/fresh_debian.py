@@ -66,7 +66,7 @@ def installed(shell: Shell) -> set[str]:
     return set(shell("dpkg-query -W -f '${Package}\n'").split())
 
 
-def test_the_wheel_takes_nothing_else(suite: str, debian: Path, shell: Shell, wheel: Path) -> None:
+def test_the_wheel_needs_no_other_packages(suite: str, debian: Path, shell: Shell, wheel: Path) -> None:
     """It and what it requires are fetched beforehand: so nothing can be built."""
     pip = [sys.executable, "-m", "pip", "--disable-pip-version-check", "download", "-q", "--only-binary=:all:"]
     run(*pip, f"--python-version={PYTHONS[suite]}", f"--dest={debian}/srv", f"pyminuteman[daemon] @ {wheel.as_uri()}")
@@ -82,7 +82,7 @@ def test_the_wheel_takes_nothing_else(suite: str, debian: Path, shell: Shell, wh
     shell("rm -r /opt/minuteman /usr/bin/minuteman /etc/minuteman /etc/systemd/system/minuteman*; userdel minuteman")
 
 
-def test_the_package_takes_little_else(debian: Path, shell: Shell, package: Path) -> None:
+def test_the_package_needs_few_others(debian: Path, shell: Shell, package: Path) -> None:
     (debian / "srv/minuteman.deb").write_bytes(package.read_bytes())
     (debian / "srv/vips.toml").write_bytes((ROOT / "examples/vips.d/web.toml").read_bytes())
     before = installed(shell)
@@ -97,7 +97,7 @@ def test_the_package_takes_little_else(debian: Path, shell: Shell, package: Path
     assert not (debian / "etc/minuteman").exists()
 
 
-def test_the_pages_do_what_they_say(
+def test_the_documented_steps_work(
     suite: str, debian: Path, shell: Shell, package: Path, request: pytest.FixtureRequest
 ) -> None:
     """README's line for Debian, or the tutorial's, and then all that it and the pages for operators have one type, on a kernel with IPVS."""

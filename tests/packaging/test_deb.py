@@ -38,14 +38,14 @@ def field(package: Path, name: str) -> str:
     return run(tool("dpkg-deb", "dpkg"), "-f", package, name).strip()
 
 
-def test_it_says_what_it_needs(package: Path) -> None:
+def test_the_deb_declares_its_dependencies(package: Path) -> None:
     python, next_python, c_library, *others = field(package, "Depends").split(", ")
     assert (python, next_python) == ("python3 (>= 3.11)", "python3 (<< 3.15)")
     assert c_library.startswith("libc6 (>= 2.")
     assert others == ["libnl-3-200", "libnl-genl-3-200", "libnl-route-3-200", "libssl3 | libssl3t64", "passwd"]
 
 
-def test_it_holds_what_it_imports_and_no_tests(package: Path) -> None:
+def test_the_deb_contains_its_imports_and_no_tests(package: Path) -> None:
     listed = run(tool("dpkg-deb", "dpkg"), "-c", package).splitlines()
     names = [line.split(maxsplit=5)[5] for line in listed]
     assert all(line.split()[1] == "root/root" for line in listed)

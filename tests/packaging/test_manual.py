@@ -78,7 +78,7 @@ def test_the_page_of_the_configuration_has_its_keys_and_no_others() -> None:
     assert found["policy"] == {*KEYS["policy"], "policy.rule"}
 
 
-def test_the_page_of_the_configuration_says_what_a_reload_takes(manual: Path) -> None:
+def test_the_configuration_page_names_reloadable_settings(manual: Path) -> None:
     text = " ".join(shown(manual / "man/man5/minuteman.toml.5").split())
     said = text.partition("These sections count at once: ")[2].partition(" So do ")[0]
     keys = [f"{section}.{key}" for section, readers in KEYS.items() for key in readers]
@@ -95,7 +95,7 @@ def test_the_page_of_the_configuration_says_what_a_reload_takes(manual: Path) ->
     assert "[health] but for concurrency" in said
 
 
-def test_no_page_makes_its_readers_complain(manual: Path) -> None:
+def test_man_pages_render_without_warnings(manual: Path) -> None:
     for page in pages(manual):
         lint = subprocess.run([tool("mandoc"), "-Tlint", "-W", "warning", page], capture_output=True, text=True, check=False)
         assert (lint.returncode, lint.stdout) == (0, ""), lint.stdout
@@ -106,7 +106,7 @@ def test_no_page_makes_its_readers_complain(manual: Path) -> None:
         assert shown(page)
 
 
-def test_a_mistake_would_be_complained_of(tmp_path: Path) -> None:
+def test_the_linter_detects_a_planted_mistake(tmp_path: Path) -> None:
     page = tmp_path / "wrong.1"
     page.write_text(".TH WRONG 1\n.SH NAME\nwrong \\- is\n.XX\n")
     assert subprocess.run([tool("mandoc"), "-Tlint", "-W", "warning", page], capture_output=True, check=False).returncode != 0
@@ -167,7 +167,7 @@ def test_the_same_sources_make_the_same_pages(manual: Path, tmp_path: Path) -> N
     assert "2023-11-14" in shown(manual / "man/man1/minuteman.1")
 
 
-def test_what_begins_with_a_dot_is_no_request(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_leading_dot_is_escaped_for_roff(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.syspath_prepend(str(ROOT / "tools"))
     import make_manual  # noqa: PLC0415
 
@@ -209,7 +209,7 @@ def test_zsh_completes(manual: Path) -> None:
     assert not any(line.startswith("export") for line in found)
 
 
-def test_zsh_finds_it_where_it_is_installed(manual: Path) -> None:
+def test_zsh_finds_the_installed_completion(manual: Path) -> None:
     ask = f"fpath=({manual}/zsh/site-functions $fpath); autoload -Uz compinit; compinit -D; print $_comps[minuteman]"
     assert completions([tool("zsh"), "-f"], ask) == ["_minuteman"]
 

@@ -64,13 +64,13 @@ def test_systemd_has_nothing_to_complain_of(tmp_path: Path, drop_in: Path | None
             assert run(tool("systemd-analyze", "systemd"), "verify", "--man=no", tmp_path / name) == ""
 
 
-def test_a_mistake_would_be_complained_of(tmp_path: Path) -> None:
+def test_the_linter_detects_a_planted_mistake(tmp_path: Path) -> None:
     unit = installed(tmp_path)
     unit.write_text(unit.read_text().replace("ProtectHome=yes", "ProtectHomes=yes"))
     assert "ProtectHomes" in run(tool("systemd-analyze", "systemd"), "verify", "--man=no", unit, check=False)
 
 
-def test_the_unit_is_as_little_exposed_as_it_says(tmp_path: Path) -> None:
+def test_the_units_exposure_is_as_documented(tmp_path: Path) -> None:
     found = exposure(installed(tmp_path))
     assert found <= MOST_EXPOSED
     assert found == pytest.approx(documented("minuteman.service"), abs=slack())
@@ -80,7 +80,7 @@ def test_the_unit_is_as_little_exposed_as_it_says(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("drop_in", DROP_INS, ids=lambda path: path.name)
-def test_drop_ins_cost_what_they_are_said_to(tmp_path: Path, drop_in: Path) -> None:
+def test_the_exposure_of_drop_ins_is_as_documented(tmp_path: Path, drop_in: Path) -> None:
     """Offline, systemd reads no drop-ins: what they say is put behind the unit's own, which means the same."""
     unit = installed(tmp_path)
     more = drop_in.read_text().partition("[Service]\n")[2]

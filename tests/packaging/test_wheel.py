@@ -47,7 +47,7 @@ def metadata(wheel: Path) -> Message:
         return HeaderParser().parsestr(archive.read(name).decode())
 
 
-def test_it_holds_the_manual_the_units_and_no_tests(wheel: Path) -> None:
+def test_the_wheel_contains_the_manual_the_units_and_no_tests(wheel: Path) -> None:
     with zipfile.ZipFile(wheel) as archive:
         names = set(archive.namelist())
         data = next(name for name in names if ".data/data/" in name).partition(".data/data/")[0] + ".data/data/"
@@ -59,7 +59,7 @@ def test_it_holds_the_manual_the_units_and_no_tests(wheel: Path) -> None:
     assert not [name for name in names if name.startswith("tests")]
 
 
-def test_its_page_leads_nowhere_that_is_not_there(wheel: Path) -> None:
+def test_the_wheels_description_has_no_broken_links(wheel: Path) -> None:
     text = str(metadata(wheel).get_payload())
     assert text.startswith("# pyminuteman")
     assert "](" not in text.replace("](https://", "")
@@ -79,7 +79,7 @@ def pip(environment: Path, *words: str) -> None:
     run(sys.executable, "-m", "pip", "--disable-pip-version-check", "-q", "--python", environment / "python", *words)
 
 
-def test_it_brings_its_libraries_and_all_that_programs_may_import(environment: Path) -> None:
+def test_the_wheel_bundles_its_libraries_and_public_modules(environment: Path) -> None:
     of_extras = ("pyminuteman.testing.pytest_kernel", "pyminuteman.api.async_client", "pyminuteman.api.schema")
     wanted = [name for name in promised() if name not in of_extras]
     carried, of_the_system = run(environment / "python", "-I", "-c", LOADED, *wanted).splitlines()
@@ -87,7 +87,7 @@ def test_it_brings_its_libraries_and_all_that_programs_may_import(environment: P
     assert of_the_system == ""
 
 
-def test_what_it_says_is_to_be_installed_can_be(environment: Path, tmp_path: Path) -> None:
+def test_suggested_dependencies_can_be_installed(environment: Path, tmp_path: Path) -> None:
     """What the command needs, and what the daemon needs besides: each refusal names all at once."""
     config = tmp_path / "config.toml"
     config.write_text('[node]\nbind = "127.0.0.1:0"\n')

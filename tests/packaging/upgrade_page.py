@@ -35,7 +35,7 @@ def packages(package: Path, tmp_path: Path) -> Path:
     return directory
 
 
-def test_upgraded_and_taken_back_and_removed(packages: Path, request: pytest.FixtureRequest) -> None:
+def test_upgrade_rollback_and_removal(packages: Path, request: pytest.FixtureRequest) -> None:
     require_guest(request.config)
     command = [sys.executable, "-m", "tests.packaging.life_of_a_package", str(packages)]
     done = run_in_guest(command, timeout=900, cwd=str(ROOT), ro=[str(packages)], rw=[])

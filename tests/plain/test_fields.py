@@ -26,7 +26,7 @@ HERE: Place = ("service", 3)
         (("x" * 1000,), repr("x" * 60)[:57] + "..."),
     ],
 )
-def test_places(place: Place, text: str) -> None:
+def test_places_are_formatted(place: Place, text: str) -> None:
     assert place_text(place) == text
 
 
@@ -80,7 +80,7 @@ def test_tables_have_known_keys() -> None:
         (lambda row: choice(row, "a", HERE, {"one": 1, "two": 2}), "zzz", "a 'zzz' is none of one, two"),
     ],
 )
-def test_values(take: Any, value: object, taken: object) -> None:
+def test_field_values_are_validated(take: Any, value: object, taken: object) -> None:
     found: object = None
     try:
         found = take({"a": value})
@@ -92,7 +92,7 @@ def test_values(take: Any, value: object, taken: object) -> None:
     assert (found, place) == (taken, assert_place)
 
 
-def test_what_was_meant() -> None:
+def test_closest_suggests_a_choice() -> None:
     assert closest("masq", ["route", "masquerade"]) == "masquerade"
     assert closest("schedular", ["scheduler", "flags"]) == "scheduler"
     assert closest("", ["a"]) is None
@@ -118,7 +118,7 @@ def test_flags_by_name_and_back(scheduler: str, bits: int) -> None:
 
 
 @pytest.mark.parametrize("flag", ["mh-port", [], {}, None, 5])
-def test_what_is_no_flag(flag: object) -> None:
+def test_invalid_flags_are_rejected(flag: object) -> None:
     with pytest.raises(Invalid) as caught:
         read_flags({"flags": ["ops", flag]}, HERE, "wlc")
     assert caught.value.place == (*HERE, "flags", 1)
@@ -151,7 +151,7 @@ def test_persistence(value: object, made: Persistence | None) -> None:
         ({"netmask": "9" * 16}, ("netmask",)),
     ],
 )
-def test_what_is_no_persistence(value: object, place: Place) -> None:
+def test_invalid_persistence_is_rejected(value: object, place: Place) -> None:
     with pytest.raises(Invalid) as caught:
         read_persistence({"persistence": value}, HERE)
     assert caught.value.place == (*HERE, "persistence", *place)

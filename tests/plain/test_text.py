@@ -25,13 +25,13 @@ from pyminuteman.plain.text import decode, key_with_line, lines_of, parse
         ("json", "1" * 5_000, "F: Exceeds the limit"),
     ],
 )
-def test_what_cannot_be_read(kind: str, text: str, said: str) -> None:
+def test_syntax_errors_are_reported(kind: str, text: str, said: str) -> None:
     with pytest.raises(ConfigurationError) as caught:
         parse(kind, text, "F")
     assert str(caught.value).startswith(said)
 
 
-def test_what_can() -> None:
+def test_valid_text_is_parsed() -> None:
     assert parse("toml", "a = 1", "F") == parse("json", '{"a": 1}', "F") == {"a": 1}
     assert decode(b"\xef\xbb\xbfa", "F") == "a"
     for encoding in ("utf-16", "utf-32", "utf-8-sig", "utf-8"):
@@ -41,7 +41,7 @@ def test_what_can() -> None:
 @pytest.mark.parametrize(
     ("raw", "said"), [(b"a\n\xff", "F: line 2: this is not UTF-8"), (b"a\n\n\0", "F: line 3: this is not text")]
 )
-def test_what_is_no_text(raw: bytes, said: str) -> None:
+def test_undecodable_bytes_are_rejected(raw: bytes, said: str) -> None:
     with pytest.raises(ConfigurationError) as caught:
         decode(raw, "F")
     assert str(caught.value).startswith(said)
@@ -73,7 +73,7 @@ def test_lines_of_places(kind: str, text: str) -> None:
         ("toml", "a = [1,]\nb = = 2\n", "in 'b = = 2'"),
     ],
 )
-def test_what_cannot_be_read_is_recognised_or_shown(kind: str, text: str, said: str) -> None:
+def test_syntax_errors_have_a_hint_or_the_line(kind: str, text: str, said: str) -> None:
     with pytest.raises(ConfigurationError) as caught:
         parse(kind, text, "F")
     assert said in str(caught.value)

@@ -57,7 +57,7 @@ LARGE = 10**30
         (typed.address, "db1", None),
     ],
 )
-def test_values(read: Callable[[object], object], said: object, meant: object) -> None:
+def test_typed_values_are_parsed(read: Callable[[object], object], said: object, meant: object) -> None:
     found = read(said)
     assert (type(found), found) == (type(meant), meant)
 
@@ -65,7 +65,7 @@ def test_values(read: Callable[[object], object], said: object, meant: object) -
 @pytest.mark.parametrize(
     ("name", "meant"), [("rr", None), ("round-robin", "rr"), ("wrrr", "wrr"), ("maglev", "mh"), ("my_own", None), ("WLC", None)]
 )
-def test_schedulers(name: str, meant: str | None) -> None:
+def test_misspelled_schedulers_are_rejected(name: str, meant: str | None) -> None:
     assert (f"did you mean '{meant}'?" in typed.scheduler_refusal(name)) == (meant is not None)
 
 

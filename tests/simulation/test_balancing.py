@@ -27,7 +27,7 @@ from pyminuteman.vips.claims import Claim
 SEEDS = 120
 
 
-def test_nothing_that_works_is_lost_and_nothing_dead_is_kept() -> None:
+def test_live_backends_are_kept_and_dead_ones_removed() -> None:
     began = time.perf_counter()
     with ProcessPoolExecutor(None, get_context("spawn")) as pool:
         outcomes = list(pool.map(run_seed, range(SEEDS), chunksize=5))
@@ -46,27 +46,27 @@ def _forget_health(task: Any, checks: int) -> bool:
 
 
 def _only_of_unread_sources(claims: ClaimTable, node: NodeId, source: str, state: SourceState | None, _: object) -> list[Claim]:
-    return claims.said_by(node, source) if state is None else []
+    return claims.claims_by(node, source) if state is None else []
 
 
 SPEECH = sys.modules["pyminuteman.controller.own_claims"]
 FAULTS: dict[str, tuple[object, str, object, int]] = {
     # Where it was, what was wrong there, and the first seed that finds it: tried first, for it saves a minute.
     "a Marathon without results has no healthy tasks": (marathon_state, "_healthy", _forget_health, 31),
-    "a VIP that cannot be understood is wanted by nobody": (SPEECH, "_standing", _only_of_unread_sources, 0),
-    "a source that cannot be read wants nothing": (SPEECH, "_standing", lambda *_: [], 0),
+    "a VIP that cannot be understood is wanted by nobody": (SPEECH, "_retained", _only_of_unread_sources, 0),
+    "a source that cannot be read wants nothing": (SPEECH, "_retained", lambda *_: [], 0),
     "who hears nobody holds all for alive": (Controller, "_unheard", lambda *_: {}, 5),
     "a daemon that begins forgets who was out": (Probes, "begin", lambda *_: None, 12),
     "a loss is never held back": (Shrinkage, "exceeds", lambda *_: False, 52),
     "what was held back goes when half of it returns": (held_back, "QUIET_SECONDS", 0.0, 52),
-    "a daemon that is restarted leaves": (BalancerCore, "say_that_it_restarts", BalancerCore.leave, 1),
+    "a daemon that is restarted leaves": (BalancerCore, "announce_restart", BalancerCore.leave, 1),
     "backends without a daemon are checked by nobody": (claimant_checks, "failing", lambda *_: frozenset(), 6),
 }
 SEEDS_FOR_A_FAULT = 60
 
 
 @pytest.mark.parametrize("fault", FAULTS)
-def test_a_fault_that_is_put_back_is_found(fault: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_reintroduced_bug_is_detected(fault: str, monkeypatch: pytest.MonkeyPatch) -> None:
     *place, found_by = FAULTS[fault]
     monkeypatch.setattr(*place)
     assert any(run_seed(seed).findings for seed in (found_by, *range(SEEDS_FOR_A_FAULT)))

@@ -66,7 +66,7 @@ def outcome_of(core: type[ToyCore], *acts: tuple[Operation, ...], story: Story |
     return run(scenario, core=core, story=story)
 
 
-def test_nothing_is_found_where_nothing_is_wrong() -> None:
+def test_checkers_pass_a_correct_run() -> None:
     outcome = outcome_of(ToyCore, *EVERYTHING)
     assert outcome.passed, outcome.report()
 
@@ -263,27 +263,27 @@ WRONG: list[tuple[type[ToyCore], tuple[tuple[Operation, ...], ...], str]] = [
     (NewsIgnored, (), "does not know"),
     (ChangesIgnored, ((SetTags(0.0, 1, "a"),),), "has an old record of n02"),
     (NoWayThere, (), "n01 has no route to"),
-    (WaysThatAreNone, (), "that is none"),
-    (DeathsUnnoticed, ((Kill(0.0, (4,)),),), "holds n05 for alive, which it cannot reach"),
+    (WaysThatAreNone, (), "that is invalid"),
+    (DeathsUnnoticed, ((Kill(0.0, (4,)),),), "sees n05 as alive, which it cannot reach"),
     (DeathsUnnoticed, ((Kill(2.5, (4,)),),), "suspected n05, dead at"),
     (DeathsNoticedLate, ((Kill(2.5, (4,)),),), "only after"),
     (GivenUpAtOnce, ((Kill(2.5, (4,)),),), "gave n05 up 0.000 s after it suspected it"),
     (AlarmForNothing, (), "n02 suspected n01, which it has a link to"),
     (AlarmAboutNoNeighbour, (), "n02 suspected n01, which lives"),
-    (AlarmAboutNobody, (), "holds somebody for alive who never lived"),
-    (AlarmAboutNobody, (), "holds somebody for dead who never lived"),
+    (AlarmAboutNobody, (), "sees a node as alive that never lived"),
+    (AlarmAboutNobody, (), "suspects a node that never lived"),
     (SlowToForgive, ((Pause(0.0, (4,), 0.45), Multicast(1.5, 0, 1, 10)),), "suspected n05"),
-    (TheDeadComeBack, ((Kill(0.0, (4,)), Multicast(2.0, 0, 1, 10)),), "holds n05 for alive, which ended at"),
+    (TheDeadComeBack, ((Kill(0.0, (4,)), Multicast(2.0, 0, 1, 10)),), "sees n05 as alive, which ended at"),
     (DeliveredTwice, ((Multicast(0.0, 0, 1, 10),),), "got packet 1 twice"),
     (NotDelivered, ((Multicast(2.0, 0, 1, 10),),), "did not get packet 1, sent by n01"),
     (PacketsOfNobody, ((Multicast(0.0, 0, 1, 10),),), "got a packet that nobody sent"),
-    (Restless, (), "was as it should be, but then n01 said MemberUp"),
+    (Restless, (), "was as it should be, but then n01 reported MemberUp"),
     (Breaks, (), "raised ZeroDivisionError"),
 ]
 
 
 @pytest.mark.parametrize(("core", "acts", "finding"), WRONG, ids=lambda value: getattr(value, "__name__", None))
-def test_what_is_wrong_is_found(core: type[ToyCore], acts: tuple[tuple[Operation, ...], ...], finding: str) -> None:
+def test_checkers_detect_violations(core: type[ToyCore], acts: tuple[tuple[Operation, ...], ...], finding: str) -> None:
     outcome = outcome_of(core, *acts)
     assert any(finding in found for found in outcome.findings), outcome.report()
 
@@ -297,7 +297,7 @@ def test_a_report_says_how_to_replay() -> None:
 
 
 @pytest.mark.parametrize(("suspected", "found"), [(9.9, False), (10.1, True)])
-def test_who_was_given_up_for_a_partition_before_it_died_may_be_seen_once_more(suspected: float, *, found: bool) -> None:
+def test_a_node_marked_down_in_a_partition_before_its_death_may_reappear(suspected: float, *, found: bool) -> None:
     """Those who were with it need not know yet; what is known of a death is what was suspected after it."""
     record = Record(id=NodeId(b"\1" * 16), epoch=1, version=1, name="n01", endpoint=Endpoint("10.0.0.1", 1), neighbours=())
     life = SimpleNamespace(id=record.id, name="n01", ended_at=10.0, left_at=None)

@@ -18,7 +18,7 @@ def network(**faults: float) -> Network:
     return Network(Faults(**faults), seeded("test"))  # type: ignore[arg-type]
 
 
-def test_a_clean_network_only_takes_its_time() -> None:
+def test_a_faultless_network_only_adds_latency() -> None:
     clean = network()
     delays = [clean.datagram(0, 1) for _ in range(MANY)]
     assert all(len(copies) == 1 for copies in delays)
@@ -34,7 +34,7 @@ def test_loss_and_duplication_are_shares_of_all_datagrams() -> None:
     assert copies.count(2) / MANY == pytest.approx(0.9 * 0.2, abs=0.01)
 
 
-def test_reordering_holds_some_back_and_no_longer_than_it_says() -> None:
+def test_reordering_delays_some_datagrams_within_its_bound() -> None:
     bad = network(reordering=0.5, reordering_seconds=1.0)
     delays = [bad.datagram(0, 1)[0] for _ in range(MANY)]
     assert 0.3 < sum(delay > CLEAN.delay_max_seconds for delay in delays) / MANY < 0.5
@@ -65,7 +65,7 @@ def test_a_cut_is_one_way_for_datagrams_and_ends_streams_both_ways() -> None:
 @pytest.mark.parametrize(
     "wrong", [{"loss": 1.5}, {"loss": -0.1}, {"delay_min_seconds": 1.0}, {"delay_mean_seconds": float("nan")}]
 )
-def test_faults_that_cannot_be_are_refused(wrong: dict[str, float]) -> None:
+def test_invalid_faults_are_refused(wrong: dict[str, float]) -> None:
     with pytest.raises(ValueError, match=r"delay|loss"):
         Faults(**wrong)  # type: ignore[arg-type]
 

@@ -28,7 +28,7 @@ ALSO_JUDGED = {
 
 
 @pytest.mark.parametrize("family", FAMILIES)
-def test_whatever_happens_everything_comes_right(family: str) -> None:
+def test_the_cluster_converges_in_every_scenario(family: str) -> None:
     seeds = [seed for seed in range(SEEDS) if family_of(seed) == family]
     began = time.perf_counter()
     judged: Counter[str] = Counter()

@@ -13,7 +13,7 @@ KEYS = st.integers(0, 8)
 STEPS = st.lists(st.tuples(st.sampled_from(("set", "pop", "del", "setdefault", "get")), KEYS, st.integers()))
 
 
-def test_a_cluster_that_shares_its_tables_is_as_good() -> None:
+def test_shared_tables_do_not_change_the_measurements() -> None:
     alone, shared = measure_large(NODES, deaths=3), measure_large(NODES, deaths=3, shared_tables=True)
     assert alone.findings == shared.findings == ()
     assert abs(alone.datagrams_a_second / shared.datagrams_a_second - 1) < 0.02

@@ -150,7 +150,7 @@ def test_an_entry_that_comes_back_is_found(monkeypatch: pytest.MonkeyPatch) -> N
     world.run(seconds=1.0)
     log = cores[1].replica.owners.log(cores[0].me.id)
     assert log is not None
-    monkeypatch.setattr(type(log), "_take", _take_anything)
+    monkeypatch.setattr(type(log), "_apply", _apply_anything)
     low = log.version
     old = (Change(low - 3, "k", b"1"), Change(low - 1, "gone", b"1"))
     cores[1].replica.owners.receive(LogPart(log.owner, log.epoch, log.base, 0, low + 1, low + 1, old))
@@ -160,7 +160,7 @@ def test_an_entry_that_comes_back_is_found(monkeypatch: pytest.MonkeyPatch) -> N
     assert any("again, which had gone" in one for one in found)
 
 
-def _take_anything(log: object, change: Change) -> bool:
+def _apply_anything(log: object, change: Change) -> bool:
     log.entries[change.key] = (change.version, change.value)  # type: ignore[attr-defined]
     return True
 

@@ -90,7 +90,7 @@ def test_a_paused_process_gets_what_the_buffer_holds_when_it_thaws() -> None:
     assert len(core(world, 1).woken) > woken
 
 
-def test_who_dies_while_paused_does_not_thaw() -> None:
+def test_a_process_killed_while_paused_does_not_resume() -> None:
     world = world_of(2)
     process = world.hosts[1].process
     world.pause(world.hosts[1], 1.0)
@@ -101,7 +101,7 @@ def test_who_dies_while_paused_does_not_thaw() -> None:
     assert process.ended_at == pytest.approx(0.001)
 
 
-def test_a_restart_with_the_disk_is_the_same_node_in_a_later_life_and_without_it_somebody_new() -> None:
+def test_a_restart_keeps_the_node_id_only_with_its_disk() -> None:
     world = world_of(2)
     host = world.hosts[1]
     world.kill(host)
@@ -153,7 +153,7 @@ def test_streams_arrive_in_order_and_are_counted_apart() -> None:
     assert process.bytes_sent == sum(sizes)
 
 
-def test_what_travels_went_through_the_codec_and_is_counted_as_on_the_wire() -> None:
+def test_messages_pass_through_the_codec_and_count_at_wire_size() -> None:
     world = world_of(2)
     say(world, 0, to(world, 1))
     world.run(seconds=0.1)
@@ -212,7 +212,7 @@ def test_a_datagram_that_is_too_large_is_a_fault(monkeypatch: pytest.MonkeyPatch
         say(world, 0, to(world, 1))
 
 
-def test_a_later_version_is_spoken_only_to_those_who_know_it() -> None:
+def test_a_newer_protocol_is_used_only_with_peers_that_support_it() -> None:
     world = Simulation(1, nodes=3, core=ToyCore)
     world.hosts[0].protocol = world.hosts[1].protocol = (1, 2)
     seen: dict[tuple[str, str], set[bytes]] = {}
@@ -231,7 +231,7 @@ def test_a_later_version_is_spoken_only_to_those_who_know_it() -> None:
     assert all(len(process.node.members()) == 2 for process in world.processes)
 
 
-def test_sealed_worlds_hear_only_whose_key_they_hold() -> None:
+def test_sealed_messages_need_the_senders_key() -> None:
     world = Simulation(1, core=Recorder, wire=SealedWire(MembershipConfig.lan()))
     for keys in ((1,), (2, 1), (2,)):
         world.add_host().keys = keys
@@ -259,7 +259,7 @@ def test_sealed_worlds_hear_only_whose_key_they_hold() -> None:
     assert process.ring.key_ids == (key_of(3).id,)
 
 
-def test_observers_hear_everything_and_truth_knows_who_could_talk() -> None:
+def test_observers_get_all_events_and_ground_truth_tracks_reachability() -> None:
     told: list[tuple[float, str, Notification]] = []
 
     class Listener:
@@ -276,7 +276,7 @@ def test_observers_hear_everything_and_truth_knows_who_could_talk() -> None:
     assert len(world.truth.communities()) == 3
     assert world.truth.any_cut(0.5, 2.0)
     assert not world.truth.any_cut(0.0, 0.5)
-    assert world.truth.torn_at == []  # the network fell apart, not the links within its parts
+    assert world.truth.split_at == []  # the network fell apart, not the links within its parts
     world.run(seconds=1.0)
     world.heal()
     world.run(seconds=INTERVAL * 4)
@@ -287,7 +287,7 @@ def test_observers_hear_everything_and_truth_knows_who_could_talk() -> None:
     world.run(seconds=1.0)
     assert [process.name for process in world.processes] == ["n01", "n02", "n03"]
     world.leave(world.hosts[3])
-    assert world.truth.torn(-math.inf, math.inf) is False
+    assert world.truth.was_split(-math.inf, math.inf) is False
 
 
 def test_the_bounds_follow_from_the_constants() -> None:
@@ -302,7 +302,7 @@ def test_the_bounds_follow_from_the_constants() -> None:
     assert Bounds(MembershipConfig.lan(), CLEAN, 3).hops < lan.hops < Bounds(MembershipConfig.lan(), CLEAN, 10_000).hops
 
 
-def test_the_command_runs_one_seed_and_tells_its_story(capsys: pytest.CaptureFixture[str], tmp_path: object) -> None:
+def test_the_command_runs_one_seed_and_prints_its_trace(capsys: pytest.CaptureFixture[str], tmp_path: object) -> None:
     file = f"{tmp_path}/story.txt"
     assert main(["--seed", "2"]) == 0
     assert "replay:  make simulate SEEDS=2" in capsys.readouterr().out
@@ -326,7 +326,7 @@ class Chatterbox(Recorder):
         return [Send(event.sender.endpoint, event.messages)] * 2 if event.sender is not None else []
 
 
-def test_nodes_that_keep_each_other_busy_for_nothing_end_the_run() -> None:
+def test_a_message_storm_ends_the_run() -> None:
     world = Simulation(1, nodes=2, core=Chatterbox, start_within_seconds=0.0)  # type: ignore[arg-type]
     world.run(seconds=0.001)
     say(world, 0, to(world, 1))

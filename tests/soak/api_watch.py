@@ -14,8 +14,6 @@ from pyminuteman.testing.daemon_cluster import DaemonCluster
 from tests.soak.checkers import Finding
 from tests.soak.checkers.api import ApiAnswers
 
-__all__ = ["ApiWatch"]
-
 _PAUSE_SECONDS: Final = 0.4
 _PATHS: Final = ("/v1/status", "/v1/backends", "/metrics", "/v1/members", "/v1/events?format=json&since=0", "/v1/statistics")
 

@@ -18,8 +18,6 @@ from pyminuteman.testing.daemon_cluster import DaemonCluster
 from tests.soak.steps import Kind
 from tests.soak.world import FOREIGN, Held
 
-__all__ = ["Kernels", "local_addresses", "parse_rules"]
-
 _SECONDS: Final = 60.0
 _ROUTES: Final = Path("/proc/thread-self/net/fib_trie")
 _VIRTUAL: Final = ipaddress.ip_network("11.0.0.0/8")

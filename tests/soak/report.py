@@ -5,8 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any, Final
 
-__all__ = ["summary_lines"]
-
 _LOGS_SHOWN: Final = 3
 _CHARACTERS_SHOWN: Final = 3000
 """Of each; there is more in the JSON."""

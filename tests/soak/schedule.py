@@ -16,8 +16,6 @@ from typing import Final
 
 from tests.soak.steps import Document, Kind, Step
 
-__all__ = ["PORTS", "SCENARIOS", "STEADY_VIP", "Planner", "first_document"]
-
 STEADY_VIP: Final = "11.0.0.1:80"
 PORTS: Final = (8000, 8001)
 """Every node has backends at these, also where its source does not say so."""

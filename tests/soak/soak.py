@@ -30,8 +30,6 @@ from tests.soak.stage import Stage
 from tests.soak.steps import Kind, Step
 from tests.soak.world import World, difference
 
-__all__ = ["Options", "Soak"]
-
 CONVERGENCE_SECONDS: Final = 60.0
 """An audit (12 s), a drain (2 s) and detection take twenty, as much as a retry after a full disk; the rest is for a busy machine."""
 DETECTION_SECONDS: Final = 5.0

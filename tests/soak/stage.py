@@ -22,8 +22,6 @@ from tests.soak.steady_client import SteadyClient
 from tests.soak.steps import Document, Kind, Step
 from tests.soak.world import LEASE_SECONDS
 
-__all__ = ["SETTINGS", "Stage"]
-
 AUDIT_SECONDS: Final = 12
 """An audit starts some programs, to see whether the host is still set up: of ten daemons on one processor that is felt."""
 SETTINGS: Final = {

@@ -14,8 +14,6 @@ from pyminuteman.host.namespaces import enter
 from pyminuteman.ipvs.connections import parse_connections
 from tests.soak.checkers.requests import Failure
 
-__all__ = ["SteadyClient"]
-
 TIMEOUT_SECONDS: Final = 5.0
 _REQUEST: Final = b"GET / HTTP/1.0\r\n\r\n"
 _CONNECTIONS: Final = Path("/proc/thread-self/net/ip_vs_conn")

@@ -6,8 +6,6 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
 
-__all__ = ["Document", "Kind", "Step"]
-
 Document = Mapping[str, Mapping[int, int]]
 """What a node's source says: by VIP (``11.0.0.1:80``), the weight of each of the node's own ports behind it."""
 

@@ -20,7 +20,7 @@ VIP = "12.9.0.1:80"
 TIME = "2026-01-02 03:04:05,678"
 
 
-def test_a_finding_says_whose_it_is() -> None:
+def test_a_finding_names_its_checker_and_node() -> None:
     assert str(Finding("api", 3, "x")) == "api: n3: x"
     assert str(Finding("leftovers", None, "x")) == "leftovers: x"
 
@@ -79,7 +79,7 @@ def test_logs(line: str) -> None:
     assert [finding.node for finding in Logs().read(2, f"{line}\n")] == [2]
 
 
-def test_logs_let_pass_what_has_a_cause_and_count() -> None:
+def test_expected_log_lines_are_allowed_and_counted() -> None:
     checker = Logs()
     full = f"{TIME} INFO sync_failed: /x/ledger.json cannot be written: No space left on device; no service is added until it can be\n"
     assert checker.read(2, full, frozenset({"full disk"})) == []
@@ -117,14 +117,14 @@ def test_descriptors_and_the_longest_life() -> None:
     assert found.text == "60 descriptors in the end, and at most 30 in the first half of its life"
 
 
-def test_a_number_that_is_given_again_is_another_life() -> None:
+def test_a_reused_pid_is_a_new_process() -> None:
     memory = lived(0)
     memory.add(4, 99, 9_000, 1, 30)
     memory.add(5, 99, 9_010, 2, 30)
     assert [(life.node, len(life.seconds) > 1) for life in memory.lives] == [(4, True), (4, False), (5, False)]
 
 
-def test_rest() -> None:
+def test_nothing_is_written_at_rest() -> None:
     before = AtRest({VIP: FOREIGN}, 7, 123)
     assert nothing_written(1, before, AtRest({VIP: FOREIGN}, 7, 123)) == []
     assert len(nothing_written(1, before, AtRest({}, 9, 124))) == 3

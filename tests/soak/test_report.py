@@ -27,7 +27,7 @@ def test_a_summary_says_what_was_done_and_that_nothing_was_found() -> None:
         assert part in text
 
 
-def test_a_finding_comes_with_the_log_and_the_way_to_see_it_again() -> None:
+def test_a_finding_includes_the_log_and_how_to_reproduce_it() -> None:
     made = soak()
     made.findings.append(Finding("logs", 3, "ERROR: x"))
     made.tails[3] = "the last line"

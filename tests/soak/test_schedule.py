@@ -68,7 +68,7 @@ def test_no_kernel_is_repaired_so_often_that_its_daemon_would_look_less_often(se
 
 
 @pytest.mark.parametrize("seed", range(10))
-def test_who_has_lost_its_state_says_nothing_new_for_some_rounds(seed: int) -> None:
+def test_a_node_that_lost_its_state_publishes_nothing_new_for_some_rounds(seed: int) -> None:
     lost: dict[int, int] = {}
     for number, steps in enumerate(rounds(seed, count=200)[:-1]):
         for step in steps:

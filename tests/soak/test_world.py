@@ -21,12 +21,12 @@ def one(**rows: int) -> frozenset[Held | None]:
     return frozenset({Held("wlc", frozenset((f"{node}:8000", weight) for node, weight in rows.items()))})
 
 
-def test_a_vip_is_what_all_say_of_it() -> None:
+def test_a_vip_merges_the_claims_of_all_nodes() -> None:
     assert world({VIP: {8000: 1}}, {VIP: {8000: 3}}).expected(0, 0) == {VIP: one(n0=1, n1=3)}
 
 
 @pytest.mark.parametrize("kind", [Kind.PANIC, Kind.LEAVE])
-def test_who_goes_is_without_backends(kind: Kind) -> None:
+def test_a_departed_node_loses_its_backends(kind: Kind) -> None:
     made = world({VIP: {8000: 1}}, {VIP: {8000: 3}})
     made.apply(Step(0, kind, (1,)), 10)
     assert made.expected(10, 0) == {VIP: one(n0=1)}
@@ -45,14 +45,14 @@ def test_a_vip_of_nodes_that_are_gone_may_fail_open_for_a_lease() -> None:
     assert OTHER not in made.expected(10 + LEASE_SECONDS + 30, 0)
 
 
-def test_who_takes_nobody_is_no_reason_to_do_without_those_who_are_gone() -> None:
+def test_drained_backends_do_not_prevent_failing_open() -> None:
     made = world({VIP: {8000: 1}}, {VIP: {8000: 3}})
     made.apply(Step(0, Kind.DRAIN_NODE, (0,)), 0)
     made.apply(Step(0, Kind.PANIC, (1,)), 10)
     assert made.expected(10, 0)[VIP] == one(n0=0, n1=3) | one(n0=0)
 
 
-def test_marks_stand_in_place_of_weights_and_drains_of_both() -> None:
+def test_overrides_replace_weights_and_drains_replace_both() -> None:
     made = world({VIP: {8000: 1}, OTHER: {8000: 2}})
     made.apply(Step(0, Kind.WEIGHT, (0,), vip=VIP, port=8000, weight=17), 0)
     assert made.expected(0, 0) == {VIP: one(n0=17), OTHER: one(n0=2)}
@@ -65,7 +65,7 @@ def test_marks_stand_in_place_of_weights_and_drains_of_both() -> None:
     assert made.expected(0, 0) == {VIP: one(n0=1), OTHER: one(n0=2)}
 
 
-def test_somebody_elses_service_stands_in_the_way_on_its_node_alone() -> None:
+def test_a_foreign_service_conflicts_only_on_its_node() -> None:
     made = world({VIP: {8000: 1}}, {VIP: {8000: 3}})
     made.apply(Step(0, Kind.ADD_FOREIGN, (1,), vip=VIP), 0)
     assert made.expected(0, 1) == {VIP: frozenset({FOREIGN})}
@@ -84,7 +84,7 @@ def test_a_lost_state_takes_the_kernel_with_it() -> None:
 
 
 @pytest.mark.parametrize(("kind", "back"), [(Kind.CUT, Kind.MEND), (Kind.FREEZE, Kind.THAW), (Kind.FILL_DISK, Kind.FREE_DISK)])
-def test_a_disturbed_node_says_on_but_its_own_kernel_is_not_looked_at(kind: Kind, back: Kind) -> None:
+def test_a_disturbed_node_keeps_its_claims_but_its_kernel_is_not_checked(kind: Kind, back: Kind) -> None:
     made = world({VIP: {8000: 1}}, {VIP: {8000: 3}})
     made.apply(Step(0, kind, (1,)), 0)
     assert made.connected == [0]
@@ -95,13 +95,13 @@ def test_a_disturbed_node_says_on_but_its_own_kernel_is_not_looked_at(kind: Kind
     assert made.connected == [0, 1]
 
 
-def test_many_who_are_gone_are_weighed_all_or_none() -> None:
+def test_backends_of_many_departed_nodes_are_expected_all_or_none() -> None:
     made = world({VIP: {8000: 1}}, *[{OTHER: {8000: 1}}] * 7)
     made.apply(Step(0, Kind.LEAVE, tuple(range(1, 8))), 0)
     assert made.expected(0, 0)[OTHER] == one(**{f"n{node}": 1 for node in range(1, 8)}) | {None}
 
 
-def test_a_difference_says_what_is_and_what_should_be() -> None:
+def test_a_difference_shows_actual_and_expected() -> None:
     expected = world({VIP: {8000: 1}}).expected(0, 0)
     assert difference(expected, {VIP: Held("wlc", frozenset({("n0:8000", 1)}))}) == ""
     assert difference(expected, {}) == f"{VIP} is not there, and should be wlc n0:8000=1"

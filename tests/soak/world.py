@@ -20,8 +20,6 @@ from typing import Final, NamedTuple
 
 from tests.soak.steps import Document, Kind, Step
 
-__all__ = ["FOREIGN", "LEASE_SECONDS", "Held", "Presence", "World", "difference"]
-
 LEASE_SECONDS: Final = 5.0
 _LEASE_LATEST_SECONDS: Final = LEASE_SECONDS + 25.0
 """From when on nothing counts any more of what a node said that went: detection and a busy machine included."""

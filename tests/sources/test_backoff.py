@@ -21,7 +21,7 @@ def test_a_wait_is_between_half_of_the_doubled_one_and_all_of_it(failures: int, 
     assert whole / 2 <= backoff.wait_seconds(failures, Random(seed)) <= whole
 
 
-def test_a_thousand_nodes_do_not_come_at_once() -> None:
+def test_jitter_spreads_the_retries_of_many_nodes() -> None:
     waits = sorted(Backoff(2, 60).wait_seconds(10, Random(seed)) for seed in range(1000))
     assert waits[0] < 33
     assert waits[-1] > 57
@@ -29,6 +29,6 @@ def test_a_thousand_nodes_do_not_come_at_once() -> None:
 
 
 @pytest.mark.parametrize(("first", "most"), [(0, 1), (-1, 1), (2, 1), (math.nan, 1), (1, math.nan), (1, math.inf)])
-def test_no_back_off(first: float, most: float) -> None:
+def test_invalid_backoff_is_rejected(first: float, most: float) -> None:
     with pytest.raises(ValueError, match="back-off from"):
         Backoff(first, most)

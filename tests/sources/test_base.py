@@ -32,7 +32,7 @@ def test_a_state_is_in_order_and_of_two_with_one_key_the_first_counts() -> None:
     assert made == SourceState.of(made.vips, made.problems)
 
 
-def test_a_status_tells_since_when_and_how_often() -> None:
+def test_status_records_the_start_and_count_of_failures() -> None:
     status = SourceStatus()
     status.failed(5.0, "x")
     status.failed(7.0, "y")
@@ -61,7 +61,7 @@ async def test_a_slow_reader_gets_the_newest_state_and_no_state_twice() -> None:
 
 
 @given(st.lists(st.none() | st.integers(1, 3), max_size=30))
-def test_whoever_reads_now_and_then_ends_with_the_last_and_never_sees_one_twice(steps: list[int | None]) -> None:
+def test_an_intermittent_reader_gets_the_last_state_and_no_repeats(steps: list[int | None]) -> None:
     async def run() -> None:
         latest, seen, put = LatestState(), list[SourceState](), list[SourceState]()
         for step in [*steps, None]:
@@ -93,7 +93,7 @@ async def test_reading_is_a_checkpoint_and_a_reader_who_is_cancelled_loses_nothi
 
 
 @pytest.mark.trio
-async def test_what_feeds_ends_with_the_block_and_an_error_of_the_block_comes_out_as_it_is() -> None:
+async def test_feeding_ends_with_the_block_and_does_not_wrap_its_error() -> None:
     ended = trio.Event()
 
     async def run(latest: LatestState) -> None:
@@ -114,7 +114,7 @@ async def test_what_feeds_ends_with_the_block_and_an_error_of_the_block_comes_ou
 
 
 @pytest.mark.trio
-async def test_what_feeds_may_end_by_itself_and_its_own_errors_are_not_swallowed() -> None:
+async def test_feeding_may_finish_and_propagates_its_errors() -> None:
     async def done(latest: LatestState) -> None:
         latest.put(state(1))
 
@@ -167,7 +167,7 @@ class BusyError(MinutemanError):
 
 
 @pytest.mark.trio
-async def test_polling_tells_what_differs_at_its_pace(autojump_clock: trio.testing.MockClock) -> None:  # noqa: ARG001
+async def test_poll_yields_changed_states_at_its_interval(autojump_clock: trio.testing.MockClock) -> None:  # noqa: ARG001
     fetches = Fetches(state(1), state(1), None, state(2))
     seen: list[SourceState] = []
     await fetches.poll(100, seen.append)
@@ -195,7 +195,7 @@ async def test_failures_keep_the_state_and_are_tried_again_ever_more_slowly(auto
 
 
 @pytest.mark.trio
-async def test_while_it_fails_the_reason_is_there(autojump_clock: trio.testing.MockClock) -> None:  # noqa: ARG001
+async def test_status_has_the_reason_while_polling_fails(autojump_clock: trio.testing.MockClock) -> None:  # noqa: ARG001
     fetches = Fetches(SourceError("it is down"))
     await fetches.poll(30, lambda _: pytest.fail("there is no state"))
     assert fetches.status.reason == "it is down"
@@ -206,7 +206,7 @@ async def test_while_it_fails_the_reason_is_there(autojump_clock: trio.testing.M
 
 @pytest.mark.trio
 @pytest.mark.parametrize(("asked", "least", "most"), [(30.0, 30, 31), (1e9, 600, 601), (0.0, 0.5, 1)])
-async def test_a_server_that_asks_to_be_left_alone_is_for_a_while(
+async def test_poll_honours_retry_after_up_to_a_limit(
     autojump_clock: trio.testing.MockClock,  # noqa: ARG001
     asked: float,
     least: float,
@@ -218,7 +218,7 @@ async def test_a_server_that_asks_to_be_left_alone_is_for_a_while(
 
 
 @pytest.mark.trio
-async def test_an_error_of_our_own_making_is_not_taken_for_a_failure() -> None:
+async def test_poll_propagates_unexpected_exceptions() -> None:
     with trio.fail_after(5), pytest.raises(ExceptionGroup) as caught:
         await Fetches(ZeroDivisionError()).poll(4)
     assert caught.group_contains(ZeroDivisionError)

@@ -45,7 +45,7 @@ async def test_services_that_claim_vips_are_found_and_followed(consul: ConsulDou
 
 
 @pytest.mark.trio
-async def test_those_that_fail_their_checks_are_kept_where_that_is_wanted(consul: ConsulDouble) -> None:
+async def test_keep_critical_keeps_failing_instances(consul: ConsulDouble) -> None:
     first = consul.register("web", "10.0.0.1", tags=(TAG,), weights=(10, 3))
     async with source_of(consul, keep_critical=True).states() as states:
         assert await following(states) == {"tcp://11.0.0.1:80": ["10.0.0.1*10"]}
@@ -58,7 +58,7 @@ async def test_those_that_fail_their_checks_are_kept_where_that_is_wanted(consul
 
 @pytest.mark.parametrize("streams", [False, True])
 @pytest.mark.trio
-async def test_those_that_are_warned_of_may_be_kept_without_those_that_fail(consul: ConsulDouble, streams: bool) -> None:
+async def test_keep_warning_keeps_warning_instances_but_not_critical_ones(consul: ConsulDouble, streams: bool) -> None:
     consul.streams = streams
     first = consul.register("web", "10.0.0.1", tags=(TAG,), weights=(10, 3))
     consul.register("web", "10.0.0.2", tags=(TAG,), status="critical")
@@ -96,7 +96,7 @@ async def test_queries_block_and_quiet_costs_nothing(consul: ConsulDouble) -> No
 
 
 @pytest.mark.trio
-async def test_answers_without_changes_are_no_news(consul: ConsulDouble) -> None:
+async def test_unchanged_responses_yield_no_state(consul: ConsulDouble) -> None:
     """Others change under higher indexes, and waits run out under the same."""
     consul.register("web", "10.0.0.1", tags=(TAG,))
     source = source_of(consul, wait_seconds=1.0)
@@ -139,7 +139,7 @@ async def test_an_index_of_0_blocks_too(consul: ConsulDouble) -> None:
 
 
 @pytest.mark.trio
-async def test_a_change_is_heard_at_once_and_a_churn_is_polled(consul: ConsulDouble) -> None:
+async def test_one_change_arrives_at_once_and_churn_is_rate_limited(consul: ConsulDouble) -> None:
     consul.register("web", "10.0.0.1")
     source = source_of(consul, services={"web": "tcp://11.0.0.1:80"}, tags=False, pause_seconds=0.5)
     async with source.states() as states:
@@ -191,7 +191,7 @@ async def test_a_sidecar_that_fails_claims_nothing_either(consul: ConsulDouble) 
 
 
 @pytest.mark.trio
-async def test_without_an_index_it_is_polled_and_not_run_over(consul: ConsulDouble) -> None:
+async def test_without_an_index_consul_is_polled_slowly(consul: ConsulDouble) -> None:
     consul.sends_index = False
     consul.register("web", "10.0.0.1", tags=(TAG,))
     source = source_of(consul)
@@ -209,9 +209,7 @@ async def test_without_an_index_it_is_polled_and_not_run_over(consul: ConsulDoub
     "refusal", [(500, "No cluster leader"), (503, ""), (429, "Your IP is issuing too many concurrent connections")]
 )
 @pytest.mark.trio
-async def test_while_it_refuses_the_last_state_stands_and_the_reason_is_told(
-    consul: ConsulDouble, refusal: tuple[int, str]
-) -> None:
+async def test_consul_errors_keep_the_last_state_and_are_reported(consul: ConsulDouble, refusal: tuple[int, str]) -> None:
     consul.register("web", "10.0.0.1", tags=(TAG,))
     source = source_of(consul)
     async with settled(consul, source, 2) as states:
@@ -258,19 +256,19 @@ async def test_a_slow_body_is_read_and_one_that_is_too_slow_given_up(consul: Con
     source = source_of(consul, HttpOptions(timeout_seconds=0.2))
     async with source.states():
         await eventually(lambda: source.status.failures >= 1)
-        assert "no whole answer in time" in source.status.reason
+        assert "no complete answer in time" in source.status.reason
 
 
 @pytest.mark.trio
-async def test_what_is_no_consul_is_told(consul: ConsulDouble, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_malformed_consul_responses_are_reported(consul: ConsulDouble, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(consul, "_catalog", lambda: ["surprise"])
     source = source_of(consul)
     async with source.states():
         await eventually(lambda: source.status.failures >= 2)
-        assert source.status.reason == "catalog: the catalog is no JSON object, as it is in what a Consul answers"
+        assert source.status.reason == "catalog: the catalog is not a JSON object; is this a Consul server?"
         monkeypatch.setattr(consul, "_catalog", lambda: None)
         monkeypatch.setattr(consul_double.json, "dumps", lambda _data: "{")
-        await eventually(lambda: "no JSON:" in source.status.reason)
+        await eventually(lambda: "not JSON:" in source.status.reason)
 
 
 @pytest.mark.trio
@@ -349,7 +347,7 @@ async def test_a_server_that_is_behind_is_not_believed_and_the_leader_asked(cons
 
 
 @pytest.mark.trio
-async def test_more_services_than_are_watched_are_told(consul: ConsulDouble, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_services_over_the_limit_are_reported(consul: ConsulDouble, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(consul_module, "SERVICES_MAX", 2)
     for number, name in enumerate("abc", start=1):
         consul.register(name, "10.0.0.1", tags=(f"minuteman.vip=tcp://11.0.0.{number}:80",))
@@ -398,7 +396,7 @@ async def test_host_names_are_looked_up_and_keep_their_address_while_they_cannot
         return tuple(Endpoint(address, name.port) for address in known[name.host])
 
     monkeypatch.setattr(host_names, "addresses_of", addresses_of)
-    monkeypatch.setattr(host_names, "AGAIN_SECONDS", 0.05)
+    monkeypatch.setattr(host_names, "REFRESH_SECONDS", 0.05)
     consul.register("web", "db.example", tags=(TAG,))
     async with source_of(consul).states() as states:
         assert await following(states) == {"tcp://11.0.0.1:80": ["10.0.0.1*1"]}
@@ -436,7 +434,7 @@ def test_options_are_checked() -> None:
             ConsulOptions(**wrong)
 
 
-def test_it_is_named_on_the_command_line() -> None:
+def test_consul_spec_is_parsed() -> None:
     words = "services=web=tcp://11.0.0.1:80,dns=udp://dns:53&tags=no&critical=keep&agents=yes&datacenter=east&wait=30&consistency=default"
     warned = parse_source("consul:http://127.0.0.1:8500?warning=keep")
     assert isinstance(warned, ConsulSource)
@@ -466,5 +464,5 @@ def test_it_is_named_on_the_command_line() -> None:
             parse_source(f"consul:http://127.0.0.1:8500?{wrong}")
 
 
-def test_its_name_has_no_secrets() -> None:
+def test_consul_source_name_has_no_secrets() -> None:
     assert ConsulSource("http://user:secret@127.0.0.1:8500").name == "consul:http://127.0.0.1:8500"

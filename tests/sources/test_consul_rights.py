@@ -51,7 +51,7 @@ async def last(states: AsyncIterator[SourceState], backends: int) -> dict[str, l
 
 
 @pytest.mark.trio
-async def test_a_service_that_is_gone_is_told_from_one_that_the_token_may_not_see(consul: ConsulDouble) -> None:
+async def test_deleted_services_are_distinguished_from_hidden_ones(consul: ConsulDouble) -> None:
     """With few rights Consul always leaves something out of its catalog."""
     at = consul.register("web", "10.0.0.1", tags=(TAG,))
     consul.register("api", "10.0.0.2", tags=("minuteman.vip=tcp://11.0.0.2:80",))
@@ -67,7 +67,7 @@ async def test_a_service_that_is_gone_is_told_from_one_that_the_token_may_not_se
 
 
 @pytest.mark.trio
-async def test_a_source_that_is_opened_again_knows_what_it_knew(consul: ConsulDouble) -> None:
+async def test_a_reopened_source_remembers_hidden_instances(consul: ConsulDouble) -> None:
     consul.register("web", "10.0.0.1", tags=(TAG,))
     consul.register("web", "10.0.0.2", tags=(TAG,), node="n2")
     source = source_of(consul)
@@ -82,7 +82,7 @@ async def test_a_source_that_is_opened_again_knows_what_it_knew(consul: ConsulDo
 
 
 @pytest.mark.trio
-async def test_a_token_that_never_saw_all_is_well_with_what_it_sees(consul: ConsulDouble) -> None:
+async def test_a_token_that_was_always_restricted_is_not_a_failure(consul: ConsulDouble) -> None:
     at = consul.register("web", "10.0.0.1", tags=(TAG,))
     consul.register("web", "10.0.0.2", tags=(TAG,))
     consul.register("web", "10.0.0.3", tags=(TAG,), node="n3")
@@ -104,7 +104,7 @@ async def test_a_token_without_rights_from_the_start_says_so_and_takes_nothing_a
     consul.register("web", "10.0.0.1", tags=(TAG,))
     for hidden, unknown, reason in (
         ("n1", VIPKey.tcp("11.0.0.1", 80), "service web: the token may not see all of its instances"),
-        ("web", None, "catalog: the token sees no service that claims a VIP, and not all services"),
+        ("web", None, "catalog: the token sees no service that claims a VIP, but some services are hidden from it"),
     ):
         consul.hide(hidden)
         source = source_of(consul, wait_seconds=1.0)

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from pyminuteman.ipvs.destination import ForwardingMethod
 from pyminuteman.ipvs.service import ServiceFlags
 from pyminuteman.sources.base import SourceError, SourceState
-from pyminuteman.sources.consul_answers import Asking, Seen, is_sidecar, read_failing
+from pyminuteman.sources.consul_answers import QueryIndex, VisibleInstances, is_sidecar, read_failing
 from pyminuteman.sources.consul_services import (
     Instance,
     assemble,
@@ -91,7 +91,7 @@ def test_an_instance_is_read_with_its_weight_and_tags() -> None:
     assert one(row()) == Instance("web web-1 on n1", "10.0.0.5", 8080, 10, "10.9.0.1", frozenset({"vip=tcp://11.0.0.1:80"}))
 
 
-def test_a_sidecar_is_told_by_the_kind_of_its_instances() -> None:
+def test_a_sidecar_is_recognised_by_its_kind() -> None:
     proxy = row(service={"Kind": "connect-proxy"})
     assert is_sidecar([proxy, proxy])
     for others in ([], [row()], [row(service={"Kind": ""}), proxy], [row(service={"Kind": "ingress-gateway"})]):
@@ -114,11 +114,11 @@ def test_the_worst_check_decides_the_weight(states: list[str], weight: int) -> N
     ("weights", "weight"),
     [(None, 1), ({}, 1), ({"Passing": 99999}, 65535), ({"Passing": -1}, 1), ({"Passing": True}, 1), ({"Passing": "x"}, 1)],
 )
-def test_weights_that_are_none_are_one_and_large_ones_are_cut(weights: object, weight: int) -> None:
+def test_invalid_weights_default_to_1_and_large_ones_are_capped(weights: object, weight: int) -> None:
     assert one(row(service={"Weights": weights})).weight == weight
 
 
-def test_what_is_missing_in_consul_is_null_and_means_nothing() -> None:
+def test_null_fields_read_as_empty() -> None:
     found = one(row(service={"Tags": None, "Weights": None}, Checks=None))
     assert (found.tags, found.weight) == (frozenset(), 1)
 
@@ -162,7 +162,7 @@ def test_a_node_by_name_is_no_agent() -> None:
         [row(Checks=[{"Status": 3}])],
     ],
 )
-def test_what_no_consul_answers_is_an_error_and_not_an_empty_service(answer: object) -> None:
+def test_a_malformed_response_is_an_error_not_an_empty_service(answer: object) -> None:
     if answer == {}:
         with pytest.raises(SourceError):
             read_catalog([])
@@ -261,7 +261,7 @@ def test_tags_set_what_documents_set() -> None:
 @pytest.mark.parametrize(
     "tag", ["drain=soon", "drain=999999", "drain=" + "9" * 5000, "persistence=x", "flags=nonsense", "scheduler=", "forward=up"]
 )
-def test_a_setting_that_is_none_costs_the_vip_and_says_so(tag: str) -> None:
+def test_an_invalid_setting_skips_the_vip_and_is_reported(tag: str) -> None:
     state = tagged(instance(1, "vip=tcp://11.0.0.1:80", tag))
     assert state.vips == ()
     assert tag.partition("=")[0] in reasons(state)
@@ -275,7 +275,7 @@ def test_times_may_have_units() -> None:
     assert (settings.persistence.timeout_seconds, settings.drain_seconds) == (300, 30)
 
 
-def test_a_tag_of_ours_that_nobody_knows_is_told_and_costs_nothing() -> None:
+def test_an_unknown_tag_is_reported_and_ignored() -> None:
     state = tagged(instance(1, "vip=tcp://11.0.0.1:80", "schedular=rr"))
     assert len(state.vips) == 1
     assert "unknown tag 'minuteman.schedular=rr'; there are drain, flags, forward, persistence, scheduler, vip" in reasons(
@@ -287,7 +287,7 @@ def test_where_instances_disagree_the_first_has_it() -> None:
     tags = "vip=tcp://11.0.0.1:80"
     state = tagged(instance(1, tags), instance(2, tags, "scheduler=wrr"), instance(3, tags, "scheduler=rr"))
     assert state.vips[0].settings.scheduler == "wrr"
-    assert "its instances disagree on scheduler: wrr counts, not rr" in reasons(state)
+    assert "its instances disagree on scheduler: using wrr, not rr" in reasons(state)
     gone = tagged(instance(1, tags), tags=("minuteman.scheduler=wrr", "minuteman.scheduler=rr"))
     assert gone.vips[0].settings.scheduler == "rr", "nobody is there to decide it"
 
@@ -309,7 +309,7 @@ def test_a_vip_that_two_services_claim_is_that_of_the_mapped_and_then_of_the_fir
     state = assemble({"z": {"listen": "tcp://11.0.0.1:80"}}, catalog, instances, with_agents=False)
     assert [backend.address for backend in state.vips[0].backends] == ["10.0.0.3"]
     assert reasons(state) == (
-        "service a: tcp://11.0.0.1:80 is that of service z already\nservice b: tcp://11.0.0.1:80 is that of service z already"
+        "service a: tcp://11.0.0.1:80 already belongs to service z\nservice b: tcp://11.0.0.1:80 already belongs to service z"
     )
     state = assemble({}, catalog, instances, with_agents=False)
     assert state.vips[0].principal == "a"
@@ -321,7 +321,7 @@ def test_a_service_whose_name_cannot_be_shown_gets_no_vip() -> None:
     assert len(state.problems) == 1
 
 
-def test_a_backend_that_cannot_be_is_left_out_alone() -> None:
+def test_an_invalid_backend_is_skipped() -> None:
     state = tagged(instance(1), instance(2, address="fd00::5"), instance(3))
     assert [backend.address for backend in state.vips[0].backends] == ["10.0.0.1", "10.0.0.3"]
     assert [problem.where for problem in state.problems] == ["web 2"]
@@ -330,7 +330,7 @@ def test_a_backend_that_cannot_be_is_left_out_alone() -> None:
 def test_two_instances_at_one_place_are_one_backend() -> None:
     state = tagged(instance(1), instance(2, address="10.0.0.1", weight=5))
     assert state.vips[0].backends == (Backend("10.0.0.1", 8080, 1),)
-    assert "web 2: 10.0.0.1:8080 is that of another instance already" in reasons(state)
+    assert "web 2: 10.0.0.1:8080 already belongs to another instance" in reasons(state)
     both = tagged(instance(1), instance(2, address="10.0.0.1"), instance(3, address="fd00::5"))
     assert len(both.vips[0].backends) == 1
     assert len(both.problems) == 2
@@ -361,7 +361,7 @@ KEY = VIPKey.tcp("11.0.0.1", 80)
 
 
 @pytest.mark.parametrize("tag", ["drain=soon", "persistence=x", "forward=up", "flags=nonsense", "scheduler="])
-def test_a_setting_that_is_none_leaves_the_vip_as_it_was_described_last(tag: str) -> None:
+def test_an_invalid_setting_keeps_the_previous_settings(tag: str) -> None:
     before = tagged(instance(1, VIP, "drain=7", "scheduler=rr"))
     state = follow(before, instance(2, VIP, tag))
     assert state.vips[0].settings == before.vips[0].settings
@@ -370,15 +370,15 @@ def test_a_setting_that_is_none_leaves_the_vip_as_it_was_described_last(tag: str
     (problem,) = state.problems
     assert problem.where == "service web"
     assert problem.reason.startswith(f"tag minuteman.{tag}: ")
-    assert problem.reason.endswith("until it is right, the settings of tcp://11.0.0.1:80 stay as they were")
+    assert problem.reason.endswith("until it is fixed, the settings of tcp://11.0.0.1:80 stay as they were")
     assert follow(state, instance(2, VIP, tag)) == state
     assert follow(state, instance(2, VIP)).vips[0].settings == tagged(instance(2, VIP)).vips[0].settings, "mended"
 
 
-def test_a_setting_that_is_none_with_nothing_before_leaves_the_vip_to_who_serves_it() -> None:
+def test_an_invalid_setting_makes_a_new_vip_unknown() -> None:
     state = tagged(instance(1, VIP, "drain=soon", "forward=up"))
     assert (state.vips, state.unknown) == ((), {KEY})
-    assert [problem.reason.endswith("until it is right, tcp://11.0.0.1:80 is not touched") for problem in state.problems] == [
+    assert [problem.reason.endswith("until it is fixed, tcp://11.0.0.1:80 is not touched") for problem in state.problems] == [
         True
     ] * 2
 
@@ -393,7 +393,7 @@ def test_a_vip_tag_that_cannot_be_read_leaves_the_vips_of_its_service(tag: str) 
     assert [(vip.key, len(vip.backends), vip.settings.drain_seconds) for vip in state.vips] == [(KEY, 2, 7)]
     assert state.unknown == frozenset()
     assert f"tag minuteman.{tag}: " in reasons(state)
-    assert "until it is right, tcp://11.0.0.1:80 stays" in reasons(state)
+    assert "until it is fixed, tcp://11.0.0.1:80 stays" in reasons(state)
     assert follow(state, instance(1, "vip=tcp://11.0.0.2:80")).vips[0].key == VIPKey.tcp("11.0.0.2", 80), "mended: another VIP"
     assert follow(state, instance(1, "drain=7")).vips == (), "taken away"
 
@@ -406,13 +406,13 @@ def test_an_instance_whose_tag_cannot_be_read_stays_where_it_was() -> None:
 
 
 @pytest.mark.parametrize("tag", ["Minuteman.VIP = tcp://11.0.0.1:80 ", " minuteman.vip= tcp://11.0.0.1:80"])
-def test_case_and_blanks_around_a_tags_name_say_nothing(tag: str) -> None:
+def test_case_and_whitespace_in_tag_names_are_ignored(tag: str) -> None:
     found = one(row(service={"Tags": [tag]}))
     assert is_claimed([tag])
     assert [vip.key for vip in assemble({}, {"web": [tag]}, {"web": [found]}, with_agents=False).vips] == [KEY]
 
 
-def test_a_mapping_that_is_none_takes_nothing_away() -> None:
+def test_an_invalid_mapping_removes_nothing() -> None:
     assert assemble({"web": {"listen": "x"}}, {}, {"web": []}, with_agents=False).unknown == {None}
 
 
@@ -430,7 +430,9 @@ def test_more_backends_than_a_vip_can_have_leave_it_as_it_is(monkeypatch: pytest
 # -- what the token may not see -------------------------------------------------------------------------------------------------
 
 
-def seen(before: Seen, *numbers: int, failing: int = 0, is_whole: bool = False) -> tuple[Seen, list[str]]:
+def seen(
+    before: VisibleInstances, *numbers: int, failing: int = 0, is_whole: bool = False
+) -> tuple[VisibleInstances, list[str]]:
     found = before.followed_by(
         [instance(number) for number in numbers],
         (),
@@ -441,7 +443,7 @@ def seen(before: Seen, *numbers: int, failing: int = 0, is_whole: bool = False) 
 
 
 def test_instances_from_before_something_was_left_out_stay_unless_they_fail() -> None:
-    before, _ = seen(Seen(), 1, 2, 3, is_whole=True)
+    before, _ = seen(VisibleInstances(), 1, 2, 3, is_whole=True)
     assert (before.misses([instance(1)]), before.misses([instance(number) for number in range(5)])) == (True, False)
     partial, found = seen(before, 2, 4)
     assert found == ["1", "2", "3", "4"]
@@ -452,7 +454,7 @@ def test_instances_from_before_something_was_left_out_stay_unless_they_fail() ->
     assert seen(partial, 2, is_whole=True)[1] == ["2"]
 
 
-def test_those_that_fail_are_told_apart() -> None:
+def test_failing_instances_are_identified() -> None:
     rows = [
         row(service={"ID": f"web-{state}"}, Checks=[{"Status": "passing"}, {"Status": state}])
         for state in ("passing", "warning", "critical")
@@ -468,13 +470,13 @@ def test_a_service_none_of_whose_instances_can_be_seen_is_left_as_it_is() -> Non
 
 
 def test_an_answer_older_than_one_before_is_believed_of_the_leader_only() -> None:
-    asking = Asking()
-    assert [asking.hear(index) for index in ("7", "9", "8")] == [True, True, False]
-    assert (asking.index, asking.is_in_doubt) == (0, True)
-    assert asking.hear("3")
-    assert (asking.index, asking.is_in_doubt) == (3, False)
-    asking.begin_anew()
-    assert [asking.index, asking.hear(None), asking.index, asking.hear("2")] == [0, True, 0, False]
+    cursor = QueryIndex()
+    assert [cursor.update(index) for index in ("7", "9", "8")] == [True, True, False]
+    assert (cursor.index, cursor.needs_leader) == (0, True)
+    assert cursor.update("3")
+    assert (cursor.index, cursor.needs_leader) == (3, False)
+    cursor.reset()
+    assert [cursor.index, cursor.update(None), cursor.index, cursor.update("2")] == [0, True, 0, False]
 
 
 @given(
@@ -485,7 +487,7 @@ def test_an_answer_older_than_one_before_is_believed_of_the_leader_only() -> Non
         ]
     )
 )
-def test_the_order_of_an_answer_says_nothing(rows: list[dict[str, Any]]) -> None:
+def test_response_order_does_not_matter(rows: list[dict[str, Any]]) -> None:
     found, _ = read_instances(rows)
     catalog = {"web": {tag for row in rows for tag in row["Service"]["Tags"]}}
     state = assemble({}, catalog, {"web": found}, with_agents=False)

@@ -6,6 +6,7 @@ import socket
 import subprocess
 from collections import deque
 from collections.abc import AsyncIterator, Iterator
+from dataclasses import replace
 from pathlib import Path
 from random import Random
 from typing import Any
@@ -147,20 +148,49 @@ async def test_networks(engine: Engine) -> None:
 
 
 @pytest.mark.trio
-async def test_while_the_engine_is_away_what_it_said_last_stands(engine: Engine) -> None:
+async def test_an_engine_outage_keeps_the_last_state(engine: Engine) -> None:
     await engine.run("web1", VIP, port=8081)
     source = source_of(engine)
     async with reading(source, LONG) as states:
-        await comes(states, {KEY: ["10.0.0.5:8081*1"]})
+        before = await comes(states, {KEY: ["10.0.0.5:8081*1"]})
+        await until(lambda: source._memory.has_live_restore, 20)
         await engine.go_away()
+        away = await anext(states)
+        (own,) = away.own_ports
+        assert replace(away, own_ports=()) == before
+        assert (str(own.key), own.backends[0].key) == ("tcp://10.0.0.5:8081", before.vips[0].backends[0].local)
         await until(lambda: source.status.failures >= 1, 20)
-        assert source.status.counters["states"] == 1
         await engine.come_back()
-        await until(lambda: source.status.failures == 0, 20)
-        assert (source.status.counters["lists"], source.status.counters["states"]) == (2, 1)
+        assert await anext(states) == before, "the engine leads there again"
+        assert source.status.counters["lists"] == 2
         await engine.stop("web1", 0)
         await comes(states, {KEY: []})
         await engine.do("rm", "web1")
+
+
+@pytest.mark.trio
+async def test_ports_are_not_forwarded_without_live_restore(double: EngineDouble) -> None:
+    double.keeps_containers = False
+    await double.run("web1", VIP, port=8081)
+    source = source_of(double)
+    async with reading(source, LONG) as states:
+        before = await comes(states, {KEY: ["10.0.0.5:8081*1"]})
+        await until(lambda: "/v1.41/info" in double.requests)
+        await trio.sleep(0.1)  # for the answer
+        await double.go_away()
+        await until(lambda: source.status.failures >= 1, 20)
+        await double.come_back()
+        await double.run("web2", VIP, port=8082)
+        after = await anext(states)
+        assert (before.own_ports, after.own_ports) == ((), ())
+
+
+@pytest.mark.trio
+async def test_an_engine_without_info_is_still_read(double: EngineDouble) -> None:
+    double.faults["/info"] = deque([Fault(hang=True)])
+    await double.run("web1", VIP, port=8081)
+    async with reading(source_of(double), 10) as states:
+        await comes(states, {KEY: ["10.0.0.5:8081*1"]})
 
 
 @pytest.mark.trio
@@ -219,7 +249,7 @@ async def test_a_server_that_does_not_listen_yet_gets_no_connections(double: Eng
 
 
 @pytest.mark.trio
-async def test_who_runs_already_when_we_begin_is_left_to_health_checks(double: EngineDouble) -> None:
+async def test_containers_running_at_startup_are_not_probed(double: EngineDouble) -> None:
     with socket.socket() as server:
         server.bind(("127.0.0.1", 0))
         port = server.getsockname()[1]
@@ -232,7 +262,7 @@ async def test_who_runs_already_when_we_begin_is_left_to_health_checks(double: E
 async def test_a_server_that_never_listens_is_given_to_health_checks(
     double: EngineDouble, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(listening, "_PATIENCE_SECONDS", 0.5)
+    monkeypatch.setattr(listening, "_MAX_STARTUP_SECONDS", 0.5)
     with socket.socket() as server:
         server.bind(("127.0.0.1", 0))
         port = server.getsockname()[1]
@@ -245,7 +275,7 @@ async def test_a_server_that_never_listens_is_given_to_health_checks(
 
 @pytest.mark.trio
 async def test_an_engine_that_is_back_is_noticed_soon(double: EngineDouble, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "_AWAY_SECONDS", 0.1)
+    monkeypatch.setattr(module, "_RECONNECT_SECONDS", 0.1)
     await double.go_away()
     source = source_of(double, backoff=Backoff(1000, 1000))
     async with reading(source, 20) as states:
@@ -255,7 +285,7 @@ async def test_an_engine_that_is_back_is_noticed_soon(double: EngineDouble, monk
 
 
 @pytest.mark.trio
-async def test_who_begins_anew_tries_an_engine_whose_pid_file_is_gone(double: EngineDouble) -> None:
+async def test_a_new_source_tries_an_engine_whose_pid_file_is_gone(double: EngineDouble) -> None:
     pid_file = double.socket.with_suffix(".pid")
     pid_file.write_text("1")
     source = source_of(double)
@@ -272,7 +302,7 @@ async def test_who_begins_anew_tries_an_engine_whose_pid_file_is_gone(double: En
 
 
 @pytest.mark.trio
-async def test_a_signal_that_ends_nobody_changes_nothing(double: EngineDouble) -> None:
+async def test_a_signal_other_than_stop_changes_nothing(double: EngineDouble) -> None:
     await double.run("web1", VIP, port=8081)
     source = source_of(double)
     async with reading(source) as states:
@@ -314,7 +344,7 @@ async def test_the_address_of_the_host_may_come_later(double: EngineDouble, monk
 
 
 @pytest.mark.trio
-async def test_more_containers_than_can_ask_are_told(double: EngineDouble, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_containers_over_the_limit_are_reported(double: EngineDouble, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("pyminuteman.sources.docker.containers.CONTAINERS_MAX", 1)
     for name in ("web1", "web2"):
         await double.run(name, VIP, port=8081)
@@ -359,13 +389,13 @@ async def test_a_container_that_cannot_be_looked_at_holds_up_no_others(double: E
         ("/version", Fault(hang=True), "ReadTimeout"),
         ("/events", Fault(hang=True), "the stream of events did not begin within 0.3 s"),
         ("/containers/json", Fault(cut_after=5), "containers/json: "),
-        ("/containers/json", Fault(end_after=5), "the answer is no JSON"),
-        ("/containers/json", Fault(piece=1, pause_seconds=0.1), "no whole answer within 1.8 s"),
+        ("/containers/json", Fault(end_after=5), "the answer is not JSON"),
+        ("/containers/json", Fault(piece=1, pause_seconds=0.1), "no complete answer within 1.8 s"),
         ("/networks", Fault(status=500), "answered 500"),
     ],
 )
 @pytest.mark.trio
-async def test_what_goes_wrong_is_told_and_tried_again(double: EngineDouble, path: str, fault: Fault, said: str) -> None:
+async def test_engine_failures_are_reported_and_retried(double: EngineDouble, path: str, fault: Fault, said: str) -> None:
     await double.run("web1", VIP, port=8081)
     double.faults[path] = deque([fault])
     source = source_of(double, timeout_seconds=0.3)
@@ -396,7 +426,7 @@ async def test_answers_and_events_have_limits(double: EngineDouble, monkeypatch:
         monkeypatch.undo()
         await until(lambda: source.status.failures == 0)
         double.tell_bytes(b"{}\n")
-        await until(lambda: "holds something that is none" in source.status.reason)
+        await until(lambda: "contains a malformed event" in source.status.reason)
         double.tell_bytes(None)
         await until(lambda: source.status.failures == 0)
     assert source.status.counters["states"] == 1
@@ -415,7 +445,7 @@ async def test_answers_and_events_have_limits(double: EngineDouble, monkeypatch:
         ("docker:https://me:pw@host:2376?timeout=3", "docker:https://host:2376"),
     ],
 )
-def test_places(text: str, name: str) -> None:
+def test_docker_specs_are_parsed(text: str, name: str) -> None:
     assert parse_source(text).name == name
 
 
@@ -431,7 +461,7 @@ def test_places(text: str, name: str) -> None:
         ("docker:?socket=/x", "socket: goes into the place, as in docker:unix:/var/run/docker.sock"),
     ],
 )
-def test_refusals(text: str, said: str) -> None:
+def test_invalid_docker_specs_are_rejected(text: str, said: str) -> None:
     with pytest.raises(ConfigurationError) as caught:
         parse_source(text)
     assert said in str(caught.value)

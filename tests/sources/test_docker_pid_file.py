@@ -51,16 +51,16 @@ def test_an_engine_that_has_only_broken_off_is_tried_after_a_while(path: Path) -
     assert seconds(path) == pytest.approx(30, abs=1)
 
 
-def test_one_that_has_ended_is_left_alone_until_another_runs(path: Path) -> None:
+def test_a_stopped_engine_is_not_retried_until_it_restarts(path: Path) -> None:
     assert seconds(path, Path.unlink) == 3600
     path.write_text("1")
     assert seconds(path, Path.unlink, write_anew) == pytest.approx(20, abs=1)
 
 
-def test_one_that_runs_is_tried_at_once(path: Path) -> None:
+def test_a_running_engine_is_retried_at_once(path: Path) -> None:
     assert seconds(path, is_ending=False) == 0
 
 
-def test_where_no_file_tells_it_is_tried_at_once(tmp_path: Path) -> None:
+def test_an_engine_without_a_pid_file_is_retried_at_once(tmp_path: Path) -> None:
     assert seconds(tmp_path / "none.pid") == 0
     assert seconds(None) == 0

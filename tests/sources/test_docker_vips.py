@@ -27,13 +27,13 @@ from pyminuteman.sources.docker.containers import (
     signal_number,
 )
 from pyminuteman.sources.docker.labels import has_claims
-from pyminuteman.sources.docker.vips import ContainerVIPs, Surroundings
+from pyminuteman.sources.docker.vips import ContainerVIPs, HostNetwork
 from pyminuteman.verdict import Verdict
 
 EVERY = "0.0.0.0"  # noqa: S104 - published at every address
 VIP = {"minuteman.vip": "tcp://11.0.0.1:80"}
 DRIVERS = {"n0": "bridge", "n1": "macvlan"}
-HERE = Surroundings(("10.0.0.5", "fd00::5"), DRIVERS)
+HERE = HostNetwork(("10.0.0.5", "fd00::5"), DRIVERS)
 
 
 def answer(
@@ -68,7 +68,7 @@ def container(*args: Any, **options: Any) -> Container:
     return found
 
 
-def state_of(*containers: Container, surroundings: Surroundings = HERE) -> SourceState:
+def state_of(*containers: Container, surroundings: HostNetwork = HERE) -> SourceState:
     return ContainerVIPs().state(containers, surroundings)
 
 
@@ -162,37 +162,37 @@ def test_containers_become_backends(labels: dict[str, str], options: dict[str, A
     [
         (VIP, {"published": {}, "exposed": ["80/tcp"]}, "minuteman.port: other hosts cannot reach 172.17.0.2:80: publish the port (docker run -p 80/tcp)"),
         (VIP, {"published": {"80/tcp": [{"HostIp": "127.0.0.1", "HostPort": "80"}]}}, "publish the port"),
-        (VIP, {"published": {}}, "minuteman.port: no port that fits is published: publish the one that answers, as in docker run -p 80"),
+        (VIP, {"published": {}}, "minuteman.port: no suitable port is published: publish the one that answers, as in docker run -p 80"),
         ({"minuteman.vip": "udp://11.0.0.1:53"}, {}, "as in docker run -p 53/udp"),
-        ({"VIP_0": "web:80"}, {"published": {}}, "no port that fits is published"),
-        (VIP, HOST_NETWORK, "minuteman.port: no port that fits is known: set this label to the one that answers, as in 80"),
-        (VIP, MACVLAN, "no port that fits is known"),
+        ({"VIP_0": "web:80"}, {"published": {}}, "no suitable port is published"),
+        (VIP, HOST_NETWORK, "minuteman.port: no suitable port is known: set this label to the one that answers, as in 80"),
+        (VIP, MACVLAN, "no suitable port is known"),
         (VIP, {"published": {}, "exposed": ["1/tcp", "2/tcp"]}, "minuteman.port: it has ports 1, 2: set this label to one of them"),
-        (VIP | {"minuteman.port": "web"}, {}, "'web' is no port of a container, such as 80 or 53/udp"),
-        (VIP | {"minuteman.port": "80/ip"}, {}, "'80/ip' is no port"),
+        (VIP | {"minuteman.port": "web"}, {}, "'web' is not a container port, such as 80 or 53/udp"),
+        (VIP | {"minuteman.port": "80/ip"}, {}, "'80/ip' is not a container port"),
         (VIP | {"minuteman.port": "80/udp"}, {}, "80/udp does not go with a VIP that is not udp"),
         (VIP | {"minuteman.port": "80"}, {"mode": "container:0123456789abcdef"}, "network of container 0123456789ab: put the labels there"),
         (VIP | {"minuteman.port": "80"}, {"mode": "none", "networks": {}, "published": {}}, "it has no network"),
         ({"minuteman.vip": "tcp://[fd00::1]:80"}, {}, "needs an IPv6 address, and it is reached at 10.0.0.5"),
         (VIP | {"minuteman.weight": "much"}, {}, "container web: "),
         (VIP | {"minuteman.drain": "soon"}, {}, "minuteman.drain: "),
-        ({"minuteman.port": "80"}, {}, "minuteman.port: there is no VIP that it is about: add minuteman.vip=tcp://ADDRESS:PORT"),
+        ({"minuteman.port": "80"}, {}, "minuteman.port: it belongs to no VIP: add minuteman.vip=tcp://ADDRESS:PORT"),
         (VIP | {"minuteman.colour": "red"}, {}, "minuteman.colour: there is no such label; there are minuteman.vip, minuteman.name"),
-        ({"minuteman.vip": "tcp://11.0.0.1"}, {}, "until it is right, no VIP that it may mean is taken away"),
+        ({"minuteman.vip": "tcp://11.0.0.1"}, {}, "until it is fixed, no VIP that it may refer to is removed"),
         ({"minuteman.name": "11.0.0.1:80"}, {}, "minuteman.name: "),
         ({"VIP_0": "tcp://web:80"}, {}, "VIP_0: 'tcp://web:80' has a scheme"),
     ],
 )  # fmt: skip
-def test_what_is_wrong_says_what_to_write(labels: dict[str, str], options: dict[str, Any], said: str) -> None:
+def test_container_problems_suggest_a_fix(labels: dict[str, str], options: dict[str, Any], said: str) -> None:
     assert said in reasons(state_of(container(labels=labels, **options)))
 
 
 def test_without_the_address_of_the_host_it_is_asked_for() -> None:
-    nowhere = Surroundings((), DRIVERS)
+    nowhere = HostNetwork((), DRIVERS)
     for one in (container(), container(labels=VIP | {"minuteman.port": "80"}, **HOST_NETWORK)):
         assert "read this source with agent=ADDRESS" in reasons(state_of(one, surroundings=nowhere))
     only_ipv6 = container(published={"80/tcp": [{"HostIp": "::", "HostPort": "2"}]})
-    assert "agent=ADDRESS" in reasons(state_of(only_ipv6, surroundings=Surroundings(("10.0.0.5",), DRIVERS)))
+    assert "agent=ADDRESS" in reasons(state_of(only_ipv6, surroundings=HostNetwork(("10.0.0.5",), DRIVERS)))
     bound = container(published={"80/tcp": [{"HostIp": "10.0.0.6", "HostPort": "2"}]})
     (backend,) = state_of(bound, surroundings=nowhere).vips[0].backends
     assert (str(backend.key), backend.agent) == ("10.0.0.6:2", "10.0.0.6")
@@ -201,7 +201,7 @@ def test_without_the_address_of_the_host_it_is_asked_for() -> None:
 
 
 def test_clients_on_this_host_need_no_published_port() -> None:
-    here = Surroundings(("10.0.0.5",), DRIVERS, only_here=True)
+    here = HostNetwork(("10.0.0.5",), DRIVERS, only_here=True)
     unpublished = container("a", published={}, exposed=["80/tcp"])
     assert shown(state_of(unpublished, surroundings=here)) == {"tcp://11.0.0.1:80": ["172.17.0.2:80*1"]}
     assert shown(state_of(container(), surroundings=here)) == {"tcp://11.0.0.1:80": ["172.17.0.2:80*1"]}
@@ -220,11 +220,11 @@ def test_containers_with_one_vip_are_its_backends_and_the_first_has_a_say_in_its
     assert [one.port for one in vip.backends] == [1, 2, 3]
     assert (vip.settings.scheduler, vip.settings.drain_seconds) == ("rr", 30)
     assert reasons(state) == (
-        "container c: minuteman.scheduler: 'mh' does not count for tcp://11.0.0.1:80: 'rr' does, of container a: minuteman.scheduler"
+        "container c: minuteman.scheduler: 'mh' is ignored for tcp://11.0.0.1:80: using 'rr' from container a: minuteman.scheduler"
     )
 
 
-def test_who_has_ended_has_no_say_while_somebody_runs() -> None:
+def test_settings_of_running_containers_override_stopped_ones() -> None:
     ended = container("a", VIP | {"minuteman.drain": "soon"}, state={"Status": "exited"})
     state = state_of(ended, container("b", VIP | {"minuteman.scheduler": "rr"}))
     assert (state.vips[0].settings.scheduler, state.problems) == ("rr", ())
@@ -233,7 +233,7 @@ def test_who_has_ended_has_no_say_while_somebody_runs() -> None:
 @pytest.mark.parametrize(
     ("state", "halted"), [({}, False), ({"Status": "paused"}, True), ({"Health": {"Status": "unhealthy"}}, False)]
 )
-def test_who_is_paused_is_certainly_meant_to_have_weight_0(state: dict[str, Any], halted: bool) -> None:
+def test_a_paused_container_is_marked_halted(state: dict[str, Any], halted: bool) -> None:
     (backend,) = state_of(container(state=state)).vips[0].backends
     assert backend.is_halted is halted
 
@@ -292,7 +292,7 @@ VALUES = st.sampled_from(["tcp://11.0.0.1:80", "tcp://web:80", "web:80", "80", "
 
 
 @given(st.lists(st.dictionaries(KEYS | st.builds("minuteman.{}".format, st.text()), VALUES), max_size=3))
-def test_whatever_labels_say_there_is_a_state_and_reasons_that_can_be_shown(found: list[dict[str, str]]) -> None:
+def test_arbitrary_labels_give_a_state_with_printable_problems(found: list[dict[str, str]]) -> None:
     state = state_of(*(container(f"c{at}", labels) for at, labels in enumerate(found) if has_claims(labels.items())))
     assert all(str(problem).isprintable() and len(str(problem)) < 1000 for problem in state.problems)
     assert not state.unknown & {vip.key for vip in state.vips}
@@ -316,7 +316,7 @@ def test_whatever_the_engine_says_is_read_or_refused(odd: dict[str, Any], data: 
             state_of(found)
 
 
-def test_one_that_was_never_seen_takes_nothing_away() -> None:
+def test_an_uninspected_container_removes_no_vip() -> None:
     unread = Container("x", "x", (("minuteman.vip", "tcp://11.0.0.1:80"), ("VIP_0", "web:80")))
     assert {str(key) for key in state_of(unread).unknown} == {"tcp://11.0.0.1:80", "None"}
 
@@ -332,8 +332,8 @@ def test_one_that_was_never_seen_takes_nothing_away() -> None:
         ({"ApiVersion": "1.99", "MinAPIVersion": "1.44"}, "1.56"),
         ({"ApiVersion": "1.99", "MinAPIVersion": "1.90"}, "the engine speaks versions 1.90 to 1.99 of its API, and this knows 1.24 to 1.56"),
         ({"ApiVersion": "1.18", "MinAPIVersion": "1.12"}, "the engine speaks versions 1.12 to 1.18"),
-        ({"ApiVersion": "new"}, "this is no container engine"),
-        ([], "this is no container engine"),
+        ({"ApiVersion": "new"}, "this is not a container engine"),
+        ([], "this is not a container engine"),
     ],
 )  # fmt: skip
 def test_the_newest_version_that_both_know(said: object, expected: str) -> None:
@@ -344,7 +344,7 @@ def test_the_newest_version_that_both_know(said: object, expected: str) -> None:
     assert found.startswith(expected)
 
 
-def test_what_no_engine_answers_is_an_error_and_not_an_empty_list() -> None:
+def test_a_malformed_response_is_an_error_not_an_empty_list() -> None:
     for read in (network_drivers, read_container, Containers().listed):
         with pytest.raises(SourceError):
             read({"message": "page not found"})
@@ -370,7 +370,7 @@ def test_a_container_that_asks_for_nothing_or_was_never_started_is_none() -> Non
         (None, None),
     ],
 )
-def test_signals(text: object, number: int | None) -> None:
+def test_signal_names_are_parsed(text: object, number: int | None) -> None:
     assert signal_number(text) == number
 
 
@@ -383,7 +383,7 @@ def line(kind: str, action: str, **attributes: str) -> bytes:
     ).encode()
 
 
-def test_events() -> None:
+def test_engine_events_are_parsed() -> None:
     assert read_event(line("container", "kill", signal="15")) == Event("c", "kill", AT, 15)
     assert read_event(line("container", "health_status: healthy")) == Event("c", "health_status", AT)
     assert read_event(line("network", "connect", container="d")) == Event("d", "connect", AT)
@@ -416,14 +416,14 @@ def test_the_first_event_of_a_stop_counts_whatever_an_older_answer_says() -> Non
     assert phases(known) == [Phase.UNREAD]
     running = container(state={"StartedAt": "1970-01-01T00:01:40Z"}, stop_signal="SIGQUIT")
     known.take("id-web", running)
-    assert known.hear(Event("id-web", "exec_start", 101)) == (False, False)
-    assert known.hear(Event("id-web", "kill", 101, 1)) == (False, False), "HUP ends nobody"
-    assert known.hear(Event("id-web", "kill", 101, 15)) == (False, False), "it is ended by QUIT"
+    assert known.apply(Event("id-web", "exec_start", 101)) == (False, False)
+    assert known.apply(Event("id-web", "kill", 101, 1)) == (False, False), "HUP ends nobody"
+    assert known.apply(Event("id-web", "kill", 101, 15)) == (False, False), "it is ended by QUIT"
     assert phases(known) == [Phase.RUNNING]
-    assert known.hear(Event("id-web", "kill", 102, 3)) == (True, False)
+    assert known.apply(Event("id-web", "kill", 102, 3)) == (True, False)
     known.take("id-web", running)
     assert phases(known) == [Phase.STOPPING]
-    assert known.hear(Event("id-web", "die", 103)) == (True, True)
+    assert known.apply(Event("id-web", "die", 103)) == (True, True)
     known.take("id-web", container(state={"StartedAt": "1970-01-01T00:01:44Z"}))
     assert phases(known) == [Phase.RUNNING], "it was started again"
     assert known.listed([row("web")]) == ["id-web"]
@@ -431,41 +431,41 @@ def test_the_first_event_of_a_stop_counts_whatever_an_older_answer_says() -> Non
     assert len(known) == 0
 
 
-def test_one_that_has_ended_is_leaving_for_a_while_unless_the_engine_has_lost_it() -> None:
+def test_a_stopped_container_is_leaving_for_a_while_but_a_lost_one_is_not() -> None:
     ended = container(state={"Status": "exited"})
     for seen, expected in ((ended, [Phase.ENDED, Phase.STOPPING]), (None, [Phase.STOPPING])):
         known = Containers()
-        known.hear(Event("id-web", "start", 1))
+        known.apply(Event("id-web", "start", 1))
         assert known.take("id-web", container()) is None
-        known.hear(Event("id-web", "die", 2e9))
+        known.apply(Event("id-web", "die", 2e9))
         leaving = known.take("id-web", seen)
         assert (phases(known), known.take("id-web", seen)) == (expected, None)
         assert leaving is not None
-        known.go(leaving)
-        known.go(leaving)
+        known.forget(leaving)
+        known.forget(leaving)
         assert phases(known) == expected[:-1]
     known.take("id-web", container())
     assert known.take("id-web", None) is None, "nobody has stopped it"
     assert phases(known) == []
 
 
-def test_one_that_was_started_again_is_not_leaving() -> None:
+def test_a_restarted_container_is_not_leaving() -> None:
     known = Containers()
     known.take("id-web", container())
-    known.hear(Event("id-web", "die", 2e9))
+    known.apply(Event("id-web", "die", 2e9))
     leaving = known.take("id-web", container(state={"Status": "exited"}))
     known.take("id-web", container(state={"StartedAt": "2066-01-01T00:00:00Z"}))
     assert phases(known) == [Phase.RUNNING]
     assert leaving is not None
-    known.go(leaving)
+    known.forget(leaving)
     assert phases(known) == [Phase.RUNNING]
 
 
 def test_a_container_that_is_new_is_looked_at_when_it_starts() -> None:
     known = Containers()
-    assert known.hear(Event("id-web", "create")) == (False, False)
-    assert known.hear(Event("id-web", "start", 1)) == (False, True)
-    assert known.hear(Event("id-web", "kill", 2e9, 15)) == (True, False), "before it was seen"
+    assert known.apply(Event("id-web", "create")) == (False, False)
+    assert known.apply(Event("id-web", "start", 1)) == (False, True)
+    assert known.apply(Event("id-web", "kill", 2e9, 15)) == (True, False), "before it was seen"
     known.take("id-web", container())
     assert phases(known) == [Phase.STOPPING]
 
@@ -474,10 +474,10 @@ def test_a_container_that_started_while_a_list_was_made_is_not_lost() -> None:
     known = Containers()
     known.expect_list()
     for name in ("seen", "awaited"):
-        assert known.hear(Event(f"id-{name}", "start", 1)) == (False, True)
+        assert known.apply(Event(f"id-{name}", "start", 1)) == (False, True)
     known.take("id-seen", container("seen"))
     assert known.listed([row("web")]) == ["id-seen", "id-web"]
-    assert known.hear(Event("id-awaited", "kill", 2e9, 15)) == (True, False)
+    assert known.apply(Event("id-awaited", "kill", 2e9, 15)) == (True, False)
     known.take("id-awaited", container("awaited"))
     assert phases(known) == [Phase.RUNNING, Phase.UNREAD, Phase.STOPPING]
     assert known.listed([row("web")]) == ["id-web"], "the next list has them, or they are gone"

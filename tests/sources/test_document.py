@@ -63,7 +63,7 @@ def vips(draw: st.DrawFn) -> VIP:
 
 
 @given(st.lists(vips(), max_size=4, unique_by=lambda vip: vip.key))
-def test_what_is_written_is_read_again(made: list[VIP]) -> None:
+def test_vip_documents_round_trip(made: list[VIP]) -> None:
     state = SourceState(tuple(sorted(made, key=lambda vip: vip.key.sort_key)))
     assert parse_document(json.loads(json.dumps(plain_document(state))), "x") == state
     for vip in made:
@@ -169,7 +169,7 @@ def test_the_example_of_the_documentation_says_what_it_should() -> None:
         ({**WEB, "backend": [{**BACKEND, "local": "x:80"}]}, "backend[0].local", "local 'x' is not an IP address"),
     ],
 )
-def test_refusals(row: object, place: str, reason: str) -> None:
+def test_invalid_vips_are_rejected(row: object, place: str, reason: str) -> None:
     with pytest.raises(SourceError) as caught:
         parse_vip(row, "/vips/web")
     said = str(caught.value)
@@ -188,13 +188,13 @@ def test_refusals(row: object, place: str, reason: str) -> None:
         ({"vip": {}}, "x: vip: vip {} is not a list"),
     ],
 )
-def test_refusals_of_the_whole(data: object, reason: str) -> None:
+def test_invalid_documents_are_rejected(data: object, reason: str) -> None:
     with pytest.raises(SourceError) as caught:
         parse_document(data, "x")
     assert str(caught.value) == reason
 
 
-def test_a_vip_that_is_wrong_is_left_out_and_told_and_the_others_count() -> None:
+def test_an_invalid_vip_is_skipped_and_reported() -> None:
     bad = {**WEB, "backend": [BACKEND, {**BACKEND, "weight": -1}]}
     state = parse_document({"vip": [NAMED, bad, 5, {"listen": "udp://11.0.0.1:53"}]}, "FILE")
     assert [str(vip.key) for vip in state.vips] == ["tcp:///web@minuteman:80", "udp://11.0.0.1:53"]
@@ -204,7 +204,7 @@ def test_a_vip_that_is_wrong_is_left_out_and_told_and_the_others_count() -> None
     ]
 
 
-def test_whose_description_is_wrong_is_known_when_its_key_can_be_read() -> None:
+def test_a_fault_has_the_vip_key_if_it_is_readable() -> None:
     key = VIPKey.tcp("11.0.0.1", 80)
     wrong = read_document({"vip": [{**WEB, "x": 1}, {**NAMED, "drain": -1}, {"listen": "x"}, {**WEB, "port": 81}]})
     assert wrong.vips == ()
@@ -218,7 +218,7 @@ def test_whose_description_is_wrong_is_known_when_its_key_can_be_read() -> None:
     assert parse_document({"vip": [{**WEB, "x": 1}, 5]}, "x").unknown == {key, None}
 
 
-def test_of_two_descriptions_of_one_vip_nobody_knows_which_is_meant_for_another() -> None:
+def test_duplicate_descriptions_are_ambiguous() -> None:
     key, other = VIPKey.tcp("11.0.0.1", 80), {**WEB, "scheduler": "rr"}
     for rows in ([WEB, other], [other, WEB], [{**WEB, "drain": -1}, WEB], [WEB, {**WEB, "drain": -1}], [WEB, other, WEB]):
         twice = read_document({"vip": rows})
@@ -239,7 +239,7 @@ def test_a_typing_error_takes_nothing_away_that_was_there() -> None:
     assert keep_last_good([new, three], [None], [one, two]) == (new, two, three)
 
 
-def test_what_is_equal_is_the_same_object_again() -> None:
+def test_unchanged_vips_keep_their_identity() -> None:
     before = parse_document({"vip": [WEB, NAMED]}, "x").vips
     after = parse_document({"vip": [{**WEB, "scheduler": "rr"}, NAMED]}, "x").vips
     kept = keep_last_good(after, [], before)
@@ -265,7 +265,7 @@ def test_null_is_as_good_as_absent() -> None:
     assert parse_document({"vip": None, "version": None}, "x") == SourceState()
 
 
-def test_limits(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_vip_and_backend_counts_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "VIPS_MAX", 2)
     monkeypatch.setattr(module, "BACKENDS_MAX", 1)
     with pytest.raises(SourceError, match="there are 3 VIPs; a document has at most 2"):
@@ -326,14 +326,14 @@ def said(parse: Callable[[object, str], object], row: object) -> str:
 
 
 @given(any_json)
-def test_whatever_is_there_it_is_a_vip_or_an_error_of_ours(data: Any) -> None:
+def test_arbitrary_data_gives_a_vip_or_a_source_error(data: Any) -> None:
     for row in (data, {"vip": data}, {"vip": [data, {**WEB, "backend": [data]}]}):
         assert said(parse_document, row).startswith("x: ")
     for row in (data, {**WEB, "backend": data}, {**NAMED, "persistence": data, "flags": data}):
         assert said(parse_vip, row).startswith("x: ")
 
 
-def test_a_body_is_read_with_what_stood_before_where_it_is_wrong() -> None:
+def test_read_json_falls_back_to_previous_vips() -> None:
     good = read_json(json.dumps({"vip": [WEB]}).encode(), "there", ())
     assert [str(found.key) for found in good.vips] == ["tcp://11.0.0.1:80"]
     state = read_json(json.dumps({"vip": [WEB | {"scheduler": 7}]}).encode(), "there", good.vips)

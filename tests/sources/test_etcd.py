@@ -91,7 +91,7 @@ async def test_the_first_state_is_all_there_is_and_each_change_gives_the_next(cl
 
 
 @pytest.mark.trio
-async def test_what_the_page_has_one_type_is_a_vip(client: EtcdClient, prefix: bytes) -> None:
+async def test_the_documented_etcd_example_is_a_valid_vip(client: EtcdClient, prefix: bytes) -> None:
     (put_one,) = typed(Path(__file__).parents[2] / "docs/sources/etcd.md")
     command = put_one.replace("etcdctl", tool("etcdctl", "etcd-client")).replace("/minuteman/vips/", prefix.decode())
     environment = os.environ | {"ETCDCTL_API": "3", "ETCDCTL_ENDPOINTS": client.endpoint}
@@ -137,7 +137,7 @@ async def test_a_value_that_is_no_vip_takes_none_away(client: EtcdClient, prefix
 
 
 @pytest.mark.trio
-async def test_while_the_etcd_is_away_the_last_state_stands_and_the_reason_is_told(own_etcd: EtcdMember) -> None:
+async def test_an_etcd_outage_keeps_the_last_state_and_is_reported(own_etcd: EtcdMember) -> None:
     source = source_of(own_etcd.url, b"/vips/")
     async with EtcdClient([own_etcd.url], QUICK) as client, source.states() as states:
         await put(client, b"/vips/a", web(1))
@@ -158,7 +158,7 @@ async def test_while_the_etcd_is_away_the_last_state_stands_and_the_reason_is_to
 
 
 @pytest.mark.trio
-async def test_it_begins_when_the_etcd_does(own_etcd: EtcdMember) -> None:
+async def test_the_source_waits_for_etcd_to_start(own_etcd: EtcdMember) -> None:
     own_etcd.kill()
     source = source_of(own_etcd.url, b"/vips/")
     async with source.states() as states:
@@ -195,14 +195,14 @@ async def test_over_tls_with_a_certificate(tmp_path: Path) -> None:
             await eventually(lambda: source.status.failures > 0)
 
 
-def test_what_cannot_be_is_refused_when_it_is_made() -> None:
+def test_invalid_etcd_arguments_are_rejected_at_construction() -> None:
     with pytest.raises(ConfigurationError, match="needs a prefix"):
         EtcdSource(["http://127.0.0.1:2379"], "/")
     with pytest.raises(ConfigurationError, match="at least one endpoint"):
         EtcdSource([], "/vips")
 
 
-def test_it_is_named_on_the_command_line(tmp_path: Path) -> None:
+def test_etcd_spec_is_parsed(tmp_path: Path) -> None:
     secret = tmp_path / "secret"
     source = parse_source(f"etcd:http://a:1,http://b:2/minuteman/my%20vips?user=root&password-file={secret}&timeout=3")
     assert isinstance(source, EtcdSource)
@@ -217,12 +217,12 @@ def test_it_is_named_on_the_command_line(tmp_path: Path) -> None:
 
 
 @pytest.mark.trio
-async def test_what_is_no_url_is_refused_when_it_begins() -> None:
+async def test_an_invalid_endpoint_is_rejected_on_opening() -> None:
     with pytest.raises(ConfigurationError, match="is not a URL"):
         async with EtcdSource(["nonsense"], "/vips").states():
             pass
 
 
-def test_its_name_has_no_secrets() -> None:
+def test_etcd_source_name_has_no_secrets() -> None:
     source = EtcdSource(["http://user:secret@127.0.0.1:2379?token=secret", "http://127.0.0.2:2379"], "vips")
     assert source.name == "etcd:http://127.0.0.1:2379,http://127.0.0.2:2379/vips/"

@@ -24,7 +24,7 @@ from pyminuteman.sources.inotify import Changes
 from pyminuteman.vips.model import VIPKey
 from tests.sources.support import keys, reading, settled, until, write
 
-UNTIL_ONE = "no VIP is taken away until only one file does"
+UNTIL_ONE = "no VIP is removed until the duplicate is gone"
 ANY_VIP = "it is not clear which VIP is meant, so none is removed until this is corrected"
 
 
@@ -89,7 +89,7 @@ async def test_of_two_files_that_claim_a_vip_the_first_by_name_counts_until_it_g
         state = await anext(states)
         assert schedulers(state) == {"11.0.0.1:80": "rr", "11.0.0.2:80": "rr"}
         assert [str(problem) for problem in state.problems] == [
-            f"{tmp_path}/c.toml: tcp://11.0.0.1:80 is described in {tmp_path}/b.toml too, and that counts; {UNTIL_ONE}"
+            f"{tmp_path}/c.toml: tcp://11.0.0.1:80 is described in {tmp_path}/b.toml too, which takes precedence; {UNTIL_ONE}"
         ]
         assert state.unknown == {None}  # c.toml may have meant another one
         write(tmp_path / "a.toml", toml("11.0.0.1", scheduler="sed"))
@@ -133,7 +133,7 @@ async def test_a_file_that_cannot_be_read_changes_nothing_and_the_others_go_on(
         assert said in state.problems[0].reason
         assert state.unknown == {None}  # it may describe VIPs that it did not describe before
         assert source.status.reason == str(state.problems[0])
-        assert source.status.reason.endswith("until it is corrected its last valid content counts, and no VIP is removed")
+        assert source.status.reason.endswith("until it is corrected its last valid content is used, and no VIP is removed")
         assert source.status.failing_since is not None
         write(tmp_path / "b.toml", toml("11.0.0.3"))
         assert keys(await anext(states)) == ["11.0.0.1:80", "11.0.0.3:80"]
@@ -181,7 +181,7 @@ async def test_what_is_wrong_from_the_start_is_unknown_and_the_rest_counts_at_on
         state = await anext(states)
         assert (keys(state), state.unknown) == (["11.0.0.2:80"], {None, VIPKey.tcp("11.0.0.3", 80)})
         assert "a.toml: line 1" in source.status.reason
-        assert source.status.reason.endswith("nothing of this file counts until it is right; what the kernel has stays")
+        assert source.status.reason.endswith("this file is ignored until it is fixed, and no VIP is removed")
         assert source.status.last_good_at is None
         write(tmp_path / "a.toml", toml("11.0.0.1"))
         state = await anext(states)
@@ -284,9 +284,7 @@ def somebody_else() -> Iterator[None]:
 
 
 @pytest.mark.trio
-async def test_a_path_that_one_may_not_look_at_is_said_and_looked_at_again(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_an_inaccessible_path_is_reported_and_retried(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "_UNWATCHED_SECONDS", 0.05)
     path = tmp_path / "closed" / "vips.toml"
     path.parent.mkdir()
@@ -301,7 +299,7 @@ async def test_a_path_that_one_may_not_look_at_is_said_and_looked_at_again(
         assert keys(await anext(states)) == ["11.0.0.1:80"]
 
 
-def test_a_path_that_is_none() -> None:
+def test_an_invalid_path_is_rejected() -> None:
     with pytest.raises(ConfigurationError, match="it has a zero byte"):
         FileSource("/a\0b")
 
@@ -322,7 +320,7 @@ async def test_links_that_are_switched_as_kubernetes_does_are_followed(tmp_path:
 
 
 @pytest.mark.trio
-async def test_what_the_kernel_does_not_tell_is_found_by_looking(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_files_are_polled_without_inotify(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def none_left() -> None:
         raise OSError(errno.EMFILE, "raise fs.inotify.max_user_instances")
 
@@ -357,7 +355,7 @@ async def test_the_same_text_written_again_is_no_news(tmp_path: Path) -> None:
 
 
 @pytest.mark.trio
-async def test_what_is_no_file_is_said_and_holds_nobody_up(tmp_path: Path) -> None:
+async def test_a_special_file_is_reported_and_does_not_block(tmp_path: Path) -> None:
     write(tmp_path / "a.toml", toml("11.0.0.1"))
     source = FileSource(tmp_path)
     async with reading(source) as states:
@@ -381,7 +379,7 @@ async def test_what_is_no_file_is_said_and_holds_nobody_up(tmp_path: Path) -> No
 
 
 @pytest.mark.trio
-async def test_limits(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_file_size_file_count_and_vip_count_are_limited(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     write(tmp_path / "a.toml", toml("11.0.0.1"))
     source = FileSource(tmp_path)
     async with reading(source) as states:
@@ -414,7 +412,7 @@ def test_a_file_that_goes_after_it_was_listed_is_not_there(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, at_first: Changes
 ) -> None:
     monkeypatch.setattr(FileSource, "_paths", lambda *_: ([tmp_path / "gone.toml"], []))
-    look = FileSource(tmp_path)._look(tmp_path, {}, at_first, 0.0)
+    look = FileSource(tmp_path)._scan(tmp_path, {}, at_first, 0.0)
     assert (look.contents, look.unsettled, look.files_read) == ({}, False, 0)
 
 
@@ -424,7 +422,7 @@ def test_a_directory_that_may_not_be_listed_says_so(tmp_path: Path, monkeypatch:
 
     monkeypatch.setattr(os, "scandir", refuse)  # root, as whom tests may run, may list them all
     with pytest.raises(SourceError) as caught:
-        FileSource(tmp_path)._look(tmp_path, {}, at_first, 0.0)
+        FileSource(tmp_path)._scan(tmp_path, {}, at_first, 0.0)
     assert str(caught.value) == f"{tmp_path}: cannot be read: Permission denied"
 
 
@@ -437,11 +435,11 @@ def test_a_file_that_changes_while_it_is_read_is_read_again(
     source = FileSource(tmp_path)
     stamps = iter(range(100))
     monkeypatch.setattr(module, "_stamp", lambda _: (next(stamps),))
-    during = source._look(tmp_path, {}, at_first, 0.0)
+    during = source._scan(tmp_path, {}, at_first, 0.0)
     assert during.unsettled
     assert during.again_seconds < 1
     monkeypatch.undo()
-    after = source._look(tmp_path, during.contents, at_first, 0.0)
+    after = source._scan(tmp_path, during.contents, at_first, 0.0)
     assert (len(after.contents[str(path)].vips), after.unsettled) == (1, False)
 
 
@@ -532,18 +530,16 @@ def test_errors_name_the_line_and_the_key() -> None:
 
 
 @pytest.mark.trio
-async def test_files_that_do_not_count_are_told_of_unless_they_are_about_to_be_moved(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_ignored_files_are_reported_unless_just_written(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "old").mkdir()
     for name in ("a.toml", "b.conf", "README.md", "c.toml.bak", ".d.conf", "old/e.toml"):
         write(tmp_path / name, toml("11.0.0.1"))
     async with reading(FileSource(tmp_path)) as states:
         assert (await anext(states)).problems == (), "b.conf is new, and may become b.toml in a moment"
-    monkeypatch.setattr(module, "_BESIDE_SECONDS", 0.0)
+    monkeypatch.setattr(module, "_RENAME_GRACE_SECONDS", 0.0)
     async with reading(FileSource(tmp_path)) as states:
         (problem,) = (await anext(states)).problems
         assert problem.where == str(tmp_path / "b.conf")
-        assert "files of this directory count that end in .json or .toml" in problem.reason
+        assert "file names in this directory must end in .json or .toml" in problem.reason
         (tmp_path / "b.conf").unlink()
         assert (await anext(states)).problems == ()

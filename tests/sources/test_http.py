@@ -101,7 +101,7 @@ async def test_what_has_not_changed_is_not_sent_again() -> None:
         (Answer(200, {"content-encoding": "gzip"}, [gzip.compress(b"{}")]), "is in encoding 'gzip', which was not asked for"),
     ],
 )
-async def test_an_answer_that_is_no_good_changes_nothing(monkeypatch: pytest.MonkeyPatch, bad: Answer, said: str) -> None:
+async def test_a_bad_response_keeps_the_last_state(monkeypatch: pytest.MonkeyPatch, bad: Answer, said: str) -> None:
     monkeypatch.setattr(module, "DOCUMENT_MAX_BYTES", 2000)
     async with web_server(json_answer(document("11.0.0.1"))) as server:
         source = source_of(server)
@@ -121,7 +121,7 @@ async def test_an_answer_that_is_no_good_changes_nothing(monkeypatch: pytest.Mon
 
 
 @pytest.mark.trio
-async def test_a_tag_that_cannot_be_sent_back_is_not() -> None:
+async def test_an_invalid_etag_is_not_sent_back() -> None:
     async with web_server(json_answer(document("11.0.0.1"), etag='"\xe9"')) as server:
         source = source_of(server)
         async with reading(source):
@@ -154,7 +154,7 @@ async def test_a_server_that_dribbles_has_one_deadline_for_all_of_its_answer() -
         source = source_of(server, deadline_seconds=0.3)
         async with reading(source):
             await until(lambda: source.status.failures > 0)
-            assert source.status.reason == f"{server.url}/vips.json: no whole answer within 0.3 seconds"
+            assert source.status.reason == f"{server.url}/vips.json: no complete answer within 0.3 seconds"
 
 
 @pytest.mark.trio
@@ -167,7 +167,7 @@ async def test_a_server_that_is_silent_is_not_waited_for() -> None:
 
 
 @pytest.mark.trio
-async def test_a_server_that_asks_to_be_left_alone_is_left_alone() -> None:
+async def test_retry_after_is_honoured() -> None:
     async with web_server(Answer(503, {"retry-after": "1"})) as server:
         source = source_of(server)
         async with reading(source) as states:
@@ -192,7 +192,7 @@ async def test_after_a_failure_the_connection_is_a_new_one_and_a_server_that_com
 
 
 @pytest.mark.trio
-async def test_nobody_listens() -> None:
+async def test_a_refused_connection_is_reported() -> None:
     async with web_server(Answer()) as server:
         url = server.url
     source = HttpSource(url + "/x?token=s3cret", backoff=Backoff(0.01, 0.02))
@@ -203,6 +203,6 @@ async def test_nobody_listens() -> None:
 
 
 @pytest.mark.parametrize("url", ["ftp://x/y", "http://", "http:x", "https://[::1", "http://h:99999/"])
-def test_what_is_no_url_is_said_at_once(url: str) -> None:
+def test_an_invalid_url_is_rejected_at_construction(url: str) -> None:
     with pytest.raises(ConfigurationError):
         HttpSource(url)

@@ -79,7 +79,7 @@ async def test_a_file_that_is_begun_anew_after_it_was_closed_is_not_whole(tmp_pa
 
 
 @pytest.mark.trio
-async def test_nothing_is_nothing_after_as_long_as_was_asked_for(
+async def test_wait_times_out_without_changes(
     tmp_path: Path,
     autojump_clock: trio.testing.MockClock,  # noqa: ARG001
 ) -> None:
@@ -90,7 +90,7 @@ async def test_nothing_is_nothing_after_as_long_as_was_asked_for(
 
 
 @pytest.mark.trio
-async def test_a_burst_is_told_at_once_but_a_directory_without_rest_is_not_waited_out(tmp_path: Path) -> None:
+async def test_bursts_are_batched_up_to_a_time_limit(tmp_path: Path) -> None:
     async with watching(tmp_path) as watch, trio.open_nursery() as nursery:
 
         async def restless() -> None:
@@ -192,7 +192,7 @@ async def test_when_the_queue_runs_over_everything_may_have_changed(tmp_path: Pa
 
 
 @pytest.mark.trio
-async def test_of_very_many_names_not_all_are_kept(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_number_of_changed_names_is_bounded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "_NAMES_MAX", 5)
     async with watching(tmp_path) as watch:
         for number in range(10):

@@ -48,12 +48,12 @@ def test_rules_become_vips() -> None:
 @pytest.mark.parametrize(
     ("rules", "said", "wrong"),
     [
-        ("-A -f 7 -s rr", "fwmark 7: a firewall mark is no VIP", set()),
-        ("-A -t 11.0.0.9:0 -s rr -p", "tcp 11.0.0.9:0: every port (0) is no VIP", {None}),
+        ("-A -f 7 -s rr", "fwmark 7: a firewall mark is not a VIP", set()),
+        ("-A -t 11.0.0.9:0 -s rr -p", "tcp 11.0.0.9:0: every port (0) is not a VIP", {None}),
         ("-A -u 11.0.0.9:5060 -s rr -p 60 --pe sip", "no persistence engine (--pe sip)", {VIPKey.udp("11.0.0.9", 5060)}),
         (
             "-A -t 11.0.0.9:80\n-a -t 11.0.0.9:80 -r 10.0.0.5:80 -m\n-a -t 11.0.0.9:80 -r 10.0.0.6:80 -g",
-            "reached in different ways",
+            "use different forwarding methods",
             {VIPKey.tcp("11.0.0.9", 80)},
         ),
         (

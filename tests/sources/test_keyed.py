@@ -33,13 +33,13 @@ def test_all_keys_together_are_the_state_in_the_order_of_the_vips() -> None:
     assert vips(keyed.state()) == ["udp://11.0.0.2:53"]
 
 
-def test_what_cannot_be_understood_leaves_what_the_key_said_before() -> None:
+def test_an_invalid_value_keeps_the_previous_vip() -> None:
     keyed = KeyedVIPs()
     keyed.change({b"/a": raw(WEB)})
     for wrong, reason in (
-        (b"{", "no JSON"),
-        (b"\xff", "no JSON"),
-        (b"[" * 100_000, "no JSON"),
+        (b"{", "not JSON"),
+        (b"\xff", "not JSON"),
+        (b"[" * 100_000, "not JSON"),
         (raw({"listn": ""}), "unknown key"),
     ):
         keyed.change({b"/a": wrong})
@@ -47,7 +47,7 @@ def test_what_cannot_be_understood_leaves_what_the_key_said_before() -> None:
         assert vips(state) == ["tcp://11.0.0.1:80"]
         assert [problem.where for problem in state.problems] == ["/a"]
         assert reason in state.problems[0].reason
-        assert state.problems[0].reason.endswith("its last valid content counts")
+        assert state.problems[0].reason.endswith("its last valid content is used")
         assert state.unknown == frozenset()
     keyed.change({b"/a": raw(WEB)})
     assert keyed.state().problems == ()
@@ -56,7 +56,7 @@ def test_what_cannot_be_understood_leaves_what_the_key_said_before() -> None:
     assert keyed.state() == SourceState()
 
 
-def test_what_never_was_a_vip_is_unknown_and_named() -> None:
+def test_a_key_that_was_never_valid_is_unknown_and_reported() -> None:
     keyed = KeyedVIPs()
     keyed.change({b"/a\xff": b"{", b"/b": raw(WEB), b"/c\n": b"3"})
     state = keyed.state()
@@ -79,7 +79,7 @@ def test_of_two_keys_for_one_vip_the_first_has_it_until_it_is_gone() -> None:
     keyed.change({b"/b": raw(WEB), b"/c": raw(other)})
     state = keyed.state()
     assert state.vips == (parse_vip(WEB, ""),)
-    reason = "tcp://11.0.0.1:80 is described by /b already; no VIP is taken away until only one key does"
+    reason = "tcp://11.0.0.1:80 is described by /b already; no VIP is removed until the duplicate is gone"
     assert state.problems == (SourceProblem("/c", reason),)
     assert state.unknown == {None}  # /c may have meant another one
     keyed.change({b"/b": None})

@@ -151,7 +151,7 @@ async def test_affinity_is_persistence(cluster: Cluster) -> None:
 
 
 @pytest.mark.trio
-async def test_while_the_server_is_away_what_it_said_last_stands(cluster: Cluster) -> None:
+async def test_an_api_server_outage_keeps_the_last_state(cluster: Cluster) -> None:
     hand = Hand(cluster)
     await hand.write(WEB, endpoints("web", READY))
     source = source_of(cluster)
@@ -168,7 +168,7 @@ async def test_while_the_server_is_away_what_it_said_last_stands(cluster: Cluste
 
 
 @pytest.mark.trio
-async def test_what_was_changed_while_nobody_listened_and_is_forgotten_is_read_from_a_new_list(cluster: Cluster) -> None:
+async def test_an_expired_watch_causes_a_new_list(cluster: Cluster) -> None:
     hand = Hand(cluster)
     await hand.write(WEB, endpoints("web", READY))
     cluster.http = replace(cluster.http, timeout_seconds=60)  # for as long as the gate is closed
@@ -274,17 +274,17 @@ async def test_lists_come_in_parts(double: DoubleCluster) -> None:
         ("/services", Fault(status=503, body=b'{"kind": "Status", "message": "starting"}'), "services: 503: starting"),
         ("/services", Fault(hang=True), "ReadTimeout"),
         ("/services", Fault(cut_after=5), "/api/v1/services: "),
-        ("/services", Fault(end_after=5), "the answer is no JSON"),
-        ("/endpointslices", Fault(piece=1, pause_seconds=0.1), "endpointslices: no whole list within 1.8 s"),
+        ("/services", Fault(end_after=5), "the answer is not JSON"),
+        ("/endpointslices", Fault(piece=1, pause_seconds=0.1), "endpointslices: no complete list within 1.8 s"),
         ("/services?watch", Fault(hang=True), "services: the watch did not begin within 0.3 s"),
         ("/services?watch", Fault(cut_after=0), "services: the watch ended at once"),
-        ("/services?watch", Fault(body=b"[]\n"), "holds something that is no event"),
+        ("/services?watch", Fault(body=b"[]\n"), "contains a malformed event"),
         ("/services?watch", Fault(status=410), "services: what was listed just now is too old to be watched"),
         ("/services?watch", Fault(body=b'{"type":"ERROR","object":{"code":500,"message":"etcd is full"}}\n'), "etcd is full"),
     ],
 )
 @pytest.mark.trio
-async def test_what_goes_wrong_is_told_and_tried_again(double: DoubleCluster, path: str, fault: Fault, said: str) -> None:
+async def test_api_server_failures_are_reported_and_retried(double: DoubleCluster, path: str, fault: Fault, said: str) -> None:
     await double.fill(WEB, endpoints("web", READY))
     double.faults[path] = deque([fault])
     double.http = replace(double.http, timeout_seconds=0.3)
@@ -343,8 +343,8 @@ async def test_an_object_that_cannot_be_understood_costs_no_vip(double: DoubleCl
         assert shown(state) == {KEY: BACKEND}
         assert state.unknown == {None}
         assert [str(problem) for problem in state.problems] == [
-            "Service default/strange: 'here' is no IP address; until it is right, no VIP that it may mean is taken away",
-            "Service default/web: '10.96.1.300' is no IP address; until it is right, it stays as it was",
+            "Service default/strange: 'here' is not an IP address; until it is fixed, no VIP that it may refer to is removed",
+            "Service default/web: '10.96.1.300' is not an IP address; until it is fixed, it stays as it was",
         ]
 
 
@@ -361,7 +361,7 @@ async def test_an_object_that_cannot_be_understood_costs_no_vip(double: DoubleCl
         ("kubernetes:https://127.0.0.1:1?scheduler=wrrr", "did you mean 'wrr'"),
     ],
 )
-def test_refusals(text: str, said: str) -> None:
+def test_invalid_kubernetes_specs_are_rejected(text: str, said: str) -> None:
     with pytest.raises(ConfigurationError) as caught:
         parse_source(text)
     assert said in str(caught.value)

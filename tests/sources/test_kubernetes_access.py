@@ -109,7 +109,7 @@ async def test_a_kubeconfig_is_read_anew_for_each_connection(tmp_path: Path) -> 
     ("change", "said"),
     [
         (lambda path: path.unlink(), "config: cannot be read: No such file"),
-        (lambda path: path.write_text("{"), "config: is no kubeconfig: it is not YAML"),
+        (lambda path: path.write_text("{"), "config: is not a kubeconfig: it is not YAML"),
         (lambda path: path.write_text("[]"), "config: context: there is no ''; there are: none"),
         (lambda path: kubeconfig(path, "here"), "config: here: is not a URL"),
         (lambda path: kubeconfig(path, "http://h", user={"exec": {"command": "x"}}), "config: user: exec is not supported"),
@@ -120,11 +120,11 @@ async def test_a_kubeconfig_is_read_anew_for_each_connection(tmp_path: Path) -> 
         ),
         (
             lambda path: kubeconfig(path, "https://h", cluster={"certificate-authority-data": "eA=="}),
-            "config: TLS: no certificates to trust can be read",
+            "config: TLS: cannot load the CA certificates",
         ),
     ],
 )
-def test_a_kubeconfig_that_is_no_good_is_told_at_once(tmp_path: Path, change: Callable[[Path], object], said: str) -> None:
+def test_an_invalid_kubeconfig_is_rejected_at_once(tmp_path: Path, change: Callable[[Path], object], said: str) -> None:
     path = kubeconfig(tmp_path / "config", "http://h")
     change(path)
     with pytest.raises(ConfigurationError) as caught:
@@ -162,3 +162,27 @@ def test_without_a_place_it_is_the_pods_account_or_what_kubectl_takes(
     monkeypatch.setenv("KUBERNETES_SERVICE_PORT", "6443")
     assert parse_source("kubernetes:").name == "kubernetes:https://[::1]:6443"
     assert parse_source("kubernetes:?context=here").name == f"kubernetes:{named}"
+
+
+def test_embedded_data_that_is_not_ascii_is_refused(tmp_path: Path) -> None:
+    path = kubeconfig(tmp_path / "config", "http://127.0.0.1:1", user={"client-key-data": "é"})
+    with pytest.raises(ConfigurationError, match="client-key-data: is not base64"):
+        parse_source(f"kubernetes:{path}")
+
+
+@pytest.mark.trio
+async def test_the_files_in_kubeconfig_are_merged_and_the_first_wins(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delenv(access.HOST, raising=False)
+    (tmp_path / "users").mkdir()
+    (tmp_path / "users/token").write_text("first")
+    empty, users = tmp_path / "empty", tmp_path / "users/config"
+    empty.touch()
+    users.write_text(yaml.safe_dump({"users": [{"name": "me", "user": {"tokenFile": "token"}}]}))
+    async with web_server(json_answer("1")) as server:
+        rest = kubeconfig(tmp_path / "config", server.url, user={"token": "second", "as": "somebody"})
+        monkeypatch.setenv("KUBECONFIG", f":{tmp_path}/missing:{empty}:{users}:{rest}:")
+        assert parse_source("kubernetes:").name == f"kubernetes:{empty}"
+        first, *more = access.default_kubeconfigs()
+        async with connected(KubeconfigAccess(first, more=tuple(more))) as client:
+            await client.json("GET", "/")
+    assert server.requests[0].headers["authorization"] == "Bearer first"

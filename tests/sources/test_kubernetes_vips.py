@@ -19,7 +19,7 @@ from pyminuteman.sources.kubernetes.objects import (
     read_page,
     read_service,
     read_slice,
-    said,
+    status_message,
 )
 from pyminuteman.sources.kubernetes.service_vips import ServiceVIPs
 from tests.support.kubernetes_clusters import Json, endpoints, service
@@ -36,7 +36,7 @@ def told(vips: ServiceVIPs, *items: Json, is_whole: bool = True) -> SourceState:
     """The state after a list of these."""
     for kind, read, take in (("Service", read_service, vips.take_services), ("EndpointSlice", read_slice, vips.take_slices)):
         body = json.dumps({"metadata": {"resourceVersion": "1"}, "items": [one for one in items if one["kind"] == kind]})
-        take(read_page(body.encode(), read).found, is_whole=is_whole)
+        take(read_page(body.encode(), read).updates, is_whole=is_whole)
     return vips.state()
 
 
@@ -109,7 +109,7 @@ def test_affinity_lasts_three_hours_unless_told_otherwise() -> None:
 
 
 @pytest.mark.parametrize("mine", [{}, {"internalTrafficPolicy": "Local"}])
-def test_nobody_gets_an_address_that_is_anothers(mine: Json) -> None:
+def test_a_service_cannot_take_the_address_of_another(mine: Json) -> None:
     """Whoever may write a Service can name any external address."""
     thief = item(service("thief", clusterIP="10.96.1.2", externalIPs=["10.96.1.1", "192.0.2.7"]), "2020-01-01T00:00:00Z", "a")
     vips = ServiceVIPs("wlc")
@@ -118,21 +118,25 @@ def test_nobody_gets_an_address_that_is_anothers(mine: Json) -> None:
     state = told(vips, thief, web)
     owners = {str(vip.key.host): vip.principal for vip in state.vips}
     assert owners == {"10.96.1.2": "a", "192.0.2.7": "a"} | ({} if mine else {"10.96.1.1": "default"})
-    assert "Service a/thief: tcp://10.96.1.1:80 is that of Service default/web already" in map(str, state.problems)
+    assert "Service a/thief: tcp://10.96.1.1:80 already belongs to Service default/web" in map(str, state.problems)
     assert told(vips, thief) == of(thief)
 
 
-def test_what_cannot_be_understood_stays_as_it_was() -> None:
+def test_an_invalid_object_keeps_its_last_value() -> None:
     web, slice_ = item(service("web", clusterIP="10.96.1.1")), item(endpoints("web", READY))
     vips = ServiceVIPs("wlc")
     before = told(vips, web, slice_)
     for wrong, what, reason in (
-        (item(service("web", clusterIP="10.96.1.1", ports={"": 0})), "Service default/web", "0 is no port"),
-        (item(endpoints("web", {"10.244.0.300": "ready"})), "EndpointSlice default/web-1", "'10.244.0.300' is no IP address"),
+        (item(service("web", clusterIP="10.96.1.1", ports={"": 0})), "Service default/web", "0 is not a port"),
+        (
+            item(endpoints("web", {"10.244.0.300": "ready"})),
+            "EndpointSlice default/web-1",
+            "'10.244.0.300' is not an IP address",
+        ),
         (
             item(endpoints("web", READY), ports=[{"port": 1, "protocol": "QUIC"}]),
             "EndpointSlice default/web-1",
-            "'QUIC' is no ",
+            "'QUIC' is not a protocol",
         ),
     ):
         state = told(vips, wrong, is_whole=False)
@@ -166,7 +170,7 @@ SLICES = st.builds(
 
 
 @given(st.lists(SERVICES | SLICES, max_size=12), st.integers(0, 12))
-def test_it_depends_on_what_is_there_and_not_on_how_it_came(items: list[Json], listed: int) -> None:
+def test_the_state_does_not_depend_on_update_order(items: list[Json], listed: int) -> None:
     vips = ServiceVIPs("wlc")
     told(vips, *items[:listed])
     for one in items[listed:]:
@@ -185,33 +189,34 @@ META = {"namespace": "default", "name": "web", "resourceVersion": "7"}
 
 
 @pytest.mark.parametrize(
-    ("event", "found"),
+    ("event", "updates"),
     [
         ({"type": "BOOKMARK", "object": {"metadata": {"resourceVersion": "7"}}}, {}),
         ({"type": "DELETED", "object": {"metadata": META}}, {Name("default", "web"): None}),
         ({"type": "ADDED", "object": {"metadata": META}}, {Name("default", "web"): Slice(Name("default", ""))}),
         (
             {"type": "MODIFIED", "object": {"metadata": META, "ports": [{"port": 0}]}},
-            {Name("default", "web"): Unreadable("0 is no port")},
+            {Name("default", "web"): Unreadable("0 is not a port")},
         ),
     ],
 )
-def test_events(event: Json, found: Json) -> None:
-    assert read_event(json.dumps(event).encode(), read_slice) == (found, "7")
+def test_watch_events_are_parsed(event: Json, updates: Json) -> None:
+    assert read_event(json.dumps(event).encode(), read_slice) == (updates, "7")
 
 
 @pytest.mark.parametrize(
     ("line", "reason"),
     [
-        (b"{", "the answer is no JSON"),
-        (b"[" * 100_000, "the answer is no JSON"),
-        (b"[]", "holds something that is no event"),
+        (b"{", "the answer is not JSON"),
+        (b"[" * 100_000, "the answer is not JSON"),
+        (b'{"type": []}', "contains a malformed event"),
+        (b"[]", "contains a malformed event"),
         (b'{"type": "ADDED", "object": {"metadata": {"resourceVersion": "7"}}}', "an object has no name"),
-        (b'{"type": "ADDED", "object": {"metadata": {"name": "x"}}}', "holds something that is no event"),
+        (b'{"type": "ADDED", "object": {"metadata": {"name": "x"}}}', "contains a malformed event"),
         (b'{"type": "ERROR", "object": {}}', "the watch has failed"),
     ],
 )
-def test_what_is_no_event(line: bytes, reason: str) -> None:
+def test_malformed_watch_events_are_rejected(line: bytes, reason: str) -> None:
     with pytest.raises(SourceError, match=reason):
         read_event(line, read_slice)
 
@@ -222,13 +227,23 @@ def test_an_error_ends_a_watch_with_its_code() -> None:
     assert caught.value.code == 410
 
 
-def test_lists() -> None:
+def test_list_pages_are_parsed() -> None:
     assert read_page(b'{"metadata": {"resourceVersion": "7", "continue": "x"}, "items": null}', read_slice) == ({}, "7", "x")
     for body in (b"{}", b"[]", b'{"items": []}', b'{"metadata": {"resourceVersion": "7"}, "items": {"a": 1}}'):
-        with pytest.raises(SourceError, match="is no list of objects"):
+        with pytest.raises(SourceError, match="is not a Kubernetes object list"):
             read_page(body, read_slice)
 
 
-def test_words_of_a_refusal() -> None:
-    assert said('{"kind": "Status", "message": "no"}') == "no"
-    assert said("no") == said("[]") == ""
+def test_the_status_message_is_extracted() -> None:
+    assert status_message('{"kind": "Status", "message": "no"}') == "no"
+    assert status_message("no") == status_message("[]") == ""
+
+
+@pytest.mark.parametrize("wrong", [5, {"a": 1}])
+def test_addresses_that_are_not_a_list_make_an_object_invalid(wrong: object) -> None:
+    name = Name("default", "web")
+    for key in ("clusterIPs", "externalIPs"):
+        with pytest.raises(SourceError, match=f"{key} is not a list"):
+            read_service(name, {"spec": {"clusterIP": "10.96.0.1", key: wrong}})
+    with pytest.raises(SourceError, match="addresses is not a list"):
+        read_slice(name, {"endpoints": [{"addresses": wrong}]})

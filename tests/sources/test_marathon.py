@@ -148,7 +148,7 @@ async def test_a_stream_that_ends_is_opened_again_and_what_happened_meanwhile_is
             assert source.status.failures == 0
 
 
-async def test_what_is_no_stream_of_events_is_none() -> None:
+async def test_a_response_that_is_not_an_event_stream_is_rejected() -> None:
     double = MarathonDouble(app("/a:80"))
     double.events_faults.extend([Fault(status=200, body=b"data: a\n\n", headers={"content-type": "text/html"})] * 3)
     async with open_marathon_double(double):
@@ -163,14 +163,14 @@ async def test_what_is_no_stream_of_events_is_none() -> None:
     ("fault", "reason"),
     [
         (Fault(status=503, body=b'{"message":"Could not determine the current leader"}'), "answered 503: "),
-        (Fault(end_after=20), "is no JSON"),
+        (Fault(end_after=20), "is not JSON"),
         (Fault(cut_after=20), "RemoteProtocolError"),
-        (Fault(status=200, body=b'{"message":"x"}'), "is no list of apps of Marathon"),
+        (Fault(status=200, body=b'{"message":"x"}'), "is not a list of Marathon apps"),
         (Fault(piece=1, pause_seconds=0.02), "no complete answer within 1 s"),
         (Fault(status=307, headers={"location": "http://10.9.9.9:8080/v2/apps"}), "says that 10.9.9.9:8080 leads"),
     ],
 )
-async def test_what_goes_wrong_is_told_and_the_last_state_stands(fault: Fault, reason: str) -> None:
+async def test_marathon_failures_are_reported_and_keep_the_last_state(fault: Fault, reason: str) -> None:
     double = MarathonDouble(app("/a:80"))
     double.events_faults.extend(NO_EVENTS)
     async with open_marathon_double(double):
@@ -213,7 +213,7 @@ async def test_an_outage_withdraws_everything_after_the_time_that_was_set() -> N
             with trio.fail_after(SOON):  # where the machine stalls, it may be withdrawn, and back, once more in between
                 while await following() != SourceState():
                     pass
-            assert source.status.reason.startswith("all VIPs are withdrawn, for nothing good was heard for 0.3 s; ")
+            assert source.status.reason.startswith("all VIPs are withdrawn: no valid answer for 0.3 s; ")
             double.faults.clear()
             with trio.fail_after(SOON):
                 while keys(await following()) != ["tcp:///a@marathon:80"]:

@@ -25,7 +25,7 @@ from pyminuteman.sources.options import parse_source
         ({"withdraw_after_seconds": 1e6}, "up to 86400 seconds"),
     ],
 )
-def test_options_that_cannot_be_are_refused_before_anything_runs(changes: dict[str, Any], reason: str) -> None:
+def test_invalid_marathon_options_are_rejected(changes: dict[str, Any], reason: str) -> None:
     with pytest.raises(ConfigurationError, match=r".+") as caught:
         MarathonSource(MarathonOptions(**{"urls": ("http://127.0.0.1:8080",)} | changes))
     assert reason in str(caught.value)
@@ -35,7 +35,7 @@ def test_the_name_of_a_source_has_no_secrets() -> None:
     assert MarathonSource(MarathonOptions(urls=("http://user:secret@h:8080",))).name == "marathon:http://h:8080"
 
 
-def test_what_people_write_comes_to_the_options_it_names() -> None:
+def test_marathon_spec_is_parsed() -> None:
     source = parse_source(
         "marathon:http://a:8080,http://b:8080?framework=mom&poll=9&unattached-poll=1&deadline=5&withdraw-after=60&legacy=yes&ipv6=no&agent=fd00::0:1"
     )

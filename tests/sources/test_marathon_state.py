@@ -68,7 +68,7 @@ IN_CONTAINER = {"ipAddresses": [{"ipAddress": CONTAINER, "protocol": "IPv4"}]}
 
 @pytest.mark.parametrize("document", [None, [], {}, {"apps": {}}, {"message": "no leader"}])
 def test_what_is_no_list_of_apps_raises(document: Any) -> None:
-    with pytest.raises(SourceError, match="is no list of apps of Marathon"):
+    with pytest.raises(SourceError, match="is not a list of Marathon apps"):
         MarathonState(document, framework="marathon")
 
 
@@ -301,7 +301,7 @@ def test_equal_checks_are_one_which_has_one_result() -> None:
 
 
 @pytest.mark.parametrize("startedAt", [None, "soon", 3])
-def test_a_task_of_which_nobody_says_since_when_it_runs_is_new(startedAt: Any) -> None:  # noqa: N803 - as Marathon writes it
+def test_a_task_without_a_start_time_counts_as_new(startedAt: Any) -> None:  # noqa: N803 - as Marathon writes it
     assert weights(TaskMemory(), started(0, startedAt=startedAt), now=2 * NOW)[1] == [0]
     assert weights(TaskMemory(), started(0, startedAt="2026-01-01T00:00:00"))[1] == [1], "without a zone it is UTC"
     assert weights(TaskMemory(), started(0, startedAt=startedAt, stagedAt="2026-01-01T00:00:00Z"))[1] == [1]
@@ -391,7 +391,7 @@ def spots(document: Any, path: tuple[Any, ...] = ()) -> list[tuple[Any, ...]]:
 
 
 @given(data=st.data())
-def test_whatever_is_wrong_with_an_answer_it_is_a_clear_error_or_costs_a_part(data: st.DataObject) -> None:
+def test_a_corrupt_response_raises_or_is_partly_skipped(data: st.DataObject) -> None:
     document: Any = {"whole": copy.deepcopy(WHOLE)}
     for _ in range(data.draw(st.integers(1, 3))):
         *path, last = data.draw(st.sampled_from(spots(document)[1:]))

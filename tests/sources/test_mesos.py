@@ -101,7 +101,7 @@ async def test_the_operator_api_of_an_agent_takes_two_calls_and_of_a_master_one(
     assert found[0] == found[1]
 
 
-async def test_an_agent_that_no_master_has_taken_in_says_nothing_yet() -> None:
+async def test_an_unregistered_agent_yields_no_state() -> None:
     double = MesosDouble()
     double.state = running("merp:5000")
     async with open_mesos_double(double):
@@ -160,13 +160,13 @@ WHOLE = json.dumps(NAMED).encode()
         (Fault(status=500, body=b"Failed to\n validate"), "answered 500: Failed to validate"),
         (Fault(status=503), "answered 503"),
         (Fault(cut_after=1000), "RemoteProtocolError"),
-        (Fault(end_after=1000, piece=7), "is no JSON"),
-        (Fault(end_after=0), "is no JSON"),
+        (Fault(end_after=1000, piece=7), "is not JSON"),
+        (Fault(end_after=0), "is not JSON"),
         (Fault(hang=True), "no complete answer within 1 s"),
         (Fault(piece=1, pause_seconds=0.02), "no complete answer within 1 s"),
-        (Fault(status=200, body=b"{}"), "is no /state of a Mesos agent or master"),
-        (Fault(status=200, body=b"[" * 100_000), "is no JSON"),
-        (Fault(status=200, body=b'{"frameworks": [], "pid": 1}'), "is no /state"),
+        (Fault(status=200, body=b"{}"), "is not the /state of a Mesos agent or master"),
+        (Fault(status=200, body=b"[" * 100_000), "is not JSON"),
+        (Fault(status=200, body=b'{"frameworks": [], "pid": 1}'), "is not the /state"),
         (
             Fault(status=307, headers={"location": "//10.9.9.9:5050/state"}),
             "says that 10.9.9.9:5050 leads, which is none of the configured",
@@ -174,7 +174,7 @@ WHOLE = json.dumps(NAMED).encode()
         (Fault(status=307), "answered 307"),
     ],
 )
-async def test_what_goes_wrong_is_told_and_the_last_state_stands(fault: Fault, reason: str) -> None:
+async def test_mesos_failures_are_reported_and_keep_the_last_state(fault: Fault, reason: str) -> None:
     double = MesosDouble()
     double.state = NAMED
     async with open_mesos_double(double):
@@ -199,7 +199,7 @@ async def test_a_body_that_comes_in_pieces_slowly_enough_is_still_an_answer() ->
         assert keys(await following()) == [str(MERP)]
 
 
-async def test_a_server_that_is_not_there_is_told_and_found_once_it_is() -> None:
+async def test_an_unreachable_server_is_reported_and_retried() -> None:
     double = MesosDouble()
     double.state = NAMED
     async with open_mesos_double(double):
@@ -258,7 +258,7 @@ async def test_an_outage_withdraws_everything_after_the_time_that_was_set(fault:
             assert good_at is not None
             assert source.status.last_good_at is not None
             assert trio.current_time() - source.status.last_good_at >= 0.4
-            assert source.status.reason.startswith("all VIPs are withdrawn, for nothing good was heard for 0.4 s; ")
+            assert source.status.reason.startswith("all VIPs are withdrawn: no valid answer for 0.4 s; ")
             await comes_about(lambda: source.status.failures > 1, "another failure")
             assert source.status.reason.startswith("all VIPs are withdrawn")
             assert source.status.counters["withdrawals"] == 1
@@ -341,7 +341,7 @@ async def test_a_master_that_is_polled_waits_for_its_agents_no_longer_than_their
             assert await following() == SourceState()
 
 
-async def test_what_an_agent_says_no_more_of_a_task_stands() -> None:
+async def test_missing_task_fields_keep_their_previous_values() -> None:
     """It keeps the last status alone, which may name its own address instead of the container's, and no health."""
     container = {"type": "DOCKER", "docker": {"network": "USER"}}
 
@@ -381,7 +381,7 @@ def subscribed(heartbeat_seconds: float = 15.0) -> list[Any]:
 
 
 @pytest.mark.parametrize("piece", [0, 1000, 7])
-async def test_a_stream_tells_what_its_events_come_to_however_it_is_cut(piece: int) -> None:
+async def test_stream_events_are_applied_regardless_of_chunking(piece: int) -> None:
     double = MesosDouble.master(subscribed())
     double.piece = piece
     async with open_mesos_double(double):
@@ -408,7 +408,7 @@ async def test_a_stream_tells_what_its_events_come_to_however_it_is_cut(piece: i
     assert request.headers["accept"] == "application/json"
 
 
-async def test_nothing_is_told_before_the_agents_of_a_new_leader_are_back() -> None:
+async def test_nothing_is_published_before_agents_reregister() -> None:
     double = MesosDouble.master(RECOVERY[:2])
     async with open_mesos_double(double):
         source = MesosSource(subscribe(double.url, tasks_seconds=1.0))
@@ -464,7 +464,7 @@ async def test_a_stream_without_heartbeats_is_opened_again_and_the_state_stands(
                 pytest.fail(f"{await anext(states)} was told although nothing changed")
 
 
-async def test_a_stream_without_news_tells_when_a_task_has_waited_long_enough() -> None:
+async def test_an_idle_stream_publishes_when_a_health_result_is_overdue() -> None:
     first, *events = subscribed()
     now, added = 1000.0, [event for event in events if event["type"] == "TASK_ADDED"]
     for event in added:
@@ -507,7 +507,7 @@ async def test_heartbeats_keep_a_stream_open() -> None:
         (b"hello\n", "no RecordIO: b'hello'"),
         (b"HTTP/1.1 502 Bad Gateway", "12 digits at most"),
         (b"999999999999\n", "is longer than"),
-        (b"3\n{a}", "is no JSON"),
+        (b"3\n{a}", "is not JSON"),
         (b"2\n[]", ""),
     ],
 )
@@ -544,13 +544,13 @@ async def test_a_second_beginning_within_a_stream_is_refused() -> None:
 
 
 @pytest.mark.parametrize("first", [{"type": "HEARTBEAT"}, {"type": "SUBSCRIBED"}, {"type": "SUBSCRIBED", "subscribed": {}}, []])
-async def test_a_stream_that_does_not_begin_with_a_state_is_none(first: Any) -> None:
+async def test_a_stream_without_an_initial_state_is_rejected(first: Any) -> None:
     double = MesosDouble.master([first])
     async with open_mesos_double(double):
         source = MesosSource(subscribe(double.url))
         async with source.states() as states:
             await comes_about(lambda: source.status.failures > 1, "failures")
-            assert "is no SUBSCRIBED" in source.status.reason or "begins without a state" in source.status.reason
+            assert "is not a SUBSCRIBED" in source.status.reason or "begins without a state" in source.status.reason
             with trio.move_on_after(0.1):
                 pytest.fail(f"{await anext(states)} came of it")
 

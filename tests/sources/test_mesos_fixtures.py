@@ -165,7 +165,7 @@ def test_a_cluster_without_tasks_wants_nothing() -> None:
 @pytest.mark.parametrize(
     ("name", "reason"), [("missing-port.json", "is not HOST:PORT"), ("invalid-port.json", "invalid-port:")]
 )
-def test_a_label_that_is_none_is_told_with_its_task_and_key(name: str, reason: str) -> None:
+def test_an_invalid_label_is_reported_with_its_task_and_key(name: str, reason: str) -> None:
     for legacy in (False, True):
         found = state_vips("minuteman", name, legacy=legacy)
         assert found.vips == ()

@@ -20,7 +20,7 @@ JSON = st.recursive(
 )
 
 
-def test_shapes_come_out_and_others_are_empty() -> None:
+def test_values_of_the_wrong_type_read_as_empty() -> None:
     assert table({"a": 1}) == {"a": 1}
     assert rows([{"a": 1}, 2, {"b": 3}]) == [{"a": 1}, {"b": 3}]
     assert text("x") == "x"
@@ -81,7 +81,7 @@ def test_an_agent_is_where_its_hostname_or_else_its_process_says(hostname: objec
 
 
 @given(JSON)
-def test_no_json_at_all_raises(value: Any) -> None:
+def test_json_accessors_never_raise(value: Any) -> None:
     for read in (table, rows, text, number, port, identity, labels, address):
         read(value)
     agent_address(value, value)

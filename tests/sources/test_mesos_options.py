@@ -29,7 +29,7 @@ def options(*urls: str, **changes: Any) -> MesosOptions:
         ({"withdraw_after_seconds": 3.0, "poll_seconds": 2.0, "retry_most_seconds": 60.0}, "from two polls, 4"),
     ],
 )
-def test_options_that_cannot_be_are_refused_before_anything_runs(changes: dict[str, Any], reason: str) -> None:
+def test_invalid_mesos_options_are_rejected(changes: dict[str, Any], reason: str) -> None:
     with pytest.raises(ConfigurationError, match=r".+") as caught:
         MesosSource(options(*changes.pop("urls", ("http://127.0.0.1:5051",)), **changes))
     assert reason in str(caught.value)
@@ -39,7 +39,7 @@ def test_the_name_of_a_source_has_no_secrets() -> None:
     assert MesosSource(options("http://user:secret@h:5051/x?token=t")).name == "mesos:http://h:5051/x"
 
 
-def test_what_people_write_comes_to_the_options_it_names() -> None:
+def test_mesos_spec_is_parsed() -> None:
     source = parse_source("mesos:http://127.0.0.1:5051")
     assert isinstance(source, MesosSource)
     assert source.options == MesosOptions(urls=("http://127.0.0.1:5051",), http=HttpOptions(token_scheme="token="))  # noqa: S106
@@ -71,7 +71,7 @@ def test_what_people_write_comes_to_the_options_it_names() -> None:
         ("mesos:http://a:5050?poll=4&withdraw-after=5", "from two polls, 8"),
     ],
 )
-def test_what_people_may_mistype_is_refused_with_what_is_accepted(text: str, reason: str) -> None:
+def test_mesos_spec_errors_name_the_accepted_values(text: str, reason: str) -> None:
     with pytest.raises(ConfigurationError) as caught:
         parse_source(text)
     assert reason in str(caught.value)

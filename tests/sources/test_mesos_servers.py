@@ -33,8 +33,8 @@ async def get(servers: Servers) -> Any:
         ("//127.0.0.1:1/state", "says that 127.0.0.1:1 leads, which is none of the configured servers"),
         ("https://127.0.0.1/state", "says that 127.0.0.1:443 leads"),
         ("http://[::1]:5050/state", r"says that \[::1\]:5050 leads"),
-        ("//127.0.0.1:99999/state", "redirects to '//127.0.0.1:99999/state', which is no URL"),
-        ("http://[::1/state", "which is no URL"),
+        ("//127.0.0.1:99999/state", "redirects to '//127.0.0.1:99999/state', which is not a URL"),
+        ("http://[::1/state", "which is not a URL"),
     ],
 )
 async def test_a_redirect_leads_to_servers_that_were_named_and_to_no_other(location: str, reason: str) -> None:
@@ -79,7 +79,7 @@ async def test_a_token_goes_to_no_server_that_was_not_named(tmp_path: Any) -> No
 async def test_json_small_or_large_is_read_or_refused(filler: int) -> None:
     body = b" " * filler + b'{"a": [1]}'
     assert await parse_json(body, "here") == {"a": [1]}
-    with pytest.raises(SourceError, match="here: the answer is no JSON"):
+    with pytest.raises(SourceError, match="here: the answer is not JSON"):
         await parse_json(body[:-1], "here")
 
 
@@ -145,7 +145,7 @@ async def test_nobody_waits_for_a_name_longer_than_the_deadline(autojump_clock: 
 # -- silence -----------------------------------------------------------------------------------------------------------
 
 
-async def test_what_is_silent_is_withdrawn_once_and_each_time_anew(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
+async def test_vips_are_withdrawn_once_per_outage(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
     latest, status = LatestState(), OutageStatus()
     nursery.start_soon(withdraw_when_silent, latest, status, 60.0)
     assert autojump_clock.autojump_threshold == 0
@@ -159,15 +159,15 @@ async def test_what_is_silent_is_withdrawn_once_and_each_time_anew(autojump_cloc
         status.failed(trio.current_time(), "no answer")
         assert await anext(latest) == SourceState()
         assert trio.current_time() == pytest.approx(good_at + 60.0)
-        assert status.reason == "all VIPs are withdrawn, for nothing good was heard for 60 s; no answer"
+        assert status.reason == "all VIPs are withdrawn: no valid answer for 60 s; no answer"
         await trio.sleep(100)
         status.failed(trio.current_time(), "refused")
-        assert status.reason == "all VIPs are withdrawn, for nothing good was heard for 60 s; refused"
+        assert status.reason == "all VIPs are withdrawn: no valid answer for 60 s; refused"
         assert status.counters["withdrawals"] == withdrawals
     nursery.cancel_scope.cancel()
 
 
-async def test_good_answers_put_it_off(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
+async def test_valid_responses_postpone_withdrawal(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
     latest, status = LatestState(), OutageStatus()
     nursery.start_soon(withdraw_when_silent, latest, status, 60.0)
     assert autojump_clock.autojump_threshold == 0

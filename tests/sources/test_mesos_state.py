@@ -71,18 +71,18 @@ def names(state: MesosState) -> list[str]:
 @pytest.mark.parametrize(
     "document", [None, [], {}, "x", {"frameworks": []}, {"pid": "slave(1)@10.0.0.1:5051"}, {"frameworks": {}, "pid": "x"}]
 )
-def test_what_is_no_state_raises_and_is_never_an_empty_one(document: Any) -> None:
-    with pytest.raises(SourceError, match="is no /state of a Mesos agent or master"):
+def test_a_malformed_state_raises(document: Any) -> None:
+    with pytest.raises(SourceError, match="is not the /state of a Mesos agent or master"):
         MesosState.of_state(document)
-    with pytest.raises(SourceError, match="is no GET_STATE"):
+    with pytest.raises(SourceError, match="is not a GET_STATE"):
         MesosState.of_operator_api(document)
-    with pytest.raises(SourceError, match="is no GET_AGENT"):
+    with pytest.raises(SourceError, match="is not a GET_AGENT"):
         MesosState.of_operator_api(LABELS, document or 0)
-    with pytest.raises(SourceError, match="is no SUBSCRIBED"):
+    with pytest.raises(SourceError, match="is not a SUBSCRIBED"):
         MesosState.of_stream(document)
 
 
-def test_a_stream_without_a_state_is_none() -> None:
+def test_subscribed_without_a_state_is_rejected() -> None:
     with pytest.raises(SourceError, match="begins without a state"):
         MesosState.of_stream(event("SUBSCRIBED", get_state=[]))
 
@@ -186,7 +186,7 @@ def test_the_state_of_an_event_is_newer_than_that_of_its_status() -> None:
     assert [found.phase for found in state.tasks()] == [TaskPhase.RUNNING]
 
 
-def test_a_task_that_is_told_again_after_it_ended_is_gone() -> None:
+def test_a_task_added_again_as_ended_is_removed() -> None:
     state = stream(event("TASK_ADDED", task=task(state="TASK_LOST")), get_tasks={"tasks": [task()]})
     assert names(state) == []
 
@@ -314,7 +314,7 @@ READERS: list[tuple[Any, Callable[[Any], MesosState]]] = [
 
 @pytest.mark.parametrize("which", range(len(READERS)))
 @given(data=st.data())
-def test_whatever_is_wrong_with_a_document_it_is_a_clear_error_or_costs_a_part(which: int, data: st.DataObject) -> None:
+def test_a_corrupt_document_raises_or_is_partly_skipped(which: int, data: st.DataObject) -> None:
     document, read = READERS[which]
     found = document
     for _ in range(data.draw(st.integers(1, 3))):
@@ -330,7 +330,7 @@ def test_whatever_is_wrong_with_a_document_it_is_a_clear_error_or_costs_a_part(w
 
 
 @given(data=st.data())
-def test_whatever_is_wrong_with_events_they_cost_themselves_alone(data: st.DataObject) -> None:
+def test_corrupt_events_affect_nothing_else(data: st.DataObject) -> None:
     state = MesosState.of_stream(RECOVERY[0])
     for row in RECOVERY[1:]:
         found = spoilt(row, data.draw(st.sampled_from(spots(row))), data.draw(JUNK)) if data.draw(st.booleans()) else row
@@ -359,7 +359,7 @@ def whole(*tasks: dict[str, Any], before: TaskMemory | None = None) -> MesosStat
     return MesosState.of_operator_api(event("GET_STATE", **known), before=before)
 
 
-def test_what_a_later_state_does_not_say_of_a_task_stands() -> None:
+def test_task_fields_missing_from_a_later_state_are_kept() -> None:
     checked = {"health_check": {}, "state": "TASK_RUNNING"}
     said = [{"timestamp": 1.0, "state": "TASK_RUNNING", "healthy": False}]
     silent = [{"timestamp": 2.0, "state": "TASK_RUNNING"}]
@@ -369,7 +369,7 @@ def test_what_a_later_state_does_not_say_of_a_task_stands() -> None:
     assert {key.task_id for key in again.remember().statuses} == {"a", "c"}
 
 
-def test_a_task_that_waits_is_told_anew_once_its_time_is_over() -> None:
+def test_a_waiting_task_is_recomputed_after_its_deadline() -> None:
     running = [{"timestamp": 100.0, "state": "TASK_RUNNING"}]
     state = whole(task("a", health_check={}, statuses=running), task("b"))
     early = state.tasks(144.0)
@@ -380,7 +380,7 @@ def test_a_task_that_waits_is_told_anew_once_its_time_is_over() -> None:
     assert late[1] is early[1]
 
 
-def test_a_label_that_cannot_be_read_means_what_others_of_its_tasks_name_say_or_said() -> None:
+def test_an_invalid_label_falls_back_to_tasks_of_the_same_name() -> None:
     wrong = labelled("new", "/a:http")
     for state in (
         whole(wrong, labelled("old", "/a:80")),

@@ -145,7 +145,7 @@ def test_addresses_of_old_and_new_mesos_and_of_both_families_are_found() -> None
 
 
 @pytest.mark.parametrize("silent", [status(3.0), status(3.0, state="TASK_RUNNING")])
-def test_what_the_newest_status_does_not_say_is_as_it_was_said_last(silent: dict[str, Any]) -> None:
+def test_older_statuses_fill_in_missing_fields(silent: dict[str, Any]) -> None:
     mapping = PortMapping(Protocol.TCP, 80, 31000)
     held = TaskStatus(2.0, healthy=True, addresses=(CONTAINER,), mappings=(mapping,), running_since=1.0)
     assert held.followed_by(newest_status([silent])) == replace(held, timestamp=3.0)
@@ -211,7 +211,7 @@ def test_what_runs_a_container_is_mesos_docker_or_not_known(kind: str | None, ru
     assert resolved(task(container={"type": kind})).runtime is runtime
 
 
-def test_a_task_is_called_as_it_is_to_be_discovered() -> None:
+def test_a_task_is_named_by_its_discovery_info() -> None:
     assert resolved(with_ports()).name == "d"
     assert resolved(task()).name == "n"
 
@@ -306,7 +306,7 @@ def test_by_the_legacy_rules_a_number_is_the_hosts_unless_the_containers_scope_i
     assert ports_of(document) == [(80, None), (81, None)]
 
 
-def test_a_port_without_a_number_is_none_and_is_told_if_it_has_a_vip() -> None:
+def test_a_port_without_a_number_is_skipped_and_reported_if_it_has_a_vip() -> None:
     found = resolved(with_ports(port(0), port(0, "VIP_0=/a:80"), port(None), port(80, "VIP_0=/a:80", protocol="sctp")))
     assert found.ports == ()
     assert [problem.key for problem in found.problems] == ["number", "port 80"]
@@ -354,7 +354,7 @@ def test_a_task_label_finds_a_port_that_is_said_to_be_the_hosts() -> None:
         [{"name": "ports", "scalar": {"value": "x"}}],
     ],
 )
-def test_a_task_label_for_a_port_that_is_not_there_is_told(resources: Any) -> None:
+def test_a_task_label_for_a_missing_port_is_reported(resources: Any) -> None:
     found = resolved(labelled("tcp:///a:80", resources))
     assert found.ports == ()
     assert [(problem.key, problem.reason) for problem in found.problems] == [
@@ -389,9 +389,9 @@ def test_a_label_that_cannot_be_understood_means_what_that_of_the_task_before_me
         )
 
     right = read("/a:80", "tcp://b:80")
-    wrong = read("/a:", "b:80", dict(right.said))
+    wrong = read("/a:", "b:80", dict(right.valid_labels))
     assert [[entry.vips for entry in found.ports] for found in (right, wrong)] == [[(A,), ()]] * 2
-    assert (wrong.labels, wrong.said) == (right.labels, right.said)
+    assert (wrong.labels, wrong.valid_labels) == (right.labels, right.valid_labels)
     assert [problem.lost for problem in wrong.problems] == [(), ()]
     assert [problem.lost for problem in read("/a:", "b:80").problems] == [(None,), (None,)]
 

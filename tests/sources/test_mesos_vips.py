@@ -102,8 +102,8 @@ def test_a_mapped_port_is_at_the_agent_and_locally_at_the_container_but_not_for_
 @pytest.mark.parametrize(
     ("changes", "reason"),
     [
-        ({"addresses": ()}, "it is not known where the container is"),
-        ({"ports": (TaskPort(Protocol.TCP, None, vips=(RAW,)),)}, "it is not known where the container is"),
+        ({"addresses": ()}, "the container's address is unknown"),
+        ({"ports": (TaskPort(Protocol.TCP, None, vips=(RAW,)),)}, "the container's address is unknown"),
         ({"addresses": ("fd00::7", "fd00::8")}, "no address of the task is IPv4: fd00::7, fd00::8"),
         ({"ports": (TaskPort(Protocol.TCP, 80, vips=(RAW6,)),)}, "no address of the task is IPv6: 10.0.0.1"),
         ({"framework": "x" * 256}, "is not 1 to 255 bytes of printable text"),

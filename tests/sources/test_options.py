@@ -33,7 +33,7 @@ from tests.sources.support import keys, reading, write
         ("https://me:pw@host/vips.json?k=s#interval=2.5&deadline=9&timeout=3", "https://host/vips.json", HttpSource),
     ],
 )
-def test_sources(text: str, name: str, kind: type) -> None:
+def test_source_specs_are_parsed(text: str, name: str, kind: type) -> None:
     source = parse_source(text)
     assert isinstance(source, kind)
     assert source.name == name
@@ -66,7 +66,7 @@ async def test_a_source_that_was_written_down_gives_states(tmp_path: Path) -> No
         ("file:/x?format", "source file: option 'format': is not written NAME=VALUE"),
         ("file:/x?=toml", "is not written NAME=VALUE"),
         ("file:/x?format=toml&format=json", "option 'format': is given twice"),
-        ("consul:http://h:8500#tags=no", "options go behind ?, and not behind #"),
+        ("consul:http://h:8500#tags=no", "options go after ?, not after #"),
         ("file:/x?format=yaml", "source file: format: 'yaml' is none of toml, json"),
         ("file:/x?fromat=toml", "source file: option 'fromat': did you mean 'format'?"),
         ("ipvsadm:/x?format=toml", "source ipvsadm: option 'format': there are none"),
@@ -76,12 +76,12 @@ async def test_a_source_that_was_written_down_gives_states(tmp_path: Path) -> No
         ("http://h/#insecure=perhaps", "insecure: 'perhaps' is neither yes nor no"),
         ("http://h/#token-file=%00", "token-file: '\\x00' is not printable text"),
         ("http://h/#zzz=1", "option 'zzz': there are ca, cert, deadline, insecure, interval, key, socket, timeout, token-file"),
-        ("https://h/#ca=/nowhere", "/nowhere: TLS: no certificates to trust can be read: No such file"),
+        ("https://h/#ca=/nowhere", "/nowhere: TLS: cannot load the CA certificates: No such file"),
         ("http://", "is not a URL such as"),
         ("http:", "source http: place: there is nothing after http:"),
     ],
 )
-def test_refusals(text: str, said: str) -> None:
+def test_invalid_source_specs_are_rejected(text: str, said: str) -> None:
     with pytest.raises(ConfigurationError) as caught:
         parse_source(text)
     assert said in str(caught.value)
@@ -93,7 +93,7 @@ def test_refusals(text: str, said: str) -> None:
     st.text(max_size=30)
     | st.builds("{}:{}?{}".format, st.sampled_from(sorted(KINDS)), st.text(max_size=10), st.text(max_size=20))
 )
-def test_whatever_is_written_it_is_a_source_or_an_error_of_ours(text: str) -> None:
+def test_arbitrary_specs_give_a_source_or_a_configuration_error(text: str) -> None:
     if text.partition(":")[0] in {"etcd", "consul", "docker", "kubernetes", "mesos", "marathon"}:
         return  # have tests of their own
     name = ""
@@ -128,7 +128,7 @@ def test_every_option_of_http_is_taken(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("value", "number"), [("", 5), ("1", 1), ("10", 10), ("11", None), ("0", None), ("x", None), ("9" * 5000, None)]
 )
-def test_numbers(value: str, number: int | None) -> None:
+def test_numeric_options_are_parsed(value: str, number: int | None) -> None:
     spec = SourceSpec("x", "y", {"n": value})
     if number is None:
         with pytest.raises(ConfigurationError, match="is not a whole number from 1 to 10"):
@@ -138,7 +138,7 @@ def test_numbers(value: str, number: int | None) -> None:
 
 
 @pytest.mark.parametrize(("value", "switch"), [("", True), ("yes", True), ("no", False), ("0", False), ("true", True)])
-def test_switches(value: str, switch: bool) -> None:
+def test_boolean_options_are_parsed(value: str, switch: bool) -> None:
     assert SourceSpec("x", "y", {"s": value}).switch("s", default=True) is switch
 
 
@@ -154,7 +154,7 @@ def test_kinds_of_others_are_found_by_their_dotted_names(monkeypatch: pytest.Mon
     with pytest.raises(ConfigurationError, match="option 'b': there are a, n"):
         parse_source("ours:there?b=1")
     for kind in ("ours", "file", "Two", "a-b", ""):
-        with pytest.raises(ConfigurationError, match="is no new kind of source"):
+        with pytest.raises(ConfigurationError, match="is not a valid new kind of source"):
             register(kind, "x:y")
     register("theirs", "nowhere.at_all:factory")
     with pytest.raises(ConfigurationError, match="source theirs: nowhere is not installed"):
@@ -164,7 +164,7 @@ def test_kinds_of_others_are_found_by_their_dotted_names(monkeypatch: pytest.Mon
         parse_source("later:x")
 
 
-def test_whoever_reads_files_needs_no_http_client_and_whoever_needs_one_is_told_what_to_install() -> None:
+def test_file_sources_need_no_http_client_and_missing_packages_are_named() -> None:
     script = """
 import sys
 class Without:

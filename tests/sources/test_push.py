@@ -16,7 +16,7 @@ ONE, TWO = VIP(VIPKey.tcp("11.0.0.1", 1)), VIP(VIPKey.tcp("11.0.0.1", 2))
 
 
 @pytest.mark.trio
-async def test_what_is_pushed_is_told_to_every_reader_who_is_there_or_comes() -> None:
+async def test_a_push_reaches_current_and_later_readers() -> None:
     source = PushSource()
     async with reading(source) as states, reading(source) as others:
         with trio.move_on_after(0.01) as scope:
@@ -45,7 +45,7 @@ async def test_two_vips_with_one_key_are_refused_and_change_nothing() -> None:
 
 
 @pytest.mark.trio
-async def test_readers_are_not_without_number() -> None:
+async def test_the_number_of_readers_is_limited() -> None:
 
     source = PushSource()
     async with AsyncExitStack() as stack:

@@ -15,6 +15,7 @@ import trio
 
 from pyminuteman.errors import ConfigurationError
 from pyminuteman.sources.backoff import Backoff
+from pyminuteman.sources.base import SourceError
 from pyminuteman.sources.options import parse_source
 from pyminuteman.sources.push_server import PushLimits, PushServer
 from pyminuteman.vips.model import VIPKey
@@ -98,7 +99,7 @@ def tcp_server(path: Path, address: str = "127.0.0.1") -> PushServer:
 
 
 @pytest.mark.trio
-async def test_what_is_pushed_replaces_what_was_and_the_end_takes_the_socket_away(tmp_path: Path) -> None:
+async def test_a_push_replaces_the_state_and_closing_removes_the_socket(tmp_path: Path) -> None:
     source = server(tmp_path)
     async with reading(source) as states, client_of(source) as client:
         assert stat.S_IMODE((tmp_path / "push").stat().st_mode) == 0o660
@@ -140,7 +141,7 @@ async def test_a_document_that_cannot_be_read_changes_nothing(tmp_path: Path, bo
     async with reading(source) as states, client_of(source) as client:
         if reason is None:  # the first of all, and nothing in it is right: that is not an empty one
             status, told = await client.ask("PUT", body=body)
-            assert (status, "none of its VIPs is right" in told["error"]["message"]) == (400, True)
+            assert (status, "none of its VIPs is valid" in told["error"]["message"]) == (400, True)
             return
         await client.ask("PUT", body=document("11.0.0.1"))
         assert keys(await anext(states)) == ["11.0.0.1:80"]
@@ -224,7 +225,7 @@ async def test_on_tcp_the_token_is_asked_for_and_pages_of_others_are_refused(tmp
         ("GET", [("X", "x" * 2000)], "/", 431),
     ],
 )
-async def test_what_cannot_be_is_refused_before_it_is_sent(
+async def test_invalid_requests_are_rejected_before_the_body(
     tmp_path: Path, method: str, headers: list[tuple[str, str]], target: str, status: int
 ) -> None:
     source = server(tmp_path, document_bytes=100, header_bytes=1000)
@@ -236,7 +237,7 @@ async def test_what_cannot_be_is_refused_before_it_is_sent(
 
 
 @pytest.mark.trio
-async def test_a_document_may_come_in_chunks_and_after_a_question(tmp_path: Path) -> None:
+async def test_chunked_bodies_and_100_continue_are_supported(tmp_path: Path) -> None:
     source = server(tmp_path, document_bytes=100)
     async with reading(source) as states:
         async with client_of(source) as client:
@@ -260,7 +261,7 @@ async def test_a_document_may_come_in_chunks_and_after_a_question(tmp_path: Path
 
 
 @pytest.mark.trio
-async def test_more_than_may_be_held_at_a_time_is_told_to_come_again(tmp_path: Path) -> None:
+async def test_pushes_over_the_memory_limit_are_asked_to_retry(tmp_path: Path) -> None:
     source = server(tmp_path, held_bytes=100)
     async with reading(source), client_of(source) as one, client_of(source) as two:
         await one.head("PUT", HOST, ("Content-Length", "90"))
@@ -286,7 +287,7 @@ async def test_half_a_request_and_then_silence_ends_at_the_deadline(tmp_path: Pa
 
 
 @pytest.mark.trio
-async def test_who_asks_nothing_more_is_let_go_and_who_goes_midway_does_no_harm(tmp_path: Path) -> None:
+async def test_idle_clients_are_closed_and_aborted_requests_are_harmless(tmp_path: Path) -> None:
     source = server(tmp_path, idle_seconds=0.05)
     async with reading(source), client_of(source) as client:
         assert (await client.ask("GET"))[0] == 200
@@ -333,7 +334,7 @@ async def test_a_socket_that_nobody_answers_on_is_replaced_and_anything_else_is_
     path.write_text("mine")
     async with reading(source) as _:
         await until(lambda: source.status.failures > 1)
-        assert source.status.reason.startswith(f"{path} is there, and is no socket: it is left alone")
+        assert source.status.reason.startswith(f"{path} exists and is not a socket: it is left alone")
         assert path.read_text() == "mine"
         path.unlink()
         async with client_of(source) as client:  # it tries again
@@ -345,12 +346,12 @@ async def test_a_socket_that_nobody_answers_on_is_replaced_and_anything_else_is_
 
 
 @pytest.mark.trio
-async def test_why_it_cannot_listen_is_said(tmp_path: Path) -> None:
+async def test_listen_failures_are_reported(tmp_path: Path) -> None:
     source = server(tmp_path / "absent")
     async with reading(source):
         await until(lambda: source.status.failures > 0)
         assert source.status.reason == "it cannot listen: No such file or directory"
-    for text, reason in (("", "is none"), ("a\nb", "is none"), (None, "cannot be read: No such file")):
+    for text, reason in (("", "is invalid"), ("a\nb", "is invalid"), (None, "cannot be read: No such file")):
         source = tcp_server(tmp_path)
         (tmp_path / "token").unlink() if text is None else (tmp_path / "token").write_text(text)
         async with reading(source):
@@ -372,12 +373,24 @@ async def test_why_it_cannot_listen_is_said(tmp_path: Path) -> None:
         ("push:", "there is nothing after push:"),
     ],
 )
-def test_places_where_nothing_is_listened_on(text: str, reason: str) -> None:
+def test_invalid_push_places_are_rejected(text: str, reason: str) -> None:
     with pytest.raises(ConfigurationError) as caught:
         parse_source(text)
     assert reason in str(caught.value)
 
 
-def test_its_name_has_no_options() -> None:
+def test_push_source_name_omits_options() -> None:
     assert parse_source("push:unix:/run/minuteman/push.sock").name == "push:unix:/run/minuteman/push.sock"
     assert parse_source("push:[::1]:61422?token-file=/t").name == "push:[::1]:61422"
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+def test_a_token_file_may_have_a_byte_order_mark(tmp_path: Path, encoding: str) -> None:
+    path = tmp_path / "token"
+    path.write_text("secret\r\n", encoding=encoding)
+    server = PushServer(f"unix:{tmp_path}/socket", path)
+    assert server.token() == b"secret"
+    for wrong in (b"\xff", ("x" * 100_000).encode(encoding)):
+        path.write_bytes(wrong)
+        with pytest.raises(SourceError, match="is invalid"):
+            server.token()

@@ -45,7 +45,7 @@ def test_a_stream_may_end_between_records_only() -> None:
     assert decoder.is_between
 
 
-def test_an_empty_record_says_nothing() -> None:
+def test_empty_records_are_skipped() -> None:
     decoder = RecordDecoder()
     assert list(decoder.feed(b"0\n1\na0\n")) == [b"a"]
     assert decoder.is_between

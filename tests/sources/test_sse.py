@@ -51,7 +51,7 @@ def test_what_is_not_ended_by_an_empty_line_is_no_event() -> None:
     assert events(b"event: x\n\n") == []  # no data, no event
 
 
-def test_comments_and_unknown_fields_say_nothing() -> None:
+def test_comments_and_unknown_fields_are_ignored() -> None:
     assert decode(b": keep\n\r\nretry: 1500\nretry: soon\nfoo: bar\ndata: a\n\n", []) == ([ServerEvent(data="a")], 0, 1, 1.5)
 
 

@@ -12,8 +12,6 @@ from urllib.parse import urlsplit
 from selenium.webdriver import Chrome, ChromeOptions, ChromeService
 from selenium.webdriver.support.ui import WebDriverWait
 
-__all__ = ["Browser", "browser", "missing"]
-
 WAIT_SECONDS = 10.0
 
 

@@ -58,6 +58,7 @@ class EngineDouble:
     Attributes:
         version: What ``/version`` answers.
         faults: What goes wrong with the next answers, by what their path ends with.
+        keeps_containers: Whether they run on when it ends (``live-restore``).
         networks: Their drivers, by name.
         requests: Paths that were asked for.
         listeners: Streams of events that are open.
@@ -67,6 +68,7 @@ class EngineDouble:
         self.socket = socket
         self.version: object = {"ApiVersion": "1.41", "MinAPIVersion": "1.12"}
         self.faults: dict[str, deque[Fault]] = {}
+        self.keeps_containers = True
         self.networks = {"bridge": "bridge", "host": "host"}
         self.requests: list[str] = []
         self.listeners: set[trio.MemorySendChannel[bytes | None]] = set()
@@ -190,6 +192,8 @@ class EngineDouble:
             await reply.send(400, b'{"message": "client version is not supported"}')
         elif place == "/events":
             await self._stream(reply)
+        elif place == "/info":
+            await self._json(reply, {"LiveRestoreEnabled": self.keeps_containers}, fault)
         elif place == "/networks":
             await self._json(
                 reply, [{"Name": name, "Id": f"{name}-id", "Driver": driver} for name, driver in self.networks.items()], fault

@@ -13,8 +13,6 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-__all__ = ["Step", "answers_as_shown", "blocks", "steps", "typed"]
-
 _FENCE: Final = re.compile(r"^ *```(\w*).*$")
 _PROMPT: Final = re.compile(r"^([a-z][a-z0-9-]*)# (.+)$")
 _HERE: Final = re.compile(r"<<'?(\w+)'?")

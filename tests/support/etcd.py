@@ -76,7 +76,7 @@ async def delete(client: EtcdClient, key: bytes) -> int:
 
 
 async def compact(client: EtcdClient, revision: int) -> None:
-    await client._ask("/v3/kv/compaction", {"revision": str(revision), "physical": True}, lambda answer: answer)
+    await client._request("/v3/kv/compaction", {"revision": str(revision), "physical": True}, lambda answer: answer)
 
 
 async def enable_users(client: EtcdClient) -> None:
@@ -87,11 +87,11 @@ async def enable_users(client: EtcdClient) -> None:
         ("/v3/auth/user/grant", {"user": "root", "role": "root"}),
         ("/v3/auth/enable", {}),
     ):
-        await client._ask(path, body, lambda answer: answer)
+        await client._request(path, body, lambda answer: answer)
 
 
 async def add_user(client: EtcdClient, name: str) -> None:
-    await client._ask("/v3/auth/user/add", {"name": name, "password": "secret"}, lambda answer: answer)
+    await client._request("/v3/auth/user/add", {"name": name, "password": "secret"}, lambda answer: answer)
 
 
 async def eventually(condition: Callable[[], bool], what: str = "") -> None:

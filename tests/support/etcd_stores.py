@@ -21,8 +21,6 @@ from pyminuteman.testing.etcd_server import EtcdCluster, why_no_etcd
 from tests.support.etcd import PATIENCE, QUICK
 from tests.support.tools import missing
 
-__all__ = ["EtcdNodes", "etcd_nodes"]
-
 _prefixes = count()
 
 

@@ -5,8 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
-__all__ = ["ODD", "nearly"]
-
 ODD: Final[tuple[object, ...]] = (
     *(None, True, -1, 0, 5, (1 << 64) - 1, 1.5, float("nan"), float("inf"), b"", b"11.0.0.1", "", "x\x1b[2J", "x" * 3000),
     *([], [1], [None, None], ["a", "b"], ["/a", 5], [b"a", "b"], ["a", "b", "c"], [[[]]]),

@@ -23,8 +23,6 @@ from pyminuteman.testing.cluster_namespaces import ClusterNamespaces
 from tests.conftest import ROOT
 from tests.support.documents import Step, answers_as_shown
 
-__all__ = ["Machines"]
-
 COMMAND_SECONDS = 90.0
 """For one command: a matter of one or two, but for those that wait for something."""
 PATIENCE_SECONDS: Final = 90.0

@@ -11,8 +11,6 @@ from msgspec import convert
 
 from pyminuteman.api import schema
 
-__all__ = ["HOSTILE", "HOSTILE_SCRIPT", "PageCluster"]
-
 STARTED_AT = datetime.now(UTC) - timedelta(minutes=10)
 HOSTILE_SCRIPT = "globalThis.harmed=1"
 """What the hostile texts try to run; a page that shows them as text has no such variable."""

@@ -15,8 +15,6 @@ from pyminuteman.api.auth import CONTENT_SECURITY_POLICY
 from pyminuteman.api.page import WebPage
 from tests.support.page_cluster import PageCluster
 
-__all__ = ["PageServer", "page_server"]
-
 
 class PageServer:
     """``cluster`` may be changed, or replaced, at any time; call :meth:`tell` after events were said."""

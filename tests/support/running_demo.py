@@ -12,8 +12,6 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-__all__ = ["RunningDemo", "running_demo"]
-
 _ROOT = Path(__file__).resolve().parents[2]
 _SECONDS = 180.0
 
@@ -39,6 +37,13 @@ class RunningDemo:
             if words in line:
                 return line.partition(words)[2].strip()
 
+    @contextmanager
+    def paused(self) -> Iterator[None]:
+        """With ``--pause``: hold the demo after its next change."""
+        self.wait("press Enter")
+        yield
+        print(file=self._process.stdin, flush=True)
+
     def end(self) -> int:
         """As Ctrl-C does; its exit status."""
         self._process.send_signal(signal.SIGINT)
@@ -57,7 +62,7 @@ class RunningDemo:
 def running_demo(*options: str) -> Iterator[RunningDemo]:
     command = [sys.executable, str(_ROOT / "examples/demo"), "--plain", *options]
     with subprocess.Popen(
-        command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True
+        command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True
     ) as process:
         try:
             yield RunningDemo(process)

@@ -5,8 +5,6 @@ from __future__ import annotations
 import time
 from collections.abc import Callable
 
-__all__ = ["until"]
-
 
 def until(condition: Callable[[], object], what: str | Callable[[], str] = "", seconds: float = 60.0) -> float:
     """How many seconds it took.

@@ -11,8 +11,6 @@ from pathlib import Path
 import h11
 import trio
 
-__all__ = ["CUT", "Answer", "Request", "WebServer", "json_answer", "web_server"]
-
 CUT = None
 """In a body: here the connection ends."""
 

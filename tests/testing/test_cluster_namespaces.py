@@ -114,7 +114,7 @@ def test_a_node_whose_link_is_down_is_silent_and_nothing_answers_for_it(sockets:
 
 
 @needs_namespaces
-def test_links_that_are_already_so_and_no_links_at_all(sockets: Sockets, cluster: ClusterNamespaces) -> None:
+def test_setting_links_is_idempotent_and_accepts_an_empty_list(sockets: Sockets, cluster: ClusterNamespaces) -> None:
     cluster.bring_up([0, 1, 2, 3])
     cluster.take_down([])
     cluster.bring_up([])
@@ -134,7 +134,7 @@ def test_counters_are_of_whole_frames(sockets: Sockets, cluster: ClusterNamespac
 
 
 @needs_namespaces
-def test_processes_run_in_the_node_and_under_the_id_that_one_gets(cluster: ClusterNamespaces) -> None:
+def test_processes_run_in_the_node_under_the_returned_pid(cluster: ClusterNamespaces) -> None:
     here = network_of("self")
     started = cluster.start(2, ["readlink", "/proc/self/ns/net"], stdout=subprocess.PIPE, text=True)
     there = started.communicate(timeout=10)[0].strip()
@@ -146,7 +146,7 @@ def test_processes_run_in_the_node_and_under_the_id_that_one_gets(cluster: Clust
 
 
 @needs_namespaces
-def test_the_thread_comes_back_whatever_happens_inside(cluster: ClusterNamespaces) -> None:
+def test_the_thread_always_returns_to_its_namespace(cluster: ClusterNamespaces) -> None:
     here = network_of("self")
     descriptors = len(list(pathlib.Path("/proc/self/fd").iterdir()))
     with pytest.raises(KeyError), cluster.inside(0):  # noqa: PT012 - the raise is what is tried
@@ -218,7 +218,7 @@ time.sleep(600)
 
 
 @needs_namespaces
-def test_what_a_killed_owner_left_is_swept_and_what_a_live_one_has_is_not(cluster: ClusterNamespaces) -> None:
+def test_sweep_removes_only_namespaces_of_dead_owners(cluster: ClusterNamespaces) -> None:
     command = [sys.executable, "-c", OWNER]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True, cwd=ROOT) as owner:
         assert owner.stdout is not None
@@ -235,7 +235,7 @@ def test_what_a_killed_owner_left_is_swept_and_what_a_live_one_has_is_not(cluste
 
 
 @needs_namespaces
-def test_a_process_id_that_was_taken_again_does_not_protect_what_is_left() -> None:
+def test_a_reused_pid_does_not_protect_leftovers() -> None:
     stem = f"minuteman-{os.getpid()}-1-0"  # of a process with our id that started just after boot
     subprocess.run(["ip", "netns", "add", f"{stem}-hub"], check=True)
     foreign = f"minuteman-of-somebody-else-{os.getpid()}"
@@ -269,20 +269,20 @@ def test_a_port_that_never_forwards_is_an_error_with_its_name(
 
 
 @pytest.mark.parametrize("size", [0, -1, 1001])
-def test_sizes_that_a_bridge_cannot_have(size: int) -> None:
+def test_invalid_cluster_sizes_are_refused(size: int) -> None:
     with pytest.raises(ValueError, match="1 to 1000"):
         ClusterNamespaces(size)
 
 
 @needs_namespaces
 @pytest.mark.parametrize("node", [-1, 4])
-def test_nodes_that_there_are_not(cluster: ClusterNamespaces, node: int) -> None:
+def test_unknown_nodes_are_refused(cluster: ClusterNamespaces, node: int) -> None:
     for call in (cluster.address, cluster.address6, cluster.namespace, lambda number: cluster.take_down([number])):
         with pytest.raises(IndexError, match="numbered 0 to 3"):
             call(node)
 
 
-def test_the_reason_why_there_can_be_none(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unavailable_namespaces_are_explained(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(os, "geteuid", lambda: 1000)
     with pytest.raises(ClusterUnavailableError, match="root"):
         ClusterNamespaces(1)

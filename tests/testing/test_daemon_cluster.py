@@ -11,7 +11,7 @@ from pyminuteman.testing.daemon_cluster import DaemonCluster, DaemonEndedError
 pytestmark = pytest.mark.kernel(timeout=120)
 
 
-def test_only_what_ends_a_daemon_makes_its_end_expected(tmp_path: Path) -> None:
+def test_only_terminating_signals_make_an_exit_expected(tmp_path: Path) -> None:
     with DaemonCluster(1, tmp_path) as cluster:
         cluster.start([0])
         cluster.wait_until(lambda: cluster.socket(0).exists(), "it is there")

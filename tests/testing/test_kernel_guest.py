@@ -134,7 +134,7 @@ def test_forwarded_environment(monkeypatch: pytest.MonkeyPatch) -> None:
     assert "SSH_AUTH_SOCK" not in env
 
 
-def test_the_terminal_has_the_size_it_is_told() -> None:
+def test_the_terminal_has_the_requested_size() -> None:
     env = kernel_guest.forwarded_environment(COLUMNS="77", LINES="33")
     assert sh("stty -F /dev/tty1 size", env=env).stdout == b"33 77\n"
 
@@ -191,7 +191,7 @@ def test_panic_is_125_with_its_trace() -> None:
     assert "Call Trace" in done.console
 
 
-def test_what_a_sink_raises_ends_the_guest_and_comes_out(run_base: pathlib.Path) -> None:
+def test_an_exception_in_a_sink_ends_the_guest_and_propagates(run_base: pathlib.Path) -> None:
     def broken(_: bytes) -> None:
         raise BrokenPipeError("nobody reads")
 
@@ -220,7 +220,7 @@ def test_killed_before_it_ran(run_base: pathlib.Path) -> None:
     ],
 )
 @pytest.mark.usefixtures("guest_not_needed")
-def test_impossible_guests(options: dict[str, object], error: type[Exception]) -> None:
+def test_invalid_guest_options_are_refused(options: dict[str, object], error: type[Exception]) -> None:
     with pytest.raises(error):
         Guest(["true"], **options)  # type: ignore[arg-type]
 
@@ -281,6 +281,11 @@ class TestNothingIsLeft:
             assert list(run_base.iterdir()) == []
 
     def test_after_kill_9_of_the_harness_and_a_sweep(self, run_base: pathlib.Path) -> None:
+        # A guest that starts for another test sweeps, too, and may be quicker.
+        assert any(self.is_swept_after_kill_9(run_base) for _ in range(3))
+
+    def is_swept_after_kill_9(self, run_base: pathlib.Path) -> bool:
+        """By us; then nothing is left."""
         with self.harness(run_base) as harness:
             (run_dir,) = map(str, run_base.iterdir())
             before = processes_of(run_base)
@@ -289,17 +294,24 @@ class TestNothingIsLeft:
             harness.kill()
             harness.wait(10)
             until(lambda: len(processes_of(run_base)) < len(before))  # the kernel went with it
-            assert run_dir in kernel_guest.sweep()
+            if run_dir not in kernel_guest.sweep():
+                return False
             assert processes_of(run_base) == []
             assert list(run_base.iterdir()) == []
+            return True
 
     def test_sweep_finds_processes_whose_directory_is_gone(self, run_base: pathlib.Path) -> None:
         mark = f"uml_dir={run_base}/pmm-guest-gone"
-        stray = subprocess.Popen([sys.executable, "-c", "input()", mark], stdin=subprocess.PIPE, start_new_session=True)
-        with stray:
-            until(lambda: processes_of(run_base))
-            assert kernel_guest.sweep() == [f"{run_base}/pmm-guest-gone"]
-            assert stray.wait(10) == -signal.SIGKILL
+        swept: list[str] = []
+        for _ in range(5):  # a guest that starts for another test sweeps, too, and may be quicker
+            stray = subprocess.Popen([sys.executable, "-c", "input()", mark], stdin=subprocess.PIPE, start_new_session=True)
+            with stray:
+                until(lambda: processes_of(run_base))
+                swept += kernel_guest.sweep()
+                assert stray.wait(10) == -signal.SIGKILL
+            if swept:
+                break
+        assert swept == [f"{run_base}/pmm-guest-gone"]
 
     @pytest.mark.usefixtures("guest_not_needed")
     def test_guests_keep_out_of_each_others_way(self, run_base: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -358,7 +370,7 @@ class TestCommandLine:
         assert done.stderr == "kernel guest: out of time (0.5 s)\n"
 
     @pytest.mark.usefixtures("guest_not_needed")
-    def test_a_mistake(self) -> None:
+    def test_an_invalid_option_exits_with_125(self) -> None:
         done = self.run("--mem", "lots", "--", "true")
         assert done.returncode == 125
         assert "mem='lots'" in done.stderr

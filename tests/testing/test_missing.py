@@ -8,7 +8,7 @@ from tests.support.tools import missing, needs, tool
 
 
 @pytest.mark.parametrize(("ci", "skipped"), [("", True), ("false", True), ("true", False), ("1", False)])
-def test_ci_says_whether_it_is_a_skip(monkeypatch: pytest.MonkeyPatch, ci: str, *, skipped: bool) -> None:
+def test_ci_decides_between_skip_and_failure(monkeypatch: pytest.MonkeyPatch, ci: str, *, skipped: bool) -> None:
     monkeypatch.setenv("CI", ci)
     mark = needs("no such thing").mark
     assert (mark.name, mark.args, mark.kwargs) == ("skipif", (skipped,), {"reason": "no such thing"})

@@ -375,7 +375,7 @@ def test_any_kernel_is_the_one_that_was_named(project: Project) -> None:
     assert here == os.uname().release != there
 
 
-def test_a_kernel_that_was_named_and_is_missing_is_named_with_its_cure(project: Project) -> None:
+def test_a_missing_kernel_is_reported_with_its_fix(project: Project) -> None:
     project.write("test_one.py", "import pytest\n@pytest.mark.kernel\ndef test_1(): pass\n")
     for options, outcome in (([], "SKIPPED"), (["--kernel-required"], "FAILED")):
         done = project.pytest([*COMMAND, "--kernel=qemu", *options], "-v", PMM_QEMU_KERNEL=str(project.path))
@@ -384,7 +384,7 @@ def test_a_kernel_that_was_named_and_is_missing_is_named_with_its_cure(project: 
 
 
 @pytest.mark.usefixtures("guest")
-def test_time_for_all(project: Project) -> None:
+def test_the_overall_timeout_fails_all_remaining_tests(project: Project) -> None:
     project.write("test_two.py", "import pytest\npytestmark = pytest.mark.kernel\ndef test_1(): pass\ndef test_2(): pass\n")
     done = project.pytest(IN_GUEST, "-v", "--kernel-timeout=0.05")  # too short for a boot
     assert outcomes(done) == {"test_1": ["FAILED"], "test_2": ["FAILED"]}
@@ -393,7 +393,7 @@ def test_time_for_all(project: Project) -> None:
 
 
 @pytest.mark.usefixtures("guest")
-def test_what_the_inner_run_cannot_collect(project: Project) -> None:
+def test_a_test_that_the_inner_run_cannot_collect(project: Project) -> None:
     project.write(
         "test_here.py",
         """

@@ -91,7 +91,7 @@ def test_streams_files_channel_and_environment(tmp_path: pathlib.Path) -> None:
         guest.send(b"too late")
 
 
-def test_only_what_was_named_can_be_written(tmp_path: pathlib.Path) -> None:
+def test_only_listed_paths_are_writable(tmp_path: pathlib.Path) -> None:
     for name in ("here", "there", "seen"):
         (tmp_path / name).mkdir()
     script = (
@@ -135,7 +135,7 @@ def test_a_harness_that_is_ended_takes_its_guest_along(run_base: pathlib.Path, n
 
 
 @pytest.mark.usefixtures("guest_not_needed")
-def test_what_is_missing_is_named_with_its_cure(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_missing_dependency_is_reported_with_its_fix(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PMM_QEMU_KERNEL", str(tmp_path))
     with pytest.raises(GuestUnavailableError, match=rf"no .*{tmp_path}/vmlinux, .*tools/install\.sh qemu"):
         Guest(["true"]).run()

@@ -56,7 +56,7 @@ def test_an_address_is_reserved_until_its_last_vip_goes() -> None:
     assert book.address(VIPName("a0", "m"), IPV4) == held
 
 
-def test_of_two_names_with_one_dns_name_the_lesser_has_it_and_the_other_is_told() -> None:
+def test_of_two_names_with_one_dns_name_the_lesser_has_it_and_the_other_is_reported() -> None:
     book = AddressBook()
     for name in (FOO, UPPER):
         book.add(name)
@@ -125,7 +125,7 @@ def view(book: AddressBook) -> dict[VIPName, tuple[str | None, str | None, str |
 
 
 @given(Steps)
-def test_the_book_says_the_same_after_any_history_and_tells_of_every_change(
+def test_the_address_book_ignores_history_and_reports_every_change(
     steps: list[tuple[str, VIPName | str]],
 ) -> None:
     book = AddressBook([TINY, TINY6])

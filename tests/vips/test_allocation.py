@@ -54,7 +54,7 @@ Steps = st.lists(
 
 
 @given(Steps, st.sampled_from([1, 3, 11, 12]))
-def test_whatever_came_and_went_addresses_are_those_of_the_set_that_is_there(steps: list[tuple[str, str]], probes: int) -> None:
+def test_addresses_depend_only_on_the_current_names(steps: list[tuple[str, str]], probes: int) -> None:
     with mock.patch("pyminuteman.vips.allocation._PROBES_MAX", probes):
         allocation = Allocation(TINY, home)
     names: set[str] = set()
@@ -110,7 +110,7 @@ def test_the_nearest_to_its_hash_stays_then_the_lesser_name() -> None:
     assert standing(allocation, {"0-a", "0-b", "0-c", "1-a"}) == {"0-a": 0, "1-a": 1, "0-b": 2, "0-c": 3}
 
 
-def test_an_address_in_use_goes_to_nobody_and_who_stood_there_comes_back() -> None:
+def test_a_reserved_address_displaces_a_name_until_released() -> None:
     allocation = Allocation(TINY, home)
     allocation.add("5-a")
     allocation.reserve("11.0.0.5")
@@ -122,7 +122,7 @@ def test_an_address_in_use_goes_to_nobody_and_who_stood_there_comes_back() -> No
     assert allocation.address("5-a") == "11.0.0.5"
 
 
-def test_what_lies_outside_of_the_range_is_passed_over() -> None:
+def test_addresses_outside_the_range_are_ignored() -> None:
     allocation = Allocation(TINY, home)
     for address in ("11.0.0.12", "10.255.255.255", "fd01:c::", "::b00:5"):
         allocation.reserve(address)
@@ -187,7 +187,7 @@ def test_a_name_without_a_place_goes_and_moves_nobody() -> None:
     assert (allocation.homeless, allocation.address("0-a"), allocation.take_moved()) == ([], "11.0.0.0", ["0-b"])
 
 
-def test_moved_names_are_told_once_and_in_order() -> None:
+def test_moved_names_are_reported_once_and_in_order() -> None:
     allocation = Allocation(TINY, home)
     allocation.add("5-b")
     assert allocation.take_moved() == ["5-b"]
@@ -226,9 +226,9 @@ def test_a_full_cluster_of_names_is_placed_alike_from_two_histories() -> None:
 @pytest.mark.parametrize(
     ("low", "high", "reason"),
     [
-        ("11.0.0.1", "11.0.0.1", "is no range"),
-        ("11.0.0.2", "11.0.0.1", "is no range"),
-        ("11.0.0.1", "fd00::1", "is no range"),
+        ("11.0.0.1", "11.0.0.1", "is not a range"),
+        ("11.0.0.2", "11.0.0.1", "is not a range"),
+        ("11.0.0.1", "fd00::1", "is not a range"),
         ("11.0.0", "11.0.0.1", "is not an IP address"),
     ],
 )

@@ -47,7 +47,7 @@ def test_in_any_order_the_settings_of_the_lowest_principal_stand_and_the_others_
         )
 
 
-def test_one_backend_told_in_two_ways_is_as_the_first_tells_it() -> None:
+def test_the_first_claim_wins_a_backend_conflict() -> None:
     heavy, light = Backend("10.0.0.1", 80, weight=9), Backend("10.0.0.1", 80, weight=1)
     for claims in permutations([claim("n1", heavy), claim("n2", light), claim("n3", heavy)]):
         vip, (conflict,) = join(claims)
@@ -55,7 +55,7 @@ def test_one_backend_told_in_two_ways_is_as_the_first_tells_it() -> None:
         assert str(conflict).startswith("tcp://11.0.0.1:80: backend 10.0.0.1:80: marathon (source mesos, node n2) disagrees")
 
 
-def test_who_is_nobody_is_said_so() -> None:
+def test_conflict_text_without_a_principal() -> None:
     claims = [Claim(VIP(WEB)), Claim(VIP(WEB, settings=VIPSettings("rr")), "file")]
     _, (conflict,) = join(claims)
     assert "nobody in particular (source file, node ?) disagrees with nobody in particular (source ?, node ?)" in str(conflict)
@@ -67,7 +67,7 @@ def test_only_claims_on_one_vip_are_joined(claims: list[Claim]) -> None:
         join(claims)
 
 
-def test_whoever_has_heard_of_a_claim_comes_after_it() -> None:
+def test_a_new_claim_is_ordered_after_known_claims() -> None:
     first = claim("n1", principal="a", order=order_of_new_claim([], ("mesos", "a")))
     second = claim("n2", principal="b", order=order_of_new_claim([first], ("mesos", "b")))
     third = claim("n3", principal="c", order=order_of_new_claim([second, first], ("mesos", "c")))

@@ -53,7 +53,7 @@ def weights(state: DesiredState) -> dict[str, int]:
 # -- what it says ------------------------------------------------------------------------------------------------------
 
 
-def test_nothing_said_is_nothing_desired() -> None:
+def test_no_claims_give_an_empty_state() -> None:
     assert table().refresh(up) == DesiredState()
 
 
@@ -115,14 +115,14 @@ def test_a_backend_on_no_member_comes_and_goes_like_any_other() -> None:
     assert desired.refresh(up) == DesiredState()
 
 
-def test_what_is_claimed_no_more_is_gone() -> None:
+def test_an_unclaimed_vip_is_removed() -> None:
     desired = table(claim(WEB, A), claim(FOO, B))
     desired.refresh(up)
     desired.replace([claim(FOO, B)])
     assert desired.refresh(up) == table(claim(FOO, B)).refresh(up)
 
 
-def test_a_claim_on_another_vip_is_put_nowhere() -> None:
+def test_put_refuses_a_claim_on_another_vip() -> None:
     with pytest.raises(ValueError, match=r"a claim on another VIP was put to tcp://11\.0\.0\.1:80"):
         DesiredTable().put(WEB, [claim(FOO, A)])
 
@@ -148,7 +148,7 @@ def test_a_name_without_backends_is_there_without_addresses() -> None:
     assert dict(table(claim(FOO)).refresh(up).names) == {"foo.marathon": NameRecord((), ((Protocol.TCP, 80),))}
 
 
-def test_a_name_that_loses_a_port_says_so() -> None:
+def test_a_name_record_drops_a_removed_port() -> None:
     desired = table(claim(FOO, A), claim(VIPKey.tcp(FOO_NAME, 443), A))
     desired.refresh(up)
     desired.put(FOO, [])
@@ -157,7 +157,7 @@ def test_a_name_that_loses_a_port_says_so() -> None:
     assert desired.refresh(up) == DesiredState()
 
 
-def test_of_two_names_with_one_dns_name_one_is_served_and_the_other_told() -> None:
+def test_of_two_names_with_one_dns_name_one_is_served_and_the_other_reported() -> None:
     upper = VIPName("/FOO", "marathon")
     desired = table(claim(FOO, A), claim(VIPKey.tcp(upper, 80), B))
     state = desired.refresh(up)
@@ -188,7 +188,7 @@ def test_an_address_that_a_vip_has_as_such_goes_to_no_name() -> None:
     assert desired.refresh(up).names["foo.marathon"].addresses == (address,)
 
 
-def test_names_that_find_no_address_are_told() -> None:
+def test_names_that_find_no_address_are_reported() -> None:
     names = [VIPName(f"app{number}", "m") for number in range(7)]
     state = table(*(claim(VIPKey.tcp(name, 80), A) for name in names), book=AddressBook([TINY])).refresh(up)
     ((name, reason),) = state.unaddressed.items()
@@ -217,7 +217,7 @@ def test_a_vip_that_came_and_went_meanwhile_is_no_change(key: VIPKey) -> None:
     assert desired.refresh(up) is state
 
 
-def test_that_another_node_says_the_same_costs_nothing() -> None:
+def test_an_identical_claim_from_another_node_resolves_nothing() -> None:
     desired = table(claim(WEB, A))
     state = desired.refresh(up)
     desired.put(WEB, [claim(WEB, A), claim(WEB, A, node="n2")])
@@ -330,7 +330,7 @@ Steps = st.lists(
 
 
 @given(Steps)
-def test_any_history_comes_to_what_a_new_table_makes_of_what_stands(steps: list[tuple[str, Any, Any]]) -> None:
+def test_an_incremental_table_equals_a_fresh_one(steps: list[tuple[str, Any, Any]]) -> None:
     desired = DesiredTable(own_addresses=["10.0.0.1"], book=AddressBook([TINY, TINY6]))
     claims: dict[VIPKey, list[Claim]] = {}
     known: dict[str, Reach] = {}

@@ -85,7 +85,7 @@ def test_names_have_their_addresses_and_ports(name: str, rdtype: str, expected: 
     assert answer.authority == []
 
 
-def test_ports_bring_their_addresses_along() -> None:
+def test_srv_answers_include_addresses() -> None:
     answer = ask(query(f"_80._tcp.{FOO}", "SRV"))
     assert sorted((str(rrset.name), str(rrset[0])) for rrset in answer.additional) == [
         (f"{FOO}.", "11.0.0.35"),
@@ -172,7 +172,7 @@ def test_a_name_that_is_not_there_is_denied_for_a_second(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", ["example.org", ".", "minuteman.internal", f"x{DEFAULT_ZONE}"])
-def test_outside_of_the_zones_nothing_is_said(name: str) -> None:
+def test_queries_outside_the_zones_are_refused(name: str) -> None:
     answer = ask(query(name, "A"))
     assert answer.rcode() == dns.rcode.REFUSED
     assert (answer.answer, answer.authority, answer.additional, answer.flags & dns.flags.AA) == ([], [], [], 0)
@@ -183,7 +183,7 @@ def test_zones_are_not_transferred(rdtype: str) -> None:
     assert ask(query(DEFAULT_ZONE, rdtype), stream=True).rcode() == dns.rcode.REFUSED
 
 
-def test_there_is_only_the_internet() -> None:
+def test_only_class_in_is_served() -> None:
     assert ask(query(FOO, "A", rdclass=dns.rdataclass.CH)).rcode() == dns.rcode.REFUSED
 
 
@@ -211,7 +211,7 @@ def test_over_a_stream_an_answer_is_whole() -> None:
     assert len(rows(answer)) == 100
 
 
-def test_addresses_that_come_along_are_left_out_where_there_is_no_room_and_nobody_has_to_ask_again() -> None:
+def test_additional_records_are_dropped_without_truncation() -> None:
     on = Responder()
     on.publish({"many.ports": NameRecord(("11.0.0.9", "fd01:c::9"), tuple((Protocol.TCP, port) for port in range(1, 11)))})
     found = set()
@@ -227,7 +227,7 @@ def test_a_client_without_edns_gets_none() -> None:
 
 
 @pytest.mark.parametrize("version", [0, 1])
-def test_who_takes_signatures_is_told_that_this_was_heard(version: int) -> None:
+def test_the_dnssec_ok_flag_is_copied(version: int) -> None:
     on = responder()
     for wanted in (False, True):
         for name in (FOO, f"none.{DEFAULT_ZONE}", "example.com"):
@@ -236,7 +236,7 @@ def test_who_takes_signatures_is_told_that_this_was_heard(version: int) -> None:
     assert ask(query(FOO, "A", use_edns=False)).edns == -1
 
 
-def test_a_server_at_all_addresses_says_none_that_is_nobodys() -> None:
+def test_wildcard_nameserver_addresses_are_omitted() -> None:
     for anywhere in ("0.0.0.0", "::", "0::0"):  # noqa: S104 - none is bound
         on = responder(ZoneConfig(nameserver_addresses=(anywhere, "198.51.100.1")))
         assert rows(ask(query(f"ns.{DEFAULT_ZONE}", "ANY"), on=on)) == ["198.51.100.1"]
@@ -266,13 +266,13 @@ def bare(wire: bytes | None) -> tuple[int, int]:
     return answer.id, answer.rcode()
 
 
-def test_another_version_of_edns_is_told_ours() -> None:
+def test_an_unknown_edns_version_gets_badvers() -> None:
     answer = ask(query(FOO, "A", use_edns=1))
     assert (answer.rcode(), answer.edns, answer.answer) == (dns.rcode.BADVERS, 0, [])
 
 
 @pytest.mark.parametrize("opcode", [dns.opcode.IQUERY, dns.opcode.STATUS, dns.opcode.NOTIFY, dns.opcode.UPDATE, 9])
-def test_other_operations_are_not_known(opcode: int) -> None:
+def test_other_opcodes_get_notimp(opcode: int) -> None:
     wire = bytearray(query(FOO, "A", id=77).to_wire())
     wire[2] |= opcode << 3
     on = responder()
@@ -314,13 +314,13 @@ def with_counts(*counts: int) -> bytes:
         with_counts(1)[:12] + b"\x80\0\0\1\0\1",  # a label of a kind that is none
     ],
 )
-def test_what_is_malformed_is_told_so_and_no_more(wire: bytes) -> None:
+def test_a_malformed_query_gets_a_bare_formerr(wire: bytes) -> None:
     on = responder()
     assert bare(on.answer(wire)) == (77, dns.rcode.FORMERR)
     assert on.counters["formerr"] == 1
 
 
-def test_who_signs_is_told_that_we_hold_no_key() -> None:
+def test_a_signed_query_gets_notauth() -> None:
     asked = query(FOO, "A", id=77)
     asked.use_tsig({dns.name.from_text("key."): dns.tsig.Key("key.", b"secret")})
     assert bare(responder().answer(asked.to_wire())) == (77, dns.rcode.NOTAUTH)
@@ -328,7 +328,7 @@ def test_who_signs_is_told_that_we_hold_no_key() -> None:
 
 @given(st.binary(max_size=80))
 @example(b"\0\1\0\0\0\1\0\0\0\0\0\1\0\0\1\0\1\0\0\x29")
-def test_whatever_comes_in_nothing_is_raised(junk: bytes) -> None:
+def test_arbitrary_queries_never_raise(junk: bytes) -> None:
     on = responder()
     for wire in (junk, query(FOO, "A", id=1).to_wire()[:12] + junk, b"\0\1\0\0\0\1\0\0\0\0\0\2" + junk):
         answer = on.answer(wire)
@@ -373,7 +373,7 @@ def test_the_longest_zone_answers_for_itself() -> None:
     assert ask(query(f"b.b.{zone}", "A"), on=on).rcode() == dns.rcode.NXDOMAIN
 
 
-def test_names_too_long_to_be_asked_for_are_told() -> None:
+def test_names_too_long_to_be_asked_for_are_reported() -> None:
     on = Responder(ZoneConfig(aliases=("vip",)))
     label = "a" * 61
     longest = f"a{label}.{label}.{label}.{'b' * 62}"  # 249, and .vip are the 253 that can be written
@@ -382,7 +382,7 @@ def test_names_too_long_to_be_asked_for_are_told() -> None:
     assert on.publish({longest + "b": NAMES["foo.marathon"], "foo.marathon": NAMES["foo.marathon"]}) == [longest + "b"]
 
 
-def test_an_answer_that_is_remembered_is_the_one_that_was_made_but_for_its_number() -> None:
+def test_a_cached_answer_differs_only_in_its_id() -> None:
     on = responder()
     for _ in range(2):
         for name in (FOO, f"bar.{DEFAULT_ZONE}", "example.org", f"_vip._tcp.many.ports.{DEFAULT_ZONE}"):
@@ -396,7 +396,7 @@ def test_an_answer_that_is_remembered_is_the_one_that_was_made_but_for_its_numbe
     assert ask(query(FOO, "SRV"), on=on).rcode() == dns.rcode.NXDOMAIN
 
 
-def test_so_many_answers_are_remembered_and_none_that_is_large(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_answer_cache_is_bounded_and_skips_large_answers(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("pyminuteman.vips.dns._ANSWERS_MAX", 16)
     on = responder()
     for number in range(20):
@@ -409,7 +409,7 @@ def test_so_many_answers_are_remembered_and_none_that_is_large(monkeypatch: pyte
     assert len(on._answers) == 0
 
 
-def test_what_came_of_queries_is_counted() -> None:
+def test_query_outcomes_are_counted() -> None:
     on = responder()
     for name in (FOO, f"marathon.{DEFAULT_ZONE}", f"bar.{DEFAULT_ZONE}", "example.org"):
         ask(query(name, "A"), on=on)
@@ -433,6 +433,6 @@ def test_what_came_of_queries_is_counted() -> None:
         ({"nameserver_addresses": ("ns1",)}, "dns.nameserver_addresses: 'ns1' is not an IP address"),
     ],
 )
-def test_a_zone_that_cannot_be_is_refused(settings: dict[str, object], reason: str) -> None:
+def test_an_invalid_zone_is_refused(settings: dict[str, object], reason: str) -> None:
     with pytest.raises(ConfigurationError, match=reason):
         ZoneConfig(**settings)  # type: ignore[arg-type]

@@ -107,7 +107,7 @@ async def test_a_name_is_found_by_datagram_and_by_stream() -> None:
         await until(lambda: server.connections == 0)
 
 
-async def test_what_is_cut_short_in_a_datagram_is_whole_over_a_stream() -> None:
+async def test_an_answer_truncated_over_udp_is_complete_over_tcp() -> None:
     async with serving() as server:
         where, port = server.endpoints[0]
         asked = dns.message.make_query(MANY, "SRV")
@@ -196,7 +196,7 @@ async def test_a_client_that_does_not_finish_its_message_is_cut_off(sent: bytes)
         await until(lambda: server.counters["connections_timed_out"] == 1 and server.connections == 0)
 
 
-async def test_dripping_bytes_does_not_wind_the_clock_up() -> None:
+async def test_trickling_bytes_does_not_reset_the_idle_timeout() -> None:
     async with serving(limits=ServerLimits(idle_seconds=0.2)) as server, await connect(server) as stream:
         began = trio.current_time()
         query = framed(dns.message.make_query(FOO, "A"))
@@ -219,7 +219,7 @@ async def test_a_client_that_does_not_read_is_cut_off() -> None:
 
 
 @pytest.mark.parametrize("sent", [b"\0\0", b"\x10\x01" + bytes(4097), b"\0\x0c" + b"\0\0\x80" + bytes(9)])
-async def test_a_message_that_is_none_ends_its_connection(sent: bytes) -> None:
+async def test_a_message_that_is_invalid_ends_its_connection(sent: bytes) -> None:
     """Of no bytes; of more than are looked at; an answer."""
     async with serving() as server, await connect(server) as stream:
         await stream.send_all(sent)
@@ -274,7 +274,7 @@ async def run(*endpoints: Endpoint) -> None:
         await DNSServer(Responder(), endpoints).run()
 
 
-async def test_a_place_that_is_taken_is_said_to_be_and_nothing_stays_bound() -> None:
+async def test_a_busy_endpoint_is_reported_and_nothing_stays_bound() -> None:
     async with serving() as server:
         taken = server.endpoints[0]
         with socket.socket() as free:
@@ -286,14 +286,14 @@ async def test_a_place_that_is_taken_is_said_to_be_and_nothing_stays_bound() -> 
             again.bind(first)
 
 
-async def test_a_port_that_only_udp_has_no_more_is_said_so() -> None:
+async def test_a_busy_udp_port_is_reported() -> None:
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as taken:
         taken.bind(("127.53.0.1", 0))  # where no other test has the port for TCP
         with pytest.raises(ConfigurationError, match="cannot be bound for UDP"):
             await run(Endpoint("127.53.0.1", taken.getsockname()[1]))
 
 
-async def test_a_port_chosen_for_tcp_that_udp_has_no_more_is_chosen_again(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_another_port_is_chosen_if_udp_is_busy(monkeypatch: pytest.MonkeyPatch) -> None:
     from pyminuteman.vips import dns_server  # noqa: PLC0415 - to be patched
 
     bind, refusals = dns_server._bind_one, [2]

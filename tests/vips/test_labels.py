@@ -54,7 +54,7 @@ def test_a_task_label_names_the_port_by_its_number(key: str, index: int | None) 
 
 @pytest.mark.parametrize("key", ["vip_port", "vip_port-1", "vip_port1x", "vip_port65536", "vip_port²", "vip_port" + "0" * 6])
 def test_a_task_label_without_a_number_is_refused(key: str) -> None:
-    with pytest.raises(InvalidLabelError, match="is no key for a VIP: expected vip_portN"):
+    with pytest.raises(InvalidLabelError, match="is not a valid VIP key: expected vip_portN"):
         task_key(key)
 
 
@@ -107,11 +107,11 @@ def test_a_bare_ipv6_address_is_taken_up_to_the_last_colon_with_a_warning() -> N
         ("fe80::1%eth0:80", "is neither an IPv6 address nor a name"),
         ("tcp://1.2.3.4:80", "has a scheme"),
         (" :80", "is not HOST:PORT"),
-        ("11.0.0.256:80", "'11.0.0.256' is no IPv4 address"),
-        ("11.0.0.01:80", "'11.0.0.01' is no IPv4 address"),
+        ("11.0.0.256:80", "'11.0.0.256' is not an IPv4 address"),
+        ("11.0.0.01:80", "'11.0.0.01' is not an IPv4 address"),
     ],
 )
-def test_what_is_no_vip_is_refused_with_a_reason(value: str, reason: str) -> None:
+def test_an_invalid_label_value_is_refused_with_a_reason(value: str, reason: str) -> None:
     with pytest.raises(InvalidLabelError, match=r".+") as caught:
         parse_port_value(value)
     assert reason in str(caught.value)
@@ -158,7 +158,7 @@ def test_by_the_legacy_rules_a_task_label_takes_no_name() -> None:
         parse_task_value("tcp://def:80", legacy=True)
 
 
-def test_protocols_are_tcp_and_udp_in_any_case_and_tcp_when_nothing_is_said() -> None:
+def test_protocols_are_tcp_and_udp_in_any_case_and_tcp_when_nothing_is_set() -> None:
     assert [parse_protocol(text) for text in ("tcp", "TCP", "Udp", "")] == [
         Protocol.TCP,
         Protocol.TCP,
@@ -192,7 +192,7 @@ def test_every_address_comes_back_however_it_is_written(address: object, port: i
 # -- keys of VIPs ------------------------------------------------------------------------------------------------------
 
 
-def test_a_name_is_one_of_its_framework() -> None:
+def test_a_name_is_scoped_by_its_framework() -> None:
     vip = parse_port_value("/foo:80")
     assert vip.key(Protocol.UDP, "marathon") == VIPKey.udp(VIPName("/foo", "marathon"), 80)
     assert parse_port_value("1.2.3.4:80").key(Protocol.TCP, "marathon") == VIPKey.tcp("1.2.3.4", 80)
@@ -201,7 +201,7 @@ def test_a_name_is_one_of_its_framework() -> None:
 @pytest.mark.parametrize(
     ("label", "framework"), [("/", "marathon"), ("x" * 300, "marathon"), ("/foo", ""), ("/f\noo", "marathon"), ("/foo", "%")]
 )
-def test_a_name_that_dns_has_no_room_for_is_none(label: str, framework: str) -> None:
+def test_a_name_unfit_for_dns_is_refused(label: str, framework: str) -> None:
     with pytest.raises(InvalidVIPError):
         LabelVIP(label, 80, named=True).key(Protocol.TCP, framework)
 
@@ -224,7 +224,7 @@ def test_one_bad_label_costs_itself_alone() -> None:
     assert [(problem.key, problem.warning) for problem in labels.problems] == [("VIP_0", False), ("VIP_2", False)]
 
 
-def test_the_scope_is_host_or_container_or_not_said() -> None:
+def test_the_scope_is_host_or_container_or_not_set() -> None:
     assert read_port_labels([("VIP_0", "/a:80")]).scope is None
     assert read_port_labels([("network-scope", "host")]).scope is NetworkScope.HOST
     assert read_port_labels([("network-scope", "container")]).scope is NetworkScope.CONTAINER
@@ -262,26 +262,26 @@ def test_the_labels_of_a_task_are_read_each_by_itself() -> None:
 
 
 @pytest.mark.parametrize("wrong", ["", "/a", "/a:0", "/a:80 ", "11.0.0.256:80", "tcp://a:80", "/:80", "x" * 300 + ":80"])
-def test_a_vip_label_that_is_wrong_means_what_it_meant(wrong: str) -> None:
+def test_an_invalid_vip_label_keeps_its_last_meaning(wrong: str) -> None:
     last = {"VIP_0": "/a:80"}
     found = read_port_labels([("VIP_0", wrong)], last=last.get)
-    assert (found.vips, found.said) == ((LabelVIP("/a", 80, named=True),), (("VIP_0", "/a:80"),))
+    assert (found.vips, found.valid) == ((LabelVIP("/a", 80, named=True),), (("VIP_0", "/a:80"),))
     (problem,) = found.problems
     assert problem.reason.endswith("until it is corrected, its last valid value counts: '/a:80'")
     assert problem.lost == ()
     new = read_port_labels([("VIP_1", wrong)], last=last.get)
-    assert (new.vips, new.said, [problem.lost for problem in new.problems]) == ((), (), [(None,)])
+    assert (new.vips, new.valid, [problem.lost for problem in new.problems]) == ((), (), [(None,)])
 
 
-def test_a_scope_that_is_wrong_is_as_it_was() -> None:
+def test_an_invalid_scope_keeps_its_last_value() -> None:
     found = read_port_labels([("network-scope", "hosts")], last={"network-scope": "host"}.get)
     assert (found.scope, len(found.problems)) == (NetworkScope.HOST, 1)
 
 
-def test_a_task_label_that_is_wrong_means_what_it_meant_in_whatever_case_its_key_is() -> None:
+def test_an_invalid_task_label_keeps_its_last_meaning_in_any_key_case() -> None:
     before = read_task_labels([("vip_PORT0", "tcp://a:80"), ("x", "y")])
-    found = read_task_labels([("VIP_port0", "http://a:80")], last=dict(before.said).get)
-    assert (found.vips, found.said) == (before.vips, before.said)
+    found = read_task_labels([("VIP_port0", "http://a:80")], last=dict(before.valid).get)
+    assert (found.vips, found.valid) == (before.vips, before.valid)
     assert [problem.key for problem in found.problems] == ["VIP_port0"]
     lost = read_task_labels([("vip_PORT", "tcp://a:80"), ("vip_PORT1", "a:80"), ("vip_PORTx", "a:80")]).problems
     assert [problem.lost for problem in lost] == [((Protocol.TCP, LabelVIP("a", 80, named=True)),), (None,), (None,)]

@@ -32,7 +32,7 @@ def test_a_name_is_printable_and_of_a_length_that_dns_has_room_for(text: str) ->
         VIPName("/foo", text)
 
 
-def test_a_label_of_255_bytes_is_one() -> None:
+def test_a_label_of_255_bytes_is_accepted() -> None:
     assert VIPName("a" * 255, "ä" * 127).label == "a" * 255
 
 
@@ -57,11 +57,11 @@ def test_a_key_prints_as_a_url_with_its_address_in_canonical_form(key: VIPKey, t
         st.integers(1, 65535),
     )
 )
-def test_what_a_key_prints_is_read_again(key: VIPKey) -> None:
+def test_vip_keys_round_trip_through_text(key: VIPKey) -> None:
     assert VIPKey.parse(str(key)) == key
 
 
-def test_of_several_signs_the_last_one_divides_a_name() -> None:
+def test_the_last_at_sign_separates_the_framework() -> None:
     assert VIPKey.parse("tcp://a@b:c@marathon:80") == VIPKey.tcp(VIPName("a@b:c", "marathon"), 80)
 
 
@@ -93,7 +93,7 @@ def test_of_several_signs_the_last_one_divides_a_name() -> None:
         ("tcp:///foo@:80", "framework '' is not"),
     ],
 )
-def test_what_is_no_key_is_not_read_as_one(text: str, reason: str) -> None:
+def test_invalid_vip_keys_are_refused(text: str, reason: str) -> None:
     with pytest.raises(InvalidVIPError, match=reason):
         VIPKey.parse(text)
 
@@ -119,7 +119,7 @@ def test_a_protocol_is_one_that_ipvs_balances() -> None:
 
 
 @pytest.mark.parametrize("address", ["", "11.0.0", "11.0.0.1/32", "web", "fe80::1%eth0", "[fd00::1]"])
-def test_an_address_is_an_address(address: str) -> None:
+def test_an_invalid_address_is_refused(address: str) -> None:
     with pytest.raises(InvalidVIPError, match="is not an IP address"):
         VIPKey.tcp(address, 80)
     with pytest.raises(InvalidVIPError, match="is not an IP address"):

@@ -38,7 +38,7 @@ def test_a_label_is_made_as_dcos_made_it(text: str, label: str) -> None:
 
 
 @pytest.mark.parametrize("text", ["\N{KELVIN SIGN}", "\N{LATIN CAPITAL LETTER I WITH DOT ABOVE}", "ä", "٣"])
-def test_what_is_not_ascii_is_dropped_even_if_its_lower_case_is(text: str) -> None:
+def test_non_ascii_is_dropped_even_if_it_lowercases_to_ascii(text: str) -> None:
     assert dns_label(f"a{text}b") == "ab"
 
 

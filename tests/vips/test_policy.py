@@ -67,7 +67,7 @@ def test_the_first_rule_that_fits_the_claimant_counts() -> None:
     assert refused(policy, claim("11.0.2.1", source="file")) == [(RefusalReason.NO_RULE, "")]
 
 
-def test_names_may_be_had_or_not() -> None:
+def test_a_rule_can_allow_or_forbid_names() -> None:
     policy = Policy((Rule(principal="chronos", names=False), Rule()))
     assert refused(policy, claim(FOO, principal="chronos")) == [(RefusalReason.NAME, "")]
     assert refused(policy, claim(FOO)) == []
@@ -91,13 +91,13 @@ def test_a_rule_may_allow_no_port_at_all() -> None:
 
 
 @pytest.mark.parametrize("ports", [(0, 80), (81, 80), (1, 65536)])
-def test_a_range_of_ports_is_one(ports: tuple[int, int]) -> None:
-    with pytest.raises(InvalidPolicyError, match=r"is no range of ports \(1 to 65535, the lower one first\)"):
+def test_an_invalid_port_range_is_refused(ports: tuple[int, int]) -> None:
+    with pytest.raises(InvalidPolicyError, match=r"is not a range of ports \(1 to 65535, the lower one first\)"):
         Rule(ports=(ports,))
 
 
 @pytest.mark.parametrize("text", ["11.0.0.1/8", "web", "11.0.0.0/33", "fd00::/129"])
-def test_a_network_is_one(text: str) -> None:
+def test_an_invalid_network_is_refused(text: str) -> None:
     with pytest.raises(InvalidPolicyError):
         Networks("10.0.0.0/8", text)
 
@@ -267,7 +267,7 @@ def test_a_claim_that_is_refused_owns_nothing() -> None:
     assert [refusal.reason for refusal in judgement.refusals] == [RefusalReason.ADDRESS]
 
 
-def test_who_is_nobody_is_said_so() -> None:
+def test_refusal_text_without_a_principal() -> None:
     claims = [Claim(VIP(VIPKey.tcp("11.0.0.1", 80))), claim(principal="", source="", node="", order=1), claim(order=2)]
     judgement = OPEN.judge(claims)
     assert len(judgement.accepted) == 2

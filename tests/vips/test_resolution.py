@@ -149,7 +149,7 @@ def test_a_backend_whose_host_has_fallen_silent_keeps_its_connections() -> None:
     assert result.failed_open == ()
 
 
-def test_where_no_host_is_in_reach_all_are_kept_and_it_is_said() -> None:
+def test_a_vip_without_reachable_hosts_fails_open() -> None:
     result = resolved(A, B, reach={"10.0.0.1": Reach.DOWN, "10.0.0.2": Reach.DOWN})
     assert weights(result) == {"10.0.0.1:8080": 1, "10.0.0.2:8080": 1}
     assert result.exclusions == ()
@@ -171,12 +171,12 @@ def test_each_family_of_a_name_fails_open_by_itself() -> None:
     assert [one.service.family for one in result.failed_open] == [IPV6]
 
 
-def test_a_backend_on_no_member_is_held_in_reach() -> None:
+def test_a_backend_on_no_member_counts_as_reachable() -> None:
     result = resolved(Backend("192.0.2.1", 80), A, reach={"10.0.0.1": Reach.DOWN})
     assert weights(result) == {"192.0.2.1:80": 1}
 
 
-def test_a_backend_of_our_own_is_in_reach_whatever_is_said() -> None:
+def test_a_local_backend_is_always_reachable() -> None:
     assert weights(resolved(A, B, own="10.0.0.1", reach={"10.0.0.1": Reach.DOWN, "10.0.0.2": Reach.DOWN})) == {
         "10.0.0.1:8080": 1
     }
@@ -185,7 +185,7 @@ def test_a_backend_of_our_own_is_in_reach_whatever_is_said() -> None:
 # -- weights -----------------------------------------------------------------------------------------------------------
 
 
-def test_a_weight_of_0_is_its_sources_wish() -> None:
+def test_weight_0_from_the_source_is_respected() -> None:
     for halted, reason in ((False, Reason.SOURCE), (True, Reason.HALTED)):
         result = resolved(A, Backend("10.0.0.2", 8080, weight=0, is_halted=halted))
         assert weights(result) == {"10.0.0.1:8080": 1, "10.0.0.2:8080": 0}
@@ -213,7 +213,7 @@ def test_a_drained_backend_keeps_its_connections(adjustments: Adjustments) -> No
     assert reasons(result) == {"10.0.0.2:8080": Reason.DRAINED}
 
 
-def test_a_drain_of_one_vip_is_none_of_another() -> None:
+def test_a_drain_on_one_vip_does_not_affect_another() -> None:
     adjustments = Adjustments(drained=frozenset({(VIPKey.tcp("11.0.0.2", 80), B.key)}))
     assert weights(resolved(A, B, adjustments=adjustments))["10.0.0.2:8080"] == 1
 
@@ -225,14 +225,14 @@ def test_a_backend_that_fails_its_health_check_takes_no_new_connections(target: 
     assert reasons(result) == {"10.0.0.2:8080": Reason.UNHEALTHY}
 
 
-def test_where_none_in_reach_is_healthy_all_of_them_are_kept() -> None:
+def test_where_none_reachable_is_healthy_all_of_them_are_kept() -> None:
     unhealthy = Adjustments(unhealthy=frozenset({(None, A.key), (None, B.key)}))
     result = resolved(A, B, C, reach={"10.0.0.3": Reach.DOWN}, adjustments=unhealthy)
     assert weights(result) == {"10.0.0.1:8080": 1, "10.0.0.2:8080": 1}
     assert [one.reason for one in result.failed_open] == [Reason.UNHEALTHY]
 
 
-def test_what_is_drained_stays_drained_when_the_rest_is_out_of_reach() -> None:
+def test_failing_open_does_not_undo_a_drain() -> None:
     result = resolved(A, B, reach={"10.0.0.2": Reach.DOWN}, adjustments=Adjustments(drained=frozenset({(None, A.key)})))
     assert weights(result) == {"10.0.0.1:8080": 0, "10.0.0.2:8080": 1}
     assert [one.reason for one in result.failed_open] == [Reason.DOWN]
@@ -262,12 +262,12 @@ def test_on_its_own_host_a_mapped_backend_is_reached_past_the_mapping() -> None:
     assert weights(resolved(MAPPED, own="10.0.0.2")) == {"10.0.0.1:31000": 1}
 
 
-def test_only_masquerading_leads_past_it() -> None:
+def test_only_masquerading_bypasses_the_port_mapping() -> None:
     settings = VIPSettings(forward=ForwardingMethod.ROUTE)
     assert weights(resolved(MAPPED, own="10.0.0.1", settings=settings)) == {"10.0.0.1:31000": 1}
 
 
-def test_a_place_of_the_other_family_is_of_no_use() -> None:
+def test_a_local_endpoint_of_the_other_family_is_ignored() -> None:
     mapped = Backend("10.0.0.1", 31000, agent="10.0.0.1", local=BackendKey("fd00::2", 80))
     assert weights(resolved(mapped, own="10.0.0.1")) == {"10.0.0.1:31000": 1}
 

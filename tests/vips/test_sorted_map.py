@@ -9,7 +9,7 @@ import pytest
 from pyminuteman.vips.sorted_map import SortedMap, differing
 
 
-def test_after_any_changes_it_is_a_sorted_dictionary_and_what_was_before_stands() -> None:
+def test_a_sorted_map_matches_a_dict_and_old_versions_are_unchanged() -> None:
     rng = Random(1)  # noqa: S311 - of a test
     known: dict[int, str] = {}
     found = SortedMap[int, str](int)
@@ -37,7 +37,7 @@ def test_a_change_copies_one_page_of_many() -> None:
     assert differing(before, after) == ({5000: "a"}, {5000: "b"})
 
 
-def test_what_is_not_there_is_missed_and_other_mappings_are_compared_whole() -> None:
+def test_missing_keys_raise_and_plain_mappings_are_compared_whole() -> None:
     empty = SortedMap[int, str](int)
     for one in (empty, empty.with_changes({1: "a"})):
         with pytest.raises(KeyError):

@@ -50,7 +50,7 @@ def test_each_backend_has_the_time_of_its_own_change() -> None:
     assert seen.times.known()[API] == (1, {})
 
 
-def test_who_asks_in_between_goes_on_where_the_work_is() -> None:
+def test_known_resumes_a_paused_catch_up() -> None:
     seen = Seen()
     seen.claim(WEB, ONE)
     seen.claim(API, ONE)
@@ -79,7 +79,7 @@ def test_backends_and_vips_that_come_and_go() -> None:
     assert seen.since(WEB, ONE) == [5]
 
 
-def test_what_nobody_asks_for_does_not_pile_up() -> None:
+def test_unread_state_changes_do_not_pile_up() -> None:
     seen = Seen()
     for number in range(1000):
         seen.claim(WEB, ONE, *[TWO] * (number % 2))

@@ -61,7 +61,7 @@ class Feed {
     this.timer = setTimeout(() => this.run(), Math.max(0, this.startedAt + apart - performance.now()));
   }
 
-  // Ask at once: somebody knows that it is worth it.
+  // Ask again without the back-off of earlier failures.
   hurry() {
     this.failures = 0;
     clearTimeout(this.timer);

@@ -1,1 +1,1 @@
-"""How far drains are, on all nodes."""
+"""The cluster-wide progress of drains."""

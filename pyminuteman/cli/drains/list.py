@@ -1,4 +1,4 @@
-"""``minuteman drain list``: what is drained, and how far that is on all nodes."""
+"""``minuteman drain list``: drains and their progress on all nodes."""
 
 from __future__ import annotations
 
@@ -12,44 +12,44 @@ import click
 
 from pyminuteman.api.client import DaemonClient
 from pyminuteman.cli.amounts import age
-from pyminuteman.cli.asking import ask, socket_option
 from pyminuteman.cli.columns import aligned
-from pyminuteman.cli.drains.waiting import Left
+from pyminuteman.cli.daemon_api import ask, socket_option
+from pyminuteman.cli.drains.waiting import PendingNodes
 from pyminuteman.cli.options import output
-from pyminuteman.cli.terminal import out, say
+from pyminuteman.cli.terminal import err, out
 
 
-@click.command("list", short_help="What is drained, and who has connections to it.")
+@click.command("list", short_help="List drains and their remaining connections.")
 @socket_option
 @output("table", "json")
 def list_command(*, path: Path, form: str) -> None:
     """Show what is drained, by whom, and which nodes still have connections to it."""
 
     def labels(answer: Any) -> dict[str, str]:
-        return {one["id"]: one["label"] for one in answer["members"]}
+        return {member["id"]: member["label"] for member in answer["members"]}
 
     def rows(answer: Any) -> list[tuple[str, ...]]:
         now = datetime.now(UTC)
         return [
             (
-                _target(one, names),
-                age(one["at"], now),
-                str(Left(one["connected"], one["unknown"])) or "none",
-                one["by"],
-                one["reason"],
+                _target(drain, names),
+                age(drain["at"], now),
+                str(PendingNodes(drain["connected"], drain["unknown"])) or "none",
+                drain["by"],
+                drain["reason"],
             )
-            for one in answer["drains"]
+            for drain in answer["drains"]
         ]
 
     with DaemonClient(path) as client:
         _, names = ask(client, "/v1/members", labels)
-        answer, found = ask(client, "/v1/drains", rows)
+        answer, drains = ask(client, "/v1/drains", rows)
     if form == "json":
         out(json.dumps(answer, indent=2))
-    elif found:
-        out("\n".join(aligned([("DRAINED", "FOR", "LEFT", "BY", "REASON"), *found])))
+    elif drains:
+        out("\n".join(aligned([("DRAINED", "FOR", "LEFT", "BY", "REASON"), *drains])))
     else:
-        say("nothing is drained")
+        err("nothing is drained")
 
 
 def _target(drain: Mapping[str, Any], names: Mapping[str, str]) -> str:

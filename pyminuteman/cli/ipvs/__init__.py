@@ -12,10 +12,10 @@ from pyminuteman.cli.options import netns as netns_option
 
 VERBS: Final = {
     "list": ("pyminuteman.cli.ipvs.list", "Services and destinations, in ipvsadm's columns."),
-    "plan": ("pyminuteman.cli.ipvs.apply", "What would make the table equal to a file."),
+    "plan": ("pyminuteman.cli.ipvs.apply", "Show what would make the table equal to a file."),
     "apply": ("pyminuteman.cli.ipvs.apply", "Make the table, in scope, equal to a file."),
     "export": ("pyminuteman.cli.ipvs.transfer", "The whole table, as ipvsadm -Sn prints it, or as JSON or TOML."),
-    "import": ("pyminuteman.cli.ipvs.transfer", "Add and edit what a file says: ipvsadm -R, but all or nothing."),
+    "import": ("pyminuteman.cli.ipvs.transfer", "Add and edit services from a file: ipvsadm -R, but all or nothing."),
     "watch": ("pyminuteman.cli.ipvs.watch", "A live table with rates."),
     "drain": ("pyminuteman.cli.ipvs.drain", "Take a destination out of service without cutting connections."),
     "flush": ("pyminuteman.cli.ipvs.apply", "Remove every service in scope."),
@@ -25,7 +25,6 @@ VERBS: Final = {
     "connections": ("pyminuteman.cli.ipvs.list", "The kernel's connection table, in ipvsadm's columns."),
     "info": ("pyminuteman.cli.ipvs.list", "Version and sizes of the kernel's IPVS."),
 }
-"""Verb to its module, which has it as ``VERB_command``, and its line of help."""
 
 
 @click.group(cls=LazyGroup, table=VERBS)

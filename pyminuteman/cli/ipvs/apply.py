@@ -9,13 +9,22 @@ import click
 from pyminuteman.cli import exit_codes, options
 from pyminuteman.cli.amounts import counted
 from pyminuteman.cli.application import Application, pass_application
-from pyminuteman.cli.changes import Progress, carry_out, doomed, in_words, narrowed, refuse_empty, refuse_unreachable, show_plan
+from pyminuteman.cli.changes import (
+    Progress,
+    apply_and_report,
+    confirmed_scope,
+    describe_removals,
+    refuse_empty,
+    refuse_unreachable,
+    show_plan,
+    undesired_services,
+)
 from pyminuteman.cli.connections import wait_until_drained
 from pyminuteman.cli.files import read_source
 from pyminuteman.cli.ipvs import options as ipvs_options
 from pyminuteman.cli.options import Seconds, examples
 from pyminuteman.cli.scopes import parse_scope
-from pyminuteman.cli.terminal import say
+from pyminuteman.cli.terminal import err
 from pyminuteman.ipvs import ApplyReport, DrainPolicy, IPVSTable, Plan, RemoveService
 
 _allow_empty = click.option("--allow-empty", is_flag=True, help="Let a file without services empty the scope.")
@@ -39,9 +48,9 @@ def plan_command(
         table = IPVSTable(scope=scope, backend=backend)
         plan = table.plan(source.table.services)
         refuse_unreachable(source, cache(table.snapshot))
-    say(f"scope: {why}")
+    err(f"scope: {why}")
     show_plan(plan, form, everything=True)
-    say(plan.summary())
+    err(plan.summary())
     return exit_codes.CHANGES if plan else exit_codes.OK
 
 
@@ -55,9 +64,9 @@ def plan_command(
     "drain_seconds",
     type=Seconds(0, min_open=True),
     metavar="SECONDS",
-    help="Let removed destinations finish their connections, at most so long.",
+    help="Let removed destinations finish their connections, for at most this long.",
 )
-@click.option("--drain-udp", is_flag=True, help="With --drain: UDP too, which knows no end of a connection.")
+@click.option("--drain-udp", is_flag=True, help="With --drain: drain UDP too, although its flows end only by timeout.")
 @click.option("--stop-on-error", is_flag=True, help="Stop at the first failure.")
 @options.dry_run
 @options.yes
@@ -95,17 +104,17 @@ def apply_command(
     policy = DrainPolicy(drain_seconds, drain_udp) if drain_seconds else None
     with application.backend() as backend:
         snapshot = IPVSTable(scope=scope, backend=backend).snapshot()
-        gone = doomed(snapshot, desired, scope)
-        table = IPVSTable(scope=narrowed(desired, gone), backend=backend, drain=policy, clock=application.clock)
+        gone = undesired_services(snapshot, desired, scope)
+        table = IPVSTable(scope=confirmed_scope(desired, gone), backend=backend, drain=policy, clock=application.clock)
         plan = table.plan(desired)
         refuse_unreachable(source, lambda: snapshot)
-        say(f"scope: {why}")
+        err(f"scope: {why}")
         if form != "json" or dry_run:
             show_plan(plan, form, everything=False)
-        say(plan.summary())
+        err(plan.summary())
         if dry_run:
             return exit_codes.OK
-        application.confirm(in_words(gone, snapshot), f"remove {counted(len(gone), 'service')}", yes=yes)
+        application.confirm(describe_removals(gone, snapshot), f"remove {counted(len(gone), 'service')}", yes=yes)
 
         def action(progress: Progress) -> ApplyReport:
             if stop_on_error:
@@ -114,9 +123,9 @@ def apply_command(
 
         if not plan and not policy:
             if form == "json":
-                carry_out(application, plan, lambda _progress: ApplyReport(plan, 0.0), form=form)
+                apply_and_report(application, plan, lambda _progress: ApplyReport(plan, 0.0), form=form)
             return exit_codes.OK
-        code, report = carry_out(application, plan, action, form=form, source=source)
+        code, report = apply_and_report(application, plan, action, form=form, source=source)
         if code == exit_codes.OK and report is not None and report.draining:
             code = wait_until_drained(application, table, desired, report)
         return code
@@ -133,14 +142,14 @@ def flush_command(application: Application, *, scope_words: tuple[str, ...], dry
     scope = parse_scope(scope_words)
     with application.backend() as backend:
         snapshot = IPVSTable(scope=scope, backend=backend).snapshot()
-        gone = doomed(snapshot, {}, scope)
+        gone = undesired_services(snapshot, {}, scope)
         plan = Plan.of(RemoveService(service) for service in snapshot if service.key in scope)
-        table = IPVSTable(scope=narrowed({}, gone), backend=backend)
+        table = IPVSTable(scope=confirmed_scope({}, gone), backend=backend)
         if form != "json" or dry_run:
             show_plan(plan, form, everything=False)
-        say(plan.summary())
+        err(plan.summary())
         if dry_run:
             return exit_codes.OK
-        application.confirm(in_words(gone, snapshot), f"remove {counted(len(gone), 'service')}", yes=yes)
-        code, _ = carry_out(application, plan, lambda progress: table.apply(plan, progress=progress), form=form)
+        application.confirm(describe_removals(gone, snapshot), f"remove {counted(len(gone), 'service')}", yes=yes)
+        code, _ = apply_and_report(application, plan, lambda progress: table.apply(plan, progress=progress), form=form)
         return code

@@ -14,7 +14,7 @@ from pyminuteman.cli.connections import connections_of
 from pyminuteman.cli.exit_codes import Stopped
 from pyminuteman.cli.ipvs import options as ipvs_options
 from pyminuteman.cli.options import Number, Seconds, examples
-from pyminuteman.cli.terminal import Update, say, status_line
+from pyminuteman.cli.terminal import Update, err, status_line
 from pyminuteman.ipvs import (
     WEIGHT_MAX,
     Connections,
@@ -37,7 +37,7 @@ _POLL_SECONDS = 0.5
 
 @dataclass
 class _Target:
-    """The destination, as it was found."""
+    """The destination's state when the command started."""
 
     service: Service
     destination: Destination
@@ -45,17 +45,16 @@ class _Target:
     others: Sequence[Destination]
 
     def weighted(self, weight: int) -> EditDestination:
-        """The operation that gives it a weight, and leaves all else as it is."""
+        """The operation that changes only the weight."""
         row = self.destination
         args = (row.upper_threshold, row.lower_threshold, row.tunnel)
         return EditDestination(self.service, Destination(row.address, row.port, weight, row.forward, *args))
 
     def removed(self) -> RemoveDestination:
-        """The operation that removes it."""
         return RemoveDestination(self.service, self.destination)
 
     def quiesced(self) -> list[Operation]:
-        """What sends new connections elsewhere; empty where the scheduler would refuse them as long as it is there."""
+        """Operations that send new connections elsewhere; empty if the scheduler would refuse them at weight 0."""
         edit = self.weighted(0)
         entry = pack_service(self.service, [edit.destination, *self.others])
         if not can_hold_weight_0(entry):
@@ -120,27 +119,27 @@ def drain_command(
         is_removed_at_once = not steps
         if dry_run:
             steps += [] if keep or undo else [target.removed()]
-            say(str(Plan.of(steps)))
+            err(str(Plan.of(steps)))
             return exit_codes.OK
         table.apply(Plan.of(steps))
         if undo:
-            say(f"{target}: weight {weight}")
+            err(f"{target}: weight {weight}")
             return exit_codes.OK
         try:
             with status_line() as update:
                 left = target.connections if is_removed_at_once else _wait(application, table, target, timeout, update)
         except KeyboardInterrupt:
             again = f"--undo --weight {target.destination.weight or 1}"
-            say(f"interrupted; {target} stays at weight 0: drain it again to go on, or with {again} to put it back")
+            err(f"interrupted; {target} stays at weight 0: drain it again to go on, or with {again} to put it back")
             return exit_codes.INTERRUPTED
         if left is None:
-            say(f"{target} is gone: another program removed it")
+            err(f"{target} is gone: another program removed it")
             return exit_codes.OK
         if not keep:
             table.apply(Plan.of([target.removed()]))
-    end = f"the time was up with {_in_words(left)}" if left.active + left.inactive else "no connections left"
-    say(f"{target}: {end}; {'it stays at weight 0' if keep else 'removed'}")
-    # Those that are inactive are closing (TCP stays in TIME_WAIT for two minutes); but UDP knows no others.
+    end = f"the time was up with {_describe(left)}" if left.active + left.inactive else "no connections left"
+    err(f"{target}: {end}; {'it stays at weight 0' if keep else 'removed'}")
+    # Inactive TCP connections are closing (two minutes of TIME_WAIT), but all UDP connections count as inactive.
     cut = left.active or (service.protocol == Protocol.UDP and left.inactive)
     return exit_codes.TIME_UP if cut else exit_codes.OK
 
@@ -150,39 +149,39 @@ def _find(table: IPVSTable, key: ServiceKey, real: str) -> _Target:
         address, port = parse_endpoint(real)
     except ValueError as error:
         raise click.UsageError(str(error)) from error
-    (found,) = table.statistics(key).values()
+    (entry,) = table.statistics(key).values()
     port = key.port if port is None else port
-    for row, one in found.destinations.items():
+    for row, stats in entry.destinations.items():
         if row.address == address and row.port == port:
-            return _Target(found.service, row, one.connections, [other for other in found.destinations if other is not row])
-    there = ", ".join(map(str, list(found.destinations)[:10])) or "none"
-    msg = f"{key} has no destination {real}; there are: {there}"
+            return _Target(entry.service, row, stats.connections, [other for other in entry.destinations if other is not row])
+    existing = ", ".join(map(str, list(entry.destinations)[:10])) or "none"
+    msg = f"{key} has no destination {real}; there are: {existing}"
     raise Stopped(msg)
 
 
 def _wait(application: Application, table: IPVSTable, target: _Target, timeout: float, update: Update) -> Connections | None:
-    """Until its connections have ended or the time is up: what is left, or None when the destination has gone."""
+    """Wait for the connections to end, or the timeout. Return those left, or None if the destination is gone."""
     deadline = application.clock() + timeout
-    before, told = -1, False
+    before, warned = -1, False
     while True:
-        found = connections_of(table, target.service.key, target.destination)
-        if found is None:
+        current = connections_of(table, target.service.key, target.destination)
+        if current is None:
             return None
-        row, now = found
+        row, now = current
         if row.weight:
-            msg = f"another program gave {target} weight {row.weight} while it was draining: it was left so"
+            msg = f"another program gave {target} weight {row.weight} while it was draining: left unchanged"
             raise Stopped(msg)
         left, seconds = now.active + now.inactive, deadline - application.clock()
         if not left or seconds <= 0:
             return now
-        update(f"draining {target}: {_in_words(now)}, at most {seconds:.0f} s to go", left != before)
-        if now.persistent and not told:
-            told = True
+        update(f"draining {target}: {_describe(now)}, at most {seconds:.0f} s to go", left != before)
+        if now.persistent and not warned:
+            warned = True
             hint = "sysctl net.ipv4.vs.expire_quiescent_template=1 stops that"
-            say(f"{now.persistent} persistence templates keep sending their clients there; {hint}")
+            err(f"{now.persistent} persistence templates keep sending their clients there; {hint}")
         before = left
         application.sleep(max(0.05, min(_POLL_SECONDS, seconds)))
 
 
-def _in_words(connections: Connections) -> str:
+def _describe(connections: Connections) -> str:
     return f"{connections.active} active and {connections.inactive} inactive connections left"

@@ -29,13 +29,13 @@ from pyminuteman.ipvs import (
     format_table,
 )
 
-_FIVE = tuple(field.name for field in dataclasses.fields(Counters))
+_COUNTER_FIELDS = tuple(field.name for field in dataclasses.fields(Counters))
 
 
 def _view(view: View) -> Callable[[Verb], Verb]:
     helps = {
         View.STATISTICS: "Counters instead of weights.",
-        View.RATES: "The kernel's estimates of rates, a second.",
+        View.RATES: "The kernel's estimated rates per second.",
         View.THRESHOLDS: "Connection thresholds.",
         View.PERSISTENT: "Persistent connections.",
     }
@@ -67,7 +67,7 @@ def list_command(
         statistics = table.statistics(service)
         information = table.information()
     if form == "json":
-        head = {"version": 1, "kernel": _plain_information(information)}
+        head = {"version": 1, "kernel": plain_information(information)}
         out_json(head, "service", plain_listing(statistics.values()))
         return
     color = wants_color(sys.stdout, no_color=application.no_color)
@@ -84,36 +84,37 @@ def list_command(
 def _rules(table: IPVSTable, service: ServiceKey | None) -> str:
     if service is None:
         return table.export()
-    (found,) = table.statistics(service).values()
-    return format_table({found.service: tuple(found.destinations)})
+    (entry,) = table.statistics(service).values()
+    return format_table({entry.service: tuple(entry.destinations)})
 
 
 def plain_listing(statistics: Iterable[ServiceStatistics]) -> Iterator[dict[str, Any]]:
-    """The services of ``-o json``: the format of desired state, with ``statistics`` added, which input passes over."""
-    for one in statistics:
-        (plain,) = to_plain([(one.service, tuple(one.destinations))])
-        plain["statistics"] = _five(one.counters) | {"rates": _five(one.rates)}
-        for row, numbers in zip(plain["destination"], one.destinations.values(), strict=True):
+    """The services of ``-o json``: the format of desired state, with ``statistics`` added, which is ignored on input."""
+    for entry in statistics:
+        (plain,) = to_plain([(entry.service, tuple(entry.destinations))])
+        plain["statistics"] = _plain_counters(entry.counters) | {"rates": _plain_counters(entry.rates)}
+        for row, numbers in zip(plain["destination"], entry.destinations.values(), strict=True):
             row["statistics"] = _plain_numbers(numbers)
         yield plain
 
 
-def _five(row: Counters | Rates) -> dict[str, Any]:
-    """As :func:`dataclasses.asdict`, whose deep copies a table of 100,000 destinations feels."""
-    return {name: getattr(row, name) for name in _FIVE}
+def _plain_counters(row: Counters | Rates) -> dict[str, Any]:
+    """Like :func:`dataclasses.asdict`, without its deep copies, which are slow for 100,000 destinations."""
+    return {name: getattr(row, name) for name in _COUNTER_FIELDS}
 
 
 def _plain_numbers(numbers: DestinationStatistics) -> dict[str, Any]:
     now = numbers.connections
-    return _five(numbers.counters) | {
-        "rates": _five(numbers.rates),
+    return _plain_counters(numbers.counters) | {
+        "rates": _plain_counters(numbers.rates),
         "active_connections": now.active,
         "inactive_connections": now.inactive,
         "persistent_connections": now.persistent,
     }
 
 
-def _plain_information(information: KernelInformation) -> dict[str, Any]:
+def plain_information(information: KernelInformation) -> dict[str, Any]:
+    """The kernel's IPVS version and connection table size, for JSON output."""
     version = ".".join(map(str, information.version))
     return {"ipvs_version": version, "connection_table_size": information.connection_table_size}
 
@@ -132,9 +133,9 @@ def connections_command(application: Application, *, form: str, service: Service
             raise click.UsageError(msg)
         name = service.protocol.name if isinstance(service.protocol, Protocol) else ""
         wanted = (name, service.address, service.port)
-        connections = [one for one in connections if (one.protocol, one.virtual, one.virtual_port) == wanted]
+        connections = [row for row in connections if (row.protocol, row.virtual, row.virtual_port) == wanted]
     if form == "json":
-        out(json.dumps({"version": 1, "connection": [dataclasses.asdict(one) for one in connections]}, indent=2))
+        out(json.dumps({"version": 1, "connection": [dataclasses.asdict(row) for row in connections]}, indent=2))
         return
     out("".join(f"{clean(line)}\n" for line in format_connections(connections)))
 
@@ -148,7 +149,7 @@ def info_command(application: Application, *, form: str) -> None:
         information, timeouts, daemons = table.information(), table.timeouts(), table.sync_daemons()
         snapshot = table.snapshot()
     roles = [daemon.role.name.lower() for daemon in daemons]
-    plain = _plain_information(information) | {
+    plain = plain_information(information) | {
         "services": len(snapshot),
         "destinations": snapshot.destination_count,
         "timeouts": dataclasses.asdict(timeouts),

@@ -34,7 +34,7 @@ def _check_scope(_context: click.Context, _parameter: click.Parameter, words: tu
 
 
 def scope(*, required: bool = False) -> Callable[[Verb], Verb]:
-    """``--scope``, as words that are known to be good."""
+    """The ``--scope`` option: validated, and passed on as strings."""
     return click.option(
         "--scope",
         "scope_words",
@@ -51,7 +51,7 @@ def service_key(tcp: str | None, udp: str | None, sctp: str | None, mark: str | 
     """The service that ``-t``, ``-u``, ``--sctp-service``, or ``-f`` and ``-6`` mean; None when none of them was given.
 
     Raises:
-        click.UsageError: Several were given, or one that is none.
+        click.UsageError: Several were given, or an invalid one.
     """
     given = [(name, text) for name, text in (("tcp", tcp), ("udp", udp), ("sctp", sctp), ("fwmark", mark)) if text is not None]
     if ipv6 and mark is None:
@@ -85,7 +85,7 @@ def with_service(*, required: bool) -> Callable[[Verb], Verb]:
         @click.option("-u", "--udp-service", "udp", metavar="ADDRESS:PORT", help="The UDP service.")
         @click.option("--sctp-service", "sctp", metavar="ADDRESS:PORT", help="The SCTP service.")
         @click.option("-f", "--fwmark-service", "mark", metavar="N", help="The service of this firewall mark.")
-        @click.option("-6", "--ipv6", "ipv6", is_flag=True, help="With -f: that of IPv6.")
+        @click.option("-6", "--ipv6", "ipv6", is_flag=True, help="With -f: the IPv6 service.")
         @wraps(verb)
         def wrapped(
             *args: Any, tcp: str | None, udp: str | None, sctp: str | None, mark: str | None, ipv6: bool, **extra: Any

@@ -1,6 +1,6 @@
-"""What ``minuteman ipvs watch`` prints: rates from the differences of counters. Pure.
+"""Rates for ``minuteman ipvs watch``, computed from counter differences. Pure.
 
-The kernel's own estimates are smoothed over some eight seconds and whole numbers; these are what happened between two readings.
+The kernel's estimates are integers smoothed over about eight seconds; these cover exactly the time between two readings.
 """
 
 from __future__ import annotations
@@ -17,15 +17,15 @@ Table = Mapping[ServiceKey, ServiceStatistics]
 _FIELDS = [field.name for field in dataclasses.fields(Counters)]
 
 _NAME_WIDTH: Final = 26
-"""Of 80 columns, the others take 52. IPv6 addresses take more than that."""
+"""The other columns take 52 of 80. IPv6 addresses widen this one."""
 _COLUMNS: Final = {"Weight": 7, "Active": 7, "InAct": 6, "CPS": 6, "InPPS": 6, "OutPPS": 7, "InBPS": 6, "OutBPS": 7}
-"""What matters most first: a narrower terminal cuts the others off."""
+"""Most important first, because a narrow terminal cuts off the rest."""
 
 
 def rates(before: Counters | None, after: Counters, seconds: float) -> dict[str, float] | None:
-    """A second, by the names of :class:`Counters`; None where nothing is known of before.
+    """Per-second rates by :class:`Counters` field; None without an earlier reading.
 
-    A counter that has gone down was set to zero in between, or its row was added anew: it is taken from zero.
+    A counter that decreased was zeroed or its row recreated, so it counts from zero.
     """
     if before is None or seconds <= 0:
         return None
@@ -40,15 +40,15 @@ def _counters(table: Table | None, key: ServiceKey) -> Counters | None:
 
 def _destination_counters(table: Table | None, key: ServiceKey) -> dict[bytes, Counters]:
     service = table.get(key) if table else None
-    return {row.key: one.counters for row, one in service.destinations.items()} if service else {}
+    return {row.key: stats.counters for row, stats in service.destinations.items()} if service else {}
 
 
 def busiest(before: Table | None, after: Table, seconds: float) -> list[ServiceStatistics]:
     """Services, those with the most new connections (then bytes) first."""
 
     def order(service: ServiceStatistics) -> tuple[float, float]:
-        found = rates(_counters(before, service.service.key), service.counters, seconds)
-        return (-found["connections"], -found["in_bytes"] - found["out_bytes"]) if found else (0.0, 0.0)
+        per_second = rates(_counters(before, service.service.key), service.counters, seconds)
+        return (-per_second["connections"], -per_second["in_bytes"] - per_second["out_bytes"]) if per_second else (0.0, 0.0)
 
     return sorted(after.values(), key=order)
 
@@ -64,45 +64,45 @@ def short(number: float) -> str:
 
 
 def format_sample(before: Table | None, after: Table, seconds: float, *, busiest_first: bool = False) -> Iterator[str]:
-    """Lines, without their ends: titles, and then each service with its destinations."""
+    """Yield the header lines, then each service with its destinations."""
     services = busiest(before, after, seconds) if busiest_first else list(after.values())
     rows: list[tuple[str, Sequence[object]]] = [("Prot LocalAddress:Port", list(_COLUMNS)), ("  -> RemoteAddress:Port", ())]
     for service in services:
         key = service.service.key
         old = _destination_counters(before, key)
-        connections = [one.connections for one in service.destinations.values()]
-        active, inactive = sum(one.active for one in connections), sum(one.inactive for one in connections)
+        connections = [stats.connections for stats in service.destinations.values()]
+        active, inactive = sum(stats.active for stats in connections), sum(stats.inactive for stats in connections)
         own = rates(_counters(before, key), service.counters, seconds)
         rows.append((service_name(key), ("", short(active), short(inactive), *_rates(own))))
-        for row, one in service.destinations.items():
-            now, found = one.connections, rates(old.get(row.key), one.counters, seconds)
-            rows.append((f"  -> {row}", (short(row.weight), short(now.active), short(now.inactive), *_rates(found))))
+        for row, stats in service.destinations.items():
+            now, per_second = stats.connections, rates(old.get(row.key), stats.counters, seconds)
+            rows.append((f"  -> {row}", (short(row.weight), short(now.active), short(now.inactive), *_rates(per_second))))
     width = max(_NAME_WIDTH, *(len(name) for name, _ in rows))
     for name, cells in rows:
         columns = "".join(f"{cell:>{size}}" for cell, size in zip(cells, _COLUMNS.values(), strict=False))
         yield f"{name:{width}}{columns}".rstrip()
 
 
-def _rates(found: dict[str, float] | None) -> list[str]:
-    return ["-" if found is None else short(found[name]) for name in _FIELDS]
+def _rates(per_second: dict[str, float] | None) -> list[str]:
+    return ["-" if per_second is None else short(per_second[name]) for name in _FIELDS]
 
 
 def plain_sample(before: Table | None, after: Table, seconds: float, time: str) -> dict[str, Any]:
-    """One sample as data."""
+    """One sample for JSON output."""
     services = []
     for key, service in after.items():
         (plain,) = to_plain([(service.service, tuple(service.destinations))])
         plain["rates"] = _rounded(rates(_counters(before, key), service.counters, seconds))
         plain["statistics"] = dataclasses.asdict(service.counters)
         old = _destination_counters(before, key)
-        for row, (destination, one) in zip(plain["destination"], service.destinations.items(), strict=True):
-            row["rates"] = _rounded(rates(old.get(destination.key), one.counters, seconds))
-            row["statistics"] = dataclasses.asdict(one.counters)
-            row["active_connections"] = one.connections.active
-            row["inactive_connections"] = one.connections.inactive
+        for row, (destination, stats) in zip(plain["destination"], service.destinations.items(), strict=True):
+            row["rates"] = _rounded(rates(old.get(destination.key), stats.counters, seconds))
+            row["statistics"] = dataclasses.asdict(stats.counters)
+            row["active_connections"] = stats.connections.active
+            row["inactive_connections"] = stats.connections.inactive
         services.append(plain)
     return {"version": 1, "time": time, "interval_seconds": round(seconds, 3), "service": services}
 
 
-def _rounded(found: dict[str, float] | None) -> dict[str, float] | None:
-    return {name: round(value, 3) for name, value in found.items()} if found else None
+def _rounded(per_second: dict[str, float] | None) -> dict[str, float] | None:
+    return {name: round(value, 3) for name, value in per_second.items()} if per_second else None

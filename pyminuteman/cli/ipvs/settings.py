@@ -1,4 +1,4 @@
-"""``minuteman ipvs zero``, ``timeouts`` and ``daemons``: what is not the table itself."""
+"""``minuteman ipvs zero``, ``timeouts`` and ``daemons``."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from pyminuteman.cli.application import Application, pass_application
 from pyminuteman.cli.groups import VerbGroup
 from pyminuteman.cli.ipvs.options import with_service
 from pyminuteman.cli.options import Number, dry_run, examples, output
-from pyminuteman.cli.terminal import clean, out, say
+from pyminuteman.cli.terminal import clean, err, out
 from pyminuteman.ipvs import ServiceKey, SyncDaemon, SyncRole, Timeouts
 
 _SECONDS = Number(1, 2147483)
@@ -26,11 +26,11 @@ def zero_command(application: Application, *, dry_run: bool, service: ServiceKey
     """Set counters to zero: of one service and its destinations, or of the whole table."""
     what = str(service) if service else "all services"
     if dry_run:
-        say(f"would set the counters of {what} to zero")
+        err(f"would set the counters of {what} to zero")
         return
     with application.table() as table:
         table.zero(service)
-    say(f"set the counters of {what} to zero")
+    err(f"set the counters of {what} to zero")
 
 
 @click.command("timeouts", epilog=examples("minuteman ipvs timeouts --udp 30"))
@@ -51,7 +51,7 @@ def timeouts_command(
         timeouts = table.timeouts()
     if dry_run:
         given = {name: value for name, value in dataclasses.asdict(wanted).items() if value}
-        say(f"would set {' '.join(f'{name} {value}' for name, value in given.items()) or 'nothing'}; they are now:")
+        err(f"would set {' '.join(f'{name} {value}' for name, value in given.items()) or 'nothing'}; they are now:")
     if form == "json":
         out(json.dumps({"version": 1} | dataclasses.asdict(timeouts)))
     else:
@@ -70,16 +70,16 @@ def daemons_command(ctx: click.Context) -> None:
 @output("text", "json")
 @pass_application
 def daemons_list(application: Application, *, form: str = "text") -> None:
-    """List those that run, as ipvsadm -L --daemon does."""
+    """List running daemons, as ipvsadm -L --daemon does."""
     with application.table() as table:
         daemons = table.sync_daemons()
     if form == "json":
         out(json.dumps({"version": 1, "daemon": [_plain(daemon) for daemon in daemons]}, indent=2))
         return
-    for one in daemons:
-        settings = f"mcast={one.interface}, syncid={one.sync_id}, maxlen={one.payload_bytes}"
-        settings += f", group={one.group}, port={one.port}, ttl={one.ttl}"
-        out(clean(f"{one.role.name.lower()} sync daemon ({settings})"))
+    for daemon in daemons:
+        settings = f"mcast={daemon.interface}, syncid={daemon.sync_id}, maxlen={daemon.payload_bytes}"
+        settings += f", group={daemon.group}, port={daemon.port}, ttl={daemon.ttl}"
+        out(clean(f"{daemon.role.name.lower()} sync daemon ({settings})"))
 
 
 def _plain(daemon: SyncDaemon) -> dict[str, Any]:
@@ -92,7 +92,7 @@ _ROLE = click.argument("role", type=click.Choice(["master", "backup"]))
 @daemons_command.command("start", epilog=examples("minuteman ipvs daemons start master --interface eth0"))
 @_ROLE
 @click.option("--interface", required=True, metavar="NAME", help="It must be up and have multicast.")
-@click.option("--sync-id", type=Number(0, 255), default=0, show_default=True, help="A backup's 0 takes any.")
+@click.option("--sync-id", type=Number(0, 255), default=0, show_default=True, help="On a backup, 0 accepts any id.")
 @click.option("--payload", type=Number(0, 65535), default=0, help="Longest message, in bytes; by default from the MTU.")
 @click.option("--group", default="", metavar="ADDRESS", help="Multicast group; by default 224.0.0.81.")
 @click.option("--port", type=Number(0, 65535), default=0, help="By default 8848.")
@@ -111,17 +111,17 @@ def daemons_start(
     ttl: int,
     dry_run: bool,
 ) -> None:
-    """Start one. The master sends this host's connections, the backup receives a master's."""
+    """Start a daemon. The master sends this host's connections, the backup receives a master's."""
     try:
         daemon = SyncDaemon(SyncRole[role.upper()], interface, sync_id, payload, group, port, ttl)
     except ValueError as error:
         raise click.UsageError(str(error)) from error
     if dry_run:
-        say(f"would start the {role} synchronisation daemon on {interface}")
+        err(f"would start the {role} synchronisation daemon on {interface}")
         return
     with application.table() as table:
         table.start_sync_daemon(daemon)
-    say(f"started the {role} synchronisation daemon on {interface}")
+    err(f"started the {role} synchronisation daemon on {interface}")
 
 
 @daemons_command.command("stop")
@@ -129,10 +129,10 @@ def daemons_start(
 @dry_run
 @pass_application
 def daemons_stop(application: Application, *, role: str, dry_run: bool) -> None:
-    """Stop one."""
+    """Stop a daemon."""
     if dry_run:
-        say(f"would stop the {role} synchronisation daemon")
+        err(f"would stop the {role} synchronisation daemon")
         return
     with application.table() as table:
         table.stop_sync_daemon(SyncRole[role.upper()])
-    say(f"stopped the {role} synchronisation daemon")
+    err(f"stopped the {role} synchronisation daemon")

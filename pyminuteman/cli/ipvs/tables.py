@@ -1,8 +1,7 @@
-"""What ``minuteman ipvs list`` prints: tables in ipvsadm's words and columns. Pure.
+"""The tables of ``minuteman ipvs list``, in ipvsadm's format. Pure.
 
-Byte for byte what ipvsadm 1.31 prints, but for: the order of rows, which is that of numbers (ipvsadm compares by wrapped
-differences, and puts 192.168.0.1 before 10.0.0.1); firewall marks above 2**31 - 1, which are not shown as negative; and a third
-scheduler flag of sh and mh, which ipvsadm leaves out.
+The output matches ipvsadm 1.31 byte for byte, except that rows are in numeric order (ipvsadm compares wrapped differences and puts
+192.168.0.1 before 10.0.0.1), firewall marks above 2**31 - 1 are not negative, and the third scheduler flag of sh and mh is shown.
 """
 
 from __future__ import annotations
@@ -35,7 +34,7 @@ _WORDS = {
 
 
 class View(Enum):
-    """Which columns."""
+    """The set of columns to show."""
 
     PLAIN = "plain"
     STATISTICS = "stats"
@@ -99,14 +98,14 @@ def format_listing(
     exact: bool = False,
     quiesced: Callable[[str], str] = str,
 ) -> Iterator[str]:
-    """Lines, without their ends.
+    """Yield the listing's lines, without newlines.
 
     Args:
         table: Services with their destinations and counters, in the order wanted.
         view: Which columns.
         information: For the first line; None leaves it out, as ipvsadm does for one service.
         exact: Do not shorten large numbers.
-        quiesced: Applied to the lines of destinations of weight 0: colour.
+        quiesced: Styles the lines of destinations of weight 0.
     """
     if information:
         version = ".".join(map(str, information.version))
@@ -144,15 +143,15 @@ def _columns(destination: Destination, numbers: DestinationStatistics, view: Vie
 
 
 def format_connections(connections: Iterable[Connection]) -> Iterator[str]:
-    """As ``ipvsadm -Lnc``: lines, without their ends."""
+    """Yield lines like those of ``ipvsadm -Lnc``, without newlines."""
     yield "IPVS connection entries"
     yield "pro expire state       source             virtual            destination"
-    for one in connections:
-        minutes, seconds = divmod(one.expires_seconds, 60)
+    for row in connections:
+        minutes, seconds = divmod(row.expires_seconds, 60)
         ends = (
-            format_endpoint(one.client, one.client_port),
-            format_endpoint(one.virtual, one.virtual_port),
-            format_endpoint(one.destination, one.destination_port),
+            format_endpoint(row.client, row.client_port),
+            format_endpoint(row.virtual, row.virtual_port),
+            format_endpoint(row.destination, row.destination_port),
         )
-        line = f"{one.protocol:3} {minutes:02}:{seconds:02}  {one.state:11} {ends[0]:18} {ends[1]:18} {ends[2]}"
-        yield " ".join(filter(None, (line, one.engine, one.engine_data)))
+        line = f"{row.protocol:3} {minutes:02}:{seconds:02}  {row.state:11} {ends[0]:18} {ends[1]:18} {ends[2]}"
+        yield " ".join(filter(None, (line, row.engine, row.engine_data)))

@@ -8,11 +8,18 @@ import click
 
 from pyminuteman.cli import exit_codes, options
 from pyminuteman.cli.application import Application, pass_application
-from pyminuteman.cli.changes import carry_out, doomed, in_words, narrowed, refuse_empty, show_plan
+from pyminuteman.cli.changes import (
+    apply_and_report,
+    confirmed_scope,
+    describe_removals,
+    refuse_empty,
+    show_plan,
+    undesired_services,
+)
 from pyminuteman.cli.desired import to_plain
 from pyminuteman.cli.files import read_source
 from pyminuteman.cli.ipvs import options as ipvs_options
-from pyminuteman.cli.terminal import out, out_json, say
+from pyminuteman.cli.terminal import err, out, out_json
 from pyminuteman.cli.toml_writer import format_toml
 from pyminuteman.ipvs import Destination, IPVSTable, Plan, RemoveDestination, RemoveService, Scope, Service, Snapshot
 
@@ -55,30 +62,32 @@ def import_command(
     yes: bool,
     form: str,
 ) -> int:
-    """Add what a file says, in place of ipvsadm -R.
+    """Add the services of a file, like ipvsadm -R.
 
-    It takes what ipvsadm -S, -Sn and ipvsadm-save write, and the other formats. If a line is invalid, nothing is done. What is
-    there is edited; nothing is removed without --replace.
+    Accepts the output of ipvsadm -S, -Sn and ipvsadm-save, and the other formats. If a line is invalid, nothing is done. Existing
+    entries are edited; nothing is removed without --replace.
     """
     source = read_source(path, kind, allow_empty=allow_empty)
     desired = source.table.services
     refuse_empty(source, allowed=allow_empty or not replace)
     with application.backend() as backend:
         snapshot = IPVSTable(scope=Scope.everything(), backend=backend).snapshot()
-        gone = doomed(snapshot, desired, Scope.everything()) if replace else []
-        table = IPVSTable(scope=narrowed(desired, gone), backend=backend)
+        gone = undesired_services(snapshot, desired, Scope.everything()) if replace else []
+        table = IPVSTable(scope=confirmed_scope(desired, gone), backend=backend)
         plan = table.plan(desired) if replace else _without_removals(table.plan(_merged(snapshot, desired)))
-        say(plan.summary())
+        err(plan.summary())
         if dry_run:
             show_plan(plan, form, everything=True)
             return exit_codes.OK
-        application.confirm(in_words(gone, snapshot), "remove the services that the file does not have", yes=yes)
-        code, _ = carry_out(application, plan, lambda progress: table.apply(plan, progress=progress), form=form, source=source)
+        application.confirm(describe_removals(gone, snapshot), "remove the services that the file does not have", yes=yes)
+        code, _ = apply_and_report(
+            application, plan, lambda progress: table.apply(plan, progress=progress), form=form, source=source
+        )
         return code
 
 
 def _merged(snapshot: Snapshot, desired: Mapping[Service, tuple[Destination, ...]]) -> dict[Service, tuple[Destination, ...]]:
-    """The file's services with the file's destinations, and those that are there beside them."""
+    """The file's services, with both the file's destinations and the existing ones."""
     merged: dict[Service, tuple[Destination, ...]] = {}
     for service, destinations in desired.items():
         named = {destination.key for destination in destinations}
@@ -88,7 +97,7 @@ def _merged(snapshot: Snapshot, desired: Mapping[Service, tuple[Destination, ...
 
 
 def _without_removals(plan: Plan) -> Plan:
-    """What somebody added between our two reads is not ours to remove."""
+    """Drop removals: they would hit rows that another program added between our two reads."""
     if not any(isinstance(operation, RemoveDestination | RemoveService) for operation in plan):
         return plan
     return Plan.of(operation for operation in plan if not isinstance(operation, RemoveDestination | RemoveService))

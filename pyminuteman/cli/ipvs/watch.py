@@ -31,9 +31,9 @@ if TYPE_CHECKING:
     default=2.0,
     show_default=True,
     metavar="SECONDS",
-    help="Between two readings; the kernel updates its counters every 2 seconds.",
+    help="Time between readings; the kernel updates its counters every 2 seconds.",
 )
-@click.option("--count", type=Number(1), metavar="N", help="Stop after so many samples.")
+@click.option("--count", type=Number(1), metavar="N", help="Stop after N samples.")
 @click.option("--busiest", is_flag=True, help="Services with the most new connections first.")
 @options.output("table", "json")
 @ipvs_options.with_service(required=False)
@@ -41,9 +41,9 @@ if TYPE_CHECKING:
 def watch_command(
     application: Application, *, interval: float, count: int | None, busiest: bool, form: str, service: ServiceKey | None
 ) -> int:
-    """Show connections, packets and bytes a second of every service and destination, until Ctrl-C (exit code 0) or --count.
+    """Show connections, packets and bytes per second for every service and destination, until Ctrl-C (exit code 0) or --count.
 
-    -o json prints a line a sample.
+    -o json prints one line per sample.
     """
     with application.table() as table, _display(application, form) as show:
         samples = _samples(application, table, service, interval)
@@ -57,11 +57,11 @@ def watch_command(
 def _samples(
     application: Application, table: IPVSTable, service: ServiceKey | None, interval: float
 ) -> Iterator[tuple[str, float, Table, Table]]:
-    """When, the seconds since the reading before, that reading, and this one."""
+    """Yield the timestamp, elapsed seconds, previous reading and current reading."""
     before, then = _read(table, service), application.clock()
     due = then
     while True:
-        # Against the clock, so that what reading costs does not add up.
+        # Schedule by the clock, so that reading time causes no drift.
         due = max(due + interval, application.clock())
         application.sleep(due - application.clock())
         after, now = _read(table, service), application.clock()
@@ -73,12 +73,12 @@ def _read(table: IPVSTable, service: ServiceKey | None) -> Table:
     try:
         return table.statistics(service)
     except NoSuchService:
-        return {}  # not yet there, or no more: it may come
+        return {}  # it may appear later
 
 
 @contextmanager
 def _display(application: Application, form: str) -> Iterator[Callable[[dict[str, object], list[str]], None]]:
-    """Shows a sample, whichever way."""
+    """Yield a function that shows a sample: live on a terminal, otherwise line by line."""
     if form == "json" or not is_terminal(sys.stdout):
 
         def write(plain: dict[str, object], lines: list[str]) -> None:

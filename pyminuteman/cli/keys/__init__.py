@@ -1,6 +1,6 @@
 """``minuteman keys``: the table of its verbs.
 
-A key never is an argument: others on this machine can see those. It goes through files and standard input.
+Keys are passed in files or on standard input, never as arguments, which other users can see.
 """
 
 from __future__ import annotations
@@ -21,10 +21,9 @@ VERBS: Final = {
     "use": ("pyminuteman.cli.keys.files", "Encrypt with another key of a file."),
     "remove": ("pyminuteman.cli.keys.files", "Remove a key from a file."),
 }
-"""Verb to its module, which has it as ``VERB_command``, and its line of help."""
 
 _BY_HAND: Final = """\b
-A rotation by hand; each step on every node before the next, and 'minuteman reload' behind each:
+A rotation by hand; each step on every node before the next, and 'minuteman reload' after each:
   minuteman keys add FILE        a new key, on one node; and from there to each other node:
   minuteman keys show FILE ID | ssh OTHER minuteman keys add FILE --stdin
   minuteman keys use FILE ID     encrypt with the new key
@@ -32,6 +31,6 @@ A rotation by hand; each step on every node before the next, and 'minuteman relo
 """
 
 
-@click.group("keys", cls=LazyGroup, table=VERBS, usual="status", epilog=_BY_HAND)
+@click.group("keys", cls=LazyGroup, table=VERBS, default_verb="status", epilog=_BY_HAND)
 def group() -> None:
     """The keys that the nodes of a cluster share. Without a command: which node uses which."""

@@ -13,11 +13,11 @@ import click
 
 from pyminuteman.api.client import DaemonClient
 from pyminuteman.api.client_errors import DaemonError
-from pyminuteman.cli.asking import socket_option
+from pyminuteman.cli.daemon_api import socket_option
 from pyminuteman.cli.exit_codes import Stopped
 from pyminuteman.cli.keys.holders import Holder, expected, holders
 from pyminuteman.cli.options import dry_run, examples, output
-from pyminuteman.cli.terminal import is_terminal, out, say
+from pyminuteman.cli.terminal import err, is_terminal, out
 from pyminuteman.encodings import decode
 from pyminuteman.errors import ConfigurationError
 from pyminuteman.membership.errors import KeyringError
@@ -33,13 +33,13 @@ from pyminuteman.membership.security.keyring import KEYS_MAX
 from pyminuteman.membership.security.keys import Key, parse_key_id
 
 Change: TypeAlias = Callable[[list[KeyEntry]], list[KeyEntry]]
-"""From the keys of a file to those that it is to have."""
+"""An edit of a key file's entries."""
 
-_ASK_SECONDS: Final = 5.0
+_DAEMON_TIMEOUT_SECONDS: Final = 5.0
 
 
 def parse_id(_context: click.Context, _parameter: click.Parameter, text: str | None) -> bytes | None:
-    """The id of a key, as an argument or option has it."""
+    """Parse a key id; a click callback."""
     try:
         return None if text is None else parse_key_id(text)
     except KeyringError as error:
@@ -48,12 +48,12 @@ def parse_id(_context: click.Context, _parameter: click.Parameter, text: str | N
 
 file_argument = click.argument("file", metavar="FILE", type=click.Path(readable=False))
 _id = click.argument("key_id", metavar="ID", callback=parse_id)
-_force = click.option("--force", is_flag=True, help="Also when that cuts off a node of the cluster.")
+_force = click.option("--force", is_flag=True, help="Proceed even if that cuts off a node.")
 
 
 @click.command("generate", epilog=examples("minuteman keys generate --output /etc/minuteman/cluster.key"))
 @click.option("--output", "path", metavar="FILE", type=click.Path(), help="Write it there, readable by its owner only (0600).")
-@click.option("--force", is_flag=True, help="With --output: take the place of a file that is there.")
+@click.option("--force", is_flag=True, help="With --output: overwrite an existing file.")
 def generate_command(*, path: str | None, force: bool) -> None:
     """Make a key file with one new key, on standard output by default."""
     if force and path is None:
@@ -62,12 +62,12 @@ def generate_command(*, path: str | None, force: bool) -> None:
     entry = KeyEntry(Key.generate())
     if path is None:
         if is_terminal(sys.stdout):
-            say("this is a secret: better use --output FILE")
+            err("this is a secret: better use --output FILE")
         out(format_key_file([entry]))
         return
-    with configuration(path):
+    with key_file_errors(path):
         save_key_file(path, [entry], overwrite=force)
-    say(f"wrote the key {entry.key} to {path}")
+    err(f"wrote the key {entry.key} to {path}")
 
 
 @click.command("list")
@@ -75,7 +75,7 @@ def generate_command(*, path: str | None, force: bool) -> None:
 @output("text", "json")
 def list_command(*, file: str, form: str) -> None:
     """Show the ids of a file's keys, and no secret. The first encrypts (seals), all decrypt (open)."""
-    with configuration(file):
+    with key_file_errors(file):
         entries = load_key_entries(file)
     if form == "json":
         rows = [{"id": str(entry.key), "seals": number == 0} for number, entry in enumerate(entries)]
@@ -90,21 +90,21 @@ def list_command(*, file: str, form: str) -> None:
 @_id
 def show_command(*, file: str, key_id: bytes) -> None:
     """Print one key as a key file: the secret, to be piped to another node's 'minuteman keys add FILE --stdin'."""
-    with configuration(file):
+    with key_file_errors(file):
         entry = find(load_key_entries(file), key_id)
     out(format_key_file([entry]))
 
 
 @click.command("add")
 @file_argument
-@click.option("--stdin", "from_stdin", is_flag=True, help="The key on standard input, instead of a new one.")
+@click.option("--stdin", "from_stdin", is_flag=True, help="Read the key from standard input instead of generating one.")
 @dry_run
 def add_command(*, file: str, from_stdin: bool, dry_run: bool) -> None:
     """Add a key to decrypt with: a new one, or that on standard input."""
-    with configuration("standard input"):
+    with key_file_errors("standard input"):
         new = parse_key_file(_read_stdin()) if from_stdin else [KeyEntry(Key.generate())]
     names = " and ".join(str(entry.key) for entry in new)
-    _edit(file, adding(new), f"add {names}", f"{file} has {names}: `use` it once every node has it", dry_run=dry_run)
+    _edit(file, add_keys(new), f"add {names}", f"{file} has {names}: `use` it once every node has it", dry_run=dry_run)
 
 
 @click.command("use")
@@ -114,11 +114,11 @@ def add_command(*, file: str, from_stdin: bool, dry_run: bool) -> None:
 @dry_run
 @socket_option
 def use_command(*, file: str, key_id: bytes, force: bool, dry_run: bool, path: Path) -> None:
-    """Encrypt with this key. Refuses while a node of the cluster lacks it, as this host's daemon knows."""
+    """Encrypt with this key. Refuses while a node of the cluster lacks it, according to the local daemon."""
     if not force:
         lacking = [node for node in _others(file, path) if key_id.hex() not in node.keys]
         _refuse(f"the key {key_id.hex()} is not on", lacking, "which could not read this node any more: add it there first")
-    _edit(file, using(key_id), f"seal with {key_id.hex()}", f"{file} seals with {key_id.hex()}", dry_run=dry_run)
+    _edit(file, use_key(key_id), f"seal with {key_id.hex()}", f"{file} seals with {key_id.hex()}", dry_run=dry_run)
 
 
 @click.command("remove")
@@ -128,26 +128,26 @@ def use_command(*, file: str, key_id: bytes, force: bool, dry_run: bool, path: P
 @dry_run
 @socket_option
 def remove_command(*, file: str, key_id: bytes, force: bool, dry_run: bool, path: Path) -> None:
-    """Remove a key from the file. Refuses while a node of the cluster encrypts with it, as this host's daemon knows."""
+    """Remove a key from the file. Refuses while a node of the cluster encrypts with it, according to the local daemon."""
     if not force:
         users = [node for node in _others(file, path) if node.uses == key_id.hex()]
         _refuse(
             f"the key {key_id.hex()} is used by", users, "which this node could not read any more: use another one there first"
         )
-    _edit(file, removing(key_id), f"remove {key_id.hex()}", f"{file} has {key_id.hex()} no more", dry_run=dry_run)
+    _edit(file, remove_key(key_id), f"remove {key_id.hex()}", f"removed {key_id.hex()} from {file}", dry_run=dry_run)
 
 
 def _others(file: str, path: Path) -> Sequence[Holder]:
-    """The other nodes that read what this file's node sends. None where no daemon answers, or one of another cluster: there is nobody to cut off."""
-    with configuration(file):
+    """The nodes that an edit of this file could cut off; empty if no daemon answers or it is in another cluster."""
+    with key_file_errors(file):
         own = {str(entry.key) for entry in load_key_entries(file)}
     try:
-        with DaemonClient(path, timeout_seconds=_ASK_SECONDS) as client:
+        with DaemonClient(path, timeout_seconds=_DAEMON_TIMEOUT_SECONDS) as client:
             nodes = holders(client)
     except DaemonError:
         return ()
-    is_ours = any(own.intersection(node.keys) for node in nodes if node.is_asked)
-    return [node for node in expected(nodes) if not node.is_asked] if is_ours else ()
+    is_ours = any(own.intersection(node.keys) for node in nodes if node.is_local)
+    return [node for node in expected(nodes) if not node.is_local] if is_ours else ()
 
 
 def _refuse(what: str, nodes: Sequence[Holder], why: str) -> None:
@@ -159,8 +159,8 @@ def _refuse(what: str, nodes: Sequence[Holder], why: str) -> None:
 # The steps of a rotation
 
 
-def adding(new: Sequence[KeyEntry]) -> Change:
-    """Hold these as well."""
+def add_keys(new: Sequence[KeyEntry]) -> Change:
+    """A change that adds keys for decryption."""
 
     def change(entries: list[KeyEntry]) -> list[KeyEntry]:
         held = {entry.key.id for entry in entries}
@@ -172,8 +172,8 @@ def adding(new: Sequence[KeyEntry]) -> Change:
     return change
 
 
-def using(key_id: bytes) -> Change:
-    """Encrypt with this one."""
+def use_key(key_id: bytes) -> Change:
+    """A change that makes this the encryption key."""
 
     def change(entries: list[KeyEntry]) -> list[KeyEntry]:
         chosen = find(entries, key_id)
@@ -182,30 +182,30 @@ def using(key_id: bytes) -> Change:
     return change
 
 
-def removing(key_id: bytes) -> Change:
-    """Hold this one no more."""
+def remove_key(key_id: bytes) -> Change:
+    """A change that removes this key."""
 
     def change(entries: list[KeyEntry]) -> list[KeyEntry]:
         chosen = find(entries, key_id)
         if chosen is entries[0]:
-            raise KeyringError(f"the key {chosen.key} seals: use another one first")
+            raise KeyringError(f"the key {chosen.key} is the primary key: use another one first")
         return [entry for entry in entries if entry is not chosen]
 
     return change
 
 
-def only(key_id: bytes) -> Change:
-    """Hold no other."""
+def keep_only(key_id: bytes) -> Change:
+    """A change that removes all other keys."""
     return lambda entries: [find(entries, key_id)]
 
 
 def edit(path: str, change: Change, *, dry_run: bool = False) -> bool:
-    """Change a key file, with no other edit in between; whether that changes anything.
+    """Edit a key file under its lock; return whether the keys change.
 
     Raises:
-        ConfigurationError: The file is invalid, or does not allow the change. It is as it was.
+        ConfigurationError: The file is invalid, or does not allow the change. It is unchanged.
     """
-    with configuration(path), editing_key_file(path):
+    with key_file_errors(path), editing_key_file(path):
         entries = load_key_entries(path)
         changed = change(entries)
         if changed != entries and not dry_run:
@@ -215,15 +215,11 @@ def edit(path: str, change: Change, *, dry_run: bool = False) -> bool:
 
 def _edit(path: str, change: Change, plan: str, done: str, *, dry_run: bool) -> None:
     is_change = edit(path, change, dry_run=dry_run)
-    say((f"would {plan} in {path}" if is_change else "nothing to do") if dry_run else done)
+    err((f"would {plan} in {path}" if is_change else "nothing to do") if dry_run else done)
 
 
 def find(entries: Sequence[KeyEntry], key_id: bytes) -> KeyEntry:
-    """The key of that id.
-
-    Raises:
-        KeyringError: It is not there.
-    """
+    """Return the key with this id, or raise :class:`KeyringError`."""
     for entry in entries:
         if entry.key.id == key_id:
             return entry
@@ -234,12 +230,12 @@ def _read_stdin() -> str:
     try:
         return decode(sys.stdin.buffer.read(64 * 1024))
     except UnicodeDecodeError:
-        raise KeyringError("what came is not text") from None
+        raise KeyringError("the input is not text") from None
 
 
 @contextmanager
-def configuration(path: str) -> Iterator[None]:
-    """What is wrong with a key file is a matter of configuration, and ends with the exit code of that."""
+def key_file_errors(path: str) -> Iterator[None]:
+    """Turn key file errors into :class:`ConfigurationError`, for its exit code."""
     try:
         yield
     except KeyringError as error:

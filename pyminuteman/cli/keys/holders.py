@@ -1,4 +1,4 @@
-"""Which node of the cluster holds which keys, as nodes tell each other: by their ids, which are no secret."""
+"""The keys that each node holds, by their gossiped ids, which are not secret."""
 
 from __future__ import annotations
 
@@ -6,22 +6,20 @@ from collections.abc import Iterable
 from typing import Any, Final, NamedTuple
 
 from pyminuteman.api.client import DaemonClient
-from pyminuteman.cli.asking import ask
+from pyminuteman.cli.daemon_api import ask
 
 _AWAY: Final = frozenset({"down", "unheard"})
 
 
 class Holder(NamedTuple):
-    """A node, and its keys as it last told them.
+    """A node and the keys it last reported.
 
     Attributes:
-        id: Its id.
-        name: What it calls itself.
-        label: What people call it: with a part of its id where others have its name.
+        label: The name, plus part of the id if the name is not unique.
         status: ``alive`` and so on.
-        address: Where others reach it, without the port.
-        keys: Ids; it encrypts with the first, and decrypts with all.
-        is_asked: It is the node that was asked.
+        address: The advertised address, without the port.
+        keys: Key ids; the first encrypts, all decrypt.
+        is_local: Whether this is the node whose daemon answered.
     """
 
     id: str
@@ -30,7 +28,7 @@ class Holder(NamedTuple):
     status: str
     address: str
     keys: tuple[str, ...]
-    is_asked: bool
+    is_local: bool
 
     @property
     def uses(self) -> str:
@@ -39,7 +37,7 @@ class Holder(NamedTuple):
 
     @property
     def is_away(self) -> bool:
-        """It is not heard, and may come back as it was."""
+        """Whether it is unreachable and may return with the same keys."""
         return self.status in _AWAY
 
     def __str__(self) -> str:
@@ -47,12 +45,12 @@ class Holder(NamedTuple):
 
 
 def holders(client: DaemonClient) -> list[Holder]:
-    """All nodes, the one that is asked first; those that have left as well.
+    """All nodes, the local one first, including those that have left.
 
     Raises:
         DaemonError: The daemon does not answer.
     """
-    return ask(client, "/v1/members", lambda answer: [_holder(one) for one in answer["members"]])[1]
+    return ask(client, "/v1/members", lambda answer: [_holder(member) for member in answer["members"]])[1]
 
 
 def _holder(member: dict[str, Any]) -> Holder:
@@ -63,5 +61,5 @@ def _holder(member: dict[str, Any]) -> Holder:
 
 
 def expected(nodes: Iterable[Holder]) -> list[Holder]:
-    """Those that are there or may come back: one that has left is started anew, with whatever key file it has by then."""
+    """The nodes that have not left. One that has left rereads its key file when it starts again."""
     return [node for node in nodes if node.status != "left"]

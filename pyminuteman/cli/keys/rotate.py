@@ -1,10 +1,10 @@
 """``minuteman keys rotate``: changes the key of the whole cluster, by commands on its nodes.
 
-1. Three steps, each done on all nodes before the next begins: hold the new key, encrypt with it, forget the others. So each node can read
-   every other one all the time, whoever has made the step already.
-2. What counts is what the nodes tell each other of their keys, not how a command ended. So it can be repeated, and taken up after an interruption.
-3. The key goes to other nodes by the operator's own way in, on standard input; never through the cluster: whoever has the old key, and
-   recorded that, would have the new one.
+1. Three steps, each finished on all nodes before the next: add the new key, encrypt with it, remove the others. So any two nodes can
+   read each other throughout.
+2. Progress is judged by the keys that nodes gossip, not by exit codes, so a rotation can be repeated or resumed.
+3. The key travels on the standard input of the operator's remote command, never through the cluster, where anyone with the old key
+   and a recording could read it.
 """
 
 from __future__ import annotations
@@ -24,34 +24,34 @@ from pyminuteman.api.client import DaemonClient
 from pyminuteman.cli import completion, exit_codes
 from pyminuteman.cli.amounts import counted
 from pyminuteman.cli.application import Application, pass_application
-from pyminuteman.cli.asking import socket_option
+from pyminuteman.cli.daemon_api import socket_option
 from pyminuteman.cli.exit_codes import Stopped
-from pyminuteman.cli.keys.files import adding, configuration, edit, file_argument, find, only, parse_id, using
+from pyminuteman.cli.keys.files import add_keys, edit, file_argument, find, keep_only, key_file_errors, parse_id, use_key
 from pyminuteman.cli.keys.holders import Holder, expected, holders
 from pyminuteman.cli.options import dry_run, examples
-from pyminuteman.cli.terminal import say
+from pyminuteman.cli.terminal import err
 from pyminuteman.errors import MinutemanError
 from pyminuteman.membership.security.key_file import KeyEntry, format_key_file, load_key_entries
 from pyminuteman.membership.security.keys import Key
 
-_AT_ONCE: Final = 16
+_MAX_PARALLEL: Final = 16
 _COMMAND_SECONDS: Final = 60.0
 _TRIES: Final = 3
-"""Of a step: a node that has not heard yet that the others use the new key goes on holding the old one, until it reads its file again."""
-_KNOWN_SECONDS: Final = 5.0
-"""Until what a node has told of its keys is known here; usually it takes less than one."""
-_AGAIN_SECONDS: Final = 1.0
-"""Before a node is asked again that could not do it."""
-_LOOK_SECONDS: Final = 0.25
+"""Attempts per step: a node that does not yet know that the others have switched keeps the old key until its next reload."""
+_PROPAGATION_SECONDS: Final = 5.0
+"""Time allowed for a node's keys to reach us by gossip; it usually takes less than a second."""
+_RETRY_SECONDS: Final = 1.0
+"""Pause before retrying a node that failed."""
+_POLL_SECONDS: Final = 0.25
 _HOST: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]*")
 
 
 class _Step(NamedTuple):
-    """One that each node makes."""
+    """A rotation step that every node performs."""
 
     name: str
     is_done: Callable[[Holder, str], bool]
-    """Whether this node has made it, given the id of the new key."""
+    """Whether a node has completed it, given the new key's id."""
 
 
 _HOLD: Final = _Step("hold", lambda node, key: key in node.keys)
@@ -69,14 +69,14 @@ _STEPS: Final = (_HOLD, _USE, _REMOVE)
 )
 @file_argument
 @click.option(
-    "--to", "key_id", metavar="ID", callback=parse_id, help="Go on with a rotation to this key of FILE; by default, a new one."
+    "--to", "key_id", metavar="ID", callback=parse_id, help="Resume a rotation to this key of FILE; by default, a new one."
 )
 @click.option(
     "--via",
     default="ssh -o BatchMode=yes {name}",
     show_default=True,
     metavar="COMMAND",
-    help="What runs a command on another node; {name} and {address} are the node's.",
+    help="The prefix that runs a command on another node; {name} and {address} are the node's.",
 )
 @click.option(
     "--without",
@@ -101,36 +101,36 @@ def rotate_command(
     """Change the key of the whole cluster: add a new one to FILE on all nodes, use it, and remove the old one.
 
     Run it on a node, as root; FILE has the same path on all of them. Each step is done on every node before the next, so none is cut
-    off. It stops at a node that cannot be reached, and shows how to go on. Nodes also reload the rest of their configuration.
+    off. It stops at a node that cannot be reached, and shows how to resume. Nodes also reload the rest of their configuration.
     """
     if "{name}" not in via and "{address}" not in via:
-        raise click.UsageError("--via tells by {name} or {address} on which node the command is to run")
+        raise click.UsageError("--via must contain {name} or {address}")
     with DaemonClient(path) as client:
         rotation = _Rotation(application, client, file, shlex.split(via), frozenset(without))
         rotation.check(key_id)
         if dry_run:
             return exit_codes.OK
         entry = KeyEntry(Key.generate()) if key_id is None else _read(file, key_id)
-        edit(file, adding([entry]))
+        edit(file, add_keys([entry]))
         try:
             for step in _STEPS:
-                rotation.make(step, entry)
+                rotation.run_step(step, entry)
         except (MinutemanError, KeyboardInterrupt):
-            say(f"the nodes can still read each other; to go on: minuteman keys rotate {file} --to {entry.key}")
+            err(f"the nodes can still read each other; to resume: minuteman keys rotate {file} --to {entry.key}")
             raise
         if gone := rotation.left_out():
-            say(f"cut off until they have {file} of this node: {', '.join(gone)}")
+            err(f"cut off until they have {file} of this node: {', '.join(gone)}")
     return exit_codes.OK
 
 
 def _read(file: str, key_id: bytes) -> KeyEntry:
-    with configuration(file):
+    with key_file_errors(file):
         return find(load_key_entries(file), key_id)
 
 
 @dataclass(frozen=True)
 class _Rotation:
-    """The nodes, and how they are reached."""
+    """A key rotation in progress."""
 
     application: Application
     client: DaemonClient
@@ -139,16 +139,16 @@ class _Rotation:
     without: frozenset[str]
 
     def check(self, key_id: bytes | None) -> None:
-        """Look whether it can be done, or gone on with. Changes nothing.
+        """Check that the rotation can start or resume. Changes nothing.
 
         Raises:
             Stopped: It cannot.
             ConfigurationError: The file is invalid, or lacks the key.
         """
         if not Path(self.file).is_absolute() or shlex.quote(self.file) != self.file:  # for the shell at the other end of ssh
-            msg = f"{self.file}: give its whole path, which is the same on all nodes and has no blanks"
+            msg = f"{self.file}: give its absolute path, which is the same on all nodes and has no blanks"
             raise Stopped(msg)
-        with configuration(self.file):
+        with key_file_errors(self.file):
             own = tuple(str(entry.key) for entry in load_key_entries(self.file))
         if key_id is not None:
             _read(self.file, key_id)
@@ -157,37 +157,33 @@ class _Rotation:
             msg = f"there is no node {', '.join(sorted(self.without - known))}; see 'minuteman members'"
             raise Stopped(msg)
         nodes = self._nodes()
-        if not any(set(own) & set(node.keys) for node in nodes if node.is_asked):
+        if not any(set(own) & set(node.keys) for node in nodes if node.is_local):
             msg = f"the daemon of this node uses none of the keys in {self.file}: see 'minuteman keys status'"
             raise Stopped(msg)
         if key_id is None and (len(own) > 1 or any(node.keys != own for node in nodes)):
             msg = "an earlier rotation has not ended: see 'minuteman keys status', and name the key that is to stay by --to ID"
             raise Stopped(msg)
         if away := [str(node) for node in nodes if node.is_away]:
-            msg = f"{', '.join(away)}: away, and would be cut off. Wait until it is back, or leave it out by --without. Nothing was changed"
+            msg = f"{', '.join(away)}: unreachable, and would be cut off. Wait until it is back, or leave it out by --without. Nothing was changed"
             raise Stopped(msg)
-        others = [node for node in nodes if not node.is_asked]
+        others = [node for node in nodes if not node.is_local]
         if failed := self._on_each(others, lambda node: self._command(node, "keys", "list", self.file)):
             raise Stopped("\n".join([*_lines(failed), "nothing was changed"]))
-        say(f"{counted(len(nodes), 'node')} can be reached, with {self.file}")
+        err(f"{counted(len(nodes), 'node')} can be reached, with {self.file}")
 
-    def make(self, step: _Step, entry: KeyEntry) -> None:
-        """Have every node make it.
-
-        Raises:
-            Stopped: One has not.
-        """
+    def run_step(self, step: _Step, entry: KeyEntry) -> None:
+        """Run a step on every node; raise :class:`Stopped` if any does not complete it."""
         failed: dict[Holder, str] = {}
         for _ in range(_TRIES):
-            there = [node for node in self._behind(step, entry) if not node.is_away]
-            if not there:
+            reachable = [node for node in self._behind(step, entry) if not node.is_away]
+            if not reachable:
                 break
-            failed = self._on_each(there, lambda node: self._order(step, node, entry))
-            self._wait(step, entry, {node.id for node in there}, _AGAIN_SECONDS if failed else _KNOWN_SECONDS)
+            failed = self._on_each(reachable, lambda node: self._run_step_on(step, node, entry))
+            self._wait(step, entry, {node.id for node in reachable}, _RETRY_SECONDS if failed else _PROPAGATION_SECONDS)
         if behind := self._behind(step, entry):
             reasons = {node.id: reason for node, reason in failed.items()}
             raise Stopped("\n".join(_lines({node: reasons.get(node.id, f"is not known to {step.name} it") for node in behind})))
-        say(f"all {step.name} {entry.key}")
+        err(f"all {step.name} {entry.key}")
 
     def left_out(self) -> list[str]:
         """Nodes that may come back with the old key."""
@@ -201,22 +197,22 @@ class _Rotation:
         return [node for node in self._nodes() if not step.is_done(node, str(entry.key))]
 
     def _wait(self, step: _Step, entry: KeyEntry, nodes: Collection[str], seconds: float) -> None:
-        """Until these are known to have made it, or the time is up."""
+        """Wait until these nodes report the step as done, or the timeout."""
         end = self.application.clock() + seconds
         while any(node.id in nodes for node in self._behind(step, entry)) and self.application.clock() < end:
-            self.application.sleep(_LOOK_SECONDS)
+            self.application.sleep(_POLL_SECONDS)
 
-    def _order(self, step: _Step, node: Holder, entry: KeyEntry) -> str:
-        """Have a node make a step; why it could not, or nothing."""
+    def _run_step_on(self, step: _Step, node: Holder, entry: KeyEntry) -> str:
+        """Run a step on one node; return the error, or an empty string."""
         others = [key for key in node.keys if key != str(entry.key)]
-        if node.is_asked:
+        if node.is_local:
             if step is _USE:
-                edit(self.file, using(entry.key.id))
+                edit(self.file, use_key(entry.key.id))
             elif step is _REMOVE:
-                edit(self.file, only(entry.key.id))
+                edit(self.file, keep_only(entry.key.id))
             self.client.post("/v1/reload")
             return ""
-        # It would refuse to cut off those that are left out. Earlier releases do not look, and do not know the option.
+        # Without --force, nodes refuse to cut off those left out. Earlier releases have neither the check nor the option.
         forced = ["--force"] if self.without else []
         if step is _HOLD:
             failed = self._command(node, "keys", "add", self.file, "--stdin", stdin=format_key_file([entry]))
@@ -227,9 +223,9 @@ class _Rotation:
         return self._command(node, "reload") or failed
 
     def _command(self, node: Holder, *words: str, stdin: str = "") -> str:
-        """Run ``minuteman`` there; what went wrong, or nothing."""
+        """Run ``minuteman`` on a node; return the error, or an empty string."""
         if not _HOST.fullmatch(node.name) and any("{name}" in part for part in self.via):
-            return "its name is no host name: use --via with {address}"
+            return "its name is not a host name: use --via with {address}"
         via = [part.replace("{name}", node.name).replace("{address}", node.address) for part in self.via]
         try:
             done = subprocess.run(  # noqa: S603 - the user's own
@@ -245,14 +241,14 @@ class _Rotation:
             return f"no answer within {_COMMAND_SECONDS:g} s"
         except OSError as error:
             return f"{via[0]}: {error.strerror}"
-        said = done.stderr.strip().splitlines()
-        return "" if done.returncode == 0 else said[-1] if said else f"exit code {done.returncode}"
+        errors = done.stderr.strip().splitlines()
+        return "" if done.returncode == 0 else errors[-1] if errors else f"exit code {done.returncode}"
 
-    def _on_each(self, nodes: Sequence[Holder], order: Callable[[Holder], str]) -> dict[Holder, str]:
-        """Several at a time; those that failed, and why."""
-        pool = ThreadPoolExecutor(_AT_ONCE)
+    def _on_each(self, nodes: Sequence[Holder], action: Callable[[Holder], str]) -> dict[Holder, str]:
+        """Run an action on nodes in parallel; return the errors by node."""
+        pool = ThreadPoolExecutor(_MAX_PARALLEL)
         try:
-            return {node: failed for node, failed in zip(nodes, pool.map(order, nodes), strict=True) if failed}
+            return {node: failed for node, failed in zip(nodes, pool.map(action, nodes), strict=True) if failed}
         finally:
             pool.shutdown(cancel_futures=True)
 

@@ -11,11 +11,11 @@ import click
 from pyminuteman.api.client import DaemonClient
 from pyminuteman.api.client_errors import DaemonUnreachable
 from pyminuteman.cli.amounts import counted
-from pyminuteman.cli.asking import socket_option
 from pyminuteman.cli.columns import aligned
+from pyminuteman.cli.daemon_api import socket_option
 from pyminuteman.cli.keys.holders import Holder, expected, holders
 from pyminuteman.cli.options import output
-from pyminuteman.cli.terminal import out, say
+from pyminuteman.cli.terminal import err, out
 
 
 @click.command("status")
@@ -30,7 +30,7 @@ def status_command(*, path: Path, form: str) -> None:
         with DaemonClient(path) as client:
             nodes = holders(client)
     except DaemonUnreachable:
-        say("to make a key file, which needs no daemon: minuteman keys generate --output FILE")
+        err("to make a key file, which needs no daemon: minuteman keys generate --output FILE")
         raise
     if form == "json":
         rows = [
@@ -41,10 +41,10 @@ def status_command(*, path: Path, form: str) -> None:
         return
     rows_ = [("NODE", "STATUS", "USES", "HOLDS AS WELL")]
     rows_ += [
-        (node.label + ("*" if node.is_asked else ""), node.status, node.uses or "-", " ".join(node.keys[1:])) for node in nodes
+        (node.label + ("*" if node.is_local else ""), node.status, node.uses or "-", " ".join(node.keys[1:])) for node in nodes
     ]
     out("\n".join(aligned(rows_)))
-    say(_summary(expected(nodes)))
+    err(_summary(expected(nodes)))
 
 
 def _summary(nodes: Sequence[Holder]) -> Iterator[str]:

@@ -12,13 +12,12 @@ from pyminuteman.cli.options import netns as netns_option
 
 VERBS: Final = {
     "list": ("pyminuteman.cli.vips.list", "The VIPs that the daemon balances."),
-    "show": ("pyminuteman.cli.vips.show", "The VIPs that sources want, and what they come to."),
+    "show": ("pyminuteman.cli.vips.show", "The VIPs that sources define, and the resulting services."),
     "apply": ("pyminuteman.cli.vips.apply", "Make the kernel's table equal to them; with --watch, keep it so."),
 }
-"""Verb to its module, which has it as ``VERB_command``, and its line of help."""
 
 
-@click.group(cls=LazyGroup, table=VERBS, usual="list")
+@click.group(cls=LazyGroup, table=VERBS, default_verb="list")
 @netns_option
 @pass_application
 def group(application: Application, *, netns: str | None) -> None:

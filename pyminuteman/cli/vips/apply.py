@@ -1,4 +1,4 @@
-"""``minuteman vips apply``: the kernel's table of one machine, as sources say it, once or for good."""
+"""``minuteman vips apply``: programs this host's table from sources, once or continuously."""
 
 from __future__ import annotations
 
@@ -11,14 +11,14 @@ import trio
 
 from pyminuteman.cli import exit_codes, options
 from pyminuteman.cli.application import Application, pass_application
-from pyminuteman.cli.changes import Progress, carry_out, doomed, narrowed, show_plan
+from pyminuteman.cli.changes import Progress, apply_and_report, confirmed_scope, show_plan, undesired_services
 from pyminuteman.cli.connections import wait_until_drained
 from pyminuteman.cli.ipvs import options as ipvs_options
 from pyminuteman.cli.options import Seconds
 from pyminuteman.cli.scopes import parse_scope
-from pyminuteman.cli.terminal import say
+from pyminuteman.cli.terminal import err
 from pyminuteman.cli.vips import options as vips_options
-from pyminuteman.cli.vips.sources import Feeds, everywhere_up, first_states
+from pyminuteman.cli.vips.sources import SourceSet, everywhere_up, first_states
 from pyminuteman.cli.vips.views import held_back, in_scope, remarks
 from pyminuteman.health.backends import MakeCheck
 from pyminuteman.health.hysteresis import CheckPolicy
@@ -29,14 +29,14 @@ from pyminuteman.sources.base import Source
 from pyminuteman.vips.desired import DesiredState, DesiredTable
 
 _KEPT_SHOWN: Final = 10
-"""Services on one line."""
+"""Limit on the kept services named in the message."""
 
 _HELP: Final = f"""{options.examples("minuteman vips apply --source file:web.toml --watch --check tcp")}
 \b
 Signals, with --watch:
   TERM, INT   end; the table stays as it is
-  HUP         look at everything again: the table, and sources that fail
-  USR1        do what is held back after all
+  HUP         recheck the table, and retry failing sources
+  USR1        apply held-back changes
 """
 
 
@@ -55,12 +55,12 @@ Signals, with --watch:
 )
 @click.option(
     "--max-loss",
-    "most_loss_percent",
+    "max_loss_percent",
     type=click.FloatRange(0, 100),
     default=50.0,
     show_default=True,
     metavar="PERCENT",
-    help="Hold back changes that lose more of the working destinations, unless --yes.",
+    help="Hold back changes that remove a larger share of working destinations, unless --yes.",
 )
 @click.option(
     "--drain",
@@ -85,7 +85,7 @@ def apply_command(
     scope_words: tuple[str, ...],
     watch: bool,
     audit_seconds: float | None,
-    most_loss_percent: float,
+    max_loss_percent: float,
     drain_seconds: float,
     check: MakeCheck | None,
     check_interval: float | None,
@@ -109,17 +109,17 @@ def apply_command(
         msg = "--check-interval goes with --check"
         raise click.UsageError(msg)
     table = DesiredTable(own_addresses=addresses or outward_addresses())
-    feeds = Feeds(factories, table.set_unknown)
+    source_set = SourceSet(factories, table.set_unknown)
     scope = parse_scope(scope_words) if scope_words else None
     if watch:
-        from pyminuteman.cli.vips.watch import WatchCommand  # noqa: PLC0415 - it has the daemon's control loop, and only here
+        from pyminuteman.cli.vips.watch import WatchCommand  # noqa: PLC0415 - imports the daemon's control loop
 
         command = WatchCommand(
             application,
-            feeds,
+            source_set,
             table,
             scope,
-            most_loss_percent,
+            max_loss_percent,
             yes=yes,
             drain_seconds=drain_seconds,
             audit_seconds=audit_seconds or 60.0,
@@ -128,28 +128,28 @@ def apply_command(
             check_policy=_policy(check_interval),
         )
         return trio.run(command.run)
-    trio.run(first_states, feeds, timeout)
-    table.replace(feeds.claims())
+    trio.run(first_states, source_set, timeout)
+    table.replace(source_set.claims())
     state = table.refresh(everywhere_up)
-    say(remarks(state))
-    code = _once(application, state, scope, most_loss_percent, drain_seconds, dry_run=dry_run, yes=yes, form=form)
-    return code if feeds.is_understood else code or exit_codes.PARTIAL
+    err(remarks(state))
+    code = _once(application, state, scope, max_loss_percent, drain_seconds, dry_run=dry_run, yes=yes, form=form)
+    return code if source_set.is_valid else code or exit_codes.PARTIAL
 
 
 def _policy(interval_seconds: float | None) -> CheckPolicy:
-    """The usual one, with that interval; and never less eager while something is undecided."""
-    usual = CheckPolicy()
+    """The default policy with this interval; undecided backends are checked at least as often."""
+    default = CheckPolicy()
     if interval_seconds is None:
-        return usual
-    undecided = min(interval_seconds, usual.undecided_interval_seconds)
-    return replace(usual, interval_seconds=interval_seconds, undecided_interval_seconds=undecided)
+        return default
+    undecided = min(interval_seconds, default.undecided_interval_seconds)
+    return replace(default, interval_seconds=interval_seconds, undecided_interval_seconds=undecided)
 
 
 def _once(
     application: Application,
     state: DesiredState,
     given: Scope | None,
-    most_loss_percent: float,
+    max_loss_percent: float,
     drain_seconds: float,
     *,
     dry_run: bool,
@@ -166,23 +166,23 @@ def _once(
     policy = DrainPolicy(timeout_of=lambda key: drains.get(key, drain_seconds))
     with application.backend() as backend:
         snapshot = IPVSTable(scope=scope, backend=backend).snapshot()
-        undesired = doomed(snapshot, services, scope)
+        undesired = undesired_services(snapshot, services, scope)
         kept = [key for key in undesired if state.may_want(key)]
         gone = [key for key in undesired if not state.may_want(key)]
         loss = shrinkage(snapshot, Snapshot.of(services), scope - Scope.services(kept))
-        table = IPVSTable(scope=narrowed(services, gone), backend=backend, drain=policy, clock=application.clock)
+        table = IPVSTable(scope=confirmed_scope(services, gone), backend=backend, drain=policy, clock=application.clock)
         plan = table.plan(services)
-        say([*outside, f"scope: {given or 'just the services that the sources name: no other can be removed'}"])
+        err([*outside, f"scope: {given or 'just the services that the sources name: no other can be removed'}"])
         if kept:
             more = f" and {len(kept) - _KEPT_SHOWN} more" if len(kept) > _KEPT_SHOWN else ""
-            say(f"may be wanted, and stays as it is: {', '.join(map(str, kept[:_KEPT_SHOWN]))}{more}")
+            err(f"may be wanted, and stays as it is: {', '.join(map(str, kept[:_KEPT_SHOWN]))}{more}")
         if form != "json" or dry_run:
             show_plan(plan, form, everything=False)
-        say(plan.summary())
+        err(plan.summary())
         code = exit_codes.PARTIAL if outside else exit_codes.OK
-        if loss.exceeds(most_loss_percent):
+        if loss.exceeds(max_loss_percent):
             if dry_run:
-                say(held_back(loss, most_loss_percent))
+                err(held_back(loss, max_loss_percent))
             else:
                 lost = [f"{key}, with {count} fewer" for key, count in loss.losses]
                 application.confirm(lost, f"lose {loss}", yes=yes)
@@ -192,7 +192,7 @@ def _once(
         def action(progress: Progress) -> ApplyReport:
             return table.converge(services, progress=progress)
 
-        done, report = carry_out(application, plan, action, form=form)
+        done, report = apply_and_report(application, plan, action, form=form)
         if done == exit_codes.OK and report is not None and report.draining:
             done = wait_until_drained(application, table, services, report)
         return done or code

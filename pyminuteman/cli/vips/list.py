@@ -10,8 +10,8 @@ import click
 
 from pyminuteman.api.client import DaemonClient
 from pyminuteman.cli.application import Application, pass_application
-from pyminuteman.cli.asking import ask, socket_option
 from pyminuteman.cli.columns import Plain, aligned
+from pyminuteman.cli.daemon_api import ask, socket_option
 from pyminuteman.cli.options import output
 from pyminuteman.cli.terminal import out
 
@@ -33,12 +33,12 @@ def list_command(application: Application, *, path: Path, form: str) -> None:
 
 
 def vip_lines(backends: Plain, *, wide: bool) -> Iterator[str]:
-    """A line a VIP; the wide ones also have its scheduler, and which nodes claim it."""
+    """A line per VIP. ``wide`` adds the scheduler and the claiming nodes."""
     rows: list[Sequence[object]] = [
         ("VIP", "IN", "HELD", "OUT", "ADDRESSES", "SOURCES", *(("SCHEDULER", "CLAIMED BY") if wide else ()))
     ]
     for vip in backends["vips"]:
-        states = [one["state"] for one in vip["backends"]]
+        states = [backend["state"] for backend in vip["backends"]]
         rows.append(
             (
                 vip["vip"],

@@ -18,12 +18,11 @@ from pyminuteman.sources.options import parse_source
 
 
 class SourceType(click.ParamType[Callable[[], Source]]):
-    """``KIND:WHERE``, as :func:`pyminuteman.sources.options.parse_source` takes it; what comes out makes the source."""
+    """``KIND:WHERE`` (see :func:`pyminuteman.sources.options.parse_source`), converted to a source factory."""
 
     name = "SOURCE"
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Callable[[], Source]:
-        """Parse it, or say what is accepted."""
         try:
             parse_source(str(value))
             return partial(parse_source, str(value))
@@ -32,12 +31,11 @@ class SourceType(click.ParamType[Callable[[], Source]]):
 
 
 class AddressType(click.ParamType[str]):
-    """An address; comes out in its canonical form."""
+    """An IP address, converted to canonical form."""
 
     name = "ADDRESS"
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:
-        """Parse it, or say what is accepted."""
         try:
             return format_address(parse_address(str(value))[1])
         except ValueError as error:
@@ -45,12 +43,11 @@ class AddressType(click.ParamType[str]):
 
 
 class CheckType(click.ParamType[MakeCheck]):
-    """``tcp``, ``http:/PATH`` or ``exec:/PROGRAM``; comes out as what makes the check of a backend."""
+    """``tcp``, ``http:/PATH`` or ``exec:/PROGRAM``, converted to a check factory."""
 
     name = "CHECK"
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> MakeCheck:
-        """Parse it, or say what is accepted."""
         try:
             return parse_check(str(value))
         except InvalidCheckError as error:
@@ -88,7 +85,7 @@ def own_addresses(verb: Verb) -> Verb:
         "addresses",
         type=AddressType(),
         multiple=True,
-        help="An address of this host, whose backends are reached past its port mapping. For apply, by default those that lead out of it.",
+        help="An address of this host; its backends are reached without port mapping. For apply, by default the host's outbound addresses.",
     )(verb)
 
 
@@ -108,5 +105,5 @@ def check_interval(verb: Verb) -> Verb:
         "--check-interval",
         type=Seconds(0.05, 3600),
         metavar="SECONDS",
-        help="Between two checks of a backend; 2 by default.",
+        help="Time between checks of a backend; 2 by default.",
     )(verb)

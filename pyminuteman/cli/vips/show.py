@@ -1,4 +1,4 @@
-"""``minuteman vips show``: what sources want, and what the kernel would hold for it."""
+"""``minuteman vips show``: the sources' VIPs and the resulting kernel table."""
 
 from __future__ import annotations
 
@@ -9,9 +9,9 @@ import click
 import trio
 
 from pyminuteman.cli import exit_codes, options
-from pyminuteman.cli.terminal import clean, out, say
+from pyminuteman.cli.terminal import clean, err, out
 from pyminuteman.cli.vips import options as vips_options
-from pyminuteman.cli.vips.sources import Feeds, everywhere_up, first_states
+from pyminuteman.cli.vips.sources import SourceSet, everywhere_up, first_states
 from pyminuteman.cli.vips.views import format_vips, plain_state, remarks
 from pyminuteman.ipvs import format_table
 from pyminuteman.sources.base import Source
@@ -26,17 +26,19 @@ from pyminuteman.vips.desired import DesiredTable
 def show_command(*, factories: tuple[Callable[[], Source], ...], timeout: float, addresses: tuple[str, ...], form: str) -> int:
     """Show the VIPs that sources want, as if every backend were reachable.
 
-    Standard error has what sources leave out, and why. -o ipvsadm prints the kernel's table for them.
+    Skipped entries are explained on standard error. -o ipvsadm prints the kernel's table for them.
     """
-    feeds = Feeds(factories)
-    trio.run(first_states, feeds, timeout)
+    source_set = SourceSet(factories)
+    trio.run(first_states, source_set, timeout)
     table = DesiredTable(own_addresses=addresses)
-    table.replace(feeds.claims())
-    code = exit_codes.OK if feeds.is_understood else exit_codes.PARTIAL
+    table.replace(source_set.claims())
+    code = exit_codes.OK if source_set.is_valid else exit_codes.PARTIAL
     state = table.refresh(everywhere_up)
     if form == "json":
         problems = {
-            source.name: found.problems for source, found in zip(feeds.sources, feeds.states, strict=True) if found is not None
+            source.name: latest.problems
+            for source, latest in zip(source_set.sources, source_set.states, strict=True)
+            if latest is not None
         }
         out(json.dumps(plain_state(state, problems), indent=2))
         return code
@@ -44,5 +46,5 @@ def show_command(*, factories: tuple[Callable[[], Source], ...], timeout: float,
         out(format_table(state.services))
     else:
         out("".join(f"{clean(line)}\n" for line in format_vips(state)))
-    say(remarks(state))
+    err(remarks(state))
     return code

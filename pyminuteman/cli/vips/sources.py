@@ -9,7 +9,7 @@ from typing import Final
 import trio
 
 from pyminuteman.cli.bare_errors import bare_errors
-from pyminuteman.cli.terminal import say
+from pyminuteman.cli.terminal import err
 from pyminuteman.errors import MinutemanError
 from pyminuteman.sources.base import Source, SourceError, SourceProblem, SourceState
 from pyminuteman.sources.document import keep_last_good
@@ -17,42 +17,41 @@ from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.model import VIPKey
 from pyminuteman.vips.resolution import Reach
 
-_LOOK_SECONDS: Final = 0.25
-"""How often sources are asked how they are; news of VIPs come by themselves."""
+_POLL_SECONDS: Final = 0.25
+"""Interval for polling the sources' status; VIP changes arrive without polling."""
 _REOPEN_SECONDS: Final = 1.0
-"""How long after its end a source is opened again. None should end by itself."""
+"""Delay before reopening a source that ended, which none should."""
 
 
 def everywhere_up(_agent: str) -> Reach:
-    """Without a cluster nobody knows better: every host counts as reachable."""
+    """Treat every host as reachable: there is no cluster to ask."""
     return Reach.UP
 
 
-class Feeds:
+class SourceSet:
     """Reads all sources at once, and keeps the latest complete state of each.
 
-    A source that fails keeps its last good state; what it says of its failures, and of what it left out, is told on standard error,
-    each thing once.
+    A failing source keeps its last good state. Failures and skipped entries are reported once each on standard error.
 
     Args:
-        factories: Each makes the source anew, which is done at the start and by :meth:`retry`.
-        hear_unknown: Is given what they may want besides :meth:`claims` with each state that comes:
+        factories: Create the sources, at the start and on :meth:`retry`.
+        on_unknown: Called on each new state with the VIPs that sources may want besides :meth:`claims`; see
             :meth:`pyminuteman.vips.desired.DesiredTable.set_unknown`.
     """
 
     def __init__(
         self,
         factories: Sequence[Callable[[], Source]],
-        hear_unknown: Callable[[frozenset[VIPKey | None]], object] | None = None,
+        on_unknown: Callable[[frozenset[VIPKey | None]], object] | None = None,
     ) -> None:
         self._factories = factories
-        self._hear_unknown = hear_unknown
+        self._on_unknown = on_unknown
         self.sources = [factory() for factory in factories]
         self.states: list[SourceState | None] = [None] * len(factories)
         self._reasons = [""] * len(factories)
         self._problems: list[tuple[SourceProblem, ...]] = [()] * len(factories)
-        self._news = trio.Event()
-        self._openings = [trio.CancelScope() for _ in factories]
+        self._changed = trio.Event()
+        self._scopes = [trio.CancelScope() for _ in factories]
 
     @property
     def is_complete(self) -> bool:
@@ -60,38 +59,37 @@ class Feeds:
         return None not in self.states
 
     @property
-    def is_understood(self) -> bool:
-        """Whether all that every source says counts."""
+    def is_valid(self) -> bool:
+        """Whether every source was read without skipped or unknown entries."""
         return all(state is not None and not state.problems and not state.unknown for state in self.states)
 
     def claims(self) -> list[Claim]:
-        """What all of them want."""
         pairs = zip(self.sources, self.states, strict=True)
         return [Claim(vip, source.name) for source, state in pairs if state is not None for vip in state.vips]
 
     def retry(self) -> None:
-        """Try those that fail again, at once and with whatever credentials are in their files now.
+        """Reopen failing sources now, rereading their credentials.
 
-        The others are left alone: they tell of changes by themselves, and know the last good state of what is wrong in them.
+        The others stay open: they report changes themselves, and remember the last good state of invalid entries.
         """
-        for scope, source in zip(self._openings, self.sources, strict=True):
+        for scope, source in zip(self._scopes, self.sources, strict=True):
             if source.status.failures:
                 scope.cancel()
         self.wake()
 
     def wake(self) -> None:
-        """Have :meth:`news` return."""
-        self._news.set()
+        """Make :meth:`wait_for_change` return."""
+        self._changed.set()
 
-    async def news(self, seconds: float) -> None:
-        """Return when a source has another state, or :meth:`wake` was called; in any case after so many seconds. For one caller."""
+    async def wait_for_change(self, seconds: float) -> None:
+        """Wait up to ``seconds`` for a new state or :meth:`wake`. For one caller only."""
         end = trio.current_time() + seconds
-        self.tell()
-        while not self._news.is_set() and trio.current_time() < end:
-            with trio.move_on_at(min(end, trio.current_time() + _LOOK_SECONDS)):
-                await self._news.wait()
-            self.tell()
-        self._news = trio.Event()
+        self.report_problems()
+        while not self._changed.is_set() and trio.current_time() < end:
+            with trio.move_on_at(min(end, trio.current_time() + _POLL_SECONDS)):
+                await self._changed.wait()
+            self.report_problems()
+        self._changed = trio.Event()
 
     async def run(self) -> None:
         """Read, until cancelled."""
@@ -101,58 +99,58 @@ class Feeds:
 
     async def _read(self, at: int) -> None:
         while True:
-            with self._openings[at] as opening:
+            with self._scopes[at] as scope:
                 async with self.sources[at].states() as states:
                     async for state in states:
-                        last = self.states[at]  # which a source that was made anew does not know
+                        last = self.states[at]  # a recreated source has forgotten it
                         vips = keep_last_good(state.vips, state.unknown, () if last is None else last.vips)
                         self.states[at] = replace(state, vips=vips)
-                        if self._hear_unknown is not None:
-                            self._hear_unknown(frozenset().union(*(one.unknown for one in self.states if one is not None)))
+                        if self._on_unknown is not None:
+                            self._on_unknown(frozenset().union(*(other.unknown for other in self.states if other is not None)))
                         self.wake()
-            if not opening.cancelled_caught:
+            if not scope.cancelled_caught:
                 await trio.sleep(_REOPEN_SECONDS)
-            self._openings[at] = trio.CancelScope()
+            self._scopes[at] = trio.CancelScope()
             try:
                 self.sources[at] = self._factories[at]()
             except MinutemanError as error:
-                say(f"{self.sources[at].name}: {error}; it is read as before")
+                err(f"{self.sources[at].name}: {error}; keeping its previous settings")
 
-    def tell(self) -> None:
-        """Say on standard error what is new of failures, and of what was left out."""
+    def report_problems(self) -> None:
+        """Print new failures, recoveries and skipped entries to standard error."""
         for at, (source, state) in enumerate(zip(self.sources, self.states, strict=True)):
             reason, problems = source.status.reason, () if state is None else state.problems
-            is_problem = any(reason.startswith(f"{problem.where}: ") for problem in problems)  # of one file; it is said below
+            is_problem = any(reason.startswith(f"{problem.where}: ") for problem in problems)  # reported below
             if reason and reason != self._reasons[at] and not is_problem:
-                say(f"{source.name}: {reason}{'' if state is None else '; what was last read stands'}")
+                err(f"{source.name}: {reason}{'' if state is None else '; keeping its last good state'}")
             elif self._reasons[at] and not reason and source.status.last_good_at is not None:
-                say(f"{source.name}: is read again")
+                err(f"{source.name}: is read again")
             self._reasons[at] = reason
             for problem in problems:
                 if problem not in self._problems[at]:
-                    say(f"{source.name}: left out: {problem}")
+                    err(f"{source.name}: left out: {problem}")
             self._problems[at] = problems
 
-    def why_incomplete(self, seconds: float) -> SourceError:
+    def timeout_error(self, seconds: float) -> SourceError:
         """The error of sources that had no complete state within that time."""
         pairs = zip(self.sources, self.states, strict=True)
         lines = [f"{source.name}: {source.status.reason or 'no answer yet'}" for source, state in pairs if state is None]
         return SourceError("\n  ".join([f"no complete state within {seconds:g} s, so nothing was done:", *lines]))
 
 
-async def first_states(feeds: Feeds, seconds: float) -> None:
+async def first_states(source_set: SourceSet, seconds: float) -> None:
     """Read until every source has had a complete state.
 
     Raises:
-        SourceError: That was not so within the time; the text says of each source why.
+        SourceError: Timed out; the message has each source's reason.
     """
     end = trio.current_time() + seconds
     with bare_errors():
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(feeds.run)
-            while not feeds.is_complete and trio.current_time() < end:
-                await feeds.news(end - trio.current_time())
+            nursery.start_soon(source_set.run)
+            while not source_set.is_complete and trio.current_time() < end:
+                await source_set.wait_for_change(end - trio.current_time())
             nursery.cancel_scope.cancel()
-    feeds.tell()
-    if not feeds.is_complete:
-        raise feeds.why_incomplete(seconds)
+    source_set.report_problems()
+    if not source_set.is_complete:
+        raise source_set.timeout_error(seconds)

@@ -1,4 +1,4 @@
-"""VIPs in words, for people and for programs. Pure."""
+"""Text and JSON output for VIPs. Pure."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Any
 
 from pyminuteman.addresses import format_endpoint
 from pyminuteman.cli.desired import to_plain
-from pyminuteman.controller.held_back import in_words
+from pyminuteman.controller.held_back import describe_loss
 from pyminuteman.ipvs import Destination, Scope, Service
 from pyminuteman.ipvs.shrinkage import Shrinkage
 from pyminuteman.plain.ipvs_words import flag_names
@@ -21,15 +21,15 @@ from pyminuteman.vips.resolution import Reason, Resolution
 
 
 def remarks(state: DesiredState) -> list[str]:
-    """What an operator should know of how VIPs came out, a line each; not what a source itself asked for."""
+    """Warnings about the desired state, a line each. Exclusions that a source requested are omitted."""
     lines = [str(conflict) for conflict in state.conflicts]
     lines += [f"{name} has no address: {reason}" for name, reason in state.unaddressed.items()]
     lines += [str(exclusion) for exclusion in state.exclusions if exclusion.reason is not Reason.SOURCE]
     lines += [str(failure) for failure in state.failed_open]
-    return lines + list(_of_this_host_alone(state))
+    return lines + list(_local_only_warnings(state))
 
 
-def _of_this_host_alone(state: DesiredState) -> Iterator[str]:
+def _local_only_warnings(state: DesiredState) -> Iterator[str]:
     """Backends that work here, and that the daemon would refuse."""
     for resolution in state.resolutions.values():
         for backend in resolution.vip.backends:
@@ -52,16 +52,16 @@ def in_scope(state: DesiredState, scope: Scope | None) -> tuple[Mapping[Service,
     return inside, [f"left out: {key} is not in scope ({scope})" for key in outside]
 
 
-def held_back(loss: Shrinkage, most_percent: float) -> list[str]:
-    """What is said of a loss that is too large."""
+def held_back(loss: Shrinkage, max_percent: float) -> list[str]:
+    """Describe a loss that exceeds the limit."""
     lines = [f"  {key}: {count} fewer" for key, count in loss.losses[:20]]
     if len(loss.losses) > len(lines):
         lines.append(f"  and {len(loss.losses) - len(lines)} services more")
-    return [in_words(loss, most_percent), *lines]
+    return [describe_loss(loss, max_percent), *lines]
 
 
 def format_vips(state: DesiredState) -> Iterator[str]:
-    """Lines, without their ends: each VIP with its settings, and below it its backends."""
+    """Yield a line for each VIP with its settings, followed by its backends."""
     for resolution in state.resolutions.values():
         vip = resolution.vip
         yield f"{_title(resolution)}  {_settings(vip)}"
@@ -75,7 +75,7 @@ def format_vips(state: DesiredState) -> Iterator[str]:
 
 
 def _title(resolution: Resolution) -> str:
-    """``tcp://11.0.0.1:80``; of a named one also where it is."""
+    """``tcp://11.0.0.1:80``, plus the addresses of a named VIP."""
     places = [format_endpoint(service.key.address, service.key.port) for service, _ in resolution.services]
     if not isinstance(resolution.vip.key.host, VIPName):
         return str(resolution.vip.key)
@@ -97,12 +97,7 @@ def _settings(vip: VIP) -> str:
 
 
 def plain_state(state: DesiredState, problems: Mapping[str, tuple[SourceProblem, ...]]) -> dict[str, Any]:
-    """For ``-o json``: the VIPs as a document has them, the services they become, and what is to be said of them.
-
-    Args:
-        state: What it came to.
-        problems: By the name of the source, what it left out.
-    """
+    """The ``-o json`` output: VIPs in document form, their services, and warnings. ``problems`` is keyed by source name."""
     return {
         "version": 1,
         "vip": [plain_vip(resolution.vip) for resolution in state.resolutions.values()],
@@ -110,21 +105,22 @@ def plain_state(state: DesiredState, problems: Mapping[str, tuple[SourceProblem,
         "name": [{"name": name, "addresses": list(record.addresses)} for name, record in state.names.items()],
         "excluded": [
             {
-                "vip": str(one.vip),
-                "backend": str(one.backend),
-                "held": one.held,
-                "reason": one.reason.name.lower(),
-                "detail": one.detail,
+                "vip": str(exclusion.vip),
+                "backend": str(exclusion.backend),
+                "held": exclusion.held,
+                "reason": exclusion.reason.name.lower(),
+                "detail": exclusion.detail,
             }
-            for one in state.exclusions
+            for exclusion in state.exclusions
         ],
         "failed_open": [
-            {"vip": str(one.vip), "service": str(one.service), "reason": one.reason.name.lower()} for one in state.failed_open
+            {"vip": str(failure.vip), "service": str(failure.service), "reason": failure.reason.name.lower()}
+            for failure in state.failed_open
         ],
         "conflict": [str(conflict) for conflict in state.conflicts],
         "problem": [
             {"source": source, "where": problem.where, "reason": problem.reason}
-            for source, found in problems.items()
-            for problem in found
+            for source, skipped in problems.items()
+            for problem in skipped
         ],
     }

@@ -1,7 +1,6 @@
 """Checks of settings that depend on each other. Pure.
 
-Of one setting alone, its reader sees to it (:mod:`pyminuteman.daemon.config.document`); of the files that settings name,
-:mod:`pyminuteman.daemon.config.secrets`.
+Single settings are checked in :mod:`pyminuteman.daemon.config.document`, files in :mod:`pyminuteman.daemon.config.secrets`.
 """
 
 from __future__ import annotations
@@ -26,8 +25,8 @@ from pyminuteman.vips.policy import ANYBODY, Networks, Rule
 
 Network: TypeAlias = IPv4Network | IPv6Network
 Remarks: TypeAlias = Iterator[tuple[str, str]]
-_ANYWHERE: Final = frozenset({"0.0.0.0", "::"})  # noqa: S104 - to be told apart
-_OF_HTTP: Final = frozenset(
+_ANYWHERE: Final = frozenset({"0.0.0.0", "::"})  # noqa: S104 - only compared, never bound
+_HTTP_OPTIONS: Final = frozenset(
     {"interval", "deadline", "token-file", "token-scheme", "timeout", "insecure", "socket", "ca", "cert", "key"}
 )
 """Options of a source that is read by HTTP."""
@@ -35,21 +34,20 @@ _PASSWORD: Final = re.compile(r"//[^/?#@\s]*:[^/?#@\s]+@")
 
 
 class Remark(NamedTuple):
-    """What is odd, and yet no error."""
+    """A warning about a setting."""
 
     key: str
     text: str
 
     def __str__(self) -> str:
-        """``KEY: TEXT``."""
         return f"{self.key}: {self.text}"
 
 
 def check(config: DaemonConfig) -> None:
-    """Look at settings together.
+    """Check that the settings are consistent.
 
     Raises:
-        Invalid: They cannot be meant so; the place is that of the one that is to be changed, most likely.
+        Invalid: They conflict; the place is the setting most likely to need changing.
     """
     _check_node(config)
     _check_sources(config)
@@ -58,12 +56,12 @@ def check(config: DaemonConfig) -> None:
 
 
 def remarks(config: DaemonConfig) -> tuple[Remark, ...]:
-    """What is odd, in no order that matters."""
-    about = (_about_cluster, _about_names, _about_managed, _about_rules, _about_sources, _about_what_is_idle)
-    return tuple(Remark(key, text) for one in about for key, text in one(config))
+    """Warnings about valid but suspicious settings, in no particular order."""
+    about = (_about_cluster, _about_names, _about_managed, _about_rules, _about_sources, _about_unused)
+    return tuple(Remark(key, text) for find in about for key, text in find(config))
 
 
-# -- what is refused -----------------------------------------------------------------------------------------------------
+# Errors
 
 
 def _check_node(config: DaemonConfig) -> None:
@@ -74,12 +72,12 @@ def _check_node(config: DaemonConfig) -> None:
         if at is not None and not is_loopback(at.address) and cluster.key_file is None and not cluster.insecure:
             raise Invalid(
                 ("node", key),
-                f"{key} {at} can be reached by others, and there is no key: say cluster.key_file (`minuteman keys generate` makes one), "
-                "or cluster.insecure = true and mean it",
+                f"{key} {at} can be reached by others, and there is no key: set cluster.key_file (`minuteman keys generate` makes one), "
+                "or cluster.insecure = true to run without one",
             )
     if node.advertise is not None:
         if node.advertise.address in _ANYWHERE or node.advertise.port == 0:
-            raise Invalid(("node", "advertise"), f"advertise {node.advertise} is nowhere that others could reach")
+            raise Invalid(("node", "advertise"), f"advertise {node.advertise} is not an address that others can reach")
         if parse_address(node.advertise.address)[0] != parse_address(node.bind.address)[0]:
             raise Invalid(
                 ("node", "advertise"), f"advertise {node.advertise} is of another address family than bind {node.bind}"
@@ -96,7 +94,7 @@ def _check_sources(config: DaemonConfig) -> None:
         if source.name in first:
             raise Invalid(
                 ("source", index, "name"),
-                f"name {source.name!r} is that of another source, the {first[source.name] + 1}. of all",
+                f"name {source.name!r} is that of another source (number {first[source.name] + 1})",
             )
         first[source.name] = index
         _check_place(source, ("source", index, "place"), config.api)
@@ -106,7 +104,7 @@ def _check_place(source: SourceConfig, place: Place, api: ApiOptions) -> None:
     if source.kind == "push":
         if not source.is_pushed:
             raise Invalid(
-                place, f"place is push: with nothing behind it; what it is sent goes to PUT /v1/sources/{source.name}"
+                place, f"place must be just push: with nothing after it; send its documents to PUT /v1/sources/{source.name}"
             )
         if api.socket is None and api.tcp is None:
             raise Invalid(place, "nothing can be sent to this source: the API has neither api.socket nor api.tcp")
@@ -118,7 +116,7 @@ def _check_place(source: SourceConfig, place: Place, api: ApiOptions) -> None:
 
 
 def _check_ports(config: DaemonConfig) -> None:
-    """No two listen at one place: all of them speak TCP."""
+    """Check that no two listeners share an endpoint; all of them use TCP."""
     taken: list[tuple[str, Endpoint]] = []
     for key, at in (("node.bind", config.node.bind), ("api.tcp", config.api.tcp), ("names.dns_bind", config.names.dns_bind)):
         if at is None or at.port == 0:
@@ -153,17 +151,17 @@ def _ranges(config: DaemonConfig) -> tuple[tuple[str, AddressRange | None], ...]
 
 
 def _own_addresses(config: DaemonConfig) -> Iterator[str]:
-    """This node's, as far as it was said."""
+    """This node's addresses that appear in the configuration."""
     node = config.node
-    said = (node.bind, node.advertise, config.api.tcp, config.names.dns_bind)
+    endpoints = (node.bind, node.advertise, config.api.tcp, config.names.dns_bind)
     yield from dict.fromkeys(
         address
-        for address in (*node.addresses, *(at.address for at in said if at is not None))
+        for address in (*node.addresses, *(at.address for at in endpoints if at is not None))
         if address not in _ANYWHERE and not is_loopback(address)
     )
 
 
-# -- what is told --------------------------------------------------------------------------------------------------------
+# Warnings
 
 
 def _about_cluster(config: DaemonConfig) -> Remarks:
@@ -187,7 +185,7 @@ def _about_names(config: DaemonConfig) -> Remarks:
         if any(network.overlaps(other) for network in networks for other in excluded):
             yield "ipvs.exclude", f"it holds addresses of names.{key}: VIPs there are known, and not served"
         for index in dict.fromkeys(index for index, claim in claimed if any(map(claim.overlaps, networks))):
-            what = f"it meets names.{key}: a VIP there makes the name move on that had its address"
+            what = f"it overlaps names.{key}: a VIP there displaces the name that had its address"
             yield f"policy.rule[{index}].vip_networks", what
 
 
@@ -209,7 +207,7 @@ def _about_rules(config: DaemonConfig) -> Remarks:
     for index, rule in enumerate(rules):
         before = next((at for at, earlier in enumerate(rules[:index]) if _covers(earlier, rule)), None)
         if before is not None:
-            yield f"policy.rule[{index}]", f"it never counts: rule[{before}] fits all that it fits, and comes first"
+            yield f"policy.rule[{index}]", f"it never applies: rule[{before}] comes first and matches the same claimants"
         if rule.source not in {ANYBODY, *names} and (close := closest(rule.source, names)):
             yield f"policy.rule[{index}].source", f"no source here is named {short(rule.source)}; did you mean {close!r}?"
 
@@ -226,27 +224,27 @@ def _about_sources(config: DaemonConfig) -> Remarks:
         if _PASSWORD.search(source.place):
             yield key, "a password in a URL can be read by everybody who can read this file; use token-file"
         if source.kind in {"file", "ipvsadm"} and not rest.strip().startswith("/"):
-            yield key, f"{short(rest)} is below the folder that the daemon is started in: write the whole path"
+            yield key, f"{short(rest)} is relative to the daemon's working directory: use an absolute path"
         if source.kind in {"http", "https"}:
             names = {pair.partition("=")[0] for pair in urlsplit(source.place).query.split("&")}
-            if lost := sorted(names & _OF_HTTP):
-                yield key, f"{', '.join(lost)} behind ? go to the server: options of this source go behind #"
+            if lost := sorted(names & _HTTP_OPTIONS):
+                yield key, f"{', '.join(lost)} after ? go to the server: options of this source go after #"
 
 
-def _about_what_is_idle(config: DaemonConfig) -> Remarks:
-    api, host, usual = config.api, config.host, HostConfig()
+def _about_unused(config: DaemonConfig) -> Remarks:
+    api, host, defaults = config.api, config.host, HostConfig()
     if api.tcp is None and (api.token_file or api.cert or api.client_ca or api.hosts):
-        yield "api.tcp", "it is not there, so token_file, cert, client_ca and hosts are idle"
+        yield "api.tcp", "it is not set, so token_file, cert, client_ca and hosts are ignored"
     if not host.setup:
-        idle = [key for key in ("device", "announce", "masquerade") if getattr(host, key) != getattr(usual, key)]
-        if idle:
-            yield "host.setup", f"it is false, so {' and '.join(idle)} {'is' if len(idle) == 1 else 'are'} idle"
+        unused = [key for key in ("device", "announce", "masquerade") if getattr(host, key) != getattr(defaults, key)]
+        if unused:
+            yield "host.setup", f"it is false, so {' and '.join(unused)} {'is' if len(unused) == 1 else 'are'} ignored"
     elif host.masquerade != "none" and not host.sysctls:
-        yield "host.sysctls", "connections are masqueraded only where net.ipv4.vs.conntrack is 1: see to it yourself"
+        yield "host.sysctls", "connections are masqueraded only where net.ipv4.vs.conntrack is 1: set it yourself"
     elif host.announce == host.masquerade == "none" and not (host.guard or host.portmap_bypass or host.sysctls):
         yield "host.setup", "nothing is left to set up: write setup = false"
     if config.namespaces.directory is not None:
-        what = "to enter them takes CAP_SYS_ADMIN: of a service, minuteman.service.d/namespaces.conf grants it"
+        what = "entering namespaces needs CAP_SYS_ADMIN: under systemd, minuteman.service.d/namespaces.conf grants it"
         yield "namespaces.directory", what
     if config.ipvs.adopt == "everything":
         what = "services in the managed networks that no VIP wants are removed, whoever made them; use it for a migration only"
@@ -254,12 +252,12 @@ def _about_what_is_idle(config: DaemonConfig) -> Remarks:
 
 
 def _joined(texts: Iterable[str]) -> list[Network]:
-    """Adjacent ones as one."""
-    found = [ip_network(text) for text in texts]
-    four = collapse_addresses(one for one in found if isinstance(one, IPv4Network))
-    six = collapse_addresses(one for one in found if isinstance(one, IPv6Network))
+    """Parse networks, merging adjacent ones."""
+    networks = [ip_network(text) for text in texts]
+    four = collapse_addresses(network for network in networks if isinstance(network, IPv4Network))
+    six = collapse_addresses(network for network in networks if isinstance(network, IPv6Network))
     return [*four, *six]
 
 
 def _is_within(inner: Network, outer: Iterable[Network]) -> bool:
-    return any(one.overlaps(inner) and one.prefixlen <= inner.prefixlen for one in outer)
+    return any(network.overlaps(inner) and network.prefixlen <= inner.prefixlen for network in outer)

@@ -17,17 +17,15 @@ _QUERY: Final = re.compile(r"(?<=\?)[^#]+")
 
 
 def describe(config: DaemonConfig, *, secrets: bool = False) -> dict[str, Any]:
-    """The same as plain data, whole: what :func:`~pyminuteman.daemon.config.document.read_config` reads.
+    """The configuration as plain data: the inverse of :func:`~pyminuteman.daemon.config.document.read_config`.
 
-    Args:
-        config: All of it.
-        secrets: Leave in what URLs have of users, passwords and queries; else there are asterisks.
+    Users, passwords and queries in URLs become asterisks, unless ``secrets`` is true.
     """
     hidden = str if secrets else _without_secrets
     plain = {name: _section(name, getattr(config, name)) for name in KEYS if name != "source" and "." not in name}
     plain["node"]["tags"] = dict(config.node.tags)
     plain["store"] |= {name: _section(f"store.{name}", getattr(config.store, name)) for name in ("etcd", "limits")}
-    plain["store"]["etcd"]["endpoints"] = [hidden(one) for one in config.store.etcd.endpoints]
+    plain["store"]["etcd"]["endpoints"] = [hidden(url) for url in config.store.etcd.endpoints]
     plain["policy"]["rule"] = [_section("policy.rule", rule) for rule in config.policy.rules]
     for rule in plain["policy"]["rule"]:
         rule["ports"] = [f"{low}-{high}" if low != high else str(low) for low, high in rule["ports"]]

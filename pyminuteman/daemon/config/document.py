@@ -29,7 +29,7 @@ _PLAIN: Final = ("node", "cluster", "names", "ipvs", "health", "host", "namespac
 
 
 def scalar_keys() -> dict[str, Reader]:
-    """What can be set outside a file: dotted keys, without those of lists of tables."""
+    """The dotted keys that can be set outside a file: all except those in lists of tables."""
     return {
         f"{section}.{key}": reader
         for section, readers in KEYS.items()
@@ -39,7 +39,7 @@ def scalar_keys() -> dict[str, Reader]:
 
 
 def read_config(document: object) -> DaemonConfig:
-    """What a document says.
+    """Build and validate a configuration from a parsed document.
 
     Raises:
         Invalid: A key, its place or its value is wrong.
@@ -63,7 +63,8 @@ def read_config(document: object) -> DaemonConfig:
         managed = managed_of(config)
         if not managed:
             raise Invalid(
-                ("ipvs", "managed"), "neither [names] nor the policy's vip_networks say where a VIP could be, nor does managed"
+                ("ipvs", "managed"),
+                "there is no network for VIPs: set managed, a range in [names], or the policy's vip_networks",
             )
         config = replace(config, ipvs=replace(config.ipvs, managed=managed))
     check(config)
@@ -71,31 +72,31 @@ def read_config(document: object) -> DaemonConfig:
 
 
 def _table(outer: Mapping[str, Any], place: Place, kind: str) -> Mapping[str, Any]:
-    """The table at the place's end, with known keys only; empty when it is not there."""
+    """The table at ``place``, checked for unknown keys; empty if absent."""
     return as_table(outer.get(str(place[-1]), {}), place, [*KEYS[kind], *_INNER.get(kind, ())])
 
 
 def _section(make: Callable[..., T], kind: str, outer: Mapping[str, Any]) -> T:
-    """What is made of a table that is there once."""
+    """Build a section that occurs once."""
     place = tuple(kind.split("."))
-    return _made(make, kind, _table(outer, place, kind), place)
+    return _build(make, kind, _table(outer, place, kind), place)
 
 
-def _made(make: Callable[..., T], kind: str, table: Mapping[str, Any], place: Place, **inner: Any) -> T:
-    """What is made of the keys of a table, and of the tables within it."""
+def _build(make: Callable[..., T], kind: str, table: Mapping[str, Any], place: Place, **inner: Any) -> T:
+    """Build a settings object from a table's keys and its already built subtables."""
     values = {key: reader.read(table[key], (*place, key)) for key, reader in KEYS[kind].items() if key in table}
     try:
         return make(**values, **inner)
-    except ConfigurationError as error:  # of keys that do not go together
+    except ConfigurationError as error:  # conflicting keys
         raise Invalid((*place, error.key), f"{error.key} {error.reason}") from None
 
 
-def _rows(table: Mapping[str, Any], name: str, base: Place, most: int) -> Iterator[tuple[Mapping[str, Any], Place]]:
+def _rows(table: Mapping[str, Any], name: str, base: Place, max_rows: int) -> Iterator[tuple[Mapping[str, Any], Place]]:
     place: Place = (*base, name)
     kind = ".".join(map(str, place))
     rows = get(table, name, base, list, [])
-    if len(rows) > most:
-        raise Invalid(place, f"there are {len(rows)}; there can be {most}")
+    if len(rows) > max_rows:
+        raise Invalid(place, f"there are {len(rows)}; the limit is {max_rows}")
     for index, row in enumerate(rows):
         yield as_table(row, (*place, index), [*KEYS[kind], *_INNER.get(kind, ())]), (*place, index)
 
@@ -104,7 +105,7 @@ def _store(table: Mapping[str, Any]) -> StoreConfig:
     if isinstance(limits := table.get("limits"), dict) and "lease_seconds" in limits:
         raise Invalid(("store", "limits", "lease_seconds"), "lease_seconds belongs in [store]")
     etcd, kept = _section(EtcdConfig, "store.etcd", table), _section(StoreLimits, "store.limits", table)
-    return _made(StoreConfig, "store", table, ("store",), etcd=etcd, limits=kept)
+    return _build(StoreConfig, "store", table, ("store",), etcd=etcd, limits=kept)
 
 
 def _source(row: Mapping[str, Any], place: Place, general: HealthConfig) -> SourceConfig:
@@ -112,17 +113,17 @@ def _source(row: Mapping[str, Any], place: Place, general: HealthConfig) -> Sour
         get(row, key, place, str)
     health, within = None, (*place, "health")
     if "health" in row:
-        usual = {key: getattr(general, key) for key in KEYS["source.health"]}
-        health = _made(partial(SourceHealthConfig, **usual), "source.health", _table(row, within, "source.health"), within)
-    return _made(SourceConfig, "source", row, place, health=health)
+        defaults = {key: getattr(general, key) for key in KEYS["source.health"]}
+        health = _build(partial(SourceHealthConfig, **defaults), "source.health", _table(row, within, "source.health"), within)
+    return _build(SourceConfig, "source", row, place, health=health)
 
 
 def _policy(table: Mapping[str, Any]) -> Policy:
-    rules = tuple(_made(Rule, "policy.rule", row, place) for row, place in _rows(table, "rule", ("policy",), _RULES_MAX))
-    return _made(Policy, "policy", table, ("policy",), **({"rules": rules} if "rule" in table else {}))
+    rules = tuple(_build(Rule, "policy.rule", row, place) for row, place in _rows(table, "rule", ("policy",), _RULES_MAX))
+    return _build(Policy, "policy", table, ("policy",), **({"rules": rules} if "rule" in table else {}))
 
 
 def managed_of(config: DaemonConfig) -> tuple[str, ...]:
-    """``ipvs.managed`` where it is not set: where services can come to be, at the addresses of names, and where rules let VIPs be."""
-    found = [network for addresses in config.names.ranges for network in addresses.networks()]
-    return tuple(dict.fromkeys([*found, *(text for rule in config.policy.rules for text in rule.vip_networks.texts)]))
+    """The default of ``ipvs.managed``: the ranges of names, and the rules' ``vip_networks``."""
+    networks = [network for addresses in config.names.ranges for network in addresses.networks()]
+    return tuple(dict.fromkeys([*networks, *(text for rule in config.policy.rules for text in rule.vip_networks.texts)]))

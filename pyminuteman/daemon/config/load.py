@@ -23,15 +23,14 @@ from pyminuteman.plain.readers import Reader
 from pyminuteman.plain.text import decode, key_with_line, lines_of, parse
 
 DEFAULT_PATH: Final = Path("/etc/minuteman/config.toml")
-"""Where the daemon's configuration is, unless told otherwise."""
 
 _PREFIX: Final = "MINUTEMAN_"
 _FILES_MAX: Final = 1000
 _FILE_MAX_BYTES: Final = 1 << 20
 _DEPTH_MAX: Final = 16
-"""More than any key has; what is deeper is no configuration."""
+"""A nesting limit, deeper than any valid key."""
 _LISTS: Final = frozenset({("source",), ("policy", "rule")})
-"""Where elements of several files are joined."""
+"""Lists that are concatenated across files."""
 _NOTHING: Final[Mapping[str, str]] = MappingProxyType({})
 
 
@@ -43,7 +42,7 @@ class _File:
     text: str
 
     def key(self, place: Place) -> str:
-        """The key with its line, which is looked for now that there is an error."""
+        """The key with its line number, which is looked up only for errors."""
         return key_with_line(lines_of("toml", self.text), place)
 
     def error(self, place: Place, reason: str) -> ConfigurationError:
@@ -51,8 +50,8 @@ class _File:
 
 
 @dataclass(slots=True)
-class _Said:
-    """Something that was said outside of files."""
+class _Option:
+    """The origin of a value outside files: an environment variable or an option."""
 
     where: str
     key: str
@@ -63,17 +62,13 @@ class _Said:
 
 @dataclass(slots=True)
 class _Merged:
-    """All of it as one document, and who said what."""
+    """The merged document, and the origin of each value."""
 
     document: dict[str, Any] = field(default_factory=dict)
-    origins: dict[Place, tuple[_File | _Said, Place]] = field(default_factory=dict)
+    origins: dict[Place, tuple[_File | _Option, Place]] = field(default_factory=dict)
 
     def add_file(self, file: _File, table: Mapping[str, Any]) -> None:
-        """Add what a file says.
-
-        Raises:
-            ConfigurationError: Another file says it already.
-        """
+        """Merge a file. Raises ConfigurationError for a key that another file has set."""
         self._merge(self.document, table, file, ())
 
     def _merge(self, into: dict[str, Any], table: Mapping[str, Any], file: _File, place: Place) -> None:
@@ -97,22 +92,22 @@ class _Merged:
                 first = f"{other.shown}, {other.key(at)}" if isinstance(other, _File) else other.key
                 raise file.error(here, f"{short(key)} is set in {first}, too; remove one of the two")
 
-    def set_value(self, key: str, value: object, said: _Said) -> None:
-        """Let a key have this value, whatever the files say."""
+    def set_value(self, key: str, value: object, origin: _Option) -> None:
+        """Set a key, overriding the files."""
         *sections, last = key.split(".")
         table: Any = self.document
         for section in sections:
             table = table.setdefault(section, {})
             if not isinstance(table, dict):
-                return  # which the file at fault is told
+                return  # validation will report the faulty file
         table[last] = value
         place = (*sections, last)
         for old in [old for old in self.origins if old[: len(place)] == place]:
             del self.origins[old]
-        self.origins[place] = (said, place)
+        self.origins[place] = (origin, place)
 
     def error(self, place: Place, reason: str, path: str | None) -> ConfigurationError:
-        """What is wrong there, with who said it; the main file's when nobody did."""
+        """An error that points to the value's origin, or to the main file if it was not set."""
         for end in range(len(place), 0, -1):
             if place[:end] in self.origins:
                 origin, local = self.origins[place[:end]]
@@ -126,10 +121,10 @@ def load_config(
     environment: Mapping[str, str] = _NOTHING,
     overrides: Mapping[str, str] = _NOTHING,
 ) -> DaemonConfig:
-    """The configuration, whole and checked. Blocks on the disk. What is odd in it, and yet no error, tells :func:`all_remarks`.
+    """Load and validate the configuration. Blocks on the disk. For warnings, see :func:`all_remarks`.
 
     Files named ``*.toml`` in ``conf.d`` beside the file are read after it, in the order of their names: tables are joined, ``[[source]]`` and
-    ``[[policy.rule]]`` are appended, and no key is said in two files. Then come variables of the environment, such as ``MINUTEMAN_NODE_BIND``; one
+    ``[[policy.rule]]`` are appended, and no key may be set in two files. Then come variables of the environment, such as ``MINUTEMAN_NODE_BIND``; one
     that begins with a section's name and is no key of it is an error. Then come ``overrides``.
 
     Args:
@@ -138,7 +133,7 @@ def load_config(
         overrides: Texts by dotted key, as in ``{"node.bind": "10.0.0.1:61420"}``: options of a command line.
 
     Raises:
-        ConfigurationError: Something does not say what it must, or cannot be read; or others can read a file of secrets.
+        ConfigurationError: A setting is invalid, a file is unreadable, or others can read a secret file.
     """
     merged = _Merged()
     for each in _files(path):
@@ -148,8 +143,8 @@ def load_config(
             raise ConfigurationError(file.shown, "", "it is nested too deeply")
         merged.add_file(file, table)
     readers = scalar_keys()
-    for key, text, said in (*_from_environment(environment, readers), *_from_overrides(overrides, readers)):
-        merged.set_value(key, readers[key].plain(text), said)
+    for key, text, origin in (*_from_environment(environment, readers), *_from_overrides(overrides, readers)):
+        merged.set_value(key, readers[key].plain(text), origin)
     try:
         config = read_config(merged.document)
         check_files(config)
@@ -159,7 +154,7 @@ def load_config(
 
 
 def all_remarks(config: DaemonConfig) -> tuple[Remark, ...]:
-    """What is odd, and yet no error: to be logged at the start, and shown by who checks. Looks at files that are named; blocks on the disk."""
+    """All warnings about a configuration and the files that it names. Blocks on the disk."""
     return (*remarks(config), *file_remarks(config))
 
 
@@ -169,7 +164,7 @@ def variable_name(key: str) -> str:
 
 
 def _files(path: Path | str | None) -> list[Path]:
-    """The file, and those beside it."""
+    """The main file, then those in ``conf.d``."""
     if path is None:
         return []
     main = Path(path)
@@ -181,16 +176,16 @@ def _files(path: Path | str | None) -> list[Path]:
     except OSError as error:
         raise ConfigurationError(str(directory), "", error.strerror or str(error)) from error
     if len(names) > _FILES_MAX:
-        raise ConfigurationError(str(directory), "", f"there are {len(names)} files; there can be {_FILES_MAX}")
+        raise ConfigurationError(str(directory), "", f"there are {len(names)} files; the limit is {_FILES_MAX}")
     return [main, *(directory / name for name in sorted(names))]
 
 
 def _content(path: Path) -> bytes:
     try:
-        descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK)  # a pipe nobody writes to would hold us
+        descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK)  # opening a FIFO would block
         with os.fdopen(descriptor, "rb") as file:
             if not stat.S_ISREG(os.fstat(descriptor).st_mode):
-                raise ConfigurationError(str(path), "", "it is no regular file")
+                raise ConfigurationError(str(path), "", "it is not a regular file")
             raw = file.read(_FILE_MAX_BYTES + 1)
     except (OSError, ValueError) as error:
         if isinstance(error, ConfigurationError):
@@ -203,7 +198,7 @@ def _content(path: Path) -> bytes:
 
 
 def _is_deeper(value: object, depth: int) -> bool:
-    """Without recursion, for it may be deeper than Python's stack."""
+    """Check the nesting without recursion, which could overflow the stack."""
     level = [value]
     for _ in range(depth):
         level = [
@@ -216,28 +211,28 @@ def _is_deeper(value: object, depth: int) -> bool:
 
 
 def _unquoted(text: str) -> str:
-    """Without the quotes around it, which Docker's ``--env-file`` and some units keep."""
+    """Strip surrounding quotes, which Docker's ``--env-file`` and some units keep."""
     text = text.strip()
     return text[1:-1] if len(text) > 1 and text[0] == text[-1] and text[0] in "\"'" else text
 
 
-def _from_environment(environment: Mapping[str, str], readers: Mapping[str, Reader]) -> Iterator[tuple[str, str, _Said]]:
+def _from_environment(environment: Mapping[str, str], readers: Mapping[str, Reader]) -> Iterator[tuple[str, str, _Option]]:
     names = {variable_name(key): key for key in readers}
     sections = {section.partition(".")[0].upper() for section in KEYS}
     for name in sorted(environment):
         if name in names:
-            yield names[name], _unquoted(environment[name]), _Said("environment", name)
+            yield names[name], _unquoted(environment[name]), _Option("environment", name)
         elif name.startswith(_PREFIX) and name.removeprefix(_PREFIX).partition("_")[0] in sections:
             close = closest(name, names)
             hint = f"did you mean {close}?" if close else "there is no such key; lists of tables can be set in files only"
             raise ConfigurationError("environment", name, hint)
 
 
-def _from_overrides(overrides: Mapping[str, str], readers: Mapping[str, Reader]) -> Iterator[tuple[str, str, _Said]]:
+def _from_overrides(overrides: Mapping[str, str], readers: Mapping[str, Reader]) -> Iterator[tuple[str, str, _Option]]:
     for key, text in overrides.items():
         if key not in readers:
             close = closest(key, readers)
             raise ConfigurationError(
                 "options", short(key), "there is no such key" + (f"; did you mean {close!r}?" if close else "")
             )
-        yield key, text, _Said("options", key)
+        yield key, text, _Option("options", key)

@@ -1,4 +1,4 @@
-"""The daemon's settings: its own sections, and those of the parts that it opens, which have theirs beside the code that uses them. Pure.
+"""The daemon's settings. Sections that belong to a component are defined beside its code. Pure.
 
 The names here are the keys of the files: ``[node] bind`` is ``config.node.bind``. docs/reference/configuration.md is written from these classes.
 """
@@ -40,7 +40,7 @@ from pyminuteman.plain.readers import (
 from pyminuteman.vips.policy import Policy, Rule
 
 GOSSIP_PORT: Final = 61420
-"""Where members listen, UDP and TCP, unless told otherwise."""
+"""The default membership port, UDP and TCP."""
 _EVERYWHERE: Final = Endpoint("0.0.0.0", GOSSIP_PORT)  # noqa: S104 - members are reached from elsewhere; that takes a key
 _DAY: Final = 86_400
 _YEAR: Final = 31_536_000
@@ -51,7 +51,7 @@ _FILE: Final = path(optional=True)
 class NodeConfig:
     """``[node]``: this node, as the others see it."""
 
-    name: str = setting("", text(r".{0,64}", "up to 64 bytes of printable text", most_bytes=64))
+    name: str = setting("", text(r".{0,64}", "up to 64 bytes of printable text", max_bytes=64))
     """A label for people, 1 to 64 bytes of printable text; unique in the cluster. Empty: the host's name."""
     bind: Endpoint = setting(_EVERYWHERE, endpoint(GOSSIP_PORT))
     """Where membership listens, UDP and TCP. With several networks, the address of the one that the hosts share. Port 0: any free
@@ -76,7 +76,7 @@ class NodeConfig:
 class ClusterConfig:
     """``[cluster]``: the cluster that this node belongs to."""
 
-    name: str = setting("minuteman", text(r".{1,64}", "1 to 64 bytes of printable text", most_bytes=64))
+    name: str = setting("minuteman", text(r".{1,64}", "1 to 64 bytes of printable text", max_bytes=64))
     """The cluster's name, 1 to 64 bytes of printable text; nodes of another one are ignored."""
     contacts: tuple[Contact, ...] = setting((), many(contact(GOSSIP_PORT)))
     """Members to join by: three that are seldom down, or a DNS name that leads to some; this node may be among them. None: the
@@ -145,7 +145,7 @@ class LogConfig:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DaemonConfig:
-    """All of it. The default objects are the defaults of the files, but that a loaded ``ipvs.managed`` is never empty."""
+    """The whole configuration. Defaults match those of the files, except that a loaded ``ipvs.managed`` is never empty."""
 
     node: NodeConfig = field(default_factory=NodeConfig)
     membership: MembershipConfig = field(default_factory=MembershipConfig)
@@ -162,13 +162,12 @@ class DaemonConfig:
     log: LogConfig = field(default_factory=LogConfig)
 
     def source(self, name: str) -> SourceConfig | None:
-        """The source of that name."""
         return next((source for source in self.sources if source.name == name), None)
 
     def health_of(self, source: str) -> SourceHealthConfig:
-        """How backends of that source are checked."""
-        found = self.source(source)
-        return self.health if found is None or found.health is None else found.health
+        """The health check settings of a source."""
+        config = self.source(source)
+        return self.health if config is None or config.health is None else config.health
 
 
 SECTIONS: Final[Mapping[str, type]] = {
@@ -190,15 +189,15 @@ SECTIONS: Final[Mapping[str, type]] = {
     "api": ApiOptions,
     "log": LogConfig,
 }
-"""Each kind of table; ``source`` and ``policy.rule`` are those of one element."""
+"""The class of each table; for ``source`` and ``policy.rule``, of one element."""
 
 
 def _numbers(kind: type, ranges: Mapping[str, tuple[float, float]]) -> dict[str, Reader]:
-    """The keys of a dataclass of numbers, which knows their ranges itself."""
+    """Readers for a dataclass of numbers that defines its own ranges."""
     return {
-        one.name: whole(int(low), int(high)) if isinstance(one.default, int) else decimal(low, high)
-        for one in fields(kind)
-        for low, high in [ranges.get(one.name, (0, _YEAR))]
+        number.name: whole(int(low), int(high)) if isinstance(number.default, int) else decimal(low, high)
+        for number in fields(kind)
+        for low, high in [ranges.get(number.name, (0, _YEAR))]
     }
 
 
@@ -206,5 +205,5 @@ KEYS: Final[Mapping[str, dict[str, Reader]]] = {name: readers_of(kind) for name,
     "membership": _numbers(MembershipConfig, {name: (low, high) for name, low, high in RANGES}),
     "store.limits": _numbers(StoreLimits, LIMITS),
 }
-"""The keys of each, with their readers."""
+"""The keys of each table, with their readers."""
 del KEYS["store.limits"]["lease_seconds"]  # which is store.lease_seconds

@@ -1,7 +1,6 @@
-"""Key files: one key in base64 a line, ``#`` before a comment; the first key seals.
+"""Key files: one base64 key per line, with ``#`` comments. The first key seals.
 
-The only part of the keyring that touches the world. A file that others may read is refused, and so is a symbolic link; a new file
-takes the place of the old one whole, or not at all.
+Symbolic links and files that other users can read are rejected. Files are replaced atomically.
 """
 
 from __future__ import annotations
@@ -43,7 +42,7 @@ def parse_key_file(text: str, path: str = "key file") -> list[KeyEntry]:
     """Read the text of a key file; ``path`` is for errors. Comments before the first empty line belong to the file.
 
     Raises:
-        KeyringError: A line is no key, a key is there twice, or there is none. No line is repeated in the error.
+        KeyringError: A key is invalid or duplicated, or there is none. The message never quotes a line.
     """
     entries: list[KeyEntry] = []
     comments: list[str] = []
@@ -60,7 +59,7 @@ def parse_key_file(text: str, path: str = "key file") -> list[KeyEntry]:
             except KeyringError as error:
                 raise KeyringError(f"{path}: line {number}: {error}") from None
             if any(entry.key.id == key.id for entry in entries):
-                raise KeyringError(f"{path}: line {number}: the key {key} is there twice")
+                raise KeyringError(f"{path}: line {number}: the key {key} is listed twice")
             entries.append(KeyEntry(key, tuple(comments)))
             comments.clear()
     if not entries:
@@ -77,7 +76,7 @@ def format_key_file(entries: Iterable[KeyEntry]) -> str:
 
 
 def load_key_file(path: str | os.PathLike[str]) -> list[Key]:
-    """The keys of a file, the one to seal with first.
+    """Load the keys of a file, primary key first.
 
     Raises:
         KeyringError: The file cannot be read, others may read it, it is a symbolic link, or not a key file. The text says what to do.
@@ -86,10 +85,10 @@ def load_key_file(path: str | os.PathLike[str]) -> list[Key]:
 
 
 def load_key_entries(path: str | os.PathLike[str]) -> list[KeyEntry]:
-    """As :func:`load_key_file`, with the comments."""
+    """Like :func:`load_key_file`, but keep the comments."""
     shown = os.fspath(path)
     try:
-        # Not blocking: a FIFO is refused below, and opening one must not wait for somebody to write.
+        # O_NONBLOCK: opening a FIFO, which is rejected below, must not wait for a writer.
         descriptor = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC | os.O_NONBLOCK)
     except OSError as error:
         if error.errno == errno.ELOOP:
@@ -117,28 +116,26 @@ def load_key_entries(path: str | os.PathLike[str]) -> list[KeyEntry]:
 
 
 def save_key_file(path: str | os.PathLike[str], keys: Sequence[Key | KeyEntry], *, overwrite: bool = True) -> None:
-    """Write a key file that only its owner may read (mode 0600), whole or not at all, and onto the disk before this returns.
-
-    The owner of a file that is replaced stays its owner, where we may see to that.
+    """Write a key file atomically with mode 0600, and sync it. A replaced file keeps its owner, if permitted.
 
     Raises:
-        KeyringError: It is there and ``overwrite`` is False, or it cannot be written. The old file is as it was.
+        KeyringError: It exists and ``overwrite`` is False, or it cannot be written. The old file is unchanged.
     """
     target = Path(path)
     text = format_key_file([key if isinstance(key, KeyEntry) else KeyEntry(key) for key in keys])
     try:
         write_whole(target, text.encode(), overwrite=overwrite)
     except FileExistsError as error:
-        raise KeyringError(f"{target}: is there already, and was left as it is") from error
+        raise KeyringError(f"{target}: already exists, and was not changed") from error
     except OSError as error:
         raise KeyringError(f"{target}: cannot be written: {error.strerror}") from error
 
 
 @contextlib.contextmanager
 def editing_key_file(path: str | os.PathLike[str]) -> Iterator[None]:
-    """Keep other editors away between reading the file and writing it: two that add a key at once would lose one.
+    """Lock a key file for read-modify-write, so that concurrent edits lose no key.
 
-    The directory is locked (``flock``), for the file is another one after each edit.
+    The ``flock`` is on the directory, because each edit replaces the file.
 
     Raises:
         KeyringError: There is no such directory, or another edit has not ended within 5 s.

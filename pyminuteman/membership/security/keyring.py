@@ -1,10 +1,9 @@
 """Seals and opens datagrams and stream hellos with the keys of the cluster. Pure.
 
-Pure but for the entropy, which is handed in by default. Opening answers None for what is refused and counts the reason: a datagram
-from nobody costs microseconds and leaves no object behind. What is refused and why, and what this does not protect from, is in
-``docs/internals/wire.md``.
+Entropy is injectable. A rejected datagram yields None and a counted reason, so unauthenticated traffic costs microseconds and
+retains no memory. ``docs/internals/wire.md`` has the reasons and the threat model.
 
-Not to be shared between threads, nor carried on by both sides of a fork: both would use the same nonces.
+Do not share a ring between threads or across a fork: both sides would use the same nonces.
 """
 
 from __future__ import annotations
@@ -26,29 +25,27 @@ if TYPE_CHECKING:
     from pyminuteman.membership.security.native_lane import NativeLane
 
 KEYS_MAX: Final = 16
-"""Most keys of a ring: a node's record has room for their ids."""
+"""Maximum keys in a ring: as many ids as fit in a record."""
 REASONS: Final = ("size", "format", "unknown_key", "cluster", "reflected", "counter", "replayed", "stale", "forged")
-"""Why something is not opened: too short or too long; not ours to read (a keyring refuses what is not sealed, and the reverse);
-sealed with a key that is not held; another cluster's (unsealed only); our own, come back; a counter out of range; seen before;
-behind the window of what is remembered; altered, or sealed with another key or for another cluster."""
+"""Rejection reasons, in order: too short or too long; unsealed where sealed is expected, or the reverse; key not installed;
+another cluster (unsealed only); our own datagram; counter out of range; already seen; behind the replay window; altered, or
+sealed with another key or for another cluster."""
 
 _SENDERS_MAX: Final = 32_768
 _CLUSTER_MAX_BYTES: Final = 64
 
 
 class Cipher(Protocol):
-    """What seals the frames of one direction of a stream; an ``AESGCM`` is one."""
+    """The cipher for one direction of a stream, such as ``AESGCM``."""
 
     def encrypt(self, nonce: bytes, data: bytes, associated_data: bytes | None) -> bytes:
-        """Seal."""
+        """Encrypt and authenticate."""
 
     def decrypt(self, nonce: bytes, data: bytes, associated_data: bytes | None) -> bytes:
-        """Open; raises ``cryptography.exceptions.InvalidTag``."""
+        """Verify and decrypt, or raise ``cryptography.exceptions.InvalidTag``."""
 
 
 class _Clear:
-    """No cipher."""
-
     def encrypt(self, nonce: bytes, data: bytes, associated_data: bytes | None) -> bytes:  # noqa: ARG002 - the protocol's
         return data
 
@@ -56,7 +53,7 @@ class _Clear:
 
 
 class _Ring:
-    """What the two kinds of ring share."""
+    """Base class of :class:`Keyring` and :class:`PlainRing`."""
 
     stream_tag_bytes: ClassVar[int]
     """Bytes that sealing adds to a frame of a stream, its length not counted."""
@@ -73,7 +70,7 @@ class _Ring:
         if not 0 < len(name) <= _CLUSTER_MAX_BYTES:
             raise ConfigurationError(None, "cluster", f"{cluster!r:.80} is not a name of 1 to {_CLUSTER_MAX_BYTES} bytes")
         self.boot: Final = entropy(BOOT_BYTES) if boot is None else boot
-        """Names this process: 12 random bytes."""
+        """The boot id: 12 random bytes that identify this process."""
         if len(self.boot) != BOOT_BYTES:
             raise KeyringError(f"a boot id has {BOOT_BYTES} bytes, not {len(self.boot)}")
         self.counters: Final = dict.fromkeys(("opened", *REASONS, "senders_forgotten"), 0)
@@ -95,7 +92,7 @@ class _Ring:
 
     @property
     def key_ids(self) -> tuple[bytes, ...]:
-        """Ids of the keys that are held, the one that seals first."""
+        """Ids of the installed keys, primary first."""
         return tuple(self._keys)
 
     @property
@@ -103,7 +100,7 @@ class _Ring:
         return next(iter(self._keys.values()), None)
 
     def native(self) -> NativeLane:
-        """Have the C module seal and open datagrams from now on, for this ring and for whoever is given that lane."""
+        """Switch datagram sealing and opening to the C module, and return its lane."""
         lane = self._datagrams
         if isinstance(lane, Lane):
             from pyminuteman.membership.security.native_lane import NativeLane  # noqa: PLC0415 - the simulation needs no C
@@ -112,24 +109,24 @@ class _Ring:
         return lane
 
     def seal(self, plain: bytes) -> bytes:
-        """Make a datagram of a payload.
+        """Seal a payload into a datagram.
 
         Raises:
-            KeyringError: This process has sealed all that it may.
+            KeyringError: The nonce counter is exhausted.
         """
         return self._datagrams.seal(self._primary, plain)
 
     def open(self, sealed: Buffer) -> Opened | None:
-        """What a datagram holds; None when it is refused, and :attr:`counters` tells why. Each is opened once."""
+        """Open a datagram. Return None if it is invalid or a replay, and count the reason in :attr:`counters`."""
         return self._datagrams.open(self._keys, sealed)
 
     def seal_hello(self, plain: bytes) -> tuple[bytes, bytes]:
-        """The first bytes of a stream, which no datagram can be taken for, and the id of the key that they are sealed with."""
+        """Seal a stream's hello, which cannot be confused with a datagram. Return the key id and the sealed bytes."""
         key = self._primary
         return (PLAIN_KEY_ID if key is None else key.id), self._hellos.seal(key, plain)
 
     def open_hello(self, sealed: Buffer) -> Opened | None:
-        """The reverse, at the other end; None as :meth:`open`."""
+        """Open a stream's hello, or return None like :meth:`open`."""
         return self._hellos.open(self._keys, sealed)
 
 
@@ -148,13 +145,13 @@ class Keyring(_Ring):
         senders_max: int = _SENDERS_MAX,
         entropy: Callable[[int], bytes] = os.urandom,
     ) -> None:
-        """Take keys.
+        """Create a keyring.
 
         Args:
             keys: One to 16, the one to seal with first.
             cluster: Name of the cluster (1 to 64 bytes of UTF-8): nodes of another with the same key are not understood.
-            boot: Names this process; None for 12 random bytes. One used before repeats nonces, which gives the key away to whoever
-                recorded both: only tests and simulations give it.
+            boot: The boot id; None for 12 random bytes. For tests and simulations only: reusing one repeats nonces, which gives
+                the key away to an eavesdropper.
             next_counter: First counter to seal with.
             senders_max: Processes whose counters are remembered, against replays (10 MB at 32,768).
             entropy: Gives random bytes.
@@ -177,11 +174,11 @@ class Keyring(_Ring):
         for key in keys:
             check_kind("keys", key, Key, "a list of Key, as load_key_file(path) gives it")
             if key.id in self._keys:
-                raise KeyringError(f"the key {key} is there twice")
+                raise KeyringError(f"the key {key} is listed twice")
             self.install(key)
 
     def install(self, key: Key) -> None:
-        """Hold one more, to open with. One that is held already stays as it is.
+        """Add a key for opening. Does nothing if it is already installed.
 
         Raises:
             KeyringError: There are 16, or the id is that of another key.
@@ -205,18 +202,18 @@ class Keyring(_Ring):
         self._datagrams.hold(self._keys.values())
 
     def remove(self, key_id: bytes, *, used_elsewhere: Collection[bytes] = ()) -> None:
-        """Hold a key no more.
+        """Remove a key.
 
         Args:
-            key_id: Which.
+            key_id: Its id.
             used_elsewhere: Ids of the keys that other nodes seal with, as their records have it.
 
         Raises:
-            KeyringError: It is not held, or we or others seal with it: what they say would not be understood.
+            KeyringError: It is not installed, or this or another node still seals with it.
         """
         self._held(key_id)
         if key_id == self.key_ids[0]:
-            raise KeyringError(f"the key {key_id.hex()} seals: use another one first")
+            raise KeyringError(f"the key {key_id.hex()} is the primary key: use another one first")
         if key_id in used_elsewhere:
             raise KeyringError(f"other nodes still seal with the key {key_id.hex()}: use another one there first")
         del self._keys[key_id]
@@ -225,17 +222,17 @@ class Keyring(_Ring):
         self._hellos.forget(key_id)
 
     def replace(self, keys: Sequence[Key], *, used_elsewhere: Collection[bytes] = ()) -> tuple[bytes, ...]:
-        """Hold these keys, the first of them sealing, in the order of a rotation: install, use, remove.
+        """Replace the keys in rotation order: install, use the first, remove the rest.
 
         Args:
-            keys: What is to be held; one at least.
+            keys: The new keys; at least one.
             used_elsewhere: Ids of the keys that other nodes seal with: these are not removed yet.
 
         Returns:
-            Ids of the keys that are held on for the sake of others.
+            Ids of the keys retained because other nodes use them.
 
         Raises:
-            KeyringError: No key, too many together with those that are held on, or one with the id of another. Nothing was changed.
+            KeyringError: No key, too many together with those retained, or one with the id of another. Nothing was changed.
         """
         if not keys:
             raise KeyringError("a keyring needs a key: `minuteman keys generate` makes one")
@@ -257,7 +254,7 @@ class Keyring(_Ring):
         return kept
 
     def stream_ciphers(self, key_id: bytes, salt: bytes) -> tuple[Cipher, Cipher]:
-        """For the frames of one stream: from the client, and from the server. ``salt`` is both sides' random bytes.
+        """Derive a stream's ciphers, the client's and then the server's. ``salt`` is both sides' random bytes.
 
         Raises:
             KeyringError: The key is not held any more.
@@ -276,9 +273,9 @@ class Keyring(_Ring):
 
 
 class PlainRing(_Ring):
-    """No key: for the loopback, for tests, and for whoever says ``insecure=True``. Nothing is secret and anybody can lie.
+    """A ring without keys, for loopback, tests and ``insecure=True``. It neither encrypts nor authenticates.
 
-    The cluster's name is compared, and datagrams that come twice are taken once.
+    It still checks the cluster name and drops duplicate datagrams.
     """
 
     stream_tag_bytes: ClassVar[int] = 0
@@ -292,7 +289,6 @@ class PlainRing(_Ring):
         senders_max: int = _SENDERS_MAX,
         entropy: Callable[[int], bytes] = os.urandom,
     ) -> None:
-        """As :class:`Keyring`, without keys."""
 
         def lanes(name: bytes, boot: bytes, counters: dict[str, int]) -> tuple[Lane, Lane]:
             common: dict[str, Any] = {"cluster": name, "boot": boot, "senders_max": senders_max, "counters": counters}
@@ -301,25 +297,17 @@ class PlainRing(_Ring):
         super().__init__(cluster, boot, entropy, lanes)
 
     def install(self, key: Key) -> None:
-        """Refused.
-
-        Raises:
-            KeyringError: Always: start the node with a key to have one.
-        """
-        raise KeyringError(f"this node runs without keys, so {key} is of no use: start it with a key file")
+        raise KeyringError(f"this node runs without keys, so {key} cannot be installed: start it with a key file")
 
     def use(self, key_id: bytes) -> None:
-        """Refused, as :meth:`install`."""
         raise KeyringError(f"no key {key_id.hex()}: this node runs without keys")
 
     def remove(self, key_id: bytes, *, used_elsewhere: Collection[bytes] = ()) -> None:  # noqa: ARG002 - as Keyring has it
-        """Refused, as :meth:`install`."""
         self.use(key_id)
 
     def stream_ciphers(self, key_id: bytes, salt: bytes) -> tuple[Cipher, Cipher]:  # noqa: ARG002 - as Keyring has it
-        """Ciphers that do nothing."""
         return _Clear(), _Clear()
 
 
 Ring: TypeAlias = Keyring | PlainRing
-"""What a driver seals and opens with."""
+"""A keyring, with or without keys."""

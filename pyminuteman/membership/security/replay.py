@@ -1,4 +1,4 @@
-"""What each sender has sent before: a sliding window of counters, and a bounded number of windows.
+"""Replay protection: a sliding window of counters per sender, for a bounded number of senders.
 
 Pure. The window is that of RFC 6479 (the anti-replay of IPsec and WireGuard): a number that is newer moves it, one within is
 accepted once, one behind it never. Python's integers are the bitmap.
@@ -21,7 +21,6 @@ class ReplayWindow:
     _mask: ClassVar[int] = (1 << WINDOW) - 1
 
     def __init_subclass__(cls) -> None:
-        """A subclass may have another span."""
         cls._mask = (1 << cls.span) - 1
 
     def __init__(self) -> None:
@@ -38,7 +37,7 @@ class ReplayWindow:
         return "replayed" if self._seen >> behind & 1 else None
 
     def add(self, counter: int) -> None:
-        """Note that a counter which is not refused has been seen. Only once what it came with has been authenticated."""
+        """Mark an accepted counter as seen. Call this only after authenticating its message."""
         ahead = counter - self._highest
         if ahead > 0:
             self._seen = (self._seen << ahead | 1) & self._mask if ahead < self.span else 1
@@ -48,33 +47,31 @@ class ReplayWindow:
 
 
 class ReplayWindows:
-    """Windows by sender; beyond ``most`` of them, that of the sender not heard for longest is forgotten.
+    """Replay windows by sender. Beyond ``limit``, the least recently used is evicted.
 
-    Only authenticated senders get one, so nobody without the key can have one forgotten.
+    Only authenticated senders get a window, so an attacker without the key cannot force an eviction.
     """
 
-    __slots__ = ("_most", "_windows", "forgotten")
+    __slots__ = ("_limit", "_windows", "forgotten")
 
-    def __init__(self, most: int) -> None:
-        self._most = most
+    def __init__(self, limit: int) -> None:
+        self._limit = limit
         self._windows: OrderedDict[bytes, ReplayWindow] = OrderedDict()
         self.forgotten = 0
-        """How many windows went. What their senders had sent until then could be replayed once."""
+        """Evicted windows. Earlier messages of their senders could be replayed once."""
 
     def __len__(self) -> int:
         return len(self._windows)
 
     def refusal(self, sender: bytes, counter: int) -> str | None:
-        """As :meth:`ReplayWindow.refusal`; changes nothing."""
         window = self._windows.get(sender)
         return None if window is None else window.refusal(counter)
 
     def add(self, sender: bytes, counter: int) -> None:
-        """As :meth:`ReplayWindow.add`."""
         window = self._windows.get(sender)
         if window is None:
             window = self._windows[sender] = ReplayWindow()
-            if len(self._windows) > self._most:
+            if len(self._windows) > self._limit:
                 self._windows.popitem(last=False)
                 self.forgotten += 1
         else:

@@ -24,38 +24,29 @@ from pyminuteman.membership.security.keys import Key
 from pyminuteman.membership.security.replay import ReplayWindows
 
 BOOT_BYTES: Final = 12
-"""Size of what names a process."""
+"""Size of a boot id, which identifies a process."""
 TAG_BYTES: Final = 16
 """Size of AES-GCM's tag."""
 COUNTER_MAX: Final = 1 << 48
-"""Last counter that is sealed with or opened: at a million a second it takes nine years to get there. Below what any cipher here
-could take; beyond, a process must restart."""
-EXHAUSTED: Final = f"this process has sealed {COUNTER_MAX} messages, which is all that it may: restart it"
+"""Highest counter, within the limits of every cipher used: nine years at a million a second. After it a process must restart."""
+EXHAUSTED: Final = f"this process has sealed {COUNTER_MAX} messages, the maximum: restart it"
 PLAIN_KEY_ID: Final = bytes(4)
-"""Stands for a key's id where there is none."""
+"""The key id of unsealed messages."""
 SEALED_MAX_BYTES: Final = 9216
-"""Largest that is opened: the largest datagram that can be configured, and some."""
+"""Largest message opened: the largest configurable datagram, plus a margin."""
 
 _HEADER: Final = Struct(">B4s12sQ")
 _NONCE: Final = Struct(">4xQ")
 _PLAIN_HEADER: Final = Struct(">B8s12sQ")
 _CIPHERS_MAX: Final = 64
-"""Subkeys kept ready, of those heard last: each takes 3 KiB, and 4 us to be made again. A node hears a handful of neighbours all the time
-and the others now and then; every life of a process is another one."""
+"""Size of the LRU cache of subkeys, one per peer process. Each takes 3 KiB, and 4 us to derive again. Only a handful of
+neighbours send constantly."""
 
 Buffer: TypeAlias = bytes | bytearray | memoryview
-"""Bytes that are read only."""
 
 
 class Opened(NamedTuple):
-    """What was sealed.
-
-    Attributes:
-        boot: Names the process that sealed it, for as long as it runs.
-        counter: Its number among all that this process sealed.
-        plain: The content.
-        key_id: Of the key it was sealed with.
-    """
+    """An opened message: the sender's boot id and counter, the plaintext, and the id of the key used."""
 
     boot: bytes
     counter: int
@@ -64,7 +55,7 @@ class Opened(NamedTuple):
 
 
 class Lane(ABC):
-    """One kind of sealed message: its counter, and the windows of those whose messages were opened."""
+    """One kind of sealed message, with its own nonce counter and replay windows."""
 
     _cluster: bytes
 
@@ -81,11 +72,7 @@ class Lane(ABC):
         self._counters: Final = counters
 
     def seal(self, key: Key | None, plain: bytes) -> bytes:
-        """Seal under the next counter.
-
-        Raises:
-            KeyringError: The counter has run out.
-        """
+        """Seal under the next counter. Raises KeyringError when the counter is exhausted."""
         counter = self._next_counter
         if counter > COUNTER_MAX:
             raise KeyringError(EXHAUSTED)
@@ -93,26 +80,27 @@ class Lane(ABC):
         return self._seal(key, counter, plain)
 
     def open(self, keys: Mapping[bytes, Key], sealed: Buffer) -> Opened | None:
-        """Open what one of the keys sealed, once; else None. What is refused leaves nothing behind but a count of the reason."""
+        """Open a message. If it is invalid or a replay, only count the reason and return None."""
         opened = self._open(keys, sealed) if self.overhead <= len(sealed) <= SEALED_MAX_BYTES else "size"
         if isinstance(opened, str):
             self._counters[opened] += 1
             return None
+        forgotten = self._windows.forgotten
         self._windows.add(opened.boot, opened.counter)
         self._counters["opened"] += 1
-        self._counters["senders_forgotten"] = self._windows.forgotten
+        self._counters["senders_forgotten"] += self._windows.forgotten - forgotten
         return opened
 
     def hand_over(self) -> tuple[bytes, bytes, int, int]:
-        """End, so that another can go on: what stands for the cluster, the boot, the next counter, and how many senders are remembered."""
+        """Disable this lane and return the state for its successor: cluster tag, boot id, next counter, sender limit."""
         next_counter, self._next_counter = self._next_counter, COUNTER_MAX + 1
         return self._cluster, self._boot, next_counter, self._senders_max
 
     def hold(self, keys: Iterable[Key]) -> None:  # noqa: B027 - only the C module keeps them
-        """The keys have changed: they are given with each message."""
+        """No-op: Python lanes are passed the keys with each message."""
 
     def forget(self, key_id: bytes) -> None:  # noqa: B027 - one kind has nothing to forget
-        """A key is no longer held: neither are the subkeys made of it."""
+        """Drop the subkeys derived from a removed key."""
 
     @abstractmethod
     def _seal(self, key: Key | None, counter: int, plain: bytes) -> bytes: ...
@@ -182,14 +170,13 @@ class SealedLane(Lane):
         return Opened(boot, counter, plain, key_id)
 
     def forget(self, key_id: bytes) -> None:
-        """A key is no longer held: neither are the subkeys made of it."""
         self._own.pop(key_id, None)
         for known in [known for known in self._ciphers if known[0] == key_id]:
             del self._ciphers[known]
 
 
 class PlainLane(Lane):
-    """No secret: anybody who reaches the port can say anything. The cluster's name only keeps neighbours' mistakes apart."""
+    """A lane without encryption or authentication. The cluster name only guards against misconfiguration."""
 
     overhead: ClassVar[int] = _PLAIN_HEADER.size
     is_sealed = False

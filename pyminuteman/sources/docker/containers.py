@@ -1,11 +1,10 @@
-"""What a container engine says of its containers, and what its events change in that. Pure.
+"""Container state, from the engine's responses and events. Pure.
 
-1. An answer of another form than the engine's is an error, never an empty list.
-2. The first event of a stop counts at once: the container takes no new connections, whatever an answer says that was given before it.
-3. A health check that has not decided changes nothing: a container that was healthy stays so, and a new one waits.
-4. What cannot be looked at stays as it was seen last; one that was never seen is there, and nobody knows how.
-5. One that has ended is *leaving* for a while: so every node sees that it was stopped, and not just that it is gone, as it would be if the
-   engine had lost it.
+1. A malformed response raises SourceError; it is never an empty list.
+2. The first stop event takes effect at once and overrides older responses: the container gets no new connections.
+3. An undecided health check changes nothing: a healthy container stays healthy, and a new one waits.
+4. A container that cannot be inspected keeps its last state, or is UNREAD if it has none.
+5. A stopped container is kept as *leaving* for a while, so that every node can distinguish a stop from a loss.
 
 Sources: the Docker Engine API, 1.41 and its version history up to 1.56 (docs.docker.com/reference/api/engine). Fields that were added
 since are ignored, as it asks of clients.
@@ -32,38 +31,43 @@ from pyminuteman.verdict import Verdict
 
 Version = tuple[int, int]
 OLDEST: Final[Version] = (1, 24)
-"""The first whose containers have a health (Docker 1.12, 2016)."""
+"""The first API version with health checks (Docker 1.12, 2016)."""
 NEWEST: Final[Version] = (1, 56)
 CONTAINERS_MAX: Final = 10_000
 """Containers that ask for VIPs."""
 _PORTS_MAX: Final = 4096
 _NEVER: Final = "0001-"
-"""How times begin that are none (Go's zero time)."""
-_BEGINS: Final = frozenset({"start", "restart"})
-_ENDS: Final = frozenset({"die", "died"})
+"""Prefix of Go's zero time."""
+_START_ACTIONS: Final = frozenset({"start", "restart"})
+_EXIT_ACTIONS: Final = frozenset({"die", "died"})
 """The latter is Podman's."""
-_JOINS: Final = frozenset({"connect", "disconnect"})
+_NETWORK_ACTIONS: Final = frozenset({"connect", "disconnect"})
 """Events of networks."""
-_LOOKS: Final = _BEGINS | _ENDS | _JOINS | {"pause", "unpause", "stop", "destroy", "remove", "rename", "health_status"}
-"""After which a container is looked at."""
+_INSPECT_ACTIONS: Final = (
+    _START_ACTIONS
+    | _EXIT_ACTIONS
+    | _NETWORK_ACTIONS
+    | {"pause", "unpause", "stop", "destroy", "remove", "rename", "health_status"}
+)
+"""Events that trigger an inspection."""
 _KILL: Final = int(signal.SIGKILL)
 
 
 class Phase(Enum):
-    """How far a container is."""
+    """A container's lifecycle phase."""
 
     RUNNING = "running"
     STOPPING = "stopping"
-    """It was told to end, and finishes what it has."""
+    """Received its stop signal, and is finishing its connections."""
     PAUSED = "paused"
     ENDED = "ended"
     """It may be started again: until it is removed its VIP is there, and refuses connections."""
     UNREAD = "unread"
-    """Nobody knows."""
+    """Not inspected successfully yet."""
 
 
 class Binding(NamedTuple):
-    """A port of the host that leads to one of the container."""
+    """A published port on the host."""
 
     address: str
     """Empty for every address of the host."""
@@ -71,7 +75,7 @@ class Binding(NamedTuple):
 
 
 class Place(NamedTuple):
-    """Where a container is on one of its networks."""
+    """A container's attachment to a network."""
 
     network: str
     """The network's id; the engine knows its driver."""
@@ -87,10 +91,10 @@ class Container:
 
     Attributes:
         mode: Its network: ``host``, ``none``, ``container:ID``, or the name of one.
-        ports: Those that it exposes, and where each is published.
+        ports: Exposed ports with their host bindings.
         health: Good without a check.
         started_at: Seconds since 1970 by the engine's clock; 0 when that is not known.
-        stop_signal: What it is told to end with.
+        stop_signal: The signal that ``docker stop`` sends.
     """
 
     id: str
@@ -106,12 +110,12 @@ class Container:
 
     @property
     def takes_connections(self) -> bool:
-        """Whether new ones go there."""
+        """Whether it should get new connections."""
         return self.phase is Phase.RUNNING and self.health is Verdict.GOOD
 
     @property
     def has_connections(self) -> bool:
-        """Whether it may have some."""
+        """Whether it may have open connections."""
         return self.phase in {Phase.RUNNING, Phase.STOPPING, Phase.PAUSED}
 
 
@@ -119,26 +123,22 @@ class Container:
 
 
 def common_version(answer: object) -> str:
-    """The newest version of the API that the engine and we know, from what ``/version`` answers: ``1.41``.
-
-    Raises:
-        SourceError: There is none, or this is no engine.
-    """
+    """Pick the newest API version that both sides support (``1.41``) from ``/version``, or raise SourceError."""
     newest = _version(table(answer).get("ApiVersion"))
     if newest is None:
-        raise SourceError("this is no container engine: /version tells no ApiVersion")
+        raise SourceError("this is not a container engine: /version has no ApiVersion")
     oldest = _version(table(answer).get("MinAPIVersion")) or OLDEST
-    found = min(newest, NEWEST)
-    if found < max(oldest, OLDEST):
+    version = min(newest, NEWEST)
+    if version < max(oldest, OLDEST):
         theirs, ours = (f"{_shown(low)} to {_shown(high)}" for low, high in ((oldest, newest), (OLDEST, NEWEST)))
         raise SourceError(f"the engine speaks versions {theirs} of its API, and this knows {ours}")
-    return _shown(found)
+    return _shown(version)
 
 
 def _version(value: object) -> Version | None:
     major, _, minor = text(value).partition(".")
-    found = typed.whole(major), typed.whole(minor)
-    return None if found[0] is None or found[1] is None else (found[0], found[1])
+    parts = typed.whole(major), typed.whole(minor)
+    return None if parts[0] is None or parts[1] is None else (parts[0], parts[1])
 
 
 def _shown(version: Version) -> str:
@@ -146,38 +146,30 @@ def _shown(version: Version) -> str:
 
 
 def network_drivers(answer: object) -> dict[str, str]:
-    """The driver of each network, by its id and by its name, from what ``/networks`` answers.
-
-    Raises:
-        SourceError: It is no such answer.
-    """
+    """Parse ``/networks`` into drivers, keyed by both network id and name."""
     if not isinstance(answer, list):
-        raise SourceError("the engine's list of networks is none")
-    found: dict[str, str] = {}
+        raise SourceError("the engine's list of networks is malformed")
+    drivers: dict[str, str] = {}
     for row in rows(answer):
-        found.update(dict.fromkeys((text(row.get("Name")), text(row.get("Id"))), text(row.get("Driver"))))
-    return found
+        drivers.update(dict.fromkeys((text(row.get("Name")), text(row.get("Id"))), text(row.get("Driver"))))
+    return drivers
 
 
 def read_container(answer: object) -> Container | None:
-    """A container from what ``/containers/ID/json`` answers; None when it asks for nothing, or was never started.
-
-    Raises:
-        SourceError: It is no such answer.
-    """
+    """Parse ``/containers/ID/json``; None if the container claims no VIP or was never started."""
     row = table(answer)
     state, config, host, network = (table(row.get(name)) for name in ("State", "Config", "HostConfig", "NetworkSettings"))
-    at = text(row.get("Id"))
-    if not at or not state:
-        raise SourceError("the engine's answer about a container is none")
-    said = labels(config.get("Labels"))
+    container_id = text(row.get("Id"))
+    if not container_id or not state:
+        raise SourceError("the engine's answer about a container is malformed")
+    pairs = labels(config.get("Labels"))
     started = text(state.get("StartedAt"))
-    if not has_claims(said) or started.startswith(_NEVER):
+    if not has_claims(pairs) or started.startswith(_NEVER):
         return None
     return Container(
-        at,
-        text(row.get("Name")).removeprefix("/") or at[:12],
-        said,
+        container_id,
+        text(row.get("Name")).removeprefix("/") or container_id[:12],
+        pairs,
         _phase(state),
         text(host.get("NetworkMode")),
         _ports(table(config.get("ExposedPorts")), table(network.get("Ports"))),
@@ -201,26 +193,26 @@ def _health(health: Mapping[str, Any]) -> Verdict:
 
 def _ports(exposed: Mapping[str, Any], published: Mapping[str, Any]) -> dict[PortKey, tuple[Binding, ...]]:
     """``{"80/tcp": [{"HostIp": "0.0.0.0", "HostPort": "8080"}]}``; null where a port is exposed and not published."""
-    found: dict[PortKey, tuple[Binding, ...]] = {}
+    ports: dict[PortKey, tuple[Binding, ...]] = {}
     for name, bindings in [*exposed.items(), *published.items()][:_PORTS_MAX]:
         digits, _, word = name.partition("/")
         key = PROTOCOLS.get(word or "tcp"), port(typed.whole(digits))
         if key[0] is not None and key[1] is not None:
-            found[key[0], key[1]] = tuple(sorted(filter(None, map(_binding, rows(bindings)))))
-    return found
+            ports[key[0], key[1]] = tuple(sorted(filter(None, map(_binding, rows(bindings)))))
+    return ports
 
 
 def _binding(row: Mapping[str, Any]) -> Binding | None:
-    at = port(typed.whole(text(row.get("HostPort"))))
-    return None if at is None else Binding(address(row.get("HostIp")) or "", at)
+    host_port = port(typed.whole(text(row.get("HostPort"))))
+    return None if host_port is None else Binding(address(row.get("HostIp")) or "", host_port)
 
 
 def _places(networks: Mapping[str, Any]) -> tuple[Place, ...]:
-    found = []
+    places = []
     for name, row in sorted(networks.items()):
         known = [address(table(row).get(key)) for key in ("IPAddress", "GlobalIPv6Address")]
-        found.append(Place(text(table(row).get("NetworkID")) or name, tuple(one for one in known if one is not None)))
-    return tuple(found)
+        places.append(Place(text(table(row).get("NetworkID")) or name, tuple(one for one in known if one is not None)))
+    return tuple(places)
 
 
 def _seconds(value: str) -> float:
@@ -232,9 +224,9 @@ def _seconds(value: str) -> float:
 
 def signal_number(value: object) -> int | None:
     """``SIGTERM``, ``TERM``, ``"15"``, 15 or ``SIGRTMIN+3``, as a container's stop signal and the event of a kill have it."""
-    found = typed.whole(value)
-    if found is not None:
-        return found
+    numeric = typed.whole(value)
+    if numeric is not None:
+        return numeric
     name = text(value).upper().removeprefix("SIG")
     base, sign, more = name.partition("+") if "+" in name else name.partition("-")
     known = signal.Signals.__members__.get(f"SIG{base}")
@@ -247,12 +239,12 @@ def signal_number(value: object) -> int | None:
 
 @dataclass(frozen=True, slots=True)
 class Event:
-    """Something that happened to a container.
+    """A container event.
 
     Attributes:
         action: ``start``, ``die``, ``health_status``.
         at: Seconds since 1970 by the engine's clock.
-        signal: What a ``kill`` sent; None when it does not say.
+        signal: The signal of a ``kill``; None if not reported.
     """
 
     container: str
@@ -262,24 +254,20 @@ class Event:
 
 
 def read_event(line: bytes) -> Event | None:
-    """A line of ``/events``; None when it is about no container.
-
-    Raises:
-        SourceError: It is no event.
-    """
+    """Parse a line of ``/events``; None if it concerns no container."""
     try:
         row = table(json.loads(line))
     except (ValueError, RecursionError):
         row = {}
     kind, action, actor = text(row.get("Type")), text(row.get("Action")), table(row.get("Actor"))
     if not action:
-        raise SourceError("the stream of events holds something that is none")
+        raise SourceError("the stream of events contains a malformed event")
     about = table(actor.get("Attributes"))
     microseconds = number((typed.whole(row.get("timeNano")) or 0) // 1000) or 0.0
     at = microseconds / 1e6 or number(row.get("time")) or 0.0
-    if kind == "network":  # a container that is joined to one later, or leaves it, is told of there only
-        return Event(text(about.get("container")), action, at) if action in _JOINS else None
-    # "health_status: healthy"; also "exec_start: COMMAND", which is nobody's business
+    if kind == "network":  # later connects and disconnects appear only as network events
+        return Event(text(about.get("container")), action, at) if action in _NETWORK_ACTIONS else None
+    # Drop the suffix of "health_status: healthy" and of "exec_start: COMMAND", which may be private.
     return (
         Event(text(actor.get("ID")), action.partition(":")[0], at, signal_number(about.get("signal")))
         if kind == "container"
@@ -287,24 +275,20 @@ def read_event(line: bytes) -> Event | None:
     )
 
 
-# -- what is known -----------------------------------------------------------------------------------------------------
+# -- container table ---------------------------------------------------------------------------------------------------
 
 
 class Containers:
-    """What is known of the containers that ask for VIPs.
-
-    Attributes:
-        left_out: How many more there were than are kept.
-    """
+    """The containers that claim VIPs. ``left_out`` counts those over the limit."""
 
     def __init__(self) -> None:
         self._known: dict[str, Container] = {}
         self._stops: dict[str, float] = {}
-        """When the first event of a stop was."""
+        """Time of each container's latest stop event."""
         self._leaving: dict[str, Container] = {}
         self._awaited: set[str] = set()
-        self._begun: set[str] | None = None
-        """Containers that were started since a list was asked for, in which they may be missing."""
+        self._started: set[str] | None = None
+        """Containers started since the list was requested, which it may lack."""
         self.left_out = 0
 
     def __len__(self) -> int:
@@ -319,81 +303,80 @@ class Containers:
         return replace(container, phase=Phase.STOPPING) if is_stopping else container
 
     def _is_stopped(self, container: Container) -> bool:
-        """Whether there was such an event in its present life."""
+        """Whether it has had a stop event since it last started."""
         return self._stops.get(container.id, -1.0) >= container.started_at
 
     def expect_list(self) -> None:
-        """A list is about to be asked for."""
-        self._begun = set()
+        """Start tracking new containers; call this before requesting the list."""
+        self._started = set()
 
     def listed(self, answer: object) -> Sequence[str]:
-        """Take what ``/containers/json`` answers: those that are not in it are gone. Which are to be looked at?
-
-        Raises:
-            SourceError: It is no such answer.
-        """
+        """Apply ``/containers/json``: forget unlisted containers, and return the ids to inspect."""
         if not isinstance(answer, list):
-            raise SourceError("the engine's list of containers is none")
-        found: dict[str, Container] = {}
+            raise SourceError("the engine's list of containers is malformed")
+        current: dict[str, Container] = {}
         for row in rows(answer):
-            at, said = text(row.get("Id")), labels(row.get("Labels"))
-            if at and has_claims(said) and text(row.get("State")) != "created":
+            container_id, pairs = text(row.get("Id")), labels(row.get("Labels"))
+            if container_id and has_claims(pairs) and text(row.get("State")) != "created":
                 names = row.get("Names")
                 name = text(names[0]).removeprefix("/") if isinstance(names, list) and names else ""
-                found[at] = self._known.get(at) or Container(at, name or at[:12], said)
-        begun, self._begun = self._begun or set(), None
-        found |= {at: self._known[at] for at in begun if at in self._known}
-        kept = sorted(found, key=lambda at: (at not in self._known, found[at].name, at))[:CONTAINERS_MAX]
-        self.left_out = len(found) - len(kept)
-        self._known = {at: found[at] for at in kept}
-        self._stops = {at: when for at, when in self._stops.items() if at in self._known}
-        self._awaited = begun.union(kept)
+                current[container_id] = self._known.get(container_id) or Container(
+                    container_id, name or container_id[:12], pairs
+                )
+        started, self._started = self._started or set(), None
+        current |= {container_id: self._known[container_id] for container_id in started if container_id in self._known}
+        kept = sorted(
+            current, key=lambda container_id: (container_id not in self._known, current[container_id].name, container_id)
+        )[:CONTAINERS_MAX]
+        self.left_out = len(current) - len(kept)
+        self._known = {container_id: current[container_id] for container_id in kept}
+        self._stops = {container_id: when for container_id, when in self._stops.items() if container_id in self._known}
+        self._awaited = started.union(kept)
         self._leaving.clear()
         return kept
 
-    def take(self, at: str, container: Container | None) -> Container | None:
-        """What was seen of one; None when it is gone, or asks for nothing.
+    def take(self, container_id: str, container: Container | None) -> Container | None:
+        """Record an inspection; ``container`` is None if it is gone or claims nothing.
 
-        Returns:
-            It, if it is leaving now: let it :meth:`go` after a while.
+        Returns the container if it is now leaving; pass that to :meth:`forget` after a while.
         """
-        self._awaited.discard(at)
-        before, leaving = self._known.get(at), None
+        self._awaited.discard(container_id)
+        before, leaving = self._known.get(container_id), None
         if container is not None and container.has_connections:
-            self._leaving.pop(at, None)
+            self._leaving.pop(container_id, None)
         elif before is not None and before.has_connections and self._is_stopped(before):
-            leaving = self._leaving[at] = replace(before, phase=Phase.STOPPING)
+            leaving = self._leaving[container_id] = replace(before, phase=Phase.STOPPING)
         if container is None:
-            self._known.pop(at, None)
-            self._stops.pop(at, None)
+            self._known.pop(container_id, None)
+            self._stops.pop(container_id, None)
         elif before is None and len(self._known) >= CONTAINERS_MAX:
             self.left_out += 1
         else:
             if before is not None and before.started_at == container.started_at:
                 container = replace(container, health=container.health.or_last(before.health))
-            self._known[at] = container
+            self._known[container_id] = container
         return leaving
 
-    def go(self, leaving: Container) -> None:
-        """It has been seen for long enough, unless it was started anew."""
+    def forget(self, leaving: Container) -> None:
+        """Drop a leaving container, unless it was restarted."""
         if self._leaving.get(leaving.id) is leaving:
             del self._leaving[leaving.id]
 
-    def hear(self, event: Event) -> tuple[bool, bool]:
-        """Take an event: whether it changes what is known, and whether the container is to be looked at."""
-        at, action = event.container, event.action
-        if action in _BEGINS and self._begun is not None:
-            self._begun.add(at)
-        if at not in self._known and at not in self._awaited:
-            if action in _BEGINS:
-                self._awaited.add(at)
-            return False, action in _BEGINS
-        # A signal that is not its stop signal is a word between the container and whoever sent it: HUP, USR1.
-        is_stop = action in _ENDS or (action == "kill" and event.signal in {_KILL, self._stop_signal(at)})
+    def apply(self, event: Event) -> tuple[bool, bool]:
+        """Apply an event. Return whether the state changed, and whether to inspect the container."""
+        container_id, action = event.container, event.action
+        if action in _START_ACTIONS and self._started is not None:
+            self._started.add(container_id)
+        if container_id not in self._known and container_id not in self._awaited:
+            if action in _START_ACTIONS:
+                self._awaited.add(container_id)
+            return False, action in _START_ACTIONS
+        # Other signals, such as HUP or USR1, do not stop the container.
+        is_stop = action in _EXIT_ACTIONS or (action == "kill" and event.signal in {_KILL, self._stop_signal(container_id)})
         if is_stop:
-            self._stops[at] = max(event.at, self._stops.get(at, 0.0))
-        return is_stop, action in _LOOKS
+            self._stops[container_id] = max(event.at, self._stops.get(container_id, 0.0))
+        return is_stop, action in _INSPECT_ACTIONS
 
-    def _stop_signal(self, at: str) -> int:
-        known = self._known.get(at)
+    def _stop_signal(self, container_id: str) -> int:
+        known = self._known.get(container_id)
         return int(signal.SIGTERM) if known is None else known.stop_signal

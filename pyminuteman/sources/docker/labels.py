@@ -1,12 +1,11 @@
 """Labels of containers that ask for VIPs. Pure.
 
-``minuteman.vip=tcp://11.0.0.1:80`` asks for a VIP, ``minuteman.port=8080`` says which port of the container it leads to, and
-``minuteman.drain=30`` and the like are its settings. ``minuteman.web.vip``, ``minuteman.web.port`` and so on are those of a further one. The
-words are those of a Consul's tags. ``VIP_0=web:80`` is read by the rules for ports of Mesos's tasks.
+``minuteman.vip=tcp://11.0.0.1:80`` claims a VIP, ``minuteman.port=8080`` selects the container port, and labels such as
+``minuteman.drain=30`` are settings, as in Consul tags. ``minuteman.web.vip``, ``minuteman.web.port`` and so on describe another
+VIP. ``VIP_0=web:80`` is read like a Mesos port label.
 
-1. A label that is wrong costs no other.
-2. One that does not tell which VIP it means, means what it did in the container of that name before; where that is not known, no VIP that it
-   may mean is taken away.
+An invalid label does not affect the others. An invalid VIP label falls back to its last valid value in a container of the same
+name; without one, no VIP that it may refer to is removed.
 """
 
 from __future__ import annotations
@@ -25,7 +24,7 @@ from pyminuteman.vips.labels import port_key
 from pyminuteman.vips.model import VIPKey, VIPName
 
 FRAMEWORK: Final = "docker"
-"""The framework of names that labels give."""
+"""The framework of named VIPs that come from labels."""
 _OWN: Final = ("vip", "name", "port", "weight")
 _SHOWN: Final = 80
 _WORDS: Final = (*_OWN, *SETTINGS)
@@ -33,12 +32,7 @@ _WORDS: Final = (*_OWN, *SETTINGS)
 
 @dataclass(frozen=True, slots=True)
 class Listen:
-    """Where clients find a container.
-
-    Attributes:
-        protocol: None for that of the container's port.
-        port: None for the number of the container's port.
-    """
+    """A VIP's address or name. Protocol and port default (None) to those of the container port."""
 
     host: str | VIPName
     protocol: Protocol | None = None
@@ -46,12 +40,12 @@ class Listen:
 
 
 @dataclass(frozen=True, slots=True)
-class Wish:
-    """What labels of one name ask for.
+class LabelGroup:
+    """The labels that share a prefix.
 
     Attributes:
         prefix: ``minuteman.`` or ``minuteman.web.``.
-        port: Which port of the container, as it is written: ``8080`` or ``53/udp``; empty where it is not.
+        port: The container port as written: ``8080`` or ``53/udp``; empty if unset.
         weight: Likewise.
         settings: Likewise, by name.
     """
@@ -64,44 +58,38 @@ class Wish:
 
 
 @dataclass(frozen=True, slots=True)
-class Reading:
-    """What the labels of a container say.
+class ContainerLabels:
+    """A container's parsed labels.
 
     Attributes:
         problems: Labels that are wrong, and why.
-        is_unclear: One of them may mean any VIP.
-        said: Labels that could be understood, now or last.
+        is_unclear: An invalid label may refer to any VIP.
+        valid: The last valid value of each label.
     """
 
-    wishes: tuple[Wish, ...]
+    groups: tuple[LabelGroup, ...]
     problems: tuple[tuple[str, str], ...]
     is_unclear: bool
-    said: tuple[tuple[LabelPlace, str], ...]
+    valid: tuple[tuple[LabelPlace, str], ...]
 
 
 def shown(label: str) -> str:
-    """A label's key for people: it may hold anything, and be of any length."""
+    """Format a label key for messages; it may be unprintable or very long."""
     return label if label.isprintable() and len(label) <= _SHOWN else short(label)
 
 
 def _is_port_label(key: str) -> bool:
-    """Unlike a port in Mesos, a container has labels of everybody's, those of others with their domain before them."""
+    """Whether it is a Mesos-style port label. Keys with a dot are namespaced labels of other tools."""
     return port_key(key) and "." not in key
 
 
 def has_claims(labels: Iterable[tuple[str, str]]) -> bool:
-    """Whether a container with these labels asks for a VIP, or may be meant to."""
+    """Whether the labels claim a VIP, validly or not."""
     return any(key.strip().lower().startswith(TAG_PREFIX) or _is_port_label(key) for key, _ in labels)
 
 
-def read_labels(name: str, labels: Iterable[tuple[str, str]], last: Mapping[LabelPlace, str]) -> Reading:
-    """What a container of that name asks for.
-
-    Args:
-        name: The container's.
-        labels: Keys and values.
-        last: What labels said last that could be understood.
-    """
+def read_labels(name: str, labels: Iterable[tuple[str, str]], last: Mapping[LabelPlace, str]) -> ContainerLabels:
+    """Parse the labels of container ``name``; ``last`` holds the last valid values."""
     reader = _Reader(name, last)
     ordered = sorted(labels)
     groups: dict[str, dict[str, str]] = {}
@@ -114,20 +102,22 @@ def read_labels(name: str, labels: Iterable[tuple[str, str]], last: Mapping[Labe
             groups.setdefault(f"{group}.", {})[word] = value.strip()
         else:
             reader.unknown(key, word, value)
-    found = LabelReader((FRAMEWORK, name), last, legacy=False)
-    read = found.of_port("", [(key, value) for key, value in ordered if _is_port_label(key)])
-    reader.said += found.said
+    port_reader = LabelReader((FRAMEWORK, name), last, legacy=False)
+    read = port_reader.of_port("", [(key, value) for key, value in ordered if _is_port_label(key)])
+    reader.valid += port_reader.valid
     for problem in read.problems:
         reader.problems.append((problem.key, problem.reason))
         reader.is_unclear |= None in problem.lost
     by_port = [Listen(vip.key(Protocol.TCP, FRAMEWORK).host, None, vip.port) for vip in read.vips]
     if by_port:
         groups.setdefault(TAG_PREFIX, {})
-    return Reading(
-        tuple(reader.wish(prefix, said, by_port if prefix == TAG_PREFIX else []) for prefix, said in sorted(groups.items())),
+    return ContainerLabels(
+        tuple(
+            reader.group(prefix, values, by_port if prefix == TAG_PREFIX else []) for prefix, values in sorted(groups.items())
+        ),
         tuple(reader.problems),
         reader.is_unclear,
-        tuple(reader.said),
+        tuple(reader.valid),
     )
 
 
@@ -139,44 +129,44 @@ class _Reader:
         self._last = last
         self.problems: list[tuple[str, str]] = []
         self.is_unclear = False
-        self.said: list[tuple[LabelPlace, str]] = []
+        self.valid: list[tuple[LabelPlace, str]] = []
 
     def unknown(self, key: str, word: str, value: str) -> None:
         self.problems.append((key, f"there is no such label; there are {', '.join(TAG_PREFIX + known for known in _WORDS)}"))
         self.is_unclear |= is_claim(f"{word}={value}")
 
-    def wish(self, prefix: str, said: Mapping[str, str], listens: list[Listen]) -> Wish:
-        vip = self._key(f"{prefix}vip", said["vip"]) if "vip" in said else None
-        found = [] if vip is None else [Listen(vip.host, vip.protocol, vip.port)]
-        if "name" in said:
-            named = self._key(f"{prefix}name", said["name"])
+    def group(self, prefix: str, values: Mapping[str, str], listens: list[Listen]) -> LabelGroup:
+        vip = self._key(f"{prefix}vip", values["vip"]) if "vip" in values else None
+        labelled = [] if vip is None else [Listen(vip.host, vip.protocol, vip.port)]
+        if "name" in values:
+            named = self._key(f"{prefix}name", values["name"])
             if named is not None:
-                found.append(Listen(named.host, *((vip.protocol, vip.port) if vip else ())))
-        if not (found or listens or "vip" in said or "name" in said):
+                labelled.append(Listen(named.host, *((vip.protocol, vip.port) if vip else ())))
+        if not (labelled or listens or "vip" in values or "name" in values):
             self.problems.append(
-                (f"{prefix}{min(said)}", f"there is no VIP that it is about: add {shown(prefix + 'vip')}=tcp://ADDRESS:PORT")
+                (f"{prefix}{min(values)}", f"it belongs to no VIP: add {shown(prefix + 'vip')}=tcp://ADDRESS:PORT")
             )
-        settings = {name: value for name, value in said.items() if name in SETTINGS}
-        return Wish(prefix, (*found, *listens), said.get("port", ""), said.get("weight", ""), settings)
+        settings = {name: value for name, value in values.items() if name in SETTINGS}
+        return LabelGroup(prefix, (*labelled, *listens), values.get("port", ""), values.get("weight", ""), settings)
 
     def _key(self, label: str, value: str) -> VIPKey | None:
-        """What the label means; where it means nothing, what it did last."""
+        """Parse a label, falling back to its last valid value."""
         place = (FRAMEWORK, self._name, "", label)
         try:
             key = _parse(label, value)
         except SourceError as error:
             before = self._last.get(place)
             if before is None:
-                self.problems.append((label, f"{error}; until it is right, no VIP that it may mean is taken away"))
+                self.problems.append((label, f"{error}; until it is fixed, no VIP that it may refer to is removed"))
                 self.is_unclear = True
                 return None
-            self.problems.append((label, f"{error}; until it is right, it means {short(before)} as before"))
+            self.problems.append((label, f"{error}; until it is fixed, it means {short(before)} as before"))
             value, key = before, _parse(label, before)
-        self.said.append((place, value))
+        self.valid.append((place, value))
         return key
 
 
 def _parse(label: str, value: str) -> VIPKey:
     if not label.endswith(".name"):
         return parse_vip(vip_document(value, FRAMEWORK), "").key
-    return parse_vip({"name": value, "framework": FRAMEWORK, "port": 1}, "").key  # whatever the port will be
+    return parse_vip({"name": value, "framework": FRAMEWORK, "port": 1}, "").key  # placeholder port

@@ -1,8 +1,8 @@
-"""Whether an engine was stopped on purpose, so that nobody wakes it.
+"""Detects an engine that was stopped on purpose, so that retries do not restart it.
 
-systemd listens at Docker's socket too, and starts a stopped engine with the first connection (systemd.socket(5)). So whoever tries again and
-again would undo ``systemctl stop docker``. dockerd tells by its pid file, which it writes before it listens and removes after all else
-(moby, daemon/command/daemon.go); it is beside the socket unless told otherwise. Where there is none, nothing is known, and it is tried.
+Docker's socket is socket-activated (systemd.socket(5)), so reconnecting would undo ``systemctl stop docker``. dockerd writes
+its pid file, by default next to the socket, before it listens, and removes it last (moby, daemon/command/daemon.go). If no pid
+file was seen, retries go ahead. Reloading our daemon retries at once, in case the file has moved.
 
 A reload of our daemon tries at once: for an engine that has its pid file elsewhere since.
 """
@@ -14,39 +14,39 @@ from typing import Final
 
 import trio
 
-_LOOK_SECONDS: Final = 0.5
+_POLL_SECONDS: Final = 0.5
 _ENDING_SECONDS: Final = 30.0
-"""dockerd gives its containers 15 s to end, and is gone soon after. One that only broke off the stream is tried again then."""
+"""dockerd gives containers 15 s to stop and exits soon after. If it is still running by now, only the stream broke."""
 
 
 class PidFile:
-    """The one of the engine at this socket; None: it is at none of this host, and nothing is known."""
+    """The pid file next to an engine's socket; ``socket`` is None for a remote engine."""
 
     def __init__(self, socket: Path | None) -> None:
         self._path = None if socket is None else socket.with_suffix(".pid")
         self._seen: tuple[int, int] | None = None
 
     def engine_answers(self) -> None:
-        """Remember which engine that is."""
-        self._seen = self._which()
+        """Remember the pid file of the engine that just answered."""
+        self._seen = self._identity()
 
     async def wait_for_engine(self, *, is_ending: bool) -> None:
-        """After a failure, until an engine runs; returns at once where there was no file when it last answered.
+        """Wait until an engine runs. Return at once if it had no pid file when it last answered.
 
         Args:
-            is_ending: It broke off the stream of events, as an engine does first of all when it ends.
+            is_ending: The event stream closed, which is the first sign of a shutdown.
         """
-        patience = trio.current_time() + (_ENDING_SECONDS if is_ending else 0)
+        deadline = trio.current_time() + (_ENDING_SECONDS if is_ending else 0)
         while self._seen is not None:
-            found = self._which()
-            if found is not None and (found != self._seen or trio.current_time() >= patience):
+            identity = self._identity()
+            if identity is not None and (identity != self._seen or trio.current_time() >= deadline):
                 return
-            await trio.sleep(_LOOK_SECONDS)
+            await trio.sleep(_POLL_SECONDS)
 
-    def _which(self) -> tuple[int, int] | None:
-        """Engines are told apart by their files: in containers all may have the same process id."""
+    def _identity(self) -> tuple[int, int] | None:
+        """Identify the engine by inode and mtime: in a container the pid may be the same every time."""
         try:
-            found = None if self._path is None else self._path.stat()
+            status = None if self._path is None else self._path.stat()
         except OSError:
-            found = None
-        return None if found is None else (found.st_ino, found.st_mtime_ns)
+            status = None
+        return None if status is None else (status.st_ino, status.st_mtime_ns)

@@ -1,10 +1,11 @@
 """VIPs of the containers of one engine: Docker's, or Podman's, which speaks the same API (docs/sources/docker.md).
 
-1. The stream of events is open before the containers are listed, so nothing is missed between. Whenever it breaks off, or is silent for so
-   long that nobody can tell a quiet engine from a dead connection, both are begun anew. Nothing is polled.
-2. There is no state before every container that asks for a VIP was looked at. One that cannot be holds up no others.
-3. The first event of a stop is told at once, and waits for no answer.
-4. While the engine is away, what it said last stands; one that was stopped is not woken (``pid_file``).
+1. The event stream opens before containers are listed, so no change is missed. Both are redone when the stream breaks or stays
+   silent for too long. Nothing is polled.
+2. The first state waits until every claiming container was inspected; a failed inspection blocks no others.
+3. A stop event is published at once, without an inspection.
+4. While the engine is down its last state is kept, and its ports stay forwarded (``own_ports``). A stopped engine is not
+   restarted (``pid_file``).
 5. A container whose server does not listen yet has weight 0 (``listening``).
 
 Needs httpx2, from the extra ``sources``.
@@ -13,7 +14,7 @@ Needs httpx2, from the extra ``sources``.
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
-from contextlib import AbstractAsyncContextManager
+from contextlib import AbstractAsyncContextManager, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
 from math import inf
@@ -40,8 +41,9 @@ from pyminuteman.sources.docker.containers import (
     read_event,
 )
 from pyminuteman.sources.docker.listening import Listening, without
+from pyminuteman.sources.docker.own_ports import own_ports
 from pyminuteman.sources.docker.pid_file import PidFile
-from pyminuteman.sources.docker.vips import ContainerVIPs, Surroundings
+from pyminuteman.sources.docker.vips import ContainerVIPs, HostNetwork
 from pyminuteman.sources.mesos_json import address
 from pyminuteman.sources.mesos_lookup import HostAddresses
 from pyminuteman.sources.mesos_servers import parse_json
@@ -54,37 +56,37 @@ ANSWER_MAX_BYTES: Final = 64 << 20
 EVENT_MAX_BYTES: Final = 1 << 20
 """An event has all labels of its container."""
 BACKOFF: Final = Backoff(1.0, 60.0)
-_AWAY_SECONDS: Final = 1.0
-"""Between attempts at a socket of this host."""
+_RECONNECT_SECONDS: Final = 1.0
+"""Retry interval for a local socket."""
 _LEAVING_SECONDS: Final = 5.0
-"""For which a container that has ended is there with weight 0: longer than any node takes to see it."""
-_AT_ONCE: Final = 8
-"""Containers that are looked at together."""
+"""How long a stopped container stays at weight 0: long enough for every node to see it."""
+_MAX_INSPECTIONS: Final = 8
+"""Concurrent inspections."""
 _SETTLE_SECONDS: Final = 0.05
-"""Between two states: ``docker compose up`` starts many containers. The first change is told at once."""
+"""Minimum interval between states: ``docker compose up`` starts many containers. The first change is not delayed."""
 _BUSY_SHARE: Final = 4.0
 _LISTEN_SECONDS: Final = 0.1
-"""Between two looks at servers that do not listen yet."""
+"""Interval between startup probes."""
 _ACCEPT: Final = {"accept": "application/x-ndjson, application/json"}
-"""From version 1.52 on the engine can also put other signs between events."""
+"""Since API 1.52 the engine also offers other event framings."""
 _HOSTS_SECONDS: Final = 30.0
-"""Between two looks at the addresses of the engine's host."""
-_GONE: Final = 404
-_WAITS: Final = 6.0
-"""How many timeouts a whole answer may take."""
+"""Interval for refreshing the host's addresses."""
+_NOT_FOUND: Final = 404
+_TIMEOUTS_PER_RESPONSE: Final = 6.0
+"""Deadline of a whole response, as a multiple of the timeout."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DockerOptions:
-    """Which engine, and how its containers are reached.
+    """Options of the Docker source.
 
     Attributes:
         url: ``https://host:2376``; with ``http.unix_socket`` it is only a name.
         http: How to reach it.
-        hosts: The addresses of the engine's host, as others reach it, the first being that of its daemon; empty: those that lead out of
-            this host, or that the URL names.
+        hosts: The external addresses of the engine's host, its daemon's first. Empty: this host's outbound addresses, or the
+            URL's host.
         only_here: Clients are on this host only: containers need not be published.
-        silence_seconds: When there was no event for so long, the stream and the list are begun anew.
+        silence_seconds: Reopen the stream and list again after this long without an event.
     """
 
     url: str = "http://docker"
@@ -98,34 +100,23 @@ class DockerSource:
     """The VIPs of one engine's containers.
 
     Raises:
-        ConfigurationError: The URL is none, or a file of the options is no good.
+        ConfigurationError: The URL or a TLS file is invalid.
     """
 
     def __init__(
         self, options: DockerOptions | None = None, *, random: Random | None = None, backoff: Backoff = BACKOFF
     ) -> None:
         self.options = DockerOptions() if options is None else options
-        HttpClient(self.options.url, self.options.http)  # now is the time to say that it cannot be
+        HttpClient(self.options.url, self.options.http)  # validate early
         self._random = Random() if random is None else random  # noqa: S311 - for jitter
         self._backoff = backoff
         names = ("streams", "events", "lists", "looks", "containers", "left_out", "too_large", "failures", "states")
-        self._status = SourceStatus(counters=dict.fromkeys(names, 0))
+        self.status = SourceStatus(counters=dict.fromkeys(names, 0))
         socket = self.options.http.unix_socket
         self._memory = _Memory(Listening(is_here=socket is not None), PidFile(socket))
-
-    @property
-    def name(self) -> str:
-        """``docker:unix:/var/run/docker.sock``."""
-        socket = self.options.http.unix_socket
-        return f"docker:{without_secrets(self.options.url) if socket is None else f'unix:{socket}'}"
-
-    @property
-    def status(self) -> SourceStatus:
-        """How it is: unhappy while the engine is away, or a container cannot be looked at."""
-        return self._status
+        self.name = f"docker:{without_secrets(self.options.url) if socket is None else f'unix:{socket}'}"
 
     def states(self) -> AbstractAsyncContextManager[AsyncIterator[SourceState]]:
-        """Complete states: see :class:`~pyminuteman.sources.base.Source`."""
         return feeding(self._run)
 
     async def _run(self, latest: LatestState) -> NoReturn:
@@ -134,34 +125,37 @@ class DockerSource:
             try:
                 await session.run()
             except MinutemanError as error:
-                self._status.counters["failures"] += 1
-                self._status.failed(trio.current_time(), str(error))
-                wait = self.wait_seconds(self._status.failures)
-                # To try a socket at which nobody answers costs nothing, and an engine that is back starts containers at once.
+                self.status.counters["failures"] += 1
+                self.status.failed(trio.current_time(), str(error))
+                if isinstance(error, _StreamEndedError) and self._memory.has_live_restore:
+                    self._memory.published = replace(self._memory.published, own_ports=own_ports(self._memory.published.vips))
+                    self.status.counters["states"] += latest.put(self._memory.published)
+                wait = self.wait_seconds(self.status.failures)
+                # Retrying a dead local socket is cheap, and a restarted engine starts its containers at once.
                 is_cheap = self.options.http.unix_socket is not None and not session.is_answered
-                await trio.sleep(min(wait, _AWAY_SECONDS) if is_cheap else wait)
+                await trio.sleep(min(wait, _RECONNECT_SECONDS) if is_cheap else wait)
                 await self._memory.pid_file.wait_for_engine(is_ending=isinstance(error, _StreamEndedError))
 
     def wait_seconds(self, failures: int) -> float:
-        """Before the next attempt, after so many failures in a row."""
+        """Return the back-off after ``failures`` consecutive failures."""
         return self._backoff.wait_seconds(failures, self._random)
 
 
 def from_spec(spec: SourceSpec) -> Source:
     """``docker:``, ``docker:unix:/run/podman/podman.sock`` or ``docker:https://host:2376``.
 
-    Its options are those of everything that talks HTTP, ``agent`` (the host's address, or one of each family with a comma between) and
-    ``clients`` (``everywhere`` or ``here``).
+    Options: the common HTTP ones, ``agent`` (the host's address, or one per family, comma-separated) and ``clients``
+    (``everywhere`` or ``here``).
     """
     place, http = spec.place or f"unix:{SOCKET}", spec.http()
     if http.unix_socket is not None:
         raise spec.fail("socket", f"goes into the place, as in docker:unix:{SOCKET}")
     hosts: list[str] = []
     for text in filter(None, map(str.strip, spec.text("agent").split(","))):
-        found = address(text)
-        if found is None or any((":" in found) == (":" in host) for host in hosts):
+        parsed = address(text)
+        if parsed is None or any((":" in parsed) == (":" in host) for host in hosts):
             raise spec.fail("agent", f"{text!r:.60} is not an IP address, or the second of its family")
-        hosts.append(found)
+        hosts.append(parsed)
     url, path = place, place.removeprefix("unix:")
     if path.startswith("/"):  # or ///, as in URLs
         url, http = "http://docker", replace(http, unix_socket=Path("/" + path.lstrip("/")))
@@ -172,23 +166,26 @@ def from_spec(spec: SourceSpec) -> Source:
 
 
 class _StreamEndedError(SourceError):
-    """As when the engine ends."""
+    """The event stream closed, as it does when the engine shuts down."""
 
 
 @dataclass(slots=True)
 class _Memory:
-    """What is known, from one session to the next."""
+    """State that survives reconnecting."""
 
     listening: Listening
     pid_file: PidFile
     containers: Containers = field(default_factory=Containers)
     vips: ContainerVIPs = field(default_factory=ContainerVIPs)
     is_whole: bool = False
-    """Every container was looked at, once."""
+    """Every container has been inspected at least once."""
+    published: SourceState = field(default_factory=SourceState)
+    has_live_restore: bool = False
+    """The engine is on this host, and its containers run on when it ends."""
 
 
 class _Session:
-    """One stream of events, and what is asked for meanwhile."""
+    """One event stream, and the requests made while it is open."""
 
     def __init__(self, source: DockerSource, memory: _Memory, latest: LatestState) -> None:
         self._source = source
@@ -197,29 +194,25 @@ class _Session:
         self._counters = source.status.counters
         self._memory = memory
         self._latest = latest
-        self._client = HttpClient(self._options.url, self._options.http)  # with certificates as they are by now
+        self._client = HttpClient(self._options.url, self._options.http)  # reloads the certificates
         self.is_answered = False
         self._prefix = ""
         self._drivers: dict[str, str] = {}
         self._hosts = self._options.hosts
         self._changed = trio.Event()
         self._is_read = False
-        self._looking: set[str] = set()
+        self._inspecting: set[str] = set()
         self._again: set[str] = set()
-        """Of those, whom something happened to meanwhile."""
+        """Containers that had an event while being inspected."""
         self._unreadable: dict[str, str] = {}
         self._tries: dict[str, int] = {}
-        """How often in a row they could not be looked at."""
+        """Consecutive failed inspections, by container."""
         self._postponed: dict[str, int] = {}
-        self._limiter = trio.CapacityLimiter(_AT_ONCE)
+        self._limiter = trio.CapacityLimiter(_MAX_INSPECTIONS)
         self._failure: MinutemanError | None = None
 
     async def run(self) -> None:
-        """Until there was no event for too long.
-
-        Raises:
-            MinutemanError: Why it ended.
-        """
+        """Run until the stream is silent for too long; raise MinutemanError on failure."""
         async with self._client:
             self._prefix = f"/v{common_version(await self._json('/version'))}"
             self.is_answered = True
@@ -228,7 +221,7 @@ class _Session:
             watchdog = trio.CancelScope(deadline=trio.current_time() + wait)
             has_begun = False
             with watchdog:
-                # All events: Podman's filters have other words and other rules than Docker's.
+                # Unfiltered: Podman's filters differ from Docker's.
                 path = f"{self._prefix}/events"
                 async with self._client.stream("GET", path, headers=_ACCEPT, timeout_seconds=2 * (wait + silence)) as response:
                     has_begun = True
@@ -238,6 +231,7 @@ class _Session:
                         for work in (
                             self._publish,
                             self._follow_hosts,
+                            self._check_live_restore,
                             partial(self._read_all, nursery),
                             partial(self._follow, response, watchdog, nursery),
                         ):
@@ -248,14 +242,14 @@ class _Session:
             raise SourceError(f"the stream of events did not begin within {wait:g} s")
 
     async def _do(self, work: Callable[[], Awaitable[None]], nursery: trio.Nursery) -> None:
-        """An error ends the session, and must not come in a group."""
+        """Run a task. Its error ends the session, and is saved so that it is not raised in a group."""
         try:
             await work()
         except MinutemanError as error:
             self._failure = error
             nursery.cancel_scope.cancel()
 
-    # -- what is read --
+    # -- reading --
 
     async def _follow(self, response: HttpResponse, watchdog: trio.CancelScope, nursery: trio.Nursery) -> None:
         try:
@@ -269,29 +263,29 @@ class _Session:
         async for chunk in response.chunks():
             watchdog.deadline = trio.current_time() + self._options.silence_seconds
             try:
-                found = lines.feed(chunk)
+                complete = lines.feed(chunk)
             except MinutemanError as error:
                 self._counters["too_large"] += 1
                 raise SourceError(f"events: {error}") from None
-            for line in found:
+            for line in complete:
                 self._counters["events"] += 1
                 event = read_event(line)
                 if event is None:
                     continue
-                is_changed, is_to_look = self._memory.containers.hear(event)
+                is_changed, needs_inspection = self._memory.containers.apply(event)
                 if is_changed:
                     self._changed.set()
-                if is_to_look:
-                    nursery.start_soon(self._look, event.container, nursery)
-            self._tell_good()
+                if needs_inspection:
+                    nursery.start_soon(self._inspect, event.container, nursery)
+            self._mark_healthy()
 
     async def _follow_hosts(self) -> None:
         """The network may come up after us, and addresses change."""
         while not self._options.hosts:
             await trio.sleep(_HOSTS_SECONDS if self._hosts else _HOSTS_SECONDS / 10)
-            found = await _hosts_of(self._options)
-            if found not in {(), self._hosts}:
-                self._hosts = found
+            hosts = await _hosts_of(self._options)
+            if hosts not in {(), self._hosts}:
+                self._hosts = hosts
                 self._changed.set()
 
     async def _read_all(self, nursery: trio.Nursery) -> None:
@@ -300,70 +294,80 @@ class _Session:
         self._memory.containers.expect_list()
         answer = await self._json(f"{self._prefix}/containers/json", {"all": "true"})
         self._counters["lists"] += 1
-        async with trio.open_nursery() as looking:
-            for at in self._memory.containers.listed(answer):
-                looking.start_soon(self._look, at, nursery)
+        async with trio.open_nursery() as inspections:
+            for container_id in self._memory.containers.listed(answer):
+                inspections.start_soon(self._inspect, container_id, nursery)
         self._memory.is_whole = self._is_read = True
-        self._tell_good()
+        self._memory.published = replace(self._memory.published, own_ports=())  # the engine forwards them again
+        self._mark_healthy()
         self._changed.set()
 
-    async def _look(self, at: str, nursery: trio.Nursery) -> None:
-        """See how a container is. One that cannot be seen stays as it was, and is looked at again after a while."""
-        if at in self._looking:
-            self._again.add(at)
+    async def _check_live_restore(self) -> None:
+        """Check in the background for ``live-restore``. If the request fails, assume that containers stop with the engine."""
+        if self._options.http.unix_socket is None:
             return
-        self._looking.add(at)
+        self._memory.has_live_restore = False
+        with suppress(MinutemanError):
+            info = await self._json(f"{self._prefix}/info")
+            self._memory.has_live_restore = isinstance(info, dict) and info.get("LiveRestoreEnabled") is True
+
+    async def _inspect(self, container_id: str, nursery: trio.Nursery) -> None:
+        """Inspect a container. On failure, keep its last state and retry later."""
+        if container_id in self._inspecting:
+            self._again.add(container_id)
+            return
+        self._inspecting.add(container_id)
         is_wanted = True
         while is_wanted:
-            self._again.discard(at)
+            self._again.discard(container_id)
             try:
                 async with self._limiter:
-                    container = await self._container(at)
+                    container = await self._container(container_id)
             except MinutemanError as error:
-                self._unreadable[at] = str(error)
+                self._unreadable[container_id] = str(error)
                 self._status.failed(trio.current_time(), str(error))
-                if at not in self._postponed:
-                    self._postponed[at] = self._tries.get(at, 0) + 1
-                    nursery.start_soon(self._look_later, at, nursery)
+                if container_id not in self._postponed:
+                    self._postponed[container_id] = self._tries.get(container_id, 0) + 1
+                    nursery.start_soon(self._inspect_later, container_id, nursery)
             else:
-                self._unreadable.pop(at, None)
-                self._tries.pop(at, None)
-                leaving = self._memory.containers.take(at, container)
+                self._unreadable.pop(container_id, None)
+                self._tries.pop(container_id, None)
+                leaving = self._memory.containers.take(container_id, container)
                 if leaving is not None:
-                    nursery.start_soon(self._let_go, leaving)
+                    nursery.start_soon(self._forget_later, leaving)
             self._changed.set()
-            is_wanted = at in self._again
-        self._looking.discard(at)
-        self._tell_good()
+            is_wanted = container_id in self._again
+        self._inspecting.discard(container_id)
+        self._mark_healthy()
 
-    async def _look_later(self, at: str, nursery: trio.Nursery) -> None:
-        await trio.sleep(self._source.wait_seconds(self._postponed[at]))
-        self._tries[at] = self._postponed.pop(at)
-        await self._look(at, nursery)
+    async def _inspect_later(self, container_id: str, nursery: trio.Nursery) -> None:
+        await trio.sleep(self._source.wait_seconds(self._postponed[container_id]))
+        self._tries[container_id] = self._postponed.pop(container_id)
+        await self._inspect(container_id, nursery)
 
-    async def _let_go(self, leaving: Container) -> None:
+    async def _forget_later(self, leaving: Container) -> None:
         await trio.sleep(_LEAVING_SECONDS)
-        self._memory.containers.go(leaving)
+        self._memory.containers.forget(leaving)
         self._changed.set()
 
-    async def _container(self, at: str) -> Container | None:
+    async def _container(self, container_id: str) -> Container | None:
         self._counters["looks"] += 1
         try:
-            container = read_container(await self._json(f"{self._prefix}/containers/{quote(at, safe='')}/json"))
+            container = read_container(await self._json(f"{self._prefix}/containers/{quote(container_id, safe='')}/json"))
         except HttpError as error:
-            if error.status == _GONE:
+            if error.status == _NOT_FOUND:
                 return None
             raise
-        strange = (
+        unknown = (
             {place.network for place in container.places if place.addresses} - self._drivers.keys() if container else set()
         )
-        if strange:  # it was made since, or is gone again
-            self._drivers = dict.fromkeys(strange, "") | network_drivers(await self._json(f"{self._prefix}/networks"))
+        if unknown:  # a network created or removed since the list
+            self._drivers = dict.fromkeys(unknown, "") | network_drivers(await self._json(f"{self._prefix}/networks"))
         return container
 
     async def _json(self, path: str, query: Mapping[str, str] | None = None) -> Any:
-        """A whole answer, within its deadline and its limit."""
-        wait = _WAITS * self._options.http.timeout_seconds
+        """GET a JSON document, with a deadline and a size limit."""
+        wait = _TIMEOUTS_PER_RESPONSE * self._options.http.timeout_seconds
         body = bytearray()
         with trio.move_on_after(wait) as scope:
             async with self._client.stream("GET", path, query=query) as response:
@@ -373,12 +377,12 @@ class _Session:
                         self._counters["too_large"] += 1
                         raise SourceError(f"{path}: the answer has more than {ANSWER_MAX_BYTES} bytes")
         if scope.cancelled_caught:
-            raise SourceError(f"{path}: no whole answer within {wait:g} s")
+            raise SourceError(f"{path}: no complete answer within {wait:g} s")
         return await parse_json(bytes(body), path)
 
     # -- states --
 
-    def _tell_good(self) -> None:
+    def _mark_healthy(self) -> None:
         if self._is_read and not self._unreadable:
             self._status.good(trio.current_time())
 
@@ -387,32 +391,37 @@ class _Session:
         while True:
             with trio.move_on_after(_LISTEN_SECONDS if refusing else inf) as waiting:
                 await self._changed.wait()
-            begun = trio.current_time()
+            started = trio.current_time()
             if not waiting.cancelled_caught:
                 self._changed = trio.Event()
                 if not self._memory.is_whole:
                     continue
                 state = await self._state()
-            refusing = await self._memory.listening.refusing(state.vips, self._memory.vips.begun)
-            told = replace(state, vips=without(state.vips, refusing)) if refusing else state
-            self._counters["states"] += self._latest.put(told)
-            await trio.sleep(max(_SETTLE_SECONDS, _BUSY_SHARE * (trio.current_time() - begun)))
+            refusing = await self._memory.listening.refusing(state.vips, self._memory.vips.start_times)
+            published = self._memory.published = replace(
+                state,
+                vips=without(state.vips, refusing) if refusing else state.vips,
+                own_ports=self._memory.published.own_ports,
+            )
+            self._counters["states"] += self._latest.put(published)
+            await trio.sleep(max(_SETTLE_SECONDS, _BUSY_SHARE * (trio.current_time() - started)))
 
     async def _state(self) -> SourceState:
-        """What the containers ask for."""
         containers = self._memory.containers
-        problems = [SourceProblem(f"container {at[:12]}", reason) for at, reason in self._unreadable.items()]
+        problems = [
+            SourceProblem(f"container {container_id[:12]}", reason) for container_id, reason in self._unreadable.items()
+        ]
         if containers.left_out:
             problems.append(
                 SourceProblem("containers", f"{containers.left_out} are left out: at most {CONTAINERS_MAX} can ask for VIPs")
             )
-        surroundings = Surroundings(self._hosts, self._drivers, self._options.only_here)
+        host_network = HostNetwork(self._hosts, self._drivers, self._options.only_here)
         self._counters.update(containers=len(containers), left_out=containers.left_out)
-        return await trio.to_thread.run_sync(self._memory.vips.state, list(containers), surroundings, problems)
+        return await trio.to_thread.run_sync(self._memory.vips.state, list(containers), host_network, problems)
 
 
 async def _hosts_of(options: DockerOptions) -> tuple[str, ...]:
-    """Where others reach the engine's host: as its URL says, or by the addresses that lead out of this one."""
+    """Find the addresses of the engine's host: from its URL or, if it is local, from the routing table."""
     if options.http.unix_socket is None:
         name = urlsplit(options.url).hostname or ""
         return tuple((await HostAddresses().look_up([name])).values())

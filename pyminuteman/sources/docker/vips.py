@@ -1,11 +1,10 @@
-"""From containers to VIPs: which backends each has, where these are reached, and with what weight. Pure.
+"""Builds VIPs from containers. Pure.
 
-1. What comes out depends on the set of containers, and on what was before; not on their order.
-2. A VIP is there while a container that asks for it is, running or not: between ``docker stop`` and ``docker start`` it refuses
-   connections, and belongs to nobody else.
-3. No backend is told that other hosts would look for at home: the address of a container on a bridge means another container there.
-4. What is wrong with one container leaves out that alone. A setting that is wrong leaves the VIP with those that it had; where these are not
-   known, the VIP is unknown (:attr:`~pyminuteman.sources.base.SourceState.unknown`).
+1. The result depends on the containers and the previous state, not on their order.
+2. A VIP exists as long as a container claims it, running or not. While stopped, it refuses connections and stays reserved.
+3. Bridge addresses are not advertised to other hosts, where they would belong to different containers.
+4. An invalid container is skipped. A VIP with an invalid setting keeps its previous settings or, without any, is
+   :attr:`~pyminuteman.sources.base.SourceState.unknown`.
 """
 
 from __future__ import annotations
@@ -23,27 +22,27 @@ from pyminuteman.routes import is_loopback
 from pyminuteman.sources.base import SourceError, SourceProblem, SourceState
 from pyminuteman.sources.consul_tags import setting, wrong_settings
 from pyminuteman.sources.docker.containers import Binding, Container, Phase, PortKey
-from pyminuteman.sources.docker.labels import Listen, Wish, read_labels, shown
-from pyminuteman.sources.document import parse_vip_with, plain_vip
+from pyminuteman.sources.docker.labels import LabelGroup, Listen, read_labels, shown
+from pyminuteman.sources.document import parse_vip_with, plain_without_backends
 from pyminuteman.sources.mesos_json import port as port_number
 from pyminuteman.sources.mesos_labels import LabelPlace
 from pyminuteman.vips.model import VIP, Backend, VIPKey
 
 Row = Mapping[str, object]
-"""A backend as a document has it."""
+"""A backend in document form."""
 _INSIDE: Final = frozenset({"", "bridge", "overlay", "host", "null", "none"})
-"""Drivers of networks whose addresses mean nothing to other hosts; those of macvlan, ipvlan and routed networks do."""
-_NO_HOST: Final = "no address of its host is known that fits: read this source with agent=ADDRESS"
+"""Network drivers whose addresses other hosts cannot reach, unlike macvlan, ipvlan and routed networks."""
+_NO_HOST: Final = "no suitable address of its host is known: read this source with agent=ADDRESS"
 _LABELS_KEPT: Final = 10_000
 
 
 @dataclass(frozen=True, slots=True)
-class Surroundings:
-    """What it takes to know where a container is reached.
+class HostNetwork:
+    """The host's network setup, which determines a container's reachable addresses.
 
     Attributes:
         hosts: The addresses of its host, as others reach it: one, or one of each family.
-        drivers: Those of networks, by id.
+        drivers: Network drivers, by network id.
         only_here: Clients are on this host only: each container is reached at its own address, published or not.
     """
 
@@ -54,61 +53,63 @@ class Surroundings:
 
 @dataclass(slots=True)
 class _Claim:
-    """What all containers say of one VIP."""
+    """All containers' contributions to one VIP."""
 
     settings: dict[str, tuple[str, str]] = field(default_factory=dict)
-    """Values, and who says so."""
+    """Each setting's value and the label that set it."""
     rows: dict[tuple[object, object], tuple[str, Row]] = field(default_factory=dict)
     halted: set[tuple[object, object]] = field(default_factory=set)
-    """Of those, whose container is being stopped, or paused."""
+    """The rows whose container is stopping or paused."""
 
 
 class ContainerVIPs:
-    """Makes one state after another."""
+    """Builds successive states, remembering the last valid labels and settings."""
 
     def __init__(self) -> None:
         self.last = SourceState()
-        self.begun: Mapping[tuple[object, object], float] = {}
-        """When the container began that takes connections at an address and port, as of the last state."""
-        self._said: dict[LabelPlace, str] = {}
+        self.start_times: Mapping[tuple[object, object], float] = {}
+        """Container start times by backend address and port, as of the last state."""
+        self._last_valid: dict[LabelPlace, str] = {}
 
     def state(
-        self, containers: Iterable[Container], surroundings: Surroundings, problems: Iterable[SourceProblem] = ()
+        self, containers: Iterable[Container], host_network: HostNetwork, problems: Iterable[SourceProblem] = ()
     ) -> SourceState:
-        """What these containers ask for; ``problems`` are others that are to be told."""
-        claims = _Claims(surroundings, self._said, problems)
-        for container in sorted(containers, key=lambda one: (not one.has_connections, one.name, one.id)):
+        """Build the state for these containers, and include ``problems`` in it."""
+        claims = _Claims(host_network, self._last_valid, problems)
+        for container in sorted(
+            containers, key=lambda container: (not container.has_connections, container.name, container.id)
+        ):
             claims.add(container)
-        # A container is replaced by removing it first: what its labels said is to be known then, too.
-        before = [(place, value) for place, value in self._said.items() if place not in claims.said]
-        self._said = dict([*before, *claims.said.items()][-_LABELS_KEPT:])
-        self.begun = claims.begun
+        # Keep the labels of removed containers: a container is removed before its replacement is created.
+        before = [(place, value) for place, value in self._last_valid.items() if place not in claims.valid]
+        self._last_valid = dict([*before, *claims.valid.items()][-_LABELS_KEPT:])
+        self.start_times = claims.start_times
         self.last = claims.settle({vip.key: vip for vip in self.last.vips})
         return self.last
 
 
 class _Claims:
-    def __init__(self, surroundings: Surroundings, last: Mapping[LabelPlace, str], problems: Iterable[SourceProblem]) -> None:
-        self._surroundings = surroundings
+    def __init__(self, host_network: HostNetwork, last: Mapping[LabelPlace, str], problems: Iterable[SourceProblem]) -> None:
+        self._host_network = host_network
         self._last = last
         self._claims: dict[VIPKey, _Claim] = {}
         self._problems = list(problems)
         self._unknown: set[VIPKey | None] = set()
-        self.said: dict[LabelPlace, str] = {}
-        self.begun: dict[tuple[object, object], float] = {}
+        self.valid: dict[LabelPlace, str] = {}
+        self.start_times: dict[tuple[object, object], float] = {}
 
     def add(self, container: Container) -> None:
         read = read_labels(container.name, container.labels, self._last)
-        self.said.update(read.said)
-        if container.phase is not Phase.ENDED:  # whoever has ended is corrected by whoever comes next
+        self.valid.update(read.valid)
+        if container.phase is not Phase.ENDED:  # a stopped container's errors are left to its replacement
             self._problems += [SourceProblem(_where(container, key), reason) for key, reason in read.problems]
             self._unknown |= {None} if read.is_unclear else set()
-        for wish in read.wishes:
-            for listen in wish.listens:
-                self._wish(container, wish, listen)
+        for group in read.groups:
+            for listen in group.listens:
+                self._add_listen(container, group, listen)
 
-    def _wish(self, container: Container, wish: Wish, listen: Listen) -> None:
-        key = None  # a VIP that has the container's port is not known where that is not
+    def _add_listen(self, container: Container, group: LabelGroup, listen: Listen) -> None:
+        key = None  # unknown so far if it depends on the container's port
         if listen.protocol is not None and listen.port is not None:
             key = VIPKey(listen.protocol, listen.host, listen.port)
         if container.phase is Phase.UNREAD:
@@ -116,54 +117,54 @@ class _Claims:
             return
         rows: list[Row] = []
         try:
-            protocol, number = container_port(container, wish.port, listen, self._surroundings)
+            protocol, number = container_port(container, group.port, listen, self._host_network)
             key = key or VIPKey(protocol, listen.host, listen.port or number)
-            rows = backends(container, (protocol, number), key, self._surroundings) if container.has_connections else rows
+            rows = backends(container, (protocol, number), key, self._host_network) if container.has_connections else rows
         except SourceError as error:
             if container.has_connections:
-                self._problems.append(SourceProblem(_where(container, f"{wish.prefix}port"), str(error)))
+                self._problems.append(SourceProblem(_where(container, f"{group.prefix}port"), str(error)))
                 self._unknown.add(key)
                 return
         if key is not None:
-            self._claim(container, wish, key, rows)
+            self._claim(container, group, key, rows)
 
-    def _claim(self, container: Container, wish: Wish, key: VIPKey, rows: Sequence[Row]) -> None:
-        # Those that have ended come last, and only keep a place that nobody else has.
-        has_say = container.has_connections or key not in self._claims
+    def _claim(self, container: Container, group: LabelGroup, key: VIPKey, rows: Sequence[Row]) -> None:
+        # Stopped containers sort last, and configure only VIPs that no other container claims.
+        may_configure = container.has_connections or key not in self._claims
         claim = self._claims.setdefault(key, _Claim())
-        for name, value in wish.settings.items() if has_say else ():
-            where = _where(container, f"{wish.prefix}{name}")
-            counts, who = claim.settings.setdefault(name, (value, where))
-            if counts != value:
-                reason = f"{short(value)} does not count for {key}: {short(counts)} does, of {who}"
+        for name, value in group.settings.items() if may_configure else ():
+            where = _where(container, f"{group.prefix}{name}")
+            winner, who = claim.settings.setdefault(name, (value, where))
+            if winner != value:
+                reason = f"{short(value)} is ignored for {key}: using {short(winner)} from {who}"
                 self._problems.append(SourceProblem(where, reason))
         for row in rows:
             at = row["address"], row["port"]
-            # One ends where the next has begun: whoever takes connections counts.
+            # An old container and its replacement may share an endpoint: the one that takes connections wins.
             if container.takes_connections or at not in claim.rows:
-                weight: object = (wish.weight or 1) if container.takes_connections else 0
-                self.begun[at] = container.started_at
+                weight: object = (group.weight or 1) if container.takes_connections else 0
+                self.start_times[at] = container.started_at
                 claim.rows[at] = f"container {container.name}", {**row, "weight": weight}
                 (claim.halted.discard if container.phase is Phase.RUNNING else claim.halted.add)(at)
 
     def settle(self, before: Mapping[VIPKey, VIP]) -> SourceState:
         vips = []
         for key, claim in self._claims.items():
-            document = _document(VIP(key))
+            document = plain_without_backends(VIP(key))
             settings = {name: value for name, (value, _) in claim.settings.items()}
             wrong = wrong_settings(document, settings)
             document |= {name: setting(name, value) for name, value in settings.items()}
             if wrong:
-                stands = f"the settings of {key} stay as they were" if key in before else f"{key} is not touched"
+                outcome = f"the settings of {key} stay as they were" if key in before else f"{key} is not touched"
                 for name, reason in wrong.items():
-                    self._problems.append(SourceProblem(claim.settings[name][1], f"{reason}; until it is right, {stands}"))
+                    self._problems.append(SourceProblem(claim.settings[name][1], f"{reason}; until it is fixed, {outcome}"))
                 if key not in before:
                     self._unknown.add(key)
                     continue
-                document = _document(before[key])
+                document = plain_without_backends(before[key])
             try:
                 vip = parse_vip_with(document, list(claim.rows.values()), self._problems)
-                vips.append(replace(vip, backends=tuple(_marked(one, claim.halted) for one in vip.backends)))
+                vips.append(replace(vip, backends=tuple(_marked(backend, claim.halted) for backend in vip.backends)))
             except SourceError as error:
                 self._problems.append(SourceProblem(str(key), str(error)))
                 self._unknown.add(key)
@@ -178,47 +179,43 @@ def _where(container: Container, label: str) -> str:
     return f"container {container.name}: {shown(label)}"
 
 
-def _document(vip: VIP) -> dict[str, object]:
-    return {name: value for name, value in plain_vip(vip).items() if name != "backend"}
-
-
 # -- where a container is ----------------------------------------------------------------------------------------------
 
 
-def container_port(container: Container, wanted: str, listen: Listen, surroundings: Surroundings) -> PortKey:
-    """The port of the container that a VIP leads to: the one that is asked for, its only one, or the one with the VIP's number.
+def container_port(container: Container, wanted: str, listen: Listen, host_network: HostNetwork) -> PortKey:
+    """Select the container port: the labelled one, the only one, or the one equal to the VIP's.
 
     Raises:
-        SourceError: It cannot be told; the text says what to write.
+        SourceError: The port is missing or ambiguous; the message has the fix.
     """
     if wanted:
         return _wanted_port(container, wanted, listen)
     published = {key for key, bindings in container.ports.items() if bindings}
-    found = sorted(published or container.ports)
-    fitting = [key for key in found if key[0] is (listen.protocol or found[0][0])]
+    candidates = sorted(published or container.ports)
+    fitting = [key for key in candidates if key[0] is (listen.protocol or candidates[0][0])]
     same = [key for key in fitting if key[1] == listen.port]
     if len(fitting) == 1 or same:
         return (same or fitting)[0]
     if not fitting:
         example = f"{listen.port or 80}{'' if listen.protocol in {None, Protocol.TCP} else f'/{listen.protocol.name.lower()}'}"
-        if _is_to_publish(container, surroundings):
-            raise SourceError(f"no port that fits is published: publish the one that answers, as in docker run -p {example}")
-        raise SourceError(f"no port that fits is known: set this label to the one that answers, as in {example}")
+        if _is_to_publish(container, host_network):
+            raise SourceError(f"no suitable port is published: publish the one that answers, as in docker run -p {example}")
+        raise SourceError(f"no suitable port is known: set this label to the one that answers, as in {example}")
     numbers = ", ".join(str(number) for _, number in fitting)
     raise SourceError(f"it has ports {numbers}: set this label to one of them")
 
 
-def _is_to_publish(container: Container, surroundings: Surroundings) -> bool:
+def _is_to_publish(container: Container, host_network: HostNetwork) -> bool:
     """Whether other hosts can reach nothing but its published ports."""
-    drivers = {surroundings.drivers.get(place.network, "") for place in container.places}
-    return container.mode != "host" and not surroundings.only_here and bool(drivers) and drivers <= _INSIDE
+    drivers = {host_network.drivers.get(place.network, "") for place in container.places}
+    return container.mode != "host" and not host_network.only_here and bool(drivers) and drivers <= _INSIDE
 
 
 def _wanted_port(container: Container, wanted: str, listen: Listen) -> PortKey:
     digits, slash, word = wanted.partition("/")
     number, protocol = port_number(typed.whole(digits)), PROTOCOLS.get(typed.word(word)) if slash else listen.protocol
     if number is None or (slash and protocol is None):
-        raise SourceError(f"{short(wanted)} is no port of a container, such as 80 or 53/udp")
+        raise SourceError(f"{short(wanted)} is not a container port, such as 80 or 53/udp")
     if protocol is None:
         known = sorted(key for key in container.ports if key[1] == number)
         protocol = known[0][0] if known else Protocol.TCP
@@ -227,26 +224,26 @@ def _wanted_port(container: Container, wanted: str, listen: Listen) -> PortKey:
     return protocol, number
 
 
-def backends(container: Container, place: PortKey, key: VIPKey, surroundings: Surroundings) -> list[Row]:
-    """Where that port of a container is reached: once, or once in each family where the VIP is a name.
+def backends(container: Container, place: PortKey, key: VIPKey, host_network: HostNetwork) -> list[Row]:
+    """Return the backend for a container port; one per address family for a named VIP.
 
     Raises:
-        SourceError: Nowhere; the text says what to write.
+        SourceError: The port is unreachable; the message has the fix.
     """
-    found: dict[bool, Row] = {}
-    for row in _reached(container, place, surroundings):
-        found.setdefault(":" in str(row["address"]), row)
+    by_family: dict[bool, Row] = {}
+    for row in _reached(container, place, host_network):
+        by_family.setdefault(":" in str(row["address"]), row)
     if isinstance(key.host, str):
         family = ":" in key.host
-        if family not in found:
-            at = ", ".join(str(row["address"]) for row in found.values())
+        if family not in by_family:
+            at = ", ".join(str(row["address"]) for row in by_family.values())
             raise SourceError(f"{key} needs an {'IPv6' if family else 'IPv4'} address, and it is reached at {at}")
-        return [found[family]]
-    return list(found.values())
+        return [by_family[family]]
+    return list(by_family.values())
 
 
-def _reached(container: Container, place: PortKey, surroundings: Surroundings) -> list[Row]:
-    mode, number, hosts = container.mode, place[1], surroundings.hosts
+def _reached(container: Container, place: PortKey, host_network: HostNetwork) -> list[Row]:
+    mode, number, hosts = container.mode, place[1], host_network.hosts
     if mode == "host":
         return [_row(host, number, host) for host in _known(hosts)]
     if mode.startswith("container:"):
@@ -255,16 +252,16 @@ def _reached(container: Container, place: PortKey, surroundings: Surroundings) -
     inside: list[str] = []
     routed: list[str] = []
     for network in container.places:
-        of_kind = inside if surroundings.drivers.get(network.network, "") in _INSIDE else routed
+        of_kind = inside if host_network.drivers.get(network.network, "") in _INSIDE else routed
         of_kind += network.addresses
-    if surroundings.only_here and (inside or routed):
+    if host_network.only_here and (inside or routed):
         return [_row(address, number, agent) for address in [*inside, *routed]]
-    bindings = [one for one in container.ports.get(place, ()) if not is_loopback(one.address)]
+    bindings = [binding for binding in container.ports.get(place, ()) if not is_loopback(binding.address)]
     if bindings:
-        found = [row for one in bindings for row in _published(one, number, inside, hosts)]
-        if not found:
+        rows = [row for binding in bindings for row in _published(binding, number, inside, hosts)]
+        if not rows:
             raise SourceError(_NO_HOST)
-        return found
+        return rows
     if routed:
         return [_row(address, number, agent) for address in routed]
     if not inside:
@@ -277,16 +274,16 @@ def _reached(container: Container, place: PortKey, surroundings: Surroundings) -
 
 
 def _published(binding: Binding, number: int, inside: Sequence[str], hosts: Sequence[str]) -> list[Row]:
-    """A port of one address of the host, or of all; on that host the container itself is the shorter way."""
+    """Return the backends for a published port, with the container's own address as the local shortcut."""
     is_any = binding.address in {"", "0.0.0.0", "::"}  # noqa: S104 - read, not bound
-    found: list[Row] = []
+    rows: list[Row] = []
     for address in _known(hosts) if is_any else [binding.address]:
         if is_any and binding.address and (":" in binding.address) != (":" in address):
             continue
         local = next((one for one in inside if (":" in one) == (":" in address)), "")
         row = _row(address, binding.port, hosts[0] if hosts else address)
-        found.append({**row, "local": format_endpoint(local, number)} if local else row)
-    return found
+        rows.append({**row, "local": format_endpoint(local, number)} if local else row)
+    return rows
 
 
 def _known(hosts: Sequence[str]) -> Sequence[str]:

@@ -1,15 +1,14 @@
-"""Where a cluster's API server is, and who we are there: a URL with options, a kubeconfig, or the account of the pod that we run in.
+"""The API server's address and credentials: from a URL with options, a kubeconfig, or the pod's service account.
 
-1. Files are read anew for each connection: tokens expire, and certificates are renewed.
-2. What a kubeconfig has within itself is never written to a disk. Python's ssl reads keys from files only, so that it is given files in memory.
-3. What would make us somebody else, or take another way, than the kubeconfig says is refused, not left out.
+1. Files are reread for each connection, because tokens and certificates are rotated.
+2. Credentials embedded in a kubeconfig never reach the disk. Python's ssl reads keys only from files, so it gets memfds.
+3. Unsupported kubeconfig keys that affect identity or routing are rejected, not ignored.
 
 Sources: "kubeconfig (v1)" and "Accessing the Kubernetes API from a Pod" (kubernetes.io/docs).
 """
 
 from __future__ import annotations
 
-import binascii
 import os
 from base64 import b64decode
 from collections.abc import AsyncIterator, Mapping
@@ -25,12 +24,12 @@ from pyminuteman.plain.fields import short
 from pyminuteman.sources.mesos_json import rows, table, text
 
 ACCOUNT: Final = Path("/var/run/secrets/kubernetes.io/serviceaccount")
-"""What each pod has of its account: ``token``, which is renewed, and ``ca.crt``."""
+"""The service account mount: ``token``, which is rotated, and ``ca.crt``."""
 HOST: Final = "KUBERNETES_SERVICE_HOST"
 _PORT: Final = "KUBERNETES_SERVICE_PORT"
 _KUBECONFIG_MAX_BYTES: Final = 4 << 20
 _NOEXEC: Final = 8
-"""MFD_NOEXEC_SEAL: hardened hosts take no others (``vm.memfd_noexec = 2``)."""
+"""MFD_NOEXEC_SEAL, which hardened hosts require (``vm.memfd_noexec = 2``)."""
 _REFUSED: Final = {
     "cluster": ("proxy-url", "tls-server-name"),
     "user": ("exec", "auth-provider", "username", "as", "as-uid", "as-groups", "as-user-extra"),
@@ -39,23 +38,19 @@ _FILES: Final = {"ca_file": "certificate-authority", "certificate_file": "client
 
 
 class Access(Protocol):
-    """How to reach an API server."""
+    """A factory of API server clients."""
 
     @property
     def name(self) -> str:
-        """Where it says so, without secrets."""
+        """The URL or kubeconfig path, without secrets."""
 
     def client(self, files: ExitStack) -> HttpClient:
-        """A client, as everything is now; ``files`` have to stay open as long as it is used.
-
-        Raises:
-            ConfigurationError: It cannot be.
-        """
+        """Create a client with current credentials, or raise ConfigurationError. Keep ``files`` open while it is in use."""
 
 
 @asynccontextmanager
 async def connected(access: Access) -> AsyncIterator[HttpClient]:
-    """A client for a while."""
+    """Open a client, together with its in-memory credential files."""
     with ExitStack() as files:
         async with access.client(files) as client:
             yield client
@@ -77,7 +72,7 @@ class ServerAccess:
 
 
 def pod_access(timeout_seconds: float) -> ServerAccess | None:
-    """The API server of the cluster that this is a pod of; None where this is none."""
+    """Return in-cluster access; None outside a pod."""
     host, port = os.environ.get(HOST, ""), os.environ.get(_PORT, "")
     if not host:
         return None
@@ -85,23 +80,28 @@ def pod_access(timeout_seconds: float) -> ServerAccess | None:
     return ServerAccess(f"https://{format_endpoint(host, int(port) if port.isdecimal() else 443)}", http)
 
 
-def default_kubeconfig() -> Path:
-    """Where ``kubectl`` looks."""
-    named = os.environ.get("KUBECONFIG", "")
-    return Path(named) if named else Path("~/.kube/config").expanduser()
+def default_kubeconfigs() -> list[Path]:
+    """The files that ``kubectl`` merges. Missing ones are skipped, unless all are missing."""
+    named = [Path(name) for name in os.environ.get("KUBECONFIG", "").split(os.pathsep) if name]
+    return [path for path in named if not _is_missing(path)] or named or [Path("~/.kube/config").expanduser()]
+
+
+def _is_missing(path: Path) -> bool:
+    try:
+        return not path.exists()
+    except OSError:  # reading it will report why
+        return False
 
 
 @dataclass(frozen=True, slots=True)
 class KubeconfigAccess:
-    """An API server as a kubeconfig has it.
-
-    Attributes:
-        context: Empty for the current one.
-    """
+    """Access through a kubeconfig. An empty ``context`` selects the current one."""
 
     path: Path
     context: str = ""
     timeout_seconds: float = 10.0
+    more: tuple[Path, ...] = ()
+    """Further files. The first file that has a current context, or a context, cluster or user of some name, wins."""
 
     @property
     def name(self) -> str:
@@ -109,32 +109,23 @@ class KubeconfigAccess:
 
     def client(self, files: ExitStack) -> HttpClient:
         cluster, user = self._read()
-        found: dict[str, Any] = {name: self._file(cluster | user, key, files) for name, key in _FILES.items()}
-        found["token_file"] = self._path(user.get("tokenFile")) or _in_memory(text(user.get("token")).encode(), files)
+        paths: dict[str, Any] = {name: self._file(cluster | user, key, files) for name, key in _FILES.items()}
+        paths["token_file"] = user.get("tokenFile") or _in_memory(text(user.get("token")).encode(), files)
         insecure = cluster.get("insecure-skip-tls-verify") is True
         try:
             return HttpClient(
-                text(cluster.get("server")), HttpOptions(insecure=insecure, timeout_seconds=self.timeout_seconds, **found)
+                text(cluster.get("server")), HttpOptions(insecure=insecure, timeout_seconds=self.timeout_seconds, **paths)
             )
         except ConfigurationError as error:
             raise ConfigurationError(self.path, error.key, error.reason) from None
 
     def _read(self) -> tuple[dict[str, Any], dict[str, Any]]:
         """The cluster and the user of the context."""
-        import yaml  # noqa: PLC0415 - few sources need it
-
-        try:
-            with self.path.open("rb") as file:
-                content = file.read(_KUBECONFIG_MAX_BYTES)
-            document = table(yaml.safe_load(content))
-        except OSError as error:
-            raise ConfigurationError(self.path, "", f"cannot be read: {error.strerror}") from None
-        except (yaml.YAMLError, ValueError, RecursionError):
-            raise ConfigurationError(self.path, "", "is no kubeconfig: it is not YAML") from None
-        name = self.context or text(document.get("current-context"))
-        context = self._named(document, "context", name)
-        cluster = self._named(document, "cluster", text(context.get("cluster")))
-        user = self._named(document, "user", text(context.get("user"))) if context.get("user") else {}
+        documents = {path: _load(path) for path in (self.path, *self.more)}
+        current = (text(document.get("current-context")) for document in documents.values())
+        context = self._named(documents, "context", self.context or next(filter(None, current), ""))
+        cluster = self._named(documents, "cluster", text(context.get("cluster")))
+        user = self._named(documents, "user", text(context.get("user"))) if context.get("user") else {}
         for kind, row in (("cluster", cluster), ("user", user)):
             for key in _REFUSED[kind]:
                 if row.get(key):
@@ -144,28 +135,44 @@ class KubeconfigAccess:
                     raise ConfigurationError(self.path, kind, reason)
         return dict(cluster), dict(user)
 
-    def _named(self, document: Mapping[str, Any], kind: str, name: str) -> Mapping[str, Any]:
-        for row in rows(document.get(f"{kind}s")):
+    def _named(self, documents: Mapping[Path, Mapping[str, Any]], kind: str, name: str) -> Mapping[str, Any]:
+        listed = [(path, row) for path, document in documents.items() for row in rows(document.get(f"{kind}s"))]
+        for path, row in listed:
             if name and row.get("name") == name:
-                return table(row.get(kind))
-        known = ", ".join(short(text(row.get("name"))) for row in rows(document.get(f"{kind}s"))[:10])
+                return _with_paths(table(row.get(kind)), path.parent)
+        known = ", ".join(short(text(row.get("name"))) for _, row in listed[:10])
         raise ConfigurationError(self.path, kind, f"there is no {short(name)}; there are: {known or 'none'}")
 
     def _file(self, row: Mapping[str, Any], key: str, files: ExitStack) -> Path | None:
-        """The file that a key names; what stands in the kubeconfig itself beats it."""
+        """The file for a key; embedded ``-data`` takes precedence."""
         data = text(row.get(f"{key}-data"))
         try:
-            return _in_memory(b64decode(data), files) or self._path(row.get(key))
-        except binascii.Error:
+            return _in_memory(b64decode(data), files) or row.get(key)
+        except ValueError:
             raise ConfigurationError(self.path, f"{key}-data", "is not base64") from None
 
-    def _path(self, value: object) -> Path | None:
-        """Relative ones are so to the kubeconfig."""
-        return self.path.parent / text(value) if text(value) else None
+
+def _load(path: Path) -> Mapping[str, Any]:
+    import yaml  # noqa: PLC0415 - few sources need it
+
+    try:
+        with path.open("rb") as file:
+            content = file.read(_KUBECONFIG_MAX_BYTES)
+        return table(yaml.safe_load(content))
+    except OSError as error:
+        raise ConfigurationError(path, "", f"cannot be read: {error.strerror}") from None
+    except (yaml.YAMLError, ValueError, RecursionError):
+        raise ConfigurationError(path, "", "is not a kubeconfig: it is not YAML") from None
+
+
+def _with_paths(row: Mapping[str, Any], directory: Path) -> dict[str, Any]:
+    """Turn file names into paths, relative to the kubeconfig that has them."""
+    names = {key: text(row[key]) for key in (*_FILES.values(), "tokenFile") if key in row}
+    return {**row, **{key: directory / name if name else None for key, name in names.items()}}
 
 
 def _in_memory(content: bytes, files: ExitStack) -> Path | None:
-    """A file that only this process can read, and that goes with ``files``."""
+    """Create a private in-memory file that is closed with ``files``."""
     if not content:
         return None
     try:

@@ -1,6 +1,6 @@
 """Services and EndpointSlices, as a Kubernetes API server describes them. Pure.
 
-Only what IPVS needs is kept of each. An object that cannot be understood is an :class:`Unreadable`, and costs no other.
+Only the fields that IPVS needs are kept. An invalid object becomes an :class:`Unreadable` and does not affect the others.
 
 Sources: the API reference (kubernetes.io/docs/reference/kubernetes-api/service-resources: service-v1, endpoint-slice-v1), "API concepts" for lists and
 events, "Well-known labels". ``discovery.k8s.io/v1beta1`` differs from v1 in nothing that is read here.
@@ -29,41 +29,40 @@ OTHER_PROXY: Final = "service.kubernetes.io/service-proxy-name"
 HEADLESS: Final = "service.kubernetes.io/headless"
 """The label of EndpointSlices that no proxy needs."""
 _AFFINITY_SECONDS: Final = 10_800
-"""``sessionAffinityConfig.clientIP.timeoutSeconds`` where a Service does not say it."""
+"""Default of ``sessionAffinityConfig.clientIP.timeoutSeconds``."""
 _LOCAL: Final = "Local"
 
 
 class Name(NamedTuple):
-    """What an object is called; there is one of each kind with that name."""
+    """An object's namespaced name, unique within its kind."""
 
     namespace: str
     name: str
 
     def __str__(self) -> str:
-        """``default/web``."""
         return f"{self.namespace}/{self.name}"
 
 
 PortName = tuple[str, Protocol]
-"""How a Service and its EndpointSlices call a port. Its name is empty where there is only one."""
+"""The key that matches Service ports to EndpointSlice ports. A sole port may have an empty name."""
 
 
 class Origin(IntEnum):
-    """Who gave a Service an address, beginning with whom to believe most."""
+    """The origin of a Service's address, most trusted first."""
 
     CLUSTER = 0
-    """The API server, which gives each only once."""
+    """Allocated by the API server, and unique."""
     LOAD_BALANCER = 1
-    """Whoever may write the status of Services: a controller."""
+    """Set by a controller that may write the status of Services."""
     EXTERNAL = 2
-    """Whoever may write a Service, who can name any address."""
+    """Set by the Service's author, who can choose any address."""
 
 
 class Listen(NamedTuple):
     """An address and port of a Service.
 
     Attributes:
-        is_served: Whether it gets a VIP. If not, it is that Service's all the same.
+        is_served: Whether it gets a VIP. If not, it is still reserved for the Service.
     """
 
     key: VIPKey
@@ -77,7 +76,7 @@ class Service:
     """A Service.
 
     Attributes:
-        created: When; as text, which sorts.
+        created: The creation timestamp, as sortable text.
         left_out: Addresses that get no VIP, and why.
     """
 
@@ -92,7 +91,7 @@ class Slice:
     """An EndpointSlice: some of the endpoints of a Service.
 
     Attributes:
-        ports: Where each port of the Service is on all of them.
+        ports: The target port for each Service port.
         endpoints: Addresses, and whether new connections may go there.
     """
 
@@ -102,13 +101,13 @@ class Slice:
 
 
 class Unreadable(NamedTuple):
-    """An object that cannot be understood, and why."""
+    """An invalid object."""
 
     reason: str
 
 
 Read = Callable[[Name, Mapping[str, Any]], T]
-Found = dict[Name, T | Unreadable | None]
+Updates = dict[Name, T | Unreadable | None]
 """Objects by name; None for one that was deleted."""
 
 
@@ -116,31 +115,29 @@ Found = dict[Name, T | Unreadable | None]
 
 
 def read_service(_name: Name, row: Mapping[str, Any]) -> Service:
-    """A Service. One that is not proxied has no addresses here: ``ExternalName``, and headless ones (``clusterIP: None``), whatever else they name.
-
-    Raises:
-        SourceError: An address, port or protocol is none.
-    """
+    """Parse a Service, or raise SourceError. ``ExternalName`` and headless Services are not proxied and get no addresses."""
     meta, spec = table(row.get("metadata")), table(row.get("spec"))
     created = text(meta.get("creationTimestamp"))
-    # "clusterIPs" is of 1.20, and its first one is always "clusterIP". Empty: the API server has not given it one yet.
-    cluster = [text(one) for one in spec.get("clusterIPs") or [spec.get("clusterIP")]]
+    # "clusterIPs" exists since 1.20 and starts with "clusterIP". Empty means not allocated yet.
+    cluster = [text(entry) for entry in _list(spec, "clusterIPs") or [spec.get("clusterIP")]]
     if spec.get("type") == "ExternalName" or cluster[0] in {"", "None"}:
         return Service(created)
     ingress = rows(table(table(row.get("status")).get("loadBalancer")).get("ingress"))
     addresses = {
         Origin.CLUSTER: cluster,
-        # Others have only a host name; "Proxy" says that packets arrive with the address of a node or pod, so that this one is not ours.
-        Origin.LOAD_BALANCER: [text(one.get("ip")) for one in ingress if one.get("ip") and one.get("ipMode") != "Proxy"],
-        Origin.EXTERNAL: [text(one) for one in spec.get("externalIPs") or []],
+        # Skip hostname-only entries, and "Proxy" mode, where packets arrive addressed to a node or pod.
+        Origin.LOAD_BALANCER: [
+            text(entry.get("ip")) for entry in ingress if entry.get("ip") and entry.get("ipMode") != "Proxy"
+        ],
+        Origin.EXTERNAL: [text(entry) for entry in _list(spec, "externalIPs")],
     }
     unserved = _unserved(spec)
     is_ours = OTHER_PROXY not in table(meta.get("labels"))
-    ports = [(_port_name(one), _number(one)) for one in rows(spec.get("ports"))]
+    ports = [(_port_name(entry), _number(entry)) for entry in rows(spec.get("ports"))]
     listens = [
-        Listen(VIPKey(name[1], _address(one), at), name, origin, is_ours and origin not in unserved)
+        Listen(VIPKey(name[1], _address(entry), at), name, origin, is_ours and origin not in unserved)
         for origin, named in addresses.items()
-        for one in named
+        for entry in named
         for name, at in ports
     ]
     left_out = [
@@ -150,15 +147,15 @@ def read_service(_name: Name, row: Mapping[str, Any]) -> Service:
 
 
 def _unserved(spec: Mapping[str, Any]) -> dict[Origin, str]:
-    """Which addresses get no VIP, and why. Each promises something that connections from anywhere to all endpoints would break."""
-    found = {}
+    """Return the origins that get no VIP, with the policy that balancing from anywhere to all endpoints would violate."""
+    reasons = {}
     if spec.get("loadBalancerSourceRanges"):
-        found[Origin.LOAD_BALANCER] = "loadBalancerSourceRanges are set, which IPVS does not check"
+        reasons[Origin.LOAD_BALANCER] = "loadBalancerSourceRanges are set, which IPVS does not check"
     if spec.get("externalTrafficPolicy") == _LOCAL:
-        found |= dict.fromkeys((Origin.LOAD_BALANCER, Origin.EXTERNAL), "externalTrafficPolicy is Local")
+        reasons |= dict.fromkeys((Origin.LOAD_BALANCER, Origin.EXTERNAL), "externalTrafficPolicy is Local")
     if spec.get("internalTrafficPolicy") == _LOCAL:
-        found[Origin.CLUSTER] = "internalTrafficPolicy is Local"
-    return found
+        reasons[Origin.CLUSTER] = "internalTrafficPolicy is Local"
+    return reasons
 
 
 def _persistence(spec: Mapping[str, Any]) -> Persistence | None:
@@ -169,26 +166,22 @@ def _persistence(spec: Mapping[str, Any]) -> Persistence | None:
 
 
 def read_slice(name: Name, row: Mapping[str, Any]) -> Slice:
-    """An EndpointSlice. One of host names (``FQDN``, deprecated) has no endpoints here: nobody says what it means.
-
-    Raises:
-        SourceError: An address, port or protocol is none.
-    """
+    """Parse an EndpointSlice, or raise SourceError. The deprecated type ``FQDN`` has no defined meaning and gets no endpoints."""
     labels = table(table(row.get("metadata")).get("labels"))
     service = Name(name.namespace, text(labels.get(SERVICE_NAME)))
     if row.get("addressType") == "FQDN":
         return Slice(service)
     # Slices of other purposes may have ports without a number.
-    ports = {_port_name(one): _number(one) for one in rows(row.get("ports")) if one.get("port") is not None}
-    endpoints = [(_address((one.get("addresses") or [""])[0]), _is_ready(one)) for one in rows(row.get("endpoints"))]
+    ports = {_port_name(entry): _number(entry) for entry in rows(row.get("ports")) if entry.get("port") is not None}
+    endpoints = [(_address((_list(entry, "addresses") or [""])[0]), _is_ready(entry)) for entry in rows(row.get("endpoints"))]
     return Slice(service, ports, tuple(endpoints))
 
 
 def _is_ready(endpoint: Mapping[str, Any]) -> bool:
     """Whether new connections go there: "a nil value should be interpreted as true".
 
-    An endpoint that is terminating is never ready, so that its ``serving`` and ``terminating`` need not be read; while it is listed it may have
-    connections. The exception is wanted: with ``publishNotReadyAddresses`` all are ready.
+    A terminating endpoint is never ready, so ``serving`` and ``terminating`` can be ignored; it may have connections while it
+    is listed. With ``publishNotReadyAddresses`` all endpoints are ready, as intended.
     """
     return table(endpoint.get("conditions")).get("ready") is not False
 
@@ -197,63 +190,66 @@ def _port_name(row: Mapping[str, Any]) -> PortName:
     word = text(row.get("protocol")) or "TCP"
     protocol = PROTOCOLS.get(word.lower())
     if protocol is None:
-        raise SourceError(f"{word!r:.20} is no protocol that IPVS balances")
+        raise SourceError(f"{word!r:.20} is not a protocol that IPVS balances")
     return text(row.get("name")), protocol
 
 
+def _list(row: Mapping[str, Any], key: str) -> list[object]:
+    value = row.get(key) or []
+    if not isinstance(value, list):
+        raise SourceError(f"{key} is not a list")
+    return value
+
+
 def _number(row: Mapping[str, Any]) -> int:
-    found = port(row.get("port"))
-    if found is None:
-        raise SourceError(f"{row.get('port')!r:.20} is no port")
-    return found
+    parsed = port(row.get("port"))
+    if parsed is None:
+        raise SourceError(f"{row.get('port')!r:.20} is not a port")
+    return parsed
 
 
 def _address(value: object) -> str:
-    found = address(value)
-    if found is None:
-        raise SourceError(f"{value!r:.60} is no IP address")
-    return found
+    parsed = address(value)
+    if parsed is None:
+        raise SourceError(f"{value!r:.60} is not an IP address")
+    return parsed
 
 
 # -- answers -----------------------------------------------------------------------------------------------------------
 
 
 class Page(NamedTuple, Generic[T]):
-    """A part of a list.
+    """A page of a list.
 
     Attributes:
-        version: Of the whole list: what to watch from.
-        rest: How to ask for the next part; empty for the last.
+        version: The list's resource version, to watch from.
+        rest: The ``continue`` token; empty on the last page.
     """
 
-    found: Found[T]
+    updates: Updates[T]
     version: str
     rest: str
 
 
 def read_page(body: bytes, read: Read[T]) -> Page[T]:
-    """An answer to a list.
-
-    Raises:
-        SourceError: It is none.
-    """
+    """Parse a list response, or raise SourceError."""
     answer = _json(body)
     meta = table(answer.get("metadata"))
     version, items = text(meta.get("resourceVersion")), answer.get("items") or []
     if not version or not isinstance(items, list):
-        raise SourceError("the answer is no list of objects, as an API server's is")
-    return Page(dict(_read(table(one), read) for one in items), version, text(meta.get("continue")))
+        raise SourceError("the answer is not a Kubernetes object list")
+    return Page(dict(_read(table(entry), read) for entry in items), version, text(meta.get("continue")))
 
 
 class Event(NamedTuple, Generic[T]):
-    """Something that a watch tells.
+    """A watch event.
 
     Attributes:
-        found: The object that has changed; nothing for a bookmark.
-        version: What to watch from, from now on.
+        updates: The object that has changed; nothing for a bookmark.
+        version: The resource version to resume from.
     """
 
-    found: Found[T]
+    updates: Updates[T]
     version: str
 
 
@@ -270,27 +266,27 @@ class WatchError(SourceError):
 
 
 def read_event(line: bytes, read: Read[T]) -> Event[T]:
-    """A line of a watch.
+    """Parse a line of a watch.
 
     Raises:
-        WatchError: It says that the watch cannot go on.
-        SourceError: It is no event.
+        WatchError: It is an ERROR event.
+        SourceError: It is malformed.
     """
     event = _json(line)
-    kind, row = event.get("type"), table(event.get("object"))
+    kind, row = text(event.get("type")), table(event.get("object"))
     version = text(table(row.get("metadata")).get("resourceVersion"))
     if kind == "ERROR":
         raise WatchError(text(row.get("message")) or "the watch has failed", int(number(row.get("code")) or 0))
     if kind not in {"ADDED", "MODIFIED", "DELETED", "BOOKMARK"} or not version:
-        raise SourceError("the watch holds something that is no event")
+        raise SourceError("the watch contains a malformed event")
     if kind == "BOOKMARK":
         return Event({}, version)
-    name, found = _read(row, read)
-    return Event({name: None if kind == "DELETED" else found}, version)
+    name, parsed = _read(row, read)
+    return Event({name: None if kind == "DELETED" else parsed}, version)
 
 
-def said(body: str) -> str:
-    """What an API server says with a refusal: the message of a ``Status``; empty if it is none."""
+def status_message(body: str) -> str:
+    """Return the message of a ``Status`` response; empty for any other body."""
     try:
         return text(_json(body.encode()).get("message"))
     except SourceError:
@@ -301,7 +297,7 @@ def _json(body: bytes) -> Mapping[str, Any]:
     try:
         return table(json.loads(body))
     except (ValueError, RecursionError) as error:
-        raise SourceError(f"the answer is no JSON: {error}") from None
+        raise SourceError(f"the answer is not JSON: {error}") from None
 
 
 def _read(row: Mapping[str, Any], read: Read[T]) -> tuple[Name, T | Unreadable]:

@@ -1,13 +1,13 @@
 """From Services and EndpointSlices to VIPs. Pure.
 
-1. What comes out depends on the objects, not on the order in which they were heard; and only what has changed is worked out again.
-2. Every endpoint that is listed is a backend: with weight 1 while it is ready, and else with 0, so that its connections go on.
-3. Of several Services that name one address and port, the one whose own ClusterIP it is has it: anybody who may write a Service can name any
-   external address, and must not get at another's connections. Then that with a load balancer's address, then the oldest.
-4. An object that cannot be understood stays as it was. Where that is not known, no VIP is taken away that it may mean
+1. Updates are incremental, and the result does not depend on their order.
+2. Every listed endpoint is a backend: with weight 1 if ready, otherwise 0 so that its connections continue.
+3. If Services share an address and port, a ClusterIP wins, then a load balancer address, then the oldest Service. Any author
+   can set any external address, and must not be able to hijack another Service's traffic.
+4. An invalid object keeps its last valid value. Without one, no VIP that it may refer to is removed
    (:attr:`~pyminuteman.sources.base.SourceState.unknown`).
 
-The VIP's principal is the Service's namespace, which is what rights in a cluster go by.
+A VIP's principal is the Service's namespace, the unit of access control in a cluster.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from itertools import chain
 from typing import Any, Final, Generic, NamedTuple, TypeVar
 
 from pyminuteman.sources.base import SourceProblem, SourceState
-from pyminuteman.sources.kubernetes.objects import Found, Listen, Name, Service, Slice, Unreadable
+from pyminuteman.sources.kubernetes.objects import Listen, Name, Service, Slice, Unreadable, Updates
 from pyminuteman.vips.model import VIP, Backend, VIPKey, VIPSettings
 
 T = TypeVar("T")
@@ -26,13 +26,13 @@ T = TypeVar("T")
 _BACKENDS_KEPT: Final = 1 << 15
 
 
-class _Known(Generic[T]):
+class _ObjectCache(Generic[T]):
     """The objects of one kind.
 
     Attributes:
-        objects: As they were last understood.
-        unreadable: Those that cannot be understood now, and why.
-        is_listed: Whether all were known, once.
+        objects: The last valid value of each object.
+        unreadable: The error of each currently invalid object.
+        is_listed: Whether a full list has been received.
     """
 
     def __init__(self) -> None:
@@ -40,18 +40,13 @@ class _Known(Generic[T]):
         self.objects: dict[Name, T] = {}
         self.unreadable: dict[Name, str] = {}
 
-    def take(self, found: Found[T], *, is_whole: bool) -> dict[Name, tuple[T | None, T | None]]:
-        """What has changed: how it was, and how it is.
-
-        Args:
-            found: News of objects.
-            is_whole: There are no others.
-        """
+    def take(self, updates: Updates[T], *, is_whole: bool) -> dict[Name, tuple[T | None, T | None]]:
+        """Apply updates, or a full list if ``is_whole``. Return the old and new value of each changed object."""
         self.is_listed |= is_whole
         if is_whole:
-            found = dict.fromkeys(self.objects.keys() | self.unreadable.keys()) | found
+            updates = dict.fromkeys(self.objects.keys() | self.unreadable.keys()) | updates
         changes = {}
-        for name, now in found.items():
+        for name, now in updates.items():
             self.unreadable.pop(name, None)
             if isinstance(now, Unreadable):
                 self.unreadable[name] = now.reason
@@ -65,7 +60,7 @@ class _Known(Generic[T]):
 
 
 class _Claim(NamedTuple):
-    """An address and port that a Service has, with its VIP if there is to be one. They order by whose it is."""
+    """A Service's claim to an address and port, with its VIP if it gets one. The winning claim sorts first."""
 
     origin: int
     created: str
@@ -74,23 +69,19 @@ class _Claim(NamedTuple):
 
 
 class ServiceVIPs:
-    """The VIPs of a cluster. Tell it what is there, then ask for the state."""
+    """The VIPs of a cluster, updated incrementally."""
 
     def __init__(self, scheduler: str) -> None:
-        """Take the scheduler of all VIPs.
-
-        Raises:
-            InvalidVIPError: It is none.
-        """
+        """Set the scheduler of all VIPs; raise InvalidVIPError if it is invalid."""
         self._settings = VIPSettings(scheduler)
-        VIP(VIPKey.tcp("192.0.2.1", 80), settings=self._settings)  # now is the time to say so
-        self._services = _Known[Service]()
-        self._slices = _Known[Slice]()
-        self._kinds: tuple[tuple[str, _Known[Any]], ...] = (("Service", self._services), ("EndpointSlice", self._slices))
+        VIP(VIPKey.tcp("192.0.2.1", 80), settings=self._settings)  # validate early
+        self._services = _ObjectCache[Service]()
+        self._slices = _ObjectCache[Slice]()
+        self._kinds: tuple[tuple[str, _ObjectCache[Any]], ...] = (("Service", self._services), ("EndpointSlice", self._slices))
         self._slices_of: dict[Name, dict[Name, Slice]] = {}
         """By Service."""
         self._stale: set[Name] = set()
-        """Services to be looked at again."""
+        """Services to recompute."""
         self._claims: dict[Name, dict[VIPKey, _Claim]] = {}
         self._claimants: dict[VIPKey, set[Name]] = {}
         self._vips: dict[VIPKey, VIP] = {}
@@ -100,7 +91,7 @@ class ServiceVIPs:
 
     @property
     def is_complete(self) -> bool:
-        """Whether all objects of both kinds were known, once."""
+        """Whether both kinds have been listed."""
         return all(known.is_listed for _, known in self._kinds)
 
     @property
@@ -108,13 +99,12 @@ class ServiceVIPs:
         """How many Services and EndpointSlices there are."""
         return len(self._services.objects), len(self._slices.objects)
 
-    def take_services(self, found: Found[Service], *, is_whole: bool) -> None:
-        """News of Services; with ``is_whole`` there are no others."""
-        self._stale |= self._services.take(found, is_whole=is_whole).keys()
+    def take_services(self, updates: Updates[Service], *, is_whole: bool) -> None:
+        """Apply updated Services, or a full list if ``is_whole``."""
+        self._stale |= self._services.take(updates, is_whole=is_whole).keys()
 
-    def take_slices(self, found: Found[Slice], *, is_whole: bool) -> None:
-        """Likewise of EndpointSlices."""
-        for name, (before, now) in self._slices.take(found, is_whole=is_whole).items():
+    def take_slices(self, updates: Updates[Slice], *, is_whole: bool) -> None:
+        for name, (before, now) in self._slices.take(updates, is_whole=is_whole).items():
             if before is not None:
                 siblings = self._slices_of[before.service]
                 del siblings[name]
@@ -126,7 +116,7 @@ class ServiceVIPs:
                 self._stale.add(now.service)
 
     def state(self) -> SourceState:
-        """What they come to now. VIPs that are as before are the very same objects."""
+        """Build the current state. Unchanged VIPs keep their identity."""
         disputed: set[VIPKey] = set()
         for name in self._stale:
             disputed |= self._claim(name)
@@ -142,14 +132,14 @@ class ServiceVIPs:
                 self._vips[key] = vip
             self._conflicts.pop(key, None)
             if others := claims[1:]:
-                reason = f"{key} is that of Service {claims[0].service} already"
-                self._conflicts[key] = [SourceProblem(f"Service {one.service}", reason) for one in others]
+                reason = f"{key} already belongs to Service {claims[0].service}"
+                self._conflicts[key] = [SourceProblem(f"Service {claim.service}", reason) for claim in others]
         if not is_ordered:
             self._vips = dict(sorted(self._vips.items(), key=lambda item: item[0].sort_key))
         return SourceState(tuple(self._vips.values()), self._problems(), self._unknown())
 
     def _claim(self, name: Name) -> set[VIPKey]:
-        """Work out again what a Service asks for. Which VIPs does that bear on?"""
+        """Recompute a Service's claims; return the affected keys."""
         service, before = self._services.objects.get(name, Service()), self._claims.pop(name, {})
         after: dict[VIPKey, _Claim] = {}
         for listen in service.listens:
@@ -173,11 +163,11 @@ class ServiceVIPs:
     def _vip(self, name: Name, service: Service, listen: Listen) -> VIP:
         is_ipv6 = ":" in str(listen.key.host)
         weights: dict[tuple[str, int], int] = {}
-        for one in self._slices_of.get(name, {}).values():
-            port = one.ports.get(listen.port)
+        for endpoint_slice in self._slices_of.get(name, {}).values():
+            port = endpoint_slice.ports.get(listen.port)
             if port is None:
                 continue
-            for address, is_ready in one.endpoints:
+            for address, is_ready in endpoint_slice.endpoints:
                 if (":" in address) == is_ipv6:
                     # "Endpoints may be duplicated in different EndpointSlices", of which one is older: then either may be right.
                     weights[address, port] = max(weights.get((address, port), 0), int(is_ready))
@@ -186,12 +176,12 @@ class ServiceVIPs:
         return VIP(listen.key, backends, settings, name.namespace)
 
     def _problems(self) -> tuple[SourceProblem, ...]:
-        found = [*chain.from_iterable(self._left_out.values()), *chain.from_iterable(self._conflicts.values())]
+        problems = [*chain.from_iterable(self._left_out.values()), *chain.from_iterable(self._conflicts.values())]
         for kind, known in self._kinds:
             for name, reason in known.unreadable.items():
-                stands = "it stays as it was" if name in known.objects else "no VIP that it may mean is taken away"
-                found.append(SourceProblem(f"{kind} {name}", f"{reason}; until it is right, {stands}"))
-        return tuple(sorted(found, key=lambda problem: (problem.where, problem.reason)))
+                outcome = "it stays as it was" if name in known.objects else "no VIP that it may refer to is removed"
+                problems.append(SourceProblem(f"{kind} {name}", f"{reason}; until it is fixed, {outcome}"))
+        return tuple(sorted(problems, key=lambda problem: (problem.where, problem.reason)))
 
     def _unknown(self) -> frozenset[VIPKey | None]:
         return (
@@ -203,5 +193,5 @@ class ServiceVIPs:
 
 @lru_cache(maxsize=_BACKENDS_KEPT)
 def _backend(address: str, port: int, weight: int) -> Backend:
-    """The same object for the same endpoint: a VIP is made anew whenever one of its endpoints changes, and the others are most of that."""
+    """Share Backend objects: a VIP is rebuilt whenever one endpoint changes, and the unchanged ones dominate the cost."""
     return Backend(address, port, weight)

@@ -1,11 +1,10 @@
-"""Keeps one kind of objects of a Kubernetes API server up to date: lists them, then watches from the version of that list.
+"""The list-and-watch loop for one kind of Kubernetes object.
 
-1. Lists are consistent reads (no ``resourceVersion`` is asked for), in parts of ``limit`` objects. So what is told never goes back in time.
-2. A watch that ends, as each does after a while, is followed by one from the last version that was heard. Bookmarks keep that version young
-   where little changes.
-3. ``410 Gone``, and whatever else goes wrong, lead to a new list: an API server that was away may have another history (a restored etcd).
-   Until it is complete, what was known stands.
-4. Versions are opaque: they are handed back as they came, and not compared.
+1. Lists are paginated, consistent reads (no ``resourceVersion``), so the state never goes back in time.
+2. A watch that ends is resumed from the last version received. Bookmarks keep that version recent when little changes.
+3. ``410 Gone`` or any other failure causes a new list, because the server's etcd may have been restored. The old objects are
+   kept until that list is complete.
+4. Versions are opaque and never ordered.
 
 Source: "Kubernetes API Concepts" (kubernetes.io/docs/reference/using-api/api-concepts): "Efficient detection of changes", "Watch bookmarks",
 "Retrieving large results sets in chunks", "Resource versions".
@@ -27,36 +26,36 @@ from pyminuteman.nurseries import open_background
 from pyminuteman.sources.backoff import Backoff
 from pyminuteman.sources.base import RETRY_AFTER_MAX_SECONDS, SourceError, SourceStatus
 from pyminuteman.sources.kubernetes.access import Access, connected
-from pyminuteman.sources.kubernetes.objects import Found, Page, Read, WatchError, read_event, read_page, said
+from pyminuteman.sources.kubernetes.objects import Page, Read, Updates, WatchError, read_event, read_page, status_message
 
 T = TypeVar("T")
 
 OBJECTS_MAX: Final = 100_000
-"""Of one kind. Kubernetes itself is tested with 10,000 Services."""
+"""Limit per kind. Kubernetes itself is tested with 10,000 Services."""
 PAGE_MAX_BYTES: Final = 256 << 20
 """An answer with 500 EndpointSlices of 1,000 endpoints each is that large."""
 EVENT_MAX_BYTES: Final = 8 << 20
-"""An etcd takes objects of 1.5 MB, which are some more in JSON."""
+"""etcd accepts objects of 1.5 MB, which are larger as JSON."""
 _LIMIT: Final = 500
 _IN_THREAD_BYTES: Final = 64 << 10
-"""What takes longer to read than some milliseconds is read in a thread, so that health checks and gossip go on."""
-_WAITS: Final = 6.0
-"""How many timeouts a whole answer may take."""
-_AT_ONCE_SECONDS: Final = 1.0
-"""A watch that ends so soon, and has told nothing, is a failure, or it would be asked for without a pause."""
+"""Larger pages take milliseconds to parse, so a thread does it while health checks and gossip go on."""
+_TIMEOUTS_PER_RESPONSE: Final = 6.0
+"""Deadline of a whole response, as a multiple of the timeout."""
+_MIN_WATCH_SECONDS: Final = 1.0
+"""A watch that ends this soon without an event counts as a failure, to avoid a busy loop."""
 _GONE: Final = 410
 _NOT_FOUND: Final = 404
 
 
 @dataclass(frozen=True, slots=True)
 class Kind(Generic[T]):
-    """A kind of objects.
+    """A resource type.
 
     Attributes:
         what: ``services``.
-        paths: Where lists of it are; the first that the server knows counts.
-        query: What to ask with, besides.
-        read: What to keep of an object.
+        paths: List paths; the first that the server supports is used.
+        query: Extra query parameters.
+        read: Parses an object.
     """
 
     what: str
@@ -69,11 +68,11 @@ class Watcher(Generic[T]):
     """Keeps one kind up to date.
 
     Args:
-        kind: Which.
-        access: Where the server is.
-        status: Counts go there, and failures.
-        failing: Kinds that are not read now, and why; shared by all watchers of a source. Without a reason one is yet to be read.
-        tell: Called with news of objects, and whether there are no others.
+        kind: The resource type.
+        access: Creates the clients.
+        status: Receives counters and failures.
+        failing: Errors by kind, shared by a source's watchers. An empty error means not read yet.
+        on_update: Called with updated objects, and whether they are a full list.
         watch_seconds: How long a watch lasts, at least; at most twice as long.
         backoff: After failures.
         random: For the jitter.
@@ -86,7 +85,7 @@ class Watcher(Generic[T]):
         *,
         status: SourceStatus,
         failing: dict[str, str],
-        tell: Callable[[Found[T], bool], object],
+        on_update: Callable[[Updates[T], bool], object],
         watch_seconds: float,
         backoff: Backoff,
         random: Random,
@@ -95,12 +94,12 @@ class Watcher(Generic[T]):
         self._access = access
         self._status = status
         self._failing = failing
-        self._tell = tell
+        self._on_update = on_update
         self._watch_seconds = watch_seconds
         self._backoff = backoff
         self._random = random
         self._failures = 0
-        """In a row."""
+        """Consecutive failures."""
 
     async def run(self) -> NoReturn:
         """Read, and read again after failures, until cancelled."""
@@ -114,33 +113,29 @@ class Watcher(Generic[T]):
                 self._failures += 1
                 self._failing[self._kind.what] = reason = self._reason(error)
                 self._status.failed(trio.current_time(), reason)
-                asked = min(getattr(error, "retry_after_seconds", None) or 0.0, RETRY_AFTER_MAX_SECONDS)
-                await trio.sleep(max(asked, self._backoff.wait_seconds(self._failures, self._random)))
+                retry_after = min(getattr(error, "retry_after_seconds", None) or 0.0, RETRY_AFTER_MAX_SECONDS)
+                await trio.sleep(max(retry_after, self._backoff.wait_seconds(self._failures, self._random)))
 
     def _reason(self, error: MinutemanError) -> str:
-        """With the server's own words, where it has some: they name who may not do what."""
-        words = said(error.body) if isinstance(error, HttpError) else ""
-        return f"{self._kind.what}: {error.status}: {words}"[:400] if isinstance(error, HttpError) and words else str(error)
+        """Prefer the server's message, which names the user and the missing permission."""
+        message = status_message(error.body) if isinstance(error, HttpError) else ""
+        return f"{self._kind.what}: {error.status}: {message}"[:400] if isinstance(error, HttpError) and message else str(error)
 
     async def _follow(self, client: HttpClient) -> NoReturn:
-        """List and watch, as long as all goes well.
-
-        Raises:
-            MinutemanError: It does not.
-        """
+        """List and watch until a MinutemanError is raised."""
         while True:
             path, version = await self._list(client)
             begun = trio.current_time()
             while version:
                 version = await self._watch(client, path, version)
             self._status.counters["expired"] += 1
-            if trio.current_time() - begun < _AT_ONCE_SECONDS:
+            if trio.current_time() - begun < _MIN_WATCH_SECONDS:
                 raise SourceError(f"{self._kind.what}: what was listed just now is too old to be watched")
 
     # -- lists --
 
     async def _list(self, client: HttpClient) -> tuple[str, str]:
-        """Tell all objects. Where they are, and the version to watch from."""
+        """List and report all objects. Return the path that worked and the version to watch from."""
         for path in self._kind.paths:
             try:
                 version = await self._list_at(client, path)
@@ -152,34 +147,34 @@ class Watcher(Generic[T]):
         raise AssertionError
 
     async def _list_at(self, client: HttpClient, path: str) -> str:
-        found: Found[T] = {}
+        updates: Updates[T] = {}
         query = {**self._kind.query, "limit": str(_LIMIT)}
         while True:
             page = await self._page(client, path, query)
-            found |= page.found
-            if len(found) > OBJECTS_MAX:
+            updates |= page.updates
+            if len(updates) > OBJECTS_MAX:
                 raise SourceError(f"{self._kind.what}: there are more than {OBJECTS_MAX}")
             if not page.rest:
                 break
             query["continue"] = page.rest
         self._status.counters["lists"] += 1
-        self._tell(found, True)
+        self._on_update(updates, True)
         return page.version
 
     async def _page(self, client: HttpClient, path: str, query: Mapping[str, str]) -> Page[T]:
-        wait = _WAITS * client.options.timeout_seconds
+        wait = _TIMEOUTS_PER_RESPONSE * client.options.timeout_seconds
         with trio.move_on_after(wait):
             async with client.stream("GET", path, query=query) as response:
                 body = await response.read(PAGE_MAX_BYTES)
             if len(body) > _IN_THREAD_BYTES:
                 return await trio.to_thread.run_sync(read_page, body, self._kind.read)
             return read_page(body, self._kind.read)
-        raise SourceError(f"{self._kind.what}: no whole list within {wait:g} s")
+        raise SourceError(f"{self._kind.what}: no complete list within {wait:g} s")
 
     # -- watches --
 
     async def _watch(self, client: HttpClient, path: str, version: str) -> str:
-        """Tell what changes, until the watch ends. The version to go on from; empty when the server no longer has that."""
+        """Report changes until the watch ends. Return the version to resume from; empty if it has expired."""
         wait, lasts = client.options.timeout_seconds, self._watch_seconds * self._random.uniform(1.0, 2.0)
         query = {**self._kind.query, "watch": "true", "resourceVersion": version, "allowWatchBookmarks": "true"}
         query["timeoutSeconds"] = str(max(1, int(lasts)))
@@ -197,41 +192,41 @@ class Watcher(Generic[T]):
                     nursery.start_soon(self._settle)
                     lines = LineSplitter(EVENT_MAX_BYTES)
                     async for chunk in response.chunks():
-                        version = self._hear(lines.feed(chunk), version)
+                        version = self._apply_events(lines.feed(chunk), version)
             except (HttpError, WatchError) as error:
                 if _GONE in {getattr(error, "status", None), getattr(error, "code", None)}:
                     return ""
                 if not has_begun or isinstance(error, WatchError):
                     raise
-                # It has broken off, and the server may be as well as before: the next watch will tell.
+                # The stream broke, but the server may be fine: the next watch will show.
         if not has_begun:
             raise SourceError(f"{self._kind.what}: the watch did not begin within {wait:g} s")
-        if version == first and trio.current_time() - begun < min(_AT_ONCE_SECONDS, lasts / 2):
+        if version == first and trio.current_time() - begun < min(_MIN_WATCH_SECONDS, lasts / 2):
             raise SourceError(f"{self._kind.what}: the watch ended at once")
         return version
 
-    def _hear(self, lines: list[bytes], version: str) -> str:
-        """Tell what these lines say, together; the version after them."""
-        found: Found[T] = {}
+    def _apply_events(self, lines: list[bytes], version: str) -> str:
+        """Report these events as one batch; return the latest version."""
+        updates: Updates[T] = {}
         try:
             for line in lines:
                 event = read_event(line, self._kind.read)
-                found |= event.found
+                updates |= event.updates
                 version = event.version
-                self._status.counters["events" if event.found else "bookmarks"] += 1
+                self._status.counters["events" if event.updates else "bookmarks"] += 1
         finally:
-            if found:
-                self._tell(found, False)
-        self._tell_good()
+            if updates:
+                self._on_update(updates, False)
+        self._mark_healthy()
         return version
 
     async def _settle(self) -> None:
-        """A watch has begun. After failures it has to last before it counts as good, also where nothing happens."""
+        """Mark a new watch as healthy, even without events. After failures it must stay open for a moment first."""
         if self._failures:
-            await trio.sleep(_AT_ONCE_SECONDS)
-        self._tell_good()
+            await trio.sleep(_MIN_WATCH_SECONDS)
+        self._mark_healthy()
 
-    def _tell_good(self) -> None:
+    def _mark_healthy(self) -> None:
         self._failures = 0
         self._failing.pop(self._kind.what, None)
         if not self._failing:

@@ -1,11 +1,9 @@
-"""Two properties of kernels' tables, held against which servers really work.
+"""Two properties of the kernels' tables, checked against the servers that really work.
 
-1. **No working destination is lost to ignorance**: what took connections in a kernel, and works, goes on taking them, whatever sources,
-   stores and members cannot say meanwhile.
-2. **No dead one keeps a weight beyond its bound**, where others work.
+1. A working destination keeps its weight, even while sources, stores or members have no information.
+2. A dead destination loses its weight within a bound, if others work.
 
-No world has daemons that die without a word while their host lives: the membership cannot tell these from dead hosts, and takes their
-backends out until they are back.
+Daemon crashes on a live host are not simulated: they look like dead hosts, whose backends are removed until they return.
 """
 
 from __future__ import annotations
@@ -22,22 +20,17 @@ if TYPE_CHECKING:
     from pyminuteman.testing.simulation.world import Simulation
 
 HOST_DEAD_SECONDS: Final = 1.5
-"""Until a host that is gone has no weight left."""
+"""The deadline for a dead host to lose its weight."""
 SERVER_DEAD_SECONDS: Final = 7.0
-"""The same for a server that is gone while its host is there: what the default checks take, and the news of it."""
+"""The deadline for a dead server on a live host: the default checks plus propagation."""
 BACK_SECONDS: Final = 3.0
-"""Until everybody has heard of a host or server that is back."""
+"""The time for a recovery to reach all nodes."""
 _LOST: Final = "working destination lost"
 _DEAD: Final = "dead destination kept"
 
 
 class Balance:
-    """Looks at every kernel.
-
-    Attributes:
-        findings: What was wrong.
-        judged: How often each property had something to judge.
-    """
+    """Checks every kernel. ``findings`` lists violations; ``judged`` counts the cases checked per property."""
 
     def __init__(self, world: Simulation, machines: Machines, vips: Mapping[VIPKey, tuple[BackendKey, ...]]) -> None:
         self.findings: list[str] = []
@@ -57,34 +50,34 @@ class Balance:
         self._was_on = False
 
     def begin(self) -> None:
-        """From now on everything counts."""
+        """Start reporting violations."""
         self._is_on = True
 
     def look(self) -> None:
-        """Look at every kernel as it is now."""
+        """Check the current state of every kernel."""
         for host in self._world.hosts:
             machine = self._machines.by_address[host.endpoint.address]
             if not machine.is_on:
-                self._served = {one for one in self._served if one[0] != machine.address}
-            elif self._is_on != self._was_on or self._is_other(machine):
-                self._look_at(host)
+                self._served = {row for row in self._served if row[0] != machine.address}
+            elif self._is_on != self._was_on or self._needs_check(machine):
+                self._check_host(host)
         self._was_on = self._is_on
 
-    def _is_other(self, machine: Machine) -> bool:
-        """Whether anything differs from the last look, or something dead has a weight still."""
+    def _needs_check(self, machine: Machine) -> bool:
+        """Whether anything changed since the last check, or a dead destination still has weight."""
         now = machine.kernel, machine.kernel.operations, self._machines.version
         before, self._seen[machine.address] = self._seen.get(machine.address), now
         return now != before or machine.address in self._kept
 
     def unsettled(self) -> Iterator[str]:
-        """What does not take connections although all has been well for long."""
+        """Report each destination that still has no weight."""
         for host in self._world.hosts:
             machine = self._machines.by_address[host.endpoint.address]
             for vip, backend, service, destination in self._rows:
                 if not machine.weight(service, destination):
                     yield f"{self._world.now:.2f} {host.name} does not serve {vip} by {backend}, although all is well"
 
-    def _look_at(self, host: Host) -> None:
+    def _check_host(self, host: Host) -> None:
         machine = self._machines.by_address[host.endpoint.address]
         works: dict[VIPKey, int] = {}
         kept: list[tuple[VIPKey, BackendKey, float]] = []
@@ -100,9 +93,9 @@ class Balance:
                     self._served.add(row)
                 elif row in self._served:
                     self._served.discard(row)
-                    # One that is just back may have had a weight only because nobody was known to work.
+                    # A server that just recovered may have had weight only because none was known to work.
                     if self._is_on and self._world.now - self._back_at.get(backend, -BACK_SECONDS) >= BACK_SECONDS:
-                        self._note(_LOST, f"{host.name} has taken {backend} out of {vip}, which works")
+                        self._report(_LOST, f"{host.name} has taken {backend} out of {vip}, which works")
                 self.judged[_LOST] += self._is_on
             else:
                 self._served.discard(row)
@@ -120,9 +113,11 @@ class Balance:
         is_there = self._machines.is_there(backend.address)
         bound = SERVER_DEAD_SECONDS if is_there else HOST_DEAD_SECONDS
         if has_others and self._world.now - since > bound:
-            self._note(_DEAD, f"{host.name} gives {backend} of {vip} a weight {self._world.now - since:.2f} s after its death")
+            self._report(
+                _DEAD, f"{host.name} gives {backend} of {vip} a weight {self._world.now - since:.2f} s after its death"
+            )
 
-    def _note(self, kind: str, what: str) -> None:
+    def _report(self, kind: str, what: str) -> None:
         if len(self.findings) < 20:  # noqa: PLR2004 - enough to see what it is
             self._world.tell("checker", f"{kind}: {what}")
             self.findings.append(f"{self._world.now:.2f} {kind}: {what}")

@@ -1,4 +1,4 @@
-"""Once quiet, the graph of links is connected: one piece for all that the network lets talk."""
+"""Once quiet, the graph of links is connected within each network partition."""
 
 from __future__ import annotations
 
@@ -9,13 +9,12 @@ from pyminuteman.testing.simulation.truth import pieces
 
 
 class GraphConnected(Checker):
-    """Counts the pieces of each community."""
+    """Counts the connected components in each partition."""
 
     def unsettled(self) -> Iterator[str]:
-        """Each community in pieces."""
         self.judged += 1
         links = self.world.truth.links()
         for community in self.world.truth.communities():
-            found = pieces([process.id for process in community], links)
-            if len(found) > 1:
-                yield f"the graph is in {len(found)} pieces: {' | '.join(map(self.names, found))}"
+            components = pieces([process.id for process in community], links)
+            if len(components) > 1:
+                yield f"the graph is in {len(components)} pieces: {' | '.join(map(self.names, components))}"

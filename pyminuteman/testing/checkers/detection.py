@@ -1,8 +1,8 @@
 """Every dead node is suspected by all, and then down for all, within the bounds; and not down before it was suspected long enough.
 
 A death is judged only where nothing else happened: no other fault from two seconds before it until the bound has passed (deaths at
-the same moment count as one). Where a victim had new links, the bounds are those of new links. What happens in thicker weather is
-judged by how it ends.
+the same moment count as one). Where a victim had new links, the bounds are those of new links. Overlapping faults are
+judged only by the final state.
 """
 
 from __future__ import annotations
@@ -18,11 +18,11 @@ from pyminuteman.testing.simulation.truth import Disturbance
 from pyminuteman.testing.simulation.world import Simulation
 
 _CALM_SECONDS = 2.0
-"""Without a fault for so long before a death: links have measured round trips, and nobody is on its guard."""
+"""The fault-free time required before a death, for round trips to be measured and local health to recover."""
 
 
 class DetectionInTime(Checker):
-    """Notes when each node first suspected, and first gave up, each life of another."""
+    """Records when each node first suspected each dead process, and first marked it down."""
 
     def __init__(self, world: Simulation, bounds: Bounds) -> None:
         super().__init__(world, bounds)
@@ -31,10 +31,9 @@ class DetectionInTime(Checker):
         self._suspected: dict[tuple[Process, bytes, int], float] = {}
         self._down: dict[tuple[Process, bytes, int], float] = {}
         self.measured: list[tuple[float, float]] = []
-        """Of each death and each survivor, how long suspicion and giving up took, in seconds; for benchmarks."""
+        """Seconds until suspect and until down, per death and survivor; for benchmarks."""
 
     def notified(self, time: float, process: Process, notification: Notification) -> None:
-        """Note when."""
         if isinstance(notification, ViewChanged):
             self._view_changed[process] = time
         elif isinstance(notification, MemberSuspect):
@@ -55,24 +54,23 @@ class DetectionInTime(Checker):
         return life is not None and life.ended_at is not None
 
     def concluded(self) -> Iterator[str]:
-        """Look at each death that happened in calm."""
-        killed = [done for done in self.world.truth.disturbances if done.what == "kill"]
-        for time, group in groupby(killed, key=lambda done: done.time):
-            yield from self._look(time, list(group))
+        killed = [fault for fault in self.world.truth.disturbances if fault.what == "kill"]
+        for time, group in groupby(killed, key=lambda fault: fault.time):
+            yield from self._check_deaths(time, list(group))
         yield from self.findings
 
-    def _look(self, time: float, killed: list[Disturbance]) -> Iterator[str]:
+    def _check_deaths(self, time: float, killed: list[Disturbance]) -> Iterator[str]:
         truth, bounds = self.world.truth, self.bounds
-        victims = [life for done in killed for host in done.hosts for life in host.lives if life.ended_at == time]
+        victims = [life for fault in killed for host in fault.hosts for life in host.lives if life.ended_at == time]
         victims = [victim for victim in victims if victim.left_at is None and not truth.frozen(victim, time, time)]
-        hosts = tuple(host for done in killed for host in done.hosts)
+        hosts = tuple(host for fault in killed for host in fault.hosts)
         fresh = any(self._view_changed.get(victim, 0.0) > time - bounds.fresh_seconds for victim in victims)
         suspected = bounds.suspected(dead=len(victims), fresh=fresh)
         down = bounds.down(dead=len(victims), fresh=fresh)
         until = time + down
         calm = time - max(_CALM_SECONDS, bounds.fresh_seconds)
-        others = [done for done in truth.disturbances if calm <= done.time <= until and done not in killed]
-        if others or truth.any_cut(calm, until) or truth.torn(calm, until):
+        others = [fault for fault in truth.disturbances if calm <= fault.time <= until and fault not in killed]
+        if others or truth.any_cut(calm, until) or truth.was_split(calm, until):
             return
         if until > self.world.now or len(hosts) != len(killed):
             return
@@ -88,7 +86,7 @@ class DetectionInTime(Checker):
         took = [table[key] - died if key in table else None for table in (self._suspected, self._down)]
         if took[0] is not None and took[1] is not None:
             self.measured.append((took[0], took[1]))
-        for what, seconds, most in zip(("suspected", "gave up"), took, (suspected, down), strict=True):
-            if seconds is None or seconds > most:
+        for what, seconds, bound in zip(("suspected", "gave up"), took, (suspected, down), strict=True):
+            if seconds is None or seconds > bound:
                 when = "never" if seconds is None else f"only after {seconds:.3f} s"
-                yield f"{process.name} {what} {victim.name}, dead at {died:.4f}, {when}; the bound is {most:.3f} s"
+                yield f"{process.name} {what} {victim.name}, dead at {died:.4f}, {when}; the bound is {bound:.3f} s"

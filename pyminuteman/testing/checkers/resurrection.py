@@ -1,7 +1,7 @@
-"""The dead stay dead: who has given a dead life up, or must have by now, never holds it for alive again. Nor one that said goodbye.
+"""A process that died or left is never seen alive again, once a node has marked it down or should have.
 
-Who gives a member up because a partition came between them does not know whether it lives; when the partition heals, those who were
-with it may still hold it for alive, for as long as a death may go unnoticed. So what counts is that the suspicion came after the end.
+Only suspicions raised after the death count. A node marked down because of a partition may reappear when that heals, for as
+long as its death can go unnoticed on the other side.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from pyminuteman.testing.simulation.world import Simulation
 
 
 class NoResurrection(Checker):
-    """Judges each return of a member by the life that it is of."""
+    """Checks each MemberUp against the process that it refers to."""
 
     def __init__(self, world: Simulation, bounds: Bounds) -> None:
         super().__init__(world, bounds)
@@ -24,7 +24,6 @@ class NoResurrection(Checker):
         self._gone: dict[tuple[Process, bytes, int], tuple[float, float]] = {}
 
     def notified(self, time: float, process: Process, notification: Notification) -> None:
-        """Was it dead for long, or known to be?"""
         if isinstance(notification, MemberSuspect):
             self._suspected[process, notification.record.id, notification.record.epoch] = time
         elif isinstance(notification, MemberDown | MemberLeft):
@@ -35,7 +34,7 @@ class NoResurrection(Checker):
             return
         life = self.world.truth.life_of(notification.record.id, notification.record.epoch)
         if life is None:
-            self.found(time, process, f"holds somebody for alive who never lived: {notification.record.id.short}")
+            self.found(time, process, f"sees a node as alive that never lived: {notification.record.id.short}")
             return
         self.judged += 1
         suspected, known = self._gone.get((process, life.id, notification.record.epoch), (-inf, -inf))
@@ -44,7 +43,7 @@ class NoResurrection(Checker):
             return
         if suspected >= min(ends):
             self.found(
-                time, process, f"holds {life.name} for alive, which ended at {min(ends):.4f} and was known to at {known:.4f}"
+                time, process, f"sees {life.name} as alive, which ended at {min(ends):.4f} and was known to at {known:.4f}"
             )
         elif time > min(ends) + self.bounds.down(dead=self.world.config.active_view_size, fresh=True):
-            self.found(time, process, f"holds {life.name} for alive, which ended at {min(ends):.4f}")
+            self.found(time, process, f"sees {life.name} as alive, which ended at {min(ends):.4f}")

@@ -7,20 +7,19 @@ from itertools import pairwise
 
 from pyminuteman.testing.checkers.checker import Checker
 
-_LARGE = 64
-"""In larger clusters only the routes of so many nodes are looked at: all of them would take longer than the run."""
+_MAX_NODES = 64
+"""Only this many nodes' routes are checked: all would take longer than the run."""
 
 
 class RoutesHold(Checker):
     """Walks the routes."""
 
     def unsettled(self) -> Iterator[str]:
-        """Each route that is missing or broken."""
         self.judged += 1
         links = self.world.truth.links()
         for community in self.world.truth.communities():
-            for process in community[:_LARGE]:
-                for other in community[:_LARGE]:
+            for process in community[:_MAX_NODES]:
+                for other in community[:_MAX_NODES]:
                     if other is process:
                         continue
                     route = process.node.route_to(other.id)
@@ -31,4 +30,4 @@ class RoutesHold(Checker):
                     if steps[-1] != other.id or any(
                         b not in links.get(a, ()) or a not in links.get(b, ()) for a, b in pairwise(steps)
                     ):
-                        yield f"{process.name} has a route to {other.name} that is none: {' '.join(map(self.world.name_of, steps))}"
+                        yield f"{process.name} has a route to {other.name} that is invalid: {' '.join(map(self.world.name_of, steps))}"

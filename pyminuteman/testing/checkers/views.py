@@ -1,4 +1,4 @@
-"""Views are bounded always, without the node itself and without anybody twice; active and passive never overlap."""
+"""Views stay within their bounds, contain neither duplicates nor the node itself, and never overlap."""
 
 from __future__ import annotations
 
@@ -10,30 +10,28 @@ from pyminuteman.testing.simulation.process import Process
 
 
 class ViewsBounded(Checker):
-    """Looks at each change of an active view, and at both views whenever things are quiet."""
+    """Checks both views whenever the active one changes, and at the end."""
 
     def notified(self, time: float, process: Process, notification: Notification) -> None:
-        """Look at a view that changed."""
         if isinstance(notification, ViewChanged):
-            self._look(time, process)
+            self._check(time, process)
 
     def concluded(self) -> Iterator[str]:
-        """Look at everybody's, a last time."""
         for process in self.world.processes:
-            self._look(self.world.now, process)
+            self._check(self.world.now, process)
         yield from self.findings
 
-    def _look(self, time: float, process: Process) -> None:
+    def _check(self, time: float, process: Process) -> None:
         self.judged += 1
         config = self.world.config
         active = [peer.id for peer in process.node.active_view]
         passive = [peer.id for peer in process.node.passive_view]
-        for name, view, most in (
+        for name, view, max_size in (
             ("active", active, config.active_view_size),
             ("passive", passive, config.passive_view_size),
         ):
-            if len(view) > most:
-                self.found(time, process, f"has {len(view)} in its {name} view, of {most}")
+            if len(view) > max_size:
+                self.found(time, process, f"has {len(view)} in its {name} view, of {max_size}")
             if len(set(view)) != len(view):
                 self.found(time, process, f"has a node twice in its {name} view")
             if process.id in view:

@@ -14,22 +14,18 @@ from pyminuteman.testing.simulation.story import Story
 
 
 def seeds_in(text: str) -> list[int]:
-    """Read ``7``, ``0-499`` or several of these with commas or blanks between.
-
-    Raises:
-        ValueError: Something else.
-    """
-    found: list[int] = []
+    """Parse seeds such as ``7`` or ``0-499``, separated by commas or spaces; ValueError if invalid."""
+    seeds: list[int] = []
     for part in text.replace(",", " ").split():
         first, dash, last = part.partition("-")
-        found += range(int(first), int(last if dash else first) + 1)
-    if not found:
+        seeds += range(int(first), int(last if dash else first) + 1)
+    if not seeds:
         raise ValueError("no seeds")
-    return found
+    return seeds
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Run; 1 when a seed failed."""
+    """Run the command; return 1 if a seed failed."""
     parser = argparse.ArgumentParser(prog="python -m pyminuteman.testing.simulation", description=__doc__)
     parser.add_argument("--seed", "--seeds", dest="seeds", type=seeds_in, default="0-499", metavar="SEEDS",
                         help="such as 7, 0-499 or 3,5,100-200 (default 0-499)")  # fmt: skip
@@ -37,11 +33,11 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("--story", type=Path, help="write the whole story of a single seed to this file")
     options = parser.parse_args(arguments)
     if len(options.seeds) == 1:
-        return _one(options.seeds[0], options.story)
-    return _many(options.seeds, options.processes)
+        return _run_single(options.seeds[0], options.story)
+    return _run_batch(options.seeds, options.processes)
 
 
-def _one(seed: int, file: Path | None) -> int:
+def _run_single(seed: int, file: Path | None) -> int:
     if file is None:
         outcome = run(draw(seed))
     else:
@@ -51,7 +47,7 @@ def _one(seed: int, file: Path | None) -> int:
     return not outcome.passed
 
 
-def _many(seeds: list[int], processes: int | None) -> int:
+def _run_batch(seeds: list[int], processes: int | None) -> int:
     began = time.perf_counter()
     failed: list[Outcome] = []
     for done, outcome in enumerate(run_many(seeds, processes=processes), 1):

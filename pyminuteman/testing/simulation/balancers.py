@@ -1,6 +1,6 @@
-"""The whole node in the simulation: on the store's core rides what decides, and below it an IPVS table that outlives it.
+"""A complete simulated node: the store, the controller, and an IPVS table that outlives the daemon.
 
-What runs is the product's own: :class:`~pyminuteman.controller.controller.Controller`, :class:`~pyminuteman.controller.kernel_sync.KernelSync`, the
+The production code runs: :class:`~pyminuteman.controller.controller.Controller`, :class:`~pyminuteman.controller.kernel_sync.KernelSync`, the
 hysteresis of health checks. Stand-ins are the clock, the kernel (:class:`~pyminuteman.testing.fake_kernel.FakeKernel`), and who answers
 whom: :class:`Machines` knows which servers work, and what gets through.
 """
@@ -48,7 +48,7 @@ from pyminuteman.vips.policy import Networks, Policy, Rule
 OPTIONS: Final = ReconcilerOptions(managed=("11.0.0.0/8",), drain_seconds=0)
 _POLICY: Final = Policy((Rule(vip_networks=Networks("11.0.0.0/8"), backend_networks=Networks("10.0.0.0/8")),))
 _WEIGHT: Final = 3
-"""Its place among the fields of a destination."""
+"""The weight's index in a destination record."""
 _JOIN_SECONDS: Final = 5.0
 _SETTLE_SECONDS: Final = 10.0
 _CHECK: Final = CheckPolicy()
@@ -57,13 +57,13 @@ _PREFIXES: Final = (PREFIX, health_words.PREFIX, claimant_checks.PREFIX)
 
 @dataclass(slots=True, eq=False)
 class Machine:
-    """What of a host outlives its daemon.
+    """The state of a host that outlives its daemon.
 
     Attributes:
-        address: Where it is.
+        address: Its IP address.
         kernel: Its IPVS table, until it is switched off.
-        ledger: What of that is the daemon's.
-        sources: What its daemon reads.
+        ledger: The services that the daemon owns.
+        sources: The daemon's VIP sources.
         is_on: Whether it has power.
     """
 
@@ -74,9 +74,9 @@ class Machine:
     is_on: bool = True
 
     def weight(self, service: bytes, destination: bytes) -> int:
-        """What the kernel gives a destination; 0 too where there is none."""
-        found = self.kernel.services.get(service)
-        row = None if found is None else found.destinations.get(destination)
+        """A destination's weight in the kernel; 0 if it is missing."""
+        entry = self.kernel.services.get(service)
+        row = None if entry is None else entry.destinations.get(destination)
         return 0 if row is None else int(DESTINATION.unpack(row)[_WEIGHT])
 
 
@@ -85,7 +85,7 @@ class Machines:
 
     Attributes:
         by_address: The machines that run daemons.
-        servers: Those that take connections, on whatever machine.
+        servers: The servers that accept connections, on any machine.
         version: Goes up with each change.
     """
 
@@ -95,20 +95,19 @@ class Machines:
         self.version = 0
 
     def add(self, address: str, sources: list[VIPSource]) -> None:
-        """One more machine with a daemon."""
         self.by_address[address] = Machine(address, sources=sources)
 
     def switch(self, address: str, *, on: bool) -> None:
-        """Give a machine power, or take it: then its kernel forgets."""
+        """Power a machine on or off; powering off clears its table."""
         machine = self.by_address[address]
         machine.is_on = on
         if not on:
             machine.kernel, machine.ledger = FakeKernel(), Ledger(None, boot="")
         self.version += 1
 
-    def serve(self, place: BackendKey, *, on: bool) -> None:
+    def serve(self, backend: BackendKey, *, on: bool) -> None:
         """Start a server, or end it."""
-        (self.servers.add if on else self.servers.discard)(place)
+        (self.servers.add if on else self.servers.discard)(backend)
         self.version += 1
 
     def is_there(self, address: str) -> bool:
@@ -116,15 +115,15 @@ class Machines:
         machine = self.by_address.get(address)
         return machine is None or machine.is_on
 
-    def answer(self, place: BackendKey, *, refusal_passes: bool = False) -> bool | None:
-        """Whether a connection is taken, or refused (False); None for no answer."""
-        if not self.is_there(place.address):
+    def answer(self, backend: BackendKey, *, refusal_passes: bool = False) -> bool | None:
+        """True if a connection is accepted, False if refused, None if it times out."""
+        if not self.is_there(backend.address):
             return None
-        return place in self.servers or refusal_passes
+        return backend in self.servers or refusal_passes
 
 
 class _Checks:
-    """Asks targets as a :class:`~pyminuteman.health.monitor.Monitor` does, in the world's time."""
+    """A stand-in for :class:`~pyminuteman.health.monitor.Monitor` in simulated time."""
 
     def __init__(self, rng: Random, ask: Callable[[Target], bool | None]) -> None:
         self._rng, self._ask = rng, ask
@@ -133,12 +132,12 @@ class _Checks:
 
     @property
     def due(self) -> float:
-        """When the next question or answer is."""
+        """The time of the next check or result."""
         asks = (state.due for key, (_, state, _) in self._watched.items() if key not in self._answers)
         return min((*asks, *(at for at, _ in self._answers.values())), default=math.inf)
 
     def watch(self, targets: Mapping[BackendKey, Target], now: float) -> None:
-        """Ask these and no others."""
+        """Replace the set of targets."""
         for key in [key for key, (target, *_) in self._watched.items() if targets.get(key) != target]:
             del self._watched[key]
             self._answers.pop(key, None)
@@ -148,7 +147,7 @@ class _Checks:
                 self._watched[key] = target, state, Health(state.healthy, confirmed=False, since=now)
 
     def run(self, now: float) -> bool:
-        """Do what is due; whether anything is known that was not before."""
+        """Run the checks that are due; return whether any health changed."""
         changed = False
         for key, (target, state, health) in list(self._watched.items()):
             if key in self._answers:
@@ -156,33 +155,30 @@ class _Checks:
                 if at <= now:
                     del self._answers[key]
                     since = now if state.record(passed, now) else health.since
-                    found = Health(state.healthy, state.confirmed, since)
-                    changed |= found != health
-                    self._watched[key] = target, state, found
+                    updated = Health(state.healthy, state.confirmed, since)
+                    changed |= updated != health
+                    self._watched[key] = target, state, updated
             elif state.due <= now:
                 answer = self._ask(target)
                 self._answers[key] = now + (target.policy.timeout_seconds if answer is None else 0.001), bool(answer)
         return changed
 
     def known(self) -> dict[BackendKey, Health]:
-        """What is known of all."""
         return {key: health for key, (_, _, health) in self._watched.items()}
 
     def health(self, key: BackendKey) -> Health | None:
-        """What is known of one."""
         watched = self._watched.get(key)
         return None if watched is None else watched[2]
 
 
 class ReplicaReader:
-    """A replica as a node reads its store."""
+    """Adapts a replica to the store interface that the controller reads."""
 
     def __init__(self, replica: Replica) -> None:
         self._replica = replica
 
     @property
     def me(self) -> NodeId:
-        """The owner of what this node says."""
         return self._replica.me.node
 
     @property
@@ -191,35 +187,26 @@ class ReplicaReader:
         return self._replica.is_ready
 
     def own(self) -> dict[str, bytes]:
-        """What this node says."""
         return self._replica.own()
 
     def get_all(self, key: str) -> dict[NodeId, bytes]:
-        """What all say under a key."""
         return self._replica.owners.get_all(key)
 
     def entries(self, prefix: str = "") -> list[Entry]:
-        """All entries under a prefix."""
         return self._replica.owners.entries(prefix)
 
     def shared(self, prefix: str = "") -> dict[SharedKey, SharedValue]:
-        """All shared values under a prefix."""
         return self._replica.shared.values(prefix)
 
 
 class BalancerCore(StoreCore):
-    """A node that balances.
-
-    Args:
-        me, config, rng, wall_offset: As :class:`~pyminuteman.membership.node.MembershipNode` has them.
-        cores: Where its machine is.
-    """
+    """A simulated load balancer node."""
 
     limits = StoreLimits()
 
     def __init__(self, me: Record, *, config: MembershipConfig, rng: Random, wall_offset: float, cores: Balancers) -> None:
         super().__init__(me, config=config, rng=rng, wall_offset=wall_offset, cores=cores)
-        self._heard = cores.heard[me.id] = set()
+        self._changed_keys = cores.changed_keys[me.id] = set()
         address = me.endpoint.address
         self.machines = cores.machines
         self.machine = cores.machines.by_address[address]
@@ -231,7 +218,7 @@ class BalancerCore(StoreCore):
             Probes(policy()),
         )
         self.begun_at = math.inf
-        """When it first brought its kernel up to what is desired."""
+        """The time of its first kernel update."""
         self._checks, self._probes = _Checks(rng, self._ask), _Checks(rng, self._ask)
         self._kernel = KernelSync(self.machine.ledger, cores.options)
         self._table = IPVSTable(scope=self._kernel.scope, drain=self._kernel.drain_policy, backend=self.machine.kernel)
@@ -242,7 +229,6 @@ class BalancerCore(StoreCore):
 
     @property
     def next_wake(self) -> float:
-        """When any part wants to be woken."""
         mine = super().next_wake
         if self._has_left:
             return mine
@@ -251,7 +237,6 @@ class BalancerCore(StoreCore):
         return min(mine, self._checks.due, self._probes.due, self.controller.probes.again_at, self._losses_due)
 
     def start(self, now: float, **known: Iterable[object]) -> list[Effect]:
-        """Begin."""
         self._started_at = now
         for source in self.machine.sources:
             source.begin(now)
@@ -259,31 +244,29 @@ class BalancerCore(StoreCore):
         return effects + self._work([], now, due=False)
 
     def handle(self, event: Received, now: float) -> list[Effect]:
-        """Take what arrived."""
         return self._work(super().handle(event, now), now, due=False)
 
     def wake(self, now: float) -> list[Effect]:
-        """Do what is due."""
         return self._work(super().wake(now), now, due=True)
 
-    def look_at_sources(self, now: float) -> list[Effect]:
-        """A source has something new."""
+    def read_sources(self, now: float) -> list[Effect]:
+        """Reread the sources after a change."""
         if self.begun_at == math.inf:
             return []
         self._states = [source.read(now) for source in self.machine.sources]
         return self._decide(now)
 
-    def say_that_it_restarts(self, now: float) -> list[Effect]:
-        """As a daemon does that is to begin again."""
-        return self._ride([], self.replica.change_own({RESTARTING: b""}), now)
+    def announce_restart(self, now: float) -> list[Effect]:
+        """Publish the restart marker, as a daemon does before it restarts."""
+        return self._drive_replica([], self.replica.change_own({RESTARTING: b""}), now)
 
     def _ask(self, target: Target) -> bool | None:
         check = target.check
         assert isinstance(check, TCPCheck)  # no other is asked for here
-        place = BackendKey(check.address, check.port)
-        return self.machines.answer(place, refusal_passes=check.refusal_passes)
+        backend = BackendKey(check.address, check.port)
+        return self.machines.answer(backend, refusal_passes=check.refusal_passes)
 
-    # What a node does, as node.py drives it
+    # The daemon's control loop
 
     def _work(self, effects: list[Effect], now: float, *, due: bool) -> list[Effect]:
         if self._has_left:
@@ -294,16 +277,16 @@ class BalancerCore(StoreCore):
             if is_joined and (self.replica.is_ready or waited >= _JOIN_SECONDS + _SETTLE_SECONDS):
                 return effects + self._begin(now)
             return effects
-        is_news = bool(self._heard) or any(isinstance(effect, Notify) for effect in effects)
+        has_changes = bool(self._changed_keys) or any(isinstance(effect, Notify) for effect in effects)
         if due:
-            is_news |= self._checks.run(now) | self._probes.run(now)
-            is_news |= now >= min(self.controller.probes.again_at, self._losses_due)
-        return effects + self._decide(now) if is_news else effects
+            has_changes |= self._checks.run(now) | self._probes.run(now)
+            has_changes |= now >= min(self.controller.probes.again_at, self._losses_due)
+        return effects + self._decide(now) if has_changes else effects
 
     def _begin(self, now: float) -> list[Effect]:
         self.begun_at = now
         self._states = [source.read(now) for source in self.machine.sources]
-        effects = self._ride([], self._change_own({RESTARTING: None}), now)
+        effects = self._drive_replica([], self._change_own({RESTARTING: None}), now)
         members = self.members()
         at_once(self.controller.update(Changes(everything=True)))
         kernel = {
@@ -317,15 +300,17 @@ class BalancerCore(StoreCore):
         return effects + self._decide(now)
 
     def _decide(self, now: float) -> list[Effect]:
-        """Say what there is to say, look at the whole, and program the kernel."""
-        said = [SourceSnapshot(source.name, state) for source, state in zip(self.machine.sources, self._states, strict=True)]
-        self._hear()
-        own_claims = at_once(self.controller.own_claims(said, self.members()))
+        """Publish claims and health, compute the desired state, and program the kernel."""
+        snapshots = [
+            SourceSnapshot(source.name, state) for source, state in zip(self.machine.sources, self._states, strict=True)
+        ]
+        self._apply_store_changes()
+        own_claims = at_once(self.controller.own_claims(snapshots, self.members()))
         entries = {**own_claims.published.entries, **self._health_entries(now)}
         before = {key: value for key, value in self.replica.own().items() if key.startswith(_PREFIXES)}
-        effects = self._ride([], self._change_own(changes(before, entries)), now)
-        self._hear()
-        state = at_once(self.controller.look(self.members(), [self.machine.address], said, self._probes.health, now))
+        effects = self._drive_replica([], self._change_own(changes(before, entries)), now)
+        self._apply_store_changes()
+        state = at_once(self.controller.look(self.members(), [self.machine.address], snapshots, self._probes.health, now))
         self._probes.watch(self.controller.probes.targets, now)
         self._kernel.expect(state)
         done = self._kernel.carry_out(self._table, state, audit=not self._is_audited, now=now)
@@ -342,44 +327,47 @@ class BalancerCore(StoreCore):
         for state in self._states:
             for vip in () if state is None else state.vips:
                 for backend in vip.backends if vip.key.protocol is Protocol.TCP else ():
-                    self._sort(backend, own, elsewhere)
+                    self._add_target(backend, own, elsewhere)
         backends = self.controller.backends_here()
-        here = {one.key: Target(TCPCheck(one.address, one.port), _CHECK) for one in backends if one.key not in own}
+        here = {
+            backend.key: Target(TCPCheck(backend.address, backend.port), _CHECK)
+            for backend in backends
+            if backend.key not in own
+        }
         self._checks.watch(own | elsewhere | here, now)
         return self.controller.health_entries(self._checks.known(), own.keys(), here.keys())
 
-    def _sort(self, backend: Backend, own: dict[BackendKey, Target], elsewhere: dict[BackendKey, Target]) -> None:
+    def _add_target(self, backend: Backend, own: dict[BackendKey, Target], elsewhere: dict[BackendKey, Target]) -> None:
         target = Target(TCPCheck(backend.address, backend.port), _CHECK)
         if backend.address == self.machine.address:
             own[backend.key] = target
         elif self.controller.runs_no_daemon(backend):
             elsewhere[backend.key] = target
 
-    def _hear(self) -> None:
-        if self._heard:
-            at_once(self.controller.update(Changes(own=frozenset(self._heard))))
-            self._heard.clear()
+    def _apply_store_changes(self) -> None:
+        if self._changed_keys:
+            at_once(self.controller.update(Changes(own=frozenset(self._changed_keys))))
+            self._changed_keys.clear()
 
 
 class Balancers(StoreCores):
-    """Makes such cores.
+    """A factory of :class:`BalancerCore`.
 
     Attributes:
-        machines: Where they run.
-        options: How every table is kept.
-        heard: Keys of the store that changed, by who has yet to take them in.
+        machines: The machines that the cores run on.
+        options: The reconciler options of every node.
+        changed_keys: The changed store keys that each node has yet to process.
     """
 
     def __init__(self, seed: int) -> None:
         super().__init__(seed, fates=("now",))
         self.machines = Machines()
         self.options = OPTIONS
-        self.heard: dict[NodeId, set[str]] = {}
-        self.listeners.append(self._note)
+        self.changed_keys: dict[NodeId, set[str]] = {}
+        self.listeners.append(self._record_changes)
 
-    def _note(self, core: StoreCore) -> None:
-        self.heard.setdefault(core.me.id, set()).update(core.replica.owners.changed)
+    def _record_changes(self, core: StoreCore) -> None:
+        self.changed_keys.setdefault(core.me.id, set()).update(core.replica.owners.changed)
 
     def make(self, me: Record, *, config: MembershipConfig, rng: Random, wall_offset: float) -> StoreCore:
-        """A node that has not started."""
         return BalancerCore(me, config=config, rng=rng, wall_offset=wall_offset, cores=self)

@@ -1,7 +1,7 @@
-"""Worlds that try the rule of good, bad and unknown, each from one seed: sources that err, nodes that die, restart and are cut off.
+"""Seeded load-balancing scenarios: sources fail, and nodes die, restart or are partitioned.
 
-Two to five machines run a daemon, and one server for each VIP; two more have a server, and no daemon. In each of some acts something goes
-wrong, for long enough to be acted on, and comes right again. :class:`~pyminuteman.testing.checkers.balancing.Balance` looks on.
+Two to five machines run a daemon and servers; two more run only a server. Each act injects a fault, waits for the cluster
+to react, and repairs it. :class:`~pyminuteman.testing.checkers.balancing.Balance` checks the kernels throughout.
 """
 
 from __future__ import annotations
@@ -21,25 +21,18 @@ from pyminuteman.vips.model import BackendKey, VIPKey
 
 OUTSIDE: Final = ("10.99.0.1", "10.99.0.2")
 """Machines without a daemon."""
-_LOOK_SECONDS: Final = 0.1
+_CHECK_SECONDS: Final = 0.1
 _SETTLED_SECONDS: Final = 8.0
-"""After a start, or when all has come right: health checks have decided, and everybody has heard."""
-_LASTS_SECONDS: Final = 10.0
-"""How long something stays wrong."""
+"""The time for health checks to decide and propagate after a start or repair."""
+_FAULT_SECONDS: Final = 10.0
+"""The duration of a fault."""
 _QUIET_SECONDS: Final = 70.0
 """After this time without a fault, whatever was held back or leased is settled too."""
 
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """What came of a seed.
-
-    Attributes:
-        seed: Which.
-        findings: What was wrong; empty when nothing was.
-        story: What happened.
-        judged: How often each property had something to judge.
-    """
+    """The result of a seed: violations, the event log, and the number of cases checked per property."""
 
     seed: int
     findings: tuple[str, ...]
@@ -48,7 +41,7 @@ class Outcome:
 
 
 class _World:
-    """One seed's."""
+    """The simulation of one seed."""
 
     def __init__(self, seed: int) -> None:
         self.rng = seeded("balancing", seed)
@@ -68,39 +61,39 @@ class _World:
         for number, address in enumerate(addresses):
             machines.add(address, [kind("vips", vips)] if number < self.claimants else [])  # type: ignore[call-arg]
         if seed % 2:
-            # A source that says plainly that nothing is wanted is stopped by the share that may be lost. All else must do without that.
+            # Only the loss limit stops an emptied source. Odd seeds disable it: no other fault may depend on it.
             self.cores.options = replace(self.cores.options, max_loss_percent=100)
             for machine in machines.by_address.values():
                 for source in machine.sources:
                     if isinstance(source, Documents):
-                        source.slips.remove("emptied")
+                        source.faults.remove("emptied")
         machines.servers = {backend for backends in vips.values() for backend in backends}
         self.balance = Balance(self.world, machines, vips)
 
-    def tell(self, what: str) -> None:
+    def log(self, what: str) -> None:
         self.world.tell(WORLD, what)
 
     def run(self, seconds: float) -> None:
-        """Let time pass, and have the kernels looked at all the while."""
+        """Advance time, checking the kernels throughout."""
         end = self.world.now + seconds
         while self.world.now < end:
-            self.world.run(seconds=_LOOK_SECONDS)
+            self.world.run(seconds=_CHECK_SECONDS)
             self.balance.look()
 
     def run_until_settled(self) -> list[str]:
-        """Let time pass until every kernel serves all; what is wrong if that takes too long."""
+        """Run until every kernel serves every backend; return the findings on timeout."""
         end = self.world.now + _QUIET_SECONDS
-        while (found := list(self.balance.unsettled())) and self.world.now < end:
+        while (findings := list(self.balance.unsettled())) and self.world.now < end:
             self.run(1.0)
-        return found
+        return findings
 
-    # What goes wrong, each with how it comes right
+    # Faults; each returns the function that repairs it
 
-    def source_errs(self) -> Callable[[], None]:
-        """One typing error, one token, one leader; with a claimant that restarts meanwhile, or without."""
+    def source_fails(self) -> Callable[[], None]:
+        """Break one source, and sometimes restart its node meanwhile."""
         host = self.world.hosts[self.rng.randrange(self.claimants)]
         source = self.cores.machines.by_address[host.endpoint.address].sources[0]
-        self.tell(f"{host.name}'s source {source.err(self.rng, self.world.now)}")
+        self.log(f"{host.name}'s source {source.err(self.rng, self.world.now)}")
         self._read(host)
         if self.rng.random() < 0.5:  # noqa: PLR2004 - a coin
             self.run(self.rng.uniform(0.2, 3.0))
@@ -117,12 +110,12 @@ class _World:
         return mend
 
     def restart(self, host: Host | None = None) -> None:
-        """A daemon ends and begins again, as for an upgrade."""
+        """Restart a daemon, as for an upgrade."""
         host = host or self.rng.choice(self.world.hosts)
         if host.process is None:
             return
-        self.tell(f"{host.name}'s daemon is restarted")
-        self.world.ask(host, lambda core, now: core.say_that_it_restarts(now) if isinstance(core, BalancerCore) else [])
+        self.log(f"{host.name}'s daemon is restarted")
+        self.world.ask(host, lambda core, now: core.announce_restart(now) if isinstance(core, BalancerCore) else [])
         self.world.run(seconds=0.05)
         self.world.kill(host)
         self.run(self.rng.uniform(0.5, 3.0))
@@ -136,11 +129,11 @@ class _World:
         return _nothing
 
     def machines_die(self) -> Callable[[], None]:
-        """Some lose power, together or one after the other, down to the last one; one that lives may be restarted besides."""
+        """Power off some machines, together or in turn, and sometimes restart a survivor."""
         victims = self.rng.sample(self.world.hosts, self.rng.randint(1, self.nodes - 1))
         pause = self.rng.choice((0.0, 0.3, 3.0))
         for host in victims:
-            self.tell(f"{host.name} loses power")
+            self.log(f"{host.name} loses power")
             self.cores.machines.switch(host.endpoint.address, on=False)
             self.world.kill(host)
             self.run(pause)
@@ -150,22 +143,22 @@ class _World:
 
         def mend() -> None:
             for host in victims:
-                self.tell(f"{host.name} has power again")
+                self.log(f"{host.name} has power again")
                 self.cores.machines.switch(host.endpoint.address, on=True)
                 self.world.start(host)
 
         return mend
 
     def gossip_is_cut(self) -> Callable[[], None]:
-        """Datagrams between daemons are filtered, for all of them, and servers answer as before."""
-        self.tell("a filter takes all gossip")
+        """Drop all gossip while the servers stay reachable."""
+        self.log("a filter takes all gossip")
         self.world.partition(*([host] for host in self.world.hosts))
         if self.rng.random() < 0.5:  # noqa: PLR2004 - a coin
             self.run(self.rng.uniform(0.5, 6.0))
             self.restart()
 
         def mend() -> None:
-            self.tell("gossip gets through again")
+            self.log("gossip gets through again")
             self.world.heal()
 
         return mend
@@ -174,17 +167,17 @@ class _World:
         """One server ends, on a machine with a daemon or without."""
         machines = self.cores.machines
         victim = self.rng.choice(sorted(machines.servers))
-        self.tell(f"the server at {victim} ends")
+        self.log(f"the server at {victim} ends")
         machines.serve(victim, on=False)
 
         def mend() -> None:
-            self.tell(f"the server at {victim} is back")
+            self.log(f"the server at {victim} is back")
             machines.serve(victim, on=True)
 
         return mend
 
     def _read(self, host: Host) -> None:
-        self.world.ask(host, lambda core, now: core.look_at_sources(now) if isinstance(core, BalancerCore) else [])
+        self.world.ask(host, lambda core, now: core.read_sources(now) if isinstance(core, BalancerCore) else [])
 
 
 def _nothing() -> None:
@@ -192,27 +185,27 @@ def _nothing() -> None:
 
 
 def run_seed(seed: int) -> Outcome:
-    """Let the world of a seed live, and say what was wrong with it."""
-    one = _World(seed)
+    """Run the scenario of a seed."""
+    world = _World(seed)
     findings: list[str] = []
-    troubles = (
-        one.source_errs,
-        one.source_errs,
-        one.restarts,
-        one.machines_die,
-        one.machines_die,
-        one.gossip_is_cut,
-        one.server_dies,
+    faults = (
+        world.source_fails,
+        world.source_fails,
+        world.restarts,
+        world.machines_die,
+        world.machines_die,
+        world.gossip_is_cut,
+        world.server_dies,
     )
     try:
-        one.run(_SETTLED_SECONDS)
-        one.balance.begin()
-        for _ in range(one.rng.randint(1, 3)):
-            mend = one.rng.choice(troubles)()
-            one.run(_LASTS_SECONDS)
+        world.run(_SETTLED_SECONDS)
+        world.balance.begin()
+        for _ in range(world.rng.randint(1, 3)):
+            mend = world.rng.choice(faults)()
+            world.run(_FAULT_SECONDS)
             mend()
-            one.run(_SETTLED_SECONDS)
-        findings += one.run_until_settled()
+            world.run(_SETTLED_SECONDS)
+        findings += world.run_until_settled()
     except SimulationFailed as error:
         findings.append(f"{error}: {error.__cause__!r}")
-    return Outcome(seed, (*one.balance.findings, *findings), tuple(one.story.last()), one.balance.judged)
+    return Outcome(seed, (*world.balance.findings, *findings), tuple(world.story.last()), world.balance.judged)

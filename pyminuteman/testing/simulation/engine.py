@@ -1,6 +1,6 @@
-"""The whole cluster in one process, on a virtual clock, from one seed.
+"""The simulation's deterministic event loop.
 
-A heap holds what happens next, as (time, counter, action, subject); the counter keeps the order of what happens at the same time.
+A heap holds what happens next, as (time, counter, action, arguments); the counter keeps the order of what happens at the same time.
 Nothing here looks at a clock, at the hash of anything, or at randomness that the seed did not give, so a seed is a run.
 
 1. A node is called when a datagram reaches it and when what it asked for is due, and its effects are carried out at once. Time
@@ -28,44 +28,38 @@ from pyminuteman.testing.simulation.seeds import seeded
 
 _MASK = 0xFFFF_FFFF
 _ROUNDING_SECONDS = 1e-9
-"""A due time turned into the world's and back may be off by so much."""
+"""The rounding error of converting a time to simulation time and back."""
 
 _STORM_EVENTS = 5000
-"""Events a host within a second, above which nodes keep each other busy for nothing: without this such a seed would never end."""
+"""The limit of events per host and second; it stops message storms that would never end."""
 
 
 class Observer(Protocol):
-    """Is told what every node tells its user."""
+    """A listener for the notifications of all nodes."""
 
     def notified(self, time: float, process: Process, notification: Notification) -> None:
-        """A node told its user something, at ``time`` seconds."""
+        """Observe a notification at ``time`` seconds."""
 
 
 class Wire(Observer, Protocol):
-    """Turns messages into what is sent, and back. It hears what nodes report, to know who speaks which protocol version."""
+    """Encodes and decodes messages. It observes notifications to learn each node's protocol versions."""
 
     def pack(self, process: Process, send: Send, target: Process | None) -> Iterable[Parcel]:
-        """What a process sends for one effect, when ``target`` runs where it is sent to."""
+        """Encode one effect; ``target`` is the process at its destination."""
 
     def unpack(self, process: Process, parcel: Parcel) -> Received | None:
-        """What a process gets; None when it drops the parcel."""
+        """Decode a parcel; None if the process drops it."""
 
 
 class SimulationFailed(Exception):
-    """A node raised where it must not, then the cause is chained; or there is a storm. The world stopped where it was."""
+    """A node raised an exception (the chained cause), or a message storm occurred. The simulation has stopped."""
 
 
 _Entry: TypeAlias = tuple[float, int, Callable[[Any, Any], None], Any, Any]
 
 
 class Engine:
-    """Time, and what travels through it.
-
-    Args:
-        seed: Where every choice comes from.
-        faults: How bad the network and the clocks are.
-        wire: How messages travel.
-    """
+    """The virtual clock, event queue and message delivery."""
 
     def __init__(self, seed: int, faults: Faults, wire: Wire) -> None:
         self.seed = seed
@@ -75,7 +69,7 @@ class Engine:
         self.network = Network(faults, seeded("network", seed))
         self.observers: list[Observer] = [wire]
         self.is_mute = False
-        """Whether nothing that is sent arrives, or counts: see :mod:`~pyminuteman.testing.simulation.warm_start`."""
+        """Whether all messages are dropped uncounted: see :mod:`~pyminuteman.testing.simulation.warm_start`."""
         self.events = 0
         self._storm_at = 0
         self._calm_at = 0.0
@@ -87,17 +81,17 @@ class Engine:
         self._counter = 0
         self._by_endpoint: dict[Endpoint, Host] = {}
 
-    # -- the clockwork -------------------------------------------------------------------------------------------------
+    # -- event queue ---------------------------------------------------------------------------------------------------
     def call_at(self, time: float, action: Callable[[Any], None], subject: Any) -> None:
         """Do ``action(subject)`` at ``time``, in seconds since the world began."""
         self._push(time, _call, action, subject)
 
-    def _push(self, time: float, action: Callable[[Any, Any], None], subject: Any, other: Any) -> None:
+    def _push(self, time: float, action: Callable[[Any, Any], None], target: Any, other: Any) -> None:
         self._counter += 1
-        heapq.heappush(self._heap, (time, self._counter, action, subject, other))
+        heapq.heappush(self._heap, (time, self._counter, action, target, other))
 
     def run(self, *, seconds: float) -> None:
-        """Let so much time pass.
+        """Advance time by ``seconds``.
 
         Raises:
             SimulationFailed: A node raised an exception, or there is a storm.
@@ -105,33 +99,33 @@ class Engine:
         self.run_until(self.now + seconds)
 
     def run_until(self, end: float) -> None:
-        """Let time pass until ``end``.
+        """Advance time to ``end``.
 
         Raises:
             SimulationFailed: A node raised an exception, or there is a storm.
         """
         heap, pop = self._heap, heapq.heappop
-        subject: object = None
+        target: object = None
         try:
             while heap and heap[0][0] <= end:
-                self.now, _, action, subject, other = pop(heap)
+                self.now, _, action, target, other = pop(heap)
                 self.events += 1
                 if self.events > self._storm_at:
                     self._watch_for_storm()
-                action(subject, other)
+                action(target, other)
         except SimulationFailed:
             raise
         except Exception as error:
-            who = subject.name if isinstance(subject, Host | Process) else "a node"
+            who = target.name if isinstance(target, Host | Process) else "a node"
             raise SimulationFailed(f"at {self.now:.4f} s {who} raised {error!r}") from error
         self.now = max(self.now, end)
 
     def _watch_for_storm(self) -> None:
-        most = _STORM_EVENTS * len(self._by_endpoint)
+        max_events = _STORM_EVENTS * len(self._by_endpoint)
         passed = self.now - self._calm_at
         if passed < 1.0 and self._storm_at:
-            raise SimulationFailed(f"at {self.now:.4f} s there is a storm: {most} events within {passed:.4f} s")
-        self._storm_at, self._calm_at = self.events + most, self.now
+            raise SimulationFailed(f"at {self.now:.4f} s there is a storm: {max_events} events within {passed:.4f} s")
+        self._storm_at, self._calm_at = self.events + max_events, self.now
 
     # -- the inner loop ------------------------------------------------------------------------------------------------
     def _carry_out(self, process: Process, effects: Sequence[Effect]) -> None:
@@ -139,7 +133,7 @@ class Engine:
             if isinstance(effect, Send):
                 self._send(process, effect)
             else:
-                self._notice(process, effect.notification)
+                self._notify(process, effect.notification)
         wanted = process.wanted = process.node.next_wake
         if wanted < process.wake_for:
             process.wake_for = wanted
@@ -148,7 +142,7 @@ class Engine:
             process.wake_at = at
             self._push(at, self._wake, process, None)
 
-    def _notice(self, process: Process, notification: Notification) -> None:
+    def _notify(self, process: Process, notification: Notification) -> None:
         if isinstance(notification, EpochTaken) and process.host.disk is not None:
             process.host.disk.epoch = notification.epoch
         for observer in self.observers:
@@ -187,7 +181,7 @@ class Engine:
         self._hand_over(process, parcel)
 
     def wake(self, process: Process, *, ahead: float) -> None:
-        """Let a process do what is due within so many seconds, now."""
+        """Fire now the timers of a process that are due within ``ahead`` seconds."""
         self._carry_out(process, process.node.wake(process.local_time(self.now + ahead)))
 
     def _hand_over(self, process: Process, parcel: Parcel) -> None:
@@ -196,7 +190,7 @@ class Engine:
             self.give(process, received)
 
     def give(self, process: Process, received: Received) -> None:
-        """Let a process have something as if it had arrived."""
+        """Deliver messages to a process directly, bypassing the network."""
         self._carry_out(process, process.node.handle(received, process.local_time(self.now)))
 
     def _wake(self, process: Process, _: None) -> None:
@@ -214,5 +208,5 @@ class Engine:
         self._carry_out(process, process.node.wake(process.local))
 
 
-def _call(action: Callable[[Any], None], subject: Any) -> None:
-    action(subject)
+def _call(action: Callable[[Any], None], argument: Any) -> None:
+    action(argument)

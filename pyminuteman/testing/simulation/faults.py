@@ -1,6 +1,6 @@
-"""What may go wrong, as options, and the network on which it does.
+"""Fault options and the simulated network.
 
-Pure. Loss, delay and the rest are drawn a datagram; cuts are a set of directed pairs of hosts. Streams stand for TCP: nothing is
+Pure. Loss, delay and the rest are drawn per datagram; cuts are a set of directed pairs of hosts. Streams stand for TCP: nothing is
 lost or reordered, loss only delays, and a cut in either direction ends them.
 """
 
@@ -17,14 +17,14 @@ _RETRANSMISSION_SECONDS = 0.2
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Faults:
-    """How bad the world is. Times are seconds; shares are of datagrams, 0 to 1.
+    """The fault model of network and clocks. Times are seconds; shares are of datagrams, 0 to 1.
 
     The defaults are a quiet local network of scheduled processes: round trips of a millisecond or two, timers up to two
     milliseconds late.
     """
 
     delay_min_seconds: float = 0.0002
-    """What the fastest datagram takes, one way."""
+    """The minimum one-way delay."""
     delay_mean_seconds: float = 0.0005
     """Mean of what is added to that, exponentially distributed: most are fast, some are slow."""
     delay_max_seconds: float = 0.010
@@ -46,8 +46,7 @@ class Faults:
     clock_drift: float = 0.0
     """How much faster or slower a monotonic clock runs, at most (1e-4: a bad crystal)."""
     receive_buffer_datagrams: int = 256
-    """What waits for a process that does not run; later datagrams are lost. Linux's default of 208 KiB holds about 256 small
-    ones, each being charged for its buffer."""
+    """The receive buffer of a paused process. Linux's default of 208 KiB holds about 256 small datagrams with their overhead."""
 
     def __post_init__(self) -> None:
         for field in fields(self):
@@ -67,28 +66,24 @@ class Faults:
 
 
 CLEAN = Faults()
-"""A network that only takes its time."""
+"""A network with delays but no faults."""
 
 
 class Network:
-    """Draws what becomes of each datagram, and holds the cuts.
-
-    Hosts are numbers.
-    """
+    """Draws the loss and delay of each datagram, and tracks cuts. Hosts are identified by index."""
 
     def __init__(self, faults: Faults, rng: random.Random) -> None:
         self.faults = faults
         self._random = rng.random
         self._blocked: set[tuple[int, int]] = set()
-        self._troubled = bool(faults.loss or faults.duplication or faults.reordering)
+        self._has_faults = bool(faults.loss or faults.duplication or faults.reordering)
 
     def block(self, sources: Iterable[int], targets: Iterable[int]) -> None:
-        """Let nothing through from any of these to any of those."""
+        """Drop all traffic from ``sources`` to ``targets``."""
         targets = tuple(targets)
         self._blocked.update((source, target) for source in sources for target in targets if source != target)
 
     def heal(self) -> None:
-        """Let everything through again."""
         self._blocked.clear()
 
     @property
@@ -106,10 +101,10 @@ class Network:
         return min(faults.delay_max_seconds, drawn)
 
     def datagram(self, source: int, target: int) -> tuple[float, ...]:
-        """After how many seconds each copy of a datagram arrives: none, one or two."""
+        """The delay of each delivered copy of a datagram: none, one or two."""
         if self._blocked and (source, target) in self._blocked:
             return ()
-        if not self._troubled:
+        if not self._has_faults:
             return (self._delay(),)
         faults = self.faults
         if self._random() < faults.loss:
@@ -122,7 +117,7 @@ class Network:
         return self._random() * self.faults.reordering_seconds if held else 0.0
 
     def stream(self, source: int, target: int) -> float | None:
-        """After how many seconds a message over TCP arrives; None when there is no connection."""
+        """The delay of a message over TCP; None if the hosts are cut off."""
         if not self.connected(source, target):
             return None
         delay = self._delay() * self.faults.stream_delay_factor

@@ -1,4 +1,4 @@
-"""Large clusters, measured: traffic at rest, deaths, a newcomer, a multicast; and the checkers held to all of it.
+"""Measures and checks large clusters: idle traffic, failures, a join and a multicast.
 
 The cluster starts warm (:mod:`pyminuteman.testing.simulation.warm_start`), or cold, which for 1,000 nodes takes over half an hour.
 """
@@ -54,7 +54,7 @@ _POLL_SECONDS = 0.5
 
 @dataclass(frozen=True, slots=True)
 class Spread:
-    """How long something took to reach everybody, in seconds: the first, the median and the last of all who had to learn of it."""
+    """Propagation times to the first, median and last node, in seconds."""
 
     first: float
     median: float
@@ -68,20 +68,20 @@ class Spread:
 
 @dataclass(frozen=True, slots=True)
 class Figures:
-    """What was measured of one cluster.
+    """The measurements of one cluster.
 
     Attributes:
-        nodes: How many there were.
-        datagrams_a_second: What a node sends at rest.
-        bytes_a_second: And how much that is on the wire.
+        nodes: The cluster's size.
+        datagrams_a_second: Idle traffic per node.
+        bytes_a_second: The same in bytes on the wire.
         suspected: From the deaths until survivors suspected each victim.
-        down: And until they gave it up.
-        joined: From the start of a newcomer until nodes held it for alive.
+        down: From the deaths until survivors marked each victim down.
+        joined: From the start of a new node until the others saw it alive.
         multicast: From the sending of a packet until its delivery.
         findings: What was wrong.
         cold_seconds: From the start of the first until everybody knew everybody; None after a warm start.
         cold_bytes: What each node sent meanwhile, on average.
-        memory_bytes: Resident memory of the process, a node.
+        memory_bytes: Resident memory per node.
         cpu_seconds: What the run cost.
     """
 
@@ -99,31 +99,28 @@ class Figures:
     cpu_seconds: float = 0.0
 
 
-class _Clocked:
-    """Notes when each node told its user of a kind of event, since the last reset."""
+class _Stopwatch:
+    """Records the times of notifications by type, since the last reset."""
 
     def __init__(self) -> None:
         self.began = 0.0
         self.times: dict[type[object], list[float]] = {}
 
     def reset(self, now: float) -> None:
-        """From now on."""
         self.began = now
         self.times = {}
 
     def notified(self, time: float, process: Process, notification: Notification) -> None:
-        """Note it."""
         del process
         self.times.setdefault(type(notification), []).append(time - self.began)
 
     def spread(self, kind: type[object]) -> Spread:
-        """Of all events of that kind."""
         return Spread.of(self.times.get(kind, []))
 
 
 @contextmanager
 def shared_records() -> Iterator[None]:
-    """Let the nodes of this process share what they opened: records never change, and a thousand nodes open each a thousand times."""
+    """Share decoded records between nodes: they are immutable, and every node would decode each one."""
     opened: dict[EncodedRecord, Record] = {}
     decode = Record.decode
 
@@ -150,16 +147,16 @@ def measure_large(
     through_codec: bool = True,
     shared_tables: bool = False,
 ) -> Figures:
-    """Build a cluster of so many nodes, put it through its paces, and measure.
+    """Simulate and measure a large cluster.
 
     Args:
-        nodes: How many.
-        seed: Of the world.
+        nodes: The cluster's size.
+        seed: The simulation's seed.
         config: The constants of every node.
         deaths: How many die together; an eighth when None, but at most 5.
         cold: Whether nodes start knowing only three contacts, and not warm.
         through_codec: Whether messages become bytes on their way; without, sizes are estimates.
-        shared_tables: Whether the nodes hold once what all of them know alike.
+        shared_tables: Whether nodes share the memory of identical table entries.
     """
     began = time.process_time()
     gc.collect()
@@ -187,35 +184,35 @@ def _measure(world: Simulation, deaths: int | None) -> Figures:
     nodes = len(world.hosts)
     bounds = Bounds(world.config, world.faults, nodes)
     world.run(seconds=_WARM_UP_SECONDS)
-    clocked = _Clocked()
+    stopwatch = _Stopwatch()
     checkers = [checker(world, bounds) for checker in _CHECKERS]
-    world.observers += [clocked, *checkers]
+    world.observers += [stopwatch, *checkers]
     datagrams, size = _rest(world)
 
-    clocked.reset(world.now)
+    stopwatch.reset(world.now)
     world.multicast(world.hosts[0], 1, 200)
     world.run(seconds=bounds.news + bounds.repair)
-    multicast = clocked.spread(Delivered)
+    multicast = stopwatch.spread(Delivered)
 
     victims = seeded("victims", world.seed).sample(world.hosts[1:], min(5, nodes // 8) if deaths is None else deaths)
-    clocked.reset(world.now)
+    stopwatch.reset(world.now)
     for victim in victims:
         world.kill(victim)
     world.run(seconds=bounds.down(dead=len(victims)) + _POLL_SECONDS)
-    suspected, down = clocked.spread(MemberSuspect), clocked.spread(MemberDown)
+    suspected, down = stopwatch.spread(MemberSuspect), stopwatch.spread(MemberDown)
     findings = _settle(world, checkers, bounds.settled)
 
     newcomer = world.add_host()
-    clocked.reset(world.now)
+    stopwatch.reset(world.now)
     world.start(newcomer)
-    joined = _until_known(world, clocked, newcomer, bounds)
+    joined = _until_known(world, stopwatch, newcomer, bounds)
     findings += _settle(world, checkers, bounds.settled)
     findings += [finding for checker in checkers for finding in checker.concluded()]
     return Figures(nodes, datagrams, size, suspected, down, joined, multicast, tuple(findings))
 
 
 def _start_cold(world: Simulation) -> tuple[float, float]:
-    """Start all within a second for each hundred; returns when everybody knew everybody, and what each node had sent."""
+    """Start 100 nodes a second; return the time until all know each other, and the mean bytes sent."""
     nodes = len(world.hosts)
     for number, host in enumerate(world.hosts):
         world.call_at(number / 100, world.start, host)
@@ -232,34 +229,34 @@ def _rest(world: Simulation) -> tuple[float, float]:
     processes = world.processes
     before = [(process.datagrams_sent, process.bytes_sent) for process in processes]
     world.run(seconds=_REST_SECONDS)
-    datagrams = sum(process.datagrams_sent for process in processes) - sum(one for one, _ in before)
-    size = sum(process.bytes_sent for process in processes) - sum(one for _, one in before)
+    datagrams = sum(process.datagrams_sent for process in processes) - sum(count for count, _ in before)
+    size = sum(process.bytes_sent for process in processes) - sum(count for _, count in before)
     return datagrams / len(processes) / _REST_SECONDS, size / len(processes) / _REST_SECONDS
 
 
-def _until_known(world: Simulation, clocked: _Clocked, newcomer: Host, bounds: Bounds) -> Spread:
+def _until_known(world: Simulation, stopwatch: _Stopwatch, newcomer: Host, bounds: Bounds) -> Spread:
     others = [process for process in world.processes if process.host is not newcomer]
     deadline = world.now + bounds.settled
     while world.now < deadline:
         world.run(seconds=0.1)
-        # The newcomer tells of all the others, and they of it.
-        if len(clocked.times.get(MemberUp, [])) >= 2 * len(others):
+        # The new node reports each of the others, and each reports it.
+        if len(stopwatch.times.get(MemberUp, [])) >= 2 * len(others):
             break
-    return clocked.spread(MemberUp)
+    return stopwatch.spread(MemberUp)
 
 
 def _settle(world: Simulation, checkers: list[Checker], seconds: float) -> list[str]:
     deadline = world.now + seconds
-    while found := _unsettled(checkers):
+    while any(_unsettled(checkers)):
         if world.now >= deadline:
-            return found
+            return list(_unsettled(checkers))
         world.run(seconds=_POLL_SECONDS)
-    world.truth.came_right()
+    world.truth.mark_converged()
     return []
 
 
-def _unsettled(checkers: list[Checker]) -> list[str]:
-    return [finding for checker in checkers for finding in checker.unsettled()]
+def _unsettled(checkers: list[Checker]) -> Iterator[str]:
+    return (finding for checker in checkers for finding in checker.unsettled())
 
 
 def _resident_bytes() -> float:

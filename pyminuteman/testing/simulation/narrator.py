@@ -1,4 +1,4 @@
-"""Tells the story of what nodes report: links made and broken, members up, suspect, down, left, changed."""
+"""Logs the nodes' notifications to the story: changes of links and of members."""
 
 from __future__ import annotations
 
@@ -38,10 +38,9 @@ class Narrator:
         self._active: dict[Process, tuple[NodeId, ...]] = {}
 
     def notified(self, time: float, process: Process, notification: Notification) -> None:
-        """Tell it."""
-        self._world.story.tell(time, process.name, self._words(process, notification))
+        self._world.story.tell(time, process.name, self._describe(process, notification))
 
-    def _words(self, process: Process, notification: Notification) -> str:  # noqa: PLR0911 - one a kind
+    def _describe(self, process: Process, notification: Notification) -> str:  # noqa: PLR0911 - one a kind
         name = self._world.name_of
         match notification:
             case MemberUp() | MemberSuspect() | MemberUnheard() | MemberDown() | MemberLeft():
@@ -55,11 +54,11 @@ class Narrator:
             case LocalStall(seconds):
                 return f"notices that it did not run for {seconds:.3f} s"
             case PartitionSuspected(unreachable, reachable):
-                return f"takes it for a partition: {unreachable} unreachable, {reachable} reachable"
+                return f"suspects a partition: {unreachable} unreachable, {reachable} reachable"
             case Conflict(record, other, reason):
                 return f"sees {name(record.id)} and {name(other.id)} in conflict: {reason}"
             case EpochTaken(epoch):
-                return f"goes to epoch {epoch}, somebody had its own"
+                return f"goes to epoch {epoch}, its epoch was already in use"
 
     def _links(self, process: Process, active: tuple[NodeId, ...]) -> str:
         before = self._active.get(process, ())

@@ -1,4 +1,4 @@
-"""Runs scenarios, holds every checker to them, and says how to replay those that failed."""
+"""Runs scenarios under all checkers, and reports how to replay failures."""
 
 from __future__ import annotations
 
@@ -23,25 +23,25 @@ from pyminuteman.testing.simulation.wire import CodecWire
 from pyminuteman.testing.simulation.world import CoreFactory, Simulation, SimulationFailed
 
 POLL_SECONDS = 0.25
-"""How often the world is asked, in virtual time, whether it has come right."""
+"""The interval of convergence checks, in virtual time."""
 HOLD_SECONDS = 0.6
-"""How long it must then stay so, with no member changing."""
+"""The time without status changes required after convergence."""
 _FINDINGS_SHOWN = 20
 
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """What came of a run.
+    """The result of a run.
 
     Attributes:
         scenario: What was run.
-        findings: What was wrong; empty when nothing was.
+        findings: The violations found.
         story: The last lines of what happened.
         digest: A hash over the whole story and all traffic: equal runs have equal ones.
-        judged: How often each checker had something to judge, by its name.
+        judged: The number of cases checked, by checker name.
         events: How many events the world saw.
-        virtual_seconds: How long it lasted in the world.
-        cpu_seconds: And what it cost here.
+        virtual_seconds: The simulated duration.
+        cpu_seconds: The processor time used.
     """
 
     scenario: Scenario
@@ -55,11 +55,10 @@ class Outcome:
 
     @property
     def passed(self) -> bool:
-        """Whether nothing was wrong."""
         return not self.findings
 
     def report(self) -> str:
-        """The story, what was wrong, and how to see it again."""
+        """Format the story, the findings and the replay commands."""
         shown = list(self.findings[:_FINDINGS_SHOWN])
         if len(self.findings) > _FINDINGS_SHOWN:
             shown.append(f"... and {len(self.findings) - _FINDINGS_SHOWN} more")
@@ -77,7 +76,7 @@ class Outcome:
 
 
 def run(scenario: Scenario, *, story: Story | None = None, core: CoreFactory | None = None) -> Outcome:
-    """Run one scenario to its end, or to the first act after which the world does not come right."""
+    """Run a scenario to its end, or to the first act after which the cluster does not converge."""
     began = time.process_time()
     story = story or Story()
     wire = SealedWire(scenario.config) if scenario.sealed else CodecWire(scenario.config)
@@ -128,14 +127,14 @@ def _play(world: Simulation, act: Iterable[Operation], name: str, bounds: Bounds
             return [f"{world.now:.4f} after {bounds.settled:.1f} s without a fault: {what}" for what in _unsettled(checkers)]
         world.run(seconds=POLL_SECONDS)
     world.tell(WORLD, "everything is as it should be")
-    world.truth.came_right()
+    world.truth.mark_converged()
     calm = _StatusChanges()
     world.observers.append(calm)
     world.run(seconds=HOLD_SECONDS)
     world.observers.remove(calm)
     if calm.seen:
         return [f"{world.now:.4f} was as it should be, but then {what}" for what in calm.seen]
-    # Nodes with room may still have found links, of which the news is on its way.
+    # Nodes with free view slots may have made new links that are still propagating.
     deadline = world.now + bounds.news + bounds.repair
     while _is_unsettled(checkers):
         if world.now >= deadline:
@@ -145,16 +144,15 @@ def _play(world: Simulation, act: Iterable[Operation], name: str, bounds: Bounds
 
 
 class _StatusChanges:
-    """Notes every member that changes for somebody."""
+    """Records every change of member status."""
 
     def __init__(self) -> None:
         self.seen: list[str] = []
 
     def notified(self, time: float, process: Process, notification: Notification) -> None:
-        """Note it."""
         if isinstance(notification, MemberUp | MemberSuspect | MemberDown):
             kind = type(notification).__name__
-            self.seen.append(f"{process.name} said {kind} of {notification.record.name} at {time:.4f}")
+            self.seen.append(f"{process.name} reported {kind} of {notification.record.name} at {time:.4f}")
 
 
 def _perform(world: Simulation) -> Callable[[Operation], None]:
@@ -180,13 +178,13 @@ def run_seed(seed: int) -> Outcome:
 
 
 def _collect_seldom() -> None:
-    """What is there already stays, and what runs make is mostly freed without the collector: it takes a tenth of the time."""
+    # Runs free most objects by reference counting, yet the collector takes a tenth of the time.
     gc.freeze()
     gc.set_threshold(50_000, 20, 20)
 
 
 def run_many(seeds: Iterable[int], *, processes: int | None = None) -> Iterator[Outcome]:
-    """Run these seeds on as many cores as there are, and hand out each outcome as it comes."""
+    """Run seeds in parallel, one process per core by default, and yield outcomes as they finish."""
     # Not forked: a fork would take along the threads' locks of whoever calls, and the tracer of a coverage run.
     with ProcessPoolExecutor(processes, get_context("spawn"), _collect_seldom) as pool:
         running = [pool.submit(run_seed, seed) for seed in seeds]

@@ -1,7 +1,6 @@
-"""Scenarios drawn from a seed: a cluster, a world, and acts, each a few faults after which everything has to come right.
+"""Scenarios drawn from a seed: a cluster, a fault model, and acts after each of which the cluster must converge.
 
-A seed stands for one scenario. Its remainder by the number of families says of which family it is, so any range of seeds has some
-of all.
+The seed modulo the number of families picks the family, so consecutive seeds cover them all.
 """
 
 from __future__ import annotations
@@ -35,16 +34,16 @@ _LATER_PROTOCOL = (1, 2)
 
 @dataclass(frozen=True, slots=True)
 class Scenario:
-    """What is run.
+    """The description of one run.
 
     Attributes:
-        seed: Of the scenario, and of the world in which it runs.
-        family: What kind of trouble it is about.
+        seed: The seed of both the scenario and its simulation.
+        family: The kind of faults, a key of :data:`FAMILIES`.
         nodes: How many hosts there are.
         config: The constants of every node.
         faults: How bad network and clocks are throughout.
         acts: Operations, their times counted from the beginning of their act. The first act starts the cluster. After each act
-            the world is left alone until everything is as it should be.
+            the world is left alone until it has converged.
         sealed: Whether datagrams are sealed, all nodes holding key 1 from the start.
     """
 
@@ -61,7 +60,7 @@ class Scenario:
 
 
 class _Draw:
-    """A scenario in the making."""
+    """The random choices for one scenario."""
 
     def __init__(self, seed: int) -> None:
         self.rng = seeded("scenario", seed)
@@ -78,20 +77,17 @@ class _Draw:
 
     @property
     def bounds(self) -> Bounds:
-        """What the protocol is held to, in a clean world."""
         return Bounds(self.config, CLEAN, self.nodes)
 
-    def hosts(self, most: int, least: int = 1) -> tuple[int, ...]:
-        """So many hosts, in order."""
-        number = self.rng.randint(min(least, self.nodes - 2), max(least, min(most, self.nodes - 2)))
+    def hosts(self, max_count: int, min_count: int = 1) -> tuple[int, ...]:
+        """A sorted random sample of hosts."""
+        number = self.rng.randint(min(min_count, self.nodes - 2), max(min_count, min(max_count, self.nodes - 2)))
         return tuple(sorted(self.rng.sample(range(self.nodes), number)))
 
     def host(self) -> int:
-        """One host."""
         return self.rng.randrange(self.nodes)
 
     def at(self, seconds: float = 1.0) -> float:
-        """Some time within so many seconds."""
         return round(self.rng.uniform(0.0, seconds), 3)
 
     def formation(self) -> tuple[Operation, ...]:
@@ -100,13 +96,13 @@ class _Draw:
         return tuple(Start(round(within * host / self.nodes, 3), host) for host in range(self.nodes))
 
     def use(self, seconds: float = 1.0) -> list[Operation]:
-        """What users do meanwhile."""
-        done: list[Operation] = [
+        """Random user activity: multicasts and tag changes."""
+        operations: list[Operation] = [
             Multicast(self.at(seconds), self.host(), next(self.packets), self.rng.choice((10, 200, 1500, 20_000)))
             for _ in range(self.rng.randint(0, 3))
         ]
-        done += [SetTags(self.at(seconds), self.host(), f"v{next(self.packets)}") for _ in range(self.rng.randint(0, 2))]
-        return done
+        operations += [SetTags(self.at(seconds), self.host(), f"v{next(self.packets)}") for _ in range(self.rng.randint(0, 2))]
+        return operations
 
     def split(self) -> tuple[tuple[int, ...], ...]:
         """All hosts, in two or three groups."""
@@ -122,7 +118,7 @@ _Acts = list[list[Operation]]
 
 
 def _deaths(draw: _Draw) -> tuple[Faults, _Acts]:
-    """Nodes die, alone and together; some come back, as themselves or as somebody new. The network is clean."""
+    """Nodes die, alone and together; some come back, as themselves or as new nodes. The network is clean."""
     third = max(1, draw.nodes // 3)
     victims = draw.hosts(third)
     acts: _Acts = [[Kill(draw.at(), victims), *draw.use()]]
@@ -138,7 +134,7 @@ def _restarts(draw: _Draw) -> tuple[Faults, _Acts]:
     acts: _Acts = []
     acts.append([Restart(draw.at(), host, draw.rng.random() < 0.6) for host in draw.hosts(4)] + draw.use())  # noqa: PLR2004
     pace = draw.rng.choice((0.3, 0.6))
-    rolling: list[Operation] = [Restart(pace * number, host, True) for number, host in enumerate(draw.hosts(4, least=3))]
+    rolling: list[Operation] = [Restart(pace * number, host, True) for number, host in enumerate(draw.hosts(4, min_count=3))]
     acts.append(rolling + draw.use())
     acts.append([Leave(draw.at(), host) for host in draw.hosts(2)] + draw.use(0.1))
     return replace(CLEAN, wall_skew_seconds=draw.rng.choice((0.0, 30.0)), clock_drift=1e-4), acts
@@ -205,7 +201,7 @@ def _upgrade(draw: _Draw) -> tuple[Faults, _Acts]:
 
 
 def _keys(draw: _Draw) -> tuple[Faults, _Acts]:
-    """The cluster's key is changed: the new one is held everywhere, then used everywhere, then the old one is held no more."""
+    """Key rotation: install the new key everywhere, switch to it, then remove the old one."""
     acts: _Acts = []
     for keys in ((1, 2), (2, 1), (2,)):
         step: list[Operation] = [SetKeys(draw.at(), host, keys) for host in range(draw.nodes)]
@@ -259,7 +255,7 @@ FAMILIES: dict[str, Callable[[_Draw], tuple[Faults, _Acts]]] = {
     "keys": _keys,
     "chaos": _chaos,
 }
-"""What kinds of trouble there are. A seed's remainder picks one, in this order."""
+"""The scenario generators; a seed's remainder picks one, in this order."""
 
 
 def family_of(seed: int) -> str:

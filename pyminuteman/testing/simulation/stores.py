@@ -1,8 +1,7 @@
-"""The store in the simulation: it rides on the simulated nodes, writes while faults happen, and has to come right after each act.
+"""The replicated store on simulated nodes: it is written to during faults, and must converge after each act.
 
-A node's core is the membership's with a replica of the store on it, put together as the driver does. What it says goes through the
-store's codec, then through the membership's. The disk of the store is one of three: as it was a moment ago, as it was some time
-before, or lost, whatever became of the node's identity.
+Each core combines membership and a replica as the driver does, with both codecs. After a restart the store's disk is
+current, outdated or lost, independently of the node's identity.
 """
 
 from __future__ import annotations
@@ -19,7 +18,7 @@ from pyminuteman.kv.entries import Log
 from pyminuteman.kv.messages import BUCKETS
 from pyminuteman.kv.operations import Add, AddElement, Enable, Operation, Remove, RemoveElement, SharedKey
 from pyminuteman.kv.replica import Replica
-from pyminuteman.kv.replication import Cast, Output
+from pyminuteman.kv.replication import Broadcast, Output
 from pyminuteman.kv.store import StoreLimits
 from pyminuteman.kv.versions import Actor
 from pyminuteman.membership.config import MembershipConfig
@@ -47,19 +46,14 @@ _KEYS: Final = 6
 
 @dataclass(slots=True)
 class _Disk:
-    """What the database of one node holds."""
+    """The contents of one node's database."""
 
     logs: list[tuple[NodeId, int, int, int, dict[str, tuple[int, bytes]]]]
     states: list[tuple[SharedKey, State]]
 
 
 class StoreCore(MembershipNode):
-    """A node with a replica of the store on it.
-
-    Args:
-        me, config, rng, wall_offset: As :class:`~pyminuteman.membership.node.MembershipNode` has them.
-        cores: Where its disk is, and who wants to know what changes.
-    """
+    """A membership node with a store replica; ``cores`` holds its disk and the change listeners."""
 
     limits = LIMITS
 
@@ -67,62 +61,61 @@ class StoreCore(MembershipNode):
         super().__init__(me, config=config, rng=rng, wall_offset=wall_offset)
         self._cores = cores
         self._has_left = False
-        self.replica = Replica(Actor(me.id, me.epoch), limits=self.limits, random=rng, wall_offset=wall_offset)
+        self.replica = Replica(Actor(me.id, me.epoch), limits=self.limits, rng=rng, wall_offset=wall_offset)
 
     @property
     def next_wake(self) -> float:
-        """When either wants to be woken."""
         mine = super().next_wake
         return mine if self._has_left else min(mine, self.replica.next_wake)
 
     def start(self, now: float, *, contacts: Sequence[Endpoint] = (), known: Sequence[Peer] = ()) -> list[Effect]:
-        """Begin, with what is on the disk."""
         disk = self._cores.disks.get(self.me.id)
         entries: dict[str, bytes] = {}
         if disk is not None:
             logs = [Log.restored(*stored) for stored in disk.logs]
             entries = self.replica.restore(logs, disk.states, now)
         effects = super().start(now, contacts=contacts, known=known)
-        return self._ride(effects, self.replica.start(now, entries), now)
+        return self._drive_replica(effects, self.replica.start(now, entries), now)
 
     def handle(self, event: Received, now: float) -> list[Effect]:
-        """Take what arrived."""
-        return self._ride(super().handle(event, now), (), now)
+        return self._drive_replica(super().handle(event, now), (), now)
 
     def wake(self, now: float) -> list[Effect]:
-        """Do what is due."""
         effects = super().wake(now)
-        return effects if self._has_left else self._ride(effects, self.replica.wake(now), now)
+        return effects if self._has_left else self._drive_replica(effects, self.replica.wake(now), now)
 
     def leave(self, now: float) -> list[Effect]:
-        """Say goodbye."""
         self._has_left = True
         return super().leave(now)
 
     def write(self, change: Mapping[str, bytes | None] | tuple[SharedKey, Operation], now: float) -> list[Effect]:
-        """What a user does."""
+        """Change own entries, or apply an operation to a shared value."""
         if isinstance(change, tuple):
-            return self._ride([], self.replica.update(change[0], [change[1]], now), now)
-        return self._ride([], self.replica.change_own(change), now)
+            return self._drive_replica([], self.replica.update(change[0], [change[1]], now), now)
+        return self._drive_replica([], self.replica.change_own(change), now)
 
     def save(self) -> None:
-        """Have the disk as all is now."""
+        """Save the current state to the simulated disk."""
         owners, shared = self.replica.owners, self.replica.shared
         logs = [log for owner, _ in owners.shown() if (log := owners.log(owner)) is not None and log.consistent]
         self._cores.disks[self.me.id] = _Disk(
             [(log.owner, log.epoch, log.base, log.version, dict(log.entries)) for log in logs],
-            [(key, state) for row in shared.named(one.key for one in shared.rows(range(BUCKETS))) for key, state in [row]],
+            [
+                (key, state)
+                for row in shared.named(summary.key for summary in shared.rows(range(BUCKETS)))
+                for key, state in [row]
+            ],
         )
 
-    def _ride(self, effects: Iterable[Effect], outputs: Iterable[Output], now: float) -> list[Effect]:
-        """Give the replica what concerns it, and send what it says."""
-        waiting = [*effects, *self._sent(outputs, now)]
+    def _drive_replica(self, effects: Iterable[Effect], outputs: Iterable[Output], now: float) -> list[Effect]:
+        """Pass notifications to the replica and send its output, until neither is left."""
+        waiting = [*effects, *self._send_outputs(outputs, now)]
         done: list[Effect] = []
         while waiting:
             effect = waiting.pop(0)
             done.append(effect)
             if isinstance(effect, Notify) and not self._has_left:
-                waiting += self._sent(self._tell(effect.notification, now), now)
+                waiting += self._send_outputs(self._notify_replica(effect.notification, now), now)
         if self.replica.owners.changed or self.replica.shared.changed:
             for listener in self._cores.listeners:
                 listener(self)
@@ -130,16 +123,16 @@ class StoreCore(MembershipNode):
             self.replica.shared.changed.clear()
         return done
 
-    def _sent(self, outputs: Iterable[Output], now: float) -> list[Effect]:
+    def _send_outputs(self, outputs: Iterable[Output], now: float) -> list[Effect]:
         effects: list[Effect] = []
         for output in outputs:
-            if isinstance(output, Cast):
+            if isinstance(output, Broadcast):
                 effects += self.multicast(_TOPIC, encode(output.message, origin=self.replica.me), now)
             else:
                 effects += self.unicast(output.to, _TOPIC, encode(output.message))
         return effects
 
-    def _tell(self, notification: Notification, now: float) -> list[Output]:
+    def _notify_replica(self, notification: Notification, now: float) -> list[Output]:
         match notification:
             case Delivered(id_, topic, payload) if topic == _TOPIC:
                 origin = Actor(id_.origin, id_.epoch) if id_.number else None
@@ -150,12 +143,11 @@ class StoreCore(MembershipNode):
 
 
 class StoreCores:
-    """Makes the cores of one world.
+    """A factory of :class:`StoreCore` for one simulation.
 
     Args:
-        seed: Of the world.
-        fates: What may become of a node's database while its process is down: it is as it was just ``now``, as it was ``then``, when it was
-            saved last, or ``lost``.
+        seed: The simulation's seed.
+        fates: The possible states of a database after a restart: current (``now``), as last saved (``then``), or ``lost``.
 
     Attributes:
         disks: What each node's database holds, by id.
@@ -170,7 +162,7 @@ class StoreCores:
         self._last: dict[NodeId, StoreCore] = {}
 
     def __call__(self, me: Record, *, config: MembershipConfig, rng: Random, wall_offset: float) -> StoreCore:
-        """A node that has not started; its disk as it is now, as it was when it was saved last, or lost."""
+        """Create a node, drawing the fate of its database."""
         fate = self._random.choice(self._fates)
         last = self._last.get(me.id)
         if fate == "now" and last is not None:
@@ -181,13 +173,12 @@ class StoreCores:
         return core
 
     def make(self, me: Record, *, config: MembershipConfig, rng: Random, wall_offset: float) -> StoreCore:
-        """A node that has not started."""
         return StoreCore(me, config=config, rng=rng, wall_offset=wall_offset, cores=self)
 
 
 @dataclass(frozen=True, slots=True)
 class Write:
-    """What a user of the store does on a host: see :meth:`StoreCore.write`; None saves what there is to the disk."""
+    """A :meth:`StoreCore.write` on a host; a change of None saves to disk."""
 
     time: float
     host: int
@@ -208,8 +199,8 @@ class Write:
 
 
 def writes(random: Random, hosts: int, seconds: float, count: int) -> list[Write]:
-    """So many writes, at random times within so many seconds, on random hosts; in the order of their times."""
-    made = []
+    """Draw ``count`` writes on random hosts within ``seconds``, sorted by time."""
+    drawn = []
     for at in sorted(round(random.uniform(0.0, seconds), 3) for _ in range(count)):
         host = random.randrange(hosts)
         token = b"%08x" % random.getrandbits(32)
@@ -227,5 +218,5 @@ def writes(random: Random, hosts: int, seconds: float, count: int) -> list[Write
                 None,
             )
         )
-        made.append(Write(at, host, change))
-    return made
+        drawn.append(Write(at, host, change))
+    return drawn

@@ -1,6 +1,6 @@
-"""Where simulated nodes have VIPs from, and how that goes wrong.
+"""Simulated VIP sources and their faults.
 
-Documents are mistyped, a Marathon changes its leader, a Consul hides things from its token. What reads them is the product's own.
+Documents are mistyped, a Marathon changes its leader, a Consul hides things from its token. The production code parses them.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from random import Random
 from typing import Any, Final, Protocol
 
 from pyminuteman.sources.base import SourceState
-from pyminuteman.sources.consul_answers import Seen, read_failing, read_instances
+from pyminuteman.sources.consul_answers import VisibleInstances, read_failing, read_instances
 from pyminuteman.sources.consul_services import assemble
 from pyminuteman.sources.keyed import KeyedVIPs
 from pyminuteman.sources.marathon_state import MarathonState
@@ -24,72 +24,62 @@ _FIRST_CHECK_SECONDS: Final = 5.0
 
 
 class VIPSource(Protocol):
-    """A source of one simulated node. It wants ``vips`` in truth, whatever it says.
-
-    Attributes:
-        name: The operators'.
-        vips: The backends of each VIP.
-        is_readable: Whether it can be read at all.
-    """
+    """A VIP source of one simulated node. ``vips`` is the intended state, whatever a fault makes it report."""
 
     name: str
     vips: dict[VIPKey, tuple[BackendKey, ...]]
     is_readable: bool
 
     def begin(self, now: float) -> None:
-        """A new process reads it, and knows nothing of what was read before."""
+        """Reset the reader, as at the start of a new process."""
 
     def read(self, now: float) -> SourceState | None:
         """The last complete state; None before the first."""
 
     def err(self, rng: Random, now: float) -> str:
-        """Something goes wrong, and stays so until :meth:`mend`; in words."""
+        """Inject a fault that lasts until :meth:`mend`, and return its description."""
 
     def mend(self) -> None:
-        """It says again what it wants."""
+        """Repair the fault."""
 
 
 class Documents:
-    """One document a VIP, as people type them and an etcd has them."""
+    """Hand-written documents, one per VIP, as stored in etcd."""
 
     def __init__(self, name: str, vips: dict[VIPKey, tuple[BackendKey, ...]]) -> None:
         self.name, self.vips, self.is_readable = name, vips, True
-        self.slips = ["mistyped", "mistyped", "unreadable", "emptied"]
-        """What may go wrong."""
-        self._typed: dict[bytes, bytes | None] = {}
+        self.faults = ["mistyped", "mistyped", "unreadable", "emptied"]
+        self._documents: dict[bytes, bytes | None] = {}
         self._reader: KeyedVIPs | None = None
         self._state: SourceState | None = None
         self.mend()
 
     def begin(self, now: float) -> None:
-        """See :class:`VIPSource`."""
         del now
         self._reader = self._state = None
 
     def read(self, now: float) -> SourceState | None:
-        """See :class:`VIPSource`."""
         del now
         if self.is_readable:
             if self._reader is None:
                 self._reader = KeyedVIPs()
-            self._reader.change(self._typed)
+            self._reader.change(self._documents)
             self._state = self._reader.state()
         return self._state
 
     def err(self, rng: Random, now: float) -> str:
-        """See :class:`VIPSource`."""
         del now
-        match rng.choice(self.slips):
+        match rng.choice(self.faults):
             case "unreadable":
                 self.is_readable = False
                 return "cannot be read"
             case "emptied":
-                self._typed = dict.fromkeys(self._typed)
-                return "says nothing any more"
+                self._documents = dict.fromkeys(self._documents)
+                return "is empty"
             case _:
-                key = rng.choice(sorted(self._typed))
-                document = self._typed[key] or b"{}"
-                self._typed[key] = rng.choice(
+                key = rng.choice(sorted(self._documents))
+                document = self._documents[key] or b"{}"
+                self._documents[key] = rng.choice(
                     (
                         document.replace(b'"listen": "tcp', b'"listen": "tpc'),
                         document.replace(b'"port": 8', b'"port": "8x", "was": 8'),
@@ -101,20 +91,19 @@ class Documents:
                 return f"has a typing error in {key.decode()}"
 
     def mend_half(self) -> None:
-        """Of what it had lost, every other VIP is back."""
-        lost = [key for key in sorted(self._typed) if self._typed[key] is None]
-        self._type(lost[::2])
+        """Restore every second deleted VIP."""
+        lost = [key for key in sorted(self._documents) if self._documents[key] is None]
+        self._write(lost[::2])
 
     def mend(self) -> None:
-        """See :class:`VIPSource`."""
         self.is_readable = True
-        self._type([str(vip).encode() for vip in self.vips])
+        self._write([str(vip).encode() for vip in self.vips])
 
-    def _type(self, keys: Iterable[bytes]) -> None:
+    def _write(self, keys: Iterable[bytes]) -> None:
         for vip, backends in self.vips.items():
             if (key := str(vip).encode()) in keys:
-                rows = [{"address": one.address, "port": one.port} for one in backends]
-                self._typed[key] = json.dumps({"listen": str(vip), "backend": rows}).encode()
+                rows = [{"address": backend.address, "port": backend.port} for backend in backends]
+                self._documents[key] = json.dumps({"listen": str(vip), "backend": rows}).encode()
 
 
 class Marathon:
@@ -128,12 +117,10 @@ class Marathon:
         self._state: SourceState | None = None
 
     def begin(self, now: float) -> None:
-        """See :class:`VIPSource`."""
         del now
         self._memory, self._state = TaskMemory(), None
 
     def read(self, now: float) -> SourceState | None:
-        """See :class:`VIPSource`."""
         if self.is_readable:
             state = MarathonState(
                 {"apps": [self._app(*item, now) for item in self.vips.items()]}, framework="m", before=self._memory
@@ -144,7 +131,6 @@ class Marathon:
         return self._state
 
     def err(self, rng: Random, now: float) -> str:
-        """See :class:`VIPSource`."""
         match rng.choice(("leader", "leader", "check", "unreadable")):
             case "leader":
                 self._known_from = now + rng.uniform(0.5, 2.0) * _FIRST_CHECK_SECONDS
@@ -158,7 +144,6 @@ class Marathon:
                 return "cannot be read"
 
     def mend(self) -> None:
-        """See :class:`VIPSource`."""
         self.is_readable = True
 
     def _app(self, vip: VIPKey, backends: tuple[BackendKey, ...], now: float) -> dict[str, Any]:
@@ -169,14 +154,14 @@ class Marathon:
             "portDefinitions": [{"port": 0, "protocol": "tcp", "labels": {"VIP_0": f"{vip.host}:{vip.port}"}}],
             "tasks": [
                 {
-                    "id": f"{vip.port}.{one.address}",
-                    "host": one.address,
-                    "ports": [one.port],
+                    "id": f"{vip.port}.{backend.address}",
+                    "host": backend.address,
+                    "ports": [backend.port],
                     "state": "TASK_RUNNING",
                     "startedAt": "1970-01-01T00:00:00.000Z",
                     "healthCheckResults": results,
                 }
-                for one in backends
+                for backend in backends
             ],
         }
 
@@ -190,24 +175,22 @@ class Consul:
 
     def __init__(self, name: str, vips: dict[VIPKey, tuple[BackendKey, ...]]) -> None:
         self.name, self.vips, self.is_readable = name, vips, True
-        self._sees = True
-        self._seen: dict[str, Seen] = {}
+        self._has_access = True
+        self._seen: dict[str, VisibleInstances] = {}
         self._state: SourceState | None = None
 
     def begin(self, now: float) -> None:
-        """See :class:`VIPSource`."""
         del now
         self._seen, self._state = {}, None
 
     def read(self, now: float) -> SourceState | None:
-        """See :class:`VIPSource`."""
         del now
         if self.is_readable:
             for vip, backends in self.vips.items():
-                answer = [_instance(vip, one) for one in backends if self._sees]
+                answer = [_instance(vip, backend) for backend in backends if self._has_access]
                 instances, problems = read_instances(answer)
-                before = self._seen.get(str(vip), Seen())
-                self._seen[str(vip)] = before.followed_by(instances, problems, read_failing(answer), is_whole=self._sees)
+                before = self._seen.get(str(vip), VisibleInstances())
+                self._seen[str(vip)] = before.followed_by(instances, problems, read_failing(answer), is_whole=self._has_access)
             self._state = assemble(
                 {str(vip): {"listen": str(vip)} for vip in self.vips},
                 {},
@@ -219,17 +202,15 @@ class Consul:
         return self._state
 
     def err(self, rng: Random, now: float) -> str:
-        """See :class:`VIPSource`."""
         del now
         if rng.random() < 0.5:  # noqa: PLR2004 - a coin
-            self._sees = False
+            self._has_access = False
             return "hides everything from its token"
         self.is_readable = False
         return "has no leader"
 
     def mend(self) -> None:
-        """See :class:`VIPSource`."""
-        self.is_readable = self._sees = True
+        self.is_readable = self._has_access = True
 
 
 def _instance(vip: VIPKey, backend: BackendKey) -> dict[str, Any]:

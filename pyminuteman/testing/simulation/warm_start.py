@@ -1,9 +1,8 @@
-"""A large cluster that has been running for long, without the hours that its nodes would need to find each other.
+"""Starts a large cluster already converged, skipping the hours of joining.
 
-A cold start costs each node news of every link that any node made on the way, so all of it grows with the square of the cluster, and
-one processor does everybody's share. Here nodes get, through the same door as always, what they would know in the end: requests to be
-neighbours, along a random graph in which almost every view is full, and then everybody's record. Meanwhile the world is mute. What
-follows is as simulated as ever; only how the cluster came to be is not.
+A cold start is quadratic: every node hears of every link, on one processor. Here the network is muted while each node
+receives ordinary messages: neighbour requests along a random graph that fills almost every view, then all records. After
+that the simulation runs normally.
 """
 
 from __future__ import annotations
@@ -21,7 +20,7 @@ from pyminuteman.testing.simulation.shared_tables import share_tables
 from pyminuteman.testing.simulation.world import Simulation
 
 _FLUSH_SECONDS = 0.06
-"""After each step nodes want to tell others of it; so long they do, and nobody hears it."""
+"""The time for nodes to flush their gossip into the muted network after each step."""
 
 
 def random_graph(nodes: int, degree: int, rng: Random) -> list[tuple[int, int]]:
@@ -46,11 +45,9 @@ def random_graph(nodes: int, degree: int, rng: Random) -> list[tuple[int, int]]:
 
 
 def start_warm(world: Simulation, *, shared: bool = False) -> None:
-    """Start a process on every host, each linked and knowing all the others. Takes a moment of the world's time.
+    """Start a linked, fully informed process on every host; none may be running. Takes a moment of simulated time.
 
-    Args:
-        world: Hosts on which nothing runs.
-        shared: Whether what all know alike is held once (:mod:`pyminuteman.testing.simulation.shared_tables`).
+    ``shared`` enables :mod:`pyminuteman.testing.simulation.shared_tables`.
     """
     rng = seeded("warm start", world.seed)
     _prepare_disks(world, rng)
@@ -62,12 +59,12 @@ def start_warm(world: Simulation, *, shared: bool = False) -> None:
     world.run(seconds=_FLUSH_SECONDS)
     records = [process.node.me.encode() for process in processes]
     for process, near in zip(processes, neighbours, strict=True):
-        _tell(world, process, processes[near[0]], tuple(records[other] for other in near))
+        _deliver_records(world, process, processes[near[0]], tuple(records[other] for other in near))
     world.run(seconds=_FLUSH_SECONDS)
     everything = tuple(process.node.me.encode() for process in processes)
     for process, near in zip(processes[:1] if shared else processes, neighbours, strict=False):
-        _tell(world, process, processes[near[0]], everything)
-        world.wake(process, ahead=_FLUSH_SECONDS)  # one by one: together, what all of them want to tell would fill the memory
+        _deliver_records(world, process, processes[near[0]], everything)
+        world.wake(process, ahead=_FLUSH_SECONDS)  # one by one: the pending gossip of all nodes would fill the memory
     if shared:
         share_tables(processes[0], processes)
     world.run(seconds=_FLUSH_SECONDS)
@@ -75,17 +72,17 @@ def start_warm(world: Simulation, *, shared: bool = False) -> None:
 
 
 def _link(world: Simulation, processes: list[Process], rng: Random) -> list[list[int]]:
-    """Make neighbours of them along a random graph; returns whose neighbours are which."""
+    """Link the processes along a random graph; return each one's neighbours."""
     neighbours: list[list[int]] = [[] for _ in processes]
-    wish = Neighbor(1 << 30, Priority.LOW, round(world.config.heartbeat_interval_seconds * 1000))
+    request = Neighbor(1 << 30, Priority.LOW, round(world.config.heartbeat_interval_seconds * 1000))
     for one, other in random_graph(len(processes), world.config.active_view_size, rng):
-        for asker, asked in ((one, other), (other, one)):
-            neighbours[asked].append(asker)
-            world.give(processes[asked], Received(processes[asker].boot, _peer(processes[asker]), (wish,)))
+        for sender, receiver in ((one, other), (other, one)):
+            neighbours[receiver].append(sender)
+            world.give(processes[receiver], Received(processes[sender].boot, _peer(processes[sender]), (request,)))
     return neighbours
 
 
-def _tell(world: Simulation, process: Process, source: Process, records: tuple[EncodedRecord, ...]) -> None:
+def _deliver_records(world: Simulation, process: Process, source: Process, records: tuple[EncodedRecord, ...]) -> None:
     world.give(process, Received(source.boot, _peer(source), (Records(records),)))
 
 

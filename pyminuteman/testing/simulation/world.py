@@ -1,4 +1,4 @@
-"""The whole cluster in one process, on a virtual clock, from one seed: hosts, what runs on them, and what is done to them.
+"""A simulated cluster: hosts, their processes, and fault injection.
 
 How time passes and how messages travel is in :mod:`pyminuteman.testing.simulation.engine`.
 """
@@ -27,35 +27,33 @@ from pyminuteman.testing.simulation.story import Story
 from pyminuteman.testing.simulation.truth import Truth
 
 PORT = 61420
-"""Where every simulated node listens."""
 CONTACTS = 3
-"""How many of the first hosts the others are told of."""
+"""The first hosts, this many, are the contacts for joining."""
 TOPIC = "simulation"
-"""Of the packets that the world itself has sent."""
+"""The topic of the simulation's own multicasts."""
 GOODBYES = 3
 GOODBYE_PAUSE_SECONDS = 0.04
-"""A process says goodbye so often, with that pause after each, and ends."""
+"""A leaving process announces it ``GOODBYES`` times, with this pause after each."""
 
 
 class CoreFactory(Protocol):
     """Makes the core of a node: :class:`~pyminuteman.membership.node.MembershipNode` itself, as a rule."""
 
-    def __call__(self, me: Record, *, config: MembershipConfig, rng: random.Random, wall_offset: float) -> Core:
-        """A node that has not started."""
+    def __call__(self, me: Record, *, config: MembershipConfig, rng: random.Random, wall_offset: float) -> Core: ...
 
 
 class Simulation(Engine):
-    """A seeded world of hosts.
+    """A deterministic simulation of a cluster.
 
     Args:
-        seed: All there is to know of the run, with the other arguments.
+        seed: Determines the run, together with the other arguments.
         nodes: How many hosts there are from the start. More come with :meth:`add_host`.
         start_within_seconds: They start one by one within this time, the first of them first; None: none is started.
         faults: How bad the network and the clocks are.
         config: The constants of every node.
-        wire: How messages travel; the codec, unless told otherwise.
-        core: What makes a node; the real one, unless told otherwise.
-        story: Where what happens is told.
+        wire: The message encoding; the real codec by default.
+        core: The node factory; the real node by default.
+        story: The event log.
     """
 
     def __init__(
@@ -90,7 +88,7 @@ class Simulation(Engine):
 
     # -- hosts and processes -------------------------------------------------------------------------------------------
     def add_host(self) -> Host:
-        """One more machine, on which nothing runs yet."""
+        """Add a host without starting a process."""
         index = len(self.hosts)
         address = f"10.{(index + 1) >> 16 & 255}.{(index + 1) >> 8 & 255}.{(index + 1) & 255}"
         clock = Clock.drawn(self.faults, seeded("clock", self.seed, index))
@@ -101,7 +99,7 @@ class Simulation(Engine):
 
     @property
     def processes(self) -> list[Process]:
-        """Those that live, in the order of their hosts; paused ones too."""
+        """The live processes, including paused ones, in host order."""
         return [host.process for host in self.hosts if host.process is not None]
 
     def tell(self, who: str, what: str) -> None:
@@ -109,11 +107,11 @@ class Simulation(Engine):
         self.story.tell(self.now, who, what)
 
     def name_of(self, node: NodeId) -> str:
-        """What the story calls a node."""
+        """A node's display name."""
         return self._names.get(node, node.short)
 
     def start(self, host: Host, *, contacts: Sequence[Endpoint] | None = None) -> None:
-        """Start a process where none runs: with what is on the disk, or as somebody new.
+        """Start a process unless one runs: from the disk, or as a new node.
 
         Contacts are the first hosts, unless given.
         """
@@ -152,7 +150,7 @@ class Simulation(Engine):
         self._carry_out(process, node.start(process.local_time(self.now), contacts=contacts, known=disk.known))
 
     def kill(self, host: Host) -> None:
-        """End the process at once; nobody is told. What it knew is on the disk."""
+        """Kill the process without notice. Its known peers stay on disk."""
         process = host.process
         if process is None:
             return
@@ -166,21 +164,21 @@ class Simulation(Engine):
         self.tell(process.name, "ends")
 
     def lose_disk(self, host: Host) -> None:
-        """What starts there next is somebody new."""
+        """Erase the disk, so that the next process is a new node."""
         host.disk = None
 
     def leave(self, host: Host) -> None:
-        """Say goodbye, and end a little later."""
+        """Leave gracefully, and exit shortly after."""
         process = host.process
         if process is None or process.paused or process.left_at is not None:
             return
         process.left_at = self.now
         self.truth.changed("leave", (host,))
         for number in range(GOODBYES):
-            self.call_at(self.now + number * GOODBYE_PAUSE_SECONDS, self._say_goodbye, process)
+            self.call_at(self.now + number * GOODBYE_PAUSE_SECONDS, self._announce_leave, process)
         self.call_at(self.now + GOODBYES * GOODBYE_PAUSE_SECONDS, self._end, process)
 
-    def _say_goodbye(self, process: Process) -> None:
+    def _announce_leave(self, process: Process) -> None:
         if process.ended_at is None and not process.paused:
             self._carry_out(process, process.node.leave(process.local_time(self.now)))
 
@@ -190,7 +188,6 @@ class Simulation(Engine):
 
     # -- faults --------------------------------------------------------------------------------------------------------
     def pause(self, host: Host, seconds: float) -> None:
-        """Freeze the process for so long."""
         process = host.process
         if process is None or process.paused:
             return
@@ -222,18 +219,18 @@ class Simulation(Engine):
         self.truth.changed("cut", ())
 
     def cut(self, sources: Iterable[Host], targets: Iterable[Host]) -> None:
-        """Let nothing through from these to those; the other way stays open."""
+        """Drop traffic from ``sources`` to ``targets``, in that direction only."""
         self.network.block([host.index for host in sources], [host.index for host in targets])
         self.truth.changed("cut", ())
 
     def heal(self) -> None:
-        """Let everything through again."""
+        """Remove all partitions and cuts."""
         self.network.heal()
         self.truth.changed("heal", ())
 
     # -- what users do -------------------------------------------------------------------------------------------------
     def multicast(self, host: Host, number: int, size: int) -> None:
-        """Send a packet to everybody; its payload begins with its number, and has at least so many bytes."""
+        """Multicast a payload that starts with ``number``, padded to ``size`` bytes."""
         payload = f"{number} ".encode().ljust(size, b".")
         process = host.process
         if process is not None:
@@ -242,7 +239,7 @@ class Simulation(Engine):
                 self.packets.append(packet)
 
     def change_keys(self, host: Host, numbers: tuple[int, ...]) -> None:
-        """Make these the keys of a host, the one to seal with first: on its disk, in its keyring, and in what it says of itself."""
+        """Set a host's keys on disk, in its keyring and in its record. The first one seals."""
         host.keys = numbers
         ring = host.process.ring if host.process else None
         if ring is None:

@@ -72,7 +72,7 @@ def states_of_nodes(page: Browser) -> dict[str, str]:
     )
 
 
-def test_misdeeds_would_be_seen(page: Browser, serve: Serve) -> None:
+def test_the_browser_harness_detects_violations(page: Browser, serve: Serve) -> None:
     server = serve(PageCluster(3))
     live(page)
     page.run("document.body.setAttribute('style', 'color: red'); fetch('http://127.0.0.2:1/elsewhere').catch(() => 0)")
@@ -164,7 +164,7 @@ def test_marks_are_told_apart_without_colour(page: Browser, serve: Serve) -> Non
     assert page.run("return [...document.querySelectorAll('#members .mark')].every(m => m.textContent.length > 2)")
 
 
-def test_curves_are_there_at_once_and_move(page: Browser, serve: Serve) -> None:
+def test_charts_appear_at_once_and_update(page: Browser, serve: Serve) -> None:
     cluster = PageCluster(5)
     serve(cluster)
     live(page)
@@ -210,7 +210,7 @@ def test_a_vip_and_a_node_have_links(page: Browser, serve: Serve) -> None:
     page.until("it is in view again", lambda: page.run(there))
 
 
-def test_what_is_out_is_told_from_what_lacks_some(page: Browser, serve: Serve) -> None:
+def test_an_unavailable_vip_is_marked_differently_from_a_degraded_one(page: Browser, serve: Serve) -> None:
     cluster = PageCluster(5)
     cluster.fail(0, 1)
     cluster.fail(1, 4)
@@ -226,7 +226,7 @@ def test_what_is_out_is_told_from_what_lacks_some(page: Browser, serve: Serve) -
     assert "failed on node-1" in page.run("return document.querySelector('#vips').textContent")
 
 
-def test_hostile_texts_are_texts(page: Browser, serve: Serve) -> None:
+def test_hostile_strings_are_rendered_as_text(page: Browser, serve: Serve) -> None:
     cluster = PageCluster(8, vips=5, hostile=True)
     for text in HOSTILE:
         cluster.problems.append({"kind": "other", "text": text})
@@ -338,7 +338,7 @@ def test_a_flood_of_events(page: Browser, serve: Serve) -> None:
     assert looks <= 5  # asked once a second, however much happens
 
 
-def test_events_that_were_dropped_are_said_to_be(page: Browser, serve: Serve) -> None:
+def test_dropped_events_are_reported(page: Browser, serve: Serve) -> None:
     cluster = PageCluster(5)
     server = serve(cluster)
     live(page)
@@ -360,7 +360,7 @@ def test_events_that_were_dropped_are_said_to_be(page: Browser, serve: Serve) ->
     page.until("all of it", lambda: all(f"number {number} of a new life" in page.text("#events") for number in (1, known + 2)))
 
 
-def test_one_answer_that_fails_is_named(page: Browser, serve: Serve) -> None:
+def test_a_failed_api_request_is_named(page: Browser, serve: Serve) -> None:
     server = serve(PageCluster(5))
     live(page)
     server.faults = True
@@ -371,7 +371,7 @@ def test_one_answer_that_fails_is_named(page: Browser, serve: Serve) -> None:
     page.until("live", lambda: page.text(CONNECTION) == "live", 20)
 
 
-def test_what_the_server_rendered_stands_until_the_api_answers(page: Browser, serve: Serve) -> None:
+def test_server_rendered_content_stays_until_the_api_answers(page: Browser, serve: Serve) -> None:
     paths = {f"/v1/{name}" for name in ("status", "members", "topology", "backends", "statistics", "history", "events")}
     server = serve(PageCluster(5))
     server.faults = True
@@ -386,7 +386,7 @@ def test_what_the_server_rendered_stands_until_the_api_answers(page: Browser, se
     assert not page.run("return document.getElementById('graph').hidden")
 
 
-def test_dark(page: Browser, serve: Serve) -> None:
+def test_dark_theme(page: Browser, serve: Serve) -> None:
     ground = "return getComputedStyle(document.body).backgroundColor"
     server = serve(PageCluster(5))
     live(page)
@@ -469,7 +469,7 @@ def test_filters(page: Browser, serve: Serve) -> None:
     )
 
 
-def test_narrow(page: Browser, serve: Serve) -> None:
+def test_narrow_viewport(page: Browser, serve: Serve) -> None:
     cluster = PageCluster(5)
     cluster.fail(0, 1)
     serve(cluster, width=390, height=800)

@@ -1,6 +1,6 @@
 """The page of a real daemon in a real browser: five of them run on a real kernel, traffic flows, one dies and returns.
 
-They are the demo's, and what the demo says is when to look; its way to the page is between the browser and the daemon.
+They are the demo's, which pauses after each change until the page has shown it.
 """
 
 from __future__ import annotations
@@ -18,13 +18,7 @@ SECONDS = 60.0  # for what a busy machine does
 STATES = """return Object.fromEntries([...document.querySelectorAll('.node')].map(
     n => [n.getAttribute('aria-label').split(',')[0], n.querySelector('.shape').getAttribute('href')]))"""
 ROWS = "return [...document.querySelectorAll('.vip tbody tr')].map(row => row.innerText)"
-# What is there for some seconds only is kept. A page asks a slow daemon less often, but at once when somebody looks again: so do we.
-KEEP = """setInterval(() => document.dispatchEvent(new Event("visibilitychange")), 1000);
-globalThis.seen = new Set(); setInterval(() => {
-    for (const row of document.querySelectorAll('.vip tbody tr')) seen.add(row.innerText);
-    for (const node of document.querySelectorAll('.node')) seen.add(node.getAttribute('aria-label'));
-}, 100)"""
-SEEN = "return [...seen]"
+LABELS = "return [...document.querySelectorAll('.node')].map(node => node.getAttribute('aria-label'))"
 ROUND = "#shape-round"
 
 
@@ -38,9 +32,9 @@ def until(page: Browser, what: str, script: str, expected: object) -> None:
     page.until(f"{what}: {expected}", lambda: page.run(script) == expected, SECONDS)
 
 
-def seen(page: Browser, *words: str) -> None:
-    """Wait until a row or a node of the graph was there that has all these words."""
-    page.until(f"seen: {words}", lambda: any(all(word in text for word in words) for text in page.run(SEEN)), SECONDS)
+def shows(page: Browser, script: str, *words: str) -> None:
+    """Wait until one of the script's texts has all these words."""
+    page.until(f"shown: {words}", lambda: any(all(word in text for word in words) for text in page.run(script)), SECONDS)
 
 
 def opened(page: Browser, url: str) -> None:
@@ -62,26 +56,27 @@ def rows(page: Browser) -> dict[str, str]:
 def test_the_page_shows_what_the_cluster_does() -> None:
     tool("chromium")
     tool("chromedriver", "chromium-driver")
-    with browser() as page, running_demo("--stay", "--seconds-per-step", "3") as demo:
+    with browser() as page, running_demo("--stay", "--pause", "--seconds-per-step", "2") as demo:
         url = demo.wait("web page, while it runs:")
-        opened(page, url)
-        until(page, "nodes", STATES, dict.fromkeys(NAMES, ROUND))
-        assert page.text("[data-field=me]") == "n0"
-        page.until("all alive", lambda: page.text("[data-note=members]") == "5 alive", SECONDS)
-        page.run(KEEP)
-
-        demo.wait("[3/5]")  # the drain
-        page.until("a row for each task", lambda: sorted(rows(page)) == NAMES, SECONDS)
-        assert page.text(".vip summary .name") == "tcp://11.0.0.1:80"
-        page.until("rates", lambda: float(page.text(".top .rate").removesuffix("/s")) > 10, SECONDS)
-        seen(page, "10.61.0.3:8000", "0 of 1", "held", "new disk")
-        demo.wait("n3 is gone from all kernels")
-        seen(page, "10.61.0.4:8000", "0 of 1", "out", "its host is out of reach")
-        seen(page, "n3, down")
+        with demo.paused():  # three tasks
+            opened(page, url)
+            until(page, "nodes", STATES, dict.fromkeys(NAMES, ROUND))
+            assert page.text("[data-field=me]") == "n0"
+            page.until("all alive", lambda: page.text("[data-note=members]") == "5 alive", SECONDS)
+        with demo.paused():  # five
+            page.until("a row for each task", lambda: sorted(rows(page)) == NAMES, SECONDS)
+            assert page.text(".vip summary .name") == "tcp://11.0.0.1:80"
+            page.until("rates", lambda: float(page.text(".top .rate").removesuffix("/s")) > 10, SECONDS)
+        with demo.paused():  # n2 is drained
+            shows(page, ROWS, "10.61.0.3:8000", "0 of 1", "held", "new disk")
+        with demo.paused():  # n3 is dead
+            shows(page, ROWS, "10.61.0.4:8000", "0 of 1", "out", "its host is out of reach")
+            shows(page, LABELS, "n3, down")
+        with demo.paused():  # and back
+            until(page, "nodes", STATES, dict.fromkeys(NAMES, ROUND))
+            page.until("all in", lambda: page.text("[data-note=vips]") == "5 in", SECONDS)
 
         demo.wait("all is said")
-        until(page, "nodes", STATES, dict.fromkeys(NAMES, ROUND))
-        page.until("all in", lambda: page.text("[data-note=vips]") == "5 in", SECONDS)
         events = page.text(".events")  # the newest first
         told = [
             "n3 is there",

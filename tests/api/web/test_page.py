@@ -18,7 +18,7 @@ from msgspec import convert
 from pyminuteman.api import schema
 from pyminuteman.api.assets import load_assets
 from pyminuteman.api.auth import CONTENT_SECURITY_POLICY
-from pyminuteman.api.page import ROWS_MAX, TEXT_MAX, WebPage, counted, natural, shown
+from pyminuteman.api.page import ROWS_MAX, TEXT_MAX, WebPage, counted, natural, sanitize
 from pyminuteman.controller.event_log import KINDS
 from tests.support.page_cluster import HOSTILE, PageCluster
 
@@ -80,7 +80,7 @@ def day_and_time(text: str) -> str:
 # What is shown
 
 
-def test_the_first_line_is_what_is_wrong() -> None:
+def test_the_first_line_summarises_problems() -> None:
     cluster = PageCluster(5)
     read = Reader(rendered(cluster))
     (summary,) = (one for one in read.having("div") if one.get("data-part") == "summary")
@@ -145,7 +145,7 @@ def test_every_member_backend_and_event_is_there() -> None:
     assert "as of 10:31:30 UTC" in read.text
 
 
-def test_why_a_backend_is_out() -> None:
+def test_the_page_explains_why_a_backend_is_out() -> None:
     cluster = PageCluster(3, vips=1, backends=5)
     one, two, three, four, five = cluster.vips[0]["backends"]
     drain = {"by": "anna", "at": "2026-11-26T09:30:00.000Z", "reason": "new disk"}
@@ -175,7 +175,7 @@ def test_why_a_backend_is_out() -> None:
     assert checks == ["failed 09:30:00", "failed on node-2", "passed 11-25 09:30:00"]
 
 
-def test_what_is_wrong() -> None:
+def test_the_page_lists_problems() -> None:
     cluster = PageCluster(3, vips=1, backends=2)
     cluster.problems = [{"kind": "source", "text": "the source web is stale"}]
     cluster.held_back = {"id": "0" * 16, "text": "8 of 12 destinations would go", "services": ["tcp://11.0.0.1:443"]}
@@ -219,7 +219,7 @@ def test_what_is_wrong() -> None:
     assert read.row("node-2")[-1] == "by anna: new disk"
 
 
-def test_a_node_that_has_only_begun() -> None:
+def test_the_page_of_a_node_that_just_started() -> None:
     cluster = PageCluster(1, vips=1, backends=0)
     cluster.vips.clear()
     cluster.events.clear()
@@ -230,7 +230,7 @@ def test_a_node_that_has_only_begun() -> None:
     assert "minuteman · node-1" in read.text
 
 
-def test_many_are_closed_and_more_are_counted() -> None:
+def test_long_lists_are_collapsed_and_excess_rows_counted() -> None:
     few = Reader(rendered(PageCluster(5)))
     assert all("open" in attributes for attributes in few.having("details") if attributes["class"] == "vip")
     cluster = PageCluster(70, vips=3, backends=ROWS_MAX + 7)
@@ -280,21 +280,21 @@ def test_no_text_becomes_markup(name: str, endpoint: str) -> None:
     read = Reader(rendered(cluster, status=status))
     assert [tag for tag, _ in read.elements] == [tag for tag, _ in plain.elements]
     (me,) = (attributes for _, attributes in read.elements if attributes.get("data-field") == "me")
-    assert me["title"] == str(shown(endpoint)).replace("\r\n", "\n")
-    assert f"seen from {shown(name)}" in read.text
+    assert me["title"] == str(sanitize(endpoint)).replace("\r\n", "\n")
+    assert f"seen from {sanitize(name)}" in read.text
 
 
 @given(st.text())
-def test_what_is_shown_can_be_seen(text: str) -> None:
-    seen = str(shown(text))
+def test_sanitized_text_is_printable_and_bounded(text: str) -> None:
+    seen = str(sanitize(text))
     assert len(seen) <= TEXT_MAX
     assert not any(ord(letter) < 32 and letter not in "\t\n" for letter in seen)
     seen.encode()
 
 
 def test_endless_texts_are_cut() -> None:
-    assert shown("a" * TEXT_MAX) == "a" * TEXT_MAX
-    assert shown("a" * (TEXT_MAX + 1)) == "a" * (TEXT_MAX - 1) + "…"
+    assert sanitize("a" * TEXT_MAX) == "a" * TEXT_MAX
+    assert sanitize("a" * (TEXT_MAX + 1)) == "a" * (TEXT_MAX - 1) + "…"
 
 
 def test_natural_order() -> None:
@@ -348,7 +348,7 @@ def test_files_have_types_and_tags() -> None:
     assert sum(len(asset.content) for asset in assets.values()) < 150_000
 
 
-def test_what_is_of_others_is_what_is_recorded() -> None:
+def test_vendored_files_match_their_manifest() -> None:
     assets = load_assets()
     record: dict[str, Any] = json.loads(assets["vendor/vendor.json"].content)
     recorded = {f"vendor/{entry['file']}" for entry in record["files"]}

@@ -9,7 +9,7 @@ import pytest
 
 from pyminuteman.addresses import Endpoint
 from pyminuteman.controller.options import SourceConfig
-from pyminuteman.daemon.config.changes import Change, changed, in_force, restart_needed, told
+from pyminuteman.daemon.config.changes import Change, changed, describe_changes, in_force, restart_needed
 from pyminuteman.daemon.config.document import read_config
 from pyminuteman.daemon.config.settings import DaemonConfig
 from pyminuteman.errors import ConfigurationError
@@ -18,7 +18,7 @@ from pyminuteman.membership import MembershipConfig
 from pyminuteman.vips.policy import Policy
 
 
-def test_what_takes_a_restart_is_told_and_nothing_else():
+def test_only_keys_that_need_a_restart_are_reported_as_such():
     old = DaemonConfig()
     assert restart_needed(old, old) == ()
     new = replace(
@@ -38,7 +38,7 @@ def test_what_takes_a_restart_is_told_and_nothing_else():
     ]
 
 
-def test_changes_are_told_key_by_key():
+def test_changes_are_reported_key_by_key():
     old = DaemonConfig(
         sources=(SourceConfig(name="a", place="push:"), SourceConfig(name="b", place="push:")),
         membership=MembershipConfig(members_max=9),
@@ -67,7 +67,7 @@ def config(**sections: Any) -> DaemonConfig:
     return read_config({"cluster": {"insecure": True}, **sections})
 
 
-def test_what_counts_is_the_new_one_but_for_what_takes_a_restart():
+def test_a_reload_applies_all_but_restart_keys():
     source = {"name": "a", "place": "file:/a", "health": {"rise": 3}}
     old = config(source=[source])
     new = config(
@@ -89,7 +89,7 @@ def test_what_counts_is_the_new_one_but_for_what_takes_a_restart():
     assert in_force(found, old) == old, "back again"
 
 
-def test_managed_networks_that_are_not_said_follow_the_names_that_count():
+def test_default_managed_networks_follow_the_effective_names():
     old = config(names={"ipv4_range": "11.0.0.0-11.0.0.254", "ipv6_range": ""})
     new = config(names={"ipv4_range": "12.0.0.0-12.0.0.254", "ipv6_range": ""})
     assert (old.ipvs.managed, new.ipvs.managed) == (("11.0.0.0/24",), ("12.0.0.0/24",))
@@ -99,7 +99,7 @@ def test_managed_networks_that_are_not_said_follow_the_names_that_count():
     assert in_force(nameless, new).ipvs.managed == ("13.0.0.0/8",)
 
 
-def test_what_would_need_a_restart_first_is_refused():
+def test_a_reload_that_is_invalid_without_a_restart_is_refused():
     old = config(api={"socket": ""})
     new = config(source=[{"name": "a", "place": "push:"}])
     with pytest.raises(
@@ -111,7 +111,7 @@ def test_what_would_need_a_restart_first_is_refused():
 # -- how it is told ------------------------------------------------------------------------------------------------------
 
 
-def test_it_is_told_line_by_line_without_secrets():
+def test_changes_are_described_line_by_line_without_secrets():
     old = config(
         source=[
             {"name": "a", "place": "http://u:one@h/x"},
@@ -132,7 +132,7 @@ def test_it_is_told_line_by_line_without_secrets():
         ipvs={"drain_seconds": 5},
         health={"concurrency": 3},
     )
-    lines, restart = told(old, new)
+    lines, restart = describe_changes(old, new)
     assert lines == [
         "source.a.place: changed",
         'source.b.place: "file:/b" -> "file:/b2"',
@@ -146,6 +146,6 @@ def test_it_is_told_line_by_line_without_secrets():
         "ipvs.drain_seconds: 60.0 -> 5.0",
     ]
     assert restart == ['node.name: "" -> "n2"', "health.concurrency: 64 -> 3"]
-    back, _ = told(new, old)
+    back, _ = describe_changes(new, old)
     assert "source.d.health: its own" in back
-    assert told(old, old) == ([], [])
+    assert describe_changes(old, old) == ([], [])

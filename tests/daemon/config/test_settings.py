@@ -127,7 +127,7 @@ def test_the_reference_has_every_key_and_no_other():
     assert said == ALL_KEYS
 
 
-def test_what_is_written_of_it_is_up_to_date():
+def test_generated_configuration_files_are_up_to_date():
     done = subprocess.run(
         [sys.executable, REPOSITORY / "tools/config_reference.py", "--check"], capture_output=True, text=True, check=False
     )
@@ -190,7 +190,7 @@ def test_defaults_of_a_file_are_those_of_the_objects(file):
 # -- what is said counts -------------------------------------------------------------------------------------------------
 
 
-def test_the_full_example_says_what_it_says():
+def test_the_full_example_has_the_expected_values():
     config = load_config(REPOSITORY / "examples/config/full.toml")
     assert config.node.bind == Endpoint("10.0.0.5", 61420)
     assert config.node.tags == (("rack", "a1"), ("role", "web"))
@@ -256,7 +256,7 @@ def test_the_environment_is_above_files_and_options_are_above_it(file):
     assert config.api.socket is None
 
 
-def test_every_scalar_key_can_be_said_in_the_environment_as_it_is_described(file):
+def test_every_scalar_key_can_be_set_in_the_environment_as_it_is_described(file):
     config = load_config(REPOSITORY / "examples/config/full.toml")
     plain = describe(config)
     environment = {}
@@ -284,7 +284,7 @@ def test_no_secret_is_described(file):
     assert whole["store"]["etcd"]["endpoints"] == ["http://joe:hunter2@10.0.0.1:2379"]
 
 
-def test_constants_of_membership_are_the_profiles_but_for_those_that_are_said(file):
+def test_membership_constants_default_to_the_profile(file):
     config = load_config(
         file(KEYED + '[node]\nprofile = "wan"\n[membership]\ndown_after_seconds = 9\nheartbeat_interval_seconds = 0.5\n'),
         environment={"MINUTEMAN_MEMBERSHIP_MEMBERS_MAX": "77"},
@@ -293,7 +293,7 @@ def test_constants_of_membership_are_the_profiles_but_for_those_that_are_said(fi
     assert describe(config)["membership"]["timeout_max_seconds"] == MembershipConfig.wan().timeout_max_seconds
 
 
-def test_without_a_file_the_environment_and_options_say_it_all():
+def test_environment_and_options_suffice_without_a_file():
     config = load_config(None, environment={"MINUTEMAN_CLUSTER_INSECURE": "yes"}, overrides={"node.name": "a"})
     assert (config.node.name, config.cluster.insecure) == ("a", True)
     error = refused(None)
@@ -326,8 +326,8 @@ WRONG = {
     '[[source]]\nname = "a"\nplace = "push:"\n[source.health]\nfall = 0': ("line 5 (source[0].health.fall)", "from 1 to 100"),
     '[node]\nbind = "somewhere"': ("line 2 (node.bind)", "ADDRESS:PORT"),
     '[node]\nadvertise = "[fd00::1]:1"': ("line 2 (node.advertise)", "another address family"),
-    '[node]\nadvertise = "0.0.0.0:1"': ("line 2 (node.advertise)", "nowhere that others could reach"),
-    '[node]\nadvertise = "10.0.0.1:0"': ("line 2 (node.advertise)", "nowhere that others could reach"),
+    '[node]\nadvertise = "0.0.0.0:1"': ("line 2 (node.advertise)", "not an address that others can reach"),
+    '[node]\nadvertise = "10.0.0.1:0"': ("line 2 (node.advertise)", "not an address that others can reach"),
     '[node]\ntags = { a = "' + "b" * 1100 + '" }': ("line 2 (node.tags)", "at most 1024 are allowed"),
     "[membership]\nactive_view_size = 0": ("line 2 (membership.active_view_size)", "a whole number from 1 to 32"),
     "[membership]\nactive_view_size = 1.5": ("line 2 (membership.active_view_size)", "a whole number"),
@@ -381,7 +381,7 @@ WRONG = {
     '[names]\nipv4_range = "9-8"': ("line 2 (names.ipv4_range)", "LOW-HIGH"),
     '[cluster]\ncontacts = ["a b"]': ("line 2 (cluster.contacts[0])", "ADDRESS:PORT or NAME:PORT"),
     '[names]\nzone = "a..b"': ("line 2 (names.zone)", "DNS name"),
-    '[names]\nipv4_range = ""\nipv6_range = ""\n[ipvs]': ("line 4 (ipvs.managed)", "where a VIP could be"),
+    '[names]\nipv4_range = ""\nipv6_range = ""\n[ipvs]': ("line 4 (ipvs.managed)", "no network for VIPs"),
     "[ipvs]\nmanaged = []": ("line 2 (ipvs.managed)", "leave it out"),
     "[ipvs]\nmax_loss_percent = 101": ("line 2 (ipvs.max_loss_percent)", "from 0 to 100"),
     '[health]\ncheck = "exec:x"': ("line 2 (health.check)", "absolute path"),
@@ -399,7 +399,7 @@ WRONG = {
 
 
 @pytest.mark.parametrize("text", WRONG)
-def test_what_is_wrong_is_told_with_its_line_and_what_is_accepted(file, text: str):
+def test_an_error_names_its_line_and_the_accepted_values(file, text: str):
     key, reason = WRONG[text]
     path = file(text + ("" if "[cluster]" in text or "=" not in text or "source =" in text else "\n" + KEYED))
     error = refused(path)
@@ -408,7 +408,7 @@ def test_what_is_wrong_is_told_with_its_line_and_what_is_accepted(file, text: st
     assert "\n" not in str(error)
 
 
-def test_no_key_at_all_is_told_with_the_default(file):
+def test_a_missing_cluster_key_is_reported_for_the_default_configuration(file):
     path = file("")
     error = refused(path)
     assert (error.path, error.key) == (str(path), "node.bind")
@@ -416,7 +416,7 @@ def test_no_key_at_all_is_told_with_the_default(file):
     assert load_config(path, overrides={"cluster.insecure": "true"}).cluster.insecure
 
 
-def test_a_key_in_two_files_is_told_with_both(file):
+def test_a_key_in_two_files_is_reported_with_both(file):
     main = file(KEYED + '[node]\nname = "a"\n')
     second = file('\n[node]\nname = "b"\n', "conf.d/1.toml")
     error = refused(main)
@@ -428,14 +428,14 @@ def test_a_key_in_two_files_is_told_with_both(file):
     assert refused(main).key == "line 1 (node.name)"
 
 
-def test_an_element_of_a_later_file_is_told_with_its_place_there(file):
+def test_an_element_of_a_later_file_is_reported_with_its_place_there(file):
     main = file(KEYED + '[[source]]\nname = "a"\nplace = "push:"\n')
     second = file('[[source]]\nname = "b"\nplace = "nope:"\n', "conf.d/1.toml")
     error = refused(main)
     assert (error.path, error.key) == (str(second), "line 3 (source[0].place)")
 
 
-def test_what_is_wrong_outside_of_files_is_told_with_its_name(file):
+def test_an_error_outside_files_names_the_variable_or_option(file):
     path = file(KEYED)
     for name, value, reason in (
         ("MINUTEMAN_NODE_BIND", "x", "ADDRESS:PORT"),
@@ -454,7 +454,7 @@ def test_what_is_wrong_outside_of_files_is_told_with_its_name(file):
     assert refused(wrong, overrides={"node.bind": "127.0.0.1"}).key == "line 1 (node)"
 
 
-def test_files_that_cannot_be_read_are_told(file, tmp_path: Path):
+def test_files_that_cannot_be_read_are_reported(file, tmp_path: Path):
     assert "No such file" in refused(tmp_path / "none.toml").reason
     assert "cannot be read" in refused(Path("\0")).reason
     assert "regular file" in refused(Path("/dev/null")).reason
@@ -469,9 +469,9 @@ def test_files_that_cannot_be_read_are_told(file, tmp_path: Path):
     assert refused(main).path == str(tmp_path / "conf.d")
 
 
-def test_what_there_is_too_much_of_is_refused(file, tmp_path: Path):
+def test_configuration_size_limits_are_enforced(file, tmp_path: Path):
     main = file(KEYED + "[policy]\nrule = [" + "{}," * 10_001 + "]\n")
-    assert "there can be 10000" in refused(main).reason
+    assert "the limit is 10000" in refused(main).reason
     main = file(KEYED + "[policy]\nguarded_ports = [" + "1," * 10_001 + "]\n")
     assert "at most 10000" in refused(main).reason
     main = file(KEYED)
@@ -507,7 +507,7 @@ def test_files_of_secrets_that_others_can_read_are_refused(file, tmp_path: Path)
             assert f"chmod {good:o} {secret}" in error.reason
         secret.unlink()
         secret.mkdir()
-        assert "is no file" in refused(path).reason
+        assert "is not a file" in refused(path).reason
         secret.rmdir()
 
 
@@ -533,14 +533,14 @@ def test_the_hosts_network_may_be_within_that_of_vips_where_it_is_denied(file):
 FILES = '[[source]]\nname = "files"\nplace = "file:/x"\n'
 ODD = {
     FILES: [],
-    FILES + '[api]\ntoken_file = "/t"': ["api.tcp: it is not there, so token_file"],
+    FILES + '[api]\ntoken_file = "/t"': ["api.tcp: it is not set, so token_file"],
     "[log]": ["source: there is none"],
     FILES + '[api]\nsocket = ""': ["api.socket: with neither socket nor tcp"],
     FILES + '[node]\nprofile = "local"': ["node.profile: "],
     FILES + '[node]\nprofile = "local"\nbind = "127.0.0.1"': [],
     '[[source]]\nname = "a"\nplace = "https://joe:x@e.org/"': ["source[0].place: a password"],
-    '[[source]]\nname = "a"\nplace = "https://e.org/?timeout=5"': ["source[0].place: timeout behind ? go to the server"],
-    '[[source]]\nname = "a"\nplace = "file:vips"': ["source[0].place: 'vips' is below the folder"],
+    '[[source]]\nname = "a"\nplace = "https://e.org/?timeout=5"': ["source[0].place: timeout after ? go to the server"],
+    '[[source]]\nname = "a"\nplace = "file:vips"': ["source[0].place: 'vips' is relative to the daemon's working directory"],
     FILES + '[ipvs]\nmanaged = ["11.0.0.0/9", "11.128.0.0/9", "fd01:c::/64"]': [],
     FILES + '[ipvs]\nmanaged = ["11.0.0.0/9", "fd01:c::/64"]': ["ipvs.managed: it does not hold all of names.ipv4_range"],
     FILES + '[ipvs]\nexclude = ["11.0.0.0/24"]': ["ipvs.exclude: it holds addresses of names.ipv4_range"],
@@ -552,17 +552,17 @@ ODD = {
     FILES + '[[policy.rule]]\nvip_networks = ["198.18.0.0/16"]\n[ipvs]\nmanaged = ["11.0.0.0/8", "fd01:c::/64"]': [
         "policy.rule[0].vip_networks: 198.18.0.0/16 is not within"
     ],
-    FILES + '[[policy.rule]]\nvip_networks = ["11.9.0.0/16"]': ["policy.rule[0].vip_networks: it meets names.ipv4_range"],
-    FILES + '[[policy.rule]]\n[[policy.rule]]\nsource = "files"': ["policy.rule[1]: it never counts: rule[0]"],
+    FILES + '[[policy.rule]]\nvip_networks = ["11.9.0.0/16"]': ["policy.rule[0].vip_networks: it overlaps names.ipv4_range"],
+    FILES + '[[policy.rule]]\n[[policy.rule]]\nsource = "files"': ["policy.rule[1]: it never applies: rule[0]"],
     FILES + '[[policy.rule]]\nprincipal = "x"\n[[policy.rule]]\nsource = "files"': [],
     FILES + '[[policy.rule]]\nsource = "flies"': [
         "policy.rule[0].source: no source here is named 'flies'; did you mean 'files'?"
     ],
     FILES + '[[policy.rule]]\nsource = "mesos"': [],
     FILES + '[host]\nsetup = false\ndevice = "x"\nannounce = "route"': [
-        "host.setup: it is false, so device and announce are idle"
+        "host.setup: it is false, so device and announce are ignored"
     ],
-    FILES + '[host]\nsetup = false\ndevice = "x"': ["host.setup: it is false, so device is idle"],
+    FILES + '[host]\nsetup = false\ndevice = "x"': ["host.setup: it is false, so device is ignored"],
     FILES + "[host]\nsetup = false": [],
     FILES + "[host]\nsysctls = false": ["host.sysctls: connections are masqueraded only where"],
     FILES + '[host]\nsysctls = false\nmasquerade = "none"\nannounce = "none"\nguard = false\nportmap_bypass = false': [
@@ -574,7 +574,7 @@ ODD = {
 
 
 @pytest.mark.parametrize("text", ODD)
-def test_what_is_odd_is_told_and_no_error(file, text: str):
+def test_suspicious_settings_are_warnings(file, text: str):
     found = [str(remark) for remark in remarks(load_config(file(f"{text}\n{KEYED}")))]
     assert len(found) == len(ODD[text]), found
     assert all(one.startswith(expected) for one, expected in zip(found, ODD[text], strict=True)), found
@@ -585,7 +585,7 @@ def test_a_range_may_be_written_as_a_network(file):
     assert found == AddressRange.parse("11.9.0.0", "11.9.255.255")
 
 
-def test_a_cluster_without_a_key_is_told():
+def test_a_cluster_without_a_key_is_reported():
     config = load_config(None, overrides={"cluster.insecure": "true"})
     assert "cluster.insecure" in {remark.key for remark in remarks(config)}
 
@@ -654,14 +654,14 @@ def test_any_text_of_a_file_is_read_or_refused(tmp_path_factory: pytest.TempPath
         load_config(path, environment={"MINUTEMAN_CLUSTER_INSECURE": "yes"})
 
 
-def test_no_check_is_a_check_too(file):
+def test_the_health_check_may_be_empty(file):
     assert load_config(file(f'{KEYED}\n[health]\ncheck = ""')).health.check == ""
 
 
 # -- check-config --------------------------------------------------------------------------------------------------------
 
 
-def test_check_config_says_that_all_is_well_or_what_is_not(file):
+def test_check_config_reports_success_or_errors(file):
     path = REPOSITORY / "examples/config/full.toml"
     result = CliRunner().invoke(root, ["check-config", "--config", str(path)], env={"MINUTEMAN_NODE_NAME": "other"})
     assert result.exit_code == 0, result.output
@@ -672,13 +672,13 @@ def test_check_config_says_that_all_is_well_or_what_is_not(file):
     assert (shown["version"], shown["config"]) == (1, describe(load_config(path)))
     assert {
         "key": "cluster.key_file",
-        "text": "/etc/minuteman/cluster.key cannot be looked at: No such file or directory",
+        "text": "/etc/minuteman/cluster.key cannot be accessed: No such file or directory",
     } in shown["remarks"]
     result = CliRunner().invoke(
         root, ["check-config", "--config", str(path), "--set", "node.name=third"], env={"MINUTEMAN_NODE_NAME": "other"}
     )
     assert "node third" in result.stdout
-    assert f"{path}: cluster.key_file: /etc/minuteman/cluster.key cannot be looked at" in result.stderr
+    assert f"{path}: cluster.key_file: /etc/minuteman/cluster.key cannot be accessed" in result.stderr
     assert CliRunner().invoke(root, ["check-config", "--set", "nonsense"]).exit_code == 2
     result = CliRunner().invoke(root, ["check-config", "--config", str(path), "--set", "node.nmae=x"])
     assert (result.exit_code, "did you mean 'node.name'" in result.stderr) == (78, True)

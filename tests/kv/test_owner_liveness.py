@@ -8,12 +8,12 @@ from tests.kv.support import EPOCH, node
 ONE, OTHER = node(1), node(2)
 
 
-def lives() -> OwnerLiveness:
+def liveness() -> OwnerLiveness:
     return OwnerLiveness(60.0)
 
 
-def test_nothing_is_taken_of_a_life_that_the_membership_does_not_know() -> None:
-    known = lives()
+def test_logs_of_an_unknown_epoch_are_not_accepted() -> None:
+    known = liveness()
     assert not known.counts(ONE, EPOCH, 0.0)
     known.notice(ONE, EPOCH, Presence.ALIVE, 0.0)
     assert known.counts(ONE, EPOCH, 0.0)
@@ -22,7 +22,7 @@ def test_nothing_is_taken_of_a_life_that_the_membership_does_not_know() -> None:
 
 
 def test_entries_outlive_an_owner_that_is_down_by_a_lease_and_one_that_left_not_at_all() -> None:
-    known = lives()
+    known = liveness()
     owners = [(ONE, EPOCH), (OTHER, EPOCH)]
     for owner, _ in owners:
         known.notice(owner, EPOCH, Presence.ALIVE, 0.0)
@@ -38,23 +38,23 @@ def test_entries_outlive_an_owner_that_is_down_by_a_lease_and_one_that_left_not_
     assert known.lapsed([(ONE, EPOCH)], 10**6) == []
 
 
-def test_what_concerns_an_earlier_life_changes_nothing() -> None:
-    known = lives()
+def test_a_notice_of_an_earlier_epoch_is_ignored() -> None:
+    known = liveness()
     known.notice(ONE, EPOCH + 1, Presence.ALIVE, 0.0)
     known.notice(ONE, EPOCH, Presence.LEFT, 1.0)
     assert known.counts(ONE, EPOCH + 1, 2.0)
 
 
-def test_a_later_life_that_says_nothing_ends_the_one_before_after_a_lease() -> None:
-    known = lives()
+def test_a_silent_new_epoch_expires_the_old_log_after_a_lease() -> None:
+    known = liveness()
     known.notice(ONE, EPOCH, Presence.ALIVE, 0.0)
     known.notice(ONE, EPOCH + 1, Presence.ALIVE, 100.0)
     assert known.lapsed([(ONE, EPOCH)], 159.0) == []
     assert known.lapsed([(ONE, EPOCH)], 160.0) == [ONE]
 
 
-def test_a_later_life_is_known_without_its_presence_being_told() -> None:
-    known = lives()
+def test_an_epoch_can_change_without_a_presence() -> None:
+    known = liveness()
     known.notice(ONE, EPOCH, None, 0.0)
     assert known.counts(ONE, EPOCH, 0.0)
     known.notice(ONE, EPOCH + 1, None, 1.0)
@@ -65,8 +65,8 @@ def test_a_later_life_is_known_without_its_presence_being_told() -> None:
     assert not known.counts(ONE, EPOCH + 2, 70.0), "news of one that is away do not bring it back"
 
 
-def test_what_was_on_disk_of_somebody_unknown_is_held_for_a_lease() -> None:
-    known = lives()
+def test_a_restored_log_of_an_unknown_owner_lasts_a_lease() -> None:
+    known = liveness()
     known.presume(ONE, 5.0)
     assert known.lapsed([(ONE, EPOCH), (OTHER, EPOCH)], 64.9) == []
     assert known.lapsed([(ONE, EPOCH), (OTHER, EPOCH)], 65.0) == [ONE], "the other has been unknown only since it was asked for"
@@ -75,8 +75,8 @@ def test_what_was_on_disk_of_somebody_unknown_is_held_for_a_lease() -> None:
     assert known.lapsed([(ONE, EPOCH)], 1000.0) == []
 
 
-def test_whom_the_membership_forgets_is_unknown_again() -> None:
-    known = lives()
+def test_a_forgotten_member_is_unknown_again() -> None:
+    known = liveness()
     for owner in (ONE, OTHER):
         known.notice(owner, EPOCH, Presence.ALIVE, 0.0)
     known.forget({OTHER})
@@ -84,28 +84,28 @@ def test_whom_the_membership_forgets_is_unknown_again() -> None:
     assert known.counts(OTHER, EPOCH, 0.0)
 
 
-def test_leases_stand_still_while_nobody_is_heard() -> None:
-    known = lives()
+def test_leases_pause_while_isolated() -> None:
+    known = liveness()
     owners = [(ONE, EPOCH), (OTHER, EPOCH)]
     known.notice(ONE, EPOCH, Presence.ALIVE, 0.0)
     known.notice(ONE, EPOCH, Presence.AWAY, 10.0)
     known.presume(OTHER, 10.0)
-    known.hear(False, 30.0)
-    known.hear(False, 50.0)
+    known.set_connected(False, 30.0)
+    known.set_connected(False, 50.0)
     assert known.lapsed(owners, 10_000.0) == []
     assert known.counts(ONE, EPOCH, 10_000.0)
-    known.hear(True, 1030.0)
-    known.hear(True, 1040.0)
+    known.set_connected(True, 1030.0)
+    known.set_connected(True, 1040.0)
     assert known.lapsed(owners, 1069.9) == []
-    known.hear(False, 1069.9)
-    known.hear(True, 2069.9)
+    known.set_connected(False, 1069.9)
+    known.set_connected(True, 2069.9)
     assert known.lapsed(owners, 2069.9) == []
     assert known.lapsed(owners, 2070.1) == [ONE, OTHER]
 
 
-def test_who_leaves_has_left_though_nobody_else_is_heard() -> None:
-    known = lives()
+def test_a_leave_applies_even_while_isolated() -> None:
+    known = liveness()
     known.notice(ONE, EPOCH, Presence.ALIVE, 0.0)
-    known.hear(False, 1.0)
+    known.set_connected(False, 1.0)
     known.notice(ONE, EPOCH, Presence.LEFT, 1.0)
     assert known.lapsed([(ONE, EPOCH)], 1.0) == [ONE]

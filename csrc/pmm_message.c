@@ -47,8 +47,8 @@ static const uint8_t *take_bytes(struct reader *r, int size, int other, uint8_t 
 	return bytes;
 }
 
-/* As unpack_endpoint in records.py: no port 0, no unspecified, multicast or broadcast address. Who speaks is answered there,
- * and must not make us send to everybody. */
+/* As unpack_endpoint in records.py: no port 0, no unspecified, multicast or broadcast address. Replies go to this endpoint,
+ * so a sender must not be able to make us broadcast. */
 static bool can_be_reached(const struct pmm_endpoint *at)
 {
 	static const uint8_t unspecified[16];
@@ -61,61 +61,61 @@ static bool can_be_reached(const struct pmm_endpoint *at)
 	return at->packed[0] != 0xff && memcmp(at->packed, unspecified, sizeof(unspecified)) != 0;
 }
 
-static void read_identity(struct reader *r, struct pmm_words *words)
+static void read_identity(struct reader *r, struct pmm_message *message)
 {
 	const uint8_t *packed, *began = r->at;
 
 	r->at += 2;
 	take_bytes(r, PMM_NODE_SIZE, 0, NULL);
 	take_integer(r); /* the epoch */
-	packed = take_bytes(r, 6, 18, &words->from.size);
+	packed = take_bytes(r, 6, 18, &message->from.size);
 	if (r->bad)
 		return;
-	memcpy(words->from.packed, packed, words->from.size);
-	r->bad = !can_be_reached(&words->from);
+	memcpy(message->from.packed, packed, message->from.size);
+	r->bad = !can_be_reached(&message->from);
 	if (r->bad)
 		return;
-	words->identity = began;
-	words->identity_size = (size_t)(r->at - began);
+	message->identity = began;
+	message->identity_size = (size_t)(r->at - began);
 }
 
-void pmm_words_read(const uint8_t *payload, size_t size, struct pmm_words *words)
+void pmm_message_read(const uint8_t *payload, size_t size, struct pmm_message *message)
 {
 	struct reader r = { payload + 1, payload + size, false };
-	uint8_t what, fields;
+	uint8_t kind, fields;
 	uint64_t numbers[4] = { 0 };
 	int i;
 
-	memset(words, 0, sizeof(*words));
+	memset(message, 0, sizeof(*message));
 	if (size < 3 || payload[0] != VERSION)
 		return;
 	if (r.at[0] == 0x94 && r.at[1] == IDENTITY)
-		read_identity(&r, words);
+		read_identity(&r, message);
 	if (r.bad || r.end - r.at < 3)
 		return;
 	fields = r.at[0];
-	what = r.at[1];
+	kind = r.at[1];
 	r.at += 2;
-	if (what == PMM_HEARTBEAT && fields == 0x95) {
+	if (kind == PMM_HEARTBEAT && fields == 0x95) {
 		for (i = 0; i < 4; i++)
 			numbers[i] = take_integer(&r);
 		if (numbers[0] > UINT16_MAX || numbers[1] > UINT16_MAX || numbers[2] > UINT16_MAX || numbers[3] > UINT32_MAX)
 			return;
-	} else if ((what == PMM_PROBE || what == PMM_PROBE_REPLY) && fields == 0x92) {
+	} else if ((kind == PMM_PROBE || kind == PMM_PROBE_REPLY) && fields == 0x92) {
 		numbers[0] = take_integer(&r);
-	} else if ((what == PMM_INDIRECT_PROBE || what == PMM_INDIRECT_REPLY) && fields == 0x93) {
+	} else if ((kind == PMM_INDIRECT_PROBE || kind == PMM_INDIRECT_REPLY) && fields == 0x93) {
 		numbers[0] = take_integer(&r);
-		words->target = take_bytes(&r, PMM_NODE_SIZE, 0, NULL);
+		message->target = take_bytes(&r, PMM_NODE_SIZE, 0, NULL);
 	} else {
 		return;
 	}
 	if (r.bad || r.at != r.end)
 		return;
-	words->what = what;
-	words->number = numbers[0];
-	words->echo = (uint16_t)numbers[1];
-	words->held = (uint16_t)numbers[2];
-	words->hash = (uint32_t)numbers[3];
+	message->kind = kind;
+	message->number = numbers[0];
+	message->echo = (uint16_t)numbers[1];
+	message->held = (uint16_t)numbers[2];
+	message->hash = (uint32_t)numbers[3];
 }
 
 bool pmm_elements_begin(struct pmm_elements *e, const uint8_t *message, size_t size)
@@ -174,21 +174,23 @@ static uint8_t *put_integer(uint8_t *at, uint64_t value)
 	return at;
 }
 
-size_t pmm_words_write(const struct pmm_said *said, uint32_t hash, uint8_t *out)
+size_t pmm_message_write(const struct pmm_output *output, uint32_t hash, uint8_t *out)
 {
 	uint8_t *at = out;
 
-	*at++ = said->what == PMM_HEARTBEAT ? 0x95 : said->what == PMM_PROBE || said->what == PMM_PROBE_REPLY ? 0x92 : 0x93;
-	*at++ = (uint8_t)said->what;
-	at = put_integer(at, said->number);
-	if (said->what == PMM_HEARTBEAT) {
-		at = put_integer(at, said->echo);
-		at = put_integer(at, said->held);
+	*at++ = output->kind == PMM_HEARTBEAT                                  ? 0x95
+		: output->kind == PMM_PROBE || output->kind == PMM_PROBE_REPLY ? 0x92
+									       : 0x93;
+	*at++ = (uint8_t)output->kind;
+	at = put_integer(at, output->number);
+	if (output->kind == PMM_HEARTBEAT) {
+		at = put_integer(at, output->echo);
+		at = put_integer(at, output->held);
 		at = put_integer(at, hash);
-	} else if (said->what == PMM_INDIRECT_PROBE || said->what == PMM_INDIRECT_REPLY) {
+	} else if (output->kind == PMM_INDIRECT_PROBE || output->kind == PMM_INDIRECT_REPLY) {
 		*at++ = 0xc4;
 		*at++ = PMM_NODE_SIZE;
-		memcpy(at, said->node, PMM_NODE_SIZE);
+		memcpy(at, output->node, PMM_NODE_SIZE);
 		at += PMM_NODE_SIZE;
 	}
 	return (size_t)(at - out);

@@ -1,4 +1,4 @@
-"""Long computations in slices: a loop that stands still sends no heartbeat, and the node is taken for dead."""
+"""Time slicing for long computations: a blocked event loop sends no heartbeats, and the node is declared dead."""
 
 from __future__ import annotations
 
@@ -11,30 +11,29 @@ from pyminuteman.pieces import Pieces
 T = TypeVar("T")
 
 SLICE_SECONDS: Final = 0.005
-"""A twentieth of what makes a neighbour ask others about us, for there may be several who take their slices in turn. As long as threads may
-keep the interpreter from the loop anyway."""
+"""A twentieth of the silence that makes a neighbour probe us, as several tasks may take turns. Equals the GIL switch interval."""
 
 
 class TimeSlice:
-    """What one task may take of the loop before the others have their turn."""
+    """The time that a task may run before it yields to the event loop."""
 
     def __init__(self) -> None:
         self._ends_at = trio.current_time() + SLICE_SECONDS
 
     async def pause_if_over(self) -> None:
-        """To be called between any two pieces of the work: lets the others run once the slice is used up."""
+        """Yield to other tasks if the slice is used up. Call this between units of work."""
         if trio.current_time() >= self._ends_at:
             await trio.lowlevel.checkpoint()
             self._ends_at = trio.current_time() + SLICE_SECONDS
 
 
 async def in_slices(pieces: Pieces[T]) -> T:
-    """Carry out long work, and let the others run meanwhile."""
+    """Run a long computation, yielding to other tasks after each slice."""
     turn = TimeSlice()
     while True:
         try:
             next(pieces)
         except StopIteration as done:
-            found: T = done.value
-            return found
+            result: T = done.value
+            return result
         await turn.pause_if_over()

@@ -29,18 +29,18 @@ socket_option: Final = click.option(
 
 
 def ask(client: DaemonClient, route: str, view: Callable[[Any], T]) -> tuple[Any, T]:
-    """What a route of version 1 tells, and what ``view`` makes of it.
+    """Fetch a version 1 route; return the response and ``view`` of it.
 
     Raises:
-        DaemonError: As for :meth:`DaemonClient.get`; also when the answer is not of the shape that this command knows.
+        DaemonError: As for :meth:`DaemonClient.get`, or the response has an unexpected format.
     """
     answer = client.get(route)
     version = answer.get("version") if isinstance(answer, dict) else None
     if version != _VERSION:
-        msg = f"the daemon answers {route} in version {version!r}, and this command knows {_VERSION}: have both of one release"
+        msg = f"the daemon answers {route} in version {version!r}, and this command needs {_VERSION}: use the same release for both"
         raise DaemonUnreachable(msg)
     try:
         return answer, view(answer)
     except (KeyError, TypeError, AttributeError, ValueError) as error:
-        msg = f"the daemon's answer to {route} is not of a shape that this command knows ({error!r}): have both of one release"
+        msg = f"the daemon's answer to {route} has an unexpected format ({error!r}): use the same release for both"
         raise DaemonUnreachable(msg) from error

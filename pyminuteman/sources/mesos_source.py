@@ -1,0 +1,106 @@
+"""Base classes of the Mesos and Marathon sources, which both build VIPs from Mesos tasks."""
+
+from __future__ import annotations
+
+import logging
+import time
+from abc import ABC, abstractmethod
+from collections.abc import AsyncIterator, Callable
+from contextlib import AbstractAsyncContextManager
+from dataclasses import dataclass, field
+from functools import partial
+from random import Random
+from typing import ClassVar, Generic, TypeVar
+
+import trio
+
+from pyminuteman.http_client import HttpOptions, without_secrets
+from pyminuteman.sources.base import LatestState, SourceProblem, SourceState, feeding
+from pyminuteman.sources.mesos_outage import OutageStatus, check_agent, check_times
+from pyminuteman.sources.mesos_servers import Servers
+from pyminuteman.sources.mesos_tasks import Task, TaskMemory
+from pyminuteman.sources.mesos_vips import vips_of
+from pyminuteman.vips.model import VIPSettings
+
+_log = logging.getLogger("pyminuteman.sources")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TaskSourceOptions:
+    """Options that Mesos and Marathon share.
+
+    Attributes:
+        urls: The servers, spelled as their redirects name them.
+        http: How to reach them; Mesos's tokens need ``token_scheme="token="``.
+        poll_seconds: Pause between a response and the next request.
+        retry_most_seconds: Maximum back-off.
+        deadline_seconds: For a whole response, and for the start of a Mesos stream.
+        withdraw_after_seconds: Withdraw all VIPs after this long without a valid response; None keeps them.
+        agent: Only tasks of the agent with this address; empty for all.
+        legacy: Read labels by Minuteman's rules.
+        ipv6: Accept IPv6 VIPs and backends.
+        settings: Load-balancing settings of all VIPs.
+
+    Raises:
+        ConfigurationError: A time or address is invalid, or withdrawal would come before two polls.
+    """
+
+    urls: tuple[str, ...]
+    http: HttpOptions = field(default_factory=HttpOptions)
+    poll_seconds: float = 2.0
+    retry_most_seconds: float = 60.0
+    deadline_seconds: float = 30.0
+    withdraw_after_seconds: float | None = None
+    agent: str = ""
+    legacy: bool = False
+    ipv6: bool = True
+    settings: VIPSettings = field(default_factory=VIPSettings)
+
+    def _validate(self, *other_times: str, first_retry: str) -> None:
+        """Check the times and normalise ``agent``. The arguments are field names."""
+        names = ("poll_seconds", first_retry, "retry_most_seconds", "deadline_seconds", *other_times)
+        times = {name: getattr(self, name) for name in names}
+        check_times(times, poll=first_retry, after=self.withdraw_after_seconds, poll_seconds=self.poll_seconds)
+        object.__setattr__(self, "agent", check_agent(self.agent))
+
+
+OptionsT = TypeVar("OptionsT", bound=TaskSourceOptions)
+
+
+class TaskSource(ABC, Generic[OptionsT]):
+    """A source of VIPs from task labels. ``clock`` returns Unix time, to compare with the timestamps of tasks."""
+
+    _kind: ClassVar[str]
+
+    def __init__(
+        self,
+        options: OptionsT,
+        random: Random | None = None,
+        clock: Callable[[], float] = time.time,  # noqa: TID251 - compared with remote timestamps
+    ) -> None:
+        Servers(options.urls, options.http)  # validate early
+        self.options = options
+        self.clock = clock
+        self.name = f"{self._kind}:{','.join(map(without_secrets, options.urls))}"
+        self.status = OutageStatus()
+        self.memory = TaskMemory()
+        self._random = Random() if random is None else random  # noqa: S311 - for jitter
+        self._warned: frozenset[SourceProblem] = frozenset()
+
+    def states(self) -> AbstractAsyncContextManager[AsyncIterator[SourceState]]:
+        return feeding(self._run)
+
+    @abstractmethod
+    async def _run(self, latest: LatestState) -> None: ...
+
+    async def _build_state(self, tasks: list[Task]) -> SourceState:
+        """Build the VIPs in a thread, then update the counters and log new warnings."""
+        options = self.options
+        tasks = [task for task in tasks if options.agent in {"", task.agent}]
+        result = await trio.to_thread.run_sync(partial(vips_of, tasks, ipv6=options.ipv6, settings=options.settings))
+        self.status.counters.update(tasks=len(tasks), warnings=len(result.warnings))
+        for warning in result.warnings:
+            if warning not in self._warned:
+                _log.warning("%s: %s", self.name, warning)
+        self._warned = frozenset(result.warnings)
+        return result.state
