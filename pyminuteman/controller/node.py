@@ -350,9 +350,10 @@ class Node:
         }
         tables = []
         for reconciler in tuple(self.reconcilers.values()) if drains else ():
-            tables.append(await reconciler.statistics())
+            # A cached reading may lack a backend that was added since, and "no connections" is not asked again.
+            tables.append(await reconciler.statistics(fresh=True))
             if reconciler.status.services and not tables[-1]:
-                return min_seconds  # the statistics are unavailable or stale
+                return min_seconds  # the statistics are unavailable
         left = {target for target in drains if self._controller.has_connections(target, tables)}
         reports = {
             drain_reports.report_key(target): drain_reports.report(drain, connected=target in left)

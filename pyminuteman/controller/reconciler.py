@@ -37,7 +37,7 @@ from pyminuteman.vips.desired import DesiredState
 _RETRY: Final = Backoff(first_seconds=0.5, most_seconds=60.0)
 _DRAIN_POLL_SECONDS: Final = 1.0
 _MIN_DRAIN_POLL_SECONDS: Final = 0.05
-_STATISTICS_FRESH_SECONDS: Final = 1.0
+_STATISTICS_CACHE_SECONDS: Final = 1.0
 _FIGHT_TIMES: Final = 5
 _FIGHT_SECONDS: Final = 600.0
 _EXIT_SECONDS: Final = 60.0
@@ -179,11 +179,11 @@ class Reconciler:
         """Leave the table as it is on exit, regardless of ``on_exit``."""
         self._keep_on_exit = True
 
-    async def statistics(self) -> Mapping[ServiceKey, ServiceStatistics]:
-        """The kernel's counters, at most a second old; empty if unavailable."""
+    async def statistics(self, *, fresh: bool = False) -> Mapping[ServiceKey, ServiceStatistics]:
+        """The kernel's counters, at most a second old, or read now if ``fresh``; empty if unavailable."""
         async with self._statistics_lock:
             at, counters = self._statistics
-            if trio.current_time() - at > _STATISTICS_FRESH_SECONDS:
+            if fresh or trio.current_time() - at > _STATISTICS_CACHE_SECONDS:
                 try:
                     counters = await trio.to_thread.run_sync(self._read_statistics)
                 except IPVSError as error:

@@ -189,6 +189,22 @@ async def test_every_node_sees_the_drain_progress(tmp_path: Path) -> None:
         await until(lambda: connected() == [set()] * 3 == connected(node))
 
 
+@pytest.mark.trio
+async def test_a_drain_is_not_judged_by_counters_from_before_it(tmp_path: Path) -> None:
+    async with cluster(1, tmp_path) as (host,):
+        host.source.push([vip(Backend("10.0.0.1", 8080))])
+        await until(lambda: host.node.reconcilers[""].status.services == 1)
+        await trio.sleep(1.1)  # the reading of the start is too old to be used again
+        await host.node.reconcilers[""].statistics()  # as a request for metrics does
+        host.source.push([vip(Backend("10.0.0.1", 8080), Backend("10.0.0.2", 8080))])
+        await until(lambda: len(host.weights()) == 2)
+        host.kernel.connect(ServiceKey.tcp("11.0.0.1", 80), Destination("10.0.0.2", 8080), active=2)
+        target = (None, BackendKey("10.0.0.2", 8080))
+        await host.node.drain(target, by="ann", reason="")
+        await until(lambda: target in host.node.overrides.drains and not host.node.drain_progress()[target].unknown)
+        assert host.node.drain_progress()[target].connected == {host.node.membership.me.id}
+
+
 def told(node: Node) -> list[str]:
     """What a node has told of operators' marks."""
     return [event.text for event in node.events.since(0) if event.kind in {"drained", "undrained", "weight"}]
