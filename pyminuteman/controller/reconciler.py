@@ -197,6 +197,12 @@ class Reconciler:
             self._statistics_table = self._open_table(Scope.services(()), None)
         return {key: row for key, row in self._statistics_table.statistics().items() if self._kernel.is_ours(key)}
 
+    async def _close_statistics(self) -> None:
+        async with self._statistics_lock:  # a thread may be reading, within the deadline of its socket
+            if self._statistics_table is not None:
+                self._statistics_table.close()
+                self._statistics_table = None  # a namespace's reconciler runs again after a failure
+
     # The loop
 
     async def run(self) -> None:
@@ -216,9 +222,9 @@ class Reconciler:
         finally:
             with trio.CancelScope(shield=True, deadline=trio.current_time() + _EXIT_SECONDS):
                 await self._finish(table)
+            with trio.CancelScope(shield=True):
+                await self._close_statistics()
             table.close()
-            if self._statistics_table is not None:
-                self._statistics_table.close()
 
     async def _sync_loop(self, table: IPVSTable) -> None:
         while True:

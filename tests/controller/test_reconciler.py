@@ -651,3 +651,31 @@ async def test_statistics_cover_our_services_and_are_at_most_a_second_old() -> N
         assert set(await one.reconciler.statistics()) == {WEB}
         first = await one.reconciler.statistics()
         assert await one.reconciler.statistics() == first
+
+
+@pytest.mark.trio
+async def test_a_reconciler_that_ends_waits_for_a_reading_and_can_be_read_again() -> None:
+    reading, go_on = threading.Event(), threading.Event()
+
+    class Slow(FakeKernel):
+        def statistics(self, *arguments: Any) -> Any:
+            reading.set()
+            assert go_on.wait(30)
+            return super().statistics(*arguments)  # raises if it was closed meanwhile
+
+    reconciler = Reconciler(
+        "",
+        open_table=lambda scope, drain: IPVSTable(scope=scope, drain=drain, backend=Slow()),
+        ledger=Ledger(None),
+        options=ReconcilerOptions(scope=MANAGED),
+        emit=lambda *_: None,
+    )
+    async with trio.open_nursery() as readers, trio.open_nursery() as nursery:
+        nursery.start_soon(reconciler.run)
+        reconciler.want(state(vip(1)))
+        await reconciler.settled.wait()
+        readers.start_soon(reconciler.statistics)
+        await until(reading.is_set)
+        threading.Timer(0.2, go_on.set).start()
+        nursery.cancel_scope.cancel()
+    assert await reconciler.statistics(fresh=True) == {}
