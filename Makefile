@@ -4,9 +4,9 @@ export PYTHON
 # Container images often set it. Every worker and every guest would then compile all tests again, 15 s each.
 unexport PYTHONDONTWRITEBYTECODE
 VENV := .venv/bin
-# Much of the tests is waiting. A file's tests stay together, and each worker that meets a kernel test boots a guest of its own. Files go in their
-# own order: else those of few and long tests, on a kernel, would be the last ones, and one worker would be left with them.
-PARALLEL := --numprocesses 4 --dist loadfile --no-loadscope-reorder
+# Much of the tests is waiting. A file's tests stay together, and each worker that meets a kernel test boots a guest of its own. Files go in the
+# order that tests/conftest.py gives them.
+PARALLEL := --numprocesses 5 --dist loadfile --no-loadscope-reorder
 # On a fresh checkout, once and not by all workers at the same time. The run itself reports what cannot be collected.
 COMPILE_TESTS := [ -d tests/vips/__pycache__ ] || $(VENV)/python -m pytest --collect-only >/dev/null || true
 

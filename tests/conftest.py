@@ -76,9 +76,24 @@ def pytest_collection() -> Iterator[None]:
         gc.enable()
 
 
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """What `make quick` leaves out is marked: those, and whatever needs a kernel or runs a loop, which waits for real time."""
     slow = tuple(str(ROOT / "tests" / name) for name in SLOW)
     for item in items:
         if str(item.path).startswith(slow) or item.get_closest_marker("kernel") or item.get_closest_marker("trio"):
             item.add_marker("slow")
+    if hasattr(config, "workerinput"):
+        _spread_guest_tests(items)
+
+
+def _spread_guest_tests(items: list[pytest.Item]) -> None:
+    """Mix the files that need a guest evenly among the others.
+
+    A guest is pinned to one processor. If all workers are in guests at once, these starve each other, or one processor idles.
+    """
+    in_guest = dict.fromkeys(item.path for item in items if item.get_closest_marker("kernel"))
+    others = dict.fromkeys(item.path for item in items if item.path not in in_guest)
+    places = {path: number / len(others) for number, path in enumerate(others)}
+    # They are long, so they end earlier: else one worker would be left with the last.
+    places |= {path: 0.85 * number / len(in_guest) for number, path in enumerate(in_guest)}
+    items.sort(key=lambda item: (places[item.path], item.path))

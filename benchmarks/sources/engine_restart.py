@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -21,6 +22,7 @@ from unittest.mock import patch
 
 from benchmarks.sources.docker_guest import Load
 from benchmarks.sources.docker_stage import LABELS, SETTINGS, have_read
+from pyminuteman.api.client import DaemonClient
 from pyminuteman.testing.daemon_cluster import DaemonCluster
 from pyminuteman.testing.docker_engine import Dockerd, open_dockerd
 
@@ -28,6 +30,8 @@ RATE: Final = 40
 """Requests a second."""
 _FIRST_PORT: Final = 8000
 _SECONDS: Final = 600.0
+_DEFAULT_DRAIN: Final = {"ipvs.drain_seconds": "60"}
+"""A cluster for tests has none, and would cut the requests that are under way when Docker has its ports back."""
 
 
 @contextmanager
@@ -45,7 +49,7 @@ def two_hosts(directory: Path) -> Iterator[tuple[DaemonCluster, Dockerd]]:
         stack.callback(subprocess.run, ["umount", "/sys/fs/cgroup"], check=True)
         path = f"{programs}:{Path(sys.executable).parent}:{os.environ['PATH']}"
         stack.enter_context(patch.dict(os.environ, PATH=path))
-        cluster = stack.enter_context(DaemonCluster(2, directory, settings=SETTINGS))
+        cluster = stack.enter_context(DaemonCluster(2, directory, settings=SETTINGS | _DEFAULT_DRAIN))
         engine = stack.enter_context(open_dockerd(cluster.netns(0)))
         have_read(cluster, [engine])
         yield cluster, engine
@@ -60,10 +64,18 @@ def _start(engine: Dockerd, number: int, network: str) -> None:
     engine.run(f"web{number}", LABELS | {"minuteman.port": str(port)}, "--network", "host", command=command)
 
 
-def _writes(cluster: DaemonCluster) -> int:
-    """How often the VIPs in a kernel were changed."""
-    logs = [cluster.log(node) for node in range(cluster.size)]
-    return sum(log.count(" sync: ") - log.count(" sync: own ports") for log in logs)
+def _writes(cluster: DaemonCluster) -> tuple[int, int]:
+    """How often a kernel's VIPs were changed, and how often the services that stand in for published ports."""
+    logs = "".join(cluster.log(node) for node in range(cluster.size))
+    of_ports = logs.count(" sync: own ports")
+    return logs.count(" sync: ") - of_ports, of_ports
+
+
+def _lists(cluster: DaemonCluster) -> int:
+    """How often the engine's containers were listed."""
+    with DaemonClient(cluster.socket(0)) as client:
+        (count,) = re.findall(r'source="docker",event="lists"} (\d+)', client.text("/metrics"))
+    return int(count)
 
 
 def restart(cluster: DaemonCluster, engine: Dockerd, containers: int, network: str) -> dict[str, Any]:
@@ -76,7 +88,7 @@ def restart(cluster: DaemonCluster, engine: Dockerd, containers: int, network: s
         list(pool.map(lambda number: _start(engine, number, network), range(containers)))
     cluster.start(range(2))
     wait_for(f"{LABELS['minuteman.vip']}, with {containers} backend", 0, 1)
-    before = _writes(cluster)
+    (before, _), lists = _writes(cluster), _lists(cluster)
     load = Load(cluster.netns(1), RATE)
     engine.end()
     wait_for("own ports: add" if network == "published" else "source_failing: docker", 0)
@@ -86,10 +98,13 @@ def restart(cluster: DaemonCluster, engine: Dockerd, containers: int, network: s
     wait_for("own ports: remove" if network == "published" else "source_good: docker", 0)
     time.sleep(5)  # until the last health check has noticed
     found = load.end()
+    writes, port_writes = _writes(cluster)
     return {
         "containers": containers,
         "starting_seconds": round(took, 1),
-        "writes": _writes(cluster) - before,
+        "lists": _lists(cluster) - lists,
+        "writes": writes - before,
+        "port_writes": port_writes,
         "requests": sum(found["answers"].values()) + len(found["failures"]),
         "failed": len(found["failures"]),
         "first_failures": found["failures"][:10],

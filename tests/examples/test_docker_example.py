@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import os
 import re
+import signal
 import subprocess
 from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import pytest
@@ -16,11 +19,11 @@ from tests.support.documents import typed
 from tests.support.tools import needs, tool
 from tests.support.waiting import until
 
-pytestmark = [needs(why_no_dockerd()), pytest.mark.kernel(timeout=300)]
+pytestmark = [needs(why_no_dockerd()), pytest.mark.kernel(timeout=600)]
 
 EXAMPLE = Path(__file__).parents[2] / "examples/docker"
-SECONDS = 60.0
-
+SECONDS = 180.0
+"""A guest on a busy machine takes a minute to start four containers."""
 
 UPLINK = """set -e
 ip link add uplink type dummy && ip link set uplink up
@@ -39,8 +42,9 @@ def hosts(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[DaemonClus
 
 
 @pytest.fixture
-def engine(hosts: tuple[DaemonCluster, Dockerd]) -> Dockerd:
-    return hosts[1]
+def engine(hosts: tuple[DaemonCluster, Dockerd]) -> Iterator[Dockerd]:
+    yield hosts[1]
+    hosts[1].remove_all()  # the example's client would start a process each second, beside the next test
 
 
 def test_the_documented_steps_work(engine: Dockerd, tmp_path: Path) -> None:
@@ -49,25 +53,26 @@ def test_the_documented_steps_work(engine: Dockerd, tmp_path: Path) -> None:
         tool("docker-compose")
         start, look = (command.replace("docker compose", "docker-compose") for command in (start, look))
 
-    def run(command: str, log: Path) -> subprocess.Popen[bytes]:
-        with log.open("wb") as written:
-            return subprocess.Popen(
-                [*engine.inside, "sh", "-c", f"cd {EXAMPLE} && exec {command}"], stdout=written, stderr=written
-            )
-
-    started, balanced, seen = (tmp_path / name for name in ("start.log", "balance.log", "look.log"))
-    assert run(start, started).wait(SECONDS) == 0, started.read_text()
-    processes = [run(balance.removeprefix("sudo "), balanced)]
-    until(lambda: "as desired" in balanced.read_text(), balanced.read_text)
-    processes.append(run(look, seen))
+    @contextmanager
+    def running(command: str, log: Path) -> Iterator[subprocess.Popen[bytes]]:
+        words = [*engine.inside, "sh", "-c", f"cd {EXAMPLE} && exec {command}"]
+        with log.open("wb") as output, subprocess.Popen(words, stdout=output, stderr=output, process_group=0) as process:
+            try:
+                yield process
+            finally:
+                with suppress(ProcessLookupError):
+                    os.killpg(process.pid, signal.SIGTERM)  # nsenter does not pass signals on
 
     def servers() -> set[str]:
         return {line.split()[-1] for line in seen.read_text().splitlines() if "client" in line and len(line.split()[-1]) == 12}
 
-    until(lambda: len(servers()) == 3, seen.read_text)
-    for process in processes:
-        process.terminate()
-        process.wait()
+    started, balanced, seen = (tmp_path / name for name in ("start.log", "balance.log", "look.log"))
+    with running(start, started) as compose:
+        assert compose.wait(SECONDS) == 0, started.read_text()
+    with running(balance.removeprefix("sudo "), balanced):
+        until(lambda: "as desired" in balanced.read_text(), balanced.read_text, SECONDS)
+        with running(look, seen):
+            until(lambda: len(servers()) == 3, seen.read_text, SECONDS)
 
 
 def test_a_container_on_an_ipvlan_is_reached_at_its_own_address(engine: Dockerd) -> None:
@@ -79,8 +84,8 @@ def test_a_container_on_an_ipvlan_is_reached_at_its_own_address(engine: Dockerd)
     assert re.search(r"tcp://11\.0\.0\.9:80 .*\n +-> 10\.9\.0\.2:80 +1\n", shown), shown
 
 
-def test_a_restart_of_the_engine_loses_no_request_and_changes_no_table(hosts: tuple[DaemonCluster, Dockerd]) -> None:
+def test_a_restart_of_the_engine_loses_no_request_and_changes_no_vip(hosts: tuple[DaemonCluster, Dockerd]) -> None:
     """Docker publishes ports one by one: without us, the last of these would refuse connections for a second or more."""
     found = restart(*hosts, 4, "published")
-    assert (found["failed"], found["writes"]) == (0, 0)
+    assert (found["failed"], found["writes"], found["lists"]) == (0, 0, 1), found
     assert found["requests"] > 100
