@@ -3,7 +3,8 @@
  *
  * 1. It never takes the GIL. Shared state is behind a mutex that is held for microseconds.
  * 2. Heartbeats vouch for the whole process: if the loop stops responding, the thread stops sending and detecting failures.
- * 3. The loop is woken only for decisions: a silent neighbour, a table that differs, a message not meant for the detector. */
+ * 3. The loop is woken only for decisions: a silent neighbour, a table that stays different, a message not meant for the
+ * detector. */
 #include "pmm_pulse_internal.h"
 
 #include <math.h>
@@ -37,7 +38,8 @@ struct link {
 	uint8_t identity[IDENTITY_MAX];
 	size_t identity_size;
 	uint32_t hash;
-	bool differed;
+	double repair_at; /* when a table that still differs is reported; infinity while they are equal */
+	bool differs_reported;
 	bool is_new;                          /* the loop has not confirmed the link to the peer yet */
 	bool silent_pending, differs_pending; /* events for the loop */
 	uint64_t reason;
@@ -63,7 +65,7 @@ struct pmm_pulse {
 	struct pmm_detector *detector;
 	struct pmm_gossip *gossip;
 	size_t payload_max;
-	double stall, tick, silence;
+	double stall, tick, silence, repair_after;
 	double ticked_at, silent_since; /* infinity while sending */
 	double planned;                 /* the thread's next scheduled wake-up */
 	uint8_t self[PMM_NODE_SIZE];
@@ -255,15 +257,18 @@ static struct link *link_to(struct pmm_pulse *p, const uint8_t *node)
 
 static void on_heartbeat(struct pmm_pulse *p, struct link *link, const struct pmm_message *message, double now)
 {
-	bool differs = message->hash != p->table;
+	bool was_reported = link->differs_reported;
 
 	pmm_detector_heartbeat(p->detector, link->node, (uint16_t)message->number, message->echo, message->held, now);
-	if (differs || link->differed) {
+	/* Tables differ briefly with every change, while gossip is under way. Only a lasting difference, and its end, is
+	 * worth waking the loop. */
+	link->repair_at = message->hash == p->table ? INFINITY : fmin(link->repair_at, now + p->repair_after);
+	link->differs_reported = now >= link->repair_at;
+	if (link->differs_reported || was_reported) {
 		link->hash = message->hash;
 		link->differs_pending = true;
 		notify_loop(p);
 	}
-	link->differed = differs;
 }
 
 /* Handle a message for the detector. Returns false if the loop must see the payload. */
@@ -525,6 +530,7 @@ int pmm_pulse_start(struct pmm_pulse **out, int socket, struct pmm_ring *ring, c
 	p->wake = eventfd(0, EFD_NONBLOCK | EFD_CLOEXEC);
 	p->event_fd = eventfd(0, EFD_NONBLOCK | EFD_CLOEXEC);
 	p->stall = options->stall;
+	p->repair_after = options->repair_after;
 	p->payload_max = options->payload_max;
 	p->tick = tick;
 	p->silence = silence;
@@ -618,6 +624,7 @@ int pmm_pulse_watch(struct pmm_pulse *p, const uint8_t *node, const uint8_t *boo
 		memcpy(link->boot, boot, PMM_BOOT_SIZE);
 		memcpy(link->identity, identity, size);
 		link->identity_size = size;
+		link->repair_at = clock_now() + p->repair_after / 3; /* as Census.link_made has it */
 		/* Delay the first heartbeat: if it overtook the loop's acceptance, the peer would deny the link. */
 		link->is_new = true;
 		pmm_detector_beat_at(p->detector, node, clock_now() + interval);

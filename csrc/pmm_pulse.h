@@ -59,12 +59,12 @@ void pmm_ring_counters(struct pmm_ring *ring, uint64_t *counters); /* writes PMM
 
 struct pmm_detector;
 
-struct pmm_options { /* the detector's, except gossip_* and payload_max */
+struct pmm_options { /* the detector's, except gossip_*, repair_after and payload_max */
 	double interval, jitter;
 	double timeout_min, timeout_max, timeout_stretched_max;
 	double direct_failure;
 	double stall; /* waking later than this counts as a local stall */
-	double gossip_batch, gossip_urgent;
+	double gossip_batch, gossip_urgent, repair_after;
 	double slack; /* a heartbeat due this soon is sent early, to save a wake-up */
 	uint32_t window, helpers, health_max;
 	uint32_t payload_max; /* bytes of a payload in a datagram */
@@ -81,7 +81,7 @@ enum pmm_kind {
 	PMM_INDIRECT_PROBE = 4, /* number; node: the target */
 	PMM_INDIRECT_REPLY = 5, /* likewise */
 	PMM_SILENT = 6,         /* nothing to send: node is dead (number 0), or only our path to it is bad (1) */
-	PMM_DIFFERS = 7,        /* nothing to send: node's table has the hash `number`, or had another until now */
+	PMM_DIFFERS = 7,        /* nothing to send: node's table has differed for repair_after; its hash is `number` now */
 	PMM_PAYLOAD = 8         /* nothing to send: a payload for the loop */
 };
 

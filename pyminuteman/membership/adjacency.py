@@ -14,7 +14,7 @@ which nodes forget at different times, do not make tables differ.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator
 from typing import Final, NamedTuple
 
 from pyminuteman.addresses import NodeId
@@ -188,8 +188,8 @@ class AdjacencyTable:
         one, other = self._entries.get(first), self._entries.get(second)
         return one is not None and other is not None and second in one.neighbours and first in other.neighbours
 
-    def linked_neighbours(self, node: NodeId) -> list[NodeId]:
-        """The node's neighbours that also list it, sorted by id."""
+    def linked_neighbours(self, node: NodeId, without: Container[NodeId] = ()) -> list[NodeId]:
+        """The node's neighbours that also list it, sorted by id. Those in ``without`` are skipped before any lookup."""
         entry = self._entries.get(node)
         if entry is None or node in self._void:
             return []
@@ -197,7 +197,7 @@ class AdjacencyTable:
         return [
             other
             for other in entry.record.neighbours
-            if other in entries and node in entries[other].neighbours and other not in void
+            if other not in without and other in entries and node in entries[other].neighbours and other not in void
         ]
 
     def stands(self, accusation: Version) -> bool:

@@ -44,7 +44,8 @@ from pyminuteman.membership.views import ActiveView
 
 _ACCUSED_SECONDS: Final = 10.0
 """How long our record repeats an unrefuted accusation: long enough to reach every member."""
-_REFRESH_MIN_SECONDS: Final = 0.002
+REFRESH_BATCH_SECONDS: Final = 0.002
+"""How long a lost link waits for others before reachability is recomputed."""
 _REFRESH_PER_MEMBER_SECONDS: Final = 20e-6
 """Recomputing reachability costs about 1 us a member, so this limits it to a twentieth of a core."""
 _EPOCH_PAUSE_SECONDS: Final = 5.0
@@ -203,12 +204,12 @@ class Census:
         records = [entry.encoded for node in request.ids if (entry := self.table.get(node)) is not None]
         return [Send(sender.endpoint, (Records(tuple(records)),))] if records else []
 
-    def compare(self, peer: Peer, their_hash: int, now: float) -> list[Step]:
-        """Start a table comparison once a neighbour's hash has differed from ours for a while."""
+    def compare(self, peer: Peer, their_hash: int, now: float, *, has_lasted: bool = False) -> list[Step]:
+        """Start a table comparison once a neighbour's hash has differed from ours for a while, or at once if ``has_lasted``."""
         if their_hash == self.table.hash:
             self._repair_at.pop(peer.id, None)
             return []
-        at = self._repair_at.setdefault(peer.id, now + self._config.repair_after_seconds)
+        at = self._repair_at.setdefault(peer.id, now if has_lasted else now + self._config.repair_after_seconds)
         # One neighbour at a time: syncing with it usually brings us level with the others too.
         if now < max(at, self._compared_at + self._config.repair_after_seconds):
             return []
@@ -332,7 +333,7 @@ class Census:
             if self.reach.is_stale and not self._refresh_planned:
                 self._refresh_planned = True
                 pace = self._refreshed_at + len(self.table) * _REFRESH_PER_MEMBER_SECONDS
-                steps.append(SetTimer(RefreshDue(), max(now + _REFRESH_MIN_SECONDS, pace)))
+                steps.append(SetTimer(RefreshDue(), max(now + REFRESH_BATCH_SECONDS, pace)))
         if node != self.table.me:
             steps += self._apply_peer_record(previous, record, now)
         for accused in _new_accusations(change):

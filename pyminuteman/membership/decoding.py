@@ -39,7 +39,7 @@ from pyminuteman.membership.messages import (
     TableSummary,
     Unicast,
 )
-from pyminuteman.membership.records import BODY_MAX_BYTES, VERSION_LAYOUT, EncodedRecord, Version, unpack_endpoint
+from pyminuteman.membership.records import BODY_MAX_BYTES, VERSION_LAYOUT, EncodedRecord, Version, shared_id, unpack_endpoint
 
 LIST_MAX: Final = 512
 """Maximum length of a MessagePack array."""
@@ -67,7 +67,7 @@ def _integer(value: object, maximum: int, minimum: int = 0) -> int:
 def _node_id(value: object) -> NodeId:
     if type(value) is not bytes:
         raise ValueError("a node id is bytes")
-    return NodeId(value)
+    return shared_id(value)
 
 
 def _bytes(value: object, unit: int, maximum: int) -> bytes:

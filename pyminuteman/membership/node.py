@@ -15,7 +15,7 @@ from typing import Final, assert_never
 
 from pyminuteman.addresses import Endpoint, NodeId
 from pyminuteman.membership.admission import Admission
-from pyminuteman.membership.census import Census
+from pyminuteman.membership.census import REFRESH_BATCH_SECONDS, Census
 from pyminuteman.membership.config import MembershipConfig
 from pyminuteman.membership.detector import Detector
 from pyminuteman.membership.effects import Delivered, Effect, LocalStall, Notify, Received, Send, ViewChanged
@@ -87,8 +87,8 @@ from pyminuteman.membership.timers import TimerHeap
 
 TOPIC_MAX_BYTES: Final = 64
 """Longest topic of a multicast, in UTF-8."""
-_HEARTBEAT_SLACK_SECONDS: Final = 0.012
-"""Heartbeats due this soon are sent early when the node is awake anyway, to save a wake-up."""
+_EARLY_SECONDS: Final[dict[type[Timer], float]] = {HeartbeatDue: 0.012, RefreshDue: REFRESH_BATCH_SECONDS}
+"""Timers that fire this much early when the node is awake anyway. On a busy host each wake-up waits for a processor."""
 _FAILURE_TIMERS: Final = (DeadlineDue, OrphanDue, DownDue)
 """Timers that treat silence as failure. A local stall postpones them."""
 
@@ -204,9 +204,7 @@ class MembershipNode:
         if self._left:
             return []
         effects = self._detect_stall(now)
-        for timer, due in self._timers.pop(
-            lambda timer: now + _HEARTBEAT_SLACK_SECONDS if type(timer) is HeartbeatDue else now
-        ):
+        for timer, due in self._timers.pop(lambda timer: now + _EARLY_SECONDS.get(type(timer), 0.0)):
             effects += self._run(self._fire(timer, due, now), now)
         return effects
 
@@ -215,9 +213,11 @@ class MembershipNode:
         return [] if self._left else self._run([LinkSilent(node, reason)], now)
 
     def differs(self, node: NodeId, their_hash: int, now: float) -> list[Effect]:
-        """Process a neighbour's table hash, which an external detector reports when it differs from ours or stops differing."""
+        """Compare tables with a neighbour whose hash, as an external detector reports, has differed from ours for a while."""
         peer = self._detector.neighbour(node)
-        return [] if peer is None or self._left else self._run(self._census.compare(peer, their_hash, now), now)
+        return (
+            [] if peer is None or self._left else self._run(self._census.compare(peer, their_hash, now, has_lasted=True), now)
+        )
 
     def multicast(self, topic: str, payload: bytes, now: float, *, record_route: bool = False) -> list[Effect]:
         """Send ``payload`` to every reachable member, to be delivered there once.

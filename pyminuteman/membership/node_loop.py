@@ -123,7 +123,7 @@ class NodeLoop:
 
     def _update_pulse(self) -> None:
         if self._pulse is not None:
-            self._pulse.follow(self.node)
+            self._pulse.follow(self.node, trio.current_time())
 
     def _drain(self) -> int:
         """Process up to one turn of pending events, and return how many."""

@@ -14,7 +14,8 @@ from __future__ import annotations
 
 import errno
 import os
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
+from math import inf
 from typing import Any, Final
 
 from pyminuteman.addresses import Endpoint, NodeId
@@ -41,6 +42,8 @@ SILENCE_SECONDS: Final = 5.0
 _TICK_SECONDS: Final = 1.0
 _SLACK_SECONDS: Final = 0.012
 """Heartbeats due this soon are sent early when the thread is awake anyway, to save a wake-up."""
+_HELPERS_SECONDS: Final = 0.5
+"""A neighbour that has enough helpers keeps them this long after a change, so that the news of a failure is handled first."""
 _WATCHED_MAX: Final = 256
 
 
@@ -58,6 +61,7 @@ def options_of(config: MembershipConfig, overhead: int = 0) -> Any:
             "stall": config.stall_seconds,
             "gossip_batch": config.gossip_batch_seconds,
             "gossip_urgent": config.gossip_urgent_seconds,
+            "repair_after": config.repair_after_seconds,
             "slack": _SLACK_SECONDS,
             "window": config.round_trip_window,
             "helpers": config.indirect_probes,
@@ -82,6 +86,7 @@ class _Detector:
     def __init__(self, pulse: Any) -> None:
         self._pulse = pulse
         self.peers: dict[NodeId, Peer] = {}
+        self.short_of_helpers: set[NodeId] = set()
 
     def watch(self, peer: Peer, boot: bytes, interval: float, now: float) -> list[Step]:  # noqa: ARG002 - it has its own clock
         identity = encode_identity(peer)
@@ -89,9 +94,11 @@ class _Detector:
         if status:
             raise OSError(-status, os.strerror(-status))
         self.peers[peer.id] = peer
+        self.short_of_helpers.add(peer.id)
         return []
 
     def unwatch(self, node: NodeId) -> None:
+        self.short_of_helpers.discard(node)
         if self.peers.pop(node, None) is not None:
             lib.pmm_pulse_unwatch(self._pulse, node)
 
@@ -239,8 +246,8 @@ class Pulse:
         self._targets: dict[Endpoint, Any] = {}
         self._me: Record | None = None
         self._table_state: tuple[int, bool] | None = None
-        self._records: dict[NodeId, Record | None] = {}
-        self._active: tuple[Peer, ...] = ()
+        self._helpers_wanted = config.indirect_probes
+        self._helpers_due = inf
 
     def close(self) -> None:
         """Stop the thread. Idempotent."""
@@ -299,7 +306,7 @@ class Pulse:
         if lib.pmm_pulse_send(self._pulse, plain, len(plain), target) == -errno.EOVERFLOW:
             raise KeyringError(EXHAUSTED)
 
-    def follow(self, node: MembershipNode) -> None:
+    def follow(self, node: MembershipNode, now: float) -> None:
         """Pass changes of the node's state to the thread: our identity, the table hash, and each neighbour's helpers."""
         if node.has_left:
             for neighbour in list(self.detector.peers):
@@ -308,16 +315,23 @@ class Pulse:
         if node.me is not self._me:
             self._introduce(node.me)
         table_state = node.table_hash, node.accuses
-        active = node.active_view
-        if table_state == self._table_state and active == self._active:
-            return
-        lib.pmm_pulse_table(self._pulse, *table_state)
-        records = {neighbour: node.record(neighbour) for neighbour in self.detector.peers}
-        for neighbour, record in records.items():
-            if record is not self._records.get(neighbour) or active != self._active:
-                helpers = _endpoints([helper.endpoint for helper in node.helpers(neighbour)])
-                lib.pmm_pulse_helpers(self._pulse, neighbour, helpers, len(helpers))
-        self._table_state, self._active, self._records = table_state, active, records
+        if table_state != self._table_state:  # as it does with every change of a link
+            self._table_state = table_state
+            lib.pmm_pulse_table(self._pulse, *table_state)
+            self._helpers_due = min(self._helpers_due, now + _HELPERS_SECONDS)
+            self._set_helpers(node, self.detector.short_of_helpers)
+        if now >= self._helpers_due:
+            self._helpers_due = inf
+            self._set_helpers(node, self.detector.peers)
+
+    def _set_helpers(self, node: MembershipNode, neighbours: Iterable[NodeId]) -> None:
+        for neighbour in list(neighbours):
+            helpers = _endpoints([helper.endpoint for helper in node.helpers(neighbour)])
+            lib.pmm_pulse_helpers(self._pulse, neighbour, helpers, len(helpers))
+            if len(helpers) >= self._helpers_wanted:
+                self.detector.short_of_helpers.discard(neighbour)
+            else:
+                self.detector.short_of_helpers.add(neighbour)
 
     def _introduce(self, me: Record) -> None:
         before, self._me = self._me, me

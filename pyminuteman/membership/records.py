@@ -42,6 +42,10 @@ _FIELDS_MIN: Final = 9
 _CONTROL: Final = re.compile("[\0-\x1f\x7f-\x9f]")
 """Characters banned from names and tags, which are shown on terminals. Not ``isprintable``: that depends on Python's Unicode
 version, and would reject nodes for being newer."""
+_ID: Final = re.compile(b".{%d}" % NodeId.SIZE, re.DOTALL)
+
+shared_id: Final = lru_cache(maxsize=4096)(NodeId)
+"""One object for equal ids of received records: it saves memory, and dictionaries find it without hashing or comparing."""
 
 
 def _refuse(*_value: object) -> NoReturn:
@@ -246,17 +250,17 @@ def _tag(key: str, value: str) -> tuple[str, str]:
 def _ids(packed: bytes) -> tuple[NodeId, ...]:
     if not isinstance(packed, bytes) or len(packed) % NodeId.SIZE or len(packed) > _NEIGHBOURS_MAX * NodeId.SIZE:
         raise ValueError("node ids")
-    # Of the right size already, so NodeId's own check is left out: with seven neighbours that is a third of the whole decoding.
-    ids = tuple([bytes.__new__(NodeId, packed[at : at + NodeId.SIZE]) for at in range(0, len(packed), NodeId.SIZE)])
+    ids = tuple(map(shared_id, _ID.findall(packed)))
     if any(map(ge, ids, ids[1:])):
         raise ValueError("node ids out of order")
     return ids
 
 
+@lru_cache(maxsize=256)  # all neighbours of a failed node make the same accusation
 def _versions(packed: bytes) -> tuple[Version, ...]:
     if not isinstance(packed, bytes) or len(packed) % VERSION_LAYOUT.size or len(packed) > ACCUSED_MAX * VERSION_LAYOUT.size:
         raise ValueError("versions")
-    versions = tuple([Version(NodeId(id_), *rest) for id_, *rest in VERSION_LAYOUT.iter_unpack(packed)])
+    versions = tuple([Version(shared_id(id_), *rest) for id_, *rest in VERSION_LAYOUT.iter_unpack(packed)])
     if any(one.id >= other.id for one, other in pairwise(versions)):
         raise ValueError("versions out of order")
     return versions

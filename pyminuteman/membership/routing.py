@@ -26,10 +26,9 @@ def breadth_first(table: AdjacencyTable, root: NodeId) -> dict[NodeId, NodeId]:
     queue = deque([root])
     while queue:
         node = queue.popleft()
-        for neighbour in table.linked_neighbours(node):
-            if neighbour not in parents:
-                parents[neighbour] = node
-                queue.append(neighbour)
+        for neighbour in table.linked_neighbours(node, without=parents):
+            parents[neighbour] = node
+            queue.append(neighbour)
     return parents
 
 
@@ -121,11 +120,10 @@ class Reachability:
         queue = deque([outside])
         while queue:
             node = queue.popleft()
-            for neighbour in self._table.linked_neighbours(node):
-                if neighbour not in self._parents:
-                    self._attach(neighbour, node)
-                    gained.append(neighbour)
-                    queue.append(neighbour)
+            for neighbour in self._table.linked_neighbours(node, without=self._parents):
+                self._attach(neighbour, node)
+                gained.append(neighbour)
+                queue.append(neighbour)
         return gained
 
     def _attach(self, child: NodeId, parent: NodeId) -> None:

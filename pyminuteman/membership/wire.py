@@ -38,7 +38,7 @@ class Silent:
 
 @dataclass(frozen=True, slots=True)
 class Differs:
-    """A neighbour's table hash differs from ours, or has just stopped differing."""
+    """A neighbour's table hash has differed from ours for ``repair_after_seconds``. It may be equal by now."""
 
     node: NodeId
     hash: int

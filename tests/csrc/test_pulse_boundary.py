@@ -38,7 +38,7 @@ def test_a_sender_with_an_invalid_endpoint_gets_no_reply(place: str) -> None:
     with own_namespace(), closing(NetworkTransport(Endpoint("127.0.0.1", 0))) as transport:
         node = make_node(0)
         with closing(Pulse(transport, PlainRing(cluster="test"), MembershipConfig(), node.me.id)) as pulse:
-            pulse.follow(node)
+            pulse.follow(node, 0.0)
             (payload,), _ = pack([Probe(5)], Peer(node_id(1), 7, Endpoint.parse(place)), limit=1100)
             with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as other:
                 other.sendto(PlainRing(cluster="test").seal(payload), transport.bound)

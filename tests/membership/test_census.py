@@ -749,6 +749,14 @@ def test_tables_are_compared_with_one_neighbour_at_a_time() -> None:
     assert [compared(SETTLED + times * after) for times in (0, 0.9, 1.1, 1.2)] == [[1], [], [2], []]
 
 
+def test_a_difference_that_has_lasted_is_compared_at_once_but_not_again() -> None:
+    census = Setting(1).census
+    ours, peer = census.table.hash, make_peer(1)
+    assert census.compare(peer, ours, SETTLED) == []
+    assert census.compare(peer, ours + 1, SETTLED, has_lasted=True) != []
+    assert census.compare(peer, ours + 1, SETTLED + 2 * CONFIG.repair_after_seconds, has_lasted=True) == []
+
+
 def test_a_new_neighbour_is_compared_with_sooner() -> None:
     setting = Setting(1)
     soon = START + 1.01 * CONFIG.repair_after_seconds / 3

@@ -18,7 +18,7 @@ from typing import TypeVar
 import pytest
 import trio
 
-from pyminuteman.addresses import Endpoint
+from pyminuteman.addresses import Endpoint, NodeId
 from pyminuteman.membership import pulse as pulse_module
 from pyminuteman.membership.codec import pack, unpack
 from pyminuteman.membership.config import MembershipConfig
@@ -106,7 +106,7 @@ class Setting:
         self.pulse = Pulse(self.transport, self.ring, CONFIG, self.node.me.id)
         stack.callback(self.pulse.close)
         self._stack = stack
-        self.pulse.follow(self.node)
+        self.pulse.follow(self.node, 0.0)
 
     def neighbour(self, number: int = 1, *, watched: bool = True) -> Neighbour:
         made = Neighbour(number, self._make_ring(), self.transport.bound)
@@ -185,6 +185,7 @@ def test_a_new_neighbour_is_greeted_when_the_loop_has_said_yes(setting: Setting)
 def test_news_that_wait_for_the_loop_come_before_a_table_that_differs_and_once(setting: Setting) -> None:
     """The news may be the difference; and of each node only the newest is left when the loop comes late."""
     one, two = setting.neighbour(1), setting.neighbour(2)
+    time.sleep(CONFIG.repair_after_seconds / 3)  # from then on, a new neighbour's difference is reported
     for version in range(1, 4):
         for each in (one, two):
             each.say(Records((make_record(9, version=version).encode(),)), named=False)
@@ -277,17 +278,44 @@ def test_other_messages_are_passed_to_the_loop(setting: Setting) -> None:
         assert payload.size > len(payload.plain)
 
 
-def test_a_table_that_differs_wakes_the_loop_and_so_does_its_end(setting: Setting) -> None:
+def test_a_table_wakes_the_loop_only_when_it_stays_different(setting: Setting) -> None:
     one = setting.neighbour()
     ours = setting.node.table_hash
-    one.say(Heartbeat(1, 0, 0, ours))
-    one.say(Heartbeat(2, 0, 0, ours ^ 1))
-    assert setting.event(Differs) == Differs(one.me.id, ours ^ 1)
-    one.say(Heartbeat(3, 0, 0, ours))
-    assert setting.event(Differs) == Differs(one.me.id, ours)
-    one.say(Heartbeat(4, 0, 0, ours))
-    one.has_been_heard()
-    assert setting.pulse.take() is None
+
+    def reported(number: int, table_hash: int) -> list[Event]:
+        one.say(Heartbeat(number, 0, 0, table_hash))
+        one.has_been_heard()
+        return [event for event in iter(setting.pulse.take, None) if isinstance(event, Differs)]
+
+    assert reported(1, ours) == []
+    time.sleep(CONFIG.repair_after_seconds)
+    assert reported(2, ours ^ 1) == []
+    time.sleep(CONFIG.repair_after_seconds)
+    assert reported(3, ours ^ 2) == [Differs(one.me.id, ours ^ 2)]
+    assert reported(4, ours) == [Differs(one.me.id, ours)], "the end of a difference that has lasted"
+    assert reported(5, ours) == reported(6, ours ^ 1) == []
+
+
+def test_helpers_are_replaced_later_unless_there_are_too_few(setting: Setting, monkeypatch: pytest.MonkeyPatch) -> None:
+    enough, short = setting.neighbour(1).me, setting.neighbour(2).me
+    asked: list[NodeId] = []
+
+    def helpers(neighbour: NodeId) -> list[Peer]:
+        asked.append(neighbour)
+        return [short] * CONFIG.indirect_probes if neighbour == enough.id else [enough]
+
+    def asked_at(now: float, *, changed: bool) -> set[NodeId]:
+        asked.clear()
+        if changed:
+            setting.node.update(now, tags={"at": str(now)})
+        setting.pulse.follow(setting.node, now)
+        return set(asked)
+
+    monkeypatch.setattr(setting.node, "helpers", helpers)
+    assert asked_at(0.1, changed=True) == {enough.id, short.id}
+    assert asked_at(0.2, changed=True) == {short.id}
+    assert asked_at(1.0, changed=False) == {enough.id, short.id}
+    assert asked_at(2.0, changed=False) == set()
 
 
 def test_a_neighbour_that_has_moved_is_spoken_to_where_it_is_now(setting: Setting) -> None:
