@@ -7,6 +7,7 @@ is eight times faster: that matters with 100,000 destinations.
 from __future__ import annotations
 
 import re
+from functools import lru_cache
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
 from socket import AF_INET, AF_INET6, inet_ntop, inet_pton
 from typing import Final, NamedTuple, Self, TypeAlias
@@ -52,12 +53,16 @@ def canonical_address(address: Address) -> str:
     Raises:
         ValueError: Not an IP address.
     """
-    return format_address(parse_address(address)[1])
+    return _shared_address(parse_address(address)[1])
 
 
 def format_address(packed: bytes) -> str:
     """Print 4 or 16 bytes as an address, IPv6 in the short form of RFC 5952."""
     return inet_ntop(IPV4 if len(packed) == 4 else IPV6, packed)  # noqa: PLR2004 - the size of an IPv4 address
+
+
+_shared_address: Final = lru_cache(maxsize=1024)(format_address)
+"""The backends of a host then share one string for its address."""
 
 
 def format_endpoint(address: str, port: int) -> str:

@@ -5,11 +5,12 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Mapping
 from dataclasses import dataclass
-from importlib import resources
-from importlib.resources.abc import Traversable
+from pathlib import Path
 from types import MappingProxyType
 from typing import Final
 
+PACKAGE: Final = Path(__file__).parent
+"""A package with C modules is never zipped, and importlib.resources would load zipfile into every daemon."""
 _TYPES: Final[Mapping[str, str]] = {
     ".css": "text/css; charset=utf-8",
     ".js": "text/javascript; charset=utf-8",
@@ -30,7 +31,7 @@ class Asset:
     """Strong, quoted hash of the content. With ``Cache-Control: no-cache`` a browser revalidates once per page load."""
 
 
-def _read(directory: Traversable, prefix: str) -> dict[str, Asset]:
+def _read(directory: Path, prefix: str) -> dict[str, Asset]:
     assets = {}
     for entry in sorted(directory.iterdir(), key=lambda entry: entry.name):
         if entry.is_dir():
@@ -51,4 +52,4 @@ def load_assets() -> Mapping[str, Asset]:
     Raises:
         OSError: A file of the installation cannot be read.
     """
-    return MappingProxyType(_read(resources.files("pyminuteman.api") / "web", ""))
+    return MappingProxyType(_read(PACKAGE / "web", ""))

@@ -14,14 +14,13 @@ import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from datetime import UTC, datetime
 from functools import cached_property, lru_cache
-from importlib import resources
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import quote
 
 from pyminuteman.addresses import format_endpoint
 from pyminuteman.api import schema
-from pyminuteman.api.assets import Asset, load_assets
+from pyminuteman.api.assets import PACKAGE, Asset, load_assets
 
 if TYPE_CHECKING:
     from jinja2 import Template
@@ -52,10 +51,9 @@ class WebPage:
     """
 
     def __init__(self) -> None:
-        package = resources.files("pyminuteman.api")
         self.files: Mapping[str, Asset] = load_assets()
-        self._source = (package / "page.html").read_text("utf-8")
-        self._look: dict[str, Any] = json.loads((package / "page.json").read_bytes())
+        self._source = (PACKAGE / "page.html").read_text("utf-8")
+        self._look: dict[str, Any] = json.loads((PACKAGE / "page.json").read_bytes())
 
     @cached_property
     def _template(self) -> Template:

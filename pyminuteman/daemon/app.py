@@ -17,7 +17,7 @@ from pyminuteman.controller.restart import announce_exit, clear_restart
 from pyminuteman.controller.running_node import RunningNode
 from pyminuteman.daemon import composition as make
 from pyminuteman.daemon.config.settings import DaemonConfig
-from pyminuteman.daemon.heap import collect_daily
+from pyminuteman.daemon.heap import collect_daily, trim_heap
 from pyminuteman.daemon.notify import Notifier
 from pyminuteman.daemon.reloading import Reloader
 from pyminuteman.daemon.signals import SIGNALS, SignalHandler
@@ -49,13 +49,13 @@ async def run(config: DaemonConfig, load: Callable[[], DaemonConfig], plain: Cal
             async with AsyncExitStack() as stack:
                 reader, traffic_reader = (stack.enter_context(closing(NetlinkBackend())) for _ in range(2))
                 await outer.start(be_sole_daemon, reader)
-                setup = await set_up(config, events)
                 membership = await enter(stack, lambda: make.membership_of(config), notifier)
                 await join(config, membership)
                 own, watch = make.own_addresses(config, membership), ConnectionWatch(reader)
-                names = await stack.enter_async_context(open_names(config.names.dns_bind, config.names.zone, events.emit))
                 store = await enter(stack, lambda: make.store_of(config, membership), notifier)
                 await stack.enter_async_context(announce_exit(membership, store, lambda: handler.leaves))
+                setup = await set_up(config, events)  # meanwhile the store catches up with the cluster
+                names = await stack.enter_async_context(open_names(config.names.dns_bind, config.names.zone, events.emit))
                 reconciler = make.reconciler(config, emit=events.emit, host=setup, synced=names.publish if names else None)
                 node = Node(
                     NodeParts(
@@ -94,6 +94,7 @@ async def run(config: DaemonConfig, load: Callable[[], DaemonConfig], plain: Cal
                     nursery.start_soon(clear_restart, store, node.ready)
                     await node.ready.wait()
                     notifier.ready(f"{membership.me.name} in {config.cluster.name}")
+                    trim_heap()  # of what importing and the first reading of sources have left
                 notifier.stopping()
             outer.cancel_scope.cancel()
     return handler.leaves

@@ -177,7 +177,7 @@ class Replica:
 
     def wake(self, now: float) -> list[Output]:
         if now >= self._tick_at:
-            self._tick_at = floor(now) + _TICK_SECONDS
+            self._tick_at = min(floor(now) + _TICK_SECONDS, self._alone_at if now < self._alone_at else inf)
             self._replication.refill(now)
             self._lapse(now)
             self.shared.collect(now + self._wall_offset)

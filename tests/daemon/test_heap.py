@@ -81,3 +81,23 @@ async def test_full_garbage_collection_runs_daily(monkeypatch: pytest.MonkeyPatc
         await collect_daily()
     assert 10 <= len(found) <= 20
     assert gc.get_threshold() == before
+
+
+def test_free_pages_inside_the_heap_are_returned() -> None:
+    program = r"""
+import re
+from pathlib import Path
+from pyminuteman.daemon.heap import trim_heap
+
+def resident():
+    return int(re.search(r"RssAnon:\s+(\d+)", Path("/proc/self/status").read_text())[1])
+
+blocks = [b"x" * 50_000 + bytes(1) for _ in range(400)]
+kept = blocks[::20], blocks[-1]
+del blocks
+before = resident()
+trim_heap()
+print(before - resident())
+"""
+    returned_kib = int(subprocess.run([sys.executable, "-c", program], capture_output=True, check=True).stdout)
+    assert returned_kib > 10_000

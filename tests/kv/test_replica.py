@@ -197,6 +197,16 @@ def test_a_node_alone_is_ready_before_long() -> None:
     assert cluster.replicas[1].is_ready
 
 
+@pytest.mark.parametrize("begin", [100.0, 100.1, 100.9])
+def test_a_lone_node_is_ready_on_time_whenever_it_starts(begin: float) -> None:
+    replica = Replica(actor(1), limits=StoreLimits(), rng=random.Random(1), wall_offset=0.0, alone_seconds=2.0)  # noqa: S311
+    replica.start(begin)
+    while not replica.is_ready:
+        now = replica.next_wake
+        replica.wake(now)
+    assert now == begin + 2.0
+
+
 def test_replicas_that_always_differ_are_ready_all_the_same() -> None:
     cluster = Cluster(2)
     one, other = cluster.replicas.values()
