@@ -22,8 +22,8 @@ from tests.support.waiting import until
 pytestmark = [needs(why_no_dockerd()), pytest.mark.kernel(timeout=600)]
 
 EXAMPLE = Path(__file__).parents[2] / "examples/docker"
-SECONDS = 180.0
-"""A guest on a busy machine takes a minute to start four containers."""
+SECONDS = 300.0
+"""A guest on a busy machine takes minutes to start four containers."""
 
 UPLINK = """set -e
 ip link add uplink type dummy && ip link set uplink up
@@ -55,7 +55,7 @@ def test_the_documented_steps_work(engine: Dockerd, tmp_path: Path) -> None:
 
     @contextmanager
     def running(command: str, log: Path) -> Iterator[subprocess.Popen[bytes]]:
-        words = [*engine.inside, "sh", "-c", f"cd {EXAMPLE} && exec {command}"]
+        words = [*engine.inside, f"COMPOSE_HTTP_TIMEOUT={SECONDS:.0f}", "sh", "-c", f"cd {EXAMPLE} && exec {command}"]
         with log.open("wb") as output, subprocess.Popen(words, stdout=output, stderr=output, process_group=0) as process:
             try:
                 yield process
