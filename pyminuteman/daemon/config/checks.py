@@ -244,7 +244,8 @@ def _about_unused(config: DaemonConfig) -> Remarks:
     elif host.announce == host.masquerade == "none" and not (host.guard or host.portmap_bypass or host.sysctls):
         yield "host.setup", "nothing is left to set up: write setup = false"
     if config.namespaces.directory is not None:
-        what = "entering namespaces needs CAP_SYS_ADMIN: under systemd, minuteman.service.d/namespaces.conf grants it"
+        # Released wording, which programs may compare in the JSON of check-config.
+        what = "to enter them takes CAP_SYS_ADMIN: of a service, minuteman.service.d/namespaces.conf grants it"
         yield "namespaces.directory", what
     if config.ipvs.adopt == "everything":
         what = "services in the managed networks that no VIP wants are removed, whoever made them; use it for a migration only"

@@ -55,7 +55,7 @@ def file_remarks(config: DaemonConfig) -> Iterator[Remark]:
     for place, path in _named(config, (*_OWNER_ONLY, *_PRIVATE, *_PUBLIC)):
         status = _status(path, follow=True)
         if isinstance(status, str):
-            yield Remark(place_text(place), f"{path} cannot be accessed: {status}")
+            yield Remark(place_text(place), f"{path} cannot be looked at: {status}")  # released wording, in JSON output
 
 
 def _named(config: DaemonConfig, places: tuple[Place, ...]) -> Iterator[tuple[Place, Path]]:
