@@ -97,7 +97,7 @@ def restart(containers: int, network: str) -> dict[str, Any]:
     command = [sys.executable, "-m", "benchmarks.sources.engine_restart", str(containers), network]
     guest = Guest(command, mem="8G", rw=[], cwd=str(HERE.parents[1]), modules=MODULES, timeout=3600)
     if guest.run(out.extend, talk.extend):
-        raise RuntimeError(f"the guest ended early: {talk[-2000:].decode(errors='replace')}")
+        raise RuntimeError(f"the guest ended early: {(guest.console[-2000:] + talk[-2000:]).decode(errors='replace')}")
     found: dict[str, Any] = json.loads(out)
     return found
 
@@ -110,7 +110,9 @@ def aims(data: Mapping[str, Any]) -> Iterator[Aim]:
     yield Aim("stop, median", 0.3, stop["median"], "s")
     yield Aim("stop, worst", 0.3, stop["most"], "s")
     for network, found in data["restarts"].items():
-        yield Aim(f"writes to the kernels while the engine restarts, {RESTARTS[network]}", 0, found["writes"])
+        yield Aim(f"restart, {RESTARTS[network]}: failed requests", 0, found["failed"])
+        yield Aim(f"restart, {RESTARTS[network]}: writes to VIPs", 0, found["writes"])
+        yield Aim(f"restart, {RESTARTS[network]}: any writes to a kernel", 0, found["writes"] + found["port_writes"])
 
 
 def markdown(data: Mapping[str, Any]) -> str:
@@ -123,13 +125,13 @@ def markdown(data: Mapping[str, Any]) -> str:
         [
             str(found["containers"]),
             RESTARTS[network],
-            *(str(found[key]) for key in ("starting_seconds", "writes", "requests", "failed")),
+            *(str(found[key]) for key in ("starting_seconds", "lists", "writes", "port_writes", "requests", "failed")),
         ]
         for network, found in data["restarts"].items()
     ]
     return (
         f"{table(['seconds from when', 'n', 'least', 'median', 'p95', 'most'], rows)}\n\nBelow 0: before the command had returned.\n\n"
-        f"{table(['engine restarted with containers', 'network', 'its start, s', 'writes to the kernels', 'requests', 'failed'], costs)}\n\n"
+        f"{table(['engine restarted with containers', 'network', 'its start, s', 'lists', 'writes to VIPs', 'writes for published ports', 'requests', 'failed'], costs)}\n\n"
         f"{aims_table(aims(data))}\n\n"
         f"{measured_on(data['machine'])}, Docker {data['docker']}; IPVS of Linux {data['kernel']} in a user-mode-linux guest. "
         f"Load of the machine before {data['load_before']}, after {data['load_after']}.\n"
@@ -143,7 +145,7 @@ def main() -> None:
         "--containers",
         type=int,
         default=40,
-        help="how many a restarted engine has (default %(default)s; 200 take half an hour)",
+        help="how many a restarted engine has (default %(default)s; with 100 the guest has panicked)",
     )
     parser.add_argument("--save", action="store_true", help="write results/ and the figures in README.md")
     options = parser.parse_args()

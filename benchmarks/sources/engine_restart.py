@@ -9,6 +9,7 @@ import json
 import os
 import re
 import shutil
+import signal
 import subprocess
 import sys
 import tempfile
@@ -99,10 +100,15 @@ def restart(cluster: DaemonCluster, engine: Dockerd, containers: int, network: s
     time.sleep(5)  # until the last health check has noticed
     found = load.end()
     writes, port_writes = _writes(cluster)
+    lists = _lists(cluster) - lists
+    # Health checks make the servers fork, and user-mode-linux 6.12 panics if a process is killed in the middle of that.
+    for node in range(cluster.size):
+        cluster.signal(node, signal.SIGTERM)
+        cluster.wait_ended(node, _SECONDS)
     return {
         "containers": containers,
         "starting_seconds": round(took, 1),
-        "lists": _lists(cluster) - lists,
+        "lists": lists,
         "writes": writes - before,
         "port_writes": port_writes,
         "requests": sum(found["answers"].values()) + len(found["failures"]),
