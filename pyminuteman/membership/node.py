@@ -331,9 +331,6 @@ class MembershipNode:
         """Whether we currently accuse any member. A message from that member withdraws the accusation."""
         return self._census.accuses
 
-    def record(self, node: NodeId) -> Record | None:
-        return self._census.table.record(node)
-
     def helpers(self, node: NodeId) -> list[Peer]:
         """The peers that can probe a neighbour for us, best first."""
         return self._census.watchers(node)
