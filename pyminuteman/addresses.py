@@ -12,6 +12,8 @@ from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
 from socket import AF_INET, AF_INET6, inet_ntop, inet_pton
 from typing import Final, NamedTuple, Self, TypeAlias
 
+from pyminuteman.strings import parse_digits
+
 IPV4: Final = int(AF_INET)
 IPV6: Final = int(AF_INET6)
 
@@ -96,10 +98,11 @@ def parse_endpoint(text: str) -> tuple[str, int | None]:
     canonical = inet_ntop(family, packed)
     if bare:
         return canonical, None
-    if not (port.isascii() and port.isdigit() and int(port) <= _PORT_MAX):
-        msg = f"{text!r}: {port!r} is not a port (0 to {_PORT_MAX})"
+    number = parse_digits(port, _PORT_MAX)
+    if number is None:
+        msg = f"{text!r:.80}: {port!r:.40} is not a port (0 to {_PORT_MAX})"
         raise ValueError(msg)
-    return canonical, int(port)
+    return canonical, number
 
 
 def parse_network(text: Network) -> tuple[int, int, int]:
@@ -115,10 +118,10 @@ def parse_network(text: Network) -> tuple[int, int, int]:
     address, slash, length = text.partition("/")
     family, packed = parse_address(address)
     bits = len(packed) * 8
-    if slash and not (length.isascii() and length.isdigit() and int(length) <= bits):
-        msg = f"{text!r}: the prefix length is a number from 0 to {bits}"
+    prefix = parse_digits(length, bits) if slash else bits
+    if prefix is None:
+        msg = f"{text!r:.80}: the prefix length is a number from 0 to {bits}"
         raise ValueError(msg)
-    prefix = int(length) if slash else bits
     value = int.from_bytes(packed, "big")
     if value & ((1 << (bits - prefix)) - 1):
         msg = f"{text!r} has bits set beyond its prefix of {prefix}"

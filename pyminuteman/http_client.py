@@ -26,6 +26,7 @@ import httpx2
 
 from pyminuteman.encodings import decode
 from pyminuteman.errors import ConfigurationError, MinutemanError
+from pyminuteman.strings import printable
 
 BODY_MAX_BYTES: Final = 256 << 20
 """Largest body read whole: the state of a Mesos master with 100,000 tasks is a third of it."""
@@ -154,11 +155,7 @@ def without_secrets(url: str) -> str:
     except ValueError:
         return "(no URL)"
     port = f":{number}" if number is not None else ""
-    return _printable(urlunsplit((parts.scheme, (f"[{host}]" if ":" in host else host) + port, parts.path, "", "")))
-
-
-def _printable(text: str) -> str:
-    return "".join(char if char.isprintable() else "?" for char in text)
+    return printable(urlunsplit((parts.scheme, (f"[{host}]" if ":" in host else host) + port, parts.path, "", "")), "?")
 
 
 class HttpResponse:
@@ -308,7 +305,9 @@ class HttpClient:
                 raise await _refusal(answer)
             encoding = answer.headers.get("content-encoding", "identity")
             if encoding != "identity":
-                raise HttpError(f"{shown}: the answer is in encoding {_printable(encoding)[:20]!r}, which was not asked for")
+                raise HttpError(
+                    f"{shown}: the answer is in encoding {printable(encoding, '?')[:20]!r}, which was not asked for"
+                )
             yield answer
         finally:
             with anyio.CancelScope(shield=True, deadline=anyio.current_time() + 1):
@@ -355,7 +354,7 @@ def _reason(error: httpx2.HTTPError) -> str:
     while not text and cause is not None and not isinstance(error, httpx2.TimeoutException):
         text, cause = str(cause), cause.__cause__ or cause.__context__
     kind = type(error).__name__
-    return _printable(f"{kind}: {text}" if text else kind)
+    return printable(f"{kind}: {text}" if text else kind, "?")
 
 
 async def _refusal(answer: HttpResponse) -> HttpError:
@@ -364,7 +363,7 @@ async def _refusal(answer: HttpResponse) -> HttpError:
         text = (await answer.read(_REFUSAL_MAX_BYTES)).decode(errors="replace").strip()
     for secret in answer._secrets:  # noqa: SLF001 - of this module
         text = text.replace(secret, "***")  # servers may echo rejected credentials
-    shown = _printable(" ".join(text.split()))[:_ERROR_TEXT_MAX]
+    shown = printable(" ".join(text.split()), "?")[:_ERROR_TEXT_MAX]
     return HttpError(
         f"{answer._url}: answered {answer.status}{': ' if shown else ''}{shown}",  # noqa: SLF001
         status=answer.status,

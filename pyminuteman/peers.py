@@ -11,9 +11,10 @@ import sys
 from dataclasses import dataclass, replace
 from functools import lru_cache
 from struct import Struct
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
-import trio
+if TYPE_CHECKING:  # `minuteman leave` needs no event loop
+    import trio
 
 _UCRED: Final = Struct("iII")
 _SO_PEERGROUPS: Final = 59
@@ -57,12 +58,17 @@ class Peer:
         return replace(self, certificate=names[0] if names else "(no common name)", verified=True)
 
 
+def credentials_of(connection: socket.socket | trio.socket.SocketType) -> tuple[int, int, int]:
+    """The pid, uid and gid at the other end of a unix socket. The pid is 0 if this pid namespace does not see the process."""
+    return _UCRED.unpack(connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _UCRED.size))
+
+
 def peer_of(connection: trio.socket.SocketType) -> Peer:
     """The peer of a connection, as far as the kernel knows it."""
     if connection.family != socket.AF_UNIX:
         address = connection.getpeername()[0]
         return Peer(address.removeprefix("::ffff:"))
-    _, uid, gid = _UCRED.unpack(connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _UCRED.size))
+    _, uid, gid = credentials_of(connection)
     groups = {gid}
     try:
         packed = connection.getsockopt(socket.SOL_SOCKET, _SO_PEERGROUPS, _GROUPS_BYTES)

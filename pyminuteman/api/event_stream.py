@@ -20,6 +20,7 @@ from pyminuteman.api.answers import ApiError, dump, json_response
 from pyminuteman.api.views import event_view, events_view, missed_view
 from pyminuteman.controller.event_log import EventLog
 from pyminuteman.http_server import PeerGone, Receive, Send
+from pyminuteman.strings import parse_digits
 
 _KEEPALIVE_SECONDS: Final = 15.0
 """Interval of the comment lines that keep proxies and clients from timing out."""
@@ -176,6 +177,7 @@ def _life(text: str | None) -> str:
 def _number(text: str | None, name: str) -> int | None:
     if text is None or text == "":
         return None
-    if not (text.isascii() and text.isdigit() and int(text[:20]) <= _NUMBER_MAX and len(text) <= len(str(_NUMBER_MAX))):
+    number = parse_digits(text, _NUMBER_MAX)
+    if number is None:
         raise ApiError(400, "bad_parameter", f"{name} {text[:40]!r} is not the number of an event", "give a whole number")
-    return int(text)
+    return number

@@ -10,10 +10,11 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from pyminuteman.addresses import Endpoint, parse_address
+from pyminuteman.addresses import Endpoint
 from pyminuteman.encodings import decode
 from pyminuteman.errors import ConfigurationError
 from pyminuteman.plain.readers import check_pair, endpoint, host_name, many, path, setting, text, word
+from pyminuteman.routes import is_loopback
 
 if TYPE_CHECKING:
     import ssl
@@ -26,7 +27,6 @@ _MIN_TOKEN_LENGTH: Final = 16
 _MAX_TOKEN_LENGTH: Final = 4096
 _MAX_FILE_BYTES: Final = 65536
 _READ: Final = "read"
-_PREFIX_V4_LOOPBACK: Final = 127
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -70,12 +70,6 @@ class ApiOptions:
             raise ConfigurationError(None, "tcp", reason)
         if self.cert is None and not is_loopback(self.tcp.address):
             raise ConfigurationError(None, "tcp", f"{self.tcp} can be reached by others: it needs cert and key, for TLS")
-
-
-def is_loopback(address: str) -> bool:
-    """Whether only this host can reach it."""
-    packed = parse_address(address)[1]
-    return packed[0] == _PREFIX_V4_LOOPBACK if len(packed) == 4 else packed == bytes(15) + b"\1"  # noqa: PLR2004
 
 
 class Tokens:

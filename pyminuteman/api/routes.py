@@ -38,6 +38,7 @@ from pyminuteman.errors import MinutemanError
 from pyminuteman.peers import user_name
 from pyminuteman.sources.base import SourceError, SourceState
 from pyminuteman.sources.document import parse_document
+from pyminuteman.strings import abbreviate
 
 _METRICS_SECONDS: Final = 1.0
 _HISTORY_SECONDS: Final = 5.0
@@ -180,9 +181,8 @@ class Routes:
             raise ApiError(422, "no_vips", str(error), "see docs/sources/file.md for the document") from None
         problems = [{"where": problem.where.removeprefix(": "), "reason": problem.reason} for problem in state.problems]
         if problems:  # unlike a file, a client can be given the error and fix it at once
-            places = "; ".join(f"{problem['where']}: {problem['reason']}" for problem in problems[:_MAX_PROBLEMS])
-            more = f"; and {len(problems) - _MAX_PROBLEMS} more" if len(problems) > _MAX_PROBLEMS else ""
-            text = f"{len(problems)} {'is' if len(problems) == 1 else 'are'} wrong: {places}{more}"
+            places = abbreviate([f"{problem['where']}: {problem['reason']}" for problem in problems], _MAX_PROBLEMS, "; ")
+            text = f"{len(problems)} {'is' if len(problems) == 1 else 'are'} wrong: {places}"
             raise ApiError(422, "no_vips", text, "nothing was changed; correct all of it")
         return _done(schema.Pushed(changed=self._push_now(name, state), vips=len(state.vips)))
 

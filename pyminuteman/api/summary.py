@@ -10,10 +10,11 @@ from collections.abc import Sequence
 from typing import Final
 
 from pyminuteman.api import schema
-from pyminuteman.api.vip_words import INTENDED_REASONS, vip_name, vip_state
+from pyminuteman.api.vip_words import INTENDED_REASONS, vip_state
 from pyminuteman.controller.status import Observation, rfc3339
 from pyminuteman.membership import MemberStatus
 from pyminuteman.vips.model import VIPKey
+from pyminuteman.vips.names import vip_name
 from pyminuteman.vips.resolution import Reason, Resolution
 
 _MAX_FINDINGS: Final = 5

@@ -10,13 +10,13 @@ from typing import Final, TypeAlias
 
 from pyminuteman.api.exposition import COUNTER, GAUGE, HISTOGRAM, Metric, histogram, labelled
 from pyminuteman.api.traffic_views import service_text, vips_by_service
-from pyminuteman.api.vip_words import vip_name
 from pyminuteman.controller.histogram import Histogram
 from pyminuteman.controller.outcomes import Latency, Outcome
 from pyminuteman.controller.status import Observation
 from pyminuteman.ipvs import Destination, DestinationStatistics, ServiceKey, ServiceStatistics
 from pyminuteman.ipvs.service import Protocol
 from pyminuteman.vips.model import VIPKey
+from pyminuteman.vips.names import vip_name
 
 _ROWS_AT_ONCE: Final = 256
 _Numbers: TypeAlias = tuple[int, ...]

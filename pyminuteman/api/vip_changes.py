@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
+from pyminuteman.strings import parse_digits
 from pyminuteman.vips.model import VIPKey
 from pyminuteman.vips.resolution import Resolution
 from pyminuteman.vips.sorted_map import differing
@@ -43,9 +44,8 @@ class VIPChanges:
 
     def since(self, cursor: str) -> list[VIPKey] | None:
         """The VIPs changed or removed since the cursor; None if it is invalid or too old."""
-        life, _, number = cursor.rpartition("-")
-        if life != self._life or not (number.isascii() and number.isdigit() and len(number) < len(str(1 << 62))):
+        life, _, digits = cursor.rpartition("-")
+        number = parse_digits(digits, self._newest)
+        if life != self._life or number is None or number < self._oldest:
             return None
-        if not self._oldest <= int(number) <= self._newest:
-            return None
-        return [key for key, at in self._changed.items() if at > int(number)]
+        return [key for key, at in self._changed.items() if at > number]

@@ -9,7 +9,7 @@ from msgspec import Struct
 
 from pyminuteman.api import schema
 from pyminuteman.api.views import lazy_list, mark_view
-from pyminuteman.api.vip_words import vip_name, vip_state
+from pyminuteman.api.vip_words import vip_state
 from pyminuteman.controller.outcomes import Outcome
 from pyminuteman.controller.status import Names, Observation, Override, rfc3339
 from pyminuteman.health.monitor import Health
@@ -18,6 +18,7 @@ from pyminuteman.ipvs.statistics import Connections
 from pyminuteman.membership import Record
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.model import Backend, BackendKey, VIPKey
+from pyminuteman.vips.names import vip_name
 from pyminuteman.vips.policy import Refusal
 from pyminuteman.vips.resolution import Exclusion, Reason, Resolution
 

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from typing import Final
 
-from pyminuteman.vips.model import InvalidVIPError, VIPKey
-from pyminuteman.vips.names import dns_name
 from pyminuteman.vips.resolution import Reason, Resolution
 
 _NOT_WANTED: Final = frozenset({Reason.SOURCE, Reason.HALTED})
@@ -17,16 +15,6 @@ INTENDED_REASONS: Final = _NOT_WANTED | {
     Reason.NO_ADDRESS,
 }
 """Reasons for exclusion that are not failures. Names without an address are reported among the node's problems."""
-
-
-def vip_name(key: VIPKey) -> str:
-    """A named VIP's DNS name without the zone, or its raw name if that is invalid in DNS; empty for an address."""
-    if isinstance(key.host, str):
-        return ""
-    try:
-        return dns_name(key.host)
-    except InvalidVIPError:
-        return str(key.host)
 
 
 def vip_state(resolution: Resolution) -> str:

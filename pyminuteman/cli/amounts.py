@@ -1,4 +1,4 @@
-"""Counts and times in words. Pure."""
+"""Times in words. Pure."""
 
 from __future__ import annotations
 
@@ -6,11 +6,6 @@ from datetime import datetime
 from typing import Final
 
 _UNITS: Final = (("d", 86400), ("h", 3600), ("m", 60))
-
-
-def counted(count: int, singular: str, plural: str = "") -> str:
-    """``1 node``, ``2 nodes``."""
-    return f"{count} {singular if count == 1 else plural or singular + 's'}"
 
 
 def duration(seconds: float) -> str:

@@ -8,7 +8,6 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
 from pyminuteman.cli import exit_codes
-from pyminuteman.cli.amounts import counted
 from pyminuteman.cli.application import Application
 from pyminuteman.cli.desired import to_plain
 from pyminuteman.cli.files import Source
@@ -30,6 +29,7 @@ from pyminuteman.ipvs import (
 )
 from pyminuteman.plain.fields import Invalid
 from pyminuteman.plain.ipvs_words import check_port
+from pyminuteman.strings import counted
 
 _SHOWN = 40
 """Operations shown to people before they are asked: a screenful. Files and pipes get all."""
@@ -95,6 +95,13 @@ def show_plan(plan: Plan, form: str, *, everything: bool) -> None:
     out("".join(f"{clean(str(operation))}\n" for operation in plan[:limit]))
     if len(plan) > limit:
         err(f"and {len(plan) - limit} more")
+
+
+def preview_plan(plan: Plan, form: str, *, dry_run: bool) -> None:
+    """Show a plan and its summary before it is applied. In JSON the report follows instead, so that the output is one document."""
+    if form != "json" or dry_run:
+        show_plan(plan, form, everything=False)
+    err(plan.summary())
 
 
 def _plain_operation(operation: Operation) -> dict[str, Any]:

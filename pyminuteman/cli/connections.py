@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from pyminuteman.cli import exit_codes
-from pyminuteman.cli.amounts import counted
 from pyminuteman.cli.application import Application
 from pyminuteman.cli.terminal import err, status_line
 from pyminuteman.ipvs import (
@@ -18,6 +17,7 @@ from pyminuteman.ipvs import (
     NoSuchService,
     ServiceKey,
 )
+from pyminuteman.strings import counted
 
 _POLL_SECONDS = 1.0
 

@@ -14,7 +14,6 @@ from click.core import ParameterSource
 
 from pyminuteman.addresses import Endpoint, parse_contact
 from pyminuteman.cli import exit_codes
-from pyminuteman.cli.amounts import counted
 from pyminuteman.cli.application import Application, pass_application
 from pyminuteman.cli.config_options import config_file, settings
 from pyminuteman.cli.doctor_config import (
@@ -32,6 +31,7 @@ from pyminuteman.errors import ConfigurationError
 from pyminuteman.host.announcements import DEVICE
 from pyminuteman.host.diagnosis import examine, fix, undo
 from pyminuteman.host.findings import Finding, Severity
+from pyminuteman.strings import counted
 
 _PORT: Final = 61420
 _COLORS: Final = {Severity.OK: "green", Severity.INFO: "blue", Severity.WARNING: "yellow", Severity.ERROR: "red"}

@@ -13,7 +13,6 @@ import click
 from pyminuteman.addresses import format_endpoint, parse_endpoint
 from pyminuteman.api.client import DaemonClient
 from pyminuteman.cli import completion, exit_codes
-from pyminuteman.cli.amounts import counted
 from pyminuteman.cli.application import Application, pass_application
 from pyminuteman.cli.backends import names_of, normalize_vip
 from pyminuteman.cli.daemon_api import ask, socket_option
@@ -23,6 +22,7 @@ from pyminuteman.cli.exit_codes import Stopped
 from pyminuteman.cli.groups import TargetGroup
 from pyminuteman.cli.options import Number, Seconds, Verb, dry_run, examples, output, yes
 from pyminuteman.cli.terminal import clean, err, out
+from pyminuteman.strings import counted
 
 _WEIGHT_MAX: Final = 65535
 

@@ -6,7 +6,6 @@ import os
 import select
 import signal
 import socket
-import struct
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -19,9 +18,9 @@ from pyminuteman.cli.daemon_api import socket_option
 from pyminuteman.cli.exit_codes import Stopped
 from pyminuteman.cli.options import Seconds
 from pyminuteman.cli.terminal import err
+from pyminuteman.peers import credentials_of
 
 _CONNECT_SECONDS: Final = 5.0
-_CREDENTIALS: Final = struct.Struct("3i")
 
 
 @click.command("leave")
@@ -75,7 +74,7 @@ def _daemon(path: Path) -> int:
         except OSError as error:
             msg = f"no daemon answers at {path}: {error.strerror or error}"
             raise DaemonUnreachable(msg) from None
-        pid = _CREDENTIALS.unpack(probe.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size))[0]
+        pid = credentials_of(probe)[0]
         with suppress(OSError):
             if pid:
                 return os.pidfd_open(pid)

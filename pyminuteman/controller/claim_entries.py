@@ -22,6 +22,7 @@ from pyminuteman.ipvs.destination import ForwardingMethod
 from pyminuteman.ipvs.service import Persistence, Protocol, ServiceFlags
 from pyminuteman.membership.records import MSGPACK_CAPS
 from pyminuteman.packing import packb
+from pyminuteman.strings import parse_digits
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey, VIPName, VIPSettings
 from pyminuteman.vips.policy import place_of
@@ -154,18 +155,19 @@ def decode_head(value: bytes) -> _Head:
 def decode_backend(key: str, value: bytes) -> _Row:
     """Decode a backend entry, or raise ValueError."""
     _, _, place = key.removeprefix(PREFIX).partition("/")
-    address, _, port = place.rpartition("/")
+    address, _, digits = place.rpartition("/")
+    port = parse_digits(digits)
     fields = _unpack(value, _BACKEND_FIELDS)
     weight, agent, local, vouched = fields[:_BACKEND_FIELDS]
-    if not isinstance(agent, str) or not isinstance(vouched, bool) or not (port.isascii() and port.isdigit()):
+    if not isinstance(agent, str) or not isinstance(vouched, bool) or port is None:
         raise ValueError("invalid agent, port or vouched flag")
     inside = None
     if local is not None:
         at, inside_port = local
         inside = BackendKey(at, inside_port)
-    backend = Backend(address, int(port), weight, agent, inside)
-    if (backend.address, str(backend.port)) != (address, port):
-        raise ValueError(f"{address} or {port} is not in canonical form")  # or two keys would be one backend
+    backend = Backend(address, port, weight, agent, inside)
+    if (backend.address, str(backend.port)) != (address, digits):
+        raise ValueError(f"{address} or {digits} is not in canonical form")  # or two keys would be one backend
     return _Row(backend, vouched, len(fields) > _BACKEND_FIELDS)
 
 

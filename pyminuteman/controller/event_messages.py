@@ -20,6 +20,7 @@ from pyminuteman.membership import (
     Notification,
     PartitionSuspected,
 )
+from pyminuteman.strings import counted
 from pyminuteman.vips.desired import DesiredState
 from pyminuteman.vips.model import BackendKey
 from pyminuteman.vips.resolution import Exclusion, Resolution
@@ -53,7 +54,7 @@ def vip_events(before: DesiredState, after: DesiredState) -> Iterator[EventMessa
         old = were.get(key)
         if old is None:
             count = len(resolution.vip.backends)
-            yield "vip_added", f"{key}, with {count} backend{'' if count == 1 else 's'}", {"vip": str(key), "backends": count}
+            yield "vip_added", f"{key}, with {counted(count, 'backend')}", {"vip": str(key), "backends": count}
         yield from _backend_events(old, resolution)
         known = set() if old is None else {(failed.service, failed.reason) for failed in old.failed_open}
         for failed in resolution.failed_open:

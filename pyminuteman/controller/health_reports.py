@@ -14,6 +14,7 @@ from typing import Final, NamedTuple
 
 from pyminuteman.addresses import NodeId
 from pyminuteman.kv.store import Entry
+from pyminuteman.strings import parse_digits
 from pyminuteman.vips.model import Backend, BackendKey, VIPKey
 from pyminuteman.vips.resolution import Target
 
@@ -84,11 +85,12 @@ def reasons(entries: Iterable[Entry]) -> dict[BackendKey, tuple[NodeId, str]]:
 @lru_cache(maxsize=1 << 14)  # every refresh parses all keys
 def backend_of(key: str, prefix: str) -> BackendKey | None:
     """The backend that an entry under that prefix is about; None when it names none."""
-    address, _, port = key.removeprefix(prefix).rpartition(":")
-    if not (port.isascii() and port.isdigit()):
+    address, _, digits = key.removeprefix(prefix).rpartition(":")
+    port = parse_digits(digits)
+    if port is None:
         return None
     try:
-        backend = Backend(address.strip("[]"), int(port)).key
+        backend = Backend(address.strip("[]"), port).key
     except ValueError:
         return None
     return backend if f"{prefix}{backend}" == key else None  # or two keys would be of one backend

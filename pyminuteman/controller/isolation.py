@@ -10,6 +10,7 @@ from typing import Final
 
 from pyminuteman.addresses import Contact
 from pyminuteman.membership import Member, MemberStatus, Record
+from pyminuteman.strings import abbreviate
 
 GRACE_SECONDS: Final = 5.0
 """A node that starts joins within a second or two, and one that was cut off is let in again as fast."""
@@ -51,15 +52,10 @@ def isolation(
     tried = [str(contact) for contact in dict.fromkeys(contacts) if contact != me.endpoint and contact not in left]
     if not lost and not tried:
         return ""
-    parts = [f"none of {len(lost)} other members is heard: {_abbreviate(lost)}" if lost else "no other node answers"]
+    parts = [f"none of {len(lost)} other members is heard: {abbreviate(lost, _MAX_NAMES)}" if lost else "no other node answers"]
     if tried:
-        parts.append(f"contacts that were tried: {_abbreviate(tried)}")
+        parts.append(f"contacts that were tried: {abbreviate(tried, _MAX_NAMES)}")
     clues = [f"{metrics[name]:.0f} datagrams came that {text}" for name, text in _CLUES if metrics.get(name)]
     return "; ".join(
         [*parts, *(clues or ["nothing came from other clusters or with other keys: look at addresses, ports and firewalls"])]
     )
-
-
-def _abbreviate(names: list[str]) -> str:
-    more = len(names) - _MAX_NAMES
-    return ", ".join(names[:_MAX_NAMES]) + (f" and {more} more" if more > 0 else "")

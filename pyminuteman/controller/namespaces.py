@@ -32,6 +32,7 @@ from pyminuteman.host.setup import HostSetup
 from pyminuteman.sources.backoff import Backoff
 from pyminuteman.sources.base import SourceError
 from pyminuteman.sources.inotify import DirectoryWatch
+from pyminuteman.strings import abbreviate
 
 _SCAN_SECONDS: Final = 5.0
 _RESCAN_SECONDS: Final = 1.0
@@ -133,8 +134,7 @@ class Namespaces:
     def status(self) -> tuple[StepStatus, ...]:
         """Problems with entries, as a step of the host's set-up."""
         problems = [_with_name(name, text) for name, text in sorted(self._problems.items())]
-        more = f"; and {len(problems) - _MAX_REPORTED} more" if len(problems) > _MAX_REPORTED else ""
-        return (StepStatus("namespaces", not problems, "; ".join(problems[:_MAX_REPORTED]) + more),)
+        return (StepStatus("namespaces", not problems, abbreviate(problems, _MAX_REPORTED, "; ")),)
 
     async def run(self, node: ReconcilerRegistry) -> None:
         async with trio.open_nursery() as nursery:

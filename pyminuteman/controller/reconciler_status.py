@@ -16,6 +16,7 @@ from pyminuteman.controller.kernel_status import KernelStatus
 from pyminuteman.controller.kernel_sync import SyncResult
 from pyminuteman.controller.ledger import LedgerError
 from pyminuteman.ipvs import ApplyError, IPVSError, NotConverged, ServiceKey
+from pyminuteman.strings import abbreviate
 
 
 class StatusReporter:
@@ -137,5 +138,5 @@ def _describe_losses(losses: Losses) -> tuple[str, dict[str, Any]]:
 def _describe_foreign(foreign: tuple[ServiceKey, ...]) -> tuple[str, dict[str, Any]]:
     if not foreign:
         return "", {}
-    shown = ", ".join(map(str, foreign[:5])) + (f" and {len(foreign) - 5} more" if len(foreign) > 5 else "")  # noqa: PLR2004
+    shown = abbreviate(foreign, 5)
     return f"not ours, and left alone: {shown} (ipvs.adopt takes them over)", {"services": [str(key) for key in foreign[:100]]}

@@ -16,6 +16,8 @@ from typing import Final, Self
 
 import trio
 
+from pyminuteman.strings import parse_digits, printable
+
 _MAX_STATUS_LENGTH: Final = 500
 """Characters of a status; ``systemctl status`` shows it on one line."""
 _MAX_PATH_BYTES: Final = 107
@@ -72,11 +74,11 @@ class Notifier:
     def from_environment(cls, environment: MutableMapping[str, str] = os.environ) -> Self:
         """Configure from ``NOTIFY_SOCKET``, ``WATCHDOG_USEC`` and ``WATCHDOG_PID``, and unset them for child processes."""
         address = environment.pop("NOTIFY_SOCKET", "")
-        microseconds = environment.pop("WATCHDOG_USEC", "")
+        microseconds = parse_digits(environment.pop("WATCHDOG_USEC", ""), max_digits=15)
         pid = environment.pop("WATCHDOG_PID", "")
         watchdog = 0.0
-        if pid in {"", str(os.getpid())} and microseconds.isascii() and microseconds.isdigit() and len(microseconds) <= 15:  # noqa: PLR2004
-            watchdog = min(int(microseconds) / 1e6, _MAX_WATCHDOG_SECONDS)
+        if pid in {"", str(os.getpid())} and microseconds:
+            watchdog = min(microseconds / 1e6, _MAX_WATCHDOG_SECONDS)
         return cls(address, watchdog)
 
     @property
@@ -157,4 +159,4 @@ class Notifier:
 
 def _line(text: str) -> str:
     """Reduce a text to one line, since newlines separate the protocol's fields."""
-    return "".join(c if c.isprintable() else " " for c in text)[:_MAX_STATUS_LENGTH].strip()
+    return printable(text)[:_MAX_STATUS_LENGTH].strip()

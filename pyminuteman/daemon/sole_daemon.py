@@ -9,7 +9,6 @@ from __future__ import annotations
 import logging
 import os
 import socket
-import struct
 from pathlib import Path
 from typing import Final, NoReturn
 
@@ -18,12 +17,12 @@ import trio
 from pyminuteman.capabilities import Capability
 from pyminuteman.errors import MinutemanError
 from pyminuteman.ipvs import NetlinkBackend
+from pyminuteman.peers import credentials_of
 
 _NAME: Final = "\0minuteman/ipvs"
 _WAIT_SECONDS: Final = 10.0
 _PAUSE_SECONDS: Final = 0.1
 _BACKLOG: Final = 64
-_CREDENTIALS: Final = struct.Struct("3i")
 _log = logging.getLogger("pyminuteman.daemon")
 
 
@@ -94,7 +93,7 @@ def _holder() -> tuple[int, int] | None:
             probe.connect(_NAME)
         except OSError:
             return None
-        pid, uid, _ = _CREDENTIALS.unpack(probe.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size))
+        pid, uid, _ = credentials_of(probe)
         return pid, uid
 
 

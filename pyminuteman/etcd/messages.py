@@ -17,6 +17,7 @@ from dataclasses import dataclass
 from typing import Final, TypeAlias, assert_never
 
 from pyminuteman.etcd.errors import EtcdAnswerInvalid, EtcdCompacted, EtcdError, EtcdRefused, EtcdUnavailable, LeaseGone
+from pyminuteman.strings import parse_digits
 
 Json: TypeAlias = dict[str, object]
 
@@ -358,8 +359,8 @@ def _number(fields: Mapping[str, object], name: str) -> int:
 
 def _digits(fields: Mapping[str, object], name: str, maximum: int) -> int:
     value = fields.get(name, 0)
-    if isinstance(value, str) and value.isascii() and value.isdigit() and len(value) <= len(str(maximum)):
-        value = int(value)
+    if isinstance(value, str):
+        value = parse_digits(value)
     if isinstance(value, bool) or not isinstance(value, int) or not 0 <= value <= maximum:
         raise EtcdAnswerInvalid(f"{name} is not a number from 0 to {maximum}")
     return value

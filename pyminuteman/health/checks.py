@@ -30,6 +30,7 @@ from pyminuteman.capabilities import drop_all_capabilities, in_own_thread
 from pyminuteman.errors import MinutemanError
 from pyminuteman.event_loop import check_trio
 from pyminuteman.health.hysteresis import InvalidCheckError
+from pyminuteman.strings import printable
 
 OUTPUT_MAX_BYTES: Final = 65536
 """A command that writes more than this fails."""
@@ -274,7 +275,7 @@ def _signal_name(number: int) -> str:
 def _shown(output: bytearray) -> str:
     """The first line of output, sanitised for a message."""
     text = bytes(output[:1024]).decode(errors="replace").strip()
-    line = "".join(c if c.isprintable() else " " for c in text.split("\n", 1)[0])[:_MAX_SHOWN]
+    line = printable(text.split("\n", 1)[0])[:_MAX_SHOWN]
     return f": {line}" if line else ""
 
 

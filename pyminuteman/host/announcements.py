@@ -13,10 +13,10 @@ from types import TracebackType
 from typing import Self
 
 from pyminuteman.host.errors import HostSetupError
-from pyminuteman.host.findings import abbreviate
 from pyminuteman.host.links import Announce, Link, Links
 from pyminuteman.host.options import DEVICE as DEVICE
 from pyminuteman.host.source_address import source_address, with_other_source
+from pyminuteman.strings import abbreviate
 
 
 class VIPAddresses:

@@ -63,8 +63,3 @@ class StepStatus:
     ok: bool
     reason: str = ""
     """Empty when all is well."""
-
-
-def abbreviate(names: list[str], limit: int = 3) -> str:
-    """Join names for a message: ``a, b, c and 2 more``."""
-    return ", ".join(names[:limit]) + (f" and {len(names) - limit} more" if len(names) > limit else "")

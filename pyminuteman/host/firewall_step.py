@@ -8,10 +8,11 @@ from typing import Final
 
 from pyminuteman.host.errors import HostSetupError
 from pyminuteman.host.filtering import NOTHING, Parts
-from pyminuteman.host.findings import Finding, Severity, abbreviate
+from pyminuteman.host.findings import Finding, Severity
 from pyminuteman.host.firewall import EngineName, VIPFirewall, choose
 from pyminuteman.host.journal import Journal, namespace_id
 from pyminuteman.ipvs import ForwardingMethod, IPVSTable, IPVSUnavailableError, Scope
+from pyminuteman.strings import abbreviate
 
 _WHY: Final = {
     "masquerade": "without masquerade backends answer clients from their own address, and connections time out",

@@ -20,7 +20,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from typing import Final
 
-from pyminuteman.addresses import format_address, parse_address
+from pyminuteman.addresses import canonical_address
 from pyminuteman.host.filtering import Listed, Parts, Port, family_of
 
 COMMENT: Final = "minuteman"
@@ -247,4 +247,4 @@ def _destination(rule: str) -> str:
 
 
 def _canonical(address: str) -> str:
-    return format_address(parse_address(address.split("/", maxsplit=1)[0])[1])
+    return canonical_address(address.partition("/")[0])

@@ -15,7 +15,7 @@ from typing import Any, Final, Self
 
 from pyminuteman.addresses import format_address, parse_address
 from pyminuteman.host.errors import HostSetupError
-from pyminuteman.host.namespaces import refused
+from pyminuteman.host.namespaces import open_namespace, refused
 
 DEVICE_NAME_MAX: Final = 15
 """Bytes of a device's name (IFNAMSIZ, without the zero)."""
@@ -75,13 +75,7 @@ class Links:
         self._ffi, self._lib = ffi, lib
         self._socket: Any = None
         out = ffi.new("struct pmm_route_socket **")
-        descriptor = -1
-        if netns is not None:
-            try:
-                descriptor = os.open(netns, os.O_RDONLY | os.O_CLOEXEC)
-            except (OSError, ValueError) as error:
-                reason = error.strerror if isinstance(error, OSError) else str(error)
-                raise HostSetupError("namespace", f"network namespace {netns} cannot be opened: {reason}") from error
+        descriptor = -1 if netns is None else open_namespace(netns)
         try:
             result = lib.pmm_route_open(out, descriptor, max(1, int(timeout_seconds * 1000)))
         finally:

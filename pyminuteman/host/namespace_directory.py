@@ -19,8 +19,9 @@ from typing import Final
 from pyminuteman.capabilities import in_own_thread
 from pyminuteman.errors import MinutemanError
 from pyminuteman.host.errors import HostSetupError
-from pyminuteman.host.findings import Finding, Severity, abbreviate
+from pyminuteman.host.findings import Finding, Severity
 from pyminuteman.host.namespaces import enter_open
+from pyminuteman.strings import abbreviate
 
 DIRECTORY: Final = ""
 """The key for problems of the directory as a whole."""

@@ -43,15 +43,20 @@ def enter(netns: str) -> None:
     Raises:
         HostSetupError: See :func:`in_namespace`.
     """
-    try:
-        descriptor = os.open(netns, os.O_RDONLY | os.O_CLOEXEC)
-    except (OSError, ValueError) as error:
-        reason = error.strerror if isinstance(error, OSError) else str(error)
-        raise HostSetupError("namespace", f"network namespace {netns} cannot be opened: {reason}") from error
+    descriptor = open_namespace(netns)
     try:
         enter_open(descriptor, netns)
     finally:
         os.close(descriptor)
+
+
+def open_namespace(netns: str) -> int:
+    """Open the namespace at this path, or raise HostSetupError. The caller closes the descriptor."""
+    try:
+        return os.open(netns, os.O_RDONLY | os.O_CLOEXEC)
+    except (OSError, ValueError) as error:
+        reason = error.strerror if isinstance(error, OSError) else str(error)
+        raise HostSetupError("namespace", f"network namespace {netns} cannot be opened: {reason}") from error
 
 
 def enter_open(descriptor: int, netns: str) -> None:

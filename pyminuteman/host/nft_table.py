@@ -27,7 +27,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
-from pyminuteman.addresses import format_address, parse_address
+from pyminuteman.addresses import canonical_address
 from pyminuteman.host.filtering import Listed, Parts, Port, family_of
 
 FAMILY: Final = "inet"
@@ -110,19 +110,15 @@ def listed(listing: Mapping[str, Any]) -> Listed:
         if not nft_set or nft_set["name"].startswith("here"):
             continue
         if nft_set["name"].startswith("others"):
-            others = (others or set()) | {_canonical(element) for element in nft_set.get("elem", ())}
+            others = (others or set()) | {canonical_address(element) for element in nft_set.get("elem", ())}
             continue
         for element in nft_set.get("elem", ()):
             if isinstance(element, str):
-                addresses.add(_canonical(element))
+                addresses.add(canonical_address(element))
             elif isinstance(element, Mapping) and len(concat := element.get("concat", ())) == 3:  # noqa: PLR2004 - as the type says
                 address, protocol, port = concat
-                ports.add(Port(_canonical(address), _PROTOCOL_NUMBERS.get(protocol, str(protocol)), int(port)))
+                ports.add(Port(canonical_address(address), _PROTOCOL_NUMBERS.get(protocol, str(protocol)), int(port)))
     return Listed(frozenset(addresses), frozenset(ports), None if others is None else frozenset(others))
-
-
-def _canonical(address: str) -> str:
-    return format_address(parse_address(address)[1])
 
 
 def _renamed(command: Command, name: str) -> Command:

@@ -18,6 +18,7 @@ from pyminuteman.errors import ConfigurationError
 from pyminuteman.ipvs.destination import Destination, ForwardingMethod, Tunnel, TunnelFlags, TunnelType
 from pyminuteman.ipvs.errors import IPVSError
 from pyminuteman.ipvs.service import Persistence, Protocol, Service, ServiceFlags, ServiceKey
+from pyminuteman.strings import parse_digits
 
 # name, and whether it takes a value: "" no, "=" yes, "?" perhaps (one that does not begin with "-").
 _LONG: Final = {
@@ -229,9 +230,10 @@ def _take(options: dict[str, str], word: str, name: str, value: str | None, rest
 
 def _number(options: dict[str, str], name: str, default: int) -> int:
     value = options.get(name, str(default))
-    if not (value.isascii() and value.isdigit()):
+    number = parse_digits(value)
+    if number is None:
         _refuse(f"--{name} {value!r} is not a number")
-    return int(value)
+    return number
 
 
 def _endpoint(text: str, protocol: str, port_by_name: PortByName) -> tuple[str, int | None]:

@@ -15,6 +15,7 @@ from pyminuteman.arguments import check_kind
 from pyminuteman.ipvs import records
 from pyminuteman.ipvs.errors import InvalidServiceError
 from pyminuteman.ipvs.validation import PORT_MAX, U32_MAX, check_number
+from pyminuteman.strings import parse_digits
 
 _NAME_MAX: Final = 15  # IP_VS_SCHEDNAME_MAXLEN and IP_VS_PENAME_MAXLEN are 16, with the terminating zero
 _PERSISTENT: Final = 1  # IP_VS_SVC_F_PERSISTENT
@@ -167,8 +168,8 @@ def _pack_netmask(family: int, netmask: str) -> bytes:
         return _HOST_MASK[family]
     text = netmask.removeprefix("/")
     bits = 32 if family == IPV4 else 128
-    if text.isascii() and text.isdigit() and int(text) <= bits and (int(text) or family == IPV4):
-        length = int(text)
+    length = parse_digits(text, bits)
+    if length is not None and (length or family == IPV4):
         return ((0xFFFFFFFF << (32 - length)) & 0xFFFFFFFF if family == IPV4 else length).to_bytes(4, "big")
     if family == IPV4 and "." in text:
         return parse_address(text)[1]

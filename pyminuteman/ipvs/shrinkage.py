@@ -14,6 +14,7 @@ from pyminuteman.ipvs.records import DESTINATION_KEY_SIZE, DESTINATION_SIZE, Ent
 from pyminuteman.ipvs.scope import Scope
 from pyminuteman.ipvs.service import ServiceKey
 from pyminuteman.ipvs.snapshot import Snapshot
+from pyminuteman.strings import counted
 
 KnownOut = Callable[[bytes], Collection[bytes]]
 """Maps a packed service key to the packed keys of its destinations that are known to be out of service."""
@@ -56,7 +57,7 @@ class Shrinkage(NamedTuple):
     def __str__(self) -> str:
         """``7 of 10 destinations (70 %)``."""
         share = f"{self.percent:.0f} %" + (f" with {self.before} just before" if self.before else "")
-        return f"{self.lost} of {self.present} destination{'' if self.present == 1 else 's'} ({share})"
+        return f"{self.lost} of {counted(self.present, 'destination')} ({share})"
 
 
 def shrinkage(current: Snapshot, wanted: Snapshot, scope: Scope, known_out: KnownOut = lambda _service: ()) -> Shrinkage:

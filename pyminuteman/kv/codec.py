@@ -33,9 +33,9 @@ from pyminuteman.kv.messages import (
     Want,
 )
 from pyminuteman.kv.operations import Kind, SharedKey, check_key
-from pyminuteman.kv.state_codec import decode_state, encode_state, read_integer
+from pyminuteman.kv.state_codec import decode_state, encode_state
 from pyminuteman.kv.versions import Actor
-from pyminuteman.packing import packb
+from pyminuteman.packing import packb, read_bytes, read_integer, read_list
 
 PAYLOAD_MAX_BYTES: Final = 8 * 1024 * 1024
 """Larger payloads are rejected unread. Only the rows of 100,000 owners come near it."""
@@ -104,7 +104,7 @@ def decode(payload: bytes, *, origin: Actor | None = None) -> Message | None:
     if not 1 < len(payload) <= PAYLOAD_MAX_BYTES or payload[0] != _VERSION:
         raise RemoteStoreError(f"a payload of {len(payload)} bytes, beginning with {payload[:1].hex() or 'nothing'}")
     try:
-        kind, *fields = _list(msgpack.unpackb(memoryview(payload)[1:], **_CAPS))
+        kind, *fields = read_list(msgpack.unpackb(memoryview(payload)[1:], **_CAPS), 0, _LIST_MAX)
         return _message(read_integer(kind, 0, _U64), fields, origin)
     except (ValueError, TypeError, IndexError, msgpack.UnpackException) as error:
         raise RemoteStoreError(f"{type(error).__name__}: {error!s:.200}") from None
@@ -115,13 +115,15 @@ def _message(kind: int, fields: list[Any], origin: Actor | None) -> Message | No
         case 1:
             return _read_log_part(fields, origin)
         case 2:
-            return States(tuple([state for item in _list(fields[0]) if (state := _shared_state(item)) is not None]))
+            return States(
+                tuple([state for item in read_list(fields[0], 0, _LIST_MAX) if (state := _shared_state(item)) is not None])
+            )
         case 3:
             return Summary(_hash(fields[0]), _hash(fields[1]))
         case 4:
             return Same()
         case 5:
-            return Buckets(_bytes(fields[0], 4, BUCKETS, BUCKETS), _bytes(fields[1], 4, BUCKETS, BUCKETS))
+            return Buckets(read_bytes(fields[0], BUCKETS, BUCKETS, 4), read_bytes(fields[1], BUCKETS, BUCKETS, 4))
         case 6:
             return Rows(
                 _buckets(fields[0]),
@@ -130,7 +132,7 @@ def _message(kind: int, fields: list[Any], origin: Actor | None) -> Message | No
                 tuple([SharedRow(key, state) for key, state in _unpack(_SHARED_ROW, fields[3])]),
             )
         case 7:
-            hashes = _bytes(fields[1], HASH_BYTES, _LIST_MAX)
+            hashes = read_bytes(fields[1], 0, _LIST_MAX, HASH_BYTES)
             return Want(
                 tuple([LogWant(NodeId(node), epoch, since) for node, epoch, since in _unpack(_ROW, fields[0])]),
                 tuple([hashes[at : at + HASH_BYTES] for at in range(0, len(hashes), HASH_BYTES)]),
@@ -141,9 +143,9 @@ def _message(kind: int, fields: list[Any], origin: Actor | None) -> Message | No
 
 def _read_log_part(fields: list[Any], origin: Actor | None) -> LogPart:
     low, span, base, rest, forgotten = (read_integer(field, 0, _VERSION_MAX) for field in fields[:5])
-    packed = _list(fields[5])
+    packed = read_list(fields[5], 0, _LIST_MAX)
     if len(fields) > 7:  # noqa: PLR2004 - the owner and its epoch are named
-        owner, epoch = NodeId(_bytes(fields[6], 1, NodeId.SIZE, NodeId.SIZE)), read_integer(fields[7], 0, _VERSION_MAX)
+        owner, epoch = NodeId(read_bytes(fields[6], NodeId.SIZE, NodeId.SIZE)), read_integer(fields[7], 0, _VERSION_MAX)
     elif origin is not None:
         owner, epoch = origin
     else:
@@ -166,7 +168,7 @@ def _read_log_part(fields: list[Any], origin: Actor | None) -> LogPart:
 
 def _shared_state(value: object) -> SharedState | None:
     """Decode one state, or return None for an unknown kind so that the rest of the payload is still used."""
-    kind, name, state, *_ = _list(value)
+    kind, name, state, *_ = read_list(value, 0, _LIST_MAX)
     check_key(name)
     if read_integer(kind, 1, _U64) > max(Kind):
         return None
@@ -174,28 +176,16 @@ def _shared_state(value: object) -> SharedState | None:
     return SharedState(key, decode_state(key.kind, state))
 
 
-def _bytes(value: object, unit: int, maximum: int, minimum: int = 0) -> bytes:
-    if type(value) is not bytes or len(value) % unit or not unit * minimum <= len(value) <= unit * maximum:
-        raise ValueError(f"not {minimum} to {maximum} times {unit} bytes")
-    return value
-
-
 def _hash(value: object) -> bytes:
-    return _bytes(value, HASH_BYTES, 1, 1)
+    return read_bytes(value, 1, 1, HASH_BYTES)
 
 
 def _buckets(value: object) -> tuple[int, ...]:
-    buckets = tuple(_bytes(value, 1, BUCKETS))
+    buckets = tuple(read_bytes(value, 0, BUCKETS))
     if any(bucket >= BUCKETS for bucket in buckets) or len(set(buckets)) != len(buckets):
         raise ValueError("buckets out of range or duplicated")
     return buckets
 
 
 def _unpack(layout: Struct, value: object) -> list[tuple[Any, ...]]:
-    return list(layout.iter_unpack(_bytes(value, layout.size, _LIST_MAX)))
-
-
-def _list(value: object) -> list[Any]:
-    if type(value) is not list:
-        raise ValueError("not a list")
-    return value
+    return list(layout.iter_unpack(read_bytes(value, 0, _LIST_MAX, layout.size)))

@@ -18,7 +18,7 @@ from pyminuteman.addresses import NodeId
 from pyminuteman.kv.crdt import SUM_MAX, Item, State
 from pyminuteman.kv.operations import Kind, SharedKey, check_key
 from pyminuteman.kv.versions import Actor, Context, Dot, Seen
-from pyminuteman.packing import packb
+from pyminuteman.packing import packb, read_integer, read_list
 
 _NUMBER_MAX: Final = 1 << 62
 """Largest dot number: never reached by counting, and its successor still fits."""
@@ -57,11 +57,11 @@ def _dot(place: int, number: int, item: Item) -> list[Any]:
 
 def decode_state(kind: Kind, fields: object) -> State:
     """Decode the state of a value of this kind, or raise ValueError with the reason."""
-    changed_at, actors, dots = _list(fields, 3, _LIST_MAX)[:3]  # later versions may add fields
+    changed_at, actors, dots = read_list(fields, 3, _LIST_MAX)[:3]  # later versions may add fields
     context: dict[Actor, Seen] = {}
     order: list[Actor] = []
-    for row in _list(actors, 0, _LIST_MAX):
-        node, epoch, *numbers = _list(row, 3, _LIST_MAX)
+    for row in read_list(actors, 0, _LIST_MAX):
+        node, epoch, *numbers = read_list(row, 3, _LIST_MAX)
         if type(node) is not bytes:
             raise ValueError("an actor is a node id")
         actor = Actor(NodeId(node), read_integer(epoch, 0, _NUMBER_MAX))
@@ -73,8 +73,8 @@ def decode_state(kind: Kind, fields: object) -> State:
         context[actor] = seen
         order.append(actor)
     items: dict[Dot, Item] = {}
-    for row in _list(dots, 0, _LIST_MAX):
-        place, number, *rest = _list(row, 2, _LIST_MAX)[:_DOT_FIELDS]
+    for row in read_list(dots, 0, _LIST_MAX):
+        place, number, *rest = read_list(row, 2, _LIST_MAX)[:_DOT_FIELDS]
         actor = order[read_integer(place, 0, len(order) - 1)]
         dot = Dot(actor, read_integer(number, 1, _NUMBER_MAX))
         if dot in items or dot.number not in context[actor]:
@@ -104,16 +104,3 @@ def _item(kind: Kind, rest: list[Any]) -> Item:
     if time and kind is not Kind.REGISTER:
         raise ValueError("only registers have a time")
     return Item(field, value, time)
-
-
-def _list(value: object, minimum: int, maximum: int) -> list[Any]:
-    if type(value) is not list or not minimum <= len(value) <= maximum:
-        raise ValueError(f"not a list of {minimum} to {maximum}")
-    return value
-
-
-def read_integer(value: object, minimum: int, maximum: int) -> int:
-    """Return an int within the bounds, or raise ValueError. A bool is rejected."""
-    if type(value) is not int or not minimum <= value <= maximum:
-        raise ValueError(f"{value!r:.40} is not a number from {minimum} to {maximum}")
-    return value

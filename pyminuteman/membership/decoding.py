@@ -40,6 +40,7 @@ from pyminuteman.membership.messages import (
     Unicast,
 )
 from pyminuteman.membership.records import BODY_MAX_BYTES, VERSION_LAYOUT, EncodedRecord, Version, shared_id, unpack_endpoint
+from pyminuteman.packing import read_bytes, read_integer, read_list
 
 LIST_MAX: Final = 512
 """Maximum length of a MessagePack array."""
@@ -58,34 +59,16 @@ Fields: TypeAlias = list[Any]
 """An unpacked message: its type, then its fields."""
 
 
-def _integer(value: object, maximum: int, minimum: int = 0) -> int:
-    if type(value) is not int or not minimum <= value <= maximum:  # type(), to exclude bool
-        raise ValueError(f"{value!r:.40} is not a number from {minimum} to {maximum}")
-    return value
-
-
 def _node_id(value: object) -> NodeId:
     if type(value) is not bytes:
         raise ValueError("a node id is bytes")
     return shared_id(value)
 
 
-def _bytes(value: object, unit: int, maximum: int) -> bytes:
-    if type(value) is not bytes or len(value) % unit or len(value) > unit * maximum:
-        raise ValueError(f"not up to {maximum} times {unit} bytes")
-    return value
-
-
-def _list(value: object, maximum: int) -> list[Any]:
-    if type(value) is not list or len(value) > maximum:
-        raise ValueError(f"not a list of up to {maximum}")
-    return value
-
-
 def read_peer(value: object) -> Peer:
     """Decode ``[id, epoch, endpoint]``, ignoring extra fields, or raise ValueError."""
-    id_, epoch, endpoint, *_ = _list(value, LIST_MAX)
-    return Peer(_node_id(id_), _integer(epoch, _U64), _read_endpoint(endpoint))
+    id_, epoch, endpoint, *_ = read_list(value, 0, LIST_MAX)
+    return Peer(_node_id(id_), read_integer(epoch, 0, _U64), _read_endpoint(endpoint))
 
 
 def _read_endpoint(value: object) -> Endpoint:
@@ -95,19 +78,21 @@ def _read_endpoint(value: object) -> Endpoint:
 
 
 def _read_peers(value: object) -> tuple[Peer, ...]:
-    return tuple([read_peer(peer) for peer in _list(value, _PEERS_MAX)])
+    return tuple([read_peer(peer) for peer in read_list(value, 0, _PEERS_MAX)])
 
 
 def _read_ids(value: object, maximum: int) -> tuple[NodeId, ...]:
-    return tuple([NodeId(id_) for (id_,) in _ID.iter_unpack(_bytes(value, _ID.size, maximum))])
+    return tuple([NodeId(id_) for (id_,) in _ID.iter_unpack(read_bytes(value, 0, maximum, _ID.size))])
 
 
 def _packet_id(id_: bytes, epoch: int, number: int) -> PacketId:
-    return PacketId(NodeId(id_), epoch, _integer(number, _U64, 1))
+    return PacketId(NodeId(id_), epoch, read_integer(number, 1, _U64))
 
 
 def _packet_ids(value: object) -> tuple[PacketId, ...]:
-    return tuple([_packet_id(*fields) for fields in VERSION_LAYOUT.iter_unpack(_bytes(value, VERSION_LAYOUT.size, _U32))])
+    return tuple(
+        [_packet_id(*fields) for fields in VERSION_LAYOUT.iter_unpack(read_bytes(value, 0, _U32, VERSION_LAYOUT.size))]
+    )
 
 
 def _heartbeat(fields: Fields) -> Heartbeat:
@@ -125,21 +110,23 @@ def _heartbeat(fields: Fields) -> Heartbeat:
 
 
 def _record(value: object) -> EncodedRecord:
-    id_, epoch, version, body, *_ = _list(value, LIST_MAX)
-    return EncodedRecord(_node_id(id_), _integer(epoch, _U64), _integer(version, _U64), _bytes(body, 1, BODY_MAX_BYTES))
+    id_, epoch, version, body, *_ = read_list(value, 0, LIST_MAX)
+    return EncodedRecord(
+        _node_id(id_), read_integer(epoch, 0, _U64), read_integer(version, 0, _U64), read_bytes(body, 0, BODY_MAX_BYTES)
+    )
 
 
 def _summary(fields: Fields) -> TableSummary:
-    hashes = _bytes(fields[1], 4, _BUCKET_COUNTS[-1])
+    hashes = read_bytes(fields[1], 0, _BUCKET_COUNTS[-1], 4)
     if len(hashes) // 4 not in _BUCKET_COUNTS:
         raise ValueError(f"a summary of {len(hashes)} bytes")
     return TableSummary(hashes)
 
 
 def _read_digest(fields: Fields) -> TableDigest:
-    count = _integer(fields[1], _U16)
-    buckets = _bytes(fields[2], 1, count)
-    packed = _bytes(fields[3], VERSION_LAYOUT.size, _U32)
+    count = read_integer(fields[1], 0, _U16)
+    buckets = read_bytes(fields[2], 0, count)
+    packed = read_bytes(fields[3], 0, _U32, VERSION_LAYOUT.size)
     if count not in _BUCKET_COUNTS or any(bucket >= count for bucket in buckets) or len(set(buckets)) != len(buckets):
         raise ValueError("buckets of a digest")
     named = set(buckets)
@@ -163,40 +150,44 @@ def _topic(value: object) -> str:
 
 
 def _multicast(fields: Fields) -> Multicast:
-    origin, epoch, number = _list(fields[1], 3)
+    origin, epoch, number = read_list(fields[1], 0, 3)
     payload, route = fields[4], fields[5]
     return Multicast(
-        PacketId(_node_id(origin), _integer(epoch, _U64), _integer(number, _U64, 1)),
+        PacketId(_node_id(origin), read_integer(epoch, 0, _U64), read_integer(number, 1, _U64)),
         _topic(fields[2]),
-        _integer(fields[3], _U8),
-        _bytes(payload, 1, _U32),
+        read_integer(fields[3], 0, _U8),
+        read_bytes(payload, 0, _U32),
         None if route is None else _read_ids(route, _ROUTE_MAX),
     )
 
 
 READERS: Final[dict[int, Callable[[Fields], Message]]] = {
     1: _heartbeat,
-    2: lambda f: Probe(_integer(f[1], _U64)),
-    3: lambda f: ProbeReply(_integer(f[1], _U64)),
-    4: lambda f: IndirectProbe(_integer(f[1], _U64), _node_id(f[2])),
-    5: lambda f: IndirectReply(_integer(f[1], _U64), _node_id(f[2])),
-    16: lambda f: Join(_integer(f[1], _U64)),
-    17: lambda f: JoinDenied(_integer(f[1], _U64), _read_peers(f[2])),
-    18: lambda f: ForwardJoin(read_peer(f[1]), _integer(f[2], _U8)),
-    19: lambda f: Neighbor(_integer(f[1], _U64), Priority(_integer(f[2], max(Priority))), _integer(f[3], _INTERVAL_MAX_MS, 1)),
-    20: lambda f: NeighborReply(_integer(f[1], _U64), _flag(f[2]), _integer(f[3], _INTERVAL_MAX_MS, 1), _read_peers(f[4])),
-    21: lambda f: Disconnect(
-        DisconnectReason(_integer(f[1], max(DisconnectReason))), None if f[2] is None else read_peer(f[2])
+    2: lambda f: Probe(read_integer(f[1], 0, _U64)),
+    3: lambda f: ProbeReply(read_integer(f[1], 0, _U64)),
+    4: lambda f: IndirectProbe(read_integer(f[1], 0, _U64), _node_id(f[2])),
+    5: lambda f: IndirectReply(read_integer(f[1], 0, _U64), _node_id(f[2])),
+    16: lambda f: Join(read_integer(f[1], 0, _U64)),
+    17: lambda f: JoinDenied(read_integer(f[1], 0, _U64), _read_peers(f[2])),
+    18: lambda f: ForwardJoin(read_peer(f[1]), read_integer(f[2], 0, _U8)),
+    19: lambda f: Neighbor(
+        read_integer(f[1], 0, _U64), Priority(read_integer(f[2], 0, max(Priority))), read_integer(f[3], 1, _INTERVAL_MAX_MS)
     ),
-    22: lambda f: Shuffle(read_peer(f[1]), _integer(f[2], _U64), _integer(f[3], _U8), _read_peers(f[4])),
-    23: lambda f: ShuffleReply(_integer(f[1], _U64), _read_peers(f[2])),
-    32: lambda f: Records(tuple([_record(record) for record in _list(f[1], LIST_MAX)])),
+    20: lambda f: NeighborReply(
+        read_integer(f[1], 0, _U64), _flag(f[2]), read_integer(f[3], 1, _INTERVAL_MAX_MS), _read_peers(f[4])
+    ),
+    21: lambda f: Disconnect(
+        DisconnectReason(read_integer(f[1], 0, max(DisconnectReason))), None if f[2] is None else read_peer(f[2])
+    ),
+    22: lambda f: Shuffle(read_peer(f[1]), read_integer(f[2], 0, _U64), read_integer(f[3], 0, _U8), _read_peers(f[4])),
+    23: lambda f: ShuffleReply(read_integer(f[1], 0, _U64), _read_peers(f[2])),
+    32: lambda f: Records(tuple([_record(record) for record in read_list(f[1], 0, LIST_MAX)])),
     33: _summary,
     34: _read_digest,
     35: lambda f: RecordRequest(_read_ids(f[1], _U32)),
     48: _multicast,
     49: lambda f: MulticastAnnounce(_packet_ids(f[1])),
     50: lambda f: MulticastRequest(_packet_ids(f[1])),
-    51: lambda f: Unicast(_topic(f[1]), _bytes(f[2], 1, _U32)),
+    51: lambda f: Unicast(_topic(f[1]), read_bytes(f[2], 0, _U32)),
 }
 """Decoders by message type."""

@@ -72,6 +72,24 @@ class SourceState:
         problems = tuple(sorted(all_problems, key=lambda problem: (problem.where, problem.reason)))
         return cls(tuple(ordered), problems, frozenset(unknown) - kept.keys())
 
+    @classmethod
+    def of_places(
+        cls, described: Iterable[tuple[str, VIP]], problems: Iterable[SourceProblem], unknown: Iterable[VIPKey | None]
+    ) -> Self:
+        """Like :meth:`of`, for VIPs with the file or key that describes them. Of two places with one VIP, the first wins."""
+        owners: dict[VIPKey, str] = {}
+        vips: list[VIP] = []
+        all_problems, all_unknown = list(problems), set(unknown)
+        for place, vip in described:
+            owner = owners.setdefault(vip.key, place)
+            if owner == place:
+                vips.append(vip)
+            else:
+                all_unknown.add(None)  # one of the two may be meant for another VIP
+                reason = f"{vip.key} is described in {owner} too, which takes precedence; no VIP is removed until the duplicate is gone"
+                all_problems.append(SourceProblem(place, reason))
+        return cls.of(vips, all_problems, all_unknown)
+
 
 @dataclass(slots=True)
 class SourceStatus:

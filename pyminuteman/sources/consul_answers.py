@@ -15,6 +15,7 @@ from typing import Final
 from pyminuteman.addresses import HostPort, parse_address
 from pyminuteman.sources.base import SourceError, SourceProblem
 from pyminuteman.sources.consul_tags import own_tags
+from pyminuteman.strings import parse_digits
 from pyminuteman.vips.model import WEIGHT_MAX
 
 _INDEX_MAX: Final = 2**64 - 1
@@ -48,9 +49,10 @@ def next_index(asked: int, answered: str | None) -> int:
     The index goes back after a snapshot restore or a leader change. Some versions return 0, which would not block: "it is
     always safe to use an index of 1" (features/blocking).
     """
-    if answered is None or not (answered.isascii() and answered.isdigit() and len(answered) <= len(str(_INDEX_MAX))):
+    number = parse_digits(answered or "", _INDEX_MAX)
+    if number is None:
         return 0
-    index = max(int(answered), 1)
+    index = max(number, 1)
     return 0 if index < asked else index
 
 

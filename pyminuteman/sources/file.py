@@ -357,8 +357,6 @@ def _read_bytes(path: Path) -> tuple[tuple[int, ...], bytes]:
 
 def _merge(contents: Mapping[str, _Content]) -> SourceState:
     """Merge the files; for a duplicate VIP the first in name order wins."""
-    owners: dict[VIPKey, str] = {}
-    vips: list[VIP] = []
     problems: list[SourceProblem] = []
     unknown: set[VIPKey | None] = set()
     for path, content in contents.items():
@@ -366,15 +364,8 @@ def _merge(contents: Mapping[str, _Content]) -> SourceState:
             problems.append(SourceProblem(path, content.complaint))
         problems += content.problems
         unknown |= content.unknown
-        for vip in content.vips:
-            owner = owners.setdefault(vip.key, path)
-            if owner == path:
-                vips.append(vip)
-            else:
-                unknown.add(None)  # one of the two may be meant for another VIP
-                reason = f"{vip.key} is described in {owner} too, which takes precedence; no VIP is removed until the duplicate is gone"
-                problems.append(SourceProblem(path, reason))
-    return SourceState.of(vips, problems, unknown)
+    described = ((path, vip) for path, content in contents.items() for vip in content.vips)
+    return SourceState.of_places(described, problems, unknown)
 
 
 def from_spec(spec: SourceSpec) -> FileSource:

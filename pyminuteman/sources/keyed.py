@@ -43,20 +43,9 @@ class KeyedVIPs:
                 self._reasons[key] = f"{error}; {outcome}"
 
     def state(self) -> SourceState:
-        vips: list[VIP] = []
-        described_by: dict[VIPKey, bytes] = {}
         problems = [SourceProblem(_shown(key), reason) for key, reason in self._reasons.items()]
-        unknown = set(self._unknown.values())
-        for key in sorted(self._vips):
-            vip = self._vips[key]
-            owner = described_by.setdefault(vip.key, key)
-            if owner == key:
-                vips.append(vip)
-            else:
-                unknown.add(None)  # one of the two may be meant for another VIP
-                reason = f"{vip.key} is described by {_shown(owner)} already; no VIP is removed until the duplicate is gone"
-                problems.append(SourceProblem(_shown(key), reason))
-        return SourceState.of(vips, problems, unknown)
+        described = ((_shown(key), self._vips[key]) for key in sorted(self._vips))
+        return SourceState.of_places(described, problems, self._unknown.values())
 
 
 def _read(value: bytes) -> object:

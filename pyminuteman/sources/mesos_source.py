@@ -7,7 +7,7 @@ import time
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from random import Random
 from typing import ClassVar, Generic, TypeVar
@@ -20,6 +20,7 @@ from pyminuteman.sources.mesos_outage import OutageStatus, check_agent, check_ti
 from pyminuteman.sources.mesos_servers import Servers
 from pyminuteman.sources.mesos_tasks import Task, TaskMemory
 from pyminuteman.sources.mesos_vips import vips_of
+from pyminuteman.sources.options import SourceSpec
 from pyminuteman.vips.model import VIPSettings
 
 _log = logging.getLogger("pyminuteman.sources")
@@ -65,6 +66,19 @@ class TaskSourceOptions:
 
 
 OptionsT = TypeVar("OptionsT", bound=TaskSourceOptions)
+
+
+def with_shared_options(default: OptionsT, spec: SourceSpec) -> OptionsT:
+    """Apply the options of a source specification that mean the same for Mesos and Marathon."""
+    return replace(
+        default,
+        http=spec.http(token_scheme="token="),  # noqa: S106 - no secret
+        deadline_seconds=spec.seconds("deadline", default.deadline_seconds, 0.1),
+        withdraw_after_seconds=spec.seconds("withdraw-after", 0.0) or None,
+        agent=spec.text("agent"),
+        legacy=spec.switch("legacy"),
+        ipv6=spec.switch("ipv6", default=True),
+    )
 
 
 class TaskSource(ABC, Generic[OptionsT]):

@@ -19,6 +19,7 @@ from pyminuteman.sources.mesos_json import identity, labels, number, port, rows,
 from pyminuteman.sources.mesos_labels import LabelPlace, LabelReader, lost
 from pyminuteman.sources.mesos_status import PortMapping, TaskStatus, port_mappings
 from pyminuteman.sources.mesos_status import newest_status as newest_status
+from pyminuteman.strings import parse_digits
 from pyminuteman.verdict import Verdict
 from pyminuteman.vips.labels import (
     InvalidLabelError,
@@ -282,8 +283,7 @@ def _resource_ports(resources: object) -> tuple[tuple[int, int], ...]:
 
 
 def _digits(value: str) -> int | None:
-    value = value.strip()
-    return port(int(value)) if value.isascii() and value.isdigit() and len(value) <= 5 else None  # noqa: PLR2004 - 65535
+    return port(parse_digits(value.strip(), max_digits=5))
 
 
 # -- port resolution ---------------------------------------------------------------------------------------------------

@@ -12,6 +12,8 @@ import re
 from dataclasses import dataclass
 from typing import Final
 
+from pyminuteman.strings import parse_digits
+
 EVENT_MAX_BYTES: Final = 4 << 20
 """Longest line, and longest data of one event, by default: Marathon sends whole groups of apps in one."""
 _BOM: Final = b"\xef\xbb\xbf"
@@ -119,8 +121,8 @@ class EventDecoder:
                 self._data.append(value)
         elif name == "id" and "\0" not in value:
             self._id = value
-        elif name == "retry" and value.isascii() and value.isdigit() and len(value) <= 9:  # noqa: PLR2004 - eleven days
-            self.retry_seconds = int(value) / 1000
+        elif name == "retry" and (milliseconds := parse_digits(value, max_digits=9)) is not None:  # eleven days
+            self.retry_seconds = milliseconds / 1000
 
     def _end_event(self) -> ServerEvent | None:
         event = ServerEvent(self._event or "message", "\n".join(self._data), self._id) if self._data else None

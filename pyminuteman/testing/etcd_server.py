@@ -18,6 +18,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, Self
 
+from pyminuteman.testing.processes import wait_or_kill
+
 _READY_SECONDS: Final = 30.0
 _STOP_SECONDS: Final = 5.0
 _PAUSE_SECONDS: Final = 10.0
@@ -135,11 +137,7 @@ class EtcdMember:
         self._signal(number)
         if number is not signal.SIGKILL:
             self._signal(signal.SIGCONT)
-        try:
-            self._process.wait(_STOP_SECONDS)
-        except subprocess.TimeoutExpired:
-            self._process.kill()
-            self._process.wait(_STOP_SECONDS)
+        wait_or_kill(self._process, _STOP_SECONDS)
         self._process = None
 
     def _signal(self, number: signal.Signals) -> None:

@@ -21,6 +21,7 @@ from cryptography.hazmat.primitives.asymmetric import rsa
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
 from pyminuteman.testing.etcd_server import EtcdCluster, free_ports, why_no_etcd
+from pyminuteman.testing.processes import wait_or_kill
 
 ADMIN: Final = "admins-token"
 """May do everything."""
@@ -113,11 +114,7 @@ class KubernetesServer:
         """Stop the server. Its data stays in etcd."""
         if self._process is not None:
             self._process.terminate()
-            try:
-                self._process.wait(_STOP_SECONDS)
-            except subprocess.TimeoutExpired:
-                self._process.kill()
-                self._process.wait(_STOP_SECONDS)
+            wait_or_kill(self._process, _STOP_SECONDS)
             self._process = None
 
     def ask(self, method: str, path: str, body: object = None) -> Any:

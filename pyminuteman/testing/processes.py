@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import signal
+import subprocess
 from typing import Final
 
 from pyminuteman.libc import errno_error, libc
@@ -24,3 +25,12 @@ def die_with_parent(parent: int) -> None:
         raise errno_error("prctl")
     if os.getppid() != parent:  # it ended before we asked
         os._exit(1)
+
+
+def wait_or_kill(process: subprocess.Popen[bytes], seconds: float) -> None:
+    """Wait for a process that was asked to stop, and kill it if it takes longer."""
+    try:
+        process.wait(seconds)
+    except subprocess.TimeoutExpired:
+        process.kill()
+        process.wait(seconds)

@@ -20,6 +20,7 @@ from typing import Final, TypeVar
 from pyminuteman.addresses import format_address, parse_address
 from pyminuteman.errors import MinutemanError
 from pyminuteman.ipvs.service import Protocol
+from pyminuteman.strings import parse_digits
 from pyminuteman.vips.model import InvalidVIPError, VIPKey, VIPName
 from pyminuteman.vips.names import dns_name
 
@@ -143,11 +144,11 @@ def task_key(key: str) -> int | None:
     lowered = key.lower()
     if not lowered.startswith(_TASK_KEY):
         return None
-    digits = lowered[len(_TASK_KEY) :]
-    if not (digits.isascii() and digits.isdigit() and len(digits) <= 5 and int(digits) <= _INDEX_MAX):  # noqa: PLR2004 - 65535
+    index = parse_digits(lowered[len(_TASK_KEY) :], _INDEX_MAX, max_digits=5)
+    if index is None:
         msg = f"{_shown(key)} is not a valid VIP key: expected {_TASK_KEY}N with the number of a port (0 to {_INDEX_MAX})"
         raise InvalidLabelError(msg)
-    return int(digits)
+    return index
 
 
 # -- values ------------------------------------------------------------------------------------------------------------
@@ -204,10 +205,10 @@ def _parse(value: str, *, legacy: bool) -> LabelVIP:
     if not colon or not host:
         msg = f"{_shown(value)} is not HOST:PORT"
         raise InvalidLabelError(msg)
-    if not (digits.isascii() and digits.isdigit() and len(digits) <= 5 and 0 < int(digits) <= _PORT_MAX):  # noqa: PLR2004
+    port = parse_digits(digits, _PORT_MAX, max_digits=5)
+    if not port:
         msg = f"{_shown(value)}: {_shown(digits)} is not a port (1 to {_PORT_MAX})"
         raise InvalidLabelError(msg)
-    port = int(digits)
     if legacy:
         address = _lenient_ipv4(host)
         return LabelVIP(host, port, named=True) if address is None else LabelVIP(address, port)

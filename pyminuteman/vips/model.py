@@ -16,6 +16,7 @@ from pyminuteman.errors import MinutemanError
 from pyminuteman.ipvs.destination import ForwardingMethod
 from pyminuteman.ipvs.errors import InvalidServiceError
 from pyminuteman.ipvs.service import Persistence, Protocol, Service, ServiceFlags, ServiceKey
+from pyminuteman.strings import parse_digits
 
 WEIGHT_MAX: Final = 65535
 """Largest weight of a backend; the kernel takes more, and no scheduler makes use of it."""
@@ -121,8 +122,7 @@ class VIPKey:
             except ValueError as error:
                 raise InvalidVIPError(str(error)) from None
             return cls(protocol, address, number or 0)  # 0, which is refused: a VIP has a port
-        port = int(digits) if digits.isascii() and digits.isdigit() else 0
-        return cls(protocol, VIPName(label, framework), port)
+        return cls(protocol, VIPName(label, framework), parse_digits(digits) or 0)
 
     def __hash__(self) -> int:
         """Skip the protocol: it rarely differs, and hashing an enum member costs more than all the rest."""

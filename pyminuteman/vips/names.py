@@ -9,7 +9,7 @@ import re
 from hashlib import sha1
 from typing import Final
 
-from pyminuteman.vips.model import InvalidVIPError, VIPName
+from pyminuteman.vips.model import InvalidVIPError, VIPKey, VIPName
 
 _LABEL_MAX: Final = 63  # RFC 1035, 2.3.4
 _DROPPED: Final = re.compile("[^A-Za-z0-9_-]+")
@@ -44,6 +44,16 @@ def dns_name(name: VIPName) -> str:
             raise InvalidVIPError(msg)
         labels += parts
     return ".".join(labels)
+
+
+def vip_name(key: VIPKey) -> str:
+    """A named VIP's DNS name without the zone, or its raw name if that is invalid in DNS; empty for an address."""
+    if isinstance(key.host, str):
+        return ""
+    try:
+        return dns_name(key.host)
+    except InvalidVIPError:
+        return str(key.host)
 
 
 def sha1_number(text: str) -> int:

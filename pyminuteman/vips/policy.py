@@ -19,7 +19,7 @@ from pyminuteman.errors import MinutemanError
 from pyminuteman.plain.readers import many, network, port_range, setting, switch, text, whole
 from pyminuteman.vips.claims import Claim, describe_claimant
 from pyminuteman.vips.model import Backend, BackendKey, InvalidVIPError, VIPKey, VIPName
-from pyminuteman.vips.names import dns_name
+from pyminuteman.vips.names import dns_name, vip_name
 
 ANYBODY: Final = "*"
 """In a rule: any source, or any principal."""
@@ -111,7 +111,10 @@ class Rule:
 
     def fits(self, claim: Claim) -> bool:
         """Whether the rule matches the claim's source and principal."""
-        return self.source in {ANYBODY, claim.source} and self.principal in {ANYBODY, claim.vip.principal}
+        return self.covers(claim.source, claim.vip.principal)
+
+    def covers(self, source: str, principal: str) -> bool:
+        return self.source in {ANYBODY, source} and self.principal in {ANYBODY, principal}
 
 
 class RefusalReason(StrEnum):
@@ -173,12 +176,7 @@ class Judgement:
 
 def place_of(key: VIPKey) -> str:
     """The unit of ownership: a named VIP's DNS name, with all its ports, or any other VIP's key."""
-    if isinstance(key.host, str):
-        return str(key)
-    try:
-        return dns_name(key.host)
-    except InvalidVIPError:
-        return str(key.host)
+    return vip_name(key) or str(key)
 
 
 @dataclass(frozen=True, slots=True)
@@ -281,7 +279,7 @@ class Policy:
 
     def _denied(self, address: str) -> str:
         """The description of a denied address; empty if it is allowed."""
-        return _never(address) or ("denied by the policy" if self.denied.texts and address in self.denied else "")
+        return forbidden_kind(address) or ("denied by the policy" if self.denied.texts and address in self.denied else "")
 
 
 @lru_cache(maxsize=4096)
@@ -292,7 +290,8 @@ def _number(address: Address) -> tuple[int, int]:
 
 
 @lru_cache(maxsize=1 << 16)
-def _never(address: str) -> str:
+def forbidden_kind(address: str) -> str:
+    """The kind of address in :data:`NEVER`, which no policy can allow; empty for any other."""
     return next((kind for kind, networks in NEVER if address in networks), "")
 
 

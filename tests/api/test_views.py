@@ -21,7 +21,6 @@ from pyminuteman.api.views import (
     topology_view,
 )
 from pyminuteman.api.vip_views import backends_view, legacy_vips_view
-from pyminuteman.api.vip_words import vip_name
 from pyminuteman.controller.kernel_status import KernelStatus
 from pyminuteman.controller.status import EntryFault, Faults, Moment, Names, Observation, Override, StoreSummary, rfc3339
 from pyminuteman.host.findings import StepStatus
@@ -33,6 +32,7 @@ from pyminuteman.sources.base import SourceState, SourceStatus
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.desired import DesiredTable
 from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey, VIPName
+from pyminuteman.vips.names import vip_name
 from pyminuteman.vips.resolution import Reach
 from pyminuteman.vips.state_times import VIPTimes
 from tests.api.double import CLOCK, DEAD, ME, NAMED, ONE, OTHER, THREE, TWO, WALL, WEB, Event, observation, record

@@ -1,4 +1,4 @@
-"""Counts and times in words."""
+"""Times in words."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from datetime import UTC, datetime
 
 import pytest
 
-from pyminuteman.cli.amounts import age, counted, duration
+from pyminuteman.cli.amounts import age, duration
 
 
 @pytest.mark.parametrize(
@@ -17,8 +17,6 @@ def test_durations(seconds: float, text: str) -> None:
     assert duration(seconds) == text
 
 
-def test_counts_and_ages() -> None:
-    assert [counted(number, "VIP") for number in (0, 1, 2)] == ["0 VIPs", "1 VIP", "2 VIPs"]
-    assert counted(3, "entry", "entries") == "3 entries"
+def test_age_of_a_timestamp() -> None:
     now = datetime(2026, 11, 28, 4, 18, tzinfo=UTC)
     assert (age("2026-11-23T04:17:59.123Z", now), age(None, now)) == ("5d", "-")

@@ -12,6 +12,7 @@ from pyminuteman.cli.application import Application
 from pyminuteman.cli.daemon_api import ask
 from pyminuteman.cli.exit_codes import Stopped
 from pyminuteman.cli.terminal import clean, err, status_line
+from pyminuteman.strings import abbreviate
 
 _POLL_SECONDS: Final = 0.5
 _PROPAGATION_SECONDS: Final = 1.0
@@ -26,14 +27,9 @@ class PendingNodes(NamedTuple):
     unknown: Sequence[str]
 
     def __str__(self) -> str:
-        parts = [f"connections at {_names(self.connected)}"] if self.connected else []
-        parts += [f"no report from {_names(self.unknown)}"] if self.unknown else []
+        parts = [f"connections at {abbreviate(self.connected, _MAX_NAMES)}"] if self.connected else []
+        parts += [f"no report from {abbreviate(self.unknown, _MAX_NAMES)}"] if self.unknown else []
         return "; ".join(parts)
-
-
-def _names(nodes: Sequence[str]) -> str:
-    more = len(nodes) - _MAX_NAMES
-    return ", ".join(nodes[:_MAX_NAMES]) + (f" and {more} more" if more > 0 else "")
 
 
 def wait_until_unused(application: Application, client: DaemonClient, drain: Mapping[str, Any], seconds: float) -> int:

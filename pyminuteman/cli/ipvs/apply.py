@@ -7,13 +7,13 @@ from functools import cache
 import click
 
 from pyminuteman.cli import exit_codes, options
-from pyminuteman.cli.amounts import counted
 from pyminuteman.cli.application import Application, pass_application
 from pyminuteman.cli.changes import (
     Progress,
     apply_and_report,
     confirmed_scope,
     describe_removals,
+    preview_plan,
     refuse_empty,
     refuse_unreachable,
     show_plan,
@@ -26,6 +26,7 @@ from pyminuteman.cli.options import Seconds, examples
 from pyminuteman.cli.scopes import parse_scope
 from pyminuteman.cli.terminal import err
 from pyminuteman.ipvs import ApplyReport, DrainPolicy, IPVSTable, Plan, RemoveService
+from pyminuteman.strings import counted
 
 _allow_empty = click.option("--allow-empty", is_flag=True, help="Let a file without services empty the scope.")
 
@@ -109,9 +110,7 @@ def apply_command(
         plan = table.plan(desired)
         refuse_unreachable(source, lambda: snapshot)
         err(f"scope: {why}")
-        if form != "json" or dry_run:
-            show_plan(plan, form, everything=False)
-        err(plan.summary())
+        preview_plan(plan, form, dry_run=dry_run)
         if dry_run:
             return exit_codes.OK
         application.confirm(describe_removals(gone, snapshot), f"remove {counted(len(gone), 'service')}", yes=yes)
@@ -145,9 +144,7 @@ def flush_command(application: Application, *, scope_words: tuple[str, ...], dry
         gone = undesired_services(snapshot, {}, scope)
         plan = Plan.of(RemoveService(service) for service in snapshot if service.key in scope)
         table = IPVSTable(scope=confirmed_scope({}, gone), backend=backend)
-        if form != "json" or dry_run:
-            show_plan(plan, form, everything=False)
-        err(plan.summary())
+        preview_plan(plan, form, dry_run=dry_run)
         if dry_run:
             return exit_codes.OK
         application.confirm(describe_removals(gone, snapshot), f"remove {counted(len(gone), 'service')}", yes=yes)

@@ -10,7 +10,6 @@ from typing import Any
 
 import click
 
-from pyminuteman.cli.amounts import counted
 from pyminuteman.cli.application import Application, pass_application
 from pyminuteman.cli.desired import to_plain
 from pyminuteman.cli.ipvs.options import with_service
@@ -28,6 +27,7 @@ from pyminuteman.ipvs import (
     ServiceStatistics,
     format_table,
 )
+from pyminuteman.strings import counted
 
 _COUNTER_FIELDS = tuple(field.name for field in dataclasses.fields(Counters))
 

@@ -14,6 +14,7 @@ from pyminuteman.cli.options import Verb
 from pyminuteman.cli.scopes import parse_scope
 from pyminuteman.ipvs import IPVSError, ServiceKey
 from pyminuteman.plain.ipvs_words import PROTOCOLS
+from pyminuteman.strings import parse_digits
 
 file_argument = click.argument("path", metavar="FILE|-", type=click.Path(allow_dash=True))
 file_format = click.option(
@@ -63,10 +64,11 @@ def service_key(tcp: str | None, udp: str | None, sctp: str | None, mark: str | 
     for name, text in given:
         try:
             if name == "fwmark":
-                if not (text.isascii() and text.isdigit()):
+                number = parse_digits(text)
+                if number is None:
                     msg = f"firewall mark {text!r} is not a number"
                     raise ValueError(msg)
-                return ServiceKey.fwmark(int(text), IPV6 if ipv6 else IPV4)
+                return ServiceKey.fwmark(number, IPV6 if ipv6 else IPV4)
             address, port = parse_endpoint(text)
             if port is None:
                 msg = f"{text!r} has no port"

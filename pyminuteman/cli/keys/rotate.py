@@ -22,7 +22,6 @@ import click
 
 from pyminuteman.api.client import DaemonClient
 from pyminuteman.cli import completion, exit_codes
-from pyminuteman.cli.amounts import counted
 from pyminuteman.cli.application import Application, pass_application
 from pyminuteman.cli.daemon_api import socket_option
 from pyminuteman.cli.exit_codes import Stopped
@@ -33,6 +32,7 @@ from pyminuteman.cli.terminal import err
 from pyminuteman.errors import MinutemanError
 from pyminuteman.membership.security.key_file import KeyEntry, format_key_file, load_key_entries
 from pyminuteman.membership.security.keys import Key
+from pyminuteman.strings import counted
 
 _MAX_PARALLEL: Final = 16
 _COMMAND_SECONDS: Final = 60.0

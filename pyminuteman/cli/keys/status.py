@@ -10,12 +10,12 @@ import click
 
 from pyminuteman.api.client import DaemonClient
 from pyminuteman.api.client_errors import DaemonUnreachable
-from pyminuteman.cli.amounts import counted
 from pyminuteman.cli.columns import aligned
 from pyminuteman.cli.daemon_api import socket_option
 from pyminuteman.cli.keys.holders import Holder, expected, holders
 from pyminuteman.cli.options import output
 from pyminuteman.cli.terminal import err, out
+from pyminuteman.strings import counted
 
 
 @click.command("status")

@@ -11,7 +11,7 @@ import trio
 
 from pyminuteman.cli import exit_codes, options
 from pyminuteman.cli.application import Application, pass_application
-from pyminuteman.cli.changes import Progress, apply_and_report, confirmed_scope, show_plan, undesired_services
+from pyminuteman.cli.changes import Progress, apply_and_report, confirmed_scope, preview_plan, undesired_services
 from pyminuteman.cli.connections import wait_until_drained
 from pyminuteman.cli.ipvs import options as ipvs_options
 from pyminuteman.cli.options import Seconds
@@ -26,6 +26,7 @@ from pyminuteman.ipvs import ApplyReport, DrainPolicy, IPVSTable, Scope, Snapsho
 from pyminuteman.ipvs.shrinkage import shrinkage
 from pyminuteman.routes import outward_addresses
 from pyminuteman.sources.base import Source
+from pyminuteman.strings import abbreviate
 from pyminuteman.vips.desired import DesiredState, DesiredTable
 
 _KEPT_SHOWN: Final = 10
@@ -174,11 +175,8 @@ def _once(
         plan = table.plan(services)
         err([*outside, f"scope: {given or 'just the services that the sources name: no other can be removed'}"])
         if kept:
-            more = f" and {len(kept) - _KEPT_SHOWN} more" if len(kept) > _KEPT_SHOWN else ""
-            err(f"may be wanted, and stays as it is: {', '.join(map(str, kept[:_KEPT_SHOWN]))}{more}")
-        if form != "json" or dry_run:
-            show_plan(plan, form, everything=False)
-        err(plan.summary())
+            err(f"may be wanted, and stays as it is: {abbreviate(kept, _KEPT_SHOWN)}")
+        preview_plan(plan, form, dry_run=dry_run)
         code = exit_codes.PARTIAL if outside else exit_codes.OK
         if loss.exceeds(max_loss_percent):
             if dry_run:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from functools import lru_cache
 from typing import Any
 
 from pyminuteman.addresses import format_endpoint
@@ -16,7 +15,7 @@ from pyminuteman.sources.base import SourceProblem
 from pyminuteman.sources.document import plain_vip
 from pyminuteman.vips.desired import DesiredState
 from pyminuteman.vips.model import VIP, VIPName
-from pyminuteman.vips.policy import NEVER
+from pyminuteman.vips.policy import forbidden_kind
 from pyminuteman.vips.resolution import Reason, Resolution
 
 
@@ -33,14 +32,9 @@ def _local_only_warnings(state: DesiredState) -> Iterator[str]:
     """Backends that work here, and that the daemon would refuse."""
     for resolution in state.resolutions.values():
         for backend in resolution.vip.backends:
-            if kind := _refused_kind(backend.address):
+            if kind := forbidden_kind(backend.address):
                 where = f"{resolution.vip.key}: backend {backend.key} ({kind})"
                 yield f"{where} works on this host alone, and the daemon refuses it: use the host's own address"
-
-
-@lru_cache(maxsize=1 << 16)
-def _refused_kind(address: str) -> str:
-    return next((kind for kind, networks in NEVER if address in networks), "")
 
 
 def in_scope(state: DesiredState, scope: Scope | None) -> tuple[Mapping[Service, tuple[Destination, ...]], list[str]]:

@@ -20,7 +20,6 @@ from random import Random
 import trio
 
 from pyminuteman.cli import exit_codes
-from pyminuteman.cli.amounts import counted
 from pyminuteman.cli.application import Application
 from pyminuteman.cli.bare_errors import bare_errors
 from pyminuteman.cli.terminal import clean, err, out
@@ -43,6 +42,7 @@ from pyminuteman.ipvs import (
     TableBackend,
 )
 from pyminuteman.sources.backoff import Backoff
+from pyminuteman.strings import counted
 from pyminuteman.vips.desired import DesiredState, DesiredTable
 from pyminuteman.vips.model import BackendKey
 from pyminuteman.vips.resolution import Adjustments

@@ -12,16 +12,17 @@ from typing import Final, NamedTuple, TypeAlias
 from urllib.parse import urlsplit
 
 from pyminuteman.addresses import Endpoint, parse_address
-from pyminuteman.api.options import ApiOptions, is_loopback
+from pyminuteman.api.options import ApiOptions
 from pyminuteman.controller.options import SourceConfig
 from pyminuteman.daemon.config.settings import DaemonConfig
 from pyminuteman.errors import ConfigurationError
 from pyminuteman.host.options import HostConfig
 from pyminuteman.membership.own_record import checked_tags
 from pyminuteman.plain.fields import Invalid, Place, closest, short
+from pyminuteman.routes import is_loopback
 from pyminuteman.sources.options import parse_source
 from pyminuteman.vips.allocation import AddressRange
-from pyminuteman.vips.policy import ANYBODY, Networks, Rule
+from pyminuteman.vips.policy import ANYBODY, Networks
 
 Network: TypeAlias = IPv4Network | IPv6Network
 Remarks: TypeAlias = Iterator[tuple[str, str]]
@@ -205,15 +206,11 @@ def _about_managed(config: DaemonConfig) -> Remarks:
 def _about_rules(config: DaemonConfig) -> Remarks:
     names, rules = [source.name for source in config.sources], config.policy.rules
     for index, rule in enumerate(rules):
-        before = next((at for at, earlier in enumerate(rules[:index]) if _covers(earlier, rule)), None)
+        before = next((at for at, earlier in enumerate(rules[:index]) if earlier.covers(rule.source, rule.principal)), None)
         if before is not None:
             yield f"policy.rule[{index}]", f"it never applies: rule[{before}] comes first and matches the same claimants"
         if rule.source not in {ANYBODY, *names} and (close := closest(rule.source, names)):
             yield f"policy.rule[{index}].source", f"no source here is named {short(rule.source)}; did you mean {close!r}?"
-
-
-def _covers(earlier: Rule, rule: Rule) -> bool:
-    return earlier.source in {ANYBODY, rule.source} and earlier.principal in {ANYBODY, rule.principal}
 
 
 def _about_sources(config: DaemonConfig) -> Remarks:

@@ -1,0 +1,35 @@
+"""Small string helpers that all layers share. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+_MAX_DIGITS: Final = 20  # of 2**64; int() takes quadratic time, and raises beyond 4,300 digits
+
+
+def parse_digits(text: str, maximum: int = 10**_MAX_DIGITS, *, max_digits: int = _MAX_DIGITS) -> int | None:
+    """The number that ASCII digits spell; None above ``maximum``, and for the signs, spaces and underscores that ``int`` accepts."""
+    if len(text) > max_digits or not (text.isascii() and text.isdigit()):
+        return None
+    number = int(text)
+    return number if number <= maximum else None
+
+
+def abbreviate(items: Sequence[object], limit: int = 3, separator: str = ", ") -> str:
+    """Join items for a message: ``a, b, c and 2 more``."""
+    shown = separator.join(map(str, items[:limit]))
+    if len(items) <= limit:
+        return shown
+    # After items that are sentences, a bare "and" would read as part of the last one.
+    return f"{shown}{' ' if separator == ', ' else separator}and {len(items) - limit} more"
+
+
+def counted(count: int, singular: str, plural: str = "") -> str:
+    """``1 node``, ``2 nodes``."""
+    return f"{count} {singular if count == 1 else plural or singular + 's'}"
+
+
+def printable(text: str, replacement: str = " ") -> str:
+    """Replace control characters, line breaks included."""
+    return "".join(char if char.isprintable() else replacement for char in text)
