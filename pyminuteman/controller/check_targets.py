@@ -80,7 +80,7 @@ class _SourceBackends:
         self._targets: dict[BackendKey, Target | None] = {}
         self._vips: dict[int, VIP] = {}
         self._uses: Counter[BackendKey] = Counter()
-        self._by_host: dict[str, dict[int, list[Backend]]] = {}
+        self._by_host: dict[str, dict[int, tuple[Backend, ...]]] = {}
         """Backends of TCP VIPs, by host and ``id`` of the VIP: during an update both versions of a VIP are here."""
 
     def has(self, backend: BackendKey) -> bool:
@@ -116,10 +116,14 @@ class _SourceBackends:
             yield
 
     def _add(self, vip: VIP) -> None:
+        by_host: dict[str, list[Backend]] = {}
         for backend in vip.backends:
             self._uses[backend.key] += 1
             if vip.key.protocol is Protocol.TCP:
-                self._by_host.setdefault(self._host_of(backend), {}).setdefault(id(vip), []).append(backend)
+                by_host.setdefault(self._host_of(backend), []).append(backend)
+        vip_id = id(vip)  # one int object for all hosts
+        for host, backends in by_host.items():
+            self._by_host.setdefault(host, {})[vip_id] = tuple(backends)
 
     def _drop(self, vip: VIP) -> None:
         for backend in vip.backends:

@@ -38,8 +38,8 @@ class ClaimReader:
 
     def __init__(self, store: StoreReader, claims: ClaimTable) -> None:
         self._store, self._claims = store, claims
-        self._stored: dict[str, dict[NodeId, bytes]] = {}
-        """The table's entries that came from the store."""
+        self._stored: dict[str, tuple[tuple[NodeId, bytes], ...]] = {}
+        """The table's entries that came from the store. Most keys have one owner, for which a dict would be twice as large."""
         self._local: dict[str, bytes] = {}
 
     def set_local(self, entries: Mapping[str, bytes], published: Collection[str]) -> bool:
@@ -50,7 +50,7 @@ class ClaimReader:
         changed = False
         for key, value in changes(self._local, entries).items():
             if value is not None or key not in published:
-                self._stored.get(key, {}).pop(self._store.me, None)
+                self._remember(key, (pair for pair in self._stored.get(key, ()) if pair[0] != self._store.me))
                 self._claims.update(self._store.me, key, value)
                 changed = True
         self._local = dict(entries)
@@ -74,19 +74,25 @@ class ClaimReader:
 
     def _apply_new(self, key: str) -> bool:
         """Apply the new values of a key; return whether it needs :meth:`_apply_removed` too."""
-        values, stored = self._store.get_all(key), self._stored.setdefault(key, {})
+        values, stored = self._store.get_all(key), dict(self._stored.get(key, ()))
         for owner, value in values.items():
             if stored.get(owner) != value and not self._is_local(owner, key):
                 stored[owner] = value
                 self._claims.update(owner, key, value)
-        return not stored or not stored.keys() <= values.keys()
+        self._remember(key, stored.items())
+        return not stored.keys() <= values.keys()
 
     def _apply_removed(self, key: str) -> None:
-        stored = self._stored.get(key, {})
+        stored = dict(self._stored.get(key, ()))
         for owner in stored.keys() - self._store.get_all(key).keys():
             del stored[owner]
             self._claims.update(owner, key, None)
-        if not stored:
+        self._remember(key, stored.items())
+
+    def _remember(self, key: str, values: Iterable[tuple[NodeId, bytes]]) -> None:
+        if pairs := tuple(values):
+            self._stored[key] = pairs
+        else:
             self._stored.pop(key, None)
 
     def _is_local(self, owner: NodeId, key: str) -> bool:

@@ -90,16 +90,20 @@ class _CacheEntry(NamedTuple):
     place: str
     standing: tuple[Claim, ...]
     """The existing claims on that place, which take precedence."""
-    agentless: frozenset[str]
+    agentless: tuple[str, ...]
     """Addresses of its backends that name no host."""
-    at_hosts: frozenset[str]
+    at_hosts: tuple[str, ...]
     """The subset that are cluster hosts."""
     entries: ClaimEntries
 
     def is_current(self, claims: ClaimTable, hosts: Collection[str]) -> bool:
         return claims.claims_at(self.place) is self.standing and (
-            not self.agentless or self.at_hosts == self.agentless.intersection(hosts)
+            not self.agentless or self.at_hosts == _among(self.agentless, hosts)
         )
+
+
+def _among(addresses: Iterable[str], hosts: Collection[str]) -> tuple[str, ...]:
+    return tuple(filter(hosts.__contains__, addresses))
 
 
 class ClaimCache:
@@ -146,7 +150,9 @@ def own_claims(
         for count, vip in enumerate(() if state is None else state.vips):
             cached = was.get(id(vip))
             if cached is None or not cached.is_current(claims, hosts):
-                cached = _describe(source, vip, claims, node=node, own_addresses=own_addresses, hosts=hosts)
+                fresh = _describe(source, vip, claims, node=node, own_addresses=own_addresses, hosts=hosts)
+                # The store holds the old keys and values: equal new ones would be a second copy.
+                cached = fresh._replace(entries=cached.entries) if cached and cached.entries == fresh.entries else fresh
                 yield
             elif count % _PIECE == 0:
                 yield
@@ -178,8 +184,8 @@ def _describe(
         vouch=source.vouch,
         standing=claims.claims,
     )
-    agentless = frozenset(backend.address for backend in vip.backends if not backend.agent)
-    return _CacheEntry(vip, place, claims.claims_at(place), agentless, agentless.intersection(hosts), claim_entries(made))
+    agentless = tuple({backend.address for backend in vip.backends if not backend.agent})
+    return _CacheEntry(vip, place, claims.claims_at(place), agentless, _among(agentless, hosts), claim_entries(made))
 
 
 def _retained(
