@@ -5,6 +5,8 @@ Importing this needs neither click nor rich; they come with the extra ``cli``, a
 
 from __future__ import annotations
 
+import atexit
+import gc
 import os
 import sys
 from collections.abc import Sequence
@@ -67,6 +69,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
     if words == ["--version"]:
         sys.stdout.write(f"{version_text()}\n")  # shells ask for it at every prompt: click would double the time
         return 0
+    if arguments is None:  # the process is ours
+        atexit.register(gc.freeze)  # Python's last collection, over all imported modules, is a sixth of a short command's time
     from pyminuteman.cli.root import root  # noqa: PLC0415 - needs click
 
     code = root.main(words, prog_name="minuteman", standalone_mode=False)

@@ -35,7 +35,7 @@ from pyminuteman.host.network_settings import (
 from pyminuteman.host.reach import check_api_port, check_contact, check_dns_port, check_gossip_port, is_own
 from pyminuteman.host.rights import check_rights
 from pyminuteman.host.setup import HostSettings, HostSetup
-from pyminuteman.membership.contacts import addresses_of
+from pyminuteman.lookup import addresses_of
 from pyminuteman.membership.errors import MembershipError
 from pyminuteman.membership.security.key_file import load_key_file
 from pyminuteman.membership.security.keyring import Keyring, PlainRing, Ring

@@ -3,28 +3,18 @@
 from __future__ import annotations
 
 import logging
-import socket
 from collections.abc import Sequence
-from itertools import islice
 from typing import Final
 
 import trio
 
 from pyminuteman.addresses import Contact, Endpoint, HostPort
+from pyminuteman.lookup import addresses_of
 
 _log = logging.getLogger("pyminuteman.membership")
 
-_ADDRESSES_MAX: Final = 64
-"""Addresses used per name. A few that answer are enough to join."""
 _LOOKUP_TIMEOUT_SECONDS: Final = 3.0
 """Lookup timeout, which also bounds how long DNS can delay startup."""
-
-
-def addresses_of(name: HostPort) -> tuple[Endpoint, ...]:
-    """Resolve a name, or raise OSError. Blocks."""
-    rows = socket.getaddrinfo(name.host, name.port, type=socket.SOCK_DGRAM)
-    addresses = dict.fromkeys(str(row[4][0]) for row in rows if "%" not in str(row[4][0]))  # skip link-local addresses
-    return tuple(Endpoint(address, name.port) for address in islice(addresses, _ADDRESSES_MAX))
 
 
 class Contacts:

@@ -8,7 +8,7 @@ from typing import Final
 import trio
 
 from pyminuteman.addresses import HostPort
-from pyminuteman.membership.contacts import addresses_of
+from pyminuteman.lookup import addresses_of
 
 REFRESH_SECONDS: Final = 30.0
 """Refresh interval."""

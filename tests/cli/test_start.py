@@ -55,6 +55,7 @@ BEING = {
             "pyminuteman.daemon.config.settings",
             {"trio", "rich", "ssl", "cryptography", "sqlite3"},
         ),
+        ("doctor --help", 0, "pyminuteman.host.diagnosis", {"trio", "sqlite3"}),
         (
             "members run --bind fe80::1",
             78,

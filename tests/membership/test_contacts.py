@@ -9,9 +9,10 @@ import pytest
 import trio
 
 from pyminuteman.addresses import Endpoint, HostPort, parse_contact
+from pyminuteman.lookup import addresses_of
 from pyminuteman.membership import open_membership
 from pyminuteman.membership import trio_driver as driver
-from pyminuteman.membership.contacts import Contacts, addresses_of
+from pyminuteman.membership.contacts import Contacts
 
 
 @pytest.mark.parametrize(
@@ -48,7 +49,7 @@ class Resolver:
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.known: dict[str, list[str]] = {}
         self.asked = 0
-        monkeypatch.setattr("pyminuteman.membership.contacts.socket.getaddrinfo", self)
+        monkeypatch.setattr("pyminuteman.lookup.socket.getaddrinfo", self)
 
     def __call__(self, host: str, port: int, **_: Any) -> list[Any]:
         self.asked += 1
