@@ -7,16 +7,22 @@ import os
 import signal
 import sys
 from collections.abc import Iterator
+from contextlib import contextmanager, nullcontext
+from importlib import import_module
 from pathlib import Path
+from pkgutil import walk_packages
 
 import pytest
 from hypothesis import HealthCheck, settings
+
+import pyminuteman
 
 ROOT = Path(__file__).parents[1]
 if str(ROOT) not in sys.path:
     sys.path.insert(0, str(ROOT))
 
 # The workers of a parallel run are measured from their first import; what the tests start is not: it would only be slower.
+TRACER = sys.modules["coverage"].Coverage.current() if "coverage" in sys.modules else None
 if "PYTEST_XDIST_WORKER" in os.environ:
     os.environ.pop("COVERAGE_PROCESS_START", None)
 
@@ -41,39 +47,49 @@ SLOW = (
     "membership/test_trio_driver", "netns", "packaging", "simulation", "soak", "test_output", "testing",
 )  # fmt: skip
 """Folders and files of tests that start programs, or simulate whole clusters."""
-UNMEASURED = (
-    "api/test_openapi",
-    "api/web/test_browser",
-    "benchmarks",
-    "docs",
-    "examples",
-    "packaging",
-    "simulation",
-    "testing",
-)
-"""Tests that do not count for coverage: tracing triples their time, and pure modules have tests of their own."""
+UNMEASURED = (*SLOW, "contracts", "etcd/test_client", "kv/test_etcd.", "sources/test_docker.", "sources/test_kubernetes.")
+"""Tests that do not count for coverage: tracing doubles their time, and pure modules have quick tests of their own."""
+
+
+@contextmanager
+def _unmeasured() -> Iterator[None]:
+    if TRACER is None:
+        yield
+        return
+    TRACER.stop()
+    try:
+        yield
+    finally:
+        TRACER.start()
 
 
 @pytest.fixture(autouse=True, scope="module")
 def _pause_coverage(request: pytest.FixtureRequest) -> Iterator[None]:
-    tracer = sys.modules["coverage"].Coverage.current() if "coverage" in sys.modules else None
-    if tracer is None or not request.node.nodeid.removeprefix("tests/").startswith(UNMEASURED):
+    with _unmeasured() if request.node.nodeid.removeprefix("tests/").startswith(UNMEASURED) else nullcontext():
         yield
-        return
-    tracer.stop()
-    yield
-    tracer.start()
 
 
 @pytest.hookimpl(wrapper=True)
 def pytest_collection() -> Iterator[None]:
     """Hide modules and tests from the garbage collector: they stay to the end, and each pass over them stalls a test."""
     gc.disable()
+    if TRACER is not None:  # the lines that run at import count; the rest of the collection need not be traced
+        for module in walk_packages(pyminuteman.__path__, "pyminuteman."):
+            if not module.name.startswith(("pyminuteman.testing", "pyminuteman.cli")):
+                import_module(module.name)
     try:
-        return (yield)
+        with _unmeasured():
+            return (yield)
     finally:
         gc.freeze()
         gc.enable()
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtestloop(session: pytest.Session) -> Iterator[None]:
+    """The process that only hands out tests to workers is not measured."""
+    with _unmeasured() if session.config.pluginmanager.hasplugin("dsession") else nullcontext():
+        return (yield)
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from pyminuteman.ipvs import Destination, ServiceKey
 from pyminuteman.ipvs.connections import Connection, parse_connections
 
 # Lines of 6.1 and earlier kernels, and of hosts that ran Minuteman.
@@ -44,3 +45,16 @@ def test_lines_that_are_cut_off_or_garbled_are_passed_over() -> None:
 
 def test_the_heading_may_be_left_out() -> None:
     assert len(list(parse_connections(LINES.splitlines()[1:]))) == len(list(parse_connections(LINES.splitlines())))
+
+
+def test_connections_can_be_selected_by_destination() -> None:
+    found = parse_connections(LINES.splitlines(), destinations={"10.0.0.2"})
+    assert [connection.destination_port for connection in found] == [53, 99, 80, 5060]
+
+
+def test_a_connection_concerns_only_its_destination_and_is_over_in_time_wait() -> None:
+    ended = list(parse_connections(LINES.splitlines()))[6]
+    service, its = ServiceKey.tcp("fd00::1", 80), Destination("fd00::5", 8080)
+    assert ended.concerns(service, its)
+    assert not ended.concerns(service, Destination("fd00::5", 8081))
+    assert ended.is_over(its, 120)

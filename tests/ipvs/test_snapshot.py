@@ -39,7 +39,8 @@ def test_a_snapshot_is_the_table_it_was_made_of(table: dict) -> None:
 @given(tables())
 def test_flat_records_are_the_entries_one_behind_the_other(table: dict) -> None:
     entries = [Snapshot.of(table).entries[service.key.packed] for service in sorted(table)]
-    services, rows = flatten(entries)
+    services, rows = Snapshot.of(table).flat
+    assert (services, rows) == flatten(entries)
     assert destination_rows(rows) == [row.packed for service in sorted(table) for row in sorted(table[service])]
     assert destination_keys(rows) == [row.key for service in sorted(table) for row in sorted(table[service])]
     assert [services[at : at + 68] for at in range(0, len(services), 72)] == [service.packed for service in sorted(table)]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Iterable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 import pytest
@@ -18,7 +18,9 @@ from pyminuteman.kv.owner_liveness import Presence
 from pyminuteman.kv.replica import Replica
 from pyminuteman.kv.replication import Broadcast, Output, SendTo
 from pyminuteman.kv.store import Entry, StoreLimits
+from pyminuteman.membership.effects import EpochTaken, MemberUpdated
 from tests.kv.support import EPOCH, actor, node
+from tests.membership.support import make_record
 
 START = 1000.0
 WALL_OFFSET = 1_699_999_000.0
@@ -445,3 +447,16 @@ def test_one_backend_changed_among_a_hundred_thousand_costs_tens_of_bytes() -> N
     cluster.bytes = 0
     cluster.says(1, **{"vips/tcp:11.5.0.1:80": b"10.0.0.5:8080 w=2"})
     assert cluster.bytes <= 60
+
+
+def test_entries_are_published_again_under_an_epoch_that_the_membership_takes() -> None:
+    cluster = Cluster(1)
+    second = cluster.add(2, entries={"k": b"v"})
+    cluster.run(10)
+    cluster.carry(2, second.on_membership(EpochTaken(EPOCH + 1), cluster.now))
+    record = replace(make_record(2), id=node(2), epoch=EPOCH + 1)
+    first = cluster.replicas[1]
+    cluster.carry(1, first.on_membership(MemberUpdated(record, replace(record, epoch=EPOCH)), cluster.now))
+    cluster.run(10)
+    assert dict(first.owners.shown())[node(2)] == EPOCH + 1
+    assert first.owners.get(node(2), "k") == b"v"

@@ -453,3 +453,8 @@ def test_the_sender_not_heard_for_longest_is_forgotten() -> None:
 def test_entropy_is_the_systems_own() -> None:
     assert Keyring.__init__.__kwdefaults__["entropy"] is os.urandom  # type: ignore[index]
     assert PlainRing.__init__.__kwdefaults__["entropy"] is os.urandom  # type: ignore[index]
+
+
+def test_a_ring_moves_to_the_c_module_only_once() -> None:
+    ring = sealed_ring()
+    assert ring.native() is ring.native()

@@ -598,6 +598,11 @@ def test_a_contact_that_is_no_member_is_asked_for_the_clusters_may_never_have_me
     assert make_endpoint(1) not in reached(effects, Join), "that one is a member"
 
 
+def test_a_lone_node_joins_through_a_new_contact_at_once() -> None:
+    assert reached(Setting().node.meet([make_endpoint(8)], START), Join) == {make_endpoint(8)}
+    assert reached(Setting(1).node.meet([make_endpoint(8)], START), Join) == set()
+
+
 def test_where_everybody_is_in_reach_nobody_is_tried() -> None:
     effects = Setting(1, contacts=[1]).run(30, 1)
     assert reached(effects, Join) == reached(effects, Neighbor) == set()

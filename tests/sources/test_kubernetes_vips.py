@@ -247,3 +247,17 @@ def test_addresses_that_are_not_a_list_make_an_object_invalid(wrong: object) -> 
             read_service(name, {"spec": {"clusterIP": "10.96.0.1", key: wrong}})
     with pytest.raises(SourceError, match="addresses is not a list"):
         read_slice(name, {"endpoints": [{"addresses": wrong}]})
+
+
+def test_the_state_is_complete_once_both_kinds_are_listed() -> None:
+    vips = ServiceVIPs("wlc")
+    vips.take_services({}, is_whole=True)
+    assert not vips.is_complete
+    vips.take_slices({}, is_whole=True)
+    assert vips.is_complete
+
+
+def test_a_removed_slice_takes_its_backends_along() -> None:
+    vips, web = ServiceVIPs("wlc"), item(service("web", clusterIP="10.96.1.1"))
+    assert shown(told(vips, web, item(endpoints("web", READY)))) == {"tcp://10.96.1.1:80": ["10.244.0.5:8080*1"]}
+    assert shown(told(vips, web)) == {"tcp://10.96.1.1:80": []}
