@@ -37,8 +37,7 @@ def parse_address(text: Address) -> tuple[int, bytes]:
     try:
         return family, inet_pton(family, text)
     except (OSError, ValueError, TypeError):
-        msg = f"{text!r} is not an IP address"
-        raise ValueError(msg) from None
+        raise ValueError(f"{text!r} is not an IP address") from None
 
 
 def _text_of(value: object, what: str, *kinds: type) -> str:
@@ -82,12 +81,10 @@ def parse_endpoint(text: str) -> tuple[str, int | None]:
     if text.startswith("["):
         address, closed, port = text[1:].partition("]")
         if not closed or (port and not port.startswith(":")):
-            msg = f"{text!r}: expected [IPV6]:PORT"
-            raise ValueError(msg)
+            raise ValueError(f"{text!r}: expected [IPV6]:PORT")
         port = port[1:] if port else ""
         if ":" not in address:
-            msg = f"{text!r}: only an IPv6 address goes in brackets"
-            raise ValueError(msg)
+            raise ValueError(f"{text!r}: only an IPv6 address goes in brackets")
         bare = text.endswith("]")
     elif text.count(":") == 1:
         address, _, port = text.partition(":")
@@ -100,8 +97,7 @@ def parse_endpoint(text: str) -> tuple[str, int | None]:
         return canonical, None
     number = parse_digits(port, _PORT_MAX)
     if number is None:
-        msg = f"{text!r:.80}: {port!r:.40} is not a port (0 to {_PORT_MAX})"
-        raise ValueError(msg)
+        raise ValueError(f"{text!r:.80}: {port!r:.40} is not a port (0 to {_PORT_MAX})")
     return canonical, number
 
 
@@ -120,12 +116,10 @@ def parse_network(text: Network) -> tuple[int, int, int]:
     bits = len(packed) * 8
     prefix = parse_digits(length, bits) if slash else bits
     if prefix is None:
-        msg = f"{text!r:.80}: the prefix length is a number from 0 to {bits}"
-        raise ValueError(msg)
+        raise ValueError(f"{text!r:.80}: the prefix length is a number from 0 to {bits}")
     value = int.from_bytes(packed, "big")
     if value & ((1 << (bits - prefix)) - 1):
-        msg = f"{text!r} has bits set beyond its prefix of {prefix}"
-        raise ValueError(msg)
+        raise ValueError(f"{text!r} has bits set beyond its prefix of {prefix}")
     return family, value >> (bits - prefix), prefix
 
 
@@ -145,8 +139,7 @@ class Endpoint(_Endpoint):
 
     def __new__(cls, address: Address, port: int) -> Self:
         if not isinstance(port, int) or not 0 <= port <= _PORT_MAX:
-            msg = f"{port!r} is not a port (0 to {_PORT_MAX})"
-            raise ValueError(msg)
+            raise ValueError(f"{port!r} is not a port (0 to {_PORT_MAX})")
         return super().__new__(cls, address if isinstance(address, str) else canonical_address(address), port)
 
     @classmethod
@@ -160,8 +153,7 @@ class Endpoint(_Endpoint):
         if port is None:
             port = default_port
         if port is None:
-            msg = f"{text!r}: expected ADDRESS:PORT"
-            raise ValueError(msg)
+            raise ValueError(f"{text!r}: expected ADDRESS:PORT")
         return cls(address, port)
 
     @property
@@ -177,8 +169,7 @@ class Endpoint(_Endpoint):
             ValueError: Neither 6 nor 18 bytes.
         """
         if len(packed) not in _PACKED_ENDPOINT_SIZES:
-            msg = f"an endpoint is packed in 6 or 18 bytes, not {len(packed)}"
-            raise ValueError(msg)
+            raise ValueError(f"an endpoint is packed in 6 or 18 bytes, not {len(packed)}")
         return cls._make((format_address(packed[:-2]), int.from_bytes(packed[-2:], "big")))
 
     def __str__(self) -> str:
@@ -206,8 +197,7 @@ class HostPort(NamedTuple):
         whole = text if ":" in text or default_port is None else f"{text}:{default_port}"
         match = _NAME.fullmatch(whole.lower())
         if match is None or not 0 < int(match[2]) <= _PORT_MAX:  # nothing can be sent to port 0
-            msg = f"{text!r} is not NAME:PORT"
-            raise ValueError(msg)
+            raise ValueError(f"{text!r} is not NAME:PORT")
         return cls(match[1], int(match[2]))
 
     def __str__(self) -> str:
@@ -243,8 +233,7 @@ class NodeId(bytes):
     def __new__(cls, value: bytes) -> Self:
         """Raise ValueError unless ``value`` has 16 bytes."""
         if len(value) != cls.SIZE:
-            msg = f"a node id has {cls.SIZE} bytes, not {len(value)}"
-            raise ValueError(msg)
+            raise ValueError(f"a node id has {cls.SIZE} bytes, not {len(value)}")
         return super().__new__(cls, value)
 
     @classmethod
@@ -253,8 +242,7 @@ class NodeId(bytes):
         try:
             return cls(bytes.fromhex(text))
         except ValueError:
-            msg = f"{text!r} is not a node id (32 hexadecimal digits)"
-            raise ValueError(msg) from None
+            raise ValueError(f"{text!r} is not a node id (32 hexadecimal digits)") from None
 
     @property
     def short(self) -> str:

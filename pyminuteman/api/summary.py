@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from pyminuteman.api import schema
-from pyminuteman.api.vip_words import INTENDED_REASONS, vip_state
+from pyminuteman.api.vip_state import INTENDED_REASONS, vip_state
 from pyminuteman.controller.status import Observation, rfc3339
 from pyminuteman.membership import MemberStatus
 from pyminuteman.vips.model import VIPKey

@@ -9,7 +9,7 @@ from msgspec import Struct
 
 from pyminuteman.api import schema
 from pyminuteman.api.views import lazy_list, mark_view
-from pyminuteman.api.vip_words import vip_state
+from pyminuteman.api.vip_state import vip_state
 from pyminuteman.controller.outcomes import Outcome
 from pyminuteman.controller.status import Names, Observation, Override, rfc3339
 from pyminuteman.health.monitor import Health

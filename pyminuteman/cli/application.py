@@ -78,12 +78,10 @@ class Application:
             shown.append(f"  and {len(what) - _SHOWN} more")
         listed = "\n".join(map(clean, shown))
         if not interactive:
-            msg = f"{question}?\n{listed}\nNo terminal to ask on: use --yes to confirm. Nothing was changed."
-            raise Refused(msg)
+            raise Refused(f"{question}?\n{listed}\nNo terminal to ask on: use --yes to confirm. Nothing was changed.")
         click.echo(f"{clean(question)}?\n{listed}\n[y/N] ", err=True, nl=False)
         if sys.stdin.readline().strip().lower() not in {"y", "yes"}:
-            msg = "not confirmed; nothing was changed"
-            raise Refused(msg)
+            raise Refused("not confirmed; nothing was changed")
 
 
 pass_application = click.make_pass_decorator(Application, ensure=True)

@@ -14,12 +14,12 @@ import click
 from pyminuteman.addresses import format_endpoint, parse_endpoint
 from pyminuteman.api.client import DaemonClient
 from pyminuteman.cli import completion
-from pyminuteman.cli.amounts import age
 from pyminuteman.cli.columns import Plain, aligned, because
 from pyminuteman.cli.daemon_api import ask, socket_option
 from pyminuteman.cli.exit_codes import Stopped
 from pyminuteman.cli.options import examples, output
 from pyminuteman.cli.terminal import clean, out
+from pyminuteman.cli.times import age
 
 
 @click.command("backends", epilog=examples("minuteman backends tcp://11.0.0.1:80", "minuteman backends --out"))
@@ -55,8 +55,7 @@ def filter_backends(answer: dict[str, Any], vip: str | None, *, out_only: bool) 
         vips = [entry for entry in vips if vip in names_of(entry)]
         refused = [entry for entry in refused if vip == entry["vip"] or any(entry["vip"] == match["vip"] for match in vips)]
         if not vips and not refused:
-            msg = f"there is no VIP {vip}; see 'minuteman vips list'"
-            raise Stopped(msg)
+            raise Stopped(f"there is no VIP {vip}; see 'minuteman vips list'")
     if out_only:
         vips = [entry | {"backends": [row for row in entry["backends"] if row["state"] != "in"]} for entry in vips]
         vips = [entry for entry in vips if entry["backends"]]

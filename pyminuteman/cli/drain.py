@@ -41,8 +41,7 @@ def _backend(_context: click.Context, _parameter: click.Parameter, text: str) ->
     try:
         address, port = parse_endpoint(text)
         if not port:
-            msg = f"{text!r} has no port; accepted are 10.0.0.5:8080 and [fd00::5]:8080"
-            raise ValueError(msg)
+            raise ValueError(f"{text!r} has no port; accepted are 10.0.0.5:8080 and [fd00::5]:8080")
     except ValueError as error:
         raise click.BadParameter(str(error)) from error
     return format_endpoint(address, port)
@@ -171,11 +170,9 @@ def _node_change(client: DaemonClient, route: str, body: dict[str, Any]) -> _Cha
     _, known = ask(client, "/v1/members", members)
     chosen = [member for member in known if member[0] == name.lower()] or [member for member in known if name in member[1:]]
     if len(chosen) > 1:
-        msg = f"{len(chosen)} nodes are called {name}: use its id: {', '.join(member for member, *_ in chosen)}"
-        raise Stopped(msg)
+        raise Stopped(f"{len(chosen)} nodes are called {name}: use its id: {', '.join(member for member, *_ in chosen)}")
     if not chosen and route == "/v1/drain":
-        msg = f"there is no node {name}; see 'minuteman members list'"
-        raise Stopped(msg)
+        raise Stopped(f"there is no node {name}; see 'minuteman members list'")
     node, label = chosen[0][:2] if chosen else (name, name)
     _, rows = ask(client, "/v1/backends", backends)
     affected = [(vip, row) for vip, row in rows if row["node"] == label]
@@ -197,8 +194,7 @@ def _backend_change(client: DaemonClient, route: str, body: dict[str, Any], verb
     where = "" if body["vip"] is None else f" behind {body['vip']}"
     # An override can outlive its backend, so leave it to the daemon to validate a removal.
     if not rows and (route == "/v1/drain" or (route == "/v1/weight" and body["weight"] is not None)):
-        msg = f"there is no backend {body['backend']}{where}; see 'minuteman backends'"
-        raise Stopped(msg)
+        raise Stopped(f"there is no backend {body['backend']}{where}; see 'minuteman backends'")
     if body["vip"] is not None and rows:
         body = body | {"vip": rows[0][0]["vip"]}
     return _Change(route, body, f"{verb} backend {body['backend']}{where}", rows)

@@ -21,8 +21,8 @@ from pyminuteman.cli.application import Application, pass_application
 from pyminuteman.cli.config_options import CONFIG
 from pyminuteman.cli.daemon_api import socket_option
 from pyminuteman.cli.doctor_config import host_check_options, options_of, read, unless_missing
-from pyminuteman.cli.dump_parts import Part, PartResult, collect
-from pyminuteman.cli.dump_sources import API_GATE, api_parts, findings, host_parts
+from pyminuteman.cli.dump_collector import Part, PartResult, collect
+from pyminuteman.cli.dump_parts import API_GATE, api_parts, findings, host_parts
 from pyminuteman.cli.options import PATH, Number, Seconds
 from pyminuteman.cli.terminal import err, out
 from pyminuteman.daemon.config.settings import DaemonConfig

@@ -1,110 +1,219 @@
-"""Collects the parts of a dump independently, each with its own deadline and size limit."""
+"""The parts of a dump: the daemon's API, the kernel, /proc, external programs and doctor's findings."""
 
 from __future__ import annotations
 
-import errno
-import re
-import threading
-import time
-from collections.abc import Callable, Iterable, Iterator
-from dataclasses import dataclass
+import json
+import os
+import platform
+import sys
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
+from importlib.metadata import PackageNotFoundError, version
+from pathlib import Path
 from typing import Any, Final
 
-from pyminuteman.errors import MinutemanError
+from pyminuteman.api.client import DaemonClient
+from pyminuteman.cli import version_text
+from pyminuteman.cli.application import Application
+from pyminuteman.cli.doctor_config import check_configuration
+from pyminuteman.cli.dump_collector import Absent, Part, limited
+from pyminuteman.daemon.config.settings import DaemonConfig
+from pyminuteman.errors import ConfigurationError, MinutemanError
+from pyminuteman.host import diagnosis
+from pyminuteman.host.diagnosis import HostCheckOptions
+from pyminuteman.host.tools import find, run
 
-MAX_PART_BYTES: Final = 16 << 20
-"""Size limit of one part; the manifest notes truncation."""
-_USERINFO: Final = re.compile(r"://[^/\s@\"']+@")
-_ABSENT_ERRNOS: Final = frozenset({errno.ENOENT, errno.ENODEV, errno.EOPNOTSUPP})
+PROC: Final = Path("/proc")
+API_GATE: Final = "api/status.json"
+"""If this part fails, the other API parts are skipped."""
+_API: Final = {
+    "members": "/v1/members",
+    "topology": "/v1/topology",
+    "backends": "/v1/backends",
+    "statistics": "/v1/statistics",
+    "vips": "/v1/vips",
+    "config": "/v1/config",
+}
+_PROGRAMS: Final[dict[str, Sequence[str]]] = {
+    "rules/nft.txt": ("nft", "-a", "list", "ruleset"),
+    "rules/iptables.txt": ("iptables-save", "-c"),
+    "rules/ip6tables.txt": ("ip6tables-save", "-c"),
+    "rules/iptables_legacy.txt": ("iptables-legacy-save", "-c"),
+    "rules/ip6tables_legacy.txt": ("ip6tables-legacy-save", "-c"),
+    "rules/ipset.txt": ("ipset", "list", "-terse"),
+    "logs/journal.txt": (
+        "journalctl",
+        "-u",
+        "minuteman",
+        "-u",
+        "minuteman@*",
+        "-n",
+        "5000",
+        "-o",
+        "short-iso",
+        "--no-pager",
+        "-q",
+    ),
+    "network/addresses.txt": ("ip", "-d", "-s", "address", "show"),
+    "network/rules.txt": ("ip", "rule", "show"),
+    "network/rules6.txt": ("ip", "-6", "rule", "show"),
+    "network/neighbours.txt": ("ip", "-s", "neighbour", "show"),
+}
+_PACKAGES: Final = (
+    "pyminuteman",
+    "click",
+    "rich",
+    "trio",
+    "cffi",
+    "starlette",
+    "h11",
+    "msgpack",
+    "cryptography",
+    "httpx2",
+    "dnspython",
+)
+_MAX_READ_BYTES: Final = 1 << 20
 
 
-class Absent(Exception):
-    """The part does not exist on this host."""
+def api_parts(path: Path, seconds: float) -> Iterator[Part]:
+    """The parts from the daemon's API, :data:`API_GATE` first."""
+
+    def fetch(route: str, query: dict[str, str] | None = None) -> str:
+        with DaemonClient(path, timeout_seconds=seconds) as client:
+            return json.dumps(client.get(route, query), indent=2) + "\n"
+
+    def metrics() -> str:
+        with DaemonClient(path, timeout_seconds=seconds) as client:
+            return client.text("/metrics")
+
+    yield Part(API_GATE, lambda: fetch("/v1/status"), seconds)
+    for name, route in _API.items():
+        yield Part(f"api/{name}.json", partial(fetch, route), seconds)
+    yield Part("api/events.json", lambda: fetch("/v1/events", {"format": "json", "since": "0"}), seconds)
+    yield Part("api/metrics.txt", metrics, seconds)
 
 
-@dataclass(frozen=True, slots=True)
-class Part:
-    """One file of the dump.
+def host_parts(
+    application: Application, *, device: str, doctor: Callable[[], str], log: Path | None, connections: int, seconds: float
+) -> Iterator[Part]:
+    """The parts that need no daemon.
 
-    Attributes:
-        name: Its file in the archive.
-        read: Returns its text. Runs in its own thread, which is abandoned at the deadline.
-        deadline_seconds: How long it may take.
+    Args:
+        application: Opens the kernel's table.
+        device: The device with the VIP addresses.
+        doctor: Returns :func:`findings`.
+        log: The daemon's log file, if any.
+        connections: Maximum number of connection lines.
+        seconds: Deadline for each part.
     """
-
-    name: str
-    read: Callable[[], str]
-    deadline_seconds: float = 10.0
-
-
-@dataclass(frozen=True, slots=True)
-class PartResult:
-    """The result of collecting a part.
-
-    Attributes:
-        name: Its file.
-        state: ``ok``, ``absent`` (this host has no such thing) or ``failed``.
-        reason: Why it is not ``ok``.
-        seconds: How long it took.
-        truncated: Whether its end was cut.
-        content: The text.
-    """
-
-    name: str
-    state: str
-    reason: str = ""
-    seconds: float = 0.0
-    truncated: bool = False
-    content: bytes = b""
-
-    def plain(self) -> dict[str, Any]:
-        """The manifest entry."""
-        return {
-            "name": self.name,
-            "state": self.state,
-            "reason": self.reason,
-            "seconds": round(self.seconds, 3),
-            "bytes": len(self.content),
-            "truncated": self.truncated,
-        }
+    yield Part("versions.json", _versions, seconds)
+    yield Part("ipvs/rules.txt", lambda: _rules(application), seconds)
+    yield Part("ipvs/statistics.json", lambda: _statistics(application), seconds)
+    for name in ("ip_vs", "ip_vs_app", "ip_vs_stats", "ip_vs_stats_percpu"):
+        yield Part(f"ipvs/proc/{name}.txt", partial(_lines, PROC / "net" / name, 100_000), seconds)
+    for name in ("ip_vs_conn", "ip_vs_conn_sync"):
+        yield Part(f"ipvs/proc/{name}.txt", partial(_lines, PROC / "net" / name, connections), seconds)
+    yield Part("sysctl/ipvs.txt", partial(_settings, "net/ipv4/vs", "*"), seconds)
+    yield Part("sysctl/conntrack.txt", partial(_settings, "net/netfilter", "nf_conntrack_*"), seconds)
+    yield Part("sysctl/ipv4.txt", partial(_settings, "net/ipv4", "ip_*"), seconds)
+    for name in ("modules", "meminfo", "loadavg", "uptime", "net/softnet_stat", "net/netstat", "net/snmp", "net/sockstat"):
+        yield Part(f"host/{name.replace('/', '_')}.txt", partial(_lines, PROC / name, 10_000), seconds)
+    if log is not None:
+        yield Part("logs/file.txt", lambda: _tail(log), seconds)
+    own = {
+        "network/device.txt": ("ip", "-d", "-s", "address", "show", "dev", device),
+        "network/device_routes.txt": ("ip", "route", "show", "table", "local", "dev", device),
+        "network/device_routes6.txt": ("ip", "-6", "route", "show", "table", "local", "dev", device),
+        "network/routes.txt": ("ip", "route", "show", "table", "main"),
+    }
+    for file, command in (own | _PROGRAMS).items():
+        yield Part(file, partial(_program, command), seconds)
+    yield Part("doctor.json", doctor, max(seconds, 30.0))
 
 
-def scrubbed(text: str) -> str:
-    """Mask credentials in URLs. The daemon reveals no secrets, but other programs' rules might."""
-    return _USERINFO.sub("://***@", text)
+def _lines(path: Path, max_lines: int) -> str:
+    with path.open(encoding="utf-8", errors="replace") as lines:
+        return "".join(limited(lines, max_lines))
 
 
-def limited(lines: Iterable[str], max_lines: int) -> Iterator[str]:
-    """The first lines, followed by a note if there are more."""
-    for number, line in enumerate(lines):
-        if number == max_lines:
-            yield f"# cut after {max_lines} lines\n"
-            return
-        yield line
+def _tail(path: Path) -> str:
+    with path.open("rb") as file:
+        left_out = max(0, file.seek(0, os.SEEK_END) - _MAX_READ_BYTES)
+        file.seek(left_out)
+        text = file.read(_MAX_READ_BYTES).decode("utf-8", "replace")
+    return f"# without its first {left_out} bytes\n{text}" if left_out else text
 
 
-def collect(part: Part, *, clock: Callable[[], float] = time.monotonic) -> PartResult:  # noqa: TID251 - this is the driver
-    """Read a part, for as long as its deadline allows."""
-    began = clock()
-    results: list[str] = []
-    errors: list[BaseException] = []
-
-    def read() -> None:
+def _settings(directory: str, pattern: str) -> str:
+    """Format settings like ``sysctl``; an unreadable one becomes a comment with the error."""
+    paths = sorted(path for path in (PROC / "sys" / directory).glob(pattern) if path.is_file())
+    if not paths:
+        raise Absent(f"there is no {PROC / 'sys' / directory / pattern}")
+    lines = []
+    for path in paths:
+        name = f"{directory}/{path.name}".replace("/", ".")
         try:
-            results.append(part.read())
-        except BaseException as error:  # noqa: BLE001 - recorded in the manifest; the other parts continue
-            errors.append(error)
+            with path.open(encoding="utf-8", errors="replace") as file:
+                lines.append(f"{name} = {' '.join(file.read(_MAX_READ_BYTES).split())}\n")
+        except OSError as error:
+            lines.append(f"# {name}: {error.strerror}\n")
+    return "".join(lines)
 
-    thread = threading.Thread(target=read, name=f"dump-{part.name}", daemon=True)
-    thread.start()
-    thread.join(part.deadline_seconds)
-    seconds = clock() - began
-    if results:
-        content = scrubbed(results[0]).encode("utf-8", "replace")
-        return PartResult(part.name, "ok", "", seconds, len(content) > MAX_PART_BYTES, content[:MAX_PART_BYTES])
-    if not errors:
-        return PartResult(part.name, "failed", f"not done within {part.deadline_seconds:g} s", seconds)
-    error = errors[0]
-    absent = isinstance(error, Absent) or (isinstance(error, OSError) and error.errno in _ABSENT_ERRNOS)
-    known = isinstance(error, MinutemanError | OSError | Absent)
-    return PartResult(part.name, "absent" if absent else "failed", str(error) if known else repr(error), seconds)
+
+def _program(command: Sequence[str]) -> str:
+    if find(command[0]) is None:
+        raise Absent(f"there is no {command[0]} on this machine")
+    answer = run(command)
+    if not answer.ok:
+        if "does not exist" in answer.error or "Cannot find device" in answer.error:
+            raise Absent(answer.error)
+        raise MinutemanError(f"{' '.join(command)} ended with {answer.code}: {answer.error}")
+    return answer.output
+
+
+def _rules(application: Application) -> str:
+    with application.table() as table:
+        return table.export()
+
+
+def _statistics(application: Application) -> str:
+    from pyminuteman.cli.ipvs.list import plain_information, plain_listing  # noqa: PLC0415 - an import error fails only this part
+
+    with application.table() as table:
+        statistics, information = table.statistics(), table.information()
+    kernel = plain_information(information)
+    return json.dumps({"version": 1, "kernel": kernel, "service": list(plain_listing(statistics.values()))}, indent=1) + "\n"
+
+
+def findings(path: Path | None, config: DaemonConfig | ConfigurationError | None, options: HostCheckOptions) -> str:
+    """Doctor's findings on the configuration and the host, as JSON."""
+    results = [*check_configuration(path, config), *diagnosis.examine(options)]
+    return json.dumps({"version": 1, "findings": [finding.plain() for finding in results]}, indent=2) + "\n"
+
+
+def _versions() -> str:
+    system = os.uname()
+    plain: dict[str, Any] = {
+        "version": 1,
+        "software": version_text(),
+        "python": sys.version,
+        "kernel": {"release": system.release, "version": system.version, "machine": system.machine, "host": system.nodename},
+        "uid": os.geteuid(),
+        "packages": {name: release for name in _PACKAGES if (release := _package(name))},
+        "programs": {name: run((name, option)).output.strip() for name, option in _VERSION_FLAGS.items() if find(name)},
+    }
+    try:
+        plain["system"] = platform.freedesktop_os_release().get("PRETTY_NAME", "")
+    except OSError as error:
+        plain["system"] = f"not known: {error}"
+    return json.dumps(plain, indent=2) + "\n"
+
+
+_VERSION_FLAGS: Final = {"nft": "--version", "iptables": "--version", "ip": "-Version", "ipset": "--version"}
+
+
+def _package(name: str) -> str:
+    try:
+        return version(name)
+    except PackageNotFoundError:
+        return ""

@@ -43,16 +43,13 @@ def leave_command(*, seconds: float, path: Path) -> int:
     try:
         signal.pidfd_send_signal(process, signal.SIGUSR2)
     except PermissionError:
-        msg = f"only root and the daemon's user may end the daemon at {path}"
-        raise DaemonForbidden(msg) from None
+        raise DaemonForbidden(f"only root and the daemon's user may end the daemon at {path}") from None
     except ProcessLookupError:
-        msg = f"the daemon at {path} ended before it could be signalled"
-        raise DaemonUnreachable(msg) from None
+        raise DaemonUnreachable(f"the daemon at {path} ended before it could be signalled") from None
     poll = select.poll()
     poll.register(process, select.POLLIN)
     if not poll.poll(seconds * 1000):
-        msg = f"the daemon was asked to leave, and has not ended after {seconds:g} s: see its log"
-        raise Stopped(msg)
+        raise Stopped(f"the daemon was asked to leave, and has not ended after {seconds:g} s: see its log")
     err("this node has left the cluster, and its daemon has ended")
     return exit_codes.OK
 
@@ -69,11 +66,9 @@ def _daemon(path: Path) -> int:
         try:
             probe.connect(str(path))
         except PermissionError:
-            msg = f"this user may not connect to {path}"
-            raise DaemonForbidden(msg) from None
+            raise DaemonForbidden(f"this user may not connect to {path}") from None
         except OSError as error:
-            msg = f"no daemon answers at {path}: {error.strerror or error}"
-            raise DaemonUnreachable(msg) from None
+            raise DaemonUnreachable(f"no daemon answers at {path}: {error.strerror or error}") from None
         pid = credentials_of(probe)[0]
         with suppress(OSError):
             if pid:

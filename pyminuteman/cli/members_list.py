@@ -11,11 +11,11 @@ from typing import Any
 import click
 
 from pyminuteman.api.client import DaemonClient
-from pyminuteman.cli.amounts import age
 from pyminuteman.cli.columns import Plain, aligned, because
 from pyminuteman.cli.daemon_api import ask, socket_option
 from pyminuteman.cli.options import output
 from pyminuteman.cli.terminal import out
+from pyminuteman.cli.times import age
 
 
 @click.command("list")

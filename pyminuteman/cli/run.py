@@ -67,8 +67,7 @@ def run_command(path: Path, overrides: dict[str, str], user: str | None) -> int:
             raise
         # Report all missing packages, not just the first.
         missing = [name for name in _PACKAGES if find_spec(name) is None] or [error.name or ""]
-        msg = f"the daemon needs {', '.join(missing)}: pip install {' '.join(missing)}"
-        raise MinutemanError(msg) from error
+        raise MinutemanError(f"the daemon needs {', '.join(missing)}: pip install {' '.join(missing)}") from error
     from pyminuteman.daemon.composition import rights_of  # noqa: PLC0415
     from pyminuteman.daemon.privileges import User, drop  # noqa: PLC0415
     from pyminuteman.membership.priority import allow_realtime  # noqa: PLC0415

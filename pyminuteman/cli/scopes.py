@@ -20,8 +20,7 @@ def parse_scope(words: Sequence[str]) -> Scope:
     """
     scopes = [_parse(word) for word in words]
     if not scopes:
-        msg = "name at least one network, fwmark:N or everything"
-        raise ValueError(msg)
+        raise ValueError("name at least one network, fwmark:N or everything")
     return next((scope for scope in scopes if scope.is_everything), None) or reduce(or_, scopes)
 
 
@@ -34,11 +33,9 @@ def _parse(word: str) -> Scope:
         first = int(match[1], 0 if match[1].startswith("0x") else 10) if match else 0
         last = int(match[2], 0 if match[2].startswith("0x") else 10) if match and match[2] else first
         if not 1 <= first <= last <= 2**32 - 1:
-            msg = f"scope {word!r}: expected fwmark:N or fwmark:FIRST-LAST, with numbers from 1 to {2**32 - 1}"
-            raise ValueError(msg)
+            raise ValueError(f"scope {word!r}: expected fwmark:N or fwmark:FIRST-LAST, with numbers from 1 to {2**32 - 1}")
         return Scope.fwmarks(range(first, last + 1))
     try:
         return Scope.networks(word)
     except ValueError as error:
-        msg = f"scope {word!r} is not a network (11.0.0.0/8), fwmark:N, fwmark:A-B or everything: {error}"
-        raise ValueError(msg) from None
+        raise ValueError(f"scope {word!r} is not a network (11.0.0.0/8), fwmark:N, fwmark:A-B or everything: {error}") from None

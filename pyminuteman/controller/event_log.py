@@ -117,8 +117,7 @@ class EventLog:
             ValueError: The kind is not in :data:`KINDS`.
         """
         if kind not in KINDS:
-            msg = f"{kind!r} is not an event kind"
-            raise ValueError(msg)
+            raise ValueError(f"{kind!r} is not an event kind")
         assert not self._events or self._events[-1].id == self._newest, "numbers have no gaps: readers find their place by them"
         self._newest += 1
         event = Event(self._newest, self._clock() if at is None else at, kind, text, dict(data or {}))

@@ -166,8 +166,7 @@ class Links:
 
     def _opened(self) -> Any:
         if self._socket is None:
-            msg = "these links are closed"
-            raise ValueError(msg)
+            raise ValueError("these links are closed")
         return self._socket
 
     def _check(self, result: int, what: str) -> int:

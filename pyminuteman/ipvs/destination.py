@@ -70,12 +70,10 @@ class Tunnel:
             kind, flags = TunnelType(self.type), TunnelFlags(self.flags)
             check_number("tunnel port", self.port, 0, PORT_MAX)
             if (kind == TunnelType.GUE) != (self.port > 0):
-                msg = "a GUE tunnel needs a port, and no other tunnel has one"
-                raise ValueError(msg)
+                raise ValueError("a GUE tunnel needs a port, and no other tunnel has one")
             allowed = {TunnelType.IPIP: 0, TunnelType.GUE: 3, TunnelType.GRE: 1}[kind]
             if flags & ~allowed or flags == TunnelFlags.CHECKSUM | TunnelFlags.REMOTE_CHECKSUM:
-                msg = f"{kind.name} tunnel: checksum flags {flags!r} are not supported"
-                raise ValueError(msg)
+                raise ValueError(f"{kind.name} tunnel: checksum flags {flags!r} are not supported")
         except ValueError as error:
             raise InvalidDestinationError(str(error)) from None
 
@@ -123,15 +121,13 @@ class Destination(records.Packed):
             if family == IPV6 or not isinstance(self.address, str):
                 object.__setattr__(self, "address", format_address(address))
             if not _is_unicast(address):
-                msg = f"{self.address} is not a unicast address"
-                raise ValueError(msg)
+                raise ValueError(f"{self.address} is not a unicast address")
             check_number("port", self.port, 0, PORT_MAX)
             check_number("weight", self.weight, 0, WEIGHT_MAX)
             check_number("upper threshold", self.upper_threshold, 0, U32_MAX)
             check_number("lower threshold", self.lower_threshold, 0, U32_MAX)
             if self.lower_threshold > self.upper_threshold:
-                msg = f"lower threshold {self.lower_threshold} is above the upper one, {self.upper_threshold}"
-                raise ValueError(msg)
+                raise ValueError(f"lower threshold {self.lower_threshold} is above the upper one, {self.upper_threshold}")
             forward = ForwardingMethod(self.forward)
             tunnel = self.tunnel
             if tunnel is not None:
@@ -140,8 +136,7 @@ class Destination(records.Packed):
                 tunnel = tunnel or Tunnel()
                 encapsulation = (tunnel.type, tunnel.port, tunnel.flags)
             elif tunnel is not None:
-                msg = f"a tunnel goes with the TUNNEL method, not {forward.name}"
-                raise ValueError(msg)
+                raise ValueError(f"a tunnel goes with the TUNNEL method, not {forward.name}")
             else:
                 encapsulation = (TunnelType.IPIP, 0, TunnelFlags.NONE)
         except (TypeError, ValueError) as error:

@@ -42,8 +42,7 @@ class DrainPolicy:
 
     def __post_init__(self) -> None:
         if not self.timeout_seconds > 0:
-            msg = f"a drain timeout of {self.timeout_seconds!r} s is not positive"
-            raise ValueError(msg)
+            raise ValueError(f"a drain timeout of {self.timeout_seconds!r} s is not positive")
 
     def timeout(self, key: ServiceKey) -> float:
         """The drain timeout of a service, in seconds; 0 removes at once."""

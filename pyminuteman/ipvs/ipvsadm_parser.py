@@ -247,8 +247,7 @@ def _endpoint(text: str, protocol: str, port_by_name: PortByName) -> tuple[str, 
     try:
         return parse_endpoint(text)
     except ValueError as error:
-        msg = f"{error} (names of hosts are not looked up: save the table with ipvsadm -Sn)"
-        raise ValueError(msg) from None
+        raise ValueError(f"{error} (names of hosts are not looked up: save the table with ipvsadm -Sn)") from None
 
 
 def _key(options: dict[str, str], port_by_name: PortByName) -> ServiceKey:

@@ -33,8 +33,7 @@ def _load() -> tuple[Any, Any]:
         from pyminuteman.ipvs._native import ffi, lib  # noqa: PLC0415
     except ImportError as error:
         remedy = "install libnl-3-200 and libnl-genl-3-200, or in a checkout run make install"
-        msg = f"the C module cannot be loaded ({error}): {remedy}"
-        raise IPVSUnavailableError(msg) from error
+        raise IPVSUnavailableError(f"the C module cannot be loaded ({error}): {remedy}") from error
     return ffi, lib
 
 
@@ -60,8 +59,7 @@ class NetlinkBackend:
         opener: Callable[[Any, Any, Any], int] | None = None,
     ) -> None:
         if not timeout_seconds > 0:
-            msg = f"a timeout of {timeout_seconds!r} s is not positive"
-            raise ValueError(msg)
+            raise ValueError(f"a timeout of {timeout_seconds!r} s is not positive")
         self._ffi, self._lib = _load()
         self._allocate = self._ffi.new_allocator(should_clear_after_alloc=False)
         self._timeout_ms = max(1, int(timeout_seconds * 1000))
@@ -73,8 +71,7 @@ class NetlinkBackend:
             try:
                 self._netns_fd = os.open(netns, os.O_RDONLY | os.O_CLOEXEC)
             except OSError as error:
-                msg = f"network namespace {os.fspath(netns)}: {error.strerror}"
-                raise IPVSUnavailableError(msg) from error
+                raise IPVSUnavailableError(f"network namespace {os.fspath(netns)}: {error.strerror}") from error
         try:
             self._open()
         except BaseException:
@@ -395,8 +392,7 @@ def _features(table: Any) -> Features:
 
 
 def _closed(_ffi: Any, _lib: Any, _out: Any) -> int:
-    msg = "this table is closed"
-    raise ValueError(msg)
+    raise ValueError("this table is closed")
 
 
 def _unavailable(errno: int) -> Exception:

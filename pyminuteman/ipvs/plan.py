@@ -291,8 +291,7 @@ def check_features(plan: Plan, features: Features) -> None:
         if tunnel and tunnel.flags != TunnelFlags.NONE and not features & Features.TUNNEL_FLAGS:
             missing = "tunnel checksums"
         if missing:
-            msg = f"{operation}: this kernel's IPVS has no {missing}; a newer kernel has"
-            raise Unsupported(msg)
+            raise Unsupported(f"{operation}: this kernel's IPVS has no {missing}; a newer kernel has")
 
 
 def check_scope(wanted: Iterable[bytes], scope: Scope) -> None:
@@ -306,8 +305,7 @@ def check_scope(wanted: Iterable[bytes], scope: Scope) -> None:
     for packed in wanted:
         key = ServiceKey.from_packed(packed)
         if key not in scope:
-            msg = f"{key} is desired but outside the scope ({scope})"
-            raise OutsideScope(msg)
+            raise OutsideScope(f"{key} is desired but outside the scope ({scope})")
 
 
 def diff(current: Snapshot, desired: Desired, *, scope: Scope) -> Plan:

@@ -43,8 +43,7 @@ class Scope:
         """
         _check_varargs("networks", networks)
         if not networks:
-            msg = "name at least one network; Scope.everything() is the whole table"
-            raise ValueError(msg)
+            raise ValueError("name at least one network; Scope.everything() is the whole table")
         parsed = [parse_network(network) for network in networks]
 
         def contains(key: ServiceKey) -> bool:
@@ -105,8 +104,7 @@ def _check_varargs(name: str, given: tuple[object, ...]) -> None:
     """Reject a collection passed in place of separate arguments."""
     for argument in given:
         if isinstance(argument, list | tuple | set | frozenset):
-            msg = f"{name}: expected them one by one, as in Scope.{name}(*{name}), not {argument!r:.80}"
-            raise TypeError(msg)
+            raise TypeError(f"{name}: expected them one by one, as in Scope.{name}(*{name}), not {argument!r:.80}")
 
 
 def _describe_marks(marks: range) -> str:

@@ -50,8 +50,7 @@ class ServiceFlags(IntFlag):
 def _check_name(what: str, name: str) -> bytes:
     """The name as the kernel takes it, or ValueError."""
     if not (isinstance(name, str) and 0 < len(name) <= _NAME_MAX and name.isascii() and name.isprintable() and " " not in name):
-        msg = f"{what} {name!r} is not a name of 1 to {_NAME_MAX} letters"
-        raise ValueError(msg)
+        raise ValueError(f"{what} {name!r} is not a name of 1 to {_NAME_MAX} letters")
     return name.encode()
 
 
@@ -90,8 +89,7 @@ class ServiceKey(records.Packed):
             if self.mark or self.protocol is None:
                 check_number("firewall mark", self.mark, 1, U32_MAX)
                 if self.protocol is not None or self.address or self.port or self.family not in _HOST_MASK:
-                    msg = "a firewall mark takes no protocol, address or port, and a family of AF_INET or AF_INET6"
-                    raise ValueError(msg)
+                    raise ValueError("a firewall mark takes no protocol, address or port, and a family of AF_INET or AF_INET6")
                 packed = records.SERVICE_KEY.pack(1, self.family, 0, self.mark.to_bytes(4, "big"), b"")
             else:
                 protocol = Protocol(self.protocol)
@@ -215,8 +213,7 @@ class Service(records.Packed):
             if flags & ~int(
                 ServiceFlags.ONE_PACKET | ServiceFlags.SCHEDULER_1 | ServiceFlags.SCHEDULER_2 | ServiceFlags.SCHEDULER_3
             ):
-                msg = f"flags {flags:#x} are not all known; persistence has a field of its own"
-                raise ValueError(msg)
+                raise ValueError(f"flags {flags:#x} are not all known; persistence has a field of its own")
             timeout, netmask = 0, _HOST_MASK[key.family]
             if persistence is not None:
                 check_kind("persistence", persistence, Persistence, "a Persistence, such as Persistence(timeout_seconds=360)")
@@ -227,14 +224,11 @@ class Service(records.Packed):
                 object.__setattr__(self, "persistence", canonical)
                 flags |= _PERSISTENT
             elif not key.mark and key.port == 0:
-                msg = "port 0 (every port) needs persistence"
-                raise ValueError(msg)
+                raise ValueError("port 0 (every port) needs persistence")
             if flags & ServiceFlags.ONE_PACKET and key.protocol not in {Protocol.UDP, None}:
-                msg = "one-packet scheduling is for UDP services and firewall marks"
-                raise ValueError(msg)
+                raise ValueError("one-packet scheduling is for UDP services and firewall marks")
         except (TypeError, ValueError) as error:
-            msg = f"{key}: {error}"
-            raise InvalidServiceError(msg) from None
+            raise InvalidServiceError(f"{key}: {error}") from None
         object.__setattr__(self, "flags", ServiceFlags(self.flags))
         object.__setattr__(self, "packed", records.SERVICE.pack(key.packed, scheduler, engine, flags, timeout, netmask))
 

@@ -198,8 +198,7 @@ def pack_table(services: Sequence[Service], rows: Sequence[Collection[Destinatio
     for service, destinations in zip(services, rows, strict=True):
         entry = pack_service(service, destinations)
         if service.key.packed in entries:
-            msg = f"{service.key} is described twice, with different settings"
-            raise InvalidServiceError(msg)
+            raise InvalidServiceError(f"{service.key} is described twice, with different settings")
         entries[service.key.packed] = entry
     return Snapshot(entries)
 
@@ -219,12 +218,10 @@ def pack_service(service: Service, destinations: Collection[Destination]) -> Ent
     except (AttributeError, TypeError):
         rows, flat = [], b"?"
     if len(flat) != len(rows) * DESTINATION_SIZE:
-        msg = f"{service.key}: expected a collection of Destination, not {destinations!r:.80}"
-        raise InvalidDestinationError(msg)
+        raise InvalidDestinationError(f"{service.key}: expected a collection of Destination, not {destinations!r:.80}")
     if len({row[:DESTINATION_KEY_SIZE] for row in rows}) != len(rows):
         twice = next(a for a, b in pairwise(rows) if a[:DESTINATION_KEY_SIZE] == b[:DESTINATION_KEY_SIZE])
-        msg = f"{service.key}: destination {Destination.from_packed(twice)} is there twice"
-        raise InvalidDestinationError(msg)
+        raise InvalidDestinationError(f"{service.key}: destination {Destination.from_packed(twice)} is there twice")
     # Sorted by family first, so the ends tell whether there is more than one.
     if rows and not rows[0][0] == rows[-1][0] == service.key.family:
         for destination in map(Destination.from_packed, rows):
@@ -237,5 +234,4 @@ def pack_service(service: Service, destinations: Collection[Destination]) -> Ent
 
 def _check_service(service: object) -> None:
     if not isinstance(service, Service):
-        msg = f"{service!r} is not a Service"
-        raise InvalidServiceError(msg)
+        raise InvalidServiceError(f"{service!r} is not a Service")

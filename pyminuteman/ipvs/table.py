@@ -64,8 +64,7 @@ class _TableGuard:
 
     def __enter__(self) -> TableBackend:
         if not self._lock.acquire(blocking=False):
-            msg = "another thread is using this IPVSTable; give each thread its own"
-            raise TableBusy(msg)
+            raise TableBusy("another thread is using this IPVSTable; give each thread its own")
         return self._backend
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
@@ -275,8 +274,7 @@ class IPVSTable:
             OutsideScope, InvalidServiceError, InvalidDestinationError, Unsupported, SnapshotUnstable: As :meth:`plan`.
         """
         if attempts < 1:
-            msg = f"attempts is {attempts}; it takes at least 1"
-            raise ValueError(msg)
+            raise ValueError(f"attempts is {attempts}; it takes at least 1")
         with self._locked() as backend:
             wanted, keys = self._pack(desired, only)
             report = ApplyReport(Plan(), 0.0)
@@ -402,8 +400,7 @@ class IPVSTable:
             wanted, got = getattr(daemon, name), getattr(running, name)
             # The kernel clamps the payload size; any other difference means that it ignored the setting.
             if wanted and (not got or (got != wanted and name != "payload_bytes")):
-                msg = f"this kernel started the daemon with {name} {got or 'its default'} in place of {wanted}"
-                raise Unsupported(msg)
+                raise Unsupported(f"this kernel started the daemon with {name} {got or 'its default'} in place of {wanted}")
 
     def stop_sync_daemon(self, role: SyncRole) -> None:
         """Stop a synchronisation daemon.
@@ -427,8 +424,7 @@ class IPVSTable:
     def _converge_one(self, service: Service | ServiceKey, desired: Desired) -> ApplyReport:
         key = key_of(service)
         if key not in self.scope:
-            msg = f"{key} is outside the scope ({self.scope})"
-            raise OutsideScope(msg)
+            raise OutsideScope(f"{key} is outside the scope ({self.scope})")
         with self._locked() as backend:
             if self._mirror is None:
                 self._read(backend)

@@ -1,22 +1,19 @@
 """Shared values as delta-state CRDTs: one state for all kinds, one join, and a reader for each kind.
 
 Pure, and immutable. A state is a set of live **dots**, each with one item, and the **context** of all dots it has seen. Every
-change
-adds one dot at most, and removes dots that its writer has seen. The whole theory is in :meth:`State.join`:
+change adds one dot at most, and removes dots that its writer has seen. The whole theory is in :meth:`State.join`:
 
 1. A dot lives in the join if both have it, or if one has it and the other has never seen it. What either has seen and no longer has
    was removed, and stays so.
 2. So join is commutative, associative and idempotent, and a delta (the new dot, with the dots that it removes in its context)
-   joined to
-   the old state is the new state: a few dozen bytes describe the change.
+   joined to the old state is the new state: a few dozen bytes describe the change.
 3. A removed value leaves an empty set of dots and its context, until the tombstone time is over.
 
 ==========  ==========================  ==============================================================================================
  kind        items                       reads as
 ==========  ==========================  ==============================================================================================
  REGISTER    a value and its time (ms)   the value with the latest time; writing removes all values that were seen, so a clock
- that is
-                                         ahead wins over concurrent writes only
+                                         that is ahead wins over concurrent writes only
  COUNTER     a sum for each actor        their sum; an actor's next sum replaces its last one
  FLAG        nothing                     whether any dot lives; disabling removes those seen
  SET         an element                  the elements of the live dots; removal drops those seen (add wins)

@@ -5,8 +5,7 @@
 ======================================  ===========================================================================================
  ``own/OWNER/KEY``                       an own entry of that node; under its lease
  ``lives/OWNER``                         ``LIFE:NUMBER``: the writing process of that node, and the number of its last write;
- under
-                                         its lease
+                                         under its lease
  ``shared/KIND/NAME``                    a shared value, as :mod:`pyminuteman.kv.etcd_values` writes it
 ======================================  ===========================================================================================
 

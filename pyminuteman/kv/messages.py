@@ -17,8 +17,7 @@ BUCKETS: Final = 64
 """Hash buckets for owners, and for shared keys. Each takes 4 bytes in a message."""
 HASH_BYTES: Final = 8
 """Size of the hashes of keys, states and whole tables. They find differences between members that trust each other; a collision
-among
-10,000 states has a chance of one in 10^11, and lasts until the next change."""
+among 10,000 states has a chance of one in 10^11, and lasts until the next change."""
 
 
 class Change(NamedTuple):

@@ -1,8 +1,7 @@
 """Kinds, keys and operations of shared values.
 
 Pure. A shared value is identified by its kind *and* its name: two nodes that make ``weights`` of different kinds concurrently
-have made two
-values, so any two states can be merged. The kinds are those of lashup_kv (Riak's), under the field's names:
+have made two values, so any two states can be merged. The kinds are those of lashup_kv (Riak's), under the field's names:
 
 ==========  =====================  ==============================================================  ==========================
  kind        read as                operations                                                      concurrent writes

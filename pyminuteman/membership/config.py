@@ -3,8 +3,7 @@
 Names follow the HyParView paper (Leitao, Pereira, Rodrigues, DSN 2007) where it has one. Start from a profile
 (:meth:`MembershipConfig.lan`, :meth:`~MembershipConfig.wan`, :meth:`~MembershipConfig.local`) and change single fields with
 :func:`dataclasses.replace`. All nodes of a cluster should use one profile. Nodes that differ still understand each other: both
-ends
-of a link announce their heartbeat interval (a join does not, so the receiver assumes its own).
+ends of a link announce their heartbeat interval (a join does not, so the receiver assumes its own).
 """
 
 from __future__ import annotations

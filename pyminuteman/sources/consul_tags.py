@@ -47,8 +47,7 @@ def claimed_key(tag: str) -> VIPKey:
     """Return the key of the VIP that a tag claims; raise SourceError if the tag is invalid."""
     name, _, value = tag.partition("=")
     if name != "vip":
-        msg = "it is not written minuteman.vip=tcp://ADDRESS:PORT"
-        raise SourceError(msg)
+        raise SourceError("it is not written minuteman.vip=tcp://ADDRESS:PORT")
     return parse_vip(vip_document(value), "").key
 
 

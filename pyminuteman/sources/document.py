@@ -264,20 +264,16 @@ def _key_by_address(listen: str) -> VIPKey:
     scheme, _, rest = listen.partition("://")
     protocol = PROTOCOLS.get(typed.word(scheme))
     if protocol is None or not rest:
-        msg = f"is not written as {_LISTEN}"
-        raise ValueError(msg)
+        raise ValueError(f"is not written as {_LISTEN}")
     try:
         address, port = parse_endpoint(rest.strip())
     except ValueError as error:
         hint = "" if _ADDRESS_SIGNS.issuperset(rest) else "; a VIP by name has name and port instead"
-        msg = f"is invalid: {error}{hint}"
-        raise ValueError(msg) from None
+        raise ValueError(f"is invalid: {error}{hint}") from None
     if port is None:
-        msg = "has no port (one after an IPv6 address needs that in brackets)"
-        raise ValueError(msg)
+        raise ValueError("has no port (one after an IPv6 address needs that in brackets)")
     if address in _ANYWHERE.values():
-        msg = f"means every address, and IPVS balances one: give that in place of {address}"
-        raise ValueError(msg)
+        raise ValueError(f"means every address, and IPVS balances one: give that in place of {address}")
     return VIPKey(protocol, address, port)
 
 

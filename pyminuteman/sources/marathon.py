@@ -167,8 +167,7 @@ class MarathonSource(TaskSource[MarathonOptions]):
         async with servers.stream("GET", _EVENTS_PATH, headers=headers, timeout_seconds=_IDLE_SECONDS) as response:
             kind = response.headers.get("content-type", "")
             if not kind.startswith("text/event-stream"):
-                msg = f"{servers}/v2/events: answered {kind!r} instead of an event stream"
-                raise SourceError(msg)
+                raise SourceError(f"{servers}/v2/events: answered {kind!r} instead of an event stream")
             self.status.counters["streams"] += 1
             self._attached = True
             self._refresh.set()  # catch up on changes from before the stream opened

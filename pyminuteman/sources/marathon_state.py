@@ -92,8 +92,7 @@ class MarathonState:
     def __init__(self, document: object, *, framework: str, legacy: bool = False, before: TaskMemory | None = None) -> None:
         apps = table(document).get("apps")
         if not isinstance(apps, list):
-            msg = "the answer is not a list of Marathon apps: expected an object with apps"
-            raise SourceError(msg)
+            raise SourceError("the answer is not a list of Marathon apps: expected an object with apps")
         self._framework = framework
         self._before = TaskMemory() if before is None else before
         self._labels: dict[LabelPlace, str] = {}
@@ -113,8 +112,7 @@ class MarathonState:
             self.odd += 1
             return
         if len(self._tasks) >= TASKS_MAX:
-            msg = f"more than {TASKS_MAX} tasks"
-            raise SourceError(msg)
+            raise SourceError(f"more than {TASKS_MAX} tasks")
         numbers = _numbers(task.get("ports"))
         ports, problems = _task_ports(app, numbers)
         description = TaskDescription(

@@ -184,8 +184,7 @@ class _Stream:
                     self._status.counters["streams"] += 1
                     await self._read(response, watchdog)
             begun = True
-            msg = f"{self._servers}: the stream is silent: neither events nor heartbeats"
-            raise SourceError(msg)
+            raise SourceError(f"{self._servers}: the stream is silent: neither events nor heartbeats")
         except MinutemanError:
             if begun:  # otherwise Servers has already failed over
                 self._servers.try_next()
@@ -223,8 +222,7 @@ class _Stream:
                     session.take(event)
                 watchdog.deadline = trio.current_time() + _HEARTBEATS_MISSED * session.state.heartbeat_seconds
         cut = "" if decoder.is_between else ", within a record"
-        msg = f"{self._servers}: the stream has ended{cut}"
-        raise SourceError(msg)
+        raise SourceError(f"{self._servers}: the stream has ended{cut}")
 
 
 class _Session:

@@ -81,8 +81,7 @@ class Servers:
                     raise
                 self._follow(error.location)
         self.try_next()
-        msg = f"each of the {len(self._clients)} servers says that another one leads"
-        raise SourceError(msg)
+        raise SourceError(f"each of the {len(self._clients)} servers says that another one leads")
 
     async def json(self, method: str, path: str, *, deadline_seconds: float, **request: Any) -> Any:
         """Like :meth:`stream`, but parse the body. Also raises SourceError on a timeout or invalid JSON."""
@@ -97,8 +96,7 @@ class Servers:
                     raise
         if body is None:
             self.try_next()
-            msg = f"{asked}{path}: no complete answer within {deadline_seconds:g} s"
-            raise SourceError(msg)
+            raise SourceError(f"{asked}{path}: no complete answer within {deadline_seconds:g} s")
         return await parse_json(body, asked)
 
     def try_next(self) -> None:
@@ -110,13 +108,11 @@ class Servers:
         except ValueError:
             here = str(self)
             self.try_next()
-            msg = f"{here} redirects to {location[:_SHOWN]!r}, which is not a URL"
-            raise SourceError(msg) from None
+            raise SourceError(f"{here} redirects to {location[:_SHOWN]!r}, which is not a URL") from None
         if place not in self._places:
             here, there = str(self), format_endpoint(*place)
             self.try_next()
-            msg = f"{here} says that {there} leads, which is none of the configured servers"
-            raise SourceError(msg)
+            raise SourceError(f"{here} says that {there} leads, which is none of the configured servers")
         self._at = self._places.index(place)
 
 
@@ -136,5 +132,4 @@ async def parse_json(body: bytes, where: str) -> Any:
             return await trio.to_thread.run_sync(json.loads, body)
         return json.loads(body)
     except (ValueError, RecursionError) as error:
-        msg = f"{where}: the answer is not JSON: {error}"
-        raise SourceError(msg) from None
+        raise SourceError(f"{where}: the answer is not JSON: {error}") from None

@@ -117,8 +117,7 @@ class MesosState:
         state = cls(legacy, before=before or TaskMemory())
         subscribed = _part(event, "SUBSCRIBED", "subscribed")
         if not isinstance(subscribed.get("get_state"), dict):
-            msg = "the stream begins without a state"
-            raise SourceError(msg)
+            raise SourceError("the stream begins without a state")
         state._load(table(subscribed["get_state"]))
         interval = number(subscribed.get("heartbeat_interval_seconds"))
         if interval is not None and _HEARTBEAT_RANGE[0] <= interval <= _HEARTBEAT_RANGE[1]:
@@ -175,8 +174,7 @@ class MesosState:
             before = self.before.statuses.get(description.key)
             self._records[description.key] = _Record(description, phase, before.followed_by(status) if before else status)
             if len(self._records) > TASKS_MAX:
-                msg = f"more than {TASKS_MAX} tasks"
-                raise SourceError(msg)
+                raise SourceError(f"more than {TASKS_MAX} tasks")
 
     def _read_again(self) -> None:
         """Reparse tasks with invalid labels: a later task of the same name may have supplied a valid value."""
@@ -218,8 +216,7 @@ class MesosState:
                 self._agents.pop(gone, None)  # its tasks are parked: they end one by one, or it comes back with them
                 self.recovering.discard(gone)
             case "SUBSCRIBED":
-                msg = "the stream begins a second time without an end of the first"
-                raise SourceError(msg)
+                raise SourceError("the stream begins a second time without an end of the first")
             case _:
                 self._count("unknown event")
                 return False
@@ -302,8 +299,7 @@ def _is_over(task: Task, now: float) -> bool:
 def _part(document: object, kind: str, name: str) -> Mapping[str, Any]:
     root = table(document)
     if root.get("type") != kind or not isinstance(root.get(name), dict):
-        msg = f"the answer is not a {kind} message: expected an object with type and {name}"
-        raise SourceError(msg)
+        raise SourceError(f"the answer is not a {kind} message: expected an object with type and {name}")
     return table(root[name])
 
 

@@ -143,13 +143,11 @@ def _backends(task: Task, entry: TaskPort, label: LabelVIP, *, ipv6: bool) -> li
     elif entry.port is not None and task.addresses:
         backends = [Backend(address, entry.port, task.weight, task.agent) for address in task.addresses]
     else:
-        msg = "the container's address is unknown: its status has none"
-        raise _UnknownPlaceError(msg)
+        raise _UnknownPlaceError("the container's address is unknown: its status has none")
     fitting = [backend for backend in backends if ipv6 or not _is_ipv6(backend.address)]
     if not label.named:
         if _is_ipv6(label.host) and not ipv6:
-            msg = "IPv6 is switched off"
-            raise InvalidVIPError(msg)
+            raise InvalidVIPError("IPv6 is switched off")
         fitting = [backend for backend in fitting if _is_ipv6(backend.address) is _is_ipv6(label.host)]
     if not fitting:
         family = "IPv6" if not label.named and _is_ipv6(label.host) else "IPv4"

@@ -354,8 +354,7 @@ class FakeKernel:
 
     def _check_open(self) -> None:
         if self.closed:
-            msg = "this table is closed"
-            raise ValueError(msg)
+            raise ValueError("this table is closed")
 
     def _check(self, operation: str, errno: int = 0, command: int = 0) -> None:
         """Raise if closed, ``denied`` or given an errno. Changes pass no operation: they report EPERM individually."""

@@ -29,8 +29,7 @@ class AddressBook:
         self._allocations: dict[int, Allocation] = {}
         for addresses in ranges:
             if addresses.family in self._allocations:
-                msg = "two ranges of one family: names take their addresses from one"
-                raise InvalidVIPError(msg)
+                raise InvalidVIPError("two ranges of one family: names take their addresses from one")
             self._allocations[addresses.family] = Allocation(addresses)
         self._dns_names: dict[VIPName, str] = {}
         self._nameless: dict[VIPName, str] = {}

@@ -44,8 +44,7 @@ class AddressRange(NamedTuple):
         except ValueError as error:
             raise InvalidVIPError(str(error)) from None
         if family != other or first >= last:
-            msg = f"{low} to {high} is not a range: two addresses of one family, the lower one first"
-            raise InvalidVIPError(msg)
+            raise InvalidVIPError(f"{low} to {high} is not a range: two addresses of one family, the lower one first")
         return cls(family, int.from_bytes(first, "big"), int.from_bytes(last, "big"))
 
     @property

@@ -81,8 +81,7 @@ def join(claims: Sequence[Claim]) -> tuple[VIP, tuple[Conflict, ...]]:
         ValueError: There are none, or they are of more than one VIP.
     """
     if len({claim.vip.key for claim in claims}) != 1:
-        msg = "one or more claims of one VIP can be joined"
-        raise ValueError(msg)
+        raise ValueError("one or more claims of one VIP can be joined")
     if len(claims) == 1:
         return claims[0].vip, ()
     first, *others = sorted(claims, key=lambda claim: claim.sort_key)

@@ -151,8 +151,7 @@ class DesiredTable:
             ValueError: One of them is on another VIP.
         """
         if any(claim.vip.key != key for claim in claims):
-            msg = f"a claim on another VIP was put to {key}"
-            raise ValueError(msg)
+            raise ValueError(f"a claim on another VIP was put to {key}")
         stated = tuple(sorted(claims, key=lambda claim: claim.sort_key))
         if self._claims.get(key, ()) == stated:
             return

@@ -164,8 +164,7 @@ def parse_port_value(value: str, *, legacy: bool = False) -> LabelVIP:
         InvalidLabelError: The text has another form.
     """
     if "://" in value:
-        msg = f"{_shown(value)} has a scheme; the protocol is the port's, so write only HOST:PORT"
-        raise InvalidLabelError(msg)
+        raise InvalidLabelError(f"{_shown(value)} has a scheme; the protocol is the port's, so write only HOST:PORT")
     return _parse(value, legacy=legacy)
 
 
@@ -177,12 +176,10 @@ def parse_task_value(value: str, *, legacy: bool = False) -> tuple[Protocol, Lab
     """
     scheme, divider, rest = value.partition("://")
     if not divider or scheme.lower() not in _PROTOCOLS:
-        msg = f"{_shown(value)} is not tcp://HOST:PORT or udp://HOST:PORT"
-        raise InvalidLabelError(msg)
+        raise InvalidLabelError(f"{_shown(value)} is not tcp://HOST:PORT or udp://HOST:PORT")
     vip = _parse(rest, legacy=legacy)
     if legacy and vip.named:
-        msg = f"{_shown(value)}: by the legacy rules a task's label takes an IPv4 address, no name"
-        raise InvalidLabelError(msg)
+        raise InvalidLabelError(f"{_shown(value)}: by the legacy rules a task's label takes an IPv4 address, no name")
     return _PROTOCOLS[scheme.lower()], vip
 
 
@@ -194,8 +191,7 @@ def parse_protocol(text: str) -> Protocol:
     """
     protocol = _PROTOCOLS.get(text.lower() or "tcp")
     if protocol is None:
-        msg = f"{_shown(text)} is not a protocol that is balanced (tcp or udp)"
-        raise InvalidLabelError(msg)
+        raise InvalidLabelError(f"{_shown(text)} is not a protocol that is balanced (tcp or udp)")
     return protocol
 
 
@@ -203,12 +199,10 @@ def _parse(value: str, *, legacy: bool) -> LabelVIP:
     host, colon, digits = value.partition(":") if legacy else value.rpartition(":")
     host = host.strip()  # web forms leave blanks
     if not colon or not host:
-        msg = f"{_shown(value)} is not HOST:PORT"
-        raise InvalidLabelError(msg)
+        raise InvalidLabelError(f"{_shown(value)} is not HOST:PORT")
     port = parse_digits(digits, _PORT_MAX, max_digits=5)
     if not port:
-        msg = f"{_shown(value)}: {_shown(digits)} is not a port (1 to {_PORT_MAX})"
-        raise InvalidLabelError(msg)
+        raise InvalidLabelError(f"{_shown(value)}: {_shown(digits)} is not a port (1 to {_PORT_MAX})")
     if legacy:
         address = _lenient_ipv4(host)
         return LabelVIP(host, port, named=True) if address is None else LabelVIP(address, port)
@@ -229,8 +223,7 @@ def _current(value: str, host: str, port: int) -> LabelVIP:
             raise InvalidLabelError(msg) from None
         return LabelVIP(host, port, named=True)
     if bracketed and ":" not in text:
-        msg = f"{_shown(value)}: only an IPv6 address goes in brackets"
-        raise InvalidLabelError(msg)
+        raise InvalidLabelError(f"{_shown(value)}: only an IPv6 address goes in brackets")
     if ":" in text and not bracketed:
         return LabelVIP(address, port, warning=f"{_shown(value)} is taken for [{address}]:{port}; write it with brackets")
     return LabelVIP(address, port)
@@ -324,8 +317,7 @@ def _with_dns_name(value: str, vip: LabelVIP) -> LabelVIP:
     try:
         vip.key(Protocol.TCP, "any")
     except InvalidVIPError as error:
-        msg = f"{_shown(value)}: {error}"
-        raise InvalidLabelError(msg) from None
+        raise InvalidLabelError(f"{_shown(value)}: {error}") from None
     return vip
 
 
@@ -333,8 +325,7 @@ def _scope(value: str) -> NetworkScope:
     try:
         return NetworkScope(value)
     except ValueError:
-        msg = f"{_shown(value)} is not a scope (host or container)"
-        raise InvalidLabelError(msg) from None
+        raise InvalidLabelError(f"{_shown(value)} is not a scope (host or container)") from None
 
 
 def read_task_labels(labels: Iterable[tuple[str, str]], *, legacy: bool = False, last: LastValue = _nothing) -> TaskLabels:

@@ -35,14 +35,12 @@ class InvalidVIPError(MinutemanError, ValueError):
 def _check_text(what: str, text: str, *, empty: bool = False) -> None:
     # Test isprintable first: JSON can carry a lone surrogate, which cannot be encoded.
     if not (text or empty) or not text.isprintable() or len(text.encode()) > _TEXT_MAX_BYTES:
-        msg = f"{what} {text!r} is not 1 to {_TEXT_MAX_BYTES} bytes of printable text"
-        raise InvalidVIPError(msg)
+        raise InvalidVIPError(f"{what} {text!r} is not 1 to {_TEXT_MAX_BYTES} bytes of printable text")
 
 
 def _check_port(port: int) -> None:
     if isinstance(port, bool) or not isinstance(port, int) or not 0 < port <= _PORT_MAX:
-        msg = f"{port!r} is not a port (1 to {_PORT_MAX})"
-        raise InvalidVIPError(msg)
+        raise InvalidVIPError(f"{port!r} is not a port (1 to {_PORT_MAX})")
 
 
 def _canonical(address: Address) -> str:
@@ -88,8 +86,7 @@ class VIPKey:
     def __post_init__(self) -> None:
         _check_port(self.port)
         if self.protocol not in Protocol._value2member_map_:
-            msg = f"{self.protocol!r} is not a protocol (6, 17 or 132: TCP, UDP, SCTP)"
-            raise InvalidVIPError(msg)
+            raise InvalidVIPError(f"{self.protocol!r} is not a protocol (6, 17 or 132: TCP, UDP, SCTP)")
         object.__setattr__(self, "protocol", Protocol(self.protocol))
         if not isinstance(self.host, VIPName):
             object.__setattr__(self, "host", _canonical(self.host))
@@ -197,8 +194,7 @@ class Backend:
             _check_port(self.local.port)
             object.__setattr__(self, "local", BackendKey(_canonical(self.local.address), self.local.port))
         if isinstance(self.weight, bool) or not isinstance(self.weight, int) or not 0 <= self.weight <= WEIGHT_MAX:
-            msg = f"{self.weight!r} is not a weight (0 to {WEIGHT_MAX})"
-            raise InvalidVIPError(msg)
+            raise InvalidVIPError(f"{self.weight!r} is not a weight (0 to {WEIGHT_MAX})")
 
 
 @dataclass(frozen=True, slots=True)
@@ -216,11 +212,9 @@ class VIPSettings:
     def __post_init__(self) -> None:
         seconds = self.drain_seconds
         if isinstance(seconds, bool) or not isinstance(seconds, int | float) or not 0 <= seconds <= _DRAIN_MAX_SECONDS:
-            msg = f"{seconds!r} is not a time to drain (0 to {_DRAIN_MAX_SECONDS} seconds)"
-            raise InvalidVIPError(msg)
+            raise InvalidVIPError(f"{seconds!r} is not a time to drain (0 to {_DRAIN_MAX_SECONDS} seconds)")
         if self.forward not in ForwardingMethod._value2member_map_:
-            msg = f"{self.forward!r} is not a way to forward packets"
-            raise InvalidVIPError(msg)
+            raise InvalidVIPError(f"{self.forward!r} is not a way to forward packets")
 
     def service(self, key: ServiceKey) -> Service:
         """The IPVS service with this key and these settings.
@@ -255,12 +249,10 @@ class VIP:
         try:
             backends = tuple(sorted(self.backends, key=lambda backend: backend.key))
         except (AttributeError, TypeError):
-            msg = f"{self.key}: expected a collection of Backend, not {self.backends!r:.80}"
-            raise InvalidVIPError(msg) from None
+            raise InvalidVIPError(f"{self.key}: expected a collection of Backend, not {self.backends!r:.80}") from None
         for one, other in pairwise(backends):
             if one.key == other.key:
-                msg = f"{self.key} has two backends at {one.key}"
-                raise InvalidVIPError(msg)
+                raise InvalidVIPError(f"{self.key} has two backends at {one.key}")
         object.__setattr__(self, "backends", backends)
         if self.settings != _DEFAULTS:
             self._check_settings()
@@ -275,8 +267,7 @@ class VIP:
                 reason = reason or str(error)
             else:
                 return
-        msg = f"{self.key}: {reason}"
-        raise InvalidVIPError(msg)
+        raise InvalidVIPError(f"{self.key}: {reason}")
 
     def with_backends(self, backends: Iterable[Backend]) -> VIP:
         """The same VIP with other backends."""

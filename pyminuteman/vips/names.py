@@ -40,8 +40,7 @@ def dns_name(name: VIPName) -> str:
     for text in (name.label, name.framework):
         parts = [dns_label(part) for part in text.split(".") if part]
         if not parts or not all(parts):
-            msg = f"{name} has no DNS name: each part of {text!r} needs a letter or a digit"
-            raise InvalidVIPError(msg)
+            raise InvalidVIPError(f"{name} has no DNS name: each part of {text!r} needs a letter or a digit")
         labels += parts
     return ".".join(labels)
 

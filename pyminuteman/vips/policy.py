@@ -106,8 +106,7 @@ class Rule:
     def __post_init__(self) -> None:
         for low, high in self.ports:
             if not 0 < low <= high <= _PORT_MAX:
-                msg = f"{low}-{high} is not a range of ports (1 to {_PORT_MAX}, the lower one first)"
-                raise InvalidPolicyError(msg)
+                raise InvalidPolicyError(f"{low}-{high} is not a range of ports (1 to {_PORT_MAX}, the lower one first)")
 
     def fits(self, claim: Claim) -> bool:
         """Whether the rule matches the claim's source and principal."""

@@ -113,8 +113,7 @@ class Adjustments:
     def __post_init__(self) -> None:
         for (vip, backend), weight in self.weights.items():
             if isinstance(weight, bool) or not isinstance(weight, int) or not 0 <= weight <= WEIGHT_MAX:
-                msg = f"{vip or 'every VIP'}: {backend}: {weight!r} is not a weight (0 to {WEIGHT_MAX})"
-                raise InvalidVIPError(msg)
+                raise InvalidVIPError(f"{vip or 'every VIP'}: {backend}: {weight!r} is not a weight (0 to {WEIGHT_MAX})")
 
     @property
     def is_empty(self) -> bool:

@@ -10,7 +10,7 @@ import pytest
 
 from pyminuteman.api import schema
 from pyminuteman.api.views import status_view
-from pyminuteman.api.vip_words import vip_state
+from pyminuteman.api.vip_state import vip_state
 from pyminuteman.controller.kernel_status import KernelStatus
 from pyminuteman.controller.status import Observation, Override
 from pyminuteman.membership import Member, MemberStatus

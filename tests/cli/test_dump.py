@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 
 from pyminuteman.addresses import Endpoint
-from pyminuteman.cli import dump, dump_sources
-from pyminuteman.cli.dump_parts import MAX_PART_BYTES, Absent, Part, collect, limited, scrubbed
+from pyminuteman.cli import dump, dump_parts
+from pyminuteman.cli.dump_collector import MAX_PART_BYTES, Absent, Part, collect, limited, scrubbed
 from pyminuteman.host.diagnosis import HostCheckOptions
 from pyminuteman.ipvs import NotPermitted
 from tests.api.test_client import Running
@@ -37,7 +37,7 @@ def quick(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Path:
     (proc / "net/ip_vs_conn").write_text("Pro FromIP\n" + "TCP 0A000001\n" * 20)
     (proc / "sys/net/ipv4/vs").mkdir(parents=True)
     (proc / "sys/net/ipv4/vs/conntrack").write_text("1\n")
-    monkeypatch.setattr(dump_sources, "PROC", proc)
+    monkeypatch.setattr(dump_parts, "PROC", proc)
     monkeypatch.setattr("pyminuteman.host.diagnosis.examine", lambda _check_options: [])
     return proc
 
@@ -191,21 +191,21 @@ def test_collecting_dump_parts() -> None:
 
 
 def test_dump_of_program_output() -> None:
-    assert "LOOPBACK" in dump_sources._program(["ip", "address", "show", "dev", "lo"])
+    assert "LOOPBACK" in dump_parts._program(["ip", "address", "show", "dev", "lo"])
     with pytest.raises(Absent, match="there is no nonesuch on this machine"):
-        dump_sources._program(["nonesuch"])
+        dump_parts._program(["nonesuch"])
     with pytest.raises(Absent, match="does not exist"):
-        dump_sources._program(["ip", "address", "show", "dev", "nonesuch0"])
+        dump_parts._program(["ip", "address", "show", "dev", "nonesuch0"])
 
 
 def test_dump_keeps_the_tail_of_a_log(tmp_path: Path) -> None:
     log = tmp_path / "log"
     log.write_bytes(b"first\n" * 200_000 + b"last \xff\n")
-    text = dump_sources._tail(log)
+    text = dump_parts._tail(log)
     head, _, rest = text.partition("\n")
     assert head == f"# without its first {log.stat().st_size - (1 << 20)} bytes"
     assert len(rest.encode("utf-8", "replace")) == (1 << 20) + 2  # what is no UTF-8 is told so
     assert rest.endswith("last \N{REPLACEMENT CHARACTER}\n")
     log.write_text("short\n")
-    assert dump_sources._tail(log) == "short\n"
-    assert collect(Part("a", lambda: dump_sources._tail(tmp_path / "none"))).state == "absent"
+    assert dump_parts._tail(log) == "short\n"
+    assert collect(Part("a", lambda: dump_parts._tail(tmp_path / "none"))).state == "absent"

@@ -11,12 +11,12 @@ from typing import Any
 import click
 
 from pyminuteman.api.client import DaemonClient
-from pyminuteman.cli.amounts import age
 from pyminuteman.cli.columns import aligned
 from pyminuteman.cli.daemon_api import ask, socket_option
 from pyminuteman.cli.drains.waiting import PendingNodes
 from pyminuteman.cli.options import output
 from pyminuteman.cli.terminal import err, out
+from pyminuteman.cli.times import age
 
 
 @click.command("list", short_help="List drains and their remaining connections.")

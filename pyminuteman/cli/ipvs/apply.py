@@ -93,11 +93,9 @@ def apply_command(
     names are touched.
     """
     if drain_seconds is None and drain_udp:
-        msg = "--drain-udp goes with --drain"
-        raise click.UsageError(msg)
+        raise click.UsageError("--drain-udp goes with --drain")
     if drain_seconds is not None and stop_on_error:
-        msg = "--drain keeps trying, so --stop-on-error does not go with it"
-        raise click.UsageError(msg)
+        raise click.UsageError("--drain keeps trying, so --stop-on-error does not go with it")
     source = read_source(path, kind, allow_empty=allow_empty)
     refuse_empty(source, allowed=allow_empty)
     desired = source.table.services

@@ -108,8 +108,7 @@ def drain_command(
     dh the destination is removed at once, unless no other takes connections.
     """
     if undo != (weight is not None) or (undo and keep):
-        msg = "--undo and --weight go together, without --keep"
-        raise click.UsageError(msg)
+        raise click.UsageError("--undo and --weight go together, without --keep")
     with application.table() as table:
         target = _find(table, service, real)
         steps: list[Operation] = target.quiesced() if weight is None else [target.weighted(weight)]
@@ -155,8 +154,7 @@ def _find(table: IPVSTable, key: ServiceKey, real: str) -> _Target:
         if row.address == address and row.port == port:
             return _Target(entry.service, row, stats.connections, [other for other in entry.destinations if other is not row])
     existing = ", ".join(map(str, list(entry.destinations)[:10])) or "none"
-    msg = f"{key} has no destination {real}; there are: {existing}"
-    raise Stopped(msg)
+    raise Stopped(f"{key} has no destination {real}; there are: {existing}")
 
 
 def _wait(application: Application, table: IPVSTable, target: _Target, timeout: float, update: Update) -> Connections | None:
@@ -169,8 +167,7 @@ def _wait(application: Application, table: IPVSTable, target: _Target, timeout: 
             return None
         row, now = current
         if row.weight:
-            msg = f"another program gave {target} weight {row.weight} while it was draining: left unchanged"
-            raise Stopped(msg)
+            raise Stopped(f"another program gave {target} weight {row.weight} while it was draining: left unchanged")
         left, seconds = now.active + now.inactive, deadline - application.clock()
         if not left or seconds <= 0:
             return now

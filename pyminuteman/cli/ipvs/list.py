@@ -129,8 +129,7 @@ def connections_command(application: Application, *, form: str, service: Service
         connections = table.connections()
     if service:
         if service.mark:
-            msg = "the connection table does not contain the firewall mark"
-            raise click.UsageError(msg)
+            raise click.UsageError("the connection table does not contain the firewall mark")
         name = service.protocol.name if isinstance(service.protocol, Protocol) else ""
         wanted = (name, service.address, service.port)
         connections = [row for row in connections if (row.protocol, row.virtual, row.virtual_port) == wanted]

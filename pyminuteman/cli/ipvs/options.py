@@ -56,23 +56,19 @@ def service_key(tcp: str | None, udp: str | None, sctp: str | None, mark: str | 
     """
     given = [(name, text) for name, text in (("tcp", tcp), ("udp", udp), ("sctp", sctp), ("fwmark", mark)) if text is not None]
     if ipv6 and mark is None:
-        msg = "-6 is for -f only; for other services it follows from the address"
-        raise click.UsageError(msg)
+        raise click.UsageError("-6 is for -f only; for other services it follows from the address")
     if len(given) > 1:
-        msg = "give only one of -t, -u, --sctp-service and -f"
-        raise click.UsageError(msg)
+        raise click.UsageError("give only one of -t, -u, --sctp-service and -f")
     for name, text in given:
         try:
             if name == "fwmark":
                 number = parse_digits(text)
                 if number is None:
-                    msg = f"firewall mark {text!r} is not a number"
-                    raise ValueError(msg)
+                    raise ValueError(f"firewall mark {text!r} is not a number")
                 return ServiceKey.fwmark(number, IPV6 if ipv6 else IPV4)
             address, port = parse_endpoint(text)
             if port is None:
-                msg = f"{text!r} has no port"
-                raise ValueError(msg)
+                raise ValueError(f"{text!r} has no port")
             return ServiceKey(PROTOCOLS[name], address, port)
         except (ValueError, IPVSError) as error:
             raise click.UsageError(str(error)) from error
@@ -94,8 +90,7 @@ def with_service(*, required: bool) -> Callable[[Verb], Verb]:
         ) -> Any:
             service = service_key(tcp, udp, sctp, mark, ipv6=ipv6)
             if service is None and required:
-                msg = "choose a service with -t, -u, --sctp-service or -f"
-                raise click.UsageError(msg)
+                raise click.UsageError("choose a service with -t, -u, --sctp-service or -f")
             return verb(*args, service=service, **extra)
 
         return wrapped  # type: ignore[return-value]

@@ -57,8 +57,7 @@ _force = click.option("--force", is_flag=True, help="Proceed even if that cuts o
 def generate_command(*, path: str | None, force: bool) -> None:
     """Make a key file with one new key, on standard output by default."""
     if force and path is None:
-        msg = "--force goes with --output"
-        raise click.UsageError(msg)
+        raise click.UsageError("--force goes with --output")
     entry = KeyEntry(Key.generate())
     if path is None:
         if is_terminal(sys.stdout):
@@ -152,8 +151,7 @@ def _others(file: str, path: Path) -> Sequence[Holder]:
 
 def _refuse(what: str, nodes: Sequence[Holder], why: str) -> None:
     if nodes:
-        msg = f"{what} {', '.join(map(str, nodes))}, {why}, or use --force. Nothing was changed"
-        raise Stopped(msg)
+        raise Stopped(f"{what} {', '.join(map(str, nodes))}, {why}, or use --force. Nothing was changed")
 
 
 # The steps of a rotation

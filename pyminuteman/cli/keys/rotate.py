@@ -146,20 +146,17 @@ class _Rotation:
             ConfigurationError: The file is invalid, or lacks the key.
         """
         if not Path(self.file).is_absolute() or shlex.quote(self.file) != self.file:  # for the shell at the other end of ssh
-            msg = f"{self.file}: give its absolute path, which is the same on all nodes and has no blanks"
-            raise Stopped(msg)
+            raise Stopped(f"{self.file}: give its absolute path, which is the same on all nodes and has no blanks")
         with key_file_errors(self.file):
             own = tuple(str(entry.key) for entry in load_key_entries(self.file))
         if key_id is not None:
             _read(self.file, key_id)
         known = {name for node in holders(self.client) for name in (node.id, node.name, node.label)}
         if self.without - known:
-            msg = f"there is no node {', '.join(sorted(self.without - known))}; see 'minuteman members'"
-            raise Stopped(msg)
+            raise Stopped(f"there is no node {', '.join(sorted(self.without - known))}; see 'minuteman members'")
         nodes = self._nodes()
         if not any(set(own) & set(node.keys) for node in nodes if node.is_local):
-            msg = f"the daemon of this node uses none of the keys in {self.file}: see 'minuteman keys status'"
-            raise Stopped(msg)
+            raise Stopped(f"the daemon of this node uses none of the keys in {self.file}: see 'minuteman keys status'")
         if key_id is None and (len(own) > 1 or any(node.keys != own for node in nodes)):
             msg = "an earlier rotation has not ended: see 'minuteman keys status', and name the key that is to stay by --to ID"
             raise Stopped(msg)

@@ -100,15 +100,12 @@ def apply_command(
     name, or have named since the start, are touched.
     """
     if watch and dry_run:
-        msg = "--dry-run shows what would be done once: it does not go with --watch"
-        raise click.UsageError(msg)
+        raise click.UsageError("--dry-run shows what would be done once: it does not go with --watch")
     for name, value in (("--audit", audit_seconds), ("--check", check)):
         if value is not None and not watch:
-            msg = f"{name} goes with --watch"
-            raise click.UsageError(msg)
+            raise click.UsageError(f"{name} goes with --watch")
     if check_interval is not None and check is None:
-        msg = "--check-interval goes with --check"
-        raise click.UsageError(msg)
+        raise click.UsageError("--check-interval goes with --check")
     table = DesiredTable(own_addresses=addresses or outward_addresses())
     source_set = SourceSet(factories, table.set_unknown)
     scope = parse_scope(scope_words) if scope_words else None

@@ -6,7 +6,7 @@ from datetime import UTC, datetime
 
 import pytest
 
-from pyminuteman.cli.amounts import age, duration
+from pyminuteman.cli.times import age, duration
 
 
 @pytest.mark.parametrize(

@@ -1,4 +1,4 @@
-"""``minuteman confirm`` and ``reload``."""
+"""``minuteman confirm``: applies changes that the daemon holds back."""
 
 from __future__ import annotations
 
@@ -57,27 +57,3 @@ def confirm_command(application: Application, *, namespace: str | None, dry_run:
 def _describe(held: dict[str, Any]) -> list[str]:
     where = held["namespace"] or "this host"
     return [f"{where}: removes {held['text']}", *(f"{where}: {service}" for service in held["services"])]
-
-
-@click.command("reload")
-@socket_option
-@output("table", "json")
-def reload_command(*, path: Path, form: str) -> int:
-    """Reload the daemon's configuration; show changes, and what needs a restart. An invalid one changes nothing.
-
-    'minuteman check-config' checks it beforehand.
-    """
-    with DaemonClient(path) as client:
-        answer = client.post("/v1/reload")
-    if form == "json":
-        out(json.dumps(answer, indent=2))
-        return exit_codes.OK
-    changes, restart, remarks = (
-        [clean(str(line)) for line in (answer.get(name, ()) if isinstance(answer, dict) else ())]
-        for name in ("changes", "restart", "remarks")
-    )
-    out("".join(f"{line}\n" for line in (*changes, *(f"{line} (takes a restart)" for line in restart))))
-    err(remarks)
-    if not (changes or restart):
-        err("nothing has changed")
-    return exit_codes.OK

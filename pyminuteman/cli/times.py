@@ -1,4 +1,4 @@
-"""Times in words. Pure."""
+"""Durations and ages, as tables show them. Pure."""
 
 from __future__ import annotations
 

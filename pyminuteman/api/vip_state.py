@@ -1,4 +1,4 @@
-"""A VIP's display name and state. Pure."""
+"""A VIP's state in one word. Pure."""
 
 from __future__ import annotations
 
