@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gc
 import os
+import shutil
 import signal
 import sys
 from collections.abc import Iterator
@@ -25,6 +26,11 @@ if str(ROOT) not in sys.path:
 TRACER = sys.modules["coverage"].Coverage.current() if "coverage" in sys.modules else None
 if "PYTEST_XDIST_WORKER" in os.environ:
     os.environ.pop("COVERAGE_PROCESS_START", None)
+
+# See support/prefault.c. A copy, because tests start programs as users who may not be able to read the checkout.
+_PREFAULT = ROOT / ".cache/prefault.so"
+if _PREFAULT.exists() and "User Mode Linux" in Path("/proc/cpuinfo").read_text():
+    os.environ["LD_PRELOAD"] = shutil.copy(_PREFAULT, f"/dev/shm/prefault-{os.getpid()}.so")  # noqa: S108 - the guest's own
 
 # A shell has what it starts in the background ignore Ctrl-C, and all that tests start would inherit that.
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:

@@ -116,7 +116,12 @@ fi
 # Compiled, for guests are told to write nothing: each process that is started in one would compile it all again, which takes as long as the start.
 "$venv/bin/python" -m compileall -q pyminuteman
 
-[ "$purpose" != dev ] || tools/fetch_guest_kernel.sh
+if [ "$purpose" = dev ]; then
+    tools/fetch_guest_kernel.sh
+    mkdir -p .cache
+    [ "$(uname -m)" != x86_64 ] || [ .cache/prefault.so -nt tests/support/prefault.c ] ||
+        cc -O2 -shared -fPIC -o .cache/prefault.so tests/support/prefault.c
+fi
 
 # 4. The second kernel: unpacked into .cache, so that this machine's own boot files stay as they are
 fetch_kernel() {

@@ -251,9 +251,10 @@ class DaemonCluster:
         began = time.perf_counter()
         while not _evaluate(true):
             self._handle_pending()
-            if time.perf_counter() - began > seconds:
+            waited = time.perf_counter() - began
+            if waited > seconds:
                 raise TimeoutError(f"not so within {seconds:g} s: {what}")
-            time.sleep(_POLL_SECONDS)
+            time.sleep(max(_POLL_SECONDS, min(waited / 10, 0.5)))  # asking takes the processor from the daemons
         return time.perf_counter() - began
 
     # The starter process

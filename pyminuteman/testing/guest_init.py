@@ -10,10 +10,11 @@ import os
 import pathlib
 import re
 import shlex
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 
 FILES = "/run/guest"
 HOST = "/run/host"
+_EMPTY = "/run/empty"
 _FRESH = ("/tmp", "/run", "/var/tmp")  # noqa: S108 (mount points, not files we make)
 # - The host may have no /lib/modules to mount upon (containers), hence modprobe -d, also for the
 #   kernel's own requests.
@@ -29,6 +30,7 @@ mount -a -T {run}/fstab
 umount -l {host}
 {prepare}
 echo {files}/modprobe >/proc/sys/kernel/modprobe
+{cache}
 [ -d /lib/modules ] && mount --bind /run/kmod/lib/modules /lib/modules
 {load}
 for family in 4 6; do
@@ -64,6 +66,8 @@ class Platform:
     """What to mount for host directories that are not bound from HOST: device, type and options."""
     prepare: str = ""
     """Shell commands, once all is mounted."""
+    forgets_files: bool = False
+    """Whether a host file is looked up and read again each time it is opened, as with hostfs (``always_delete_dentry``)."""
 
 
 def is_hidden(directory: str) -> bool:
@@ -78,10 +82,11 @@ def boot_files(
     cwd: str,
     env: Mapping[str, str],
     binds: Mapping[str, bool],
+    cached: Collection[str],
     modules: Sequence[str],
     platform: Platform,
 ) -> dict[str, bytes]:
-    """The files of a run directory by name: `init`, and the `fstab` and `modprobe` it uses.
+    """The files of a run directory by name: `init`, and the mount tables and `modprobe` it uses.
 
     Args:
         run_dir: The run directory, on the host.
@@ -89,6 +94,7 @@ def boot_files(
         cwd: Where.
         env: The command's whole environment; COLUMNS and LINES also size its terminal.
         binds: Host directories to mount at their own place, and whether they can be written.
+        cached: Host directories whose files the guest may keep in memory.
         modules: Kernel modules to load before.
         platform: The kind of guest.
     """
@@ -105,12 +111,14 @@ def boot_files(
     mounts += [mounted(str(run_dir), FILES, writable=True)]
     # Parents before what lies in them.
     mounts += [mounted(directory, directory, writable=binds[directory]) for directory in sorted(binds)]
+    overlays = _overlays(cached, binds) if platform.forgets_files else []
     columns, lines = env.get("COLUMNS", ""), env.get("LINES", "")
     out, err, channel = platform.ttys
     init = _INIT.format(
         run=run_dir,
         host=HOST,
         prepare=platform.prepare,
+        cache=f"mkdir {_EMPTY}; mount -a -T {FILES}/fstab.cached" if overlays else "",
         files=FILES,
         load=f"modprobe -d /run/kmod -q -a {shlex.join(modules)}" if modules else "",
         out=out,
@@ -122,8 +130,22 @@ def boot_files(
         command=shlex.join(command),
     )
     modprobe = '#!/bin/sh\nexec /sbin/modprobe -d /run/kmod "$@"\n'
-    texts = {"fstab": "\n".join((*mounts, "")), "modprobe": modprobe, "init": init}
+    texts = {"fstab": "\n".join((*mounts, "")), "fstab.cached": "".join(overlays), "modprobe": modprobe, "init": init}
     return {name: os.fsencode(text) for name, text in texts.items()}
+
+
+def _overlays(cached: Collection[str], binds: Mapping[str, bool]) -> list[str]:
+    """Lines of fstab that lay an overlay on each directory: it holds on to the files below it, and so to their pages.
+
+    An overlay without an upper layer needs two lower ones, and does not show what is mounted inside them (overlayfs.rst).
+    """
+    return [
+        f"overlay {directory} overlay ro,lowerdir={directory}:{_EMPTY}\n"
+        for directory in sorted(cached)
+        if re.fullmatch(r"[\w./+-]+", directory)  # others would need quoting in two ways
+        and not any(f"{bound}/".startswith(f"{directory}/") and (binds[bound] or bound != directory) for bound in binds)
+        and not any(directory.startswith(f"{other}/") for other in cached)  # overlays stack only two deep
+    ]
 
 
 def _quoted(path: str) -> str:

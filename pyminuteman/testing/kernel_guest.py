@@ -85,6 +85,7 @@ class Guest(AnyGuest):
             modules_directory=_modules(),
             # Host directories come from one writable mount by bind: hostfs options cannot quote.
             mounts=[f"none {guest_init.HOST} hostfs X-mount.mkdir"],
+            forgets_files=True,
         )
 
     def _start(self, run_dir: pathlib.Path) -> Started:

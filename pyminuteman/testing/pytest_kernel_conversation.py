@@ -208,6 +208,7 @@ def in_guest(module: ModuleType, plan: dict[str, Any], *, cwd: str, mem: str, rw
         mem=mem,
         rw=rw,
         ro=ro,
+        cached=["/usr", sys.prefix, sys.base_prefix, str(pathlib.Path(__file__).parents[1])],
         env=forwarded_environment(**environment),
         cwd=cwd,
         timeout=None,

@@ -603,6 +603,13 @@ def test_a_lone_node_joins_through_a_new_contact_at_once() -> None:
     assert reached(Setting(1).node.meet([make_endpoint(8)], START), Join) == set()
 
 
+def test_tables_are_compared_only_with_a_neighbour_whose_hash_differs() -> None:
+    setting = Setting(1)
+    other_hash = setting.node.table_hash ^ 1
+    assert setting.node.differs(node_id(2), other_hash, setting.now + 5) == []
+    assert said(setting.node.differs(node_id(1), other_hash, setting.now + 5), TableSummary, to=1)
+
+
 def test_where_everybody_is_in_reach_nobody_is_tried() -> None:
     effects = Setting(1, contacts=[1]).run(30, 1)
     assert reached(effects, Join) == reached(effects, Neighbor) == set()

@@ -120,7 +120,7 @@ class Machines(contextlib.AbstractContextManager["Machines"]):
             fits = answers_as_shown(shown, answer)
             if fits or not command.startswith(_LOOKS) or time.perf_counter() > deadline:
                 break
-            time.sleep(0.1)
+            time.sleep(1.0)  # each look starts a program, which takes half of that in a guest
         told = f"line {step.line}: {step.machine}# {step.command}\n--- answered, with exit code {code}\n{answer}"
         assert fits, told + "--- and not\n" + "\n".join(shown)
         assert code in codes, told

@@ -7,7 +7,6 @@ import shutil
 import signal
 import subprocess
 import sys
-import time
 from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Self
@@ -16,6 +15,7 @@ import pytest
 
 from pyminuteman.testing.guest_init import FILES
 from tests.support.tools import tool
+from tests.support.waiting import until
 
 ROOT = Path(__file__).parents[2]
 SHIPPED = ROOT / "contrib/systemd"
@@ -139,10 +139,7 @@ class Systemd:
         return path.read_text() if path.exists() else ""
 
     def until(self, condition: Callable[[], object], what: str) -> None:
-        end = time.perf_counter() + _PATIENCE
-        while not condition():
-            assert time.perf_counter() < end, f"not within {_PATIENCE:g} s: {what}; {self.said()}"
-            time.sleep(0.05)
+        until(condition, lambda: f"{what}; {self.said()}", _PATIENCE)
 
 
 def _places() -> list[str]:

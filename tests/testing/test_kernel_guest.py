@@ -84,7 +84,7 @@ def test_the_kernel_loads_other_modules_when_asked_for_them() -> None:
 
 
 def test_a_module_that_uml_lacks_is_passed_over() -> None:
-    done = sh("cut -d' ' -f1 /proc/modules", modules=["no_such_module", "dummy"])
+    done = sh("cut -d' ' -f1 /proc/modules", modules=["no_such_module", "dummy"], cached=())
     assert done.stdout.decode().split() == ["dummy"]
 
 
@@ -159,6 +159,17 @@ def test_rw_replaces_cwd_as_what_can_be_written(tmp_path: pathlib.Path) -> None:
     done = sh("touch here; touch inner/there", cwd=str(tmp_path), rw=[str(tmp_path / "inner")])
     assert b"here" in done.stderr
     assert [p.name for p in tmp_path.rglob("*") if p.is_file()] == ["there"]
+
+
+def test_a_cached_directory_is_read_only_unless_it_holds_a_writable_one(tmp_path: pathlib.Path) -> None:
+    for name in ("programs", "work/inner"):
+        (tmp_path / name).mkdir(parents=True)
+    (tmp_path / "programs/one").write_text("content\n")
+    script = "cat programs/one; stat -fc %T programs; touch programs/new work/inner/new"
+    places = [str(tmp_path / name) for name in ("programs", "work")]
+    done = sh(script, cwd=str(tmp_path), rw=[str(tmp_path), str(tmp_path / "work/inner")], cached=places)
+    assert done.stdout == b"content\noverlayfs\n"
+    assert [path.parent.name for path in tmp_path.rglob("new")] == ["inner"]
 
 
 def test_files_and_channel() -> None:
