@@ -109,13 +109,18 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 
 
 def _spread_guest_tests(items: list[pytest.Item]) -> None:
-    """Mix the files that need a guest evenly among the others.
+    """Mix the files that need a guest, and other long ones, evenly among the rest.
 
     A guest is pinned to one processor. If all workers are in guests at once, these starve each other, or one processor idles.
     """
     in_guest = dict.fromkeys(item.path for item in items if item.get_closest_marker("kernel"))
-    others = dict.fromkeys(item.path for item in items if item.path not in in_guest)
-    places = {path: number / len(others) for number, path in enumerate(others)}
-    # They are long, so they end earlier: else one worker would be left with the last.
-    places |= {path: 0.85 * number / len(in_guest) for number, path in enumerate(in_guest)}
+    paths = dict.fromkeys(item.path for item in items if item.path not in in_guest)
+    long = [path for path in paths if str(path).removeprefix(f"{ROOT}/tests/").startswith(UNMEASURED)]
+    short = [path for path in paths if path not in long]
+    # The long ones end earlier: else one worker would be left with the last.
+    places = {
+        path: end * number / len(group)
+        for group, end in ((in_guest, 0.85), (long, 0.85), (short, 1))
+        for number, path in enumerate(group)
+    }
     items.sort(key=lambda item: (places[item.path], item.path))

@@ -8,11 +8,12 @@ import sys
 import threading
 from collections.abc import Iterable, Iterator
 from contextlib import closing, contextmanager
+from errno import ETIMEDOUT
 from typing import Any
 
 from benchmarks.headline import relay
 from pyminuteman.host.namespaces import in_namespace
-from pyminuteman.ipvs import NetlinkBackend, Snapshot
+from pyminuteman.ipvs import KernelError, NetlinkBackend, Snapshot
 from pyminuteman.membership import take_realtime_priority
 from pyminuteman.testing.cluster_namespaces import ClusterNamespaces
 from pyminuteman.testing.kernel_guest import Guest
@@ -57,7 +58,12 @@ class Kernels:
 
     def table(self, node: int) -> Snapshot:
         """As it is now."""
-        return self._tables[node].read()
+        try:
+            return self._tables[node].read()
+        except KernelError as error:
+            if error.errno != ETIMEDOUT:
+                raise
+        return self._tables[node].read()  # the relay is UDP, and sends nothing twice
 
 
 class Casualties:

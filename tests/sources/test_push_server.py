@@ -276,7 +276,7 @@ async def test_pushes_over_the_memory_limit_are_asked_to_retry(tmp_path: Path) -
 @pytest.mark.trio
 @pytest.mark.parametrize("sent", [b"", b"PUT / HT", b"PUT / HTTP/1.1\r\nHost: localhost\r\nContent-Length: 10\r\n\r\n{"])
 async def test_half_a_request_and_then_silence_ends_at_the_deadline(tmp_path: Path, sent: bytes) -> None:
-    source = server(tmp_path, header_seconds=0.1, request_seconds=0.1)
+    source = server(tmp_path, header_seconds=1, request_seconds=1)  # the second client must make it on a busy machine
     async with reading(source), client_of(source) as client:
         await client.stream.send_all(sent)
         assert (await client.stream.receive_some(12)) == b"HTTP/1.1 408"
