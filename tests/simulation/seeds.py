@@ -3,4 +3,4 @@
 import os
 
 FACTOR = int(os.environ.get("PMM_SEEDS_FACTOR", "1"))
-"""1 is what fits into the ten minutes of `make test`."""
+"""1 keeps them to a twentieth of the time of `make test`."""
