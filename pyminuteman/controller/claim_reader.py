@@ -75,6 +75,8 @@ class ClaimReader:
     def _apply_new(self, key: str) -> bool:
         """Apply the new values of a key; return whether it needs :meth:`_apply_removed` too."""
         values, stored = self._store.get_all(key), dict(self._stored.get(key, ()))
+        if values == stored:
+            return False
         for owner, value in values.items():
             if stored.get(owner) != value and not self._is_local(owner, key):
                 stored[owner] = value

@@ -106,7 +106,7 @@ async def test_local_claims_mask_store_entries() -> None:
 
 @pytest.mark.trio
 @pytest.mark.usefixtures("no_collection")
-async def test_a_large_update_yields_and_repeating_it_is_cheap() -> None:
+async def test_a_large_update_yields_and_repeating_it_decodes_nothing() -> None:
     async with stores() as (one, _):
         table = ClaimTable()
         reader = ClaimReader(one, table)
@@ -127,10 +127,10 @@ async def test_a_large_update_yields_and_repeating_it_is_cheap() -> None:
             began = time.thread_time()
             await in_slices(reader.update(EVERYTHING))
             first = time.thread_time() - began
+            assert len(table.take_touched()) == 1000
             await in_slices(reader.update(EVERYTHING))
-            second = time.thread_time() - began - first
             nursery.cancel_scope.cancel()
         assert len(table) == 1000
         assert longest < first / 2, "seconds of the processor, however fast it is"
         assert turns > 10
-        assert second < first / 2
+        assert table.take_touched() == set()
