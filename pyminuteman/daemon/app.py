@@ -31,13 +31,12 @@ from pyminuteman.ipvs import NetlinkBackend
 async def run(config: DaemonConfig, load: Callable[[], DaemonConfig], plain: Callable[[DaemonConfig], dict[str, Any]]) -> bool:
     """Run a node until a signal stops it. Return True if it has left the cluster for good.
 
+    Raises MinutemanError if the node cannot be started.
+
     Args:
         config: The initial configuration.
         load: Reloads the configuration, for SIGHUP.
         plain: The configuration without secrets, for the API.
-
-    Raises:
-        MinutemanError: The node could not be started.
     """
     notifier, events = Notifier.from_environment(), EventLog()
     with trio.open_signal_receiver(*SIGNALS) as signals:
