@@ -25,7 +25,7 @@ from pyminuteman.sources.marathon_state import MarathonState
 from pyminuteman.sources.mesos_lookup import HostAddresses
 from pyminuteman.sources.mesos_outage import withdraw_when_silent
 from pyminuteman.sources.mesos_servers import Servers
-from pyminuteman.sources.mesos_source import TaskSource, TaskSourceOptions, with_shared_options
+from pyminuteman.sources.mesos_source import TaskSource, TaskSourceOptions, shared_options
 from pyminuteman.sources.options import SourceSpec
 from pyminuteman.sources.sse import EventDecoder
 
@@ -184,9 +184,10 @@ def from_spec(spec: SourceSpec) -> MarathonSource:
     """``marathon:http://10.0.0.1:8080``, or several comma-separated instances, and options."""
     default = MarathonOptions(urls=tuple(spec.place.split(",")))
     options = replace(
-        with_shared_options(default, spec),
+        default,
         framework=spec.text("framework", default.framework),
         poll_seconds=spec.seconds("poll", default.poll_seconds, 0.1),
         unattached_poll_seconds=spec.seconds("unattached-poll", default.unattached_poll_seconds, 0.1, 60.0),
+        **shared_options(spec, default),
     )
     return MarathonSource(options)

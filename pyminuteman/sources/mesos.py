@@ -25,7 +25,7 @@ from pyminuteman.sources.base import LatestState, SourceError, SourceState, poll
 from pyminuteman.sources.mesos_lookup import HostAddresses
 from pyminuteman.sources.mesos_outage import withdraw_when_silent
 from pyminuteman.sources.mesos_servers import Servers, parse_json
-from pyminuteman.sources.mesos_source import TaskSource, TaskSourceOptions, with_shared_options
+from pyminuteman.sources.mesos_source import TaskSource, TaskSourceOptions, shared_options
 from pyminuteman.sources.mesos_state import MesosState, Readiness
 from pyminuteman.sources.mesos_tasks import Task
 from pyminuteman.sources.options import SourceSpec
@@ -286,10 +286,11 @@ def from_spec(spec: SourceSpec) -> MesosSource:
     default = MesosOptions(urls=tuple(spec.place.split(",")))
     poll_seconds = spec.seconds("poll", default.poll_seconds, 0.1)
     options = replace(
-        with_shared_options(default, spec),
+        default,
         mode=MesosMode(spec.choice("mode", tuple(mode.value for mode in MesosMode))),
         poll_seconds=poll_seconds,
         retry_most_seconds=spec.seconds("retry-most", max(default.retry_most_seconds, poll_seconds), poll_seconds),
+        **shared_options(spec, default),
     )
     return MesosSource(options)
 

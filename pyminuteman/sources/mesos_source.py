@@ -7,10 +7,10 @@ import time
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from functools import partial
 from random import Random
-from typing import ClassVar, Generic, TypeVar
+from typing import Any, ClassVar, Generic, TypeVar
 
 import trio
 
@@ -68,17 +68,16 @@ class TaskSourceOptions:
 OptionsT = TypeVar("OptionsT", bound=TaskSourceOptions)
 
 
-def with_shared_options(default: OptionsT, spec: SourceSpec) -> OptionsT:
-    """Apply the options of a source specification that mean the same for Mesos and Marathon."""
-    return replace(
-        default,
-        http=spec.http(token_scheme="token="),  # noqa: S106 - no secret
-        deadline_seconds=spec.seconds("deadline", default.deadline_seconds, 0.1),
-        withdraw_after_seconds=spec.seconds("withdraw-after", 0.0) or None,
-        agent=spec.text("agent"),
-        legacy=spec.switch("legacy"),
-        ipv6=spec.switch("ipv6", default=True),
-    )
+def shared_options(spec: SourceSpec, default: TaskSourceOptions) -> dict[str, Any]:
+    """The options of a specification that mean the same for Mesos and Marathon. Apply them with the others: they limit each other."""
+    return {
+        "http": spec.http(token_scheme="token="),  # noqa: S106 - no secret
+        "deadline_seconds": spec.seconds("deadline", default.deadline_seconds, 0.1),
+        "withdraw_after_seconds": spec.seconds("withdraw-after", 0.0) or None,
+        "agent": spec.text("agent"),
+        "legacy": spec.switch("legacy"),
+        "ipv6": spec.switch("ipv6", default=True),
+    }
 
 
 class TaskSource(ABC, Generic[OptionsT]):

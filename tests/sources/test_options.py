@@ -182,3 +182,9 @@ except ConfigurationError as error:
 """
     out = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True).stdout
     assert out == ("file:/x ipvsadm:/y\nsource https: it needs httpx2, which is not installed: pip install httpx2\n")
+
+
+@pytest.mark.parametrize("kind", ["mesos", "marathon"])
+def test_withdrawal_is_judged_by_the_given_poll_and_not_by_the_default(kind: str) -> None:
+    options = parse_source(f"{kind}:http://127.0.0.1:1?poll=0.5&withdraw-after=2").options
+    assert (options.poll_seconds, options.withdraw_after_seconds) == (0.5, 2)
