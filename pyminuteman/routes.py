@@ -6,7 +6,7 @@ import socket
 from contextlib import suppress
 from typing import Final
 
-from pyminuteman.addresses import IPV4, IPV6
+from pyminuteman.addresses import IPV4, IPV6, canonical_address
 
 REMOTE_ADDRESSES: Final = {IPV4: "192.0.2.1", IPV6: "2001:db8::1"}
 """A remote address per family, from the documentation ranges (RFC 5737, RFC 3849)."""
@@ -15,8 +15,12 @@ _DISCARD: Final = 9
 
 
 def is_loopback(address: str) -> bool:
-    """Whether an address is in 127.0.0.0/8 or is ::1."""
-    return address.startswith("127.") or address == "::1"
+    """Whether an address is in 127.0.0.0/8 or is ::1, however it is spelled. A name is not."""
+    try:
+        canonical = canonical_address(address)
+    except ValueError:
+        return False
+    return canonical.startswith("127.") or canonical == "::1"
 
 
 def address_towards(address: str) -> str | None:
