@@ -16,7 +16,7 @@ import pytest
 
 from tests.conftest import ROOT
 from tests.fuzz import build, fuzz_wire, seeds
-from tests.support.tools import missing, tool
+from tests.support.tools import is_ci, missing, tool
 
 SANITIZE = "-fsanitize=address,undefined -fno-sanitize-recover=all -g -O1 -fno-omit-frame-pointer"
 SUITES = [
@@ -109,7 +109,7 @@ def test_parsers_survive_a_short_fuzz_run(tmp_path: Path, name: str) -> None:
     found.mkdir()
     command = [
         str(fuzzer),
-        "-max_total_time=5",
+        f"-max_total_time={10 if is_ci() else 5}",
         "-seed=1",
         "-timeout=5",
         "-rss_limit_mb=1024",

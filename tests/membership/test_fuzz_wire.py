@@ -14,6 +14,7 @@ from hypothesis import strategies as st
 
 from tests.conftest import ROOT
 from tests.fuzz import fuzz_wire
+from tests.support.tools import is_ci
 
 SEEDS = fuzz_wire.seeds()
 
@@ -40,7 +41,7 @@ def test_seeds_that_are_altered_are_read_or_refused(name: str, changes: list[tup
 @pytest.mark.skipif(find_spec("atheris") is None, reason="atheris has no wheel for this interpreter: not fuzzed with coverage")
 def test_a_fuzzer_with_coverage_for_a_guide_finds_nothing_in_some_seconds(tmp_path: Path) -> None:
     options = [
-        "-max_total_time=5",
+        f"-max_total_time={10 if is_ci() else 5}",
         "-max_len=1300",
         "-timeout=5",
         "-rss_limit_mb=1024",

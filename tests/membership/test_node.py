@@ -606,6 +606,7 @@ def test_a_lone_node_joins_through_a_new_contact_at_once() -> None:
 def test_tables_are_compared_only_with_a_neighbour_whose_hash_differs() -> None:
     setting = Setting(1)
     other_hash = setting.node.table_hash ^ 1
+    assert setting.node.differs(node_id(1), setting.node.table_hash, setting.now + 5) == []
     assert setting.node.differs(node_id(2), other_hash, setting.now + 5) == []
     assert said(setting.node.differs(node_id(1), other_hash, setting.now + 5), TableSummary, to=1)
 

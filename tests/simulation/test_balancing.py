@@ -23,9 +23,8 @@ from pyminuteman.sources.base import SourceState
 from pyminuteman.testing.simulation.balancers import BalancerCore
 from pyminuteman.testing.simulation.balancing import run_seed
 from pyminuteman.vips.claims import Claim
-from tests.simulation.seeds import FACTOR
 
-SEEDS = 60 * FACTOR
+SEEDS = 120
 
 
 def test_live_backends_are_kept_and_dead_ones_removed() -> None:

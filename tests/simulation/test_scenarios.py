@@ -1,4 +1,4 @@
-"""The cluster, from a dozen seeds a family (`make simulate` has more): one test a family of trouble. A seed that fails is told as a story, with how to replay it."""
+"""The cluster, from two hundred seeds (`make simulate` has more): one test a family of trouble. A seed that fails is told as a story, with how to replay it."""
 
 from __future__ import annotations
 
@@ -10,9 +10,8 @@ import pytest
 
 from pyminuteman.testing.simulation.runner import run_many
 from pyminuteman.testing.simulation.scenarios import FAMILIES, family_of
-from tests.simulation.seeds import FACTOR
 
-SEEDS = 96 * FACTOR
+SEEDS = 200
 STORIES_SHOWN = 2
 ALWAYS_JUDGED = {"ViewsBounded", "LinksSymmetric", "GraphConnected", "MembersAgree", "RoutesHold", "MulticastOnce"}
 ALSO_JUDGED = {
@@ -34,7 +33,7 @@ def test_the_cluster_converges_in_every_scenario(family: str) -> None:
     began = time.perf_counter()
     judged: Counter[str] = Counter()
     failed = []
-    for outcome in run_many(seeds, processes=1 if FACTOR == 1 else None):
+    for outcome in run_many(seeds):
         judged.update(outcome.judged)
         if not outcome.passed:
             failed.append(outcome)

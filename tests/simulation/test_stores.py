@@ -22,9 +22,8 @@ from pyminuteman.testing.simulation.scenarios import FAMILIES, draw, family_of
 from pyminuteman.testing.simulation.seeds import seeded
 from pyminuteman.testing.simulation.stores import LIMITS, TOKENS, StoreCore, StoreCores, Write, writes
 from pyminuteman.testing.simulation.world import Simulation, SimulationFailed
-from tests.simulation.seeds import FACTOR
 
-SEEDS = 24 * FACTOR
+SEEDS = 40
 POLL_SECONDS = 0.5
 COMPARED_SECONDS = 60.0
 """How long replicas may take to agree once the membership has settled: a dozen comparisons, and a lease."""
