@@ -95,7 +95,7 @@ async def test_a_flushed_table_is_restored_when_its_services_are_read(tmp_path: 
             one.compare(reader.rates().keys(), one.served)  # all is there
             ipvsadm("-C")
             one.compare(reader.rates().keys(), one.served)
-            await _until(lambda: ipvsadm("-Sn") == OURS)
-            assert one.status.syncs_total == 2
+            await _until(lambda: one.status.syncs_total > 1)  # a sync is counted after its thread has written the table
+            assert (one.status.syncs_total, ipvsadm("-Sn")) == (2, OURS)
             nursery.cancel_scope.cancel()
     ipvsadm("-C")
