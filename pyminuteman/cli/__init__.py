@@ -52,7 +52,7 @@ SECTIONS: Final = {
 
 
 def version_text() -> str:
-    """``minuteman 1.2.3``."""
+    """The name and version, as in ``minuteman 1.2.3``."""
     return f"minuteman {__version__}"
 
 

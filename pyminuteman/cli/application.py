@@ -1,4 +1,4 @@
-"""The context of all verbs: access to the table, and output."""
+"""The context of all subcommands: access to the IPVS table, and confirmation prompts."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def _kernel(netns: str | None) -> TableBackend:
 
 @dataclass
 class Application:
-    """The outside world, as the verbs see it. Tests hand in one of their own as click's ``obj``."""
+    """The subcommands' access to the kernel, clock and terminal. Tests pass their own as click's ``obj``."""
 
     open_backend: Callable[[str | None], TableBackend] = _kernel
     """Opens the table of a network namespace (None: this one)."""
@@ -51,19 +51,14 @@ class Application:
 
     @contextmanager
     def table(self) -> Iterator[IPVSTable]:
-        """The table, for reading it and for changes that name their rows: nothing is in scope."""
+        """Open the table with an empty scope, for reading and for explicit operations."""
         from pyminuteman.ipvs import IPVSTable, Scope  # noqa: PLC0415 - see above
 
         with self.backend() as backend:
             yield IPVSTable(scope=Scope.services(()), backend=backend)
 
     def confirm(self, what: Sequence[str], question: str, *, yes: bool) -> None:
-        """Ask for confirmation, unless ``yes`` is set or ``what`` is empty.
-
-        Args:
-            what: The items to be removed, one per line.
-            question: Without its question mark.
-            yes: ``--yes``.
+        """Ask ``question`` (given without its question mark) about the lines ``what``, unless ``yes`` or there are none.
 
         Raises:
             Refused: There is no terminal, or the answer was no.

@@ -78,7 +78,7 @@ def names_of(vip: dict[str, Any]) -> set[str]:
     places = {format_endpoint(address, vip["port"]) for address in vip["addresses"]}
     names = {vip["vip"], *places, *(f"{vip['protocol']}://{place}" for place in places)}
     if label := re.fullmatch(r"\w+:///?(.+)@[^@]*:\d+", vip["vip"]):
-        names |= {label[1].lower(), f"/{label[1].lower().lstrip('/')}"}  # as its file has it
+        names |= {label[1].lower(), f"/{label[1].lower().lstrip('/')}"}  # the label as written in its file
     return names | ({vip["name"], f"{vip['name']}:{vip['port']}"} if vip["name"] else set())
 
 

@@ -1,4 +1,4 @@
-"""Completion for bash, which takes ``10.0.0.5:80`` for three words and replaces only the last of them."""
+"""Completion for bash, which splits ``10.0.0.5:80`` into three words and replaces only the last of them."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Shared by the verbs that change the table: show the plan, apply it, report the result."""
+"""Helpers for the subcommands that change the table: show the plan, apply it, report the result."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ from pyminuteman.plain.ipvs_words import check_port
 from pyminuteman.strings import counted
 
 _SHOWN = 40
-"""Operations shown to people before they are asked: a screenful. Files and pipes get all."""
+"""Operations shown on a terminal before the prompt: a screenful. Files and pipes get all."""
 
 Progress = Callable[[int, int], object] | None
 
@@ -47,12 +47,10 @@ def refuse_empty(source: Source, *, allowed: bool) -> None:
 def refuse_unreachable(source: Source, snapshot: Callable[[], Snapshot]) -> None:
     """Refuse destinations with an unreachable port, unless the kernel already has them.
 
-    Args:
-        source: The desired table.
-        snapshot: Reads the kernel's table; called only if there is such a destination.
+    ``snapshot`` is called only if there is such a destination.
 
     Raises:
-        ConfigurationError: A routed or tunnelled destination's port differs from its service's; these modes do not rewrite ports.
+        ConfigurationError: A routed or tunnelled destination's port differs from its service's; these modes keep the port.
     """
     for service, rows in source.table.services.items():
         key = service.key
@@ -69,7 +67,7 @@ def refuse_unreachable(source: Source, snapshot: Callable[[], Snapshot]) -> None
 
 
 def undesired_services(snapshot: Snapshot, desired: Desired, scope: Scope) -> list[ServiceKey]:
-    """The services that are there, in scope, and not desired."""
+    """The existing services that are in scope and not desired."""
     wanted = {service.key for service in desired}
     return [service.key for service in snapshot if service.key not in wanted and service.key in scope]
 
@@ -118,17 +116,9 @@ def _plain_operation(operation: Operation) -> dict[str, Any]:
 def apply_and_report(
     application: Application, plan: Plan, action: Callable[[Progress], ApplyReport], *, form: str, source: Source | None = None
 ) -> tuple[int, ApplyReport | None]:
-    """Run ``action`` with a progress bar, and print every failure.
+    """Run ``action`` with a progress bar, and print every failure. Return the exit code and the report, if any.
 
-    Args:
-        application: Supplies the colour setting.
-        plan: The expected operations; sizes the bar.
-        action: Takes a callback for progress.
-        form: ``json`` prints the report as data, too.
-        source: Supplies line numbers for failures.
-
-    Returns:
-        The exit code, and the report, if there is one.
+    ``plan`` only sizes the bar; ``source`` supplies line numbers for failures.
     """
     failed: Sequence[KernelError] = ()
     report: ApplyReport | None
@@ -157,7 +147,7 @@ def apply_and_report(
 
 
 def _where(source: Source | None, report: ApplyReport, at: int) -> str:
-    """``tables/web.toml: line 12: ``, when the operation comes from there."""
+    """A prefix such as ``tables/web.toml: line 12: ``, if the operation comes from a file."""
     operation = report.plan[at]
     service = getattr(operation, "service", None)
     destination: Destination | None = getattr(operation, "destination", None)

@@ -36,13 +36,13 @@ def vip(ctx: click.Context, _parameter: click.Parameter, incomplete: str) -> lis
 
 
 def backend(ctx: click.Context, _parameter: click.Parameter, incomplete: str) -> list[str]:
-    """Backends of all VIPs."""
+    """Complete the backends of all VIPs."""
     rows = (row for entry in _fetch(ctx, "/v1/backends", "vips") for row in entry["backends"])
     return _matching([format_endpoint(row["address"], row["port"]) for row in rows], incomplete)
 
 
 def _matching(words: list[str], incomplete: str) -> list[str]:
-    """Filter by prefix. Names come from other hosts and are inserted unquoted, so drop those with shell metacharacters."""
+    # Names come from other hosts and are inserted unquoted, so drop those with shell metacharacters.
     return sorted({word for word in words if word.startswith(incomplete) and _PLAIN.fullmatch(word)})
 
 

@@ -48,7 +48,7 @@ def _pairs(_context: click.Context, _parameter: click.Parameter, texts: tuple[st
 
 
 def settings(verb: Verb) -> Verb:
-    """``--set``, as ``overrides`` of :func:`pyminuteman.daemon.config.load.load_config`."""
+    """Add ``--set``, passed as ``overrides`` for :func:`pyminuteman.daemon.config.load.load_config`."""
     option = click.option(
         "--set",
         "overrides",

@@ -1,7 +1,7 @@
-"""Services and destinations as plain data (JSON, TOML), both ways. Pure.
+"""Conversion of services and destinations to and from plain data (JSON, TOML). Pure.
 
-The format (docs/desired-state.md, desired.schema.json) covers everything the kernel can hold, and :func:`to_plain` round-trips through
-:func:`from_plain`. ``statistics`` and ``kernel`` are ignored on input.
+The format (docs/desired-state.md, desired.schema.json) covers everything the kernel can hold, and :func:`to_plain`
+round-trips through :func:`from_plain`. ``statistics`` and ``kernel`` are ignored on input.
 """
 
 from __future__ import annotations

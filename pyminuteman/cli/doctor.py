@@ -125,7 +125,7 @@ def doctor_command(application: Application, /, **options: Any) -> int:
 
 
 def _is_other_user(directory: Path | None) -> bool:
-    """Whether this user is neither root nor the daemon's, so that unreadable daemon files are no reason to ``chown``."""
+    """Whether this user is neither root nor the daemon's. Then unreadable daemon files are expected, not a fault."""
     try:
         return directory is not None and os.geteuid() not in {0, directory.stat().st_uid}
     except OSError:

@@ -88,7 +88,7 @@ def check_configuration(path: Path | None, config: DaemonConfig | ConfigurationE
 
 
 def suggest_sources(config: DaemonConfig | ConfigurationError | None) -> Iterator[Finding]:
-    """Suggest a source for a local container engine that none reads."""
+    """Suggest a source for a local container engine, if no source reads it."""
     sources = config.sources if isinstance(config, DaemonConfig) else ()
     engine = next(filter(Path.is_socket, _ENGINES), None)
     if engine is None or any(source.kind == "docker" for source in sources):

@@ -1,4 +1,4 @@
-"""``minuteman drain``, ``undrain`` and ``weight``: overrides of operators, on all nodes."""
+"""``minuteman drain``, ``undrain`` and ``weight``: operator overrides that apply on all nodes."""
 
 from __future__ import annotations
 
@@ -230,7 +230,6 @@ def _submit(
     wait: float | None = None,
     command: Sequence[str] = (),
 ) -> int:
-    """Resolve the target, ask for confirmation if it loses traffic, and post the change."""
     with DaemonClient(path) as client:
         change = find(client)
         lines = _lines(change) if removes_traffic else []

@@ -1,4 +1,4 @@
-"""``minuteman dump``: an archive for a diagnosis."""
+"""``minuteman dump``: collects diagnostics in one archive."""
 
 from __future__ import annotations
 
@@ -115,7 +115,6 @@ def dump_command(
 
 
 def _is_default(parameter: str) -> bool:
-    """Whether neither the command line nor the environment set this parameter."""
     return click.get_current_context().get_parameter_source(parameter) is ParameterSource.DEFAULT
 
 
@@ -124,7 +123,6 @@ def _safe(name: str) -> str:
 
 
 def _create(target: Path) -> io.BufferedWriter:
-    """Create a private file; raise :class:`ConfigurationError` if that fails or it exists."""
     try:
         return os.fdopen(os.open(target, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, _MODE), "wb")
     except OSError as error:

@@ -24,13 +24,7 @@ class Absent(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Part:
-    """One file of the dump.
-
-    Attributes:
-        name: Its file in the archive.
-        read: Returns its text. Runs in its own thread, which is abandoned at the deadline.
-        deadline_seconds: How long it may take.
-    """
+    """One file of the dump. ``read`` runs in its own thread, which is abandoned at the deadline."""
 
     name: str
     read: Callable[[], str]
@@ -41,13 +35,7 @@ class Part:
 class PartResult:
     """The result of collecting a part.
 
-    Attributes:
-        name: Its file.
-        state: ``ok``, ``absent`` (this host has no such thing) or ``failed``.
-        reason: Why it is not ``ok``.
-        seconds: How long it took.
-        truncated: Whether its end was cut.
-        content: The text.
+    ``state`` is ``ok``, ``absent`` (this host has no such thing) or ``failed``; ``reason`` explains the last two.
     """
 
     name: str
@@ -84,7 +72,7 @@ def limited(lines: Iterable[str], max_lines: int) -> Iterator[str]:
 
 
 def collect(part: Part, *, clock: Callable[[], float] = time.monotonic) -> PartResult:  # noqa: TID251 - this is the driver
-    """Read a part, for as long as its deadline allows."""
+    """Read a part, giving up at its deadline."""
     began = clock()
     results: list[str] = []
     errors: list[BaseException] = []

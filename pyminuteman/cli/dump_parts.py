@@ -96,15 +96,9 @@ def api_parts(path: Path, seconds: float) -> Iterator[Part]:
 def host_parts(
     application: Application, *, device: str, doctor: Callable[[], str], log: Path | None, connections: int, seconds: float
 ) -> Iterator[Part]:
-    """The parts that need no daemon.
+    """The parts that need no daemon, each with a deadline of ``seconds``.
 
-    Args:
-        application: Opens the kernel's table.
-        device: The device with the VIP addresses.
-        doctor: Returns :func:`findings`.
-        log: The daemon's log file, if any.
-        connections: Maximum number of connection lines.
-        seconds: Deadline for each part.
+    ``device`` holds the VIP addresses, ``doctor`` returns :func:`findings`, and ``connections`` limits the connection lines.
     """
     yield Part("versions.json", _versions, seconds)
     yield Part("ipvs/rules.txt", lambda: _rules(application), seconds)

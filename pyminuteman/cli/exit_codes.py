@@ -48,7 +48,6 @@ Exit codes:
   130  interrupted
   141  broken pipe
 """
-"""The epilog of the top-level help."""
 
 
 class Refused(MinutemanError):
@@ -60,7 +59,7 @@ class Stopped(MinutemanError):
 
 
 def code_for(error: BaseException) -> int:
-    """The exit code that an error stands for."""
+    """The exit code for an error."""
     table: list[tuple[tuple[type[BaseException], ...], int]] = [
         ((Refused,), USAGE),
         ((ApplyError, NotConverged), PARTIAL),

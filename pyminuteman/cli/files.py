@@ -24,7 +24,7 @@ FORMATS: Final = ("toml", "json", "ipvsadm")
 _EXTENSIONS: Final = {".toml": "toml", ".json": "json", ".rules": "ipvsadm", ".ipvsadm": "ipvsadm"}
 _STDIN: Final = "standard input"
 _MAX_BYTES: Final = 256 << 20
-"""Room for a million destinations; a device that never ends is refused before it takes all memory."""
+"""Room for a million destinations. The limit keeps an endless input, such as /dev/zero, from exhausting memory."""
 
 
 @dataclass(frozen=True)
@@ -85,12 +85,10 @@ class Source:
 
 
 def read_source(path: str, kind: str | None = None, *, allow_empty: bool = False) -> Source:
-    """Read and parse a file.
+    """Read and parse a file; ``-`` is standard input.
 
-    Args:
-        path: Its path; ``-`` for standard input.
-        kind: One of :data:`FORMATS`; None detects it from the extension or content.
-        allow_empty: Accept a rules file of only comments, such as a listing pasted with ``#`` prompts.
+    ``kind`` is one of :data:`FORMATS`, by default detected from the extension or content. ``allow_empty`` accepts a rules file
+    of only comments, such as a listing pasted with ``#`` prompts.
 
     Raises:
         ConfigurationError: The file is unreadable or invalid.
@@ -124,7 +122,7 @@ def _read(path: str, shown: str) -> str:
 
 
 def _sniff(text: str) -> str:
-    """Rules begin with an option (or a comment and then an option), JSON with a brace; all else is taken for TOML."""
+    """Guess the format from the first line that is not a comment."""
     for line in text.splitlines():
         word = line.strip()
         if word and not word.startswith("#"):

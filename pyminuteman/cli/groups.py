@@ -13,11 +13,7 @@ if TYPE_CHECKING:
 
 
 class VerbGroup(click.Group):
-    """A group that suggests a correction for an unknown verb.
-
-    Args:
-        default_verb: Run, with the given options, when no verb is given; empty for none.
-    """
+    """A group that suggests a correction for an unknown verb, and runs ``default_verb``, if set, when none is given."""
 
     def __init__(self, *args: Any, default_verb: str = "", **extra: Any) -> None:
         super().__init__(*args, **extra)

@@ -55,12 +55,7 @@ def leave_command(*, seconds: float, path: Path) -> int:
 
 
 def _daemon(path: Path) -> int:
-    """A pidfd of the process that listens on the socket.
-
-    Raises:
-        DaemonUnreachable: There is none.
-        DaemonForbidden: This user may not connect.
-    """
+    """A pidfd of the process that listens on the socket."""
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as probe:
         probe.settimeout(_CONNECT_SECONDS)
         try:

@@ -1,4 +1,4 @@
-"""``minuteman members``: one node of a cluster, on the command line."""
+"""``minuteman members``: the command group, and the options of ``members run``."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from pyminuteman.addresses import Contact, Endpoint, parse_contact
 from pyminuteman.cli.groups import LazyGroup
 from pyminuteman.cli.options import PATH, examples, output
 
-_DEFAULT_PORT: Final = 61420  # of pyminuteman.membership.transport, which --help need not load
+_DEFAULT_PORT: Final = 61420  # copied from pyminuteman.membership.transport, so that --help need not import it
 _HELP: Final = f"""{examples("minuteman members run --bind 10.0.0.1 --contact 10.0.0.2 --key-file cluster.key")}
 \b
 With -o json, one line per event:

@@ -88,8 +88,6 @@ class LineWriter:
 
 
 class _StderrHandler(logging.Handler):
-    """Prints the library's log records to standard error."""
-
     def emit(self, record: logging.LogRecord) -> None:
         err(f"minuteman: {self.format(record)}")
 
@@ -223,7 +221,7 @@ class NodeProgram:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(_print_states, membership, writer, state_requests)
                 async for first in notifications:
-                    # All that wait, in one write: each await gives a busy node a whole turn, and single lines would fall behind.
+                    # One write for all: on a busy node each await costs a turn of the loop, so single lines would lag.
                     batch = [first, *(notifications.receive_nowait() for _ in range(len(notifications)))]
                     if lines := list(filter(None, map(self._line_of, batch))):
                         await writer.write("\n".join(lines))

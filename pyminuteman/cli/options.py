@@ -68,7 +68,7 @@ class Seconds(click.FloatRange):
 
 
 def output(*choices: str) -> Callable[[Verb], Verb]:
-    """``-o``, the first choice being the default."""
+    """The ``-o`` option; the first choice is the default."""
     return click.option(
         "-o", "--output", "form", type=click.Choice(choices), default=choices[0], show_default=True, help="The output format."
     )

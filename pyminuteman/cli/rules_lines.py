@@ -1,6 +1,6 @@
 """Line numbers of the services and destinations in an ipvsadm rules file. Pure.
 
-For messages after the fact; :func:`pyminuteman.ipvs.parse_table` has already accepted the text.
+For error messages only; :func:`pyminuteman.ipvs.parse_table` has already accepted the text.
 """
 
 from __future__ import annotations
@@ -38,5 +38,5 @@ def _destination(lines: str) -> tuple[ServiceKey, Destination] | None:
     try:
         services = parse_table(lines)
     except ConfigurationError:
-        return None  # it is behind another service
+        return None  # it belongs to another service
     return next(((service.key, rows[0]) for service, rows in services.items() if rows), None)

@@ -39,7 +39,6 @@ def status_command(*, path: Path, form: str) -> None:
 
 
 def _tunnel_hint(socket: Path) -> str:
-    """An ssh tunnel command for reaching the page as this user on this host."""
     forward = shlex.quote(f"8080:{socket.absolute()}")
     login = shlex.quote(f"{os.environ.get('USER', 'root')}@{gethostname()}")
     return f"from your desk, ssh -L {forward} {login}, then http://localhost:8080/"

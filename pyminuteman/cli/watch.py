@@ -108,5 +108,5 @@ def _wait_for(application: Application, path: Path, wait: float) -> None:
 
 
 def event_line(event: Plain) -> str:
-    """One event, in one line."""
+    """Format an event as one line."""
     return clean(f"{event.get('time', '')} {event['kind']:<14} {event.get('text', '')}".strip())

@@ -1,4 +1,4 @@
-"""``minuteman ipvs``: the table of its verbs."""
+"""``minuteman ipvs``: the command group and its subcommands."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""``minuteman ipvs plan``, ``apply`` and ``flush``: from a desired table to the kernel's."""
+"""``minuteman ipvs plan``, ``apply`` and ``flush``: converge the kernel's table to a desired one."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""``minuteman ipvs drain``: one destination, out of service and back."""
+"""``minuteman ipvs drain``: takes one destination out of service, or puts it back."""
 
 from __future__ import annotations
 
@@ -45,7 +45,6 @@ class _Target:
     others: Sequence[Destination]
 
     def weighted(self, weight: int) -> EditDestination:
-        """The operation that changes only the weight."""
         row = self.destination
         args = (row.upper_threshold, row.lower_threshold, row.tunnel)
         return EditDestination(self.service, Destination(row.address, row.port, weight, row.forward, *args))

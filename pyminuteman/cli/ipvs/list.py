@@ -1,4 +1,4 @@
-"""``minuteman ipvs list``, ``connections`` and ``info``: reading only."""
+"""``minuteman ipvs list``, ``connections`` and ``info``: the read-only subcommands."""
 
 from __future__ import annotations
 

@@ -76,7 +76,7 @@ def service_key(tcp: str | None, udp: str | None, sctp: str | None, mark: str | 
 
 
 def with_service(*, required: bool) -> Callable[[Verb], Verb]:
-    """Options for a service, as ipvsadm has them; the verb gets it as ``service``."""
+    """Add ipvsadm's options for selecting a service; the command gets it as ``service``."""
 
     def decorate(verb: Verb) -> Verb:
         @click.option("-t", "--tcp-service", "tcp", metavar="ADDRESS:PORT", help="The TCP service.")

@@ -55,7 +55,7 @@ _TITLES = {
 
 
 def large_number(number: int, *, exact: bool = False) -> str:
-    """Nine columns, the first a blank: 100 million and more are cut to thousands, millions and so on."""
+    """Format a number in nine columns, the first blank. From 100 million on it is shortened with K, M, G or T."""
     if exact or number < 10**8:
         return f" {number:8}"
     for limit, unit, letter in ((10**9, 10**3, "K"), (10**11, 10**6, "M"), (10**14, 10**9, "G")):
@@ -65,7 +65,7 @@ def large_number(number: int, *, exact: bool = False) -> str:
 
 
 def service_name(key: ServiceKey) -> str:
-    """``TCP  10.0.0.1:80``, ``FWM  8 IPv6``."""
+    """Format a service key: ``TCP  10.0.0.1:80``, ``FWM  8 IPv6``."""
     if key.mark:
         return f"FWM  {key.mark}" + (" IPv6" if key.family == IPV6 else "")
     name = key.protocol.name if isinstance(key.protocol, Protocol) else str(key.protocol)
@@ -73,7 +73,7 @@ def service_name(key: ServiceKey) -> str:
 
 
 def service_settings(service: Service) -> str:
-    """``sh (sh-fallback,sh-port) persistent 77 mask 255.255.0.0 pe sip ops``."""
+    """Format a service's settings: ``sh (sh-fallback,sh-port) persistent 77 mask 255.255.0.0 pe sip ops``."""
     flags = flag_names(service.scheduler, service.flags)
     persistence = service.persistence
     words = [service.scheduler]
@@ -100,12 +100,8 @@ def format_listing(
 ) -> Iterator[str]:
     """Yield the listing's lines, without newlines.
 
-    Args:
-        table: Services with their destinations and counters, in the order wanted.
-        view: Which columns.
-        information: For the first line; None leaves it out, as ipvsadm does for one service.
-        exact: Do not shorten large numbers.
-        quiesced: Styles the lines of destinations of weight 0.
+    Without ``information`` the version line is left out, as ipvsadm does for one service. ``exact`` keeps large numbers whole.
+    ``quiesced`` styles the lines of destinations of weight 0.
     """
     if information:
         version = ".".join(map(str, information.version))

@@ -1,4 +1,4 @@
-"""``minuteman keys``: the table of its verbs.
+"""``minuteman keys``: the command group and its subcommands.
 
 Keys are passed in files or on standard input, never as arguments, which other users can see.
 """

@@ -33,7 +33,6 @@ from pyminuteman.membership.security.keyring import KEYS_MAX
 from pyminuteman.membership.security.keys import Key, parse_key_id
 
 Change: TypeAlias = Callable[[list[KeyEntry]], list[KeyEntry]]
-"""An edit of a key file's entries."""
 
 _DAEMON_TIMEOUT_SECONDS: Final = 5.0
 

@@ -16,7 +16,6 @@ class Holder(NamedTuple):
 
     Attributes:
         label: The name, plus part of the id if the name is not unique.
-        status: ``alive`` and so on.
         address: The advertised address, without the port.
         keys: Key ids; the first encrypts, all decrypt.
         is_local: Whether this is the node whose daemon answered.

@@ -1,4 +1,4 @@
-"""``minuteman keys rotate``: changes the key of the whole cluster, by commands on its nodes.
+"""``minuteman keys rotate``: changes the key of the whole cluster, by running commands on its nodes.
 
 1. Three steps, each finished on all nodes before the next: add the new key, encrypt with it, remove the others. So any two nodes can
    read each other throughout.
@@ -47,8 +47,6 @@ _HOST: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]*")
 
 
 class _Step(NamedTuple):
-    """A rotation step that every node performs."""
-
     name: str
     is_done: Callable[[Holder, str], bool]
     """Whether a node has completed it, given the new key's id."""
@@ -130,8 +128,6 @@ def _read(file: str, key_id: bytes) -> KeyEntry:
 
 @dataclass(frozen=True)
 class _Rotation:
-    """A key rotation in progress."""
-
     application: Application
     client: DaemonClient
     file: str
@@ -139,12 +135,7 @@ class _Rotation:
     without: frozenset[str]
 
     def check(self, key_id: bytes | None) -> None:
-        """Check that the rotation can start or resume. Changes nothing.
-
-        Raises:
-            Stopped: It cannot.
-            ConfigurationError: The file is invalid, or lacks the key.
-        """
+        """Check that the rotation can start or resume. Changes nothing."""
         if not Path(self.file).is_absolute() or shlex.quote(self.file) != self.file:  # for the shell at the other end of ssh
             raise Stopped(f"{self.file}: give its absolute path, which is the same on all nodes and has no blanks")
         with key_file_errors(self.file):
@@ -194,7 +185,6 @@ class _Rotation:
         return [node for node in self._nodes() if not step.is_done(node, str(entry.key))]
 
     def _wait(self, step: _Step, entry: KeyEntry, nodes: Collection[str], seconds: float) -> None:
-        """Wait until these nodes report the step as done, or the timeout."""
         end = self.application.clock() + seconds
         while any(node.id in nodes for node in self._behind(step, entry)) and self.application.clock() < end:
             self.application.sleep(_POLL_SECONDS)

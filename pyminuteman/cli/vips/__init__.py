@@ -1,4 +1,4 @@
-"""``minuteman vips``: the table of its verbs."""
+"""``minuteman vips``: the command group and its subcommands."""
 
 from __future__ import annotations
 

@@ -30,7 +30,6 @@ from pyminuteman.strings import abbreviate
 from pyminuteman.vips.desired import DesiredState, DesiredTable
 
 _KEPT_SHOWN: Final = 10
-"""Limit on the kept services named in the message."""
 
 _HELP: Final = f"""{options.examples("minuteman vips apply --source file:web.toml --watch --check tcp")}
 \b

@@ -55,7 +55,7 @@ class CheckType(click.ParamType[MakeCheck]):
 
 
 def source(verb: Verb) -> Verb:
-    """``--source``, several times; the verb gets ``factories``."""
+    """Add the repeatable ``--source``, passed as ``factories``."""
     return click.option(
         "--source",
         "factories",
@@ -67,7 +67,7 @@ def source(verb: Verb) -> Verb:
 
 
 def timeout(verb: Verb) -> Verb:
-    """``--timeout``; the verb gets ``timeout``."""
+    """Add ``--timeout``."""
     return click.option(
         "--timeout",
         type=Seconds(0, 3600, min_open=True),
@@ -79,7 +79,7 @@ def timeout(verb: Verb) -> Verb:
 
 
 def own_addresses(verb: Verb) -> Verb:
-    """``--address``, several times; the verb gets ``addresses``."""
+    """Add the repeatable ``--address``, passed as ``addresses``."""
     return click.option(
         "--address",
         "addresses",
@@ -90,7 +90,7 @@ def own_addresses(verb: Verb) -> Verb:
 
 
 def check(verb: Verb) -> Verb:
-    """``--check``; the verb gets ``check``."""
+    """Add ``--check``."""
     return click.option(
         "--check",
         type=CheckType(),
@@ -100,7 +100,7 @@ def check(verb: Verb) -> Verb:
 
 
 def check_interval(verb: Verb) -> Verb:
-    """``--check-interval``; the verb gets ``check_interval``."""
+    """Add ``--check-interval``."""
     return click.option(
         "--check-interval",
         type=Seconds(0.05, 3600),

@@ -20,7 +20,7 @@ from pyminuteman.vips.resolution import Reach
 _POLL_SECONDS: Final = 0.25
 """Interval for polling the sources' status; VIP changes arrive without polling."""
 _REOPEN_SECONDS: Final = 1.0
-"""Delay before reopening a source that ended, which none should."""
+"""Delay before reopening a source whose stream ended unexpectedly."""
 
 
 def everywhere_up(_agent: str) -> Reach:
@@ -92,7 +92,7 @@ class SourceSet:
         self._changed = trio.Event()
 
     async def run(self) -> None:
-        """Read, until cancelled."""
+        """Read all sources until cancelled."""
         async with trio.open_nursery() as nursery:
             for at in range(len(self.sources)):
                 nursery.start_soon(self._read, at)
@@ -132,7 +132,6 @@ class SourceSet:
             self._problems[at] = problems
 
     def timeout_error(self, seconds: float) -> SourceError:
-        """The error of sources that had no complete state within that time."""
         pairs = zip(self.sources, self.states, strict=True)
         lines = [f"{source.name}: {source.status.reason or 'no answer yet'}" for source, state in pairs if state is None]
         return SourceError("\n  ".join([f"no complete state within {seconds:g} s, so nothing was done:", *lines]))

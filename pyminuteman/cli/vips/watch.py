@@ -1,10 +1,6 @@
-"""``minuteman vips apply --watch``: keeps the kernel equal to the sources, by the daemon's control loop.
+"""``minuteman vips apply --watch``: keeps the kernel equal to the sources, using the daemon's control loop.
 
 This module gives :class:`~pyminuteman.controller.reconciler.Reconciler` its desired state, handles signals and prints results.
-
-1. Nothing is done before every source has had a complete state; one that fails later keeps its last good one.
-2. Without a scope, only services that the sources have named since the start are touched.
-3. With a check, a backend that fails it gets weight 0, and its weight back when it passes; when all of a VIP fail, none does.
 """
 
 from __future__ import annotations
@@ -61,7 +57,7 @@ class WatchCommand:
     yes: bool = False
     """Hold nothing back."""
     drain_seconds: float = 0.0
-    """For services that no source named since the start, and that are in scope."""
+    """Drain time for services in scope that no source has named since the start."""
     audit_seconds: float = 60.0
     """How often to read the kernel's table. In between, only our own changes are tracked."""
     as_json: bool = False
@@ -130,7 +126,6 @@ class WatchCommand:
                     end.cancel()  # a kernel update in progress still completes
 
     async def _watch_health(self, monitor: Monitor[BackendKey]) -> None:
-        """Report health changes and trigger an update."""
         unhealthy: set[BackendKey] = set()
         with monitor.changes() as changes:
             async for batch in changes:
@@ -160,7 +155,6 @@ class WatchCommand:
             reconciler.want(self.desired.refresh(everywhere_up))
 
     def _report(self, state: DesiredState, outcome: SyncResult | MinutemanError) -> None:
-        """Report the outcome of a sync."""
         if not isinstance(outcome, SyncResult):
             failed = [str(failure) for failure in outcome.report.failed] if isinstance(outcome, ApplyError) else [str(outcome)]
             for line in failed:
@@ -181,7 +175,6 @@ class WatchCommand:
             err(f"the table {verdict}: {counted(len(services), 'service')}")
 
     def _report_changes(self, report: ApplyReport, failed: Iterable[str]) -> None:
-        """Print the applied operations to standard output."""
         if not report.plan:
             return
         lines = [str(operation) for operation in report.applied]
