@@ -1,4 +1,4 @@
-"""Opens the parts of a node in order, runs it, and closes them in turn."""
+"""The daemon's main function: opens the parts of a node in order, runs it, and closes them in reverse."""
 
 from __future__ import annotations
 
@@ -31,12 +31,10 @@ from pyminuteman.ipvs import NetlinkBackend
 async def run(config: DaemonConfig, load: Callable[[], DaemonConfig], plain: Callable[[DaemonConfig], dict[str, Any]]) -> bool:
     """Run a node until a signal stops it. Return True if it has left the cluster for good.
 
-    Raises MinutemanError if the node cannot be started.
+    ``load`` rereads the configuration, for reloads; ``plain`` renders it without secrets, for the API.
 
-    Args:
-        config: The initial configuration.
-        load: Reloads the configuration, for SIGHUP.
-        plain: The configuration without secrets, for the API.
+    Raises:
+        MinutemanError: The node cannot be started.
     """
     notifier, events = Notifier.from_environment(), EventLog()
     with trio.open_signal_receiver(*SIGNALS) as signals:
@@ -93,7 +91,7 @@ async def run(config: DaemonConfig, load: Callable[[], DaemonConfig], plain: Cal
                     nursery.start_soon(clear_restart, store, node.ready)
                     await node.ready.wait()
                     notifier.ready(f"{membership.me.name} in {config.cluster.name}")
-                    trim_heap()  # of what importing and the first reading of sources have left
+                    trim_heap()  # release what imports and the first reading of sources have freed
                 notifier.stopping()
             outer.cancel_scope.cancel()
     return handler.leaves

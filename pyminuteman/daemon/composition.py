@@ -157,13 +157,9 @@ def sources(
     before: Mapping[str, SourceRunner],
     make_runner: Callable[[str, Source], SourceRunner],
 ) -> Sources:
-    """Build the sources, reusing existing runners. Neither blocks nor fails.
+    """Build the sources from a validated configuration, reusing the runners in ``before``. Neither blocks nor fails.
 
-    Args:
-        config: A validated configuration.
-        readers: The new and moved sources by name, from :func:`reader_of`.
-        before: The existing runners by name.
-        make_runner: Builds a runner for a new source.
+    ``readers`` has the sources that are new or whose place changed, from :func:`reader_of`.
     """
     runners: list[SourceRunner] = []
     for source in config.sources:
@@ -249,7 +245,7 @@ def _manage_namespace(config: DaemonConfig, emit: Emit, place: Place) -> Managed
 
 
 def own_ports(config: DaemonConfig, emit: Emit) -> OwnPorts:
-    """Build the forwarding of host ports to containers for when their engine is down. VIP networks are out of its scope."""
+    """Build the forwarder that keeps host ports of containers working while their engine is down. It excludes VIP networks."""
     scope = Scope.networks("0.0.0.0/0", "::/0") - config.ipvs.services
     ledger = config.node.state_directory / "own-ports.json"
     config = replace(config, ipvs=replace(config.ipvs, scope=scope, adopt="no", max_loss_percent=100.0))

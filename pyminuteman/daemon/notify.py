@@ -83,21 +83,20 @@ class Notifier:
 
     @property
     def has_manager(self) -> bool:
-        """Whether there is a manager to talk to."""
         return self._socket is not None
 
     def ready(self, status: str = "") -> None:
-        """The start, or the reload, is done."""
+        """Report that startup, or a reload, is done."""
         self._set_state(["READY=1"], status)
 
     def reloading(self, status: str = "") -> None:
-        """A reload has begun; :meth:`ready` ends it, also when the new configuration was refused."""
+        """Report that a reload has begun; :meth:`ready` ends it, also when the new configuration was refused."""
         # Type=notify-reload needs the time, to distinguish the reply to its signal from an old message.
         now = time.clock_gettime_ns(time.CLOCK_MONOTONIC) // 1000
         self._set_state(["RELOADING=1", f"MONOTONIC_USEC={now}"], status)
 
     def stopping(self, status: str = "") -> None:
-        """Shutdown has begun; the process is killed after ``TimeoutStopSec``."""
+        """Report that shutdown has begun; the process is killed after ``TimeoutStopSec``."""
         self._set_state(["STOPPING=1"], status)
 
     def status(self, text: str) -> None:
@@ -138,7 +137,6 @@ class Notifier:
         self._flush([])
 
     def _flush(self, more: list[str]) -> None:
-        """Send the undelivered lines, and ``more``."""
         status = f"stuck: {self._trouble}" if self._trouble else self._status
         lines = [*self._state, *([f"STATUS={status}"] if status != self._sent_status else []), *more]
         if self._socket is None or not lines:

@@ -2,11 +2,9 @@
 
 IPVS, network sysctls, addresses and netfilter need only CAP_NET_ADMIN; :func:`needed` adds the optional ones.
 
-1. The bounding set is reduced where permitted, and ``no_new_privs`` is set, so no child program regains a capability.
-2. Capabilities are per thread (capabilities(7)), so they are dropped while there is only one; later threads inherit.
-3. Steps already in effect are skipped, so a hardened systemd unit sees no system call that its filter forbids.
-4. With an empty ambient set, children of a non-root process get no capabilities. A thread that starts a program which needs
-   them, such as ``nft``, raises them for itself.
+The bounding set is reduced where permitted, and ``no_new_privs`` is set, so no child program regains a capability. With an
+empty ambient set, children of a non-root process get no capabilities; a thread that starts a program which needs them, such
+as ``nft``, raises them for itself.
 """
 
 from __future__ import annotations
@@ -89,6 +87,7 @@ def drop(keep: Collection[Capability], user: User | None = None, *, hand_on: boo
     Raises:
         RightsMissing: A capability in ``keep`` is missing, there are other threads, or the kernel refused.
     """
+    # Capabilities are per thread (capabilities(7)): existing threads would keep theirs, later ones inherit ours.
     threads = len(os.listdir("/proc/self/task"))  # noqa: PTH208 - Path.iterdir is no shorter
     if threads != 1:
         raise RightsMissing(f"there are {threads} threads: rights are to be dropped before others are started")
@@ -107,6 +106,7 @@ def drop(keep: Collection[Capability], user: User | None = None, *, hand_on: boo
 
 
 def _drop(before: Privileges, wanted: int, ambient: int, user: User | None) -> None:
+    # Skip steps already in effect, so a hardened systemd unit sees no system call that its filter forbids.
     if before.may(Capability.SETPCAP):
         capabilities.drop_from_bounding(before.bounding & ~wanted)
     if user is not None and (before.uid, before.gid) != (user.uid, user.gid):
@@ -134,7 +134,6 @@ def _become(user: User) -> None:
 
 
 def _checked(wanted: int, ambient: int, user: User | None) -> Privileges:
-    """Read the privileges back from the kernel, and verify them."""
     now = Privileges.now()
     sets = (now.effective, now.permitted, now.inheritable)
     is_user = user is None or (now.uid, now.gid) == (user.uid, user.gid)

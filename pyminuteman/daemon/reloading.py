@@ -1,9 +1,7 @@
 """Reloads the configuration, and the keys and tokens that it names, while the daemon runs.
 
-1. A reload is atomic: everything that can fail or block comes first, then the result is applied in one turn of the loop.
-2. The new configuration is compared with the effective one, not the last one read. So reverting a key works, and a pending
-   restart is reported on every reload.
-3. A reload that changes nothing writes nothing to the kernel or the store.
+A reload is atomic: everything that can fail or block comes first, then the result is applied in one turn of the loop.
+A reload that changes nothing writes nothing to the kernel or the store.
 """
 
 from __future__ import annotations
@@ -122,6 +120,8 @@ class Reloader:
 
     def _apply(self, pending: _PendingReload, keys: list[str]) -> Reloaded:
         node, config = self.node, pending.config
+        # Compare with the effective configuration, not the last one read: then reverting a key works, and a pending restart
+        # is reported on every reload.
         lines, restart = describe_changes(self.config, pending.loaded)
         lines += keys
         self.config = config

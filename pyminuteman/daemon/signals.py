@@ -1,4 +1,4 @@
-"""Handles signals."""
+"""The daemon's signal handling."""
 
 from __future__ import annotations
 

@@ -38,13 +38,10 @@ async def be_sole_daemon(
 ) -> None:
     """Hold the namespace's daemon lock until cancelled. Counts as started once it is acquired.
 
-    Args:
-        kernel: The IPVS backend. A fake one is private to this process, and needs no lock.
-        wait_seconds: How long to wait for another daemon to exit, as in a restart.
-        task_status: For ``nursery.start``.
+    A fake ``kernel`` backend is private to this process, and needs no lock.
 
     Raises:
-        AnotherDaemon: The other daemon did not exit in time.
+        AnotherDaemon: Another daemon did not exit within ``wait_seconds``, which allows for a restart.
     """
     if not isinstance(kernel, NetlinkBackend):
         task_status.started()

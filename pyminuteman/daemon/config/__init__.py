@@ -1,4 +1,4 @@
-"""The daemon's configuration: its settings, how they are read, and what is checked before anything is opened."""
+"""The daemon's configuration: settings, loading and validation."""
 
 from __future__ import annotations
 

@@ -31,11 +31,9 @@ _SHOWN_MAX: Final = 80
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """A setting that differs.
+    """A setting that differs, and whether that needs a restart.
 
-    Attributes:
-        key: Dotted, as in ``node.bind`` and ``membership.heartbeat_interval_seconds``; of a source ``source.NAME``, of rules ``policy.rule``.
-        restart: Whether it needs a restart.
+    ``key`` is dotted, as in ``node.bind``. A whole source is ``source.NAME``, and all rules together are ``policy.rule``.
     """
 
     key: str

@@ -25,7 +25,7 @@ _RULES_MAX: Final = 10_000
 _INNER: Final = {"store": ("etcd", "limits"), "source": ("health",), "policy": ("rule",)}
 _TOP: Final = tuple(name for name in KEYS if "." not in name)
 _PLAIN: Final = ("node", "cluster", "names", "ipvs", "health", "host", "namespaces", "api", "log")
-"""Sections without tables within them, which depend on no other."""
+"""Sections that have no subtables and depend on no other section."""
 
 
 def scalar_keys() -> dict[str, Reader]:

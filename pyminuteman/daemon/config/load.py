@@ -36,8 +36,6 @@ _NOTHING: Final[Mapping[str, str]] = MappingProxyType({})
 
 @dataclass(slots=True)
 class _File:
-    """A file that was read."""
-
     shown: str
     text: str
 
@@ -123,14 +121,15 @@ def load_config(
 ) -> DaemonConfig:
     """Load and validate the configuration. Blocks on the disk. For warnings, see :func:`all_remarks`.
 
-    Files named ``*.toml`` in ``conf.d`` beside the file are read after it, in the order of their names: tables are joined, ``[[source]]`` and
-    ``[[policy.rule]]`` are appended, and no key may be set in two files. Then come variables of the environment, such as ``MINUTEMAN_NODE_BIND``; one
-    that begins with a section's name and is no key of it is an error. Then come ``overrides``.
+    Files named ``*.toml`` in ``conf.d`` beside the file are read after it, sorted by name: tables are merged, ``[[source]]``
+    and ``[[policy.rule]]`` are appended, and no key may be set in two files. The environment overrides the files, and
+    ``overrides`` the environment.
 
     Args:
-        path: The file. None: there is none, nor ``conf.d``.
-        environment: As :data:`os.environ`; only ``MINUTEMAN_SECTION_KEY`` is looked at.
-        overrides: Texts by dotted key, as in ``{"node.bind": "10.0.0.1:61420"}``: options of a command line.
+        path: The main file. With None no file is read, not even ``conf.d``.
+        environment: Such as :data:`os.environ`. Only ``MINUTEMAN_SECTION_KEY`` variables are read, as in
+            ``MINUTEMAN_NODE_BIND``; an unknown key of a known section is an error.
+        overrides: Command-line values by dotted key, as in ``{"node.bind": "10.0.0.1:61420"}``.
 
     Raises:
         ConfigurationError: A setting is invalid, a file is unreadable, or others can read a secret file.
@@ -159,12 +158,11 @@ def all_remarks(config: DaemonConfig) -> tuple[Remark, ...]:
 
 
 def variable_name(key: str) -> str:
-    """The variable of the environment for a dotted key: ``MINUTEMAN_STORE_ETCD_PREFIX``."""
+    """The environment variable for a dotted key: ``MINUTEMAN_STORE_ETCD_PREFIX``."""
     return _PREFIX + key.replace(".", "_").upper()
 
 
 def _files(path: Path | str | None) -> list[Path]:
-    """The main file, then those in ``conf.d``."""
     if path is None:
         return []
     main = Path(path)
@@ -198,7 +196,7 @@ def _content(path: Path) -> bytes:
 
 
 def _is_deeper(value: object, depth: int) -> bool:
-    """Check the nesting without recursion, which could overflow the stack."""
+    """Whether tables and lists nest deeper than ``depth``. Iterative, because recursion could overflow the stack."""
     level = [value]
     for _ in range(depth):
         level = [
