@@ -63,11 +63,11 @@ def format_address(packed: bytes) -> str:
 
 
 _shared_address: Final = lru_cache(maxsize=1024)(format_address)
-"""The backends of a host then share one string for its address."""
+"""Cached, so that the backends of a host share one string for its address."""
 
 
 def format_endpoint(address: str, port: int) -> str:
-    """``10.0.0.1:80`` or ``[fd00::1]:80``."""
+    """Join an address and a port: ``10.0.0.1:80`` or ``[fd00::1]:80``."""
     return f"[{address}]:{port}" if ":" in address else f"{address}:{port}"
 
 
@@ -224,6 +224,9 @@ class NodeId(bytes):
     """A node's identity for the lifetime of its state: 16 random bytes. Ordered, and printed in hexadecimal.
 
     A subclass of bytes, because tables of thousands of nodes are keyed by it.
+
+    Raises:
+        ValueError: The value does not have 16 bytes.
     """
 
     __slots__ = ()
@@ -231,7 +234,6 @@ class NodeId(bytes):
     SIZE: Final = 16
 
     def __new__(cls, value: bytes) -> Self:
-        """Raise ValueError unless ``value`` has 16 bytes."""
         if len(value) != cls.SIZE:
             raise ValueError(f"a node id has {cls.SIZE} bytes, not {len(value)}")
         return super().__new__(cls, value)

@@ -63,7 +63,6 @@ class Privileges:
 
     @classmethod
     def now(cls) -> Self:
-        """Read the calling thread's privileges."""
         lines = Path("/proc/thread-self/status").read_text(encoding="ascii", errors="replace").splitlines()
         fields = {name: value.split() for name, _, value in (line.partition(":") for line in lines)}
 
@@ -87,7 +86,7 @@ class Privileges:
 
 
 def numbers(mask: int) -> Iterator[int]:
-    """The capabilities of a mask."""
+    """The numbers of the capabilities that are set in a bit mask."""
     return (number for number in range(mask.bit_length()) if mask >> number & 1)
 
 

@@ -15,7 +15,7 @@ _MARKS: Final = (
 
 
 def encoding_of(raw: bytes) -> str:
-    """The name of the encoding; UTF-8 without a mark."""
+    """The encoding that the byte order mark names; UTF-8 without a mark."""
     return next((name for mark, name in _MARKS if raw.startswith(mark)), "utf-8")
 
 

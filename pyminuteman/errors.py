@@ -10,7 +10,7 @@ class MinutemanError(Exception):
 
 
 class NoTrioLoop(MinutemanError, RuntimeError):
-    """Something that runs on trio was called under asyncio, or without a loop. Nothing was done; the text says how to run it."""
+    """Code that needs trio was called under asyncio, or without a loop. Nothing was done; the message explains the fix."""
 
 
 class ConfigurationError(MinutemanError, ValueError):

@@ -1,4 +1,4 @@
-"""The event loop that membership, store, sources and health checks run on."""
+"""A check that the caller runs on trio, as membership, store, sources and health checks require."""
 
 from __future__ import annotations
 

@@ -224,7 +224,7 @@ class HttpClient:
     """A client of one server, with persistent connections. An async context manager."""
 
     def __init__(self, base_url: str, options: HttpOptions | None = None) -> None:
-        """Take the URL that all paths are relative to.
+        """All request paths are relative to ``base_url``.
 
         Raises:
             ConfigurationError: The URL is not http or https, or a TLS file is invalid.

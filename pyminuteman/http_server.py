@@ -220,7 +220,7 @@ async def _accept(
 
 
 class HttpConnection:
-    """One connection, and the request that is under way on it."""
+    """One connection, and its current request."""
 
     def __init__(self, server: HttpServer, stream: trio.abc.Stream, peer: Peer, scheme: str) -> None:
         self.server, self.stream, self.peer, self.scheme = server, stream, peer, scheme
@@ -267,7 +267,7 @@ class HttpConnection:
         return self.http.our_state is h11.DONE and self.http.their_state is h11.DONE and not self.server.closing.is_set()
 
     def _check_size(self, request: h11.Request) -> None:
-        """Enforce the head limit, which h11 applies only to incomplete heads."""
+        # h11 applies the limit only to incomplete heads.
         size = len(request.target) + sum(len(name) + len(value) + 4 for name, value in request.headers)
         if size > self.limits.head_bytes:
             raise h11.RemoteProtocolError("the headers are too large", HTTPStatus.REQUEST_HEADER_FIELDS_TOO_LARGE)
@@ -398,7 +398,6 @@ class HttpConnection:
             raise PeerGone
 
     async def _refuse(self, error: h11.RemoteProtocolError) -> None:
-        """Answer a malformed or oversized request."""
         self.server.count("malformed")
         if error.error_status_hint == HTTPStatus.REQUEST_HEADER_FIELDS_TOO_LARGE:
             hint = f"send at most {self.limits.head_bytes} bytes of headers"

@@ -12,13 +12,10 @@ from typing import Any
 
 
 def lazy_exports(package: str, names: Mapping[str, str]) -> tuple[Callable[[str], Any], Callable[[], list[str]], list[str]]:
-    """Return ``__getattr__``, ``__dir__`` and ``__all__`` for a package.
+    """Return ``__getattr__``, ``__dir__`` and ``__all__`` for the package whose ``__name__`` is ``package``.
 
-    Hide them from type checkers, which would otherwise accept any name; give those plain imports instead.
-
-    Args:
-        package: Its ``__name__``.
-        names: The exports of each submodule, separated by spaces.
+    ``names`` maps each submodule to its exports, separated by spaces. Hide the results from type checkers, which would
+    otherwise accept any name; give those plain imports instead.
     """
     where = {name: module for module, given in names.items() for name in given.split()}
 

@@ -28,14 +28,10 @@ _log = logging.getLogger("pyminuteman.daemon")
 
 
 class QueuedOutput(io.RawIOBase):
-    """A file whose writes never block.
-
-    Args:
-        descriptor: The destination; the caller closes it.
-        queue_bytes: Capacity of the queue.
+    """A file whose writes never block. The caller closes ``descriptor``.
 
     Attributes:
-        dropped: Lines that found no room, or could not be written.
+        dropped: Lines that did not fit in the queue, or could not be written.
     """
 
     def __init__(self, descriptor: int, queue_bytes: int = QUEUE_BYTES) -> None:
@@ -76,7 +72,6 @@ class QueuedOutput(io.RawIOBase):
         return len(chunk)
 
     def finish(self, seconds: float = _END_SECONDS) -> None:
-        """Wait up to ``seconds`` for the queue to drain."""
         with self._changed:
             self._changed.wait_for(lambda: not self._waiting, seconds)
 

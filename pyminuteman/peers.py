@@ -1,6 +1,6 @@
-"""The client of a connection: by its credentials on a unix socket, by its certificate over TLS.
+"""The identity of a connection's client: its credentials on a unix socket, its certificate over TLS.
 
-A unix socket has the peer's credentials as they were when it connected, and they cannot be forged (unix(7), ``SO_PEERCRED``).
+The kernel records a unix peer's credentials when it connects, and they cannot be forged (unix(7), ``SO_PEERCRED``).
 """
 
 from __future__ import annotations

@@ -9,7 +9,7 @@ _MAX_DIGITS: Final = 20  # of 2**64; int() takes quadratic time, and raises beyo
 
 
 def parse_digits(text: str, maximum: int = 10**_MAX_DIGITS, *, max_digits: int = _MAX_DIGITS) -> int | None:
-    """The number that ASCII digits spell; None above ``maximum``, and for the signs, spaces and underscores that ``int`` accepts."""
+    """Parse ASCII digits; None above ``maximum``, and for the signs, spaces and underscores that ``int`` accepts."""
     if len(text) > max_digits or not (text.isascii() and text.isdigit()):
         return None
     number = int(text)
@@ -26,7 +26,7 @@ def abbreviate(items: Sequence[object], limit: int = 3, separator: str = ", ") -
 
 
 def counted(count: int, singular: str, plural: str = "") -> str:
-    """``1 node``, ``2 nodes``."""
+    """A count with its noun: ``1 node``, ``2 nodes``."""
     return f"{count} {singular if count == 1 else plural or singular + 's'}"
 
 

@@ -11,7 +11,10 @@ from pyminuteman.pieces import Pieces
 T = TypeVar("T")
 
 SLICE_SECONDS: Final = 0.005
-"""A twentieth of the silence that makes a neighbour probe us, as several tasks may take turns. Equals the GIL switch interval."""
+"""A twentieth of the silence after which a neighbour probes this node, because several tasks may each use a slice.
+
+Equals the default GIL switch interval.
+"""
 
 
 class TimeSlice:

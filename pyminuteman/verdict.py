@@ -1,7 +1,7 @@
 """Three-valued health: good, bad or unknown (``docs/health.md#what-is-not-known``). Pure.
 
-No report, an unreadable source, a pending check and an invalid description all count as unknown. Unknown never changes what
-works: the last known verdict is kept.
+No report, an unreadable source, a pending check and an invalid description all count as unknown. Unknown never changes a
+working setup: the last known verdict is kept.
 """
 
 from __future__ import annotations
@@ -24,7 +24,6 @@ class Verdict(StrEnum):
         return cls.UNKNOWN if answer is None else cls.GOOD if answer else cls.BAD
 
     def or_last(self, last: Verdict) -> Verdict:
-        """Return this verdict, or ``last`` if this one is unknown."""
         return last if self is Verdict.UNKNOWN else self
 
 

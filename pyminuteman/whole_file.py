@@ -13,11 +13,7 @@ def write_whole(
 ) -> None:
     """Write a file atomically and durably, with mode 0600.
 
-    Args:
-        path: The destination.
-        content: The complete contents.
-        overwrite: Whether to replace an existing file.
-        hand_over: Sets the new file's owner, given its descriptor. By default the old owner is kept, if permitted.
+    ``hand_over`` sets the new file's owner, given its descriptor. By default the old owner is kept, if permitted.
 
     Raises:
         FileExistsError: The file exists and ``overwrite`` is false.
