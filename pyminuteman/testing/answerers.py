@@ -1,8 +1,8 @@
 """Thousands of HTTP backends in one process, listening in any number of network namespaces.
 
 `python -m pyminuteman.testing.answerers` reads commands as JSON lines on standard input, and replies to each
-with a line. Each request is answered with the name of its listener, and its connection closed. One process and one thread: it answers some
-10,000 connections a second, so that a benchmark on one processor measures the balancer and not its backends.
+with a line. Each request is answered with the name of its listener, and its connection closed. The single thread answers
+some 10,000 connections a second, so that a benchmark on one processor measures the balancer and not its backends.
 
     {"listen": "n3", "netns": "/run/netns/x", "at": [["10.61.0.4", 8000], ["10.61.0.4", 8001]]}
     {"close": "n3"}

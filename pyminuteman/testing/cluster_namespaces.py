@@ -1,9 +1,8 @@
-"""A cluster of network namespaces on one bridge, for tests and benchmarks that need real sockets and nodes that can fall silent.
+"""A cluster of network namespaces on one bridge, for tests and benchmarks that need real sockets and silent failures.
 
-One namespace per node, each joined by a veth pair to a bridge inside a namespace of its own, the hub: nothing appears in the
-namespace of the caller. The segment is made so that *a node whose link is down is silent, and nothing answers for it*: ARP (and
-neighbour discovery) entries and the bridge's forwarding table are static, so no resolution fails early and no ICMP error comes
-back. That is what a kernel panic or a pulled cable looks like to the others.
+Each node's namespace is joined by a veth pair to a bridge in a separate namespace, the hub: nothing appears in the caller's
+namespace. A node whose link is down is silent, as after a kernel panic or a pulled cable. ARP and neighbour discovery entries
+and the bridge's forwarding table are static, so no resolution fails early and no ICMP error comes back.
 
     with ClusterNamespaces(40) as cluster:
         node = cluster.start(0, ["serf", "agent", f"-bind={cluster.address(0)}"])
@@ -110,7 +109,6 @@ class ClusterNamespaces:
         return f"{self._stem}-hub"
 
     def address(self, node: int) -> ipaddress.IPv4Address:
-        """A node's IPv4 address."""
         return _IPV4[self._checked(node) + 1]
 
     def address6(self, node: int) -> ipaddress.IPv6Address:
@@ -241,7 +239,7 @@ class ClusterNamespaces:
         return began_ns
 
     def _wait_until_forwarding(self, nodes: Iterable[int]) -> None:
-        """The kernel may take a second to notice that a carrier is back: its link watch runs at most once in a second."""
+        # The kernel may take a second to notice that a carrier is back: its link watch runs at most once a second.
         waiting = {_port(node) for node in nodes}
         deadline = time.perf_counter() + _LINK_TIMEOUT_SECONDS
         while waiting:

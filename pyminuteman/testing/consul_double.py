@@ -1,15 +1,16 @@
 """A test double of Consul's HTTP API: the catalog, service health, blocking queries and their quirks.
 
-It speaks real HTTP over a real socket on loopback. No real Consul is available to the tests, so what it does is what Consul's
-documentation says (developer.hashicorp.com/consul/api-docs, "Blocking Queries", "Health", "Catalog") and its issues 3890 and 4988 add:
+It serves real HTTP on loopback. No real Consul is available to the tests, so it follows Consul's documentation
+(developer.hashicorp.com/consul/api-docs, "Blocking Queries", "Health", "Catalog") and Consul's issues 3890 and 4988:
 
-- a query with an index waits until the index of what it asks for is higher, or for ``wait`` and up to a sixteenth more;
-- it may answer with data that are as before, under a higher index (others have changed) or the same (the wait is over);
-- when a snapshot is restored all queries answer, and the index may be lower than before;
-- without a leader it answers 500, in plain text, unless any server may answer (``stale``), of which one may be behind; to an unknown
-  token 403;
-- what the token may not read it leaves out: a service, or all that is on a node. It says so (``X-Consul-Results-Filtered-By-ACLs``), but
-  not when the agent answers from its own view of a service, as it does with an index (``HealthView.Result``, agent/rpcclient/health).
+- A query with an index waits until its resource has a higher index, or for ``wait`` and up to a sixteenth more.
+- It may return unchanged data, under a higher index (something else changed) or the same one (the wait is over).
+- When a snapshot is restored all queries return, and the index may be lower than before.
+- Without a leader it answers 500 in plain text, unless the query allows ``stale`` data, which may come from a lagging server.
+- An unknown token gets 403.
+- It omits what the token may not read: a service, or everything on a node. It then sets ``X-Consul-Results-Filtered-By-ACLs``,
+  except when the agent answers from its own view of a service, as it does for a query with an index (``HealthView.Result``,
+  agent/rpcclient/health).
 """
 
 from __future__ import annotations
@@ -48,7 +49,6 @@ class ConsulDouble:
         chunk_seconds: Pause between pieces of a body; 0 sends it whole.
         sends_index: Whether answers carry ``X-Consul-Index``.
         filters: Whether the catalog leaves out sidecars when it is asked to, as newer versions do.
-        has_leader: Whether the cluster has a leader.
         streams: Whether the agent answers from its own view of a service where it can.
         hides: Names of services and nodes that the token may not read.
         behind: The state served to ``stale`` queries; None for the current one.

@@ -1,4 +1,4 @@
-r"""A cluster of real daemons, each in a network namespace of its own with an IPVS table of its own, forked from one warm process.
+r"""A cluster of real daemons, each with its own network namespace and IPVS table, forked from one preloaded process.
 
 For tests, demos and benchmarks on a kernel that has IPVS. Every node has its directory: `config.toml`, `vips.toml` (a file source,
 which lists this node's tasks), `api.sock`, `log`, and the daemon's state.
@@ -50,8 +50,7 @@ class DaemonCluster:
     Args:
         size: Number of nodes.
         directory: An existing directory for the nodes' files.
-        settings: Settings of the configuration for every node, as `minuteman run --set` takes them, by `section.key`. The defaults of this
-            class (see `config`) are replaced by them.
+        settings: Values for every node by `section.key`, as `minuteman run --set` takes them. They override `_config`.
         ipv6: Whether nodes have IPv6 addresses.
         starter: Python's arguments for the process that starts the daemons.
 
@@ -112,15 +111,12 @@ class DaemonCluster:
     # Paths and addresses
 
     def directory(self, node: int) -> Path:
-        """The directory of a node's files."""
         return self._directory / f"n{node}"
 
     def address(self, node: int) -> str:
-        """A node's IPv4 address."""
         return str(self.namespaces.address(node))
 
     def socket(self, node: int) -> Path:
-        """The path of a node's API socket."""
         return self.directory(node) / "api.sock"
 
     def log(self, node: int) -> str:
@@ -129,16 +125,11 @@ class DaemonCluster:
         return path.read_text(encoding="utf-8", errors="replace") if path.exists() else ""
 
     def pid(self, node: int) -> int:
-        """Its daemon's process id.
-
-        Raises:
-            KeyError: It does not run.
-        """
+        """The process id of a node's daemon; KeyError if it is not running."""
         return self._running[node]
 
     @property
     def running(self) -> frozenset[int]:
-        """The nodes whose daemon is running."""
         self._handle_pending()
         return frozenset(self._running)
 
@@ -151,20 +142,12 @@ class DaemonCluster:
         new.replace(self.directory(node) / "vips.toml")
 
     def ask(self, node: int, path: str) -> Any:
-        """GET a path from a node's API.
-
-        Raises:
-            DaemonError: The daemon is unreachable or returned an error.
-        """
+        """GET a path from a node's API; DaemonError if the daemon is unreachable or returns an error."""
         with DaemonClient(self.socket(node)) as client:
             return client.get(path)
 
     def post(self, node: int, path: str, body: Mapping[str, Any] | None = None) -> Any:
-        """POST to a node's API.
-
-        Raises:
-            DaemonError: The daemon is unreachable or returned an error.
-        """
+        """POST to a node's API; errors as for `ask`."""
         with DaemonClient(self.socket(node)) as client:
             return client.post(path, body)
 
@@ -173,7 +156,6 @@ class DaemonCluster:
         return IPVSTable(scope=Scope.services(()), backend=NetlinkBackend(netns=self.netns(node)))
 
     def netns(self, node: int) -> str:
-        """The path of its namespace."""
         return f"/run/netns/{self.namespaces.namespace(node)}"
 
     # Starting and stopping
@@ -181,10 +163,8 @@ class DaemonCluster:
     def start(self, nodes: Iterable[int], *, at_a_time: int = 4) -> None:
         """Start daemons, without waiting until they are ready (use `wait_until` and `ask`).
 
-        Args:
-            nodes: The nodes to start.
-            at_a_time: How many may be setting up their host together: each starts some dozens of programs for it, which on one processor
-                would starve the heartbeats of running members.
+        At most `at_a_time` set up their host together: each runs dozens of programs for that, which on one processor would
+        starve the heartbeats of running members.
 
         Raises:
             TimeoutError: A daemon did not start in time.
@@ -209,17 +189,13 @@ class DaemonCluster:
             self._wait_for_reply(lambda answer, node=node: answer.get("started") == str(node))  # type: ignore[misc]
 
     def signal(self, node: int, number: int) -> None:
-        """Send its daemon a signal; SIGKILL, SIGTERM and SIGUSR2 make its end expected."""
+        """Signal a node's daemon. After SIGKILL, SIGTERM or SIGUSR2 its exit raises no DaemonEndedError."""
         if number in _EXIT_SIGNALS:
             self._expected.add(node)
         self._request(signal=str(node), number=int(number))
 
     def wait_ended(self, node: int, seconds: float = _END_SECONDS) -> int:
-        """Wait until its daemon has ended; its exit code, negative for a signal.
-
-        Raises:
-            TimeoutError: It did not end.
-        """
+        """Wait for a node's daemon to exit and return its exit code, negative for a signal; TimeoutError if it runs on."""
         self.wait_until(lambda: node not in self.running, f"n{node} ends", seconds)
         return self._codes[node]
 
@@ -305,7 +281,6 @@ group = ""
             self._handle(self._answers.get())
 
     def _wait_for_reply(self, matches: Callable[[dict[str, Any]], bool]) -> None:
-        """Handle replies until one matches."""
         while True:
             try:
                 answer = self._answers.get(timeout=_START_SECONDS)
@@ -329,11 +304,7 @@ group = ""
 
 
 def _raise_neighbour_limits(size: int) -> None:
-    """The kernel's neighbour table is shared by all namespaces, and holds 1,024: 40 nodes that all know each other have 1,560.
-
-    Raises:
-        OSError: The limits are not writable.
-    """
+    """All namespaces share the kernel's neighbour table, which holds 1,024 entries; 40 fully meshed nodes need 1,560."""
     for number, factor in enumerate((2, 4, 8), 1):
         path = _NEIGHBOURS.format(number)
         if not os.path.exists(path):  # noqa: PTH110 - only the initial namespace has it

@@ -1,11 +1,10 @@
-"""A real dockerd for tests, demos and benchmarks, beside whatever engine this machine has.
+"""A real dockerd for tests, demos and benchmarks, beside any engine that this machine already has.
 
-Its state is in a directory of its own; its bridge and firewall rules are in a network namespace: one of its own, or one that is
-given, where its containers' ports are published. It has a /run of its own, too: else it would take another engine's containerd for its own.
-It has one image, ``web``, which is this machine's busybox.
+Its state is in a temporary directory. Its bridge, firewall rules and published ports are in a network namespace, new or given.
+It has a private /run, or it would use another engine's containerd. Its one image, ``web``, is this machine's busybox.
 
-The engine and its containers are in a process namespace, so they end with the context, and with the thread that opened it: do that in the
-main thread.
+The engine and its containers are in a process namespace, so they end with the context, and with the thread that opened it:
+open it in the main thread.
 
 Needs root, Docker's engine and busybox.
 """
@@ -57,11 +56,7 @@ class Dockerd:
         self._process: subprocess.Popen[bytes] | None = None
 
     def launch(self) -> None:
-        """Start it, and wait until it answers.
-
-        Raises:
-            DockerError: It exited, or did not answer in time.
-        """
+        """Start the engine and wait until it answers; DockerError if it exits or times out."""
         self._start("dockerd", "-H", f"unix://{self.socket}")
         self._wait()
 
@@ -113,11 +108,7 @@ class Dockerd:
         return ["docker", "-H", f"unix://{self.socket}"]
 
     def docker(self, *words: str, data: bytes = b"") -> str:
-        """Run a ``docker`` command and return its output.
-
-        Raises:
-            DockerError: It failed.
-        """
+        """Run a ``docker`` command and return its output; DockerError if it fails."""
         done = subprocess.run(  # noqa: S603 - the caller's arguments
             [*self.command, *words], input=data, capture_output=True, check=False, timeout=_COMMAND_SECONDS
         )
@@ -126,23 +117,15 @@ class Dockerd:
         return done.stdout.decode()
 
     def run(self, name: str, labels: Mapping[str, str], *options: str, command: str = "exec httpd -f -p 80 -h /www") -> None:
-        """Start a new container: by default a web server at port 80, which answers with its name.
-
-        Raises:
-            DockerError: It does not start.
-        """
+        """Start a container, by default a web server on port 80 that answers with its name; DockerError if that fails."""
         labelled = [word for key, value in labels.items() for word in ("--label", f"{key}={value}")]
         script = f"echo -n {name} >/www/index.html; {command}"
         self.docker("run", "-d", "--name", name, *labelled, *options, "web", "/bin/sh", "-c", script)
 
     def add_image(self, name: str, root: Path, programs: Mapping[str, str], command: Sequence[str] = ()) -> None:
-        """Make an image of a directory, with programs of this machine and the libraries that they need.
+        """Make an image of the directory ``root``, after copying programs of this machine and their libraries into it.
 
-        Args:
-            name: The image's name.
-            root: The directory; it is written to.
-            programs: Each program's path in the image, by name.
-            command: The default command of its containers.
+        ``programs`` maps each program's name to its path in the image. ``command`` is the containers' default command.
         """
         for program, place in programs.items():
             executable = shutil.which(program) or program
@@ -154,11 +137,7 @@ class Dockerd:
         self.docker("import", "--change", f"CMD {json.dumps([*command])}", "-", name, data=archive)
 
     def remove_all(self) -> None:
-        """Kill and remove every container.
-
-        Raises:
-            DockerError: A container could not be removed.
-        """
+        """Kill and remove every container; DockerError if one remains."""
         with suppress(DockerError):  # one of them ended meanwhile
             self.docker("rm", "-f", *self.docker("ps", "-aq").split())
         if names := self.docker("ps", "-aq").split():

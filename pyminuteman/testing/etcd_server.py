@@ -1,4 +1,4 @@
-"""A real etcd for tests: one member or a few, on loopback ports of its own choosing, with its data in a directory that it is given.
+"""A real etcd for tests: one or more members on free loopback ports, with their data in a given directory.
 
 Every wait has a deadline, and a timeout quotes etcd's log. The processes end with the context, and with the thread that
 launched them (``setpriv --pdeathsig``), so that a test run that is killed leaves none: launch them from the main thread.
@@ -82,11 +82,7 @@ class EtcdMember:
             )
 
     def wait_ready(self, seconds: float = _READY_SECONDS) -> None:
-        """Wait until it is healthy, which requires a leader.
-
-        Raises:
-            EtcdStartError: It exited, or was not healthy in time.
-        """
+        """Wait until it is healthy, which requires a leader; EtcdStartError if it exits or times out."""
         deadline = time.monotonic() + seconds  # noqa: TID251 - a driver
         while time.monotonic() < deadline:  # noqa: TID251
             if not self.is_running:
@@ -97,7 +93,6 @@ class EtcdMember:
         raise EtcdStartError(f"{self.name} is not healthy after {seconds:g} s: {self._log_tail()}")
 
     def start(self) -> None:
-        """:meth:`launch` and :meth:`wait_ready`."""
         self.launch()
         self.wait_ready()
 
@@ -123,11 +118,9 @@ class EtcdMember:
             time.sleep(0.001)
 
     def resume(self) -> None:
-        """SIGCONT."""
         self._signal(signal.SIGCONT)
 
     def wipe(self) -> None:
-        """Remove its data; it must not run."""
         assert not self.is_running
         shutil.rmtree(self.data)
 
@@ -181,7 +174,6 @@ class EtcdCluster:
 
     @property
     def urls(self) -> list[str]:
-        """The members' client URLs."""
         return [member.url for member in self.members]
 
     def __enter__(self) -> Self:

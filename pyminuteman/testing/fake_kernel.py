@@ -35,7 +35,7 @@ _NEW_DAEMON, _DEL_DAEMON = 9, 10  # IPVS_CMD_*
 _ROWS_PER_DATAGRAM: Final = 9
 """The size of a new socket's first datagram; the kernel makes later ones larger."""
 _READS: Final = 5
-"""PMM_DUMP_TRIES."""
+"""How often a dump is tried: PMM_DUMP_TRIES in the C code."""
 
 
 @dataclass
@@ -52,8 +52,8 @@ class FakeKernel:
 
     Args:
         features: The supported features. Others are silently ignored, as in old kernels.
-        schedulers: Names that are not refused.
-        engines: Persistence engines that are not refused.
+        schedulers: The accepted scheduler names.
+        engines: The accepted persistence engines.
         interfaces: Network interfaces that synchronisation daemons may use.
 
     Attributes:
@@ -61,9 +61,9 @@ class FakeKernel:
         connections: Lines of ``/proc/net/ip_vs_conn``, without the heading.
         denied: While true, every call fails with EPERM.
         unstable_reads: The number of coming reads that raise SnapshotUnstable.
-        between_datagrams: Called after each datagram of a dump, with the service whose destinations it has, or None for the services
-            themselves: what others do while we read.
-        before_execute: Each is called once, before the next ``execute``: what others do between our read and our write.
+        between_datagrams: Simulates a writer during a read. Called after each datagram of a dump, with the service whose
+            destinations are being dumped, or None for the list of services.
+        before_execute: Simulates a writer between read and write. Each is called once, before the next ``execute``.
         reads: Calls of :meth:`read` so far.
         operations: Operations asked for so far, refused ones included.
     """
@@ -194,7 +194,6 @@ class FakeKernel:
         return 0
 
     def _drop_unsupported(self, family: int, row: bytes) -> bytes:
-        """Drop the attributes that this kernel does not support."""
         parts = list(records.DESTINATION.unpack(row))
         if not self.features & Features.ADDRESS_FAMILY:
             parts[0] = family
@@ -321,7 +320,7 @@ class FakeKernel:
         return tuple(self._daemons[role] for role in sorted(self._daemons))
 
     def start_sync_daemon(self, daemon: SyncDaemon) -> None:
-        """What is left at 0 takes the kernel's defaults."""
+        """Fields left at 0 take the kernel's defaults."""
         errno = EEXIST if daemon.role in self._daemons else 0 if daemon.interface in self.interfaces else ENODEV
         if daemon.group and not ip_address(daemon.group).is_multicast:
             errno = errno or EINVAL

@@ -1,4 +1,4 @@
-"""A command on a guest kernel, whichever that is: what `kernel_guest` and `qemu_guest` have in common.
+"""A command on a guest kernel: the code shared by `kernel_guest` and `qemu_guest`.
 
 A guest's root is the host's file system, read-only, with fresh /tmp, /run and /var/tmp; the working
 directory, or what is named instead of it, can be written. Its command runs as root. Standard output
@@ -29,7 +29,7 @@ from pyminuteman.testing import guest_init, guest_processes
 
 TIMED_OUT = 124
 DIED = 125
-#: Loaded at boot; names that a kernel does not have are passed over. The kernel loads others
+#: Loaded at boot; names that a kernel does not have are skipped. The kernel loads others
 #: when asked for them, but the first test to ask would pay for that.
 MODULES = (
     *("ip_vs", "ip_vs_pe_sip", "ip_vs_rr", "ip_vs_wrr", "ip_vs_lc", "ip_vs_wlc", "ip_vs_lblc"),
@@ -53,7 +53,7 @@ class GuestUnavailableError(RuntimeError):
 
 @dataclasses.dataclass(frozen=True)
 class CompletedGuest:
-    """What a guest left: see `run_to_its_end`."""
+    """A finished guest's exit code, output and kernel messages."""
 
     returncode: int
     stdout: bytes
@@ -67,12 +67,12 @@ class Started:
 
     process: subprocess.Popen[bytes]
     readers: tuple[int, int, int, int]
-    """Of the kernel's console, the command's standard output and error, and the channel."""
+    """Descriptors of the kernel's console, the command's standard output and error, and the channel."""
     to_guest: int
 
 
 class Options(TypedDict, total=False):
-    """What `AnyGuest` can be told by name."""
+    """The keyword arguments of `AnyGuest`."""
 
     mem: str
     rw: Sequence[str] | None
@@ -86,9 +86,9 @@ class Options(TypedDict, total=False):
 
 
 def forwarded_environment(**more: str) -> dict[str, str]:
-    """What of this process's environment means something in a guest, with `more` added.
+    """The environment variables of this process that are useful in a guest, with `more` added.
 
-    PATH gets the sbin directories. COLUMNS and LINES tell the size of the terminal, if any.
+    PATH gets the sbin directories. COLUMNS and LINES give the size of the terminal, if any.
     """
     found = {k: v for k, v in os.environ.items() if any(fnmatch.fnmatch(k, p) for p in _PASSED_ON)}
     found["PATH"] = search_path()
@@ -106,7 +106,7 @@ class AnyGuest(abc.ABC):
 
     Attributes:
         console: The guest kernel's messages so far.
-        timed_out: Whether `run` ended for want of time.
+        timed_out: Whether `run` hit the timeout.
     """
 
     def __init__(
@@ -137,10 +137,10 @@ class AnyGuest(abc.ABC):
             timeout: Seconds from boot to power-off; None waits for ever.
             files: Placed in the guest's /run/guest, by name.
             cached: Host directories that do not change meanwhile. They are read-only in the guest, where programs then
-                start a fifth sooner. One that holds a directory of `rw` is passed over.
+                start a fifth sooner. One that contains a directory of `rw` is skipped.
 
         Raises:
-            ValueError: `mem` is no size; a text has a NUL in it; `rw` names the root directory.
+            ValueError: `mem` is not a size; the command or environment contains NUL; `rw` names the root directory.
             NotADirectoryError: `cwd`, or one of `rw` or `ro`, is not a directory.
         """
         if not re.fullmatch(r"[1-9]\d*[KMG]", mem, re.IGNORECASE):
@@ -165,13 +165,13 @@ class AnyGuest(abc.ABC):
             raise ValueError("a command or environment cannot contain NUL")
         self._files = dict(files or {})
         self.console, self.timed_out = bytearray(), False
-        self._lock = threading.Lock()  # over the next four: `kill` and `send` come from anywhere
+        self._lock = threading.Lock()  # guards the next four: `kill` and `send` come from any thread
         self._killed, self._pidfd, self._to_guest = False, -1, -1
         self._failure: Exception | None = None
 
     @abc.abstractmethod
     def why_unavailable(self) -> str | None:
-        """None when this kind of guest can be booted here, else the reason why not, with the cure."""
+        """None when this kind of guest can be booted here, else the reason and the fix."""
 
     @abc.abstractmethod
     def _platform(self, run_dir: pathlib.Path) -> guest_init.Platform:
@@ -201,7 +201,7 @@ class AnyGuest(abc.ABC):
             started = self._start(run_dir)
             with self._lock:
                 self._to_guest = started.to_guest
-                # A pidfd tells the end without reaping, so that the session's number stays ours.
+                # A pidfd reports the exit without reaping, so the session id cannot be reused.
                 self._pidfd = os.pidfd_open(started.process.pid)
             pumps = [
                 threading.Thread(target=self._pump, args=pair, name="guest-stream", daemon=True)
@@ -222,7 +222,7 @@ class AnyGuest(abc.ABC):
         return TIMED_OUT if self.timed_out else code
 
     def send(self, data: bytes) -> None:
-        """Write to CHANNEL. Only once the command has written there is it sure to be read.
+        """Write to CHANNEL. Data sent before the command has first written there may be lost.
 
         Raises:
             BrokenPipeError: the guest is not running.
@@ -276,11 +276,8 @@ class AnyGuest(abc.ABC):
 def launch(command: Sequence[str], env: Mapping[str, str], console: int, given: Sequence[int]) -> subprocess.Popen[bytes]:
     """Start a guest's process in a session of its own; it dies when the calling thread does.
 
-    Args:
-        command: The program and its arguments.
-        env: Its whole environment.
-        console: Descriptor for what the program itself says.
-        given: Descriptors that the program inherits, `console` among them; closed here.
+    `env` is its whole environment, and `console` takes its output. It inherits the descriptors in `given`, `console` among
+    them, which are then closed here.
     """
     process = subprocess.Popen(  # noqa: S603 (the caller's command runs in the guest, by an argv)
         ["setpriv", "--pdeathsig", "KILL", *command],  # noqa: S607
@@ -304,7 +301,7 @@ def run_to_its_end(guest: AnyGuest) -> CompletedGuest:
 
 
 def missing_programs(*names: str) -> list[str]:
-    """Those of `names` that are not to be found."""
+    """Those of `names` that are not on the search path."""
     return [name for name in names if not shutil.which(name, path=search_path())]
 
 
@@ -324,7 +321,7 @@ def _to_stderr(data: bytes) -> None:
 
 
 def argument_parser(module: str, description: str) -> argparse.ArgumentParser:
-    """A parser of what every guest's command line has."""
+    """A parser of the options that all guests have."""
     parser = argparse.ArgumentParser(prog=f"python -m pyminuteman.testing.{module}", description=description)
     parser.add_argument("--mem", default="1G", help="memory of the guest (default 1G)")
     parser.add_argument("--rw", action="append", metavar="DIR", help="writable; default: here")
@@ -334,13 +331,7 @@ def argument_parser(module: str, description: str) -> argparse.ArgumentParser:
 
 
 def run_command_line(parser: argparse.ArgumentParser, arguments: Sequence[str] | None, plan: Callable[..., AnyGuest]) -> int:
-    """Do what a command line says; returns the exit code.
-
-    Args:
-        parser: As `argument_parser` made it; its other options are handed to `plan`, too.
-        arguments: Those of the command line; None: of this process.
-        plan: Makes a guest of the command and the options.
-    """
+    """Parse the arguments, run the guest that `plan` makes from the command and all options, and return the exit code."""
     args = vars(parser.parse_args(arguments))
     for number in (signal.SIGTERM, signal.SIGHUP):  # so that the guest goes too
         signal.signal(number, lambda number, _: sys.exit(128 + number))

@@ -1,4 +1,4 @@
-"""What a guest does from power-on to power-off, as text: its mounts and its init.
+"""A guest's init script and mount tables.
 
 An exec costs 10 ms in a guest, hence one `mount -a`, one modprobe, and echo for the sysctls.
 """
@@ -59,7 +59,7 @@ class Platform:
     modules_directory: str
     """The host's directory of kernel modules: what /lib/modules would be."""
     mounts: Sequence[str]
-    """Lines of fstab that make the host's files seen in HOST, after those for what is fresh."""
+    """Lines of fstab that mount the host's files at HOST; they follow the tmpfs mounts."""
     first_mounts: Sequence[str] = ()
     """Lines of fstab that come before all others."""
     sources: Mapping[str, tuple[str, str, str]] = dataclasses.field(default_factory=dict)
@@ -71,7 +71,7 @@ class Platform:
 
 
 def is_hidden(directory: str) -> bool:
-    """Whether the guest sees something else at `directory` than the host, unless it is bound."""
+    """Whether one of the guest's fresh tmpfs mounts hides the host's `directory`, unless it is bound."""
     return any(f"{directory}/".startswith(f"{fresh}/") for fresh in _FRESH)
 
 
@@ -90,8 +90,8 @@ def boot_files(
 
     Args:
         run_dir: The run directory, on the host.
-        command: What to run, with its arguments.
-        cwd: Where.
+        command: The program and its arguments.
+        cwd: Its working directory.
         env: The command's whole environment; COLUMNS and LINES also size its terminal.
         binds: Host directories to mount at their own place, and whether they can be written.
         cached: Host directories whose files the guest may keep in memory.
@@ -135,7 +135,7 @@ def boot_files(
 
 
 def _overlays(cached: Collection[str], binds: Mapping[str, bool]) -> list[str]:
-    """Lines of fstab that lay an overlay on each directory: it holds on to the files below it, and so to their pages.
+    """Lines of fstab that mount an overlay on each directory, which keeps its files and their pages cached.
 
     An overlay without an upper layer needs two lower ones, and does not show what is mounted inside them (overlayfs.rst).
     """
@@ -149,5 +149,5 @@ def _overlays(cached: Collection[str], binds: Mapping[str, bool]) -> list[str]:
 
 
 def _quoted(path: str) -> str:
-    """A path as fstab wants it."""
+    """Escape a path for fstab."""
     return re.sub(r"[\s\\#]", lambda found: f"\\{ord(found[0]):03o}", path)

@@ -43,12 +43,12 @@ def run_directory() -> Iterator[pathlib.Path]:
 
 
 def uml_marks(run_dir: pathlib.Path) -> list[str]:
-    """The arguments of UML by which `sweep` knows a process as one of `run_dir`."""
+    """The UML arguments by which `sweep` recognises a process of `run_dir`."""
     return [f"umid={run_dir.name}", f"uml_dir={run_dir}"]
 
 
 def qemu_mark(run_dir: pathlib.Path) -> str:
-    """How the kernel's command line has to begin, for the same purpose; its first program finds it in its environment."""
+    """The start of the kernel's command line, by which `sweep` recognises QEMU. The initrd reads it as $guest_dir."""
     return f"guest_dir={run_dir}"
 
 
@@ -68,7 +68,7 @@ def end_session(leader: int) -> None:
 
 
 def sweep() -> list[str]:
-    """End and remove what guests left whose harness was killed; returns their run directories."""
+    """Kill and remove guests whose owner has died; return their run directories."""
     sessions: dict[str, set[int]] = {}
     for _, session, run_dir in _of_guests():
         sessions.setdefault(run_dir, set()).add(session)

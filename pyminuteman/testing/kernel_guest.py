@@ -3,8 +3,8 @@
     python -m pyminuteman.testing.kernel_guest [--mem 1G] [--rw DIR]... [--timeout S] [--cpu N] \
         -- CMD ARG...
 
-`pyminuteman.testing.guest` says what the command sees, and what the exit codes are; where a guest
-ended without one, its console is shown.
+`pyminuteman.testing.guest` describes the command's environment and the exit codes. If a guest
+ends without one, its console is shown.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ _BOOT_OPTIONS = (
 
 
 def available() -> str | None:
-    """None when a guest can be booted here, else the reason why not, with the cure."""
+    """None when a guest can be booted here, else the reason and the fix."""
     missing = any_guest.missing_programs(_uml(), "modprobe", "ip", "setpriv", "taskset")
     if not missing and not pathlib.Path(_modules()).is_dir():
         missing = [_modules()]
@@ -68,7 +68,7 @@ class Guest(AnyGuest):
             command: The program and its arguments; run as root, input from /dev/null.
             cpu: The host core that carries the guest. UML has one CPU and loses a factor of four
                 when it wanders. Default: the one with the fewest guests.
-            devices: More of them, as UML's command line has them: `vec0:transport=tap,ifname=tap0`.
+            devices: Extra devices, in the syntax of UML's command line: `vec0:transport=tap,ifname=tap0`.
             options: Those of `AnyGuest`, and its errors.
         """
         super().__init__(command, **options)
@@ -76,7 +76,6 @@ class Guest(AnyGuest):
         self._devices = devices
 
     def why_unavailable(self) -> str | None:
-        """See `available`."""
         return available()
 
     def _platform(self, _: pathlib.Path) -> guest_init.Platform:
@@ -135,7 +134,7 @@ def _uml() -> str:
 
 
 def _modules() -> str:
-    """Those of the kernel: beside it, or the distribution's."""
+    """The kernel's module directory: beside it, or the distribution's."""
     beside = pathlib.Path(_uml()).with_name("modules")
     return str(beside) if beside.is_dir() else _MODULES_DIRECTORY
 

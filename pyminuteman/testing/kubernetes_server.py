@@ -24,7 +24,7 @@ from pyminuteman.testing.etcd_server import EtcdCluster, free_ports, why_no_etcd
 from pyminuteman.testing.processes import wait_or_kill
 
 ADMIN: Final = "admins-token"
-"""May do everything."""
+"""The token of a user with all permissions."""
 READER: Final = "readers-token"
 """The token of user ``minuteman``, who has no permissions until a test grants them."""
 CLUSTER_IPS: Final = "10.96.0.0/16"
@@ -34,13 +34,13 @@ _STOP_SECONDS: Final = 20.0
 _LOG_SHOWN: Final = 2000
 _OPTIONS: Final = (
     "--bind-address=127.0.0.1",
-    "--advertise-address=192.0.2.1",  # which nobody reaches: it is only written down
+    "--advertise-address=192.0.2.1",  # only recorded, never contacted
     "--endpoint-reconciler-type=none",
     f"--service-cluster-ip-range={CLUSTER_IPS}",
     "--authorization-mode=RBAC",
     "--service-account-issuer=https://kubernetes.default.svc",
     "--disable-admission-plugins=ServiceAccount",
-    "--shutdown-watch-termination-grace-period=1s",  # else it ends only when all watches have
+    "--shutdown-watch-termination-grace-period=1s",  # or shutdown waits for all watches to end
 )
 
 

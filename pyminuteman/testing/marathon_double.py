@@ -1,4 +1,4 @@
-"""A double of Marathon: real HTTP on loopback, apps and their tasks, a stream of events, and the faults that a test asks for.
+"""A test double of Marathon over HTTP on loopback: apps, their tasks, an event stream and injectable faults.
 
 No real Marathon is available to the tests: the responses follow its documentation.
 """
@@ -22,10 +22,9 @@ class MarathonDouble:
     Attributes:
         apps: The response of ``/v2/apps``: an object with ``apps``, or any invalid value.
         leader: Where requests are redirected to; empty to answer them.
-        faults: What goes wrong with the next answers of ``/v2/apps``, one each.
+        faults: Faults for the next responses of ``/v2/apps``, one each.
         events_faults: The same for ``/v2/events``.
         filters: Whether clients can filter events, as since 1.3.7.
-        server: The HTTP server.
     """
 
     server: HttpDouble

@@ -4,8 +4,8 @@
     one, two = network.transport("10.0.0.1:1"), network.transport("10.0.0.2:1")
     network.cut(one.advertised, two.advertised)
 
-It passes the real transport's contract suite. Datagrams are bytes, as large as the MTU allows, counted,
-and lost, delayed or cut off as the test says; all within trio's clock, so under an autojumping one nothing takes time.
+It passes the real transport's contract suite. Datagrams are bytes, limited by the MTU and counted; a test can lose, delay or
+cut them off. Delays use trio's clock, so under an autojumping one they take no real time.
 """
 
 from __future__ import annotations
@@ -34,8 +34,6 @@ _StreamPair: TypeAlias = tuple[trio.abc.Stream, str]
 
 @dataclass(frozen=True, slots=True)
 class _Arrival:
-    """A datagram in flight, ordered by arrival time."""
-
     due: float
     number: int
     datagram: bytes
@@ -73,11 +71,7 @@ class MemoryNetwork:
         self._ports = itertools.count(_FIRST_FREE_PORT)
 
     def transport(self, endpoint: Endpoint | str) -> MemoryTransport:
-        """Bind a transport. Port 0 picks a free port.
-
-        Raises:
-            OSError: The endpoint is taken.
-        """
+        """Bind a transport; OSError if the endpoint is taken. Port 0 picks a free port."""
         where = Endpoint.parse(endpoint) if isinstance(endpoint, str) else endpoint
         if not where.port:
             where = Endpoint(where.address, next(self._ports))
@@ -93,7 +87,6 @@ class MemoryNetwork:
             self._cuts.add((receiver, sender))
 
     def isolate(self, endpoint: Endpoint) -> None:
-        """Cut an endpoint off from all others."""
         for other in list(self._transports):
             if other != endpoint:
                 self.cut(endpoint, other)
@@ -151,7 +144,6 @@ class MemoryTransport:
 
     @property
     def is_private(self) -> bool:
-        """Whether its address is a loopback address."""
         return is_loopback(self._endpoint.address)
 
     async def wait(self, until: float) -> None:
@@ -183,7 +175,6 @@ class MemoryTransport:
         return datagram
 
     def send(self, datagram: bytes, to: Endpoint) -> bool:
-        """Send, or drop and count."""
         refusal = self._refusal(datagram, to)
         if refusal:
             self.counters.refuse(refusal)
@@ -227,5 +218,4 @@ class MemoryTransport:
             self._wake.set()
 
     def opened(self, stream: _StreamPair) -> None:
-        """Queue an incoming stream from the network."""
         self._opened(stream)

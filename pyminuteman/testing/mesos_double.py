@@ -1,7 +1,7 @@
-"""A double of a Mesos master or agent: real HTTP on loopback, with the oddities of the original, and the faults that a test asks for.
+"""A test double of a Mesos master or agent over HTTP on loopback, with the original's quirks and injectable faults.
 
-No real Mesos is available to the tests. What the double answers was recorded from real ones (``tests/data``), or follows
-their documentation; how it answers (chunks cut anywhere, redirects without a scheme, streams that fall silent) is chosen by the test.
+No real Mesos is available to the tests. Responses were recorded from real ones (``tests/data``) or follow the documentation.
+The test chooses how they are sent: chunks cut anywhere, redirects without a scheme, streams that fall silent.
 """
 
 from __future__ import annotations
@@ -83,12 +83,10 @@ class Reply:
         self._connection = connection
 
     async def begin(self, status: int = 200, headers: Mapping[str, str] | None = None) -> None:
-        """Send the head."""
         fields = {"transfer-encoding": "chunked", **(headers or {})}
         await self._send(h11.Response(status_code=status, headers=list(fields.items())))
 
     async def write(self, data: bytes) -> None:
-        """Send a chunk."""
         if data:
             await self._send(h11.Data(data=data))
 
@@ -98,11 +96,7 @@ class Reply:
     async def send(
         self, status: int, body: bytes = b"", headers: Mapping[str, str] | None = None, fault: Fault | None = None
     ) -> None:
-        """Send a whole response, applying the fault.
-
-        Raises:
-            ConnectionAbortedError: To break the connection.
-        """
+        """Send a whole response, applying the fault; ``cut_after`` raises ConnectionAbortedError to break the connection."""
         fault = fault or Fault()
         await self.begin(status, headers)
         cut = fault.cut_after if fault.cut_after is not None else fault.end_after
@@ -134,7 +128,6 @@ class HttpDouble:
         self.requests: list[Request] = []
 
     async def serve(self, stream: trio.SocketStream) -> None:
-        """Serve one connection."""
         connection = h11.Connection(h11.SERVER)
         async with stream:
             try:
@@ -188,10 +181,10 @@ class MesosDouble:
         history: Events that a new subscriber gets, the first of them ``SUBSCRIBED``.
         heartbeat_seconds: Between heartbeats; None for none.
         leader: Where requests are redirected to; empty for a leader. Mesos writes ``//10.0.0.2:5050``.
-        token: What requests must bring (``Authorization``); empty for none.
-        faults: What goes wrong with the next answers, one each.
+        token: The required ``Authorization`` header; empty for none.
+        faults: Faults for the next responses, one each.
         piece: Streams go out in pieces of so many bytes, wherever that cuts; 0 sends each record whole.
-        subscribers: Streams that are open.
+        subscribers: The number of open streams.
     """
 
     def __init__(self) -> None:

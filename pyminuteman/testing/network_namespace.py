@@ -52,7 +52,7 @@ def bring_idle_threads() -> None:
 
     Raises:
         OSError: a thread may not enter it.
-        TimeoutError: they did not all come.
+        TimeoutError: not all of them moved in time.
     """
     # There are no such threads unless trio was imported.
     idle = sum(thread.name.startswith(_TRIO_THREAD) for thread in threading.enumerate()) if "trio" in sys.modules else 0

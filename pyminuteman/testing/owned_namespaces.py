@@ -1,7 +1,7 @@
 """Network namespaces named after their owner, so that those of a killed test can be swept up.
 
-A name is `minuteman-OWNER-START-COUNT-NODE`: the process that made it, when that process started (in ticks since boot, which tells
-it from a later process of the same id), which of its clusters it is, and what it is in the cluster.
+A name is `minuteman-OWNER-START-COUNT-NODE`: the owner's process id, its start time (in ticks since boot, to distinguish a
+later process with the same id), the number of the cluster, and the node.
 """
 
 from __future__ import annotations
@@ -43,10 +43,7 @@ def of_stem(stem: str) -> list[str]:
 
 
 def sweep() -> list[str]:
-    """Kill and delete what dead owners left; those of live processes are left alone.
-
-    Returns:
-        The names of the namespaces that were deleted.
+    """Delete the namespaces of dead owners, killing their processes, and return their names.
 
     Raises:
         TimeoutError: a process in them did not end.
@@ -101,18 +98,14 @@ def run_lines(lines: Iterable[str], *, namespace: str | None = None, command: st
     """Run all lines in one `ip` or `bridge` process: starting it costs more than most commands.
 
     Raises:
-        CommandFailedError: a line was refused, and those after it not tried; with `force` they were.
+        CommandFailedError: a line failed. Later lines are tried only with `force`.
     """
     where = ["-n", namespace] if namespace else []
     run_command([command, *where, *(["-force"] if force else []), "-batch", "-"], "\n".join(lines) + "\n")
 
 
 def run_command(command: list[str], text: str = "") -> str:
-    """Run a command with `text` as input, and return its output.
-
-    Raises:
-        CommandFailedError: it ended with another status than 0.
-    """
+    """Run a command with `text` as input and return its output; CommandFailedError if it fails."""
     done = subprocess.run(  # noqa: S603 - our own arguments
         command,
         input=text,

@@ -13,14 +13,7 @@ _PR_SET_PDEATHSIG: Final = 1  # <linux/prctl.h>
 
 
 def die_with_parent(parent: int) -> None:
-    """Make the kernel kill this process when its parent exits.
-
-    Args:
-        parent: Its process id, as it was known before the fork.
-
-    Raises:
-        OSError: The kernel refuses.
-    """
+    """Make the kernel kill this process when its parent exits; `parent` is the process id read before the fork."""
     if libc().prctl(_PR_SET_PDEATHSIG, int(signal.SIGKILL), 0, 0, 0) != 0:
         raise errno_error("prctl")
     if os.getppid() != parent:  # it ended before we asked

@@ -1,13 +1,13 @@
 """pytest plugin: tests marked `kernel` run where the kernel has IPVS, each in an empty netns.
 
-That is this machine if it can, else one user-mode-linux guest for the whole run, or one in QEMU if
-that is asked for. In each case an inner pytest runs them (see `pytest_kernel_inner`), and each report appears here as its own.
+That is this machine if it has IPVS, else one user-mode-linux guest for the whole run, or one in QEMU on request. An inner
+pytest runs them (see `pytest_kernel_inner`), and the outer one logs each report as its own. If --kernel names a guest, tests
+marked `any_kernel` run there too: they need no IPVS, but check something in which kernels differ.
 
-0. So do, where --kernel names a guest, tests marked `any_kernel`: they need no IPVS, but kernels differ in what they check.
-1. The outer run asks for one test at a time, so order, -x, --lf and xdist mean what they always do.
-2. A test that overruns its deadline, or takes its kernel along, fails; the next one gets a new
+1. The outer run asks for one test at a time, so order, -x, --lf and xdist work as usual.
+2. A test that overruns its deadline, or crashes its kernel, fails; the next one gets a new
    inner pytest, in a new guest, but at most `_MAX_RESTARTS` times a run.
-3. Without any IPVS kernel tests are skipped, or fail where they are required (see `is_required`).
+3. Without IPVS, kernel tests are skipped, or fail where they are required (see `is_required`).
 """
 
 from __future__ import annotations
@@ -72,7 +72,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_configure(config: pytest.Config) -> None:
-    """Be the outer or the inner side."""
+    """Register the markers, and the plugin for the outer or the inner run."""
     config.addinivalue_line(
         "markers",
         "kernel(timeout=seconds, fresh=False): needs the kernel's IPVS; runs as root in an empty network"
@@ -105,7 +105,6 @@ class _OuterRun:
 
     @pytest.hookimpl(tryfirst=True)
     def pytest_runtest_protocol(self, item: pytest.Item, nextitem: pytest.Item | None) -> object:
-        """Have a kernel test run by the inner pytest."""
         if not self._is_ours(item):
             return None
         if not self._items:
@@ -128,13 +127,11 @@ class _OuterRun:
         return True
 
     def pytest_sessionfinish(self, exitstatus: int) -> None:
-        """Let nothing stay behind."""
         self._end(at_once=exitstatus == pytest.ExitCode.INTERRUPTED)
         if signal.getsignal(signal.SIGTERM) == self._on_sigterm:
             signal.signal(signal.SIGTERM, signal.SIG_DFL)
 
     def pytest_terminal_summary(self, terminalreporter: pytest.TerminalReporter) -> None:
-        """Say where the kernel tests ran."""
         if self._starts:
             where = _PLACES[self._place or "host"]
             again = f", {self._starts} times" if self._starts > 1 else ""
@@ -147,7 +144,6 @@ class _OuterRun:
         return bool(item.get_closest_marker("kernel") or (elsewhere and item.get_closest_marker("any_kernel")))
 
     def _reports(self, item: pytest.Item, next_index: int | None) -> Iterator[pytest.TestReport]:
-        """The reports of one test, as they come."""
         if self._place is None and (reason := self._choose_place()):
             yield self._unavailable(item, reason)
             return
@@ -180,7 +176,7 @@ class _OuterRun:
             self._end(at_once=False)
 
     def _answers(self, inner: Conversation, item: pytest.Item, deadline: float) -> Iterator[pytest.TestReport]:
-        """What comes until the test is done; raises queue.Empty when late and EOFError when ended."""
+        """Yield the test's reports; raises queue.Empty at the deadline and EOFError if the inner pytest has ended."""
         while True:
             message = inner.receive(deadline - _now())
             if message is None:
@@ -196,7 +192,7 @@ class _OuterRun:
                 return
 
     def _running_inner(self, budget: float) -> Conversation | None:
-        """The inner pytest, started if need be; None, and a refusal, if there is no more."""
+        """The inner pytest, started if necessary; None, with `_refusal` set, if none can be started."""
         if budget <= 0:
             self._end(at_once=True)
             self._refusal = "the time for all kernel tests is over (--kernel-timeout)"
@@ -224,7 +220,7 @@ class _OuterRun:
         return self._inner
 
     def _choose_place(self) -> str | None:
-        """Settle on one of _PLACES, or say why it can be none."""
+        """Set `_place`, or return the reason why none is available."""
         wanted = self._config.getoption("--kernel")
         checks = {"host": why_no_host_ipvs, "uml": kernel_guest.available, "qemu": qemu_guest.available}
         reasons = []
@@ -259,7 +255,7 @@ class _OuterRun:
         return in_guest(guest, plan, cwd=cwd, mem=config.getoption("--kernel-mem"), rw=writable, ro=ro)
 
     def _next_index(self, item: pytest.Item, nextitem: pytest.Item | None) -> int | None:
-        """Which kernel test comes next: what its fixtures share with this one's stays set up."""
+        """The index of the next kernel test, so that shared fixtures stay set up."""
         if self._is_xdist:  # this process does not get them all
             return self._indexes.get(nextitem.nodeid) if nextitem else None
         index = self._indexes[item.nodeid] + 1

@@ -1,6 +1,6 @@
-"""One inner pytest as the outer one sees it: started somewhere, talked to, and ended.
+"""The outer run's side of one inner pytest: starting it, exchanging messages, and stopping it.
 
-The language is described in `pytest_kernel_inner`.
+The protocol is described in `pytest_kernel_inner`.
 """
 
 from __future__ import annotations
@@ -59,10 +59,9 @@ class HostProcess:
     """An inner pytest as a process of this machine, in a session of its own."""
 
     def __init__(self, plan: dict[str, Any], cwd: str) -> None:
-        """Plan it; `run` starts it."""
         self.console = bytearray()
         self._plan, self._cwd = plan, cwd
-        self._lock = threading.Lock()  # over the next two
+        self._lock = threading.Lock()  # guards the next two
         self._killed, self._to_inner = False, -1
         self._process: subprocess.Popen[bytes] | None = None
 
@@ -95,7 +94,7 @@ class HostProcess:
             ]
             for thread in threads:
                 thread.start()
-            # Not reaped before its session has ended: until then its number cannot be another's.
+            # Not reaped before its session has ended: until then its id cannot be reused.
             os.waitid(os.P_PID, process.pid, os.WEXITED | os.WNOWAIT)
             guest_processes.end_session(process.pid)
             for thread in threads:
@@ -106,7 +105,6 @@ class HostProcess:
                 return process.wait()
 
     def send(self, data: bytes) -> None:
-        """Write to the channel; raises BrokenPipeError when the process has ended."""
         with self._lock:
             if self._to_inner < 0:
                 raise BrokenPipeError("the inner pytest is not running")
@@ -121,12 +119,12 @@ class HostProcess:
 
 
 class Conversation:
-    """An inner pytest that runs in a thread's care until it quits, is killed, or dies.
+    """An inner pytest, watched by a thread until it quits, is killed, or dies.
 
     Attributes:
-        ended: Why there is nothing more to hear, with the last words; None before.
-        remarks: Its output that is no message, since this was last emptied: the stack of a test
-            that hangs, or what broke the inner run off.
+        ended: Why it ended, with its last output; None while it runs.
+        remarks: Text on the channel that is not a message, since this was last emptied: the stack of a hung test, or the
+            error that aborted the inner run.
     """
 
     def __init__(self, carrier: Carrier, *, show: bool) -> None:
@@ -144,11 +142,11 @@ class Conversation:
         message = self._messages.get(timeout=max(0.0, seconds))
         if message is None:
             self._thread.join()
-            self._messages.put(None)  # and so for ever
+            self._messages.put(None)  # for every later call
         return message
 
     def send(self, **message: object) -> None:
-        """Say something; if it has ended, `receive` will tell."""
+        """Send a message. If the inner pytest has ended, `receive` reports that."""
         with contextlib.suppress(BrokenPipeError):
             self._carrier.send(json.dumps(message).encode("ascii") + b"\n")
 
@@ -161,7 +159,7 @@ class Conversation:
         self._thread.join()
 
     def last_words(self) -> str:
-        """The end of the kernel's console, or of the standard output if that says nothing."""
+        """The end of the kernel's console, or of the standard output if the console is empty."""
         console = self._carrier.console.decode(errors="replace").strip()
         return (console or self._output.decode(errors="replace").strip())[-_TAIL:]
 
@@ -199,7 +197,7 @@ def _pump(stream: IO[bytes], sink: Sink) -> None:
 
 
 def in_guest(module: ModuleType, plan: dict[str, Any], *, cwd: str, mem: str, rw: Sequence[str], ro: Sequence[str]) -> AnyGuest:
-    """A guest that will run an inner pytest by `plan`: of `kernel_guest` or `qemu_guest`."""
+    """A guest that will run an inner pytest by `plan`; `module` is `kernel_guest` or `qemu_guest`."""
     path = f"{FILES}/{_PLAN_FILE}"
     data = json.dumps(plan | {"channel": module.CHANNEL}).encode("ascii")
     environment = {PLAN: path, "PYTHONDONTWRITEBYTECODE": "1"}

@@ -50,10 +50,9 @@ _OUTER_OPTIONS: dict[str, object] = {
 
 
 class InnerRun:
-    """Registered in the inner pytest instead of the outer plugin."""
+    """The plugin of the inner pytest."""
 
     def __init__(self, config: pytest.Config, plan: dict[str, Any]) -> None:
-        """Take the outer run's plan; the channel is opened but nothing is sent yet."""
         self._config = config
         self._nodeids: list[str] = plan["nodeids"]
         channel = plan["channel"]
@@ -76,7 +75,6 @@ class InnerRun:
 
     @pytest.hookimpl(trylast=True)
     def pytest_collection_modifyitems(self, items: list[pytest.Item]) -> None:
-        """Keep the kernel tests."""
         wanted = set(self._nodeids)
         items[:] = [item for item in items if item.nodeid in wanted]
 
@@ -105,20 +103,17 @@ class InnerRun:
         return True
 
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
-        """Pass a report on."""
         hook = self._config.hook
         self._send({"report": hook.pytest_report_to_serializable(config=self._config, report=report)})
 
     def pytest_keyboard_interrupt(self, excinfo: pytest.ExceptionInfo[BaseException]) -> None:
-        """Say what ends the run: `pytest.exit`, too, comes here."""
+        """Also called for `pytest.exit`."""
         self._remark(excinfo.exconly())
 
     def pytest_internalerror(self, excrepr: object) -> None:
-        """Say what ends the run."""
         self._remark(str(excrepr))
 
     def pytest_warning_recorded(self, warning_message: Any, when: str, nodeid: str, location: Any) -> None:
-        """Pass a warning on, by the name of its category."""
         if when == "runtest":
             what = {
                 "text": str(warning_message.message),

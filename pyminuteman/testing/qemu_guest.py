@@ -33,7 +33,7 @@ _MACHINE = (
     *("-machine", "q35", "-accel", "tcg,thread=multi", "-cpu", "max", "-nodefaults", "-no-user-config"),
     *("-display", "none", "-no-reboot"),
 )
-# A panic ends QEMU at once (-no-reboot). Nothing is to be learnt about clocks, speculation or disks.
+# A panic ends QEMU at once (-no-reboot). Tests need no clock checks, speculation mitigations or disk probes.
 _BOOT_OPTIONS = (
     "console=ttyS0 quiet loglevel=4 panic=-1 mitigations=off tsc=reliable no_timer_check nokaslr audit=0 raid=noautodetect"
 )
@@ -44,7 +44,7 @@ ln -s fd/0 /dev/stdin; ln -s fd/1 /dev/stdout; ln -s fd/2 /dev/stderr"""
 
 
 def available() -> str | None:
-    """None when a guest can be booted here, else the reason why not, with the cure."""
+    """None when a guest can be booted here, else the reason and the fix."""
     missing = any_guest.missing_programs(_PROGRAM, "setpriv")
     kernel = qemu_kernel.directory()
     missing += [str(kernel / name) for name in ("vmlinux", "initrd", "lib/modules") if not (kernel / name).exists()]
@@ -63,11 +63,11 @@ class Guest(AnyGuest):
 
         Args:
             command: The program and its arguments; run as root, input from /dev/null.
-            cpus: How many it has, from 1 to 8; each is a thread of QEMU.
+            cpus: The number of CPUs, from 1 to 8; each is a thread of QEMU.
             options: Those of `AnyGuest`, and its errors.
 
         Raises:
-            ValueError: `cpus` is none of these.
+            ValueError: `cpus` is out of range.
         """
         if not 1 <= cpus <= 8:  # noqa: PLR2004 (said above)
             raise ValueError(f"cpus={cpus}: want 1 to 8")
@@ -76,7 +76,6 @@ class Guest(AnyGuest):
         self._tags = {directory: f"rw{n}" for n, (directory, writable) in enumerate(self._binds.items()) if writable}
 
     def why_unavailable(self) -> str | None:
-        """See `available`."""
         return available()
 
     def _platform(self, run_dir: pathlib.Path) -> guest_init.Platform:
@@ -101,7 +100,7 @@ class Guest(AnyGuest):
         command += ["-append", f"{guest_processes.qemu_mark(run_dir)} {_BOOT_OPTIONS}"]
         for name, descriptor in zip(("console", "out", "err", "channel"), given, strict=True):
             command += ["-chardev", f"socket,id={name},fd={descriptor}"]
-        # Three devices of PCI: two of ISA's would share an interrupt. Linux counts them by their addresses.
+        # Three PCI ports, since two ISA ports would share an interrupt. Linux numbers them by address.
         command += ["-device", "isa-serial,chardev=console"]
         for at, name in enumerate(("out", "err", "channel"), 4):
             command += ["-device", f"pci-serial,addr={at:#x},chardev={name}"]
@@ -123,7 +122,7 @@ def run_in_guest(command: Sequence[str], *, cpus: int = 2, **options: Unpack[Opt
 
 
 def _export(tag: str, directory: str, *more: str) -> list[str]:
-    """The arguments by which QEMU lends a directory to the guest."""
+    """The QEMU arguments that share a directory with the guest."""
     path = directory.replace(",", ",,")  # as QEMU wants it in a list of options
     backend = ",".join(("local", f"id={tag}", f"path={path}", "security_model=none", "multidevs=remap", *more))
     return ["-fsdev", backend, "-device", f"virtio-9p-pci,fsdev={tag},mount_tag={tag}"]

@@ -1,9 +1,9 @@
-"""Debian's own kernel made ready for QEMU, out of its package and without installing it.
+"""Prepares Debian's kernel for QEMU from its package, without installing it.
 
     python -m pyminuteman.testing.qemu_kernel LINUX_IMAGE.deb BUSYBOX_STATIC.deb
 
-makes the directory that `directory` names: `vmlinux`, `initrd`, and of `lib/modules` what tests of
-networks use. Nothing of the machine's own /boot and /lib/modules is touched or needed.
+makes the directory that `directory` names: `vmlinux`, `initrd`, and the part of `lib/modules` that network
+tests use. Nothing of the machine's own /boot and /lib/modules is touched or needed.
 """
 
 from __future__ import annotations
@@ -30,8 +30,8 @@ _WANTED = re.compile(
 )
 # The modules needed to mount the host's files; the rest are loaded from there.
 _FIRST_MODULES = ("virtio_pci", "9pnet_virtio", "9p")
-#: Mount tag of the host's root, and how it is mounted: the host's files do not change while a guest
-#: looks, or may at least be seen as they were.
+#: Mount tag of the host's root, and how it is mounted: with caching, so a guest may miss changes
+#: that the host makes meanwhile.
 ROOT_TAG = "hostroot"
 MOUNT_9P = "trans=virtio,version=9p2000.L,msize=524288"
 _INIT = """#!/bin/busybox sh
@@ -101,12 +101,10 @@ def uncompressed(image: bytes) -> bytes:
 
 
 def load_order(dependencies: str, names: Sequence[str]) -> list[str]:
-    """The files of modules, in an order in which they can be loaded.
+    """The files of the named modules and their dependencies, in load order.
 
-    Args:
-        dependencies: The text of modules.dep, where each file is followed by what it needs, which is to be loaded from the last
-            to the first.
-        names: Modules by name. Those that are not in the text are built into the kernel.
+    `dependencies` is the text of modules.dep, where each file is followed by what it needs, to be loaded from last to first.
+    Names that are not in it are built into the kernel.
     """
     needs = dict(line.split(":", 1) for line in dependencies.splitlines())
     files = {pathlib.PurePath(file).name.partition(".")[0].replace("-", "_"): file for file in needs}
@@ -115,7 +113,7 @@ def load_order(dependencies: str, names: Sequence[str]) -> list[str]:
 
 
 def initrd(busybox: bytes, modules: dict[str, bytes]) -> bytes:
-    """An archive that loads these modules, in their order, and goes on from the host's files: an uncompressed cpio of kind "newc"."""
+    """An uncompressed "newc" cpio archive that loads these modules in order, then switches root to the host's files."""
     names = {pathlib.PurePath(file).name: data for file, data in modules.items()}
     init = _INIT.format(modules=" ".join(names), options=MOUNT_9P, tag=ROOT_TAG)
     entries = [(name, 0o40755, b"") for name in ("bin", "dev", "modules", "newroot")]

@@ -2,7 +2,7 @@
 
     python -m pyminuteman.testing.standstill members run ...
 
-SIGUSR2 stops it for two seconds, SIGWINCH for a minute: a call of the C library keeps the interpreter's lock, so nothing of Python runs, in no thread.
+SIGUSR2 stops it for two seconds, SIGWINCH for a minute: a C call holds the GIL, so no thread runs Python.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Starts daemons by forking a process that has imported all they need: 0.15 s each in a guest kernel, where an interpreter takes 0.8 s.
+"""Starts daemons by forking a preloaded process: 0.15 s each in a guest kernel, against 0.8 s for a new interpreter.
 
 Run as `python -m pyminuteman.testing.warm_starter`, it reads JSON lines on standard input and replies on standard
 output; :class:`pyminuteman.testing.daemon_cluster.DaemonCluster` is its client. It has one thread, so forking it is safe, and it is

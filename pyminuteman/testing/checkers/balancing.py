@@ -70,7 +70,6 @@ class Balance:
         return now != before or machine.address in self._kept
 
     def unsettled(self) -> Iterator[str]:
-        """Report each destination that still has no weight."""
         for host in self._world.hosts:
             machine = self._machines.by_address[host.endpoint.address]
             for vip, backend, service, destination in self._rows:

@@ -34,7 +34,6 @@ class Checker:
         yield from self.findings
 
     def found(self, time: float, process: Process, what: str) -> None:
-        """Record a finding."""
         self.findings.append(f"{time:.4f} {process.name} {what}")
 
     def names(self, nodes: object) -> str:

@@ -1,8 +1,7 @@
-"""Every dead node is suspected by all, and then down for all, within the bounds; and not down before it was suspected long enough.
+"""Every dead node is suspected by all, then down for all, within the bounds; and never down before ``down_after_seconds``.
 
-A death is judged only where nothing else happened: no other fault from two seconds before it until the bound has passed (deaths at
-the same moment count as one). Where a victim had new links, the bounds are those of new links. Overlapping faults are
-judged only by the final state.
+A death is checked only if there was no other fault from two seconds before it until the bound has passed (simultaneous deaths
+count as one). If a victim had new links, the bounds for new links apply. Overlapping faults are judged only by the final state.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """No node is suspected or marked down unless a fault explains it.
 
-Until the cluster has converged again, these do: the suspect died or left, either node was paused, the network was cut, or
-the survivors' graph split. A pause explains "down" only if it reaches ``forgiven_pause``. Nothing excuses suspecting a
+These faults count until the cluster has converged again: the suspect died or left, either node was paused, the network was
+cut, or the survivors' graph split. A pause explains "down" only if it reaches ``forgiven_pause``. Nothing excuses suspecting a
 neighbour.
 """
 

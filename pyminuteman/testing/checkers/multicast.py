@@ -1,7 +1,7 @@
-"""A multicast packet reaches every node that could be reached, once; and nobody twice, whatever happens.
+"""A multicast packet reaches every reachable node, and no node twice.
 
-Could be reached: ran from before the packet was sent until things were quiet, with no cut in the network meanwhile, and neither it
-nor the origin was ever frozen for as long as packets are kept.
+A node is reachable if it had joined before the packet was sent and has run since without a pause. A packet is exempt if the
+network was cut while packets are kept, or its origin stopped or was paused before it could spread.
 """
 
 from __future__ import annotations

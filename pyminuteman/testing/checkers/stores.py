@@ -1,11 +1,4 @@
-"""The store's properties: replicas that can talk agree before long, and what was removed never comes back.
-
-1. **ReplicasAgree**: once quiet, all replicas in a partition have exactly its members' entries, and the same shared
-   values. An isolated node may keep the others' entries.
-2. **NoEntryComesBack**: in one life of a process, an entry that went while its owner's log was there never comes back as the same
-   version, whatever is lost, late, cut or restarted, and no entry is ever replaced by an older one. Nor does an element of the set in
-   which each is added once.
-"""
+"""The store's properties: replicas that can communicate converge, and what was removed never comes back."""
 
 from __future__ import annotations
 
@@ -21,7 +14,10 @@ from pyminuteman.testing.simulation.world import Simulation
 
 
 class ReplicasAgree(Checker):
-    """Compares each replica with the entries published in its partition."""
+    """Checks that, once quiet, all replicas in a partition have exactly its members' entries and the same shared values.
+
+    An isolated node may keep the others' entries.
+    """
 
     def unsettled(self) -> Iterator[str]:
         for community in self.world.truth.communities():
@@ -48,7 +44,11 @@ class ReplicasAgree(Checker):
 
 
 class NoEntryComesBack(Checker):
-    """Checks every change of a replica. Register ``core_changed`` as a listener of the cores."""
+    """Checks that no replica goes back in time while its process lives. Register ``core_changed`` as a listener of the cores.
+
+    Under any fault, no entry is replaced by an older one, and an entry that was removed while the replica held its owner's log
+    never returns as the same version. Nor does a removed element of ``TOKENS``.
+    """
 
     def __init__(self, world: Simulation, bounds: Bounds) -> None:
         super().__init__(world, bounds)

@@ -1,8 +1,7 @@
 """A complete simulated node: the store, the controller, and an IPVS table that outlives the daemon.
 
-The production code runs: :class:`~pyminuteman.controller.controller.Controller`, :class:`~pyminuteman.controller.kernel_sync.KernelSync`, the
-hysteresis of health checks. Stand-ins are the clock, the kernel (:class:`~pyminuteman.testing.fake_kernel.FakeKernel`), and who answers
-whom: :class:`Machines` knows which servers work, and what gets through.
+``Controller``, ``KernelSync`` and the hysteresis of health checks are the production code. The clock, the kernel
+(:class:`~pyminuteman.testing.fake_kernel.FakeKernel`) and the servers (:class:`Machines`) are simulated.
 """
 
 from __future__ import annotations
@@ -57,15 +56,7 @@ _PREFIXES: Final = (PREFIX, health_words.PREFIX, claimant_checks.PREFIX)
 
 @dataclass(slots=True, eq=False)
 class Machine:
-    """The state of a host that outlives its daemon.
-
-    Attributes:
-        address: Its IP address.
-        kernel: Its IPVS table, until it is switched off.
-        ledger: The services that the daemon owns.
-        sources: The daemon's VIP sources.
-        is_on: Whether it has power.
-    """
+    """The state of a host that outlives its daemon. ``kernel`` and ``ledger`` are lost when the power goes off."""
 
     address: str
     kernel: FakeKernel = field(default_factory=FakeKernel)
@@ -81,7 +72,7 @@ class Machine:
 
 
 class Machines:
-    """All machines, their servers, and whether one reaches another.
+    """All machines and their servers.
 
     Attributes:
         by_address: The machines that run daemons.
@@ -106,7 +97,6 @@ class Machines:
         self.version += 1
 
     def serve(self, backend: BackendKey, *, on: bool) -> None:
-        """Start a server, or end it."""
         (self.servers.add if on else self.servers.discard)(backend)
         self.version += 1
 
@@ -137,7 +127,6 @@ class _Checks:
         return min((*asks, *(at for at, _ in self._answers.values())), default=math.inf)
 
     def watch(self, targets: Mapping[BackendKey, Target], now: float) -> None:
-        """Replace the set of targets."""
         for key in [key for key, (target, *_) in self._watched.items() if targets.get(key) != target]:
             del self._watched[key]
             self._answers.pop(key, None)
@@ -351,13 +340,7 @@ class BalancerCore(StoreCore):
 
 
 class Balancers(StoreCores):
-    """A factory of :class:`BalancerCore`.
-
-    Attributes:
-        machines: The machines that the cores run on.
-        options: The reconciler options of every node.
-        changed_keys: The changed store keys that each node has yet to process.
-    """
+    """A factory of :class:`BalancerCore`. ``changed_keys`` holds the store keys that each node has yet to process."""
 
     def __init__(self, seed: int) -> None:
         super().__init__(seed, fates=("now",))

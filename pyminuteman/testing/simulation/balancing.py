@@ -25,7 +25,6 @@ _CHECK_SECONDS: Final = 0.1
 _SETTLED_SECONDS: Final = 8.0
 """The time for health checks to decide and propagate after a start or repair."""
 _FAULT_SECONDS: Final = 10.0
-"""The duration of a fault."""
 _QUIET_SECONDS: Final = 70.0
 """After this time without a fault, whatever was held back or leased is settled too."""
 
@@ -41,8 +40,6 @@ class Outcome:
 
 
 class _World:
-    """The simulation of one seed."""
-
     def __init__(self, seed: int) -> None:
         self.rng = seeded("balancing", seed)
         self.cores = Balancers(seed)
@@ -164,7 +161,6 @@ class _World:
         return mend
 
     def server_dies(self) -> Callable[[], None]:
-        """One server ends, on a machine with a daemon or without."""
         machines = self.cores.machines
         victim = self.rng.choice(sorted(machines.servers))
         self.log(f"the server at {victim} ends")

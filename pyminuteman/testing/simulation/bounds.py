@@ -1,16 +1,16 @@
 """The time bounds that the checkers enforce, computed from the protocol's constants.
 
-Pure. The formulas follow what :mod:`pyminuteman.membership.failure_detector` promises at its top; no figure is a matter of taste.
+Pure. The formulas follow the rules at the top of :mod:`pyminuteman.membership.failure_detector`.
 With ``T`` the heartbeat interval, ``j`` its jitter, ``t`` an answer's timeout, ``d`` the slowest datagram, ``w`` how late a timer
 may fire:
 
-- **suspected**: a victim was heard ``d`` before its death at the latest from its last heartbeat, is overdue ``T (1 + j) + t``
+- **suspected**: a victim's last heartbeat arrives at most ``d`` after its death. It is overdue ``T (1 + j) + t``
   later, and silent on all paths after another ``t``. Two timers may be late by ``w``. Where at least three neighbours of one node
   die together, it doubts itself first, which costs ``2 t (1 + k)`` for ``k`` dead. The news then takes ``h`` hops of the urgent
   batch and ``d`` each.
 - **down**: ``down_after_seconds`` more.
-- **never down**: a frozen process is suspected two least timeouts after it froze at the earliest, and down ``down_after_seconds``
-  later, unless the news that it is back gets there first.
+- **never down**: a paused process is suspected no sooner than two minimum timeouts into the pause, and is down
+  ``down_after_seconds`` later, unless its refutation arrives first.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """A node's own clock: it starts anywhere, runs a little fast or slow, and its wall clock may be wrong.
 
-Pure. No two nodes may compare their clocks, and a core that did would be found out here: the offsets differ in every run.
+Pure. Nodes must not compare their clocks; the offsets differ in every run, to expose a core that does.
 """
 
 from __future__ import annotations
@@ -31,7 +31,6 @@ class Clock:
 
     @classmethod
     def drawn(cls, faults: Faults, rng: random.Random) -> Clock:
-        """Draw a random clock within the limits of ``faults``."""
         return cls(
             offset=rng.uniform(0.0, _OFFSET_MAX),
             rate=1.0 + faults.clock_drift * rng.uniform(-1.0, 1.0),

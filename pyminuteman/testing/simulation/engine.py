@@ -1,9 +1,9 @@
 """The simulation's deterministic event loop.
 
-A heap holds what happens next, as (time, counter, action, arguments); the counter keeps the order of what happens at the same time.
-Nothing here looks at a clock, at the hash of anything, or at randomness that the seed did not give, so a seed is a run.
+Events are in a heap, as (time, counter, action, arguments); the counter orders simultaneous ones. Nothing depends on a real
+clock, on hash order or on unseeded randomness, so the seed determines the run.
 
-1. A node is called when a datagram reaches it and when what it asked for is due, and its effects are carried out at once. Time
+1. A node is called when a datagram reaches it and when its timer is due, and its effects are carried out at once. Time
    passes only on the network, in timers that fire late, and where a process is paused.
 2. A node has one valid wake in the heap. When it wants an earlier one, that is added and the old one goes stale; when it wants a
    later one, the old one comes up, finds nothing due, and is put back.

@@ -78,11 +78,11 @@ class Figures:
         down: From the deaths until survivors marked each victim down.
         joined: From the start of a new node until the others saw it alive.
         multicast: From the sending of a packet until its delivery.
-        findings: What was wrong.
+        findings: The checkers' findings.
         cold_seconds: From the start of the first until everybody knew everybody; None after a warm start.
         cold_bytes: What each node sent meanwhile, on average.
         memory_bytes: Resident memory per node.
-        cpu_seconds: What the run cost.
+        cpu_seconds: The processor time used.
     """
 
     nodes: int
@@ -100,8 +100,6 @@ class Figures:
 
 
 class _Stopwatch:
-    """Records the times of notifications by type, since the last reset."""
-
     def __init__(self) -> None:
         self.began = 0.0
         self.times: dict[type[object], list[float]] = {}

@@ -73,10 +73,10 @@ class Parcel(NamedTuple):
     """A datagram or stream message in flight.
 
     Attributes:
-        boot: Names the process that sent it.
+        boot: The sending process's boot id.
         payload: Bytes; or, where the codec is left out, the sender and the messages themselves.
         size: Bytes on the wire, Ethernet's header included.
-        stream: The process at the other end when it goes over TCP: with that process it ends. None for a datagram.
+        stream: The receiving process of a TCP message, which no successor gets. None for a datagram.
     """
 
     boot: bytes
@@ -109,7 +109,7 @@ class Host:
     Attributes:
         index: Its number, from 0.
         name: For people: ``n01`` and so on.
-        endpoint: Where whatever runs here is reached.
+        endpoint: The endpoint of each of its processes.
         clock: Its clock, which goes on while no process runs.
         protocol: Lowest and highest protocol version that its next process speaks.
         keys: Numbers of the keys that it has on disk, the one to seal with first; none where nothing is sealed.
@@ -134,14 +134,11 @@ class Process:
     """One run of a node, from start to exit. Times are simulation seconds.
 
     Attributes:
-        host: Where it runs.
         name: The host's, with a prime for each time that the host lost its disk.
         node: The core.
-        id: The node's id.
         epoch: Its epoch at start.
-        boot: Names this process to those who receive from it.
+        boot: Its boot id, by which receivers identify it.
         ring: Its keyring, if traffic is sealed.
-        started_at: When it was started.
         ended_at: When it died or was stopped; None while it lives.
         left_at: When it left gracefully, if it did.
         pauses: When it did not run: from and to (infinity while it lasts).

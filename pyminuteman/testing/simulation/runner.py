@@ -34,7 +34,6 @@ class Outcome:
     """The result of a run.
 
     Attributes:
-        scenario: What was run.
         findings: The violations found.
         story: The last lines of what happened.
         digest: A hash over the whole story and all traffic: equal runs have equal ones.
@@ -144,8 +143,6 @@ def _play(world: Simulation, act: Iterable[Operation], name: str, bounds: Bounds
 
 
 class _StatusChanges:
-    """Records every change of member status."""
-
     def __init__(self) -> None:
         self.seen: list[str] = []
 

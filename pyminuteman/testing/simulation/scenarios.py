@@ -80,7 +80,6 @@ class _Draw:
         return Bounds(self.config, CLEAN, self.nodes)
 
     def hosts(self, max_count: int, min_count: int = 1) -> tuple[int, ...]:
-        """A sorted random sample of hosts."""
         number = self.rng.randint(min(min_count, self.nodes - 2), max(min_count, min(max_count, self.nodes - 2)))
         return tuple(sorted(self.rng.sample(range(self.nodes), number)))
 
@@ -130,7 +129,7 @@ def _deaths(draw: _Draw) -> tuple[Faults, _Acts]:
 
 
 def _restarts(draw: _Draw) -> tuple[Faults, _Acts]:
-    """Restarts so fast that nobody noticed the death, with and without the disk; goodbyes; rolling restarts."""
+    """Restarts too fast to be noticed, with and without the disk; rolling restarts; graceful leaves."""
     acts: _Acts = []
     acts.append([Restart(draw.at(), host, draw.rng.random() < 0.6) for host in draw.hosts(4)] + draw.use())  # noqa: PLR2004
     pace = draw.rng.choice((0.3, 0.6))
@@ -141,7 +140,7 @@ def _restarts(draw: _Draw) -> tuple[Faults, _Acts]:
 
 
 def _pauses(draw: _Draw) -> tuple[Faults, _Acts]:
-    """Freezes, short and long, of one and of several."""
+    """Short and long pauses, of one node and of several."""
     bounds = draw.bounds
     acts: _Acts = []
     short = round(draw.rng.uniform(0.02, bounds.forgiven_pause), 3)
@@ -213,7 +212,6 @@ def _keys(draw: _Draw) -> tuple[Faults, _Acts]:
 
 
 def _chaos(draw: _Draw) -> tuple[Faults, _Acts]:
-    """Everything at once."""
     faults = replace(
         CLEAN,
         loss=draw.rng.choice((0.0, 0.02, 0.1)),

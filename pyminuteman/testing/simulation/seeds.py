@@ -6,5 +6,5 @@ from random import Random
 
 
 def seeded(use: str, *numbers: int) -> Random:
-    """The stream of that use. Python hashes texts for this in a way that does not differ between processes."""
+    """The random stream for one use. ``Random`` hashes a string seed the same way in every process."""
     return Random(" ".join((use, *map(str, numbers))))  # noqa: S311 - a simulation must be reproducible

@@ -1,11 +1,11 @@
 """Shares identical member tables between nodes, so that ten thousand fit in one machine's memory.
 
-A node of 10,000 knows 10,000 others, a kilobyte and a half each; in one process that would be 150 GB. Nearly all of it is the same
-for everybody. After a warm start one node, the model, is given everybody's record; the tables of all the others become layers over
-its own (:class:`~pyminuteman.testing.simulation.layered.Layered`), and only what they learn later is theirs. The trees that say who
-is reachable may be rooted anywhere, since links are symmetric: all are rooted at the model, and held as differences.
+Each of 10,000 nodes knows 10,000 others at 1.5 kB each: 150 GB in one process, nearly all of it identical. In a warm start one
+node, the model, gets every record. The others' tables become layers over the model's
+(:class:`~pyminuteman.testing.simulation.layered.Layered`) and hold only what they learn later. Links are symmetric, so a
+reachability tree may have any root: all are rooted at the model, and stored as differences.
 
-This reaches into the core, deliberately and only here: it changes where things are kept, and not what is done with them.
+Only this module reaches into the core's private state. It changes where data is kept, not how it is used.
 ``tests/simulation/test_shared_tables.py`` compares it with clusters that share nothing.
 """
 # ruff: noqa: SLF001
@@ -76,8 +76,6 @@ class _SharedReachability(Reachability):
 
 
 class _SharedRoutes(Routes):
-    """Routes that use the shared tree cache."""
-
     trees: _Trees
 
     def tree(self, root: NodeId) -> dict[NodeId, NodeId]:

@@ -46,8 +46,6 @@ _KEYS: Final = 6
 
 @dataclass(slots=True)
 class _Disk:
-    """The contents of one node's database."""
-
     logs: list[tuple[NodeId, int, int, int, dict[str, tuple[int, bytes]]]]
     states: list[tuple[SharedKey, State]]
 

@@ -53,7 +53,6 @@ class Truth:
 
     # -- recording -----------------------------------------------------------------------------------------------------
     def changed(self, what: str, hosts: tuple[Host, ...]) -> None:
-        """Record a disturbance."""
         now = self._world.now
         self.disturbances.append(Disturbance(now, what, hosts))
         if what in ("cut", "heal"):
@@ -75,7 +74,6 @@ class Truth:
 
     # -- now -----------------------------------------------------------------------------------------------------------
     def healthy(self) -> list[Process]:
-        """The running processes that are not paused and have not left."""
         return [process for process in self._world.processes if not process.paused and process.left_at is None]
 
     def links(self) -> dict[NodeId, frozenset[NodeId]]:
@@ -115,12 +113,12 @@ class Truth:
 
     @staticmethod
     def ran(process: Process, since: float, until: float) -> bool:
-        """Whether a process ran all of that time: started before, neither dead nor gone after it, never frozen."""
+        """Whether a process ran throughout this interval, without a pause and without leaving."""
         ended = math.inf if process.ended_at is None else process.ended_at
         left = math.inf if process.left_at is None else process.left_at
         return process.started_at <= since and min(ended, left) > until and not Truth.frozen(process, since, until)
 
     def life_of(self, node: NodeId, epoch: int) -> Process | None:
-        """The process that had that id and epoch when it started, or raised it to that later."""
+        """The process that had this id and epoch, from its start or after raising its epoch."""
         processes = [life for life in self._world.lives.get(node, ()) if life.epoch <= epoch]
         return processes[-1] if processes else None

@@ -20,7 +20,7 @@ from pyminuteman.sources.mesos_vips import vips_of
 from pyminuteman.vips.model import BackendKey, VIPKey
 
 _FIRST_CHECK_SECONDS: Final = 5.0
-"""After a change of its leader, until Marathon has asked every task once more (``HealthCheck.DefaultFirstHealthCheckAfter``)."""
+"""The time a new Marathon leader takes to check every task again (``HealthCheck.DefaultFirstHealthCheckAfter``)."""
 
 
 class VIPSource(Protocol):
@@ -107,7 +107,7 @@ class Documents:
 
 
 class Marathon:
-    """Apps with a health check. Its results are in the memory of the leader."""
+    """Marathon apps with a health check, whose results are lost when the leader changes."""
 
     def __init__(self, name: str, vips: dict[VIPKey, tuple[BackendKey, ...]]) -> None:
         self.name, self.vips, self.is_readable = name, vips, True
@@ -171,7 +171,7 @@ _LONG_AGO_SECONDS: Final = 100_000.0
 
 
 class Consul:
-    """Services whose VIPs are mapped by the operators, and a token that may lose what it may see."""
+    """Consul services with VIPs mapped by the operator, read with a token that may lose its access."""
 
     def __init__(self, name: str, vips: dict[VIPKey, tuple[BackendKey, ...]]) -> None:
         self.name, self.vips, self.is_readable = name, vips, True

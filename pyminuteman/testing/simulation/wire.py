@@ -1,8 +1,8 @@
 """Simulated wires: they encode messages, enforce the datagram size and count bytes.
 
 :class:`CodecWire` leaves out only the sealing, which costs more than everything else; :class:`SealedWire` has that too.
-:class:`ObjectWire` hands the messages over as they are, for clusters of ten thousand. Every wire speaks to each node in the highest
-protocol version that both know, and to one whose version it does not know in its own lowest, as the driver does.
+:class:`ObjectWire` hands the messages over as they are, for clusters of ten thousand. As in the driver, a node uses the
+highest protocol version that both ends know, or its own lowest while the receiver's is unknown.
 """
 
 from __future__ import annotations
@@ -78,7 +78,7 @@ class CodecWire:
 
 
 class ObjectWire:
-    """Messages are handed over as they are, and their size on the wire is estimated: for speed where numbers are large.
+    """A fast wire for large clusters: messages are passed as objects, and their size is estimated.
 
     The estimate is that of the codec for the first message of each type and number of elements.
     """

@@ -37,7 +37,7 @@ GOODBYE_PAUSE_SECONDS = 0.04
 
 
 class CoreFactory(Protocol):
-    """Makes the core of a node: :class:`~pyminuteman.membership.node.MembershipNode` itself, as a rule."""
+    """A factory of a node's core, usually :class:`~pyminuteman.membership.node.MembershipNode` itself."""
 
     def __call__(self, me: Record, *, config: MembershipConfig, rng: random.Random, wall_offset: float) -> Core: ...
 
@@ -48,7 +48,7 @@ class Simulation(Engine):
     Args:
         seed: Determines the run, together with the other arguments.
         nodes: How many hosts there are from the start. More come with :meth:`add_host`.
-        start_within_seconds: They start one by one within this time, the first of them first; None: none is started.
+        start_within_seconds: The hosts start in order, spread over this time; None starts none.
         faults: How bad the network and the clocks are.
         config: The constants of every node.
         wire: The message encoding; the real codec by default.
@@ -103,7 +103,6 @@ class Simulation(Engine):
         return [host.process for host in self.hosts if host.process is not None]
 
     def tell(self, who: str, what: str) -> None:
-        """Add a line to the story."""
         self.story.tell(self.now, who, what)
 
     def name_of(self, node: NodeId) -> str:
