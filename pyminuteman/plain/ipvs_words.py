@@ -38,7 +38,7 @@ def flags_of(scheduler: str) -> dict[str, ServiceFlags]:
 
 
 def flag_names(scheduler: str, flags: ServiceFlags) -> list[str]:
-    """``["ops", "mh-port"]``: every flag, unlike ipvsadm's listing, which leaves out a third one of ``sh`` and ``mh``."""
+    """The names of all set flags, such as ``["ops", "mh-port"]``. ipvsadm's listing omits ``flag-3`` of ``sh`` and ``mh``."""
     return [name for name, flag in flags_of(scheduler).items() if flags & flag]
 
 

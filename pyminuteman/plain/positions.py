@@ -14,7 +14,7 @@ from typing import Final
 from pyminuteman.plain.fields import Place
 
 Lines = Mapping[Place, int]
-"""Places in the data to lines, counted from 1."""
+"""The line number of each place in the data, counted from 1."""
 
 _KEY: Final = re.compile(r"""\s*(?:([A-Za-z0-9_-]+)|"((?:[^"\\]|\\.)*)"|'([^']*)')\s*(\.)?""")
 _TOML_TOKEN: Final = re.compile(
@@ -98,7 +98,7 @@ def _keys(text: str) -> list[str]:
 def json_lines(text: str) -> Lines:
     """The lines of the keys and array elements of a valid JSON text."""
     lines: dict[Place, int] = {}
-    stack: list[str | int] = []  # the key or index that each open object or array has come to
+    stack: list[str | int] = []  # the current key or index of each open object or array
     line = 1
     key = ""
     for match in _JSON_TOKEN.finditer(text):

@@ -1,7 +1,7 @@
 """Settings as fields of dataclasses, each with its reader beside its default and its docstring. Pure.
 
-A reader takes a value of TOML, or the text of an environment variable. It raises :class:`~pyminuteman.plain.fields.Invalid`, which names the
-place, what is there and what is accepted.
+A reader takes a TOML value, or the text of an environment variable. It raises :class:`~pyminuteman.plain.fields.Invalid`,
+which names the place, the given value and the accepted ones.
 """
 
 from __future__ import annotations
@@ -135,7 +135,7 @@ def decimal(low: float, high: float) -> Reader:
 
 
 def path(*, optional: bool = False) -> Reader:
-    """An absolute path; where it is optional, empty is None."""
+    """An absolute path. If ``optional``, an empty string gives None."""
 
     def read(value: Any, place: Place) -> Path | None:
         string: str = _typed(value, place, str).strip()
@@ -157,7 +157,7 @@ def parsed(parse: Callable[[str], Any], title: str, accepted: str = "", *, examp
         title: A short description of the accepted values.
         accepted: That description for errors; if empty, the message from ``parse`` is used.
         example: Appended to the message from ``parse``.
-        optional: Empty is None.
+        optional: An empty string gives None.
     """
 
     def read(value: Any, place: Place) -> Any:
@@ -179,7 +179,7 @@ def _cut(reason: str) -> str:
 
 
 def endpoint(port: int, *, optional: bool = False) -> Reader:
-    """``ADDRESS:PORT``; ``port`` is the default."""
+    """``ADDRESS:PORT``; ``port`` is the default port."""
     accepted = f"ADDRESS:PORT, such as 10.0.0.1:{port} or [fd00::1]:{port}"
     return parsed(partial(Endpoint.parse, default_port=port), "ADDRESS:PORT", accepted, optional=optional)
 
@@ -197,7 +197,7 @@ def _address(text: str) -> str:
 
 
 address: Final = parsed(_address, "an IP address", "an IP address")
-"""An IP address; comes out canonical."""
+"""An IP address, converted to canonical form."""
 
 
 def _network(text: str) -> str:
@@ -223,7 +223,6 @@ def _url(text: str) -> str:
 
 
 url: Final = parsed(_url, "a URL", "a URL, such as http://10.0.0.1:2379")
-"""An http or https URL."""
 
 
 def _host_name(text: str) -> str:
@@ -234,7 +233,7 @@ def _host_name(text: str) -> str:
 
 
 host_name: Final = parsed(_host_name, "a DNS name", "a DNS name, such as l4lb.minuteman.internal")
-"""A DNS name; comes out in lower case, without a dot at its end."""
+"""A DNS name, converted to lower case without a trailing dot."""
 
 
 def _read_port_range(value: Any, place: Place) -> tuple[int, int]:
@@ -298,4 +297,4 @@ def _pairs(raw: str) -> object:
 strings: Final = Reader(
     _strings, _pairs, {"type": "object", "title": "a table of strings", "additionalProperties": {"type": "string"}}
 )
-"""A table of strings, in the order of their names; outside of files ``NAME=VALUE,NAME=VALUE``."""
+"""A table of strings, sorted by name; outside of files ``NAME=VALUE,NAME=VALUE``."""

@@ -22,11 +22,7 @@ _TOML_WHERE: Final = re.compile(r"(.*) \(at line (\d+), column (\d+)\)", re.DOTA
 
 
 def decode(raw: bytes, shown: str) -> str:
-    """The text of a file: UTF-8, or what its byte order mark says.
-
-    Raises:
-        ConfigurationError: It is not text; the line is named.
-    """
+    """Decode a file as UTF-8, or by its byte order mark. Raise ConfigurationError, with the line, if it is not text."""
     try:
         text = encodings.decode(raw)
     except UnicodeDecodeError as error:
@@ -57,7 +53,6 @@ def parse(kind: str, text: str, shown: str) -> Any:
 
 
 def _with_hint(reason: str, text: str, line: int) -> str:
-    """Append a hint about a recognised mistake, or else the offending line."""
     if hint := strangers.recognised(text, line):
         return f"{reason}; {hint}"
     lines = text.split("\n")
@@ -71,7 +66,7 @@ def lines_of(kind: str, text: str) -> Lines:
 
 
 def key_with_line(lines: Lines, place: Place) -> str:
-    """``line 3 (service[0].port)``; without the line when it is not known. For the ``key`` of errors."""
+    """The ``key`` of a ConfigurationError: ``line 3 (service[0].port)``, or only the path if the line is unknown."""
     line, where = closest_line(lines, place), place_text(place)
     return f"line {line} ({where})" if line else where
 

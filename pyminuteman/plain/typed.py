@@ -48,7 +48,7 @@ def word(text: str) -> str:
 
 
 def whole(value: object) -> int | None:
-    """A whole number: 8080, ``"8080"`` as templates write it, 8080.0 as some JSON has it."""
+    """A whole number: 8080, ``"8080"`` (from templates) or 8080.0 (from some JSON writers)."""
     if isinstance(value, str):
         text = value.strip()
         return int(text) if text.isascii() and text.isdigit() and len(text) <= _DIGITS_MAX else None
