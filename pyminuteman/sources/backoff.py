@@ -15,11 +15,7 @@ _DOUBLINGS_MAX: Final = 63
 
 @dataclass(frozen=True, slots=True)
 class Backoff:
-    """Waits between attempts, in seconds.
-
-    Attributes:
-        first_seconds: The wait after the first failure, before jitter; above 0.
-        most_seconds: No wait is longer; not below ``first_seconds``.
+    """Delays between attempts: ``first_seconds`` (before jitter) after the first failure, at most ``most_seconds``.
 
     Raises:
         ValueError: A value is out of range.

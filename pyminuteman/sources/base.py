@@ -76,7 +76,7 @@ class SourceState:
     def of_places(
         cls, described: Iterable[tuple[str, VIP]], problems: Iterable[SourceProblem], unknown: Iterable[VIPKey | None]
     ) -> Self:
-        """Like :meth:`of`, for VIPs with the file or key that describes them. Of two places with one VIP, the first wins."""
+        """Like :meth:`of`, for pairs of a location (file or key) and a VIP. For a duplicate VIP the first wins."""
         owners: dict[VIPKey, str] = {}
         vips: list[VIP] = []
         all_problems, all_unknown = list(problems), set(unknown)
@@ -104,11 +104,9 @@ class SourceStatus:
     counters: dict[str, int] = field(default_factory=dict)
 
     def good(self, now: float) -> None:
-        """Record a successful read."""
         self.last_good_at, self.failing_since, self.failures, self.reason = now, None, 0, ""
 
     def failed(self, now: float, reason: str) -> None:
-        """Record a failed read."""
         self.failing_since = now if self.failing_since is None else self.failing_since
         self.failures += 1
         self.reason = reason
@@ -147,7 +145,7 @@ class LatestState:
         """How many states were never read."""
 
     def put(self, state: SourceState) -> bool:
-        """Offer a state; False when the reader has it already, or is about to."""
+        """Offer a state; return False if it equals the previous one."""
         waiting = self._next
         if state == (self._delivered if waiting is None else waiting):
             return False
@@ -208,10 +206,10 @@ async def poll(
         fetch: Returns a complete state, or None if unchanged; it enforces its own deadline. A
             :class:`~pyminuteman.errors.MinutemanError` is recorded in ``status`` and retried after the back-off, or after its
             ``retry_after_seconds`` if longer (up to :data:`RETRY_AFTER_MAX_SECONDS`). Other exceptions propagate.
-        latest: Where states go.
-        status: Kept up to date; its counters ``fetches``, ``states`` and ``failures`` are counted here.
+        latest: Receives the states.
+        status: Updated in place, including its counters ``fetches``, ``states`` and ``failures``.
         interval_seconds: Pause between fetches, shortened by up to 10 % so that nodes drift apart.
-        backoff: After failures.
+        backoff: The delays after failures.
         random: For the jitter.
     """
     counters = status.counters

@@ -120,7 +120,7 @@ class _Memory:
     catalog: dict[str, frozenset[str]] = field(default_factory=dict)
     seen: dict[str, VisibleInstances] = field(default_factory=dict)
     sidecars: set[str] = field(default_factory=set)
-    """Services of the catalog that are proxies of others, and claim nothing."""
+    """Services in the catalog that are proxies for others; their tags are ignored."""
     last: SourceState = field(default_factory=SourceState)
     host_names: HostNames = field(default_factory=HostNames)
 
@@ -226,7 +226,6 @@ class _Run:
             self._wake()
 
     def _update_watches(self, nursery: trio.Nursery) -> None:
-        """Start and stop watches to match the mapped and tagged services."""
         sidecars = self._memory.sidecars
         claiming = sorted(name for name, tags in self._memory.catalog.items() if is_claimed(tags) and name not in sidecars)
         wanted = list(dict.fromkeys([*sorted(self._documents), *claiming]))

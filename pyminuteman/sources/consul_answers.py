@@ -80,7 +80,6 @@ class QueryIndex:
         return True
 
     def reset(self) -> None:
-        """Make the next query non-blocking."""
         self.index = 0
 
 
@@ -234,7 +233,7 @@ def _is_name(text: str) -> bool:
 
 
 def _or(value: object, default: object) -> object:
-    """Consul writes null for what is empty."""
+    """Replace null, which Consul sends for empty lists and objects."""
     return default if value is None else value
 
 

@@ -66,9 +66,9 @@ class ConsulOptions:
 
     @property
     def worst_state(self) -> str:
-        """The worst state that a check of a backend may be in."""
+        """The worst check state that a backend may have."""
         return "critical" if self.keep_critical else "warning" if self.keep_warning else "passing"
 
     def documents(self) -> dict[str, Mapping[str, object]]:
-        """Services and the documents of their VIPs."""
+        """The VIP document of each mapped service."""
         return {name: vip_document(vip) if isinstance(vip, str) else vip for name, vip in self.services.items()}

@@ -38,7 +38,6 @@ class Answer:
     """A response from Consul.
 
     Attributes:
-        body: JSON.
         index: ``X-Consul-Index``.
         is_whole: False if ACLs filtered the results; None if unknown. An agent that answers from its own view
             (``use_streaming_backend``, on by default) never reports filtering (``HealthView.Result``).
@@ -50,7 +49,7 @@ class Answer:
 
 
 class _RateLimiter:
-    """A token bucket of size two, as Consul's "Blocking Queries" advises: one change arrives at once, churn is polled."""
+    """A token bucket of size two, as Consul's "Blocking Queries" advises: it delays churn, but not a single change."""
 
     def __init__(self, seconds: float) -> None:
         self._seconds = seconds

@@ -53,10 +53,10 @@ def assemble(
     Args:
         mapped: Services and the documents of their VIPs, without backends.
         catalog: Services and all their tags, with the prefix.
-        instances: Of every service that is mapped or claims a VIP.
+        instances: The instances of every service that is mapped or claims a VIP.
         with_agents: Whether a backend is reachable only while its node is.
-        last: The state before.
-        hidden: Services with hidden instances.
+        last: The previous state.
+        hidden: Services with instances that are hidden by ACLs or unresolved.
     """
     claims = _Claims(with_agents=with_agents, hidden=hidden)
     for service in sorted(mapped):
@@ -106,8 +106,6 @@ class _Claims:
 
 
 class _ServiceTags:
-    """A service's tags and its previous VIPs."""
-
     def __init__(self, service: str, tags: Iterable[str], instances: Sequence[Instance], before: Iterable[VIP]) -> None:
         self._service = service
         self._tags = sorted(tags)

@@ -52,7 +52,7 @@ def claimed_key(tag: str) -> VIPKey:
 
 
 def vip_document(text: str, framework: str = FRAMEWORK) -> dict[str, object]:
-    """The document of a VIP, without backends, that a tag writes as ``tcp://11.0.0.1:80`` or ``udp://NAME:53``."""
+    """Convert ``tcp://11.0.0.1:80`` or ``udp://NAME:53`` to a VIP document without backends."""
     scheme, _, rest = text.partition("://")
     host, _, port = rest.rpartition(":")
     if not host or _ADDRESS_SIGNS.issuperset(host) or _is_endpoint(rest):

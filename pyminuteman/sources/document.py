@@ -43,9 +43,9 @@ DOCUMENT_MAX_BYTES: Final = 64 << 20
 """Size limit for documents received over the network."""
 DRAIN_SECONDS_MAX: Final = 86400
 VIPS_MAX: Final = 100_000
-"""VIPs of one document: more than one kernel is asked to hold. A tenth of it, with five backends each, is read in two seconds (JSON)."""
+"""Per document; more than one kernel needs. Reading a tenth of it, with five backends each, takes two seconds as JSON."""
 BACKENDS_MAX: Final = 10_000
-"""Backends of one VIP."""
+"""Per VIP."""
 
 KEYS: Final[Mapping[str, frozenset[str]]] = {
     "": frozenset({"version", "vip"}),
@@ -57,7 +57,7 @@ KEYS: Final[Mapping[str, frozenset[str]]] = {
     ),
     "backend": frozenset({"address", "port", "weight", "agent", "local"}),
 }
-"""The keys of each kind of table; no others are taken. Those of ``persistence`` are :data:`PERSISTENCE_KEYS`."""
+"""The allowed keys of each kind of table. Those of ``persistence`` are :data:`PERSISTENCE_KEYS`."""
 
 _PORTS: Final = (1, 65535)
 _FORWARDS: Final = {
@@ -72,13 +72,7 @@ _ADDRESS_SIGNS: Final = frozenset("0123456789abcdefABCDEF.:[]")
 
 @dataclass(frozen=True, slots=True)
 class Fault:
-    """A VIP that was left out.
-
-    Attributes:
-        place: Where in the document.
-        reason: What is wrong with it, and what is accepted.
-        key: The VIP's key; None if that is invalid too.
-    """
+    """An invalid VIP that was skipped. ``key`` is None if the VIP's key is invalid too."""
 
     place: Place
     reason: str
@@ -108,15 +102,9 @@ def parse_vip(document: object, where: str) -> VIP:
 def parse_vip_with(
     document: Mapping[str, object], backends: Sequence[tuple[str, Mapping[str, object]]], problems: list[SourceProblem]
 ) -> VIP:
-    """Parse a VIP, skipping invalid backends.
+    """Parse a VIP from a document without backends, and pairs of location and backend.
 
-    Args:
-        document: The VIP without its backends.
-        backends: Pairs of location and backend.
-        problems: Receives an entry for each skipped backend.
-
-    Raises:
-        SourceError: The VIP itself is invalid.
+    Invalid backends are skipped and appended to ``problems``. Raises SourceError if the VIP itself is invalid.
     """
     try:
         return parse_vip({**document, "backend": [row for _, row in backends]}, "")
@@ -196,10 +184,7 @@ def until_right(key: VIPKey | None) -> str:
 def keep_last_good(vips: Iterable[VIP], wrong: Iterable[VIPKey | None], previous: Iterable[VIP]) -> tuple[VIP, ...]:
     """Fill in invalid VIPs from the previous state, so that a typo removes nothing.
 
-    Args:
-        vips: The valid VIPs.
-        wrong: Keys of the invalid ones. If it contains None, every previous VIP that is now missing is kept.
-        previous: The document's previous VIPs, if any.
+    ``wrong`` holds the keys of the invalid VIPs. If it contains None, every previous VIP that is now missing is kept.
     """
     before, faulty = {vip.key: vip for vip in previous}, set(wrong)
     kept = {key: vip for key, vip in before.items() if key in faulty or None in faulty}
@@ -260,7 +245,6 @@ def _key_by_name(row: Mapping[str, Any], place: Place) -> VIPKey:
 
 
 def _key_by_address(listen: str) -> VIPKey:
-    """Parse ``tcp://11.0.0.1:80``, or raise ValueError."""
     scheme, _, rest = listen.partition("://")
     protocol = PROTOCOLS.get(typed.word(scheme))
     if protocol is None or not rest:

@@ -53,11 +53,11 @@ class EtcdSource:
         Args:
             endpoints: URLs of the cluster's members, such as ``http://127.0.0.1:2379``.
             prefix: Key prefix, such as ``/minuteman/vips/``. A trailing ``/`` is added if missing.
-            options: How to reach them.
+            options: TLS, token and timeout settings.
             credentials: For an etcd with authentication.
             random: For the jitter.
             settle_seconds: Minimum interval between states; changes in between are batched.
-            backoff: After failures.
+            backoff: The delays after failures.
             idle_seconds: See :mod:`pyminuteman.etcd.mirror`.
 
         Raises:

@@ -3,7 +3,7 @@
 1. A file is read only when complete: after it was closed or moved into place, or has been unchanged for a moment.
 2. An unreadable file keeps its last good content and blocks removals (:attr:`SourceState.unknown`). The status names the
    invalid line, and other files still apply.
-3. Files are merged in name order, so the same files always give the same state.
+3. Files are merged in name order, so the same files always give the same state. Of duplicate VIPs the first wins.
 
 Reading and parsing happen in a thread: 10,000 VIPs with five backends each take three seconds as TOML, half of it as JSON.
 """
@@ -34,7 +34,7 @@ from pyminuteman.vips.model import VIP, VIPKey
 
 FORMATS: Final = ("toml", "json")
 FILE_MAX_BYTES: Final = 64 << 20
-"""Largest file: 100,000 VIPs with five backends each have about half of it."""
+"""100,000 VIPs with five backends each take about half of this."""
 FILES_MAX: Final = 4096
 """Limit on the matching files in a directory."""
 _SETTLE_SECONDS: Final = 0.25
@@ -79,7 +79,7 @@ class FileReading:
 
 
 Interpret = Callable[[str, Path], FileReading]
-"""A parser of a file's text and path; raises ConfigurationError if the whole text is invalid."""
+"""A parser that takes a file's text and path; raises ConfigurationError if the whole text is invalid."""
 
 
 def read_text_as(kind: str, text: str, path: Path) -> FileReading:
@@ -104,7 +104,7 @@ def read_text_as(kind: str, text: str, path: Path) -> FileReading:
 
 @dataclass(frozen=True, slots=True)
 class _Content:
-    """The content of one file that is in effect."""
+    """The current content of one file, or its last valid one."""
 
     stamp: tuple[int, ...] = ()
     """The stat fingerprint; empty to force a read at the next scan."""
@@ -124,7 +124,6 @@ class _Content:
 
     @property
     def complaint(self) -> str:
-        """The error and its consequence; empty without an error."""
         if not self.error:
             return ""
         if self.ever_good:
@@ -148,7 +147,7 @@ class FileSource:
     """VIPs in a file, or in all ``*.toml`` and ``*.json`` of a directory; hidden files are ignored.
 
     Args:
-        path: The file or directory. It need not be there yet, and may be replaced.
+        path: The file or directory. It need not exist yet, and may be replaced.
         kind: Format of a single file, one of :data:`FORMATS`; empty to detect it.
         name: The source's name; ``file:PATH`` by default.
         interpret: A parser for another format.
@@ -208,7 +207,6 @@ class FileSource:
                 changes.everything = True
 
     def _directory(self) -> Path:
-        """The directory to watch: the path itself, or its parent."""
         return self.path if os.path.isdir(self.path) else self.path.parent  # noqa: PTH112 - Path.is_dir raises on EACCES
 
     def _failed(self, reason: str) -> None:
@@ -216,7 +214,6 @@ class FileSource:
         self.status.failed(trio.current_time(), reason)
 
     def _publish(self, latest: LatestState, scan: _Scan, *, published: bool) -> bool:
-        """Update the status, and offer the state if there is one."""
         self.status.counters["looks"] += 1
         self.status.counters["files_read"] += scan.files_read
         errors = [f"{path}: {content.complaint}" for path, content in scan.contents.items() if content.error]
@@ -356,7 +353,6 @@ def _read_bytes(path: Path) -> tuple[tuple[int, ...], bytes]:
 
 
 def _merge(contents: Mapping[str, _Content]) -> SourceState:
-    """Merge the files; for a duplicate VIP the first in name order wins."""
     problems: list[SourceProblem] = []
     unknown: set[VIPKey | None] = set()
     for path, content in contents.items():

@@ -11,7 +11,6 @@ from pyminuteman.addresses import HostPort
 from pyminuteman.lookup import addresses_of
 
 REFRESH_SECONDS: Final = 30.0
-"""Refresh interval."""
 _DEADLINE_SECONDS: Final = 3.0
 """Deadline per round, so that a silent name server does not delay the state for longer."""
 _THREADS: Final = 8
@@ -19,7 +18,7 @@ _THREADS: Final = 8
 
 
 class HostNames:
-    """The address of each name. One that cannot be looked up keeps the address that it had."""
+    """A cache of one address per host name. A failed lookup keeps the previous address."""
 
     def __init__(self) -> None:
         self._addresses: dict[str, str] = {}

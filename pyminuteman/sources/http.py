@@ -31,13 +31,8 @@ _NOT_MODIFIED: Final = 304
 class HttpSource:
     """A source that polls a JSON document of VIPs.
 
-    Args:
-        url: ``https://host/vips.json``; a query is sent as it is, and is never shown.
-        options: How to reach the server.
-        interval_seconds: From one answer to the next request, above 0.
-        deadline_seconds: For one attempt as a whole.
-        backoff: After failures.
-        random: For the jitter; seeded by the system unless given.
+    A query in ``url`` is sent unchanged, and is never shown. ``interval_seconds`` (above 0) is the pause between a response
+    and the next request; ``deadline_seconds`` limits a whole attempt.
 
     Raises:
         ConfigurationError: The URL or a TLS file is invalid.
@@ -77,8 +72,6 @@ class HttpSource:
 
 
 class _Poller:
-    """One reader's view of the document."""
-
     def __init__(self, source: HttpSource) -> None:
         self._source = source
         self._client: HttpClient | None = None

@@ -61,7 +61,7 @@ class Event(NamedTuple):
 
 
 def parse_events(buffer: bytes) -> Iterator[Event]:
-    """The records of one read."""
+    """Parse the buffer of one read from an inotify descriptor."""
     at = 0
     while at < len(buffer):
         watch, mask, _cookie, size = _HEADER.unpack_from(buffer, at)
@@ -97,11 +97,10 @@ class Inotify:
         return _checked(libc().inotify_add_watch(self._descriptor, os.fsencode(path), ctypes.c_uint32(mask)), str(path))
 
     def remove(self, watch: int) -> None:
-        """End a watch; one that has ended by itself is no error."""
+        """Remove a watch. It is no error if the kernel has already removed it."""
         libc().inotify_rm_watch(self._descriptor, watch)
 
     async def read(self) -> list[Event]:
-        """Wait for one or more events."""
         while True:
             await trio.lowlevel.wait_readable(self._descriptor)
             try:
@@ -136,11 +135,10 @@ class Changes:
 
 
 class DirectoryWatch:
-    """Waits for something to change in a directory, which may come, go and be replaced. A context manager.
+    """A watch on a directory, which may be created, deleted or replaced at any time. A context manager.
 
     Attributes:
-        directory: Its path.
-        overflows: How often the kernel's queue ran over.
+        overflows: How often the kernel's queue overflowed.
         unwatched: The error that prevents watching, so that the caller has to poll; otherwise empty.
     """
 

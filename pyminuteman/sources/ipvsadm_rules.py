@@ -24,7 +24,7 @@ from pyminuteman.vips.model import VIP, WEIGHT_MAX, Backend, InvalidVIPError, VI
 
 
 def ipvsadm_rules_source(path: Path | str) -> FileSource:
-    """VIPs from that rules file; or from all ``*.rules`` of that directory."""
+    """Create a source for a rules file, or for all ``*.rules`` in a directory."""
     absolute = Path(path).absolute()
     return FileSource(absolute, name=f"ipvsadm:{absolute}", interpret=read_rules, suffixes=(".rules",))
 

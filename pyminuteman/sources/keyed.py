@@ -16,7 +16,7 @@ from pyminuteman.vips.model import VIP, VIPKey
 
 
 class KeyedVIPs:
-    """VIPs by the keys that describe them. Empty at first."""
+    """The VIPs in a key-value store, updated incrementally."""
 
     def __init__(self) -> None:
         self._vips: dict[bytes, VIP] = {}

@@ -155,7 +155,7 @@ class MarathonSource(TaskSource[MarathonOptions]):
             except MinutemanError as error:
                 _log.info("%s: %s", self.name, error)
             self._attached = False
-            self._refresh.set()  # polls go by the shorter interval from now on
+            self._refresh.set()  # switch to the shorter polling interval
             self.status.counters["stream_failures"] += 1
             failures = 1 if self.status.counters["events"] > before else failures + 1
             await trio.sleep(self._backoff.wait_seconds(failures, self._random))

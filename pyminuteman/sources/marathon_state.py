@@ -6,8 +6,8 @@
 3. A task's host ports match the app's port definitions by position. During a deployment a task may have fewer; it is then not a
    backend for the rest.
 
-Labels of ports stand in ``portDefinitions`` (host network), ``portMappings`` (of the container, or before Marathon 1.5 of Docker) or
-``ipAddress.discovery.ports`` (before 1.5, an address for each task); labels of apps are the task labels of Mesos.
+Port labels are in ``portDefinitions`` (host network), ``container.portMappings`` (``container.docker.portMappings`` before
+Marathon 1.5) or ``ipAddress.discovery.ports`` (IP per task, before 1.5). App labels are read like Mesos task labels.
 Source: Marathon's REST API (``/v2/apps``) and its documents "Ports" and "Networking", 0.13 to 1.9.
 """
 
@@ -40,7 +40,7 @@ from pyminuteman.verdict import Verdict
 from pyminuteman.vips.labels import InvalidLabelError, LabelProblem, LabelVIP, TaskVIP, parse_protocol
 
 _PORTS_MAX: Final = 1000
-"""Ports that one app may have."""
+"""Per app."""
 _CHECKS_MAX: Final = 100
 _GRACE_SECONDS: Final = 300.0
 """The default grace period (``HealthCheck.DefaultGracePeriod``)."""
@@ -60,8 +60,6 @@ class _AppPort:
 
 @dataclass(frozen=True, slots=True)
 class _App:
-    """The properties that all tasks of an app share."""
-
     name: str
     runtime: Runtime
     on_host_network: bool
@@ -98,7 +96,7 @@ class MarathonState:
         self._labels: dict[LabelPlace, str] = {}
         self._tasks: list[tuple[str, TaskDescription, TaskStatus, TaskPhase]] = []
         self.odd = 0
-        """Tasks without id or host; they are left out."""
+        """The number of tasks skipped for lack of an id or host."""
         for row in rows(apps):
             reader = LabelReader((framework, text(row.get("id"))), self._before.labels, legacy=legacy)
             app = _app(row, reader)
@@ -140,15 +138,13 @@ class MarathonState:
 
     @property
     def unresolved(self) -> set[str]:
-        """Hostnames of agents that are to be looked up."""
+        """Agent hostnames that need resolving."""
         return {host for host, *_ in self._tasks if address(host) is None}
 
     def tasks(self, addresses: Mapping[str, str], now: float = -inf) -> list[Task]:
-        """Every task whose agent's address is known, in the order of their ids.
+        """Return the tasks whose agent's address is known, sorted by id.
 
-        Args:
-            addresses: Resolved addresses, by hostname.
-            now: Unix time; by default every task counts as new.
+        ``addresses`` is keyed by hostname. ``now`` is Unix time; by default every task counts as new.
         """
         tasks = []
         for host, description, status, phase in self._tasks:
@@ -170,7 +166,7 @@ class MarathonState:
         )
 
     def __len__(self) -> int:
-        """How many tasks there are, with a known address or not."""
+        """The number of tasks, including those whose agent is unresolved."""
         return len(self._tasks)
 
 
@@ -224,7 +220,7 @@ def _checks(value: object) -> list[Mapping[str, Any]]:
 
 
 def _first_result_seconds(check: Mapping[str, Any]) -> float:
-    """Failures in the grace period do not count, so the first result may be that of the check after it."""
+    """Time until the first check after the grace period, in which failures do not count."""
     grace = number(check.get("gracePeriodSeconds"))
     delay, interval, timeout = (number(check.get(f"{name}Seconds")) or 0.0 for name in ("delay", "interval", "timeout"))
     return max(_GRACE_SECONDS if grace is None else grace, delay) + interval + timeout
@@ -273,7 +269,7 @@ def _app(row: Mapping[str, Any], reader: LabelReader) -> _App:
 
 
 def _definitions(row: Mapping[str, Any]) -> list[Mapping[str, Any]]:
-    """``portDefinitions``; before Marathon 1.0 only numbers."""
+    """The port definitions. Before Marathon 1.0 there is only a list of numbers, ``ports``."""
     definitions = rows(row.get("portDefinitions"))
     return definitions or [{"port": number} for number in _numbers(row.get("ports"))]
 
@@ -290,7 +286,7 @@ def _ports(
         except InvalidLabelError as error:
             problems.append(LabelProblem(f"port {at}", str(error), lost=lost(parsed.vips)))
         name = text(entry.get("name")) or "default"
-        own = port(entry.get(number)) if number != "port" else None  # the port of a definition is that of a load balancer
+        own = port(entry.get(number)) if number != "port" else None  # a definition's "port" is for load balancers
         yield _AppPort(tuple(dict.fromkeys(protocols)), name, own, on_host(entry), parsed.vips)
 
 

@@ -34,13 +34,13 @@ from pyminuteman.sources.recordio import RECORD_MAX_BYTES, RecordDecoder
 _API: Final = "/api/v1"
 _HEARTBEATS_MISSED: Final = 3
 _SETTLE_SECONDS: Final = 0.1
-"""Events that come together are published together: a deployment sends hundreds."""
+"""Minimum interval between states: a deployment sends hundreds of events."""
 _IDLE_SHARE: Final = 4
 """Rest this many times as long as publishing took, so that it uses at most a fifth of the time."""
 _LOOK_UP_SECONDS: Final = 10.0
 """Retry interval for unresolved agent names."""
 _STREAM_WAIT_SECONDS: Final = 3600.0
-"""Longer than any watchdog, which is what ends a silent stream."""
+"""Longer than any watchdog deadline, so that the watchdog ends a silent stream."""
 
 
 class MesosMode(Enum):
@@ -56,7 +56,6 @@ class MesosOptions(TaskSourceOptions):
     """Options of the Mesos source. ``urls`` lists the agent (``http://127.0.0.1:5051``) or all masters (port 5050).
 
     Attributes:
-        mode: The API to read.
         agents_seconds: How long to wait for the agents of a new leader.
         tasks_seconds: How long to wait for their tasks after that.
     """
@@ -146,7 +145,7 @@ class MesosSource(TaskSource[MesosOptions]):
 
 
 class _Stream:
-    """The stream of events of the leading master, opened again whenever it ends."""
+    """The leading master's event stream, reopened whenever it ends."""
 
     def __init__(self, source: MesosSource, servers: Servers, latest: LatestState) -> None:
         self._source = source

@@ -38,7 +38,7 @@ def number(value: object) -> float | None:
 
 
 def port(value: object) -> int | None:
-    """A port from 1 to 65535; 0 stands for none, as Marathon has it."""
+    """A port from 1 to 65535. Marathon writes 0 for no port."""
     parsed = number(value)
     return int(parsed) if parsed is not None and parsed.is_integer() and 0 < parsed <= _PORT_MAX else None
 

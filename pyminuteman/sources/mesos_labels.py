@@ -33,7 +33,6 @@ class LabelReader:
         self.valid: list[tuple[LabelPlace, str]] = []
 
     def of_task(self, labels: Iterable[tuple[str, str]]) -> TaskLabels:
-        """The labels of the task or app itself."""
         read = read_task_labels(labels, legacy=self.legacy, last=lambda key: self._last.get((*self._owner, "", key)))
         self.valid += [((*self._owner, "", key), value) for key, value in read.valid]
         return read

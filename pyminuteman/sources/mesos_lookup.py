@@ -20,14 +20,11 @@ _FAILURE_KEPT_SECONDS: Final = 10.0
 
 
 class HostAddresses:
-    """A cache of resolved host names.
-
-    Args:
-        deadline_seconds: How long a look-up of all names together may take.
+    """A cache of resolved host names. ``deadline_seconds`` limits each call of :meth:`look_up` as a whole.
 
     Attributes:
-        failures: Look-ups that gave nothing.
-        several: Names that have more than one address.
+        failures: The number of lookups that found no address.
+        several: The number of lookups that found more than one.
     """
 
     def __init__(self, deadline_seconds: float = 5.0) -> None:

@@ -25,7 +25,7 @@ def check_times(times: Mapping[str, float], *, poll: str, after: float | None, p
     Args:
         times: Values by option name, including ``retry_most_seconds`` and the one named by ``poll``.
         poll: The option that is also the first back-off.
-        after: Outage after which the state is withdrawn; None for never.
+        after: Length of an outage after which the state is withdrawn; None for never.
         poll_seconds: The normal polling interval.
 
     Raises:

@@ -1,7 +1,7 @@
-"""Finds the leader among several servers, and follows redirects to those that are configured.
+"""Finds the leader among several servers.
 
-Otherwise anyone who can answer for a master could send us, and our token, anywhere. Other redirects are reported, since they
-suggest that the configuration lacks a server.
+Redirects are followed only to configured servers, or anyone who can answer for a master could send us, and our token,
+anywhere. Other redirects are reported, since they suggest that the configuration lacks a server.
 """
 
 from __future__ import annotations
@@ -29,10 +29,7 @@ _IN_THREAD_BYTES: Final = 256 << 10
 class Servers:
     """Clients of redundant servers, with failover. An async context manager.
 
-    Args:
-        urls: One or more base URLs.
-        options: How to reach them.
-        key: The name of the option that the URLs came from, for errors.
+    ``key`` names the option that the URLs came from, for errors.
 
     Raises:
         ConfigurationError: There is no URL, or one is invalid or repeated.
@@ -57,7 +54,6 @@ class Servers:
         await self._stack.aclose()
 
     def __str__(self) -> str:
-        """The current server's URL."""
         return without_secrets(self._clients[self._at].base_url)
 
     @asynccontextmanager

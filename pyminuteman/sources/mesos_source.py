@@ -32,7 +32,7 @@ class TaskSourceOptions:
 
     Attributes:
         urls: The servers, spelled as their redirects name them.
-        http: How to reach them; Mesos's tokens need ``token_scheme="token="``.
+        http: Mesos's tokens need ``token_scheme="token="``.
         poll_seconds: Pause between a response and the next request.
         retry_most_seconds: Maximum back-off.
         deadline_seconds: For a whole response, and for the start of a Mesos stream.
@@ -69,7 +69,7 @@ OptionsT = TypeVar("OptionsT", bound=TaskSourceOptions)
 
 
 def shared_options(spec: SourceSpec, default: TaskSourceOptions) -> dict[str, Any]:
-    """The options of a specification that mean the same for Mesos and Marathon. Apply them with the others: they limit each other."""
+    """Read the options that Mesos and Marathon share. Apply them in one step with the others, as they constrain each other."""
     return {
         "http": spec.http(token_scheme="token="),  # noqa: S106 - no secret
         "deadline_seconds": spec.seconds("deadline", default.deadline_seconds, 0.1),
@@ -107,7 +107,6 @@ class TaskSource(ABC, Generic[OptionsT]):
     async def _run(self, latest: LatestState) -> None: ...
 
     async def _build_state(self, tasks: list[Task]) -> SourceState:
-        """Build the VIPs in a thread, then update the counters and log new warnings."""
         options = self.options
         tasks = [task for task in tasks if options.agent in {"", task.agent}]
         result = await trio.to_thread.run_sync(partial(vips_of, tasks, ipv6=options.ipv6, settings=options.settings))

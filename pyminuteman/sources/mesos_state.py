@@ -229,7 +229,7 @@ class MesosState:
         if record is None:
             self._count("update of an unknown task")  # an ended task: its agent resends until acknowledged
             return False
-        # The status is the one that is being acknowledged just now; the state of the event is the latest (DCOS_OSS-3539).
+        # The event has the latest state; its status may be an older one that awaits acknowledgement (DCOS_OSS-3539).
         phase = task_phase(body.get("state") or status.get("state"))
         if phase is TaskPhase.ENDED:
             del self._records[record.description.key]
@@ -248,7 +248,7 @@ class MesosState:
 
     @property
     def unresolved(self) -> set[str]:
-        """Hostnames of agents that are to be looked up."""
+        """Agent hostnames that need resolving."""
         return {agent.hostname for agent in self._agents.values() if agent.address is None and agent.hostname}
 
     def resolve(self, addresses: Mapping[str, str]) -> None:
@@ -259,7 +259,7 @@ class MesosState:
 
     @property
     def waiting(self) -> int:
-        """Tasks that are parked: the name of their framework or the address of their agent is not known."""
+        """The number of parked tasks: those whose framework's name or agent's address is unknown."""
         return sum(not self._is_known(record) for record in self._records.values())
 
     def _is_known(self, record: _Record) -> bool:
@@ -267,11 +267,7 @@ class MesosState:
         return record.description.key.framework_id in self._frameworks and agent is not None and agent.address is not None
 
     def tasks(self, now: float = -inf) -> list[Task]:
-        """Return the tasks that are not parked, in no order. Unchanged tasks come from a cache.
-
-        Args:
-            now: Unix time; by default every task counts as new.
-        """
+        """Return the tasks that are not parked, in no order. ``now`` is Unix time; by default every task counts as new."""
         tasks = []
         for key, record in self._records.items():
             agent = self._agents.get(record.description.agent_id)

@@ -27,8 +27,7 @@ class TaskStatus:
     Attributes:
         timestamp: Unix time on the sender's clock.
         healthy: The health check's result; None without one.
-        addresses: Where the container is; empty when not known.
-        mappings: Ports of the host that lead to it.
+        addresses: The container's IP addresses; empty if unknown.
         running_since: Time of the first TASK_RUNNING; infinity if there was none.
         addresses_before: The previous addresses, if they differed.
     """
@@ -63,7 +62,7 @@ def newest_status(statuses: Sequence[Mapping[str, Any]]) -> TaskStatus:
 
 
 def port_mappings(value: object) -> list[PortMapping]:
-    """``port_mappings`` of a container or of its network."""
+    """Parse the ``port_mappings`` of a container or of its network."""
     mappings = []
     for row in rows(value):
         container, host = port(row.get("container_port")), port(row.get("host_port"))

@@ -3,7 +3,7 @@
 An invalid label or port is skipped and reported (:attr:`TaskDescription.problems`). A task with a health check waits until its
 first result is overdue, and then takes connections anyway, because results can be lost.
 
-The rules are dcos-net's; ``docs/labels.md`` has them, and the few places where they differ.
+The rules follow dcos-net; ``docs/labels.md`` lists them and the few differences.
 """
 
 from __future__ import annotations
@@ -31,9 +31,9 @@ from pyminuteman.vips.labels import (
 )
 
 _ENDED: Final = frozenset({"FINISHED", "FAILED", "KILLED", "LOST", "ERROR", "DROPPED", "GONE", "GONE_BY_OPERATOR"})
-"""``TaskState`` in mesos.proto: those that are terminal."""
+"""The terminal values of ``TaskState`` (mesos.proto)."""
 _RANGES_MAX: Final = 4096
-"""Ranges of ports that one task may hold."""
+"""Port ranges per task."""
 _CHECK_SECONDS: Final = {"delay_seconds": 15.0, "grace_period_seconds": 10.0, "interval_seconds": 10.0, "timeout_seconds": 20.0}
 """``HealthCheck`` defaults (mesos.proto)."""
 
@@ -72,10 +72,8 @@ class TaskPort:
     """A port of a task.
 
     Attributes:
-        protocol: TCP or UDP.
         port: The container port; None if unknown.
         host_port: The mapped host port; None without a mapping.
-        name: As its framework calls it.
         vips: The VIPs that its labels claim.
     """
 
@@ -100,7 +98,7 @@ class TaskDescription:
     ports: tuple[TaskPort, ...]
     mappings: tuple[PortMapping, ...]
     resource_ports: tuple[tuple[int, int], ...]
-    """Ranges, both ends included, in their order."""
+    """Inclusive ranges, in the order that Mesos lists them."""
     labels: tuple[TaskVIP, ...]
     problems: tuple[LabelProblem, ...]
     has_own_address: bool = False
@@ -117,7 +115,7 @@ class Task:
 
     Attributes:
         agent: Address of its agent.
-        addresses: Where the container is; the agent's address when it shares its network.
+        addresses: The container's IP addresses; the agent's address on the host network.
         healthy: None if unknown or unchecked; False also while it waits for its first result.
         waits_until: The Unix time when that wait ends; None if it is not waiting.
     """
@@ -173,10 +171,7 @@ def describe(
 ) -> TaskDescription | None:
     """Parse a task from ``/state`` or the operator API; None if it lacks a task id or framework id.
 
-    Args:
-        task: The object.
-        legacy: Whether labels are read by Minuteman's rules.
-        last: The last valid label values, which tasks of the same name share.
+    ``legacy`` reads labels by Minuteman's rules. ``last`` holds the last valid label values, shared by tasks of the same name.
     """
     key = TaskKey(identity(task.get("framework_id")), identity(task.get("task_id")) or identity(task.get("id")))
     if not all(key):
@@ -295,7 +290,8 @@ def resolve(  # noqa: PLR0917 - what a task is made of
     """Combine a task's description and status with its framework's name and agent's address; ``now`` is Unix time."""
     addresses = status.addresses or ((agent,) if description.on_host_network else ())
     if description.has_own_address and agent in addresses:
-        # An agent fills in its own address where a status names none (Slave::_statusUpdate), as those of Docker's health checks once did.
+        # An agent puts its own address into a status that has none (Slave::_statusUpdate). Statuses from Docker health
+        # checks used to have none.
         addresses = status.addresses_before if agent not in status.addresses_before else ()
     ports, problems = _label_ports(description)
     mappings = description.mappings
@@ -352,7 +348,7 @@ def _nth(ranges: Sequence[tuple[int, int]], index: int) -> int | None:
 
 
 def _merge(entry: TaskPort, mappings: Sequence[PortMapping]) -> TaskPort:
-    """Fill in what the mappings know of a port."""
+    """Complete a port from the mapping that matches it."""
     for mapping in mappings:
         if mapping.protocol is entry.protocol and (
             (entry.host_port is None and entry.port == mapping.container_port) or entry.host_port == mapping.host_port

@@ -23,7 +23,7 @@ class TaskVIPs:
     """The VIPs that tasks claim.
 
     Attributes:
-        vips: In the order of their keys.
+        vips: Sorted by key.
         problems: Skipped items, sorted by location.
         warnings: Labels that were accepted but should be rewritten, sorted likewise.
         unknown: VIPs that have only unusable claims; see :attr:`~pyminuteman.sources.base.SourceState.unknown`.
@@ -58,13 +58,7 @@ class _Claim:
 
 
 def vips_of(tasks: Iterable[Task], *, ipv6: bool = True, settings: VIPSettings | None = None) -> TaskVIPs:
-    """Build the VIPs of these tasks.
-
-    Args:
-        tasks: In any order. Tasks that are not :attr:`Task.is_present` are ignored.
-        ipv6: Whether IPv6 is taken, as VIPs and as backends.
-        settings: Load-balancing settings of all VIPs.
-    """
+    """Build the VIPs of the tasks that are :attr:`Task.is_present`. Without ``ipv6``, IPv6 VIPs and backends are left out."""
     claims = _Claims(ipv6=ipv6)
     for task in tasks:
         if task.is_present:

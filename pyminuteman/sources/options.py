@@ -69,9 +69,9 @@ class SourceSpec:
     """A parsed source specification. Its accessors raise ConfigurationError for an invalid option.
 
     Attributes:
-        kind: ``file``.
+        kind: The part before the colon, such as ``file``.
         place: The text between the kind and the options; the whole URL for ``http``.
-        options: By name, decoded.
+        options: The percent-decoded values, by name.
     """
 
     kind: str
@@ -84,7 +84,7 @@ class SourceSpec:
         return ConfigurationError(None, f"source {self.kind}: {what}", reason)
 
     def text(self, name: str, default: str = "") -> str:
-        """Any text."""
+        """A stripped, printable string."""
         self._taken[name] = None
         value = self.options.get(name, default).strip()
         if not value.isprintable():
@@ -92,7 +92,7 @@ class SourceSpec:
         return value
 
     def seconds(self, name: str, default: float, least: float = 0.0, most: float = _SECONDS_MAX) -> float:
-        """A time in seconds."""
+        """A duration such as ``30`` or ``5m``, in seconds."""
         value = self.text(name)
         parsed = typed.seconds(value) if value else default
         if parsed is None or not least <= parsed <= most:
@@ -100,7 +100,6 @@ class SourceSpec:
         return parsed
 
     def number(self, name: str, default: int, least: int, most: int) -> int:
-        """A whole number."""
         value = self.text(name)
         if not value:
             return default

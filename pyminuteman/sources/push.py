@@ -1,4 +1,4 @@
-"""A source that Python code of the same process puts states into. For ``push:`` see ``push_server``."""
+"""A source fed by Python code in the same process. For ``push:`` see ``push_server``."""
 
 from __future__ import annotations
 
@@ -26,13 +26,10 @@ class PushSource:
         self._readers: list[LatestState] = []
 
     def push(self, state: SourceState | Iterable[VIP]) -> bool:
-        """Replace the desired state. Call this from trio; it does not block.
-
-        Returns:
-            Whether it differs from what was desired before.
+        """Replace the desired state, and return whether it changed. Call this from trio; it does not block.
 
         Raises:
-            SourceError: Two VIPs have one key. Nothing was changed.
+            SourceError: Two VIPs have the same key. Nothing was changed.
         """
         check_trio("push")
         if not isinstance(state, SourceState):

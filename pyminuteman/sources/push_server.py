@@ -52,12 +52,10 @@ class PushLimits:
     """The push server's size limits and timeouts.
 
     Attributes:
-        connections: Open at a time; further ones get a 503.
-        header_bytes: Of one request.
-        document_bytes: Of one document.
-        held_bytes: Of all documents that are being received or read at a time; above it, 503.
-        header_seconds: For the headers of a request, from its first byte; of the first one, from the connection.
-        request_seconds: From there to the end of the answer.
+        connections: Concurrent connections; further ones get a 503.
+        held_bytes: Total size of the documents being received or parsed; above it, requests get a 503.
+        header_seconds: Deadline for a request's headers, from its first byte or, for the first request, from connecting.
+        request_seconds: Deadline from the end of the headers to the end of the response.
         idle_seconds: Between two requests.
     """
 
@@ -76,7 +74,7 @@ class PushServer:
     Args:
         place: ``unix:/run/minuteman/push.sock``, or a loopback address and a port: ``127.0.0.1:61422``, ``[::1]:61422``.
         token_file: The bearer token, reread for each request. Required for TCP.
-        limits: Of connections, bytes and seconds.
+        limits: Size limits and timeouts.
         backoff: For retries when listening fails.
 
     Raises:
@@ -159,7 +157,6 @@ class PushServer:
         return await self._take(receive)
 
     def _check(self, scope: Message, headers: dict[bytes, bytes]) -> None:
-        """Reject unauthorised requests, unknown paths and unsupported methods."""
         if b"origin" in headers:
             raise _Refusal(403, "pages in browsers may not push (the request has an Origin)")
         if not isinstance(self.place, Path) and not is_for_loopback(headers.get(b"host", b"").decode("latin-1")):

@@ -1,4 +1,4 @@
-"""RecordIO, the framing of Mesos's streams: the length of a record in decimal, a line feed, the record; and so on.
+"""RecordIO, the framing of Mesos's streams: each record is preceded by its length in decimal and a line feed.
 
 Pure. The output does not depend on chunk boundaries, and at most one record is buffered. An error is final, because record
 boundaries are then unknown.
@@ -87,5 +87,5 @@ class RecordDecoder:
 
 
 def encode_record(record: bytes) -> bytes:
-    """The record as it goes over the wire."""
+    """Prefix a record with its length."""
     return b"%d\n%b" % (len(record), record)

@@ -36,7 +36,7 @@ class ServerEvent:
 
 
 class EventDecoder:
-    """Bytes in, events out.
+    """An incremental decoder of an event stream.
 
     Args:
         event_max: Longest line in bytes, and longest data in characters.

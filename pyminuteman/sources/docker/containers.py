@@ -6,8 +6,8 @@
 4. A container that cannot be inspected keeps its last state, or is UNREAD if it has none.
 5. A stopped container is kept as *leaving* for a while, so that every node can distinguish a stop from a loss.
 
-Sources: the Docker Engine API, 1.41 and its version history up to 1.56 (docs.docker.com/reference/api/engine). Fields that were added
-since are ignored, as it asks of clients.
+Sources: the Docker Engine API, 1.41 and its version history up to 1.56 (docs.docker.com/reference/api/engine). Newer fields
+are ignored, as the API requires of clients.
 """
 
 from __future__ import annotations
@@ -34,22 +34,20 @@ OLDEST: Final[Version] = (1, 24)
 """The first API version with health checks (Docker 1.12, 2016)."""
 NEWEST: Final[Version] = (1, 56)
 CONTAINERS_MAX: Final = 10_000
-"""Containers that ask for VIPs."""
+"""Counts only containers that claim VIPs."""
 _PORTS_MAX: Final = 4096
 _NEVER: Final = "0001-"
 """Prefix of Go's zero time."""
 _START_ACTIONS: Final = frozenset({"start", "restart"})
 _EXIT_ACTIONS: Final = frozenset({"die", "died"})
-"""The latter is Podman's."""
+"""Podman sends ``died``."""
 _NETWORK_ACTIONS: Final = frozenset({"connect", "disconnect"})
-"""Events of networks."""
 _INSPECT_ACTIONS: Final = (
     _START_ACTIONS
     | _EXIT_ACTIONS
     | _NETWORK_ACTIONS
     | {"pause", "unpause", "stop", "destroy", "remove", "rename", "health_status"}
 )
-"""Events that trigger an inspection."""
 _KILL: Final = int(signal.SIGKILL)
 
 
@@ -61,7 +59,7 @@ class Phase(Enum):
     """Received its stop signal, and is finishing its connections."""
     PAUSED = "paused"
     ENDED = "ended"
-    """It may be started again: until it is removed its VIP is there, and refuses connections."""
+    """It may be restarted, so its VIP stays, and refuses connections, until the container is removed."""
     UNREAD = "unread"
     """Not inspected successfully yet."""
 
@@ -78,7 +76,7 @@ class Place(NamedTuple):
     """A container's attachment to a network."""
 
     network: str
-    """The network's id; the engine knows its driver."""
+    """The network's id, a key of :func:`network_drivers`."""
     addresses: tuple[str, ...]
 
 
@@ -90,9 +88,9 @@ class Container:
     """A container that asks for VIPs.
 
     Attributes:
-        mode: Its network: ``host``, ``none``, ``container:ID``, or the name of one.
+        mode: The network mode: ``host``, ``none``, ``container:ID``, or a network's name.
         ports: Exposed ports with their host bindings.
-        health: Good without a check.
+        health: GOOD if it has no health check.
         started_at: Seconds since 1970 by the engine's clock; 0 when that is not known.
         stop_signal: The signal that ``docker stop`` sends.
     """
@@ -110,12 +108,10 @@ class Container:
 
     @property
     def takes_connections(self) -> bool:
-        """Whether it should get new connections."""
         return self.phase is Phase.RUNNING and self.health is Verdict.GOOD
 
     @property
     def has_connections(self) -> bool:
-        """Whether it may have open connections."""
         return self.phase in {Phase.RUNNING, Phase.STOPPING, Phase.PAUSED}
 
 
@@ -184,7 +180,7 @@ def _phase(state: Mapping[str, Any]) -> Phase:
     status = text(state.get("Status"))
     with suppress(ValueError):
         return Phase(status)
-    return Phase.ENDED  # exited, dead, removing; or restarting, which is a wait for the next start
+    return Phase.ENDED  # exited, dead, removing; or restarting, which means waiting for the next start
 
 
 def _health(health: Mapping[str, Any]) -> Verdict:
@@ -223,7 +219,7 @@ def _seconds(value: str) -> float:
 
 
 def signal_number(value: object) -> int | None:
-    """``SIGTERM``, ``TERM``, ``"15"``, 15 or ``SIGRTMIN+3``, as a container's stop signal and the event of a kill have it."""
+    """Parse a container's stop signal or that of a kill event: ``SIGTERM``, ``TERM``, ``"15"``, 15 or ``SIGRTMIN+3``."""
     numeric = typed.whole(value)
     if numeric is not None:
         return numeric

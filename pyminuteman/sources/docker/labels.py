@@ -46,8 +46,8 @@ class LabelGroup:
     Attributes:
         prefix: ``minuteman.`` or ``minuteman.web.``.
         port: The container port as written: ``8080`` or ``53/udp``; empty if unset.
-        weight: Likewise.
-        settings: Likewise, by name.
+        weight: As written; empty if unset.
+        settings: The values as written, by name.
     """
 
     prefix: str
@@ -62,7 +62,7 @@ class ContainerLabels:
     """A container's parsed labels.
 
     Attributes:
-        problems: Labels that are wrong, and why.
+        problems: Pairs of an invalid label's key and the reason.
         is_unclear: An invalid label may refer to any VIP.
         valid: The last valid value of each label.
     """
@@ -150,7 +150,6 @@ class _Reader:
         return LabelGroup(prefix, (*labelled, *listens), values.get("port", ""), values.get("weight", ""), settings)
 
     def _key(self, label: str, value: str) -> VIPKey | None:
-        """Parse a label, falling back to its last valid value."""
         place = (FRAMEWORK, self._name, "", label)
         try:
             key = _parse(label, value)

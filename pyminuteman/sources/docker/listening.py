@@ -19,17 +19,13 @@ from pyminuteman.ipvs.service import Protocol
 from pyminuteman.vips.model import VIP, BackendKey
 
 _CONNECT_SECONDS: Final = 0.2
-"""On one host a connection takes less than a millisecond."""
+"""A connection within one host takes less than a millisecond."""
 _MAX_STARTUP_SECONDS: Final = 300.0
 """After this the server is broken rather than slow to start, and health checks take over."""
 
 
 class Listening:
-    """Tracks which of an engine's backends listen.
-
-    Args:
-        is_here: Whether the engine is local, so that container addresses are reachable.
-    """
+    """Tracks which backends listen. ``is_here``: the engine is local, so container addresses are reachable."""
 
     def __init__(self, *, is_here: bool) -> None:
         self._is_here = is_here

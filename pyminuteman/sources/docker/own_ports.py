@@ -13,7 +13,7 @@ from pyminuteman.vips.model import VIP, Backend, VIPKey
 
 
 def own_ports(vips: Iterable[VIP]) -> tuple[VIP, ...]:
-    """The published ports behind these VIPs, each with the container that it leads to."""
+    """Return one VIP for each published port among these VIPs' backends, with its container as the only backend."""
     targets: dict[VIPKey, Backend] = {}
     for vip in vips:
         for backend in vip.backends:

@@ -3,8 +3,6 @@
 Docker's socket is socket-activated (systemd.socket(5)), so reconnecting would undo ``systemctl stop docker``. dockerd writes
 its pid file, by default next to the socket, before it listens, and removes it last (moby, daemon/command/daemon.go). If no pid
 file was seen, retries go ahead. Reloading our daemon retries at once, in case the file has moved.
-
-A reload of our daemon tries at once: for an engine that has its pid file elsewhere since.
 """
 
 from __future__ import annotations

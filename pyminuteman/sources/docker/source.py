@@ -52,9 +52,9 @@ from pyminuteman.vips.model import BackendKey
 
 SOCKET: Final = "/var/run/docker.sock"
 ANSWER_MAX_BYTES: Final = 64 << 20
-"""A list of 10,000 containers is a fifth of it."""
+"""A list of 10,000 containers takes a fifth of this."""
 EVENT_MAX_BYTES: Final = 1 << 20
-"""An event has all labels of its container."""
+"""An event carries all labels of its container."""
 BACKOFF: Final = Backoff(1.0, 60.0)
 _RECONNECT_SECONDS: Final = 1.0
 """Retry interval for a local socket."""
@@ -70,7 +70,6 @@ _LISTEN_SECONDS: Final = 0.1
 _ACCEPT: Final = {"accept": "application/x-ndjson, application/json"}
 """Since API 1.52 the engine also offers other event framings."""
 _HOSTS_SECONDS: Final = 30.0
-"""Interval for refreshing the host's addresses."""
 _NOT_FOUND: Final = 404
 _TIMEOUTS_PER_RESPONSE: Final = 6.0
 """Deadline of a whole response, as a multiple of the timeout."""
@@ -81,10 +80,9 @@ class DockerOptions:
     """Options of the Docker source.
 
     Attributes:
-        url: ``https://host:2376``; with ``http.unix_socket`` it is only a name.
-        http: How to reach it.
-        hosts: The external addresses of the engine's host, its daemon's first. Empty: this host's outbound addresses, or the
-            URL's host.
+        url: ``https://host:2376``; only a placeholder if ``http.unix_socket`` is set.
+        hosts: The external addresses of the engine's host; the first is that of its minuteman daemon. If empty, this host's
+            outbound addresses or the URL's host are used.
         only_here: Clients are on this host only: containers need not be published.
         silence_seconds: Reopen the stream and list again after this long without an event.
     """
@@ -137,7 +135,6 @@ class DockerSource:
                 await self._memory.pid_file.wait_for_engine(is_ending=isinstance(error, _StreamEndedError))
 
     def wait_seconds(self, failures: int) -> float:
-        """Return the back-off after ``failures`` consecutive failures."""
         return self._backoff.wait_seconds(failures, self._random)
 
 
@@ -181,7 +178,7 @@ class _Memory:
     """Every container has been inspected at least once."""
     published: SourceState = field(default_factory=SourceState)
     has_live_restore: bool = False
-    """The engine is on this host, and its containers run on when it ends."""
+    """The engine is local, and its containers keep running when it exits."""
 
 
 class _Session:
@@ -280,7 +277,7 @@ class _Session:
             self._mark_healthy()
 
     async def _follow_hosts(self) -> None:
-        """The network may come up after us, and addresses change."""
+        """Refresh the host's addresses: the network may come up after the daemon, and addresses change."""
         while not self._options.hosts:
             await trio.sleep(_HOSTS_SECONDS if self._hosts else _HOSTS_SECONDS / 10)
             hosts = await _hosts_of(self._options)
@@ -366,7 +363,6 @@ class _Session:
         return container
 
     async def _json(self, path: str, query: Mapping[str, str] | None = None) -> Any:
-        """GET a JSON document, with a deadline and a size limit."""
         wait = _TIMEOUTS_PER_RESPONSE * self._options.http.timeout_seconds
         body = bytearray()
         with trio.move_on_after(wait) as scope:

@@ -41,7 +41,7 @@ class HostNetwork:
     """The host's network setup, which determines a container's reachable addresses.
 
     Attributes:
-        hosts: The addresses of its host, as others reach it: one, or one of each family.
+        hosts: The host's external addresses, at most one per family.
         drivers: Network drivers, by network id.
         only_here: Clients are on this host only: each container is reached at its own address, published or not.
     """
@@ -74,7 +74,6 @@ class ContainerVIPs:
     def state(
         self, containers: Iterable[Container], host_network: HostNetwork, problems: Iterable[SourceProblem] = ()
     ) -> SourceState:
-        """Build the state for these containers, and include ``problems`` in it."""
         claims = _Claims(host_network, self._last_valid, problems)
         for container in sorted(
             containers, key=lambda container: (not container.has_connections, container.name, container.id)
@@ -206,7 +205,7 @@ def container_port(container: Container, wanted: str, listen: Listen, host_netwo
 
 
 def _is_to_publish(container: Container, host_network: HostNetwork) -> bool:
-    """Whether other hosts can reach nothing but its published ports."""
+    """Whether other hosts can reach the container only through published ports."""
     drivers = {host_network.drivers.get(place.network, "") for place in container.places}
     return container.mode != "host" and not host_network.only_here and bool(drivers) and drivers <= _INSIDE
 

@@ -58,7 +58,7 @@ async def connected(access: Access) -> AsyncIterator[HttpClient]:
 
 @dataclass(frozen=True, slots=True)
 class ServerAccess:
-    """An API server by its URL."""
+    """Access to an API server by its URL."""
 
     url: str
     http: HttpOptions = field(default_factory=HttpOptions)
@@ -101,7 +101,7 @@ class KubeconfigAccess:
     context: str = ""
     timeout_seconds: float = 10.0
     more: tuple[Path, ...] = ()
-    """Further files. The first file that has a current context, or a context, cluster or user of some name, wins."""
+    """Further files to merge. As in ``kubectl``, the first file that defines a name or the current context wins."""
 
     @property
     def name(self) -> str:

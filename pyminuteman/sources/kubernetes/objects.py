@@ -25,7 +25,7 @@ T = TypeVar("T")
 SERVICE_NAME: Final = "kubernetes.io/service-name"
 """The label by which an EndpointSlice belongs to a Service of its namespace."""
 OTHER_PROXY: Final = "service.kubernetes.io/service-proxy-name"
-"""The label that leaves a Service, and its EndpointSlices, to another program than kube-proxy."""
+"""The label that assigns a Service and its EndpointSlices to a proxy other than kube-proxy."""
 HEADLESS: Final = "service.kubernetes.io/headless"
 """The label of EndpointSlices that no proxy needs."""
 _AFFINITY_SECONDS: Final = 10_800
@@ -59,11 +59,7 @@ class Origin(IntEnum):
 
 
 class Listen(NamedTuple):
-    """An address and port of a Service.
-
-    Attributes:
-        is_served: Whether it gets a VIP. If not, it is still reserved for the Service.
-    """
+    """An address and port of a Service. Unless ``is_served``, it gets no VIP but is still reserved for the Service."""
 
     key: VIPKey
     port: PortName
@@ -254,11 +250,7 @@ class Event(NamedTuple, Generic[T]):
 
 
 class WatchError(SourceError):
-    """A watch has ended with an error.
-
-    Attributes:
-        code: The HTTP status that it stands for.
-    """
+    """An ERROR event that ended a watch; ``code`` is its HTTP status."""
 
     def __init__(self, reason: str, code: int) -> None:
         super().__init__(reason)

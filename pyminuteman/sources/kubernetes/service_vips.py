@@ -79,19 +79,18 @@ class ServiceVIPs:
         self._slices = _ObjectCache[Slice]()
         self._kinds: tuple[tuple[str, _ObjectCache[Any]], ...] = (("Service", self._services), ("EndpointSlice", self._slices))
         self._slices_of: dict[Name, dict[Name, Slice]] = {}
-        """By Service."""
+        """EndpointSlices by the name of their Service."""
         self._stale: set[Name] = set()
         """Services to recompute."""
         self._claims: dict[Name, dict[VIPKey, _Claim]] = {}
         self._claimants: dict[VIPKey, set[Name]] = {}
         self._vips: dict[VIPKey, VIP] = {}
-        """In the order of their keys."""
+        """Sorted by key."""
         self._conflicts: dict[VIPKey, list[SourceProblem]] = {}
         self._left_out: dict[Name, list[SourceProblem]] = {}
 
     @property
     def is_complete(self) -> bool:
-        """Whether both kinds have been listed."""
         return all(known.is_listed for _, known in self._kinds)
 
     @property
@@ -169,7 +168,7 @@ class ServiceVIPs:
                 continue
             for address, is_ready in endpoint_slice.endpoints:
                 if (":" in address) == is_ipv6:
-                    # "Endpoints may be duplicated in different EndpointSlices", of which one is older: then either may be right.
+                    # "Endpoints may be duplicated in different EndpointSlices". Either copy may be stale, so ready wins.
                     weights[address, port] = max(weights.get((address, port), 0), int(is_ready))
         backends = tuple(_backend(address, port, weight) for (address, port), weight in weights.items())
         settings = self._settings if service.persistence is None else replace(self._settings, persistence=service.persistence)

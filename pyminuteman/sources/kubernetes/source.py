@@ -47,12 +47,7 @@ _INLINE_OBJECTS: Final = 20
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class KubernetesOptions:
-    """Options of the Kubernetes source.
-
-    Attributes:
-        scheduler: The scheduler of all VIPs.
-        watch_seconds: Minimum duration of a watch before it is renewed.
-    """
+    """Options of the Kubernetes source. A watch lasts at least ``watch_seconds`` before it is renewed."""
 
     scheduler: str = "wlc"
     watch_seconds: float = 300.0
@@ -141,7 +136,6 @@ class _UpdateQueue:
         self.ready.set()
 
     def take(self) -> list[tuple[_Take, Updates[Any], bool]]:
-        """Remove and return all updates."""
         batch, self._pending, self.ready = self._pending, {}, trio.Event()
         return [(take, updates, is_whole) for take, (updates, is_whole) in batch.items()]
 

@@ -49,14 +49,7 @@ _NOT_FOUND: Final = 404
 
 @dataclass(frozen=True, slots=True)
 class Kind(Generic[T]):
-    """A resource type.
-
-    Attributes:
-        what: ``services``.
-        paths: List paths; the first that the server supports is used.
-        query: Extra query parameters.
-        read: Parses an object.
-    """
+    """A resource type, such as ``services``. Of its list ``paths``, the first that the server supports is used."""
 
     what: str
     paths: tuple[str, ...]
@@ -65,17 +58,10 @@ class Kind(Generic[T]):
 
 
 class Watcher(Generic[T]):
-    """Keeps one kind up to date.
+    """Keeps the objects of one kind up to date.
 
-    Args:
-        kind: The resource type.
-        access: Creates the clients.
-        status: Receives counters and failures.
-        failing: Errors by kind, shared by a source's watchers. An empty error means not read yet.
-        on_update: Called with updated objects, and whether they are a full list.
-        watch_seconds: How long a watch lasts, at least; at most twice as long.
-        backoff: After failures.
-        random: For the jitter.
+    ``on_update`` is called with the updated objects, and whether they are a full list. ``failing`` holds the errors by kind,
+    and is shared by a source's watchers; an empty error means not read yet. A watch lasts one to two times ``watch_seconds``.
     """
 
     def __init__(
@@ -102,7 +88,6 @@ class Watcher(Generic[T]):
         """Consecutive failures."""
 
     async def run(self) -> NoReturn:
-        """Read, and read again after failures, until cancelled."""
         counters = self._status.counters
         while True:
             try:
@@ -122,7 +107,6 @@ class Watcher(Generic[T]):
         return f"{self._kind.what}: {error.status}: {message}"[:400] if isinstance(error, HttpError) and message else str(error)
 
     async def _follow(self, client: HttpClient) -> NoReturn:
-        """List and watch until a MinutemanError is raised."""
         while True:
             path, version = await self._list(client)
             begun = trio.current_time()
