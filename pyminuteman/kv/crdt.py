@@ -1,10 +1,10 @@
 """Shared values as delta-state CRDTs: one state for all kinds, one join, and a reader for each kind.
 
 Pure, and immutable. A state is a set of live **dots**, each with one item, and the **context** of all dots it has seen. Every
-change adds one dot at most, and removes dots that its writer has seen. The whole theory is in :meth:`State.join`:
+change adds at most one dot, and removes only dots that its writer has seen. :meth:`State.join` follows these rules:
 
-1. A dot lives in the join if both have it, or if one has it and the other has never seen it. What either has seen and no longer has
-   was removed, and stays so.
+1. A dot survives a join if both states have it, or if one has it and the other has never seen it. A dot that either state has
+   seen and no longer has was removed, and stays removed.
 2. So join is commutative, associative and idempotent, and a delta (the new dot, with the dots that it removes in its context)
    joined to the old state is the new state: a few dozen bytes describe the change.
 3. A removed value leaves an empty set of dots and its context, until the tombstone time is over.
@@ -80,7 +80,6 @@ class State:
     changed_at: int = 0
 
     def join(self, other: State) -> State:
-        """Merge two states."""
         mine, theirs = self.dots, other.dots
         dots = {dot: item for dot, item in mine.items() if dot in theirs or not other.context.has(dot)}
         for dot, item in theirs.items():
@@ -94,7 +93,7 @@ class State:
 
 
 def read(kind: Kind, state: State) -> SharedValue | None:
-    """The value; None when there is none."""
+    """The value of a state; None if it is absent."""
     if not state.dots:
         return None
     if kind is not Kind.MAP:
@@ -129,7 +128,6 @@ class _Writer:
     now: float
 
     def write(self, item: Item, removes: Callable[[Dot, Item], bool]) -> State:
-        """A delta that adds one dot and removes those selected by ``removes``."""
         seen = self.state.context.get(self.actor)
         removed = self.remove(removes).context
         if seen is None:
@@ -145,7 +143,6 @@ class _Writer:
         return State({dot: item}, context, int(self.now))
 
     def remove(self, removes: Callable[[Dot, Item], bool]) -> State:
-        """A delta that removes the selected dots."""
         dots = (dot for dot, item in self.state.dots.items() if removes(dot, item))
         return State({}, Context.of(dots), int(self.now))
 
@@ -187,12 +184,8 @@ class _Writer:
 def change(state: State, operations: Iterable[Operation], *, actor: Actor, floor: int, now: float) -> State:
     """Combine operations, in order, into one delta: ``state.join(delta)`` is the new state.
 
-    Args:
-        state: The current state.
-        operations: Valid for the value's kind (:func:`~pyminuteman.kv.operations.check_operation`).
-        actor: The writer.
-        floor: The highest number that this actor used in a value since forgotten.
-        now: Wall time in seconds.
+    The operations must be valid for the value's kind (:func:`~pyminuteman.kv.operations.check_operation`). ``floor`` is the
+    highest number that this actor used in a value since forgotten. ``now`` is wall time in seconds.
 
     Raises:
         InvalidOperationError: A counter would leave its range.

@@ -110,7 +110,7 @@ class Log:
     # -- writing, by the owner -----------------------------------------------------------------------------------------
 
     def write(self, changes: Iterable[tuple[str, bytes | None]]) -> LogPart | None:
-        """Apply puts and deletes, one version each, skipping no-ops. Return the part to broadcast, or None if nothing changed."""
+        """Apply puts and deletes, one version each, skipping no-ops. Return the part to broadcast; None if nothing changed."""
         low = self.version
         written: list[Change] = []
         for key, value in changes:

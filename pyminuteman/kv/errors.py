@@ -34,7 +34,7 @@ class StoreClosed(StoreError):
 
 
 class StoreUnavailable(StoreError):
-    """The engine cannot be reached, or does not answer in time. The change may or may not have been made: read, and ask again."""
+    """The engine is unreachable or timed out. The change may or may not have been made: read the value, then retry."""
 
 
 class StoreDatabaseError(StoreError):

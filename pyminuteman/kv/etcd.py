@@ -3,7 +3,7 @@
     async with open_etcd_store(["http://10.0.0.1:2379", "http://10.0.0.2:2379"], me) as store:
         await store.put_own("vips/tcp:11.0.0.1:80", b"...")
 
-Besides what :mod:`pyminuteman.kv.store` promises of every engine:
+In addition to the invariants in :mod:`pyminuteman.kv.store`:
 
 1. Reads use a local copy, updated by a watch (:mod:`pyminuteman.etcd.mirror`). While etcd is unreachable the copy is kept and
    :attr:`EtcdStore.problem` is set.
@@ -279,10 +279,10 @@ async def open_etcd_store(
 
     Args:
         endpoints: URLs of the cluster's members, such as ``http://127.0.0.1:2379``.
-        me: This node. Of two processes with one id, the later writes.
-        prefix: The key prefix, unique to the cluster. A ``/`` is added where it does not end with one.
-        limits: The same on all nodes. Leases last for whole seconds, and at least for what the etcd grants (2 to 3 s).
-        options: How to reach the etcd.
+        me: This node's id. If two processes use the same id, only the later one can write.
+        prefix: The key prefix, unique to the cluster. A missing trailing ``/`` is added.
+        limits: The same on all nodes. Leases are rounded up to whole seconds, and to etcd's minimum (2 to 3 s).
+        options: HTTP options for the connections to etcd.
         credentials: For an etcd with authentication.
         random: For reproducible tests.
         idle_seconds: How long a silently dropped connection goes unnoticed.

@@ -27,7 +27,7 @@ from pyminuteman.kv.store import Entry
 
 
 class StoreKeys:
-    """The keys of one store."""
+    """The etcd keys of one store."""
 
     def __init__(self, prefix: str) -> None:
         """``prefix`` must end with ``/``."""
@@ -68,7 +68,7 @@ class StoreKeys:
 
 
 class StoreIndex:
-    """All entries and values that are known."""
+    """The local index of a store's entries and shared values."""
 
     def __init__(self, keys: StoreKeys) -> None:
         self._keys = keys

@@ -67,7 +67,6 @@ class EtcdSession:
         entries_max: int,
         on_commit: Callable[[Sequence[Event]], object],
     ) -> None:
-        """``on_commit`` is called with the events of each committed transaction."""
         self.entries: dict[str, bytes] = {}
         self.problem = "nothing was written to the etcd yet"
         self.writes = self.failures = self.conflicts = self.losses = 0
@@ -153,7 +152,6 @@ class EtcdSession:
                 self.entries.clear()
 
     async def _withdraw(self) -> None:
-        """Delete all entries in one transaction if the token is still ours, then revoke the lease."""
         mine = self._keys.of_owner(self._owner)
         ours = [Compare(self._token_key, self._token.revision)]
         taken = await self._client.transact(ours, [Delete(mine, prefix_end(mine)), Delete(self._token_key)])
@@ -196,7 +194,6 @@ class EtcdSession:
         self._lease, self._ttl, self._is_reconciled = 0, 1, False
 
     def _fail(self, error: EtcdError) -> NoReturn:
-        """Raise StoreUnavailable, and require reconciliation before the next write."""
         self.failures += 1
         self._is_reconciled = False
         self.problem = str(error)
@@ -230,10 +227,7 @@ class EtcdSession:
     async def _write(self, changes: Sequence[Change], compare: Compare | None) -> tuple[bool, KeyValue | None]:
         """Run one transaction. If ``compare`` fails, return False and the key's current value.
 
-        Raises:
-            LeaseGone: Nothing was done.
-            _Overtaken: Nothing was done.
-            EtcdError: It may or may not have been done.
+        After LeaseGone or _TokenChanged nothing was written. After any other EtcdError the outcome is unknown.
         """
         token, mine = self._token.next(), Compare(self._token_key, self._token.revision)
         compares, reads = [mine, *filter(None, [compare])], [Get(self._token_key), *([Get(compare.key)] if compare else [])]
@@ -271,7 +265,6 @@ class EtcdSession:
     # -- reconciliation ------------------------------------------------------------------------------------------------
 
     async def _ensure_reconciled(self) -> None:
-        """Reconcile etcd with :attr:`entries` if they may differ."""
         if self._is_fenced:
             raise StoreUnavailable(f"nothing was changed: {self.problem}")
         for _ in range(_TRIES):

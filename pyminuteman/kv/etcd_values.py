@@ -1,4 +1,4 @@
-"""Shared values as an etcd keeps them, and how they change. Pure.
+"""Shared values in etcd: their encoding and operations. Pure.
 
 etcd serialises all changes, so a value needs no CRDT metadata.
 It is written as JSON, so that people can read it there: a register as base64, a counter as a number, a flag as

@@ -1,6 +1,6 @@
-"""Hashes of rows, buckets and tables that find the differences between two tables; updated with each row. Pure.
+"""Incremental hashes of rows, buckets and tables, for finding the differences between two tables. Pure.
 
-A bucket's hash is the exclusive or of its rows' hashes, so a row is exchanged in constant time and no order matters.
+A bucket's hash is the XOR of its rows' hashes, so replacing a row takes constant time and order does not matter.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from pyminuteman.kv.messages import BUCKETS, HASH_BYTES
 
 
 def hash_of(data: bytes) -> bytes:
-    """``HASH_BYTES`` bytes of hash."""
+    """A hash of ``HASH_BYTES`` bytes."""
     return blake2b(data, digest_size=HASH_BYTES).digest()
 
 
@@ -29,7 +29,7 @@ class BucketHashes:
         self._buckets = [0] * BUCKETS
 
     def toggle(self, bucket: int, row: bytes) -> None:
-        """Add a row, or take it away again, by its hash."""
+        """Add or remove a row, given its hash."""
         self._buckets[bucket] ^= int.from_bytes(row, "big")
 
     @property
@@ -43,7 +43,7 @@ class BucketHashes:
         return b"".join((bucket >> 32).to_bytes(4, "big") for bucket in self._buckets)
 
     def differing(self, summary: bytes) -> tuple[int, ...]:
-        """The buckets in which another's :attr:`summary` differs."""
+        """The buckets in which a peer's :attr:`summary` differs from ours."""
         mine = self.summary
         return tuple(
             bucket for bucket in range(BUCKETS) if mine[4 * bucket : 4 * bucket + 4] != summary[4 * bucket : 4 * bucket + 4]

@@ -21,7 +21,7 @@ among 10,000 states has a chance of one in 10^11, and lasts until the next chang
 
 
 class Change(NamedTuple):
-    """One version of an owner: a value put under a key, or (None) a key deleted."""
+    """One change in an owner's log: a put, or a delete if ``value`` is None."""
 
     version: int
     key: str
@@ -65,7 +65,7 @@ class States:
 
 @dataclass(frozen=True, slots=True)
 class Summary:
-    """Hashes over everything: own entries, shared values. ``HASH_BYTES`` each."""
+    """The root hashes of own entries and of shared values, ``HASH_BYTES`` each."""
 
     own: bytes
     shared: bytes

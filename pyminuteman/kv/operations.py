@@ -1,7 +1,7 @@
 """Kinds, keys and operations of shared values.
 
-Pure. A shared value is identified by its kind *and* its name: two nodes that make ``weights`` of different kinds concurrently
-have made two values, so any two states can be merged. The kinds are those of lashup_kv (Riak's), under the field's names:
+Pure. A shared value is identified by its kind *and* its name: two nodes that concurrently create ``weights`` with different
+kinds have created two values, so any two states can be merged. The kinds are those of lashup_kv (Riak's), by their usual names:
 
 ==========  =====================  ==============================================================  ==========================
  kind        read as                operations                                                      concurrent writes
@@ -55,7 +55,7 @@ class Kind(IntEnum):
 
 
 class SharedKey(NamedTuple):
-    """A shared value, or a field of a map: its kind and its name."""
+    """The key of a shared value or of a map field: its kind and its name."""
 
     kind: Kind
     name: str
@@ -105,7 +105,7 @@ class Assign:
 
 @dataclass(frozen=True, slots=True)
 class Add:
-    """Add to a counter; below zero to subtract."""
+    """Add to a counter; a negative amount subtracts."""
 
     amount: int
 

@@ -5,9 +5,9 @@ Times are seconds of a monotonic clock.
 =========  =======================================================================  =========================================
  state      begins with                                                             its log
 =========  =======================================================================  =========================================
- unknown    nothing                                                                 is not taken; one from disk counts for a lease
- alive      MemberUp; a MemberSuspect changes nothing, nor a MemberUpdated          counts
- away       MemberDown                                                              counts for a lease, then lapses
+ unknown    nothing                                                                 is rejected; one from disk gets a lease
+ alive      MemberUp; MemberSuspect and MemberUpdated change nothing                is valid
+ away       MemberDown                                                              is valid for a lease, then lapses
  left       MemberLeft                                                              lapses at once
 =========  =======================================================================  =========================================
 
@@ -80,7 +80,6 @@ class OwnerLiveness:
             self._unknown[node] = self._lease_time(now)
 
     def forget(self, keep: Container[NodeId]) -> None:
-        """Forget all members except ``keep``."""
         for node in [node for node in self._members if node not in keep]:
             del self._members[node]
 

@@ -63,7 +63,7 @@ class OwnerTable:
         self._by_key: dict[str, dict[NodeId, bytes]] = {}
         self._order = SortedKeys()
         self.count = 0
-        """Entries that are shown."""
+        """The number of visible entries."""
         self.hashes = BucketHashes()
         self.changed: set[str] = set()
         """Keys that changed; the reader empties it."""
@@ -73,7 +73,7 @@ class OwnerTable:
     # -- reading -------------------------------------------------------------------------------------------------------
 
     def log(self, owner: NodeId) -> Log | None:
-        """The log that is shown."""
+        """The owner's visible log, if any."""
         held = self._owners.get(owner)
         return None if held is None else held.shown
 
@@ -91,7 +91,7 @@ class OwnerTable:
         return found
 
     def shown(self) -> Iterator[tuple[NodeId, int]]:
-        """Owners and the epochs of their logs."""
+        """Yield (owner, epoch) for each visible log."""
         for owner, held in self._owners.items():
             if held.shown is not None:
                 yield owner, held.shown.epoch
@@ -103,13 +103,11 @@ class OwnerTable:
     # -- comparing -----------------------------------------------------------------------------------------------------
 
     def rows(self, buckets: Iterable[int]) -> tuple[Row, ...]:
-        """The epoch and version of each log in these buckets."""
         wanted = frozenset(buckets)
         found = (self.row(owner) for owner in sorted(self._owners) if bucket_of(owner) in wanted)
         return tuple(row for row in found if row is not None)
 
     def row(self, owner: NodeId) -> Row | None:
-        """The epoch and version of an owner's newest log, if any."""
         held = self._owners.get(owner)
         log = None if held is None else held.newest
         return None if log is None or log.version == 0 else Row(owner, log.epoch, log.version)
@@ -144,7 +142,7 @@ class OwnerTable:
         return log
 
     def write(self, log: Log, changes: Iterable[tuple[str, bytes | None]]) -> LogPart | None:
-        """Write to our own log, which :meth:`begin` gave."""
+        """Write to our own log, the one returned by :meth:`begin`."""
         part = log.write(changes)
         if part is not None:
             self._index(log.owner, log, {change.key for change in part.changes})

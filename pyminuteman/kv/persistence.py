@@ -124,9 +124,7 @@ class StoreDatabase:
     def _connect(self) -> sqlite3.Connection:
         """Open the database, creating it if missing and replacing it if damaged.
 
-        Raises:
-            _DiskError: It cannot be written to now.
-            StoreDatabaseError: It belongs to another application or a later release.
+        Raises _DiskError if it is unwritable now, and StoreDatabaseError if it is another application's or a later release's.
         """
         try:
             self._path.touch(mode=0o600)
@@ -184,7 +182,7 @@ class StoreDatabase:
             return Stored([], [])
 
     def _set_aside(self, error: Exception) -> None:
-        """Rename a damaged file for later inspection, or raise _DiskError."""
+        """Rename a damaged file, keeping it for inspection."""
         aside = self._path.with_name(f"{self._path.name}.damaged")
         try:
             self._path.replace(aside)

@@ -89,7 +89,6 @@ class Replica:
 
     @property
     def next_wake(self) -> float:
-        """When to call :meth:`wake` next."""
         return min(self._compare_at, self._tick_at)
 
     @property
@@ -135,7 +134,6 @@ class Replica:
             self._compare_soon(now)
 
     def on_membership(self, notification: Notification, now: float) -> list[Output]:
-        """Apply a membership notification."""
         match notification:
             case MemberUp(record) | MemberSuspect(record) | MemberUnheard(record):
                 self.notice(record.id, record.epoch, Presence.ALIVE, now)
@@ -163,7 +161,6 @@ class Replica:
                 self._compare_soon(now)  # a neighbour may already have its log
 
     def forget(self, keep: Container[NodeId]) -> None:
-        """Forget all members except ``keep``."""
         self._liveness.forget(keep)
         self.owners.forget(keep)
 

@@ -74,8 +74,8 @@ class Replication:
         self._asked: dict[NodeId, float] = {}
         self._budget = _ANSWER_BYTES
         self.sync_progress = 0
-        """The initial sync is done at :data:`READY`: after a comparison without differences, or after two, the second made
-        while the first one's repairs were in transit."""
+        """Progress of the initial sync. It reaches :data:`READY` after one comparison without differences, or after two with
+        differences: the first one's repairs are in transit during the second."""
         self.needs_repair = False
         """Whether something is known to be missing; the caller resets it."""
 
@@ -163,7 +163,6 @@ class Replication:
         return outputs
 
     def _may_ask(self, want: LogWant, now: float) -> bool:
-        """Whether to request a log: its owner is valid and no request for it is pending."""
         if want.owner == self._me or not self._liveness.counts(want.owner, want.epoch, now) or want.owner in self._asked:
             return False
         self._asked[want.owner] = now + _ASKED_SECONDS

@@ -2,7 +2,7 @@
 
 Pure. Wall times are seconds since 1970.
 
-1. A state changes by joins alone, so the order in which deltas come, and how often, makes no difference.
+1. A state changes only by joins, so reordered and duplicated deltas make no difference.
 2. A value without live dots is a tombstone. It expires ``tombstone_seconds`` after its last change, by the writer's timestamp,
    so all nodes drop it at about the same time and none accepts it again.
 """
@@ -92,7 +92,6 @@ class SharedTable:
     # -- comparing -----------------------------------------------------------------------------------------------------
 
     def rows(self, buckets: Iterable[int]) -> tuple[SharedRow, ...]:
-        """The hashes of all keys and states in these buckets."""
         wanted = frozenset(buckets)
         return tuple(
             SharedRow(hashed, self._held[key].hash)
@@ -101,7 +100,6 @@ class SharedTable:
         )
 
     def differs(self, row: SharedRow) -> bool:
-        """Whether a peer's row differs from ours."""
         key = self._by_hash.get(row.key)
         return key is None or self._held[key].hash != row.state
 
@@ -172,7 +170,6 @@ class SharedTable:
         return taken
 
     def collect(self, now: float) -> None:
-        """Drop expired tombstones."""
         for key, changed_at in list(self._tombstones.items()):
             if now >= changed_at + self._tombstone_seconds:
                 held = self._held.pop(key)

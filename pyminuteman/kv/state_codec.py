@@ -3,8 +3,8 @@
 Pure. One state has one encoding, so equal states have equal hashes::
 
     state  = [changed_at, [actor...], [dot...]]
-    actor  = [node (16 bytes), epoch, upto, number beyond...]       in order; the numbers in order
-    dot    = [actor's place, number, value, time, kind, field]      in order; without what is 0 or None at its end
+    actor  = [node (16 bytes), epoch, upto, number beyond...]       sorted, and so are the numbers
+    dot    = [actor's index, number, value, time, kind, field]      sorted; trailing 0 and None are omitted
 
 Input from the network or disk is checked against the limits below and the value's kind. Fields added by later versions are
 skipped, so they must stay out of the hashes, or nodes of different versions would exchange the value for ever.

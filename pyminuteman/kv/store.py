@@ -2,15 +2,15 @@
 
 Invariants, of every engine:
 
-1. An **own entry** (owner, key) -> value is written by its owner alone, and seen by all. It goes when its owner deletes it, when the
-   owner leaves, and when the owner was unreachable for :attr:`StoreLimits.lease_seconds`. A deleted entry never comes back, unless
-   its owner puts it again.
+1. An **own entry** (owner, key) -> value is written only by its owner, and seen by all. It is removed when its owner deletes
+   it, leaves, or has been unreachable for :attr:`StoreLimits.lease_seconds`. A deleted entry never comes back, unless its owner
+   puts it again.
 2. A **shared value** may be changed by all nodes concurrently; its kind decides the merge (:mod:`pyminuteman.kv.operations`).
 3. Reading never waits and never fails: it uses a local copy, as fresh as the network allows.
-4. A write that breaks a limit raises a :class:`~pyminuteman.kv.errors.StoreLimitError` where it was called, and changes nothing.
+4. A write that breaks a limit raises a :class:`~pyminuteman.kv.errors.StoreLimitError` in the caller, and changes nothing.
 5. A slow watcher's backlog is bounded: changes are reported as a set of keys, then as "everything".
 
-Keys are 1 to 255 bytes of printable text, as in ``vips/tcp:11.0.0.1:80``; prefixes are plain beginnings of keys.
+Keys are 1 to 255 bytes of printable text, as in ``vips/tcp:11.0.0.1:80``; prefixes are plain string prefixes.
 """
 
 from __future__ import annotations
@@ -142,10 +142,10 @@ class Store(Protocol):
         On return, the gossip engine has applied and sent the changes; etcd has committed them.
 
         Raises:
-            InvalidKeyError: A key is invalid. Nothing was changed, here and below.
-            ValueTooLarge: A value is above ``value_max_bytes``.
-            TooManyKeys: They would be more than ``own_keys_max``, or than ``entries_max`` in all.
-            StoreClosed: The store has ended.
+            InvalidKeyError: A key is invalid. Nothing was changed.
+            ValueTooLarge: A value is above ``value_max_bytes``. Nothing was changed.
+            TooManyKeys: The write would exceed ``own_keys_max`` or ``entries_max``. Nothing was changed.
+            StoreClosed: The store has ended. Nothing was changed.
             StoreUnavailable: The server is unreachable (etcd).
         """
 
@@ -171,17 +171,17 @@ class Store(Protocol):
     # Shared values
 
     async def update(self, key: SharedKey, *operations: Operation) -> SharedValue | None:
-        """Change a shared value, all operations at once and in order; it need not exist.
+        """Apply operations to a shared value, atomically and in order. The value need not exist.
 
         Returns:
             The new local value, as from :meth:`read`.
 
         Raises:
-            InvalidKeyError: The name is invalid. Nothing was changed, here and below.
-            InvalidOperationError: An operation does not apply to this kind.
-            ValueTooLarge: The value would be above ``shared_value_max_bytes``.
-            TooManyKeys: It would be one more than ``shared_keys_max``.
-            StoreClosed: The store has ended.
+            InvalidKeyError: The name is invalid. Nothing was changed.
+            InvalidOperationError: An operation does not apply to this kind. Nothing was changed.
+            ValueTooLarge: The value would be above ``shared_value_max_bytes``. Nothing was changed.
+            TooManyKeys: A new value would exceed ``shared_keys_max``. Nothing was changed.
+            StoreClosed: The store has ended. Nothing was changed.
             StoreUnavailable: The server is unreachable, or every attempt conflicted (etcd).
         """
 
@@ -206,4 +206,4 @@ class Store(Protocol):
         """
 
     def metrics(self) -> dict[str, int | float]:
-        """Plain numbers by name; counters end in ``_total`` and begin at zero with the block. All begin with ``store_``."""
+        """Metrics by name, all prefixed ``store_``. Counters end in ``_total`` and start at zero when the store opens."""

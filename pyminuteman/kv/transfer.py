@@ -1,6 +1,6 @@
 """Exports a store as JSON, and imports it, with either engine.
 
-The document, version 1; bytes are in base64, and everything is in order, so that two exports can be compared::
+Format version 1. Bytes are base64, and everything is sorted so that two exports can be compared::
 
     {"format": "pyminuteman-store", "version": 1,
      "own": {"<owner, 32 hexadecimal digits>": {"<key>": "<base64>"}},
@@ -73,13 +73,10 @@ def export_store(store: Store, prefix: str = "") -> str:
 async def import_store(store: Store, text: str, *, owner: NodeId | None = None) -> Imported:
     """Import an export, overwriting the keys in it and leaving the others alone.
 
-    Args:
-        store: The destination.
-        text: The output of :func:`export_store`.
-        owner: Whose own entries to put as this node's; by default this node's own.
+    The entries exported by ``owner``, by default this node, become this node's own entries.
 
     Raises:
-        ConfigurationError: Not such a document; the key says where. Nothing was changed.
+        ConfigurationError: The text is not a valid export; the error's key says where. Nothing was changed.
         StoreError: As :meth:`~pyminuteman.kv.store.Store.change_own` and ``update`` raise it. Earlier writes remain.
     """
     own, shared = _read(text)

@@ -110,7 +110,7 @@ class GossipStore:
         return self._replica.is_ready
 
     async def wait_ready(self) -> None:
-        """Wait for the initial sync, or for ``alone_seconds`` without a neighbour. Raises StoreClosed if the store has ended."""
+        """Wait for the initial sync, or for ``alone_seconds`` without a neighbour. Raises StoreClosed once the store ends."""
         await self._ready.wait()
         self._must_be_open()
 
@@ -319,7 +319,7 @@ async def open_store(
     Args:
         membership: This node's membership. It carries one store at a time, and must outlive it.
         limits: The same on all nodes.
-        path: The database; made when it is not there. None: nothing is stored, and the others are asked at the next start.
+        path: The database file, created if missing. With None nothing is stored, and each start syncs from the other nodes.
         alone_seconds: After this long without a neighbour, the node assumes that it is the first and becomes ready. Set it
             above the time to join; with contacts, await ``membership.wait_joined()`` first.
         rng: For reproducible tests.

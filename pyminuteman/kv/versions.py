@@ -1,13 +1,12 @@
 """Causality tracking: dots and contexts of shared values, and ranges of an owner's versions.
 
-Pure, and immutable but for :class:`Ranges`.
+Pure, and immutable except for :class:`Ranges`.
 
 1. A **dot** names one change: the node that made it, its epoch, and a number that it never reuses in that epoch
    for one value, counted up from 1 without gaps.
 2. A **context** is the set of dots seen. An actor's dots are nearly always 1 to n, so it stores n plus any that arrived
    out of order. (Dotted version vectors: Preguica and others, arXiv 1011.5808; causal contexts of delta-state CRDTs:
    Almeida, Shoker, Baquero, arXiv 1603.01529.)
-3. Joining contexts is union: commutative, associative, idempotent.
 """
 
 from __future__ import annotations
