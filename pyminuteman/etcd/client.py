@@ -77,7 +77,7 @@ class EtcdCredentials:
         self.password_file = Path(password_file)
 
     def password(self) -> str:
-        """The file's text, without the white space around it.
+        """Read the password, stripped of surrounding white space.
 
         Raises:
             EtcdUnavailable: It cannot be read now.
@@ -131,10 +131,10 @@ class EtcdClient:
     def __init__(
         self, endpoints: Sequence[str], options: HttpOptions | None = None, credentials: EtcdCredentials | None = None
     ) -> None:
-        """Take the URLs of its members, such as ``http://127.0.0.1:2379``.
+        """Take the URLs of the cluster's members, such as ``http://127.0.0.1:2379``.
 
-        A token goes without a scheme unless the options name one: etcd before 3.5.32 and 3.6.13 takes the whole header for the token
-        (``AuthInfoFromCtx``), and later ones take both.
+        The token is sent without a scheme unless the options name one: etcd before 3.5.32 and 3.6.13 reads the whole header as
+        the token (``AuthInfoFromCtx``); later versions accept both forms.
 
         Raises:
             ConfigurationError: There are no endpoints, or a URL or TLS file is invalid.
@@ -212,7 +212,7 @@ class EtcdClient:
     async def transact(
         self, compare: Sequence[Compare], success: Sequence[Operation], failure: Sequence[Operation] = ()
     ) -> Transaction:
-        """Run one branch atomically; by default etcd allows 128 operations. It must be safe to repeat (rule 2 above)."""
+        """Run one branch atomically; by default etcd allows 128 operations. It may be resent, so it must be safe to repeat."""
         return await self._request("/v3/kv/txn", transaction_request(compare, success, failure), read_transaction)
 
     # -- leases --

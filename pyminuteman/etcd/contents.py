@@ -12,7 +12,7 @@ from pyminuteman.etcd.messages import Event, KeyValue
 
 
 class PrefixContents(Mapping[bytes, KeyValue]):
-    """Keys under a prefix with their values. Orders as a dict does.
+    """The keys under a prefix with their values, in insertion order.
 
     Attributes:
         revision: The copy is complete up to this revision; 0 before the first read.

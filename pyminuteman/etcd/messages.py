@@ -3,8 +3,8 @@
 In JSON, keys and values are base64, integers are strings, and fields with their protobuf default are omitted. A malformed
 response raises :class:`~pyminuteman.etcd.errors.EtcdAnswerInvalid`; it is never treated as empty.
 
-Sources: etcd 3.4, ``api/etcdserverpb/rpc.proto`` and ``mvccpb/kv.proto`` (the messages), "gRPC gateway" of its documentation (the
-mapping), ``google/rpc/code.proto`` (status codes).
+Sources: etcd 3.4, ``api/etcdserverpb/rpc.proto`` and ``mvccpb/kv.proto`` (the messages), "gRPC gateway" of its documentation
+(the mapping), ``google/rpc/code.proto`` (status codes).
 """
 
 from __future__ import annotations
@@ -24,8 +24,8 @@ Json: TypeAlias = dict[str, object]
 UNAUTHENTICATED: Final = 16
 """Status code of gRPC: a token is missing, or has expired."""
 TOKEN_REFUSALS: Final = ("invalid auth token", "user name is empty", "revision of auth store is old")
-"""For these three etcd's own client takes a new token (``client/v3/retry_interceptor.go``, ``shouldRefreshToken``). The last is about JWTs:
-any change of any user or role makes all of them old."""
+"""Errors after which etcd's own client gets a new token (``client/v3/retry_interceptor.go``, ``shouldRefreshToken``). The last
+concerns JWTs: any change to a user or role invalidates them all."""
 _NOT_FOUND: Final = 5
 _OUT_OF_RANGE: Final = 11
 _TRANSIENT: Final = frozenset({1, 4, 13, 14})
@@ -381,7 +381,7 @@ class LineSplitter:
         self._partial = bytearray()
 
     def feed(self, piece: bytes) -> list[bytes]:
-        """The lines that this piece completes, without their ends; empty ones are left out.
+        """Return the non-empty lines that this piece completes, without their newlines.
 
         Raises:
             EtcdAnswerInvalid: A line is too long.
