@@ -1,6 +1,6 @@
 """The kernel's IPVS table: a diff and apply engine over generic netlink.
 
-``IPVSTable`` is the way in; services, destinations and a scope are what it takes::
+Start with ``IPVSTable``, which takes a scope, services and destinations::
 
     web = Service.tcp("11.0.0.1", 80, scheduler="wlc")
     desired = {web: [Destination("10.0.0.5", 8080, weight=2), Destination("10.0.0.6", 8080)]}

@@ -25,7 +25,7 @@ class TableBackend(Protocol):
 
         A concurrent removal may hide another row from the dump; rows of ``previous`` that are missing are read again.
 
-        With ``kernel_order`` services and destinations stand as the kernel lists them, for ``export`` only: such a snapshot
+        With ``kernel_order``, services and destinations keep the kernel's order. That is for ``export`` only: such a snapshot
         cannot be diffed.
         """
         ...
@@ -44,7 +44,7 @@ class TableBackend(Protocol):
         ...
 
     def statistics(self, key: ServiceKey | None = None) -> Mapping[ServiceKey, ServiceStatistics]:
-        """Counters of all services, or of the one of this key (NoSuchService when it is not there).
+        """Statistics of all services, or of the one with this key (NoSuchService if it does not exist).
 
         As in :meth:`read`, a concurrent change may hide a destination: an absent one may still have connections.
         """

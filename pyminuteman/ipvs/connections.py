@@ -16,7 +16,7 @@ from pyminuteman.ipvs.service import ServiceKey
 
 _COLUMNS = 9  # Pro FromIP FPrt ToIP TPrt DestIP DPrt State Expires
 _QUIET_SECONDS: Final = 5
-"""Longer than a retransmission takes, as a rule, and far shorter than the two minutes that the kernel waits."""
+"""Usually longer than a retransmission takes, and far shorter than the two minutes that the kernel waits."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,13 +47,11 @@ class Connection:
     def is_over(self, destination: Destination, fin_timeout_seconds: int) -> bool:
         """Whether the connection is finished, as far as the director can see.
 
-        Replies of a destination that is not masqueraded go past the director. Such a connection is in FIN_WAIT from the client's FIN on, and
-        stays there (the INPUT-ONLY states of ip_vs_proto_tcp.c), each packet of the client starting its timer anew. While the server still
-        sends, the client acknowledges; so one without a packet for some seconds has ended.
+        Without masquerading, replies bypass the director. The connection then stays in FIN_WAIT after the client's FIN (the
+        INPUT-ONLY states of ip_vs_proto_tcp.c), and each client packet restarts its timer. The client acknowledges for as long
+        as the server sends, so a few seconds of silence mean that the connection has ended.
 
-        Args:
-            destination: Where it goes.
-            fin_timeout_seconds: The kernel's ``tcp_fin`` timeout.
+        ``fin_timeout_seconds`` is the kernel's ``tcp_fin`` timeout.
         """
         if self.has_ended:
             return True
@@ -64,7 +62,8 @@ class Connection:
     def concerns(self, key: ServiceKey, destination: Destination) -> bool:
         """Whether it goes to this destination through this service; a firewall mark matches any virtual address.
 
-        A destination of port 0 takes connections to every port, and each of them has the client's (``ip_vs_schedule`` in ip_vs_core.c).
+        A destination with port 0 matches every port: its connections keep the port that the client connected to
+        (``ip_vs_schedule`` in ip_vs_core.c).
         """
         if (
             self.client_port == 0
@@ -89,20 +88,17 @@ class Connection:
 
 
 def _address(text: str) -> str:
-    """``0A000001``; IPv6 comes in full, with or without brackets, by kernel."""
+    """Parse ``0A000001``, or an IPv6 address in full; whether that has brackets depends on the kernel."""
     if ":" in text:
         return canonical_address(text.strip("[]"))
     return format_address(bytes.fromhex(text.zfill(8)))
 
 
 def parse_connections(lines: Iterable[str], *, destinations: Container[str] | None = None) -> Iterator[Connection]:
-    """Read the lines of ``/proc/net/ip_vs_conn``, its heading included or not.
+    """Parse the lines of ``/proc/net/ip_vs_conn``, with or without the heading.
 
-    A line that cannot be read (cut off while the table changed) is skipped: the file is not a consistent snapshot.
-
-    Args:
-        lines: The file's lines.
-        destinations: Only connections to these addresses, which takes a quarter of the time; None for all.
+    Malformed lines (cut off while the table changed) are skipped: the file is not a consistent snapshot.
+    Pass ``destinations`` to get only the connections to these addresses, in a quarter of the time.
     """
     wanted: dict[str, bool] = {}
     for line in lines:

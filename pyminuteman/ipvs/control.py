@@ -64,7 +64,7 @@ class SyncDaemon:
     interface: str
     """It must be up and have multicast (a dummy device has none)."""
     sync_id: int = 0
-    """0 to 255. Backups accept messages with their own id, or of any when theirs is 0."""
+    """0 to 255. A backup accepts messages with its own id, or with any id if its own is 0."""
     payload_bytes: int = 0
     """Longest UDP payload of a message; 0 for what the interface's MTU allows."""
     group: str = ""
@@ -72,7 +72,7 @@ class SyncDaemon:
     port: int = 0
     """First UDP port; 0 for 8848."""
     ttl: int = 0
-    """0 for 1: the local link."""
+    """Multicast TTL; 0 for the default of 1, the local link."""
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "role", SyncRole(self.role))

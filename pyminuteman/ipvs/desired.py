@@ -19,9 +19,7 @@ from pyminuteman.ipvs.weight_zero import HASHING, table_to_hold
 class Packer:
     """Packs the desired state of one table into kernel records, caching the last result.
 
-    Args:
-        scope: The services that are allowed.
-        pack: As :func:`~pyminuteman.ipvs.snapshot.pack_table`, perhaps faster.
+    ``pack`` is :func:`~pyminuteman.ipvs.snapshot.pack_table` or a faster equivalent.
     """
 
     def __init__(self, scope: Scope, pack: Callable[[Sequence[Service], Sequence[Collection[Destination]]], Snapshot]) -> None:
@@ -39,7 +37,7 @@ class Packer:
         """Pack the whole table. Destinations passed as the same immutable collection as last time are not repacked.
 
         Raises:
-            OutsideScope: A service that is new, or whose destinations are, is not in scope.
+            OutsideScope: A new or changed service is not in scope.
             InvalidServiceError, InvalidDestinationError: As :meth:`Snapshot.of`.
         """
         if isinstance(desired, Snapshot):

@@ -43,7 +43,7 @@ class TunnelType(IntEnum):
 
 
 class TunnelFlags(IntFlag):
-    """Checksums of a GUE or GRE tunnel (``IP_VS_TUNNEL_ENCAP_FLAG_*``). None of them is ``--tun-nocsum``."""
+    """Checksums of a GUE or GRE tunnel (``IP_VS_TUNNEL_ENCAP_FLAG_*``). ``NONE`` is ``--tun-nocsum``."""
 
     NONE = 0
     CHECKSUM = 1
@@ -61,7 +61,7 @@ class Tunnel:
 
     type: TunnelType = TunnelType.IPIP
     port: int = 0
-    """UDP port of the tunnel's far end, 1 to 65535: GUE, which needs it, and only GUE."""
+    """UDP port of the tunnel's far end, 1 to 65535. Required for GUE; 0 for the other types."""
     flags: TunnelFlags = TunnelFlags.NONE
     """GUE: any; GRE: CHECKSUM; IPIP: none."""
 
@@ -91,10 +91,11 @@ class Destination(records.Packed):
     port: int
     """0 to 65535. Only MASQUERADE can reach another port than the service's."""
     weight: int = 1
-    """Relative share, 0 to :data:`WEIGHT_MAX`; 0 means no new connections (and with ``dh`` none at all: docs/internals/reconcile.md)."""
+    """Relative share, 0 to :data:`WEIGHT_MAX`; 0 means no new connections. With ``dh`` it also cuts existing ones
+    (docs/internals/reconcile.md)."""
     forward: ForwardingMethod = ForwardingMethod.MASQUERADE
     upper_threshold: int = 0
-    """No new connections at this many; 0 for no limit. Newer kernels refuse what is above 2147483647 (Linux 6.1.192 does)."""
+    """No new connections at this many; 0 for no limit. Newer kernels (such as Linux 6.1.192) refuse values above 2147483647."""
     lower_threshold: int = 0
     """New connections again below this many; 0 for three quarters of the upper threshold (the kernel's rule)."""
     tunnel: Tunnel | None = None
@@ -198,7 +199,7 @@ class Destination(records.Packed):
 
 
 def _is_unicast(address: bytes) -> bool:
-    """Whether IPVS takes it: measured, it refuses 0.0.0.0, 224/4, 255.255.255.255; ``::``, multicast and link-local IPv6."""
+    """Whether IPVS accepts it. Measured: it refuses 0.0.0.0, 224/4, 255.255.255.255, ``::``, IPv6 multicast and link-local."""
     if len(address) == 4:  # noqa: PLR2004 - the size of an IPv4 address
         return any(address) and not 224 <= address[0] < 240 and address != b"\xff" * 4  # noqa: PLR2004
     link_local = address[0] == 0xFE and address[1] & 0xC0 == 0x80  # noqa: PLR2004 - fe80::/10

@@ -1,11 +1,9 @@
 """Drains removed destinations: they stay until their connections have ended. Pure.
 
-The time and the connection counts are handed in.
-
-A destination that is no longer desired first gets weight 0 (no new connections, the old ones live), and is removed when its
-connections have ended or its time is up. That is done by *desiring it with weight 0* for a while: nothing is stored that could
-be lost. One that is desired again is simply edited back to its weight. One found after a restart, undesired and in the table,
-is drained from then on: a restart can lengthen a drain by at most its timeout, and never forgets one.
+A destination that is no longer desired first gets weight 0 (no new connections; existing ones continue), and is removed when
+its connections have ended or its time is up. Draining just keeps it in the desired state with weight 0, so there is no stored
+state to lose. If it is desired again, its weight is restored. After a restart, undesired destinations in the table start
+draining anew: a restart lengthens a drain by at most its timeout, and never forgets one.
 """
 
 from __future__ import annotations
@@ -35,10 +33,10 @@ class DrainPolicy:
     timeout_seconds: float = 60.0
     """Connections that live longer are cut. Choose what your longest request may take."""
     drain_udp: bool = False
-    """UDP has no end of a connection to wait for, so its destinations are removed at once unless this is set; then they stay
-    until the kernel's UDP timeout (300 s) has passed without a datagram, or ours has."""
+    """Whether UDP destinations drain too. UDP has no close to wait for, so by default they are removed at once. If set, they
+    stay until the kernel's UDP timeout (300 s) passes without a datagram, or until the drain timeout."""
     timeout_of: Callable[[ServiceKey], float] | None = None
-    """The timeout of one service, where they differ: 0 removes at once. None: ``timeout_seconds`` for all."""
+    """Returns the timeout of each service; 0 removes at once. None: ``timeout_seconds`` for all."""
 
     def __post_init__(self) -> None:
         if not self.timeout_seconds > 0:
@@ -70,12 +68,12 @@ class Drain:
         """Extend ``wanted`` with the destinations that are still draining, at weight 0.
 
         Args:
-            current: What the table holds of the services to look at (:func:`pyminuteman.ipvs.plan.differing`).
+            current: The present state of the services to compare (:func:`pyminuteman.ipvs.plan.differing`).
             wanted: The desired state of those services.
             now: Monotonic time, in seconds.
             finished: Returns the (service, destination) keys that have no open connection. Called once, with all removed
                 destinations that already have weight 0.
-            only: Packed keys of the services that were compared; the others drain on as they did. None: all were.
+            only: Packed keys of the services that were compared, or None for all. The others keep their deadlines.
 
         Returns:
             The state to plan for, and the draining destinations with their remaining seconds.

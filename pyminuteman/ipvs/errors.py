@@ -41,7 +41,7 @@ class TableBusy(IPVSError):
 
 
 class SnapshotUnstable(IPVSError):
-    """Another program changed the table during every one of our reads. Nothing was changed by us; try again when it is quieter."""
+    """Another program changed the table during every one of our reads. We changed nothing; try again when it is quieter."""
 
     @classmethod
     def during(cls, operation: str) -> SnapshotUnstable:
@@ -59,7 +59,7 @@ class KernelError(IPVSError, OSError):
         errno: The kernel's error number, positive, as in :mod:`errno`.
         operation: What was asked, as an ``ipvsadm`` line or a sentence.
         text: The kernel's message (extended acknowledgement), empty when it gave none. IPVS itself gives none.
-        hint: What it means and what to do, where we know.
+        hint: What it means and what to do, if known.
     """
 
     def __init__(self, errno: int, operation: str, text: str = "", hint: str = "") -> None:
@@ -99,7 +99,10 @@ class NoSuchScheduler(KernelError):
 
 
 class NotPermitted(KernelError):
-    """EPERM: IPVS wants CAP_NET_ADMIN in the host's own user namespace (GENL_ADMIN_PERM), even for reading: never in rootless containers."""
+    """EPERM: IPVS needs CAP_NET_ADMIN in the host's user namespace (GENL_ADMIN_PERM), even for reading.
+
+    Rootless containers never have it.
+    """
 
 
 _BAD_DESTINATION = (
@@ -109,14 +112,10 @@ _BAD_DESTINATION = (
 
 
 def kernel_error(errno: int, command: int, operation: str, text: str = "", *, names: Sequence[str] = ()) -> KernelError:
-    """Turn an error number into its class. ENOENT and EEXIST mean different things for services and destinations.
+    """Build the exception for a positive errno. ENOENT and EEXIST mean different things for services and destinations.
 
-    Args:
-        errno: Positive.
-        command: The generic netlink command that was refused (``IPVS_CMD_*`` in linux/ip_vs.h), or 0.
-        operation: What was asked.
-        text: The kernel's message.
-        names: Scheduler and persistence engine of the service, if it was about one.
+    ``command`` is the refused generic netlink command (``IPVS_CMD_*`` in linux/ip_vs.h), or 0. ``names`` are the scheduler and
+    persistence engine of the service concerned, if any.
     """
     of_destination, of_service, of_daemon = command in {5, 6, 7}, command in {1, 2}, command in {9, 10}
     if errno in {EPERM, EACCES}:
@@ -162,7 +161,7 @@ class ApplyError(IPVSError):
 class NotConverged(IPVSError):
     """After every attempt the table still differs from what is desired: another writer, or a kernel that ignores a setting.
 
-    What could be done was done. ``remaining`` is the plan that was still left, ``report`` the last attempt's.
+    Everything else was applied. ``remaining`` is the rest of the plan, and ``report`` describes the last attempt.
     """
 
     def __init__(self, attempts: int, remaining: Plan, report: ApplyReport | None) -> None:

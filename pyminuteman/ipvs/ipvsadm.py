@@ -76,7 +76,7 @@ def format_destination(key: ServiceKey, destination: Destination, verb: str = "-
 
 
 def format_table(table: Desired, *, thresholds: bool = False) -> str:
-    """The whole table as ``ipvsadm -Sn`` prints it, each line ended.
+    """Format the whole table as ``ipvsadm -Sn`` prints it, with a newline after each line.
 
     Args:
         table: A snapshot in the kernel's order (:meth:`IPVSTable.export` takes one) is printed byte for byte as ipvsadm would;
@@ -139,7 +139,7 @@ def _destination_numbers(destination: Destination) -> tuple[int, ...]:
 
 
 def _sort(rows: list[Row], order: Callable[[Row, Row], int], numbers: Callable[[Row], tuple[int, ...]]) -> list[Row]:
-    """Sort by ``order``: by the numbers that it compares, where no difference of theirs is so large that it wraps."""
+    """Sort by ``order``. As a fast path, sort by ``numbers`` when no difference between them is large enough to wrap."""
     keys = list(map(numbers, rows))
     columns = list(zip(*keys, strict=True))
     one_family = len({key[0] for key in keys}) <= 1 or order is _service_order

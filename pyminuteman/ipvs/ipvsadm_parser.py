@@ -20,7 +20,7 @@ from pyminuteman.ipvs.errors import IPVSError
 from pyminuteman.ipvs.service import Persistence, Protocol, Service, ServiceFlags, ServiceKey
 from pyminuteman.strings import parse_digits
 
-# name, and whether it takes a value: "" no, "=" yes, "?" perhaps (one that does not begin with "-").
+# Option name -> whether it takes a value: "" no, "=" yes, "?" optionally (one that does not begin with "-").
 _LONG: Final = {
     "add-service": "",
     "add-server": "",
@@ -106,12 +106,10 @@ PortByName = Callable[[str, str], int]
 def parse_table(
     text: str, *, path: Path | str | None = None, port_by_name: PortByName = getservbyname
 ) -> dict[Service, list[Destination]]:
-    """Read a rules file into what :meth:`IPVSTable.converge` takes.
+    """Parse a rules file into the desired state for :meth:`IPVSTable.converge`.
 
-    Args:
-        text: Its lines.
-        path: Where they came from, for errors.
-        port_by_name: Finds the number of ``http`` in ``10.0.0.1:http`` (``ipvsadm -S`` without ``-n`` writes such).
+    ``path`` is used in errors only. ``port_by_name`` resolves ``http`` in ``10.0.0.1:http``, as ``ipvsadm -S`` writes ports
+    without ``-n``.
 
     Raises:
         ConfigurationError: For the first line that cannot be carried out; ``key`` is ``"line N"``.
@@ -122,7 +120,7 @@ def parse_table(
         try:
             words = _without_command(_words(line))
             if not words or (words in _CLEAR and not services):
-                continue  # as many scripts begin: the table that is read begins empty
+                continue  # many scripts begin with -C, and the parsed table starts empty anyway
             options = _options(words)
             key = _key(options, port_by_name)
             if "add-service" in options:
@@ -143,7 +141,7 @@ def parse_table(
 
 
 def is_rule(line: str) -> bool:
-    """Whether a line looks like one of a rules file."""
+    """Whether a line looks like an ipvsadm rule."""
     words = line.split()
     return bool(words) and ((words[0].startswith("-") and words[0] != "---") or len(_without_command(words)) < len(words))
 
@@ -151,7 +149,7 @@ def is_rule(line: str) -> bool:
 def _lines(text: str) -> Iterator[tuple[int, str]]:
     """Yield numbered lines, joining backslash continuations."""
     pending, at = "", 0
-    for number, line in enumerate(text.replace("\xa0", " ").splitlines(), 1):  # a blank from a web page
+    for number, line in enumerate(text.replace("\xa0", " ").splitlines(), 1):  # no-break spaces, pasted from a web page
         at = at or number
         if line.endswith("\\") and "#" not in line:  # a comment ends with its line, as in a shell
             pending += f"{line[:-1]} "
@@ -203,7 +201,7 @@ def _options(words: list[str]) -> dict[str, str]:
 
 
 def _take_letters(options: dict[str, str], letters: str, rest: list[str]) -> None:
-    """Short options in one word, ``-mw7``: the first that takes a value has the remainder for it, or the next word."""
+    """Parse short options in one word (``-mw7``). The first that takes a value gets the rest of the word, or the next word."""
     for at, letter in enumerate(letters, 1):
         name, remainder = _SHORT.get(letter, ""), letters[at:]
         if name and _LONG[name] and remainder:
@@ -213,7 +211,7 @@ def _take_letters(options: dict[str, str], letters: str, rest: list[str]) -> Non
 
 
 def _take(options: dict[str, str], word: str, name: str, value: str | None, rest: list[str]) -> None:
-    """Note one option. ``rest`` holds the words not yet read, the next one last."""
+    """Record one option. ``rest`` holds the unread words, the next one last."""
     if name not in _LONG:
         _refuse(f"{word}: a rules file has only -A and -a and what goes with them")
     if name in options:

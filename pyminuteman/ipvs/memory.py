@@ -14,12 +14,12 @@ from pyminuteman.ipvs.service import ServiceKey
 from pyminuteman.ipvs.snapshot import Snapshot, missing
 
 Waiting = tuple[ServiceKey, Destination, float]
-"""A destination that drains, and the seconds left to it."""
+"""A draining destination with its service and remaining seconds."""
 
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """A plan, with the state before and after it of the services that may differ."""
+    """A plan, and the state of the affected services before and after it."""
 
     plan: Plan
     before: Snapshot

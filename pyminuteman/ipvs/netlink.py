@@ -1,4 +1,4 @@
-"""The kernel's table over generic netlink: the only importer of the C module, and the only place where cffi's Any is."""
+"""The kernel's table over generic netlink. The only module that imports the C module or handles cffi's untyped values."""
 
 from __future__ import annotations
 
@@ -42,8 +42,8 @@ class NetlinkBackend:
 
     Args:
         netns: The network namespace: a path (``/run/netns/blue``, ``/proc/4711/ns/net``); None for this thread's. Entering
-            another takes CAP_SYS_ADMIN, for the moment of opening.
-        timeout_seconds: The longest wait for any one answer of the kernel, which as a rule answers at once.
+            another takes CAP_SYS_ADMIN, only while opening.
+        timeout_seconds: The longest wait for one reply from the kernel, which normally answers at once.
         opener: Opens the C socket in another way: for tests, which play the kernel over a socket pair.
 
     Raises:
@@ -118,8 +118,8 @@ class NetlinkBackend:
     def _request(self, function: Callable[..., int], *arguments: Any, operation: str, command: int = 0) -> int:
         """Make one request to IPVS through the C module.
 
-        Reloading ``ip_vs`` changes its family number, and the old one gets ENOENT (``genl_rcv_msg`` in net/netlink/genetlink.c),
-        which these requests never get otherwise. A new socket resolves the new number.
+        Reloading ``ip_vs`` changes its family number, and the old one gets ENOENT (``genl_rcv_msg`` in
+        net/netlink/genetlink.c), which these requests never get otherwise. A new socket resolves the new number.
         """
         result = function(self._open(), *arguments)
         if result == -ENOENT:
@@ -128,7 +128,6 @@ class NetlinkBackend:
         return self._check(result, operation, command)
 
     def _check(self, result: int, operation: str, command: int = 0) -> int:
-        """Turn a negative errno into its exception."""
         if result >= 0:
             return result
         text = self._text(0)
@@ -168,7 +167,7 @@ class NetlinkBackend:
             return previous.seen_with(features)
         known = previous.entries
         entries = _with_known(records.cut(flat), known)
-        for key in missing(known, entries):  # perhaps only hidden, by a row that went meanwhile: see csrc/pmm_dump.c
+        for key in missing(known, entries):  # a concurrent removal may have hidden it from the dump: see csrc/pmm_dump.c
             entries.pop(key, None)
             with suppress(NoSuchService):
                 again = self._dump(0, ServiceKey.from_packed(key))
@@ -234,7 +233,7 @@ class NetlinkBackend:
         return failures
 
     def _was_reloaded(self) -> bool:
-        """Whether an ENOENT came from netlink (see :meth:`_request`), and not from IPVS, for an unknown scheduler or destination."""
+        """Whether an ENOENT means that ``ip_vs`` was reloaded (:meth:`_request`), not an unknown scheduler or destination."""
         if self._lib.pmm_get_config(self._open(), self._ffi.new("struct pmm_config *")) != -ENOENT:
             return False
         self._drop()
@@ -382,7 +381,7 @@ def _first(pair: tuple[Any, Any]) -> Any:
 
 
 def _features(table: Any) -> Features:
-    """The features seen in a dump, plus those that it had no rows to rule out."""
+    """The features seen in a dump, plus those that it cannot rule out because it has no services or destinations."""
     features = Features(table.features)
     if not table.has_services:
         features |= Features.STATS64

@@ -49,7 +49,6 @@ class OpenConnections:
         self._next_at = float("-inf")
 
     def close(self) -> None:
-        """Cancel the background scan."""
         if self._scan is not None:
             self._scan.cancelled.set()
 
@@ -162,7 +161,7 @@ class _ScanAborted(Exception):
 
 
 def _open(lines: Iterable[str], rows: _Rows, fin_timeout: int) -> set[RowKey]:
-    """Which of the destinations have an open connection in the list."""
+    """The destinations that have an open connection in the list."""
     in_use: set[RowKey] = set()
     by_address: dict[tuple[str, str], list[RowKey]] = {}
     for row_key, (key, row) in rows.items():

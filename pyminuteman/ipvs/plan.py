@@ -7,9 +7,9 @@ The order, over the whole plan:
 1. add services, 2. add destinations, 3. edit services, 4. edit destinations whose weight does not fall, 5. edit those whose
 weight falls, 6. remove destinations, 7. remove services (with what is left behind them).
 
-So what works is added before anything that works is taken away: at no moment does a service have fewer destinations with a
-weight above 0 than it had before, or than it will have after, whichever is less. Rows that exist are edited in place, never
-removed and added: the kernel keeps removed destinations on a list that every addition searches.
+So capacity is added before it is removed: a service never has fewer destinations of weight above 0 than the lesser of its
+counts before and after. Existing rows are edited in place, never removed and added again: the kernel keeps removed
+destinations on a list that every addition searches.
 """
 
 from __future__ import annotations
@@ -145,8 +145,8 @@ _WORDS: Final = {
 class Plan(Sequence[Operation]):
     """Operations in their order. Falsy when there is nothing to do; ``str()`` reads as ipvsadm lines.
 
-    It is kept packed, as the kernel's side takes it; operations are unpacked on access. Plans are equal when they ask for
-    the same, in the same order.
+    It is stored packed, as the C module takes it; operations are unpacked on access. Plans are equal when they have the same
+    operations in the same order.
     """
 
     __slots__ = ("operations", "services")
@@ -200,12 +200,11 @@ class Plan(Sequence[Operation]):
         return len(self.operations) // records.OPERATION_SIZE
 
     def __eq__(self, other: object) -> bool:
-        """The same operations in the same order, however the services are numbered."""
         if not isinstance(other, Plan):
             return NotImplemented
         return len(self) == len(other) and all(mine == theirs for mine, theirs in zip(self, other, strict=True))
 
-    __hash__ = None  # type: ignore[assignment]  # compared by what it asks for, which is long
+    __hash__ = None  # type: ignore[assignment]  # equality compares all operations, which is too long to hash
 
     def tally(self) -> dict[Command, int]:
         """How many operations of each command, in the order in which they are carried out."""
@@ -237,11 +236,10 @@ class ApplyReport:
     attempts: int = 1
     """The number of read-and-plan rounds."""
     draining: Sequence[tuple[ServiceKey, Destination, float]] = ()
-    """Destinations no longer desired that still have connections, and the seconds left to them. Call again later."""
+    """Removed destinations that still have connections, with their remaining seconds. Call again later."""
 
     @cached_property
     def applied(self) -> Sequence[Operation]:
-        """The operations that were carried out."""
         if not self.errors:
             return self.plan
         return [operation for at, operation in enumerate(self.plan) if at not in self.errors]
@@ -261,7 +259,7 @@ class ApplyReport:
 def differing(current: Snapshot, wanted: Snapshot, scope: Scope) -> tuple[Snapshot, Snapshot]:
     """Restrict both tables to the services that are in scope and differ.
 
-    The cost grows with the services, at a dictionary's look-up each, and equal entries that are one object are not compared.
+    It costs one dictionary look-up per service; entries that are the same object are not compared.
     """
     if current.is_copy(wanted):
         return Snapshot(), Snapshot()
@@ -274,11 +272,7 @@ def differing(current: Snapshot, wanted: Snapshot, scope: Scope) -> tuple[Snapsh
 
 
 def check_features(plan: Plan, features: Features) -> None:
-    """Reject settings that the kernel would silently ignore.
-
-    Raises:
-        Unsupported: An operation needs a feature that this kernel lacks.
-    """
+    """Raise Unsupported if an operation needs a feature that this kernel lacks, and would silently ignore."""
     for operation in plan:
         if not isinstance(operation, AddDestination | EditDestination):
             continue
@@ -295,11 +289,7 @@ def check_features(plan: Plan, features: Features) -> None:
 
 
 def check_scope(wanted: Iterable[bytes], scope: Scope) -> None:
-    """Reject services outside the scope.
-
-    Raises:
-        OutsideScope: A packed key is not in scope.
-    """
+    """Raise OutsideScope if one of the packed keys is not in scope."""
     if scope.is_everything:
         return
     for packed in wanted:

@@ -1,7 +1,7 @@
 """The layout of the records that cross into C: the Python side of ``csrc/pmm_ipvs.h``.
 
 Pure. A test checks each size and offset here against the compiled module. Keys are in network order, so that records
-sort and compare as plain ``bytes``; that one property carries the snapshot, the diff and the cache of what is desired.
+sort and compare as plain ``bytes``; the snapshot, the diff and the cache of the desired state all rely on that.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ SERVICE_COUNT: Final = Struct("=I")
 DESTINATION: Final = Struct("=Bx16s2sIIIBBHH2x")
 """family, address, port, weight, upper, lower threshold, forwarding, tunnel type, port, flags."""
 COUNTED_SERVICE: Final = Struct(f"={SERVICE.size}sI")
-"""A service as C has it: its record, and the count of its destinations."""
+"""A service in C's layout: its record, and the count of its destinations."""
 OPERATION: Final = Struct("=B3xI40s")
 """command, index of the service, destination."""
 COUNTERS: Final = Struct("=10Q3I4x")

@@ -60,7 +60,7 @@ class Scope:
         """Firewall marks, singly or as ranges, of both families.
 
         Raises:
-            TypeError: They were given as one list, or one is no number.
+            TypeError: They were given as one list, or one is not a number or range.
         """
         _check_varargs("fwmarks", marks)
         for mark in marks:
@@ -74,7 +74,7 @@ class Scope:
         """Exactly these services, such as those of an ownership ledger.
 
         Raises:
-            TypeError: Something else was given than a collection of services or their keys.
+            TypeError: The argument is not a collection of services or their keys.
         """
         check_kind("keys", keys, Iterable, "a collection of services or their keys")
         listed = frozenset(map(key_of, keys))
@@ -101,7 +101,6 @@ class Scope:
 
 
 def _check_varargs(name: str, given: tuple[object, ...]) -> None:
-    """Reject a collection passed in place of separate arguments."""
     for argument in given:
         if isinstance(argument, list | tuple | set | frozenset):
             raise TypeError(f"{name}: expected them one by one, as in Scope.{name}(*{name}), not {argument!r:.80}")

@@ -1,7 +1,7 @@
 """Virtual services: what clients connect to. Invalid ones cannot be built.
 
-Pure, and knows nothing of netlink. Every object carries its packed record (:mod:`pyminuteman.ipvs.records`), made once
-when it is validated: comparing, hashing and sorting are operations on those bytes, and so is handing it to the kernel.
+Pure, and independent of netlink. Every object carries its packed record (:mod:`pyminuteman.ipvs.records`), built once at
+validation. Comparing, hashing, sorting and sending to the kernel all use those bytes.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ class ServiceFlags(IntFlag):
     SCHEDULER_2 = 16
     SCHEDULER_3 = 32
     SH_FALLBACK = 8
-    """sh, mh: go on to another destination when the chosen one takes no connections. A table sets it by itself while one has weight 0."""
+    """sh, mh: try another destination when the chosen one takes no connections. IPVSTable sets it while any has weight 0."""
     SH_PORT = 16
     """sh, mh: hash the source port as well."""
     MH_FALLBACK = 8
@@ -48,7 +48,6 @@ class ServiceFlags(IntFlag):
 
 
 def _check_name(what: str, name: str) -> bytes:
-    """The name as the kernel takes it, or ValueError."""
     if not (isinstance(name, str) and 0 < len(name) <= _NAME_MAX and name.isascii() and name.isprintable() and " " not in name):
         raise ValueError(f"{what} {name!r} is not a name of 1 to {_NAME_MAX} letters")
     return name.encode()
@@ -74,7 +73,7 @@ class ServiceKey(records.Packed):
     mark: int = 0
     """Firewall mark, 1 to 2**32 - 1; 0 when the key is an address."""
     family: int = IPV4
-    """``AF_INET`` or ``AF_INET6``. Follows from the address; to be given for a mark."""
+    """``AF_INET`` or ``AF_INET6``. Derived from the address; pass it for a firewall mark."""
     packed: bytes = field(init=False)
     """24 bytes that order and compare as the key does."""
 
@@ -147,7 +146,7 @@ class ServiceKey(records.Packed):
 
 @dataclass(frozen=True, slots=True)
 class Persistence:
-    """Connections of one client go to one destination for a while (ipvsadm ``-p``, ``-M``)."""
+    """Session affinity: a client's connections go to the same destination for a while (ipvsadm ``-p``, ``-M``)."""
 
     timeout_seconds: int = 360
     """How long the template outlives the last connection: 1 to 2678400 (31 days); ipvsadm's own default is 360."""
@@ -302,11 +301,7 @@ class Service(records.Packed):
 
 
 def key_of(service: Service | ServiceKey) -> ServiceKey:
-    """The key of a service, which the kernel finds it by.
-
-    Raises:
-        TypeError: It is neither a service nor a key.
-    """
+    """The key of a service, or the key itself. Raises TypeError for anything else."""
     if isinstance(service, ServiceKey):
         return service
     check_kind("service", service, Service, 'a Service or its key, such as ServiceKey.tcp("11.0.0.1", 80)')

@@ -11,12 +11,15 @@ from pyminuteman.ipvs.plan import AddDestination, AddService, EditDestination, E
 from pyminuteman.ipvs.records import Command
 
 _RACES: Final = {EEXIST, ESRCH, ENODATA, ECANCELED}
-"""Errors that reading again and planning again can cure. For a destination ENOENT is another; for a service it is an unknown
-scheduler, which stays unknown."""
+"""Errors that rereading and replanning can fix. ENOENT is one too for a destination; for a service it means an unknown
+scheduler, which a retry cannot fix."""
 
 
 def settle(backend: TableBackend, plan: Plan, errors: dict[int, tuple[int, str]]) -> frozenset[int]:
-    """Remove harmless races from ``errors`` and return their indices: existing rows are edited, missing ones count as removed."""
+    """Remove harmless races from ``errors`` and return their indices.
+
+    A row that already exists is edited instead; one that is already gone counts as removed.
+    """
     settled: set[int] = set()
     edits: dict[int, EditService | EditDestination] = {}
     for at, (errno, _) in errors.items():

@@ -104,6 +104,6 @@ def sparing(loss: Shrinkage, current: Snapshot, wanted: Snapshot, known_out: Kno
 def working(entry: Entry) -> int:
     """How many destinations of a service have a weight above 0."""
     rows = entry[1]
-    if 0 not in rows[_WEIGHT.start :: DESTINATION_SIZE]:  # a byte of each weight: none is 0, which is seen four times as fast
+    if 0 not in rows[_WEIGHT.start :: DESTINATION_SIZE]:  # fast path (4 times): no weight has a zero first byte
         return len(rows) // DESTINATION_SIZE
     return sum(row[_WEIGHT] != _ZERO for row in destination_rows(rows))

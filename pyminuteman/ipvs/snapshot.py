@@ -28,8 +28,8 @@ from pyminuteman.ipvs.records import (
 from pyminuteman.ipvs.service import Service, ServiceKey
 
 Desired = Mapping[Service, Collection[Destination]]
-"""The desired table. A collection that is a tuple or a frozenset is read once: hand the same object over again
-next time, and only what changed is packed anew."""
+"""The desired table. Destinations in a tuple or frozenset are packed once: pass the same object next time, and only what
+changed is repacked."""
 
 
 class Features(IntFlag):
@@ -78,9 +78,9 @@ class _Forms:
 
 
 class Snapshot(Mapping[Service, tuple[Destination, ...]]):
-    """An immutable picture of the table: services to their destinations, both in their order of listing.
+    """An immutable copy of the table: a mapping of services to their destinations, both in listing order.
 
-    It is a valid :data:`Desired`: converging to a snapshot puts its table back. Two are equal when their tables are.
+    It is a valid :data:`Desired`, so converging to a snapshot restores its table. Snapshots with equal tables are equal.
     """
 
     __slots__ = ("_by_key", "_forms", "features")
@@ -129,7 +129,6 @@ class Snapshot(Mapping[Service, tuple[Destination, ...]]):
         return desired if isinstance(desired, Snapshot) else pack_table(list(desired), list(desired.values()))
 
     def service(self, key: ServiceKey) -> Service | None:
-        """The service with this key, or None."""
         entry = self.entries.get(key.packed)
         service = Service.from_packed(entry[0]) if entry else None
         assert service is None or service.key == key, "a service stands under its own key"
@@ -150,7 +149,7 @@ class Snapshot(Mapping[Service, tuple[Destination, ...]]):
         return Snapshot({key: entries[key] for key in keys if key in entries}, self.features)
 
     def __getitem__(self, service: Service) -> tuple[Destination, ...]:
-        """Destinations of an equal service (its settings too). KeyError otherwise; by key alone: :meth:`destinations`."""
+        """The destinations of a service with equal key and settings, or KeyError. :meth:`destinations` goes by key alone."""
         entry = self.entries.get(service.key.packed) if isinstance(service, Service) else None
         if entry is None or entry[0] != service.packed:
             raise KeyError(service)
@@ -209,7 +208,7 @@ def pack_service(service: Service, destinations: Collection[Destination]) -> Ent
     Raises:
         InvalidServiceError: ``service`` is not a :class:`Service` (a ServiceKey, perhaps).
         InvalidDestinationError: An item is not a Destination; two have one address and port; one is of the other
-            family without a tunnel (the kernel can carry an IPv4 service to IPv6 destinations, and the reverse, only so).
+            family without a tunnel (the kernel needs one between IPv4 and IPv6).
     """
     _check_service(service)
     try:

@@ -40,7 +40,7 @@ class Rates:
 
 @dataclass(frozen=True, slots=True)
 class Connections:
-    """Connections that the kernel holds to a destination just now."""
+    """The connections that the kernel currently tracks for a destination."""
 
     active: int = 0
     """Established."""

@@ -1,4 +1,4 @@
-"""IPVSTable: from a desired table to the kernel's."""
+"""IPVSTable, which reads the kernel's table and converges it to a desired state."""
 
 from __future__ import annotations
 
@@ -72,13 +72,13 @@ class _TableGuard:
 
 
 class IPVSTable:
-    """The IPVS table of one network namespace, as far as ``scope`` makes it ours.
+    """The IPVS table of one network namespace. It manages only the services in ``scope``.
 
     A context manager. One thread at a time; a second one gets :class:`TableBusy`. Calls block for as long as the kernel
     takes, without the GIL: in an event loop use a thread, as in ``await asyncio.to_thread(table.converge, desired)``.
 
-    ``table[service]`` are the destinations that a service has in the kernel now, ``service in table`` is whether it is there, and going
-    through a table gives its services, regardless of scope. A service is found by its key, whatever its settings.
+    ``table[service]`` reads a service's destinations from the kernel, ``service in table`` tests whether it exists, and
+    iteration yields all services, regardless of scope. Services are looked up by key, whatever their settings.
 
     Args:
         scope: Services we may change. What is in scope and not desired is removed, so there is no default.
@@ -131,8 +131,7 @@ class IPVSTable:
     def snapshot(self, *, audit: bool = True) -> Snapshot:
         """Read the whole table, regardless of scope.
 
-        Args:
-            audit: False returns the cached table, if any: see :meth:`converge`.
+        With ``audit=False``, return the cached table if there is one: see :meth:`converge`.
 
         Raises:
             SnapshotUnstable: It changed during five consecutive reads.
@@ -182,14 +181,12 @@ class IPVSTable:
     def export(self, *, thresholds: bool = False) -> str:
         """The whole table as ``ipvsadm -Sn`` prints it, byte for byte.
 
-        Args:
-            thresholds: Add connection thresholds, which ipvsadm itself loses; ``ipvsadm -R`` reads them.
+        ``thresholds`` adds connection thresholds, which ipvsadm omits but ``ipvsadm -R`` reads.
         """
         with self._locked() as backend:
             return ipvsadm.format_table(backend.read(kernel_order=True), thresholds=thresholds)
 
     def information(self) -> KernelInformation:
-        """Versions and sizes of the kernel's IPVS."""
         with self._locked() as backend:
             return backend.information()
 
@@ -205,11 +202,7 @@ class IPVSTable:
             return self._packer.pack(desired)
 
     def plan(self, desired: Desired, *, only: Collection[ServiceKey | Service] | None = None) -> Plan:
-        """Read the table and return what ``converge`` would do; falsy if nothing.
-
-        Args:
-            desired: Services to their destinations.
-            only: As in :meth:`converge`.
+        """Read the table and return what :meth:`converge` would do with the same arguments; falsy if nothing.
 
         Raises:
             OutsideScope: A desired service is not in scope.
@@ -226,8 +219,8 @@ class IPVSTable:
     ) -> ApplyReport:
         """Apply a plan, continuing past operations that fail.
 
-        A harmless race with another writer is not a failure: an added row that exists is edited instead, and a row that is already
-        gone counts as removed. The report lists these as ``settled``.
+        A harmless race with another writer is not a failure: an added row that exists is edited instead, and a row that is
+        already gone counts as removed. The report lists these as ``settled``.
 
         Args:
             plan: From :meth:`plan`, or made of operations (:meth:`Plan.of`). The scope is not checked again.
@@ -256,8 +249,8 @@ class IPVSTable:
         """Make the table equal to ``desired`` within scope. Reads and plans again after a race with another writer.
 
         Args:
-            desired: Services to their destinations. Keep unchanged tuples of destinations from call to call: the cost then grows
-                with what changed.
+            desired: Services to their destinations. Keep unchanged tuples of destinations from call to call: the cost then
+                grows with what changed.
             audit: Read the kernel's table. False uses the copy cached by the last call, which is faster but misses outside
                 changes: audit periodically.
             only: Compare only these services, desired or not, which is cheaper. ``desired`` must contain no others.
@@ -265,8 +258,8 @@ class IPVSTable:
             progress: As in :meth:`apply`.
 
         Returns:
-            The last attempt's report, its plan empty when nothing was to do. With a drain policy, ``draining`` is what still
-            has connections: call again in a while.
+            The last attempt's report; its plan is empty if there was nothing to do. With a drain policy, ``draining`` lists the
+            destinations that still have connections: call again later.
 
         Raises:
             ApplyError: Something failed that a retry cannot fix (permissions, an unknown scheduler, an invalid address).
@@ -299,15 +292,15 @@ class IPVSTable:
     def set_service(self, service: Service, destinations: Collection[Destination]) -> ApplyReport:
         """Add or update one service and its destinations, leaving the others unchanged.
 
-        The same as ``converge({service: destinations}, only=[service])``, and raises as that does; but once the table was read, only this
-        service is read again.
+        Equivalent to ``converge({service: destinations}, only=[service])``, with the same errors. But if the table is cached,
+        only this service is reread.
         """
         return self._converge_one(service, {service: destinations})
 
     def remove_service(self, service: Service | ServiceKey) -> ApplyReport:
-        """Remove one service, and leave all others as they are. One that is not there is no error.
+        """Remove one service, leaving the others unchanged. A missing service is not an error.
 
-        With a drain policy the service stays while ``draining`` of the report has any of its destinations: call again in a while.
+        With a drain policy, the service stays while the report's ``draining`` lists any of its destinations: call again later.
 
         Raises:
             OutsideScope: It is not in scope.
@@ -321,7 +314,7 @@ class IPVSTable:
         Meant for ownership ledgers: the kernel decides whether a service is new, so there is no race with an earlier read.
 
         Returns:
-            The report. Nothing is raised for what failed: ``errors`` has it, with EEXIST for what was there.
+            The report. Failures are not raised but listed in ``errors``, with EEXIST for services that already existed.
 
         Raises:
             OutsideScope: One is not in scope. Nothing was added.

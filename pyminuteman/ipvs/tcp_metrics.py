@@ -1,8 +1,8 @@
 """The kernel's cached TCP metrics by peer address (``ip tcp_metrics``). Pure: records in, objects out.
 
-The kernel writes a row when a socket of this host ends (tcp_update_metrics in net/ipv4/tcp_metrics.c), under the address that the
-socket was connected to. Its round trip is the smoothed one of TCP, kept in eighths of a microsecond; its deviation is the mean
-deviation, and no variance, kept in quarters (``srtt_us`` and ``mdev_us`` in linux/tcp.h).
+The kernel updates a row when a local socket closes (tcp_update_metrics in net/ipv4/tcp_metrics.c), under the address that the
+socket was connected to. The round trip is TCP's smoothed one, in eighths of a microsecond. The deviation is the mean
+deviation, not a variance, in quarters of a microsecond (``srtt_us`` and ``mdev_us`` in linux/tcp.h).
 """
 
 from __future__ import annotations
@@ -21,14 +21,11 @@ _QUARTERS: Final = 4e6
 
 @dataclass(frozen=True, slots=True)
 class TCPMetric:
-    """Round-trip metrics for one address."""
+    """The smoothed round trip to one address, its mean deviation, and the time since the kernel last updated them."""
 
     rtt_seconds: float
-    """The smoothed round trip."""
     deviation_seconds: float
-    """The mean deviation of the round trip."""
     age_seconds: float
-    """How long ago it was learned."""
 
     @property
     def estimate_seconds(self) -> float:

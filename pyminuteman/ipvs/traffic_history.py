@@ -1,6 +1,6 @@
 """A bounded history of the services' traffic rates. Pure.
 
-A sample is two arrays, and shares the list of its services with the one before while that is the same: 8 bytes a service.
+A sample takes 8 bytes per service, in two arrays. Consecutive samples share their list of services while it is unchanged.
 """
 
 from __future__ import annotations

@@ -1,12 +1,13 @@
-"""Weight 0 under the schedulers that hash. Pure.
+"""Weight 0 under the hashing schedulers. Pure.
 
-Weight 0 means: no new connections here, they go elsewhere. ``mh``, ``sh`` and ``dh`` choose such a destination all the same, and then
-refuse the client (``ip_vs_mh_get``, ``ip_vs_sh_get`` and ``ip_vs_dh_schedule`` in net/netfilter/ipvs). So the kernel is to hold:
+Weight 0 should send new connections elsewhere. But ``mh``, ``sh`` and ``dh`` still choose such a destination, and then refuse
+the client (``ip_vs_mh_get``, ``ip_vs_sh_get`` and ``ip_vs_dh_schedule`` in net/netfilter/ipvs). So the table is adjusted:
 
-1. With ``mh`` and ``sh`` the fallback flag, for as long as a row of the service has weight 0. It is read at each choice, and changes
-   nothing for clients whose own destination takes connections. ``sh`` then goes through all of its buckets; ``mh`` tries 4093 at random:
-   that finds a destination, unless less than some thousandths of the weight take connections.
-2. With ``dh``, which has no such flag, no row of weight 0 beside one that takes connections: its connections are cut.
+1. ``mh`` and ``sh`` get the fallback flag while any destination of the service has weight 0. The kernel reads it at each
+   choice, and it does not affect clients whose own destination takes connections. ``sh`` then searches all its buckets. ``mh``
+   tries 4093 at random, which finds a destination unless only a few thousandths of the weight take connections.
+2. ``dh`` has no such flag, so its destinations of weight 0 are removed if any other takes connections. That cuts their
+   connections.
 """
 
 from __future__ import annotations
@@ -38,7 +39,7 @@ _ZERO: Final = bytes(4)
 
 
 def can_hold_weight_0(entry: Entry) -> bool:
-    """Whether destinations of this service may stay with weight 0, for their connections to go on."""
+    """Whether destinations of this service can stay at weight 0, keeping their connections."""
     service, destinations = entry
     return service[_SCHEDULER] != _DH or all(row[_WEIGHT] == _ZERO for row in destination_rows(destinations))
 
