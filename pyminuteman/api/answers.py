@@ -36,11 +36,7 @@ class Error(Struct):
 class ApiError(MinutemanError):
     """A rejected request. Nothing was changed.
 
-    Attributes:
-        status: The HTTP status.
-        code: Machine-readable error code.
-        hint: What to do; may be empty.
-        headers: Extra response headers.
+    ``code`` is machine-readable; ``hint`` tells the client what to do.
     """
 
     def __init__(self, status: int, code: str, message: str, hint: str = "", headers: Mapping[str, str] | None = None) -> None:
@@ -150,7 +146,7 @@ def etag_matches(request: Request, tag: str) -> bool:
 
 
 def response_with_tag(request: Request, body: Body, media_type: str) -> Response:
-    """The body with its ETag, or 304 where the client has it."""
+    """The body with its ETag, or 304 if the client already has it."""
     headers = {"etag": body.tag, "cache-control": "no-cache"}
     if etag_matches(request, body.tag):
         return Response(status_code=304, headers=headers)

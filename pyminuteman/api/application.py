@@ -29,13 +29,7 @@ from pyminuteman.http_server import ASGIApplication, HttpServer, ServerLimits
 
 
 class Api:
-    """A running API server.
-
-    Attributes:
-        tcp: The TCP endpoint, if any.
-        tls: The context for new TCP connections; None without TLS.
-        routes: All routes served.
-    """
+    """A running API server. ``tls`` is the context for new TCP connections; None without TLS."""
 
     def __init__(
         self,
@@ -54,7 +48,7 @@ class Api:
         self.routes, self.tcp, self.tls = routes, tcp, tls
 
     def metrics(self) -> Mapping[str, float]:
-        """Plain numbers by name; counters end in ``_total``."""
+        """The API's own metrics by name; counters end in ``_total``."""
         counters = self._server.counters
         return {
             "connections_open": self._server.open_connections,

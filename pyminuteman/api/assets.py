@@ -10,7 +10,7 @@ from types import MappingProxyType
 from typing import Final
 
 PACKAGE: Final = Path(__file__).parent
-"""A package with C modules is never zipped, and importlib.resources would load zipfile into every daemon."""
+"""Not importlib.resources, which would load zipfile into every daemon; a package with C modules is never zipped."""
 _TYPES: Final[Mapping[str, str]] = {
     ".css": "text/css; charset=utf-8",
     ".js": "text/javascript; charset=utf-8",
@@ -47,7 +47,7 @@ def _read(directory: Path, prefix: str) -> dict[str, Asset]:
 def load_assets() -> Mapping[str, Asset]:
     """Every file under ``web/`` by its name there: ``app.js``, ``vendor/d3-force.js``.
 
-    The page asks for them as ``web/NAME``, beside itself. About 90 kB in all.
+    The page requests them by the relative URL ``web/NAME``. About 90 kB in all.
 
     Raises:
         OSError: A file of the installation cannot be read.

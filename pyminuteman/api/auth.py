@@ -51,9 +51,7 @@ _CSRF_HEADER: Final = "x-minuteman"
 class Access:
     """A peer's permissions.
 
-    Attributes:
-        write: Whether it may change anything.
-        who: The caller's name, from its token or certificate; empty for a unix user, whose name needs a lookup.
+    ``who`` is the caller's name, from its token or certificate; empty for a unix user, whose name needs a lookup.
     """
 
     peer: Peer
@@ -81,17 +79,11 @@ class GuardLimits:
 class Guard:
     """ASGI middleware that enforces the rules above.
 
-    Args:
-        app: The wrapped application.
-        group: Id of the socket's group, whose members may write; None for none.
-        owner: The daemon's own user.
-        tokens: Tokens accepted over TCP; None accepts none.
-        hosts: Accepted ``Host`` names besides ``localhost``, in lower case.
-        limits: Request limits.
+    ``group`` is the socket's gid and ``owner`` the daemon's uid. ``tokens`` and ``hosts`` may be replaced at any time.
 
     Attributes:
-        tokens: May be replaced at any time.
-        hosts: May be replaced at any time.
+        tokens: Tokens accepted over TCP; None accepts none.
+        hosts: Accepted ``Host`` names besides ``localhost``, in lower case.
         answers: Response counts by status.
         refused: Rejection counts by error code.
     """
@@ -133,7 +125,6 @@ class Guard:
         await error_response(failure)(scope, receive, send_with_headers)
 
     def _start_response(self, message: Message) -> None:
-        """Count the response and add the common headers."""
         self.answers[message["status"]] += 1
         headers = MutableHeaders(scope=message)
         for name, value in _HEADERS.items():
@@ -141,11 +132,7 @@ class Guard:
         headers.setdefault("cache-control", "no-store")
 
     async def _attempt(self, scope: Message, receive: Receive, send: Send) -> ApiError | None:
-        """Handle the request; return the error if it fails.
-
-        Raises:
-            PeerGone: The client disconnected.
-        """
+        """Handle the request; return the error if it fails."""
         try:
             scope["state"]["access"] = self._admit(scope)
             scope["app"] = self  # otherwise starlette's router sends plain-text errors instead of raising

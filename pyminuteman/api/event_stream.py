@@ -30,16 +30,10 @@ _NUMBER_MAX: Final = 2**63 - 1
 
 
 class EventStreams:
-    """The open event streams.
-
-    Args:
-        events: The log.
-        closing: When set, all streams send ``bye`` and end.
-        max_streams: Limit on concurrent streams.
+    """The open event streams. When ``closing`` is set, they all send ``bye`` and end.
 
     Attributes:
-        open: Number of open streams.
-        refused: Streams refused because of the limit.
+        refused: Streams refused because of ``max_streams``.
         missed: Events that readers were too slow for.
     """
 
@@ -48,11 +42,7 @@ class EventStreams:
         self.open = self.refused = self.missed = 0
 
     async def answer(self, request: Request) -> Response:
-        """``GET /v1/events``.
-
-        Raises:
-            ApiError: Too many streams, or an invalid parameter.
-        """
+        """Handle ``GET /v1/events``."""
         form = request.query_params.get("format", "stream")
         if form not in {"stream", "json"}:
             raise ApiError(
@@ -112,7 +102,6 @@ class EventStreams:
         return f"id: {self._events.life}-{number}\nevent: {kind}\n".encode() + b"data: " + data + b"\n"
 
     async def _wait_or_keep_alive(self, position: int, send: Callable[[bytes], Awaitable[None]]) -> None:
-        """Wait for an event or shutdown; send a keepalive if neither comes in time."""
         woken = False
 
         async def until(wait: Callable[[], Awaitable[None]]) -> None:

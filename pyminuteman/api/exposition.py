@@ -19,7 +19,7 @@ _LINES_AT_ONCE: Final = 256
 _ESCAPES: Final = str.maketrans({"\\": r"\\", '"': r"\"", "\n": r"\n"})
 
 Row: TypeAlias = tuple[str, float]
-"""Labels, as :func:`labelled` writes them, with their value."""
+"""A sample: its labels, as :func:`labelled` writes them, and its value."""
 Values: TypeAlias = float | Mapping[str, float] | Mapping[tuple[str, ...], float] | Mapping[str, Histogram] | None
 """A metric's samples by label value (or tuple of values); a number if it has no labels; None for no sample."""
 F = TypeVar("F")
@@ -27,15 +27,7 @@ F = TypeVar("F")
 
 @dataclass(frozen=True, slots=True)
 class Metric(Generic[F]):
-    """One metric.
-
-    Attributes:
-        name: Counters end in ``_total``.
-        kind: ``counter``, ``gauge`` or ``histogram``.
-        text: The help line.
-        value: The function that computes it.
-        labels: Label names, separated by spaces.
-    """
+    """A metric: ``text`` is its help line, ``value`` the function that computes it, ``labels`` names separated by spaces."""
 
     name: str
     kind: str

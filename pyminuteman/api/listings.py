@@ -23,11 +23,9 @@ _THREADS: Final = 2
 
 
 class Listings:
-    """``/v1/backends`` and ``/v1/statistics``.
+    """The routes ``/v1/backends`` and ``/v1/statistics``.
 
-    Args:
-        node: The node.
-        changed: Returns a version that changes whenever the state may have.
+    ``changed`` returns a new value whenever the node's state may have changed.
     """
 
     def __init__(self, node: NodeAPI, changed: Callable[[], object]) -> None:

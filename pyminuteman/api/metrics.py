@@ -218,12 +218,9 @@ ANSWERS: Final = Metric(
 
 
 def exposition(observation: Observation, api: Mapping[str, float], labels: tuple[str, ...]) -> Iterator[bytes]:
-    """All metrics but those of the process, in pieces of whole lines.
+    """All metrics but those of the process, in chunks of whole lines.
 
-    Args:
-        observation: The node's state.
-        api: The API's own counters.
-        labels: Labels of backend rows besides ``service``; rows with equal labels are summed.
+    ``api`` has the API's own counters. Backend rows have ``service`` and ``labels``; rows with equal labels are summed.
     """
     for metric in METRICS:
         yield from metric.exposition(metric.value(observation))

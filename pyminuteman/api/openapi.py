@@ -98,7 +98,7 @@ def _schemas() -> Plain:
         if name := part.get("$ref"):
             return {"$ref": _REF + name} if name in names else convert(components[name])
         converted = {key: convert(value) for key, value in part.items() if key not in {"title", "default", "anyOf"}}
-        if "anyOf" in part:  # with null last, whichever version of msgspec wrote it
+        if "anyOf" in part:  # null goes last, whatever the version of msgspec
             converted["oneOf"] = sorted(convert(part["anyOf"]), key=lambda item: bool(item == {"type": "null"}))
         is_answer = "properties" in converted and "additionalProperties" not in converted
         return {**converted, "required": list(converted["properties"])} if is_answer else converted

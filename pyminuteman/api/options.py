@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 API_PORT: Final = 61421
 """The default TCP port."""
 METRICS_LABELS: Final = ("local_address", "local_port", "remote_address", "remote_port", "proto", "local_mark")
-"""The labels that rows of ``minuteman_ipvs_backend_*`` may have, as node_exporter calls them."""
+"""The labels that rows of ``minuteman_ipvs_backend_*`` may have, named as in node_exporter."""
 _MIN_TOKEN_LENGTH: Final = 16
 _MAX_TOKEN_LENGTH: Final = 4096
 _MAX_FILE_BYTES: Final = 65536
@@ -76,7 +76,7 @@ class Tokens:
     """The valid tokens and their permissions. Compared in constant time."""
 
     def __init__(self, tokens: Sequence[tuple[str, bool]]) -> None:
-        """Take tokens, each with whether it may write."""
+        """Take pairs of a token and whether it may write."""
         self._tokens = [(token.encode(), write) for token, write in tokens]
 
     def allows(self, token: str) -> bool | None:
@@ -151,7 +151,7 @@ def tls_context(options: ApiOptions) -> ssl.SSLContext | None:
         if options.client_ca is not None:
             current_file = options.client_ca
             context.load_verify_locations(options.client_ca)
-            # With tokens besides, a client may do without a certificate.
+            # If tokens are accepted too, a client needs no certificate.
             context.verify_mode = ssl.CERT_REQUIRED if options.token_file is None else ssl.CERT_OPTIONAL
     except (OSError, ssl.SSLError) as error:
         reason = f"cannot read a certificate or unencrypted key: {error.strerror or error}"

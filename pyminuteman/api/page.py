@@ -43,9 +43,6 @@ _DIGITS: Final = re.compile(r"(\d+)")
 class WebPage:
     """The page and its static files, for :func:`pyminuteman.api.open_api`.
 
-    Attributes:
-        files: Static files by name.
-
     Raises:
         OSError: A file of the installation cannot be read.
     """
@@ -120,7 +117,7 @@ class WebPage:
 
 
 def _rows(vips: Sequence[schema.VIP]) -> Iterator[tuple[schema.VIP, list[schema.Backend], int]]:
-    """Each VIP with the backends that there is room for, and how many others it has."""
+    """Each VIP, those of its backends that fit into :data:`ROWS_MAX`, and the number left out."""
     room = ROWS_MAX
     for vip in vips:
         number = vip.counts.in_ + vip.counts.held + vip.counts.out
@@ -156,7 +153,7 @@ def fragment(name: str) -> str:
 
 
 def duration(seconds: float | None) -> str:
-    """``0.2 ms``, ``35 ms``, ``1.1 s``."""
+    """Format a duration: ``0.2 ms``, ``35 ms``, ``1.1 s``."""
     if seconds is None:
         return "-"
     value, unit = (seconds, "s") if seconds >= 1 else (seconds * 1000, "ms")

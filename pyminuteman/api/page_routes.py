@@ -27,7 +27,7 @@ _PageData = tuple[Observation, Sequence[Event], int, int]
 
 
 def page_routes(node: NodeAPI, page: WebPage) -> list[Route]:
-    """``/`` and ``/web/NAME``."""
+    """The routes ``/`` and ``/web/NAME``."""
 
     async def observe() -> _PageData:
         observation = await node.observe(statistics=True)

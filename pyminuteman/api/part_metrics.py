@@ -11,7 +11,7 @@ from pyminuteman.api.exposition import COUNTER, GAUGE, family
 
 @dataclass(frozen=True, slots=True)
 class Part:
-    """The counters of one part, each of which is a metric without labels.
+    """The counters of one component, each exported as a metric without labels.
 
     Attributes:
         title: The component's name.

@@ -16,7 +16,7 @@ _MAX_KERNELS: Final = 10
 
 
 def source_state(runner: RunnerStatus) -> str:
-    """``waiting`` for its first state, ``stale`` when it was silent for too long, ``failing`` when its last reading failed, ``good``."""
+    """A source's state: ``waiting`` for its first reading, ``stale`` (silent too long), ``failing`` or ``good``."""
     if runner.state is None:
         return "failing" if runner.status.reason else "waiting"
     if runner.stale:
@@ -25,7 +25,7 @@ def source_state(runner: RunnerStatus) -> str:
 
 
 def kernel_state(kernel: KernelStatus) -> str:
-    """One of :data:`KERNEL_STATES`: ``held`` while a plan is held back, ``failing``, ``waiting`` until the first sync, else ``running``."""
+    """A kernel table's state: one of :data:`KERNEL_STATES`."""
     if kernel.held:
         return "held"
     if kernel.error:
@@ -34,7 +34,7 @@ def kernel_state(kernel: KernelStatus) -> str:
 
 
 def node_state(observation: Observation) -> str:
-    """``held`` while a plan is held back, ``degraded`` while something fails, ``waiting`` until the first sync of the host's own table, else ``running``."""
+    """The node's state: ``held``, ``waiting`` for the first sync of the host's own table, ``degraded`` or ``running``."""
     if any(kernel.held for kernel in observation.kernels):
         return "held"
     own = [kernel for kernel in observation.kernels if not kernel.namespace]

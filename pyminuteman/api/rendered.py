@@ -18,7 +18,7 @@ _TURN_SECONDS: Final = 0.001
 """A rendering thread releases the GIL this often; otherwise the event loop waits out the switch interval."""
 _PAUSE_SECONDS: Final = 0.0001
 _PIECE_BYTES: Final = 256 * 1024
-"""Large enough to be mapped by itself (:mod:`pyminuteman.daemon.heap`), small enough to be copied in no time."""
+"""Large enough for its own memory mapping (:mod:`pyminuteman.daemon.heap`), small enough to copy quickly."""
 
 
 T = TypeVar("T")

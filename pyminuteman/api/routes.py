@@ -49,11 +49,7 @@ _MAX_PROBLEMS: Final = 20
 class Routes:
     """The routes of one node's API.
 
-    Args:
-        node: The node.
-        streams: Its event streams.
-        labels: Labels of backend rows in ``/metrics``. The attribute may be replaced at any time.
-        counters: Returns the API's own counters.
+    ``labels``, those of backend rows in ``/metrics``, may be replaced at any time. ``counters`` returns the API's own counters.
     """
 
     def __init__(
@@ -191,7 +187,6 @@ class Routes:
         return self._node.push(name, state)
 
     async def _apply(self, operation: Awaitable[Any]) -> Any:
-        """Await a change, translating its errors to :class:`ApiError`."""
         try:
             return await operation
         except NoSuchThing as error:

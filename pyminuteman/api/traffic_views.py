@@ -16,7 +16,7 @@ _FIELDS: Final = ("connections", "in_bytes", "out_bytes", "in_packets", "out_pac
 
 
 def service_text(key: ServiceKey) -> str:
-    """``tcp://11.0.0.1:80``; ``fwmark://7`` for a mark, ``fwmark://7/ipv6`` for one of IPv6."""
+    """Format a service key: ``tcp://11.0.0.1:80``; for a firewall mark ``fwmark://7`` or ``fwmark://7/ipv6``."""
     if key.mark:
         return f"fwmark://{key.mark}" + ("/ipv6" if key.family == IPV6 else "")
     return "://".join(str(key).rsplit(" ", 1))
@@ -48,7 +48,7 @@ def _curves(observation: Observation) -> Iterator[schema.Curve]:
         id(sample.services): {service: at for at, service in enumerate(sample.services)} for sample in observation.traffic
     }
     for vip, resolution in observation.desired.resolutions.items():
-        # Nearly always the same for all samples: which of a sample's services are this VIP's.
+        # The positions of this VIP's services in each layout. Samples nearly always share one layout.
         indexes = {
             layout: [at[service.key] for service, _ in resolution.services if service.key in at]
             for layout, at in places.items()
@@ -61,7 +61,7 @@ def _curves(observation: Observation) -> Iterator[schema.Curve]:
 
 
 def _sum(rates: Sequence[float], places: Sequence[int]) -> int | None:
-    if len(places) == 1:  # as nearly always
+    if len(places) == 1:  # the common case
         return int(rates[places[0]])
     return int(sum(rates[at] for at in places)) if places else None
 

@@ -113,7 +113,7 @@ class _MemberIndex(NamedTuple):
 
 
 def _records(observation: Observation) -> Iterator[tuple[Record, MemberStatus, float]]:
-    """This node first, the others by name; each with its state, and since when in seconds of the epoch."""
+    """This node, then the others by name; each with its state and the Unix time when that began."""
     yield observation.me, MemberStatus.ALIVE, observation.started_at
     for member in sorted(observation.members.values(), key=lambda member: (member.record.name, member.record.id)):
         yield member.record, member.status, observation.moment.wall_of(member.since)
@@ -213,7 +213,7 @@ def _backends_by_node(observation: Observation) -> Counter[NodeId]:
 
 
 def event_view(event: Event) -> schema.Event:
-    """One event."""
+    """An event as the API returns it."""
     return schema.Event(id=event.id, time=rfc3339(event.time), kind=event.kind, text=event.text, data=dict(event.data))
 
 

@@ -21,8 +21,7 @@ _GONE_KEPT: Final = 1000
 class VIPChanges:
     """Versions of the desired state, from 1, and the version in which each VIP last changed.
 
-    Args:
-        life: Distinguishes these versions from those of other runs of the daemon.
+    ``life`` distinguishes these versions from those of other runs of the daemon.
     """
 
     def __init__(self, life: str) -> None:

@@ -1,4 +1,4 @@
-"""The answers about VIPs and their backends, with the reason why a backend is out. Pure."""
+"""Responses about VIPs and their backends, including why a backend is out. Pure."""
 
 from __future__ import annotations
 
@@ -31,14 +31,9 @@ def backends_view(
     since: str | None = None,
     gone: Sequence[str] = (),
 ) -> schema.Backends:
-    """Build ``/v1/backends``.
+    """Build ``/v1/backends``, with the VIPs in ``keys`` (None for all).
 
-    Args:
-        observation: The node's state.
-        keys: The VIPs to list, if they exist; None for all.
-        at: The cursor of this response.
-        since: The cursor since which ``keys`` have changed.
-        gone: The VIPs removed since then.
+    ``at`` is the cursor of this response. Since the cursor ``since``, ``keys`` have changed and ``gone`` were removed.
     """
     builder, resolutions = _ViewBuilder(observation), observation.desired.resolutions
     # Looking up all VIPs by key would take three times as long.
