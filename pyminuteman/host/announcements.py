@@ -24,7 +24,7 @@ class VIPAddresses:
 
     Args:
         netns: Path of the namespace; None for ours. Opening another needs CAP_SYS_ADMIN.
-        device: The device they are on; it is made by :class:`~pyminuteman.host.device.DummyDevice`, and taken for ours.
+        device: Their device, created by :class:`~pyminuteman.host.device.DummyDevice`. It is assumed to be ours alone.
         mode: Whether to use addresses or local routes.
     """
 

@@ -46,7 +46,7 @@ class DummyDevice:
                 links.up(link)
 
     def undo(self) -> bool:
-        """A device that was there before us stays, and stays up."""
+        """Remove the device if we created it. One that existed before stays, and stays up."""
         namespace = namespace_id(self._netns)
         before = self._journal.recall(namespace, self.name)
         removed = False

@@ -49,21 +49,15 @@ class HostCheckOptions:
     """The settings to check a host against. Checks whose setting is None are skipped.
 
     Attributes:
-        host: The desired host set-up.
         netns: Path of the network namespace; None for ours.
         schedulers: The schedulers that VIPs use.
         bind: The gossip address.
         contacts: Members to try to reach.
-        cluster: The cluster's name.
-        key_file: The cluster's key file.
         insecure: The cluster is run without a key.
         state_directory: The daemon's state directory; None keeps no journal.
-        api_socket: The daemon's Unix socket.
-        api_tcp: The API's TCP address.
-        dns_bind: The DNS server's address.
         nodes: The cluster's size; 0 if unknown.
         routed: Whether any VIP is forwarded by route or tunnel.
-        namespaces: The directory of other network namespaces that are served; None for none.
+        namespaces: The directory of other network namespaces to serve.
         timeout_seconds: The timeout of each connection attempt.
         managed: Networks that VIPs may be in.
     """
@@ -105,7 +99,7 @@ class HostCheckOptions:
 
 
 Patient = HostCheckOptions
-"""The released name. The argument ``patient`` of the public functions is kept for compatibility too."""
+"""The name in earlier releases, kept for compatibility, like the argument ``patient`` of the public functions."""
 
 
 def examine(patient: HostCheckOptions) -> Iterator[Finding]:
@@ -171,7 +165,6 @@ def _host(options: HostCheckOptions) -> Iterator[Finding]:
 
 
 def _has_firewall_rules(findings: Iterable[Finding]) -> bool:
-    """Whether the packet filter has our rules."""
     return any(finding.id == "host.firewall" and finding.ok for finding in findings)
 
 

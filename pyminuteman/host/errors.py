@@ -9,7 +9,7 @@ class HostSetupError(MinutemanError):
     """A set-up or undo step failed. The run's earlier steps are rolled back, unless the message says otherwise.
 
     Attributes:
-        step: Which step: ``device``, ``addresses``, ``firewall``, ``sysctls``, ...
+        step: The step's name: ``device``, ``addresses``, ``firewall``, ``sysctls``, ...
         reason: What failed.
         hint: What to do about it; empty when we do not know.
     """

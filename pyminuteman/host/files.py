@@ -86,7 +86,7 @@ def check_key_file(path: Path) -> Finding:
 
 
 def check_api_socket(path: Path, timeout_seconds: float = 1.0) -> Finding:
-    """Whether the daemon's API answers there, and who else may reach it."""
+    """Check that the daemon answers at its API socket, and that the socket is not world-writable."""
     identity = "files.api_socket"
     try:
         status = path.stat()
@@ -155,7 +155,7 @@ def make_state_directory(path: Path, mode: int) -> None:
 
 
 def keep_owner(descriptor: int, path: Path) -> None:
-    """Give an open file the owner of the ``path`` it replaces; the directory's owner if that is root's or missing."""
+    """Chown an open file to the owner of the ``path`` it replaces, or of the directory if ``path`` is root's or missing."""
     with contextlib.suppress(FileNotFoundError):
         existing = path.lstat()
         if existing.st_uid != 0:

@@ -51,12 +51,10 @@ class Parts:
 
 @dataclass(frozen=True, slots=True)
 class Listed:
-    """The contents of the sets.
+    """The contents of the sets: VIP addresses and VIP services.
 
     Attributes:
-        addresses: VIP addresses.
-        ports: VIP services.
-        all_but: None: masquerade VIP addresses only. Otherwise (no daemon): all IPVS NAT traffic except to these addresses.
+        all_but: If None, only VIP addresses are masqueraded. Otherwise (no daemon) all IPVS NAT traffic is, except to these.
     """
 
     addresses: frozenset[str] = frozenset()

@@ -24,7 +24,6 @@ class Finding:
 
     Attributes:
         id: The check's dotted lower-case name, for programs and ``docs/doctor.md``.
-        severity: How bad it is.
         what: What was seen, in one sentence.
         why: Why it matters.
         fix: What to do, as a command where there is one; empty when nothing is to be done.

@@ -263,7 +263,6 @@ class VIPFirewall:
             return self._converge((self._known or NOTHING) | more)
 
     def remove(self) -> bool:
-        """Remove our rules; return whether there were any."""
         with self._lock:
             self._known = None
             return self.engine.remove()
@@ -297,18 +296,13 @@ def takes_raw_sockets(name: EngineName) -> bool:
         return False
     paths = (find(f"iptables{variant}-restore") for variant in _VARIANTS)
     first = next((path for path in paths if path is not None), None)
-    return (
-        first is not None and "nft" not in Path(first).resolve().name
-    )  # xtables-nft-multi; before 1.8 all there was is legacy
+    return first is not None and "nft" not in Path(first).resolve().name  # xtables-nft-multi; before 1.8 there was only legacy
 
 
 def choose(name: EngineName, netns: str | None = None, parts: Parts | None = None) -> Engine:
     """The engine of this name; for ``auto`` the first that works, nftables before iptables.
 
-    Args:
-        name: ``auto``, ``nft`` or ``iptables``.
-        netns: Path of the network namespace; None for ours.
-        parts: The rules it must support; all by default.
+    ``parts`` are the rules it must support; all by default.
 
     Raises:
         HostSetupError: No engine works; the message has the reason for each.
@@ -340,7 +334,7 @@ def _failed(what: str, error: str) -> HostSetupError:
 def _lock() -> dict[str, str]:
     """Environment variables that give iptables-legacy a private lock file if the shared one cannot be opened."""
     try:
-        # As iptables opens it (xtables_lock in iptables/xshared.c): to read is enough, and often all that is allowed.
+        # Read-only, as iptables opens it (xtables_lock in iptables/xshared.c): often nothing more is allowed.
         os.close(os.open(_XTABLES_LOCK, os.O_RDONLY | os.O_CREAT | os.O_CLOEXEC, 0o600))
     except OSError:
         return {"XTABLES_LOCKFILE": "/tmp/minuteman-xtables.lock"}  # noqa: S108 - a lock, not data

@@ -34,7 +34,7 @@ class FirewallStep:
 
     @property
     def firewall(self) -> VIPFirewall:
-        """The rules themselves; the tool is chosen at the first call.
+        """The firewall; its tool is chosen on first use.
 
         Raises:
             HostSetupError: No tool works here.
@@ -77,7 +77,8 @@ class FirewallStep:
     def masquerade_unlisted(self, ours: frozenset[str]) -> bool:
         """Masquerade all that IPVS forwards, for a host without a daemon; return whether anything changed.
 
-        Services that exist at the first call and are neither ``ours`` nor listed count as foreign until they are ``ours``.
+        Services that exist at the first call are exempt as foreign, unless they are already listed or in ``ours``.
+        An address stops being exempt when a later call has it in ``ours``.
         """
         current = self.firewall.engine.read(self.parts) or NOTHING
         others = _masqueraded(self._netns) - current.addresses if current.all_but is None else current.all_but

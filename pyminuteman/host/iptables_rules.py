@@ -2,16 +2,16 @@
 
 For kernels where nftables cannot do NAT. The rules are in our own chains; other chains only get a jump to them.
 
-**bypass**: first in nat's PREROUTING and OUTPUT. ACCEPT ends the table nat for the packet, so that host-port rules behind it (Docker, CNI
-portmap) are skipped. A rule inserted before ours wins until the next audit. nftables chains are not bypassed.
+**bypass**: first in nat's PREROUTING and OUTPUT. ACCEPT ends the nat table for the packet, so that later host-port rules
+(Docker, CNI portmap) are skipped. A rule inserted before ours wins until the next audit. nftables chains are not bypassed.
 
-**masquerade**: what IPVS forwards by masquerading (``-m ipvs``), in nat's POSTROUTING, by VIP: a rule without ``--vaddr`` matches all that IPVS
-of the namespace forwards (ipvs_mt in net/netfilter/xt_ipvs.c), others' services too. Without a daemon there is such a rule, behind a
-RETURN for each foreign address. Needs ``net.ipv4.vs.conntrack=1``.
+**masquerade**: in nat's POSTROUTING, for packets that IPVS forwards by NAT (``-m ipvs``). There is one rule per VIP, because a
+rule without ``--vaddr`` matches other software's IPVS services too (ipvs_mt in net/netfilter/xt_ipvs.c). Without a daemon that
+catch-all rule is used, after a RETURN for each foreign address. Needs ``net.ipv4.vs.conntrack=1``.
 
-**guard**: first in filter's INPUT, which is in LOCAL_IN at priority 0 and so *before* IPVS (98 and 99). Here the ports that are VIP services
-must be listed before IPVS serves them, and no REJECT can stand behind IPVS: security (50) is in front of it too, and in nat (100) nothing may be
-rejected. Rules are searched linearly, only for packets to a VIP that begin a connection: made for some hundred services.
+**guard**: first in filter's INPUT, which is in LOCAL_IN at priority 0 and so *before* IPVS (98 and 99). A VIP service must
+therefore be listed before IPVS serves it. No table can REJECT after IPVS: security (50) runs before it too, and nat (100) may
+not reject. Rules are searched linearly, but only for new connections to a VIP: this suits a few hundred services.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ JUMPS: Final = {
 """The jumps to our chains: (chain, rule) by table."""
 _CHAINS: Final = {"nat": (_BYPASS, _MASQUERADE), "filter": (_GUARD, _SERVICES)}
 _NOT_IPVS: Final = "-m ipvs ! --ipvs -j RETURN"
-"""First, so that VIPs cost other connections nothing."""
+"""The first rule, so that other connections skip the per-VIP rules."""
 _ALL: Final = "-m ipvs --vdir ORIGINAL --vmethod MASQ -j MASQUERADE"
 _ICMP: Final = {4: ("icmp", "icmp-port-unreachable"), 6: ("ipv6-icmp", "icmp6-port-unreachable")}
 
@@ -111,7 +111,7 @@ def install(version: int, content: Listed, parts: Parts, there: SavedRules) -> s
     tables: dict[str, list[str]] = {"nat": [], "filter": []}
     for table, lines in tables.items():
         wanted = _wanted(table, parts)
-        lines.extend(f":{chain} - [0:0]" for chain in wanted)  # made, or emptied
+        lines.extend(f":{chain} - [0:0]" for chain in wanted)  # creates or flushes the chain
         lines.extend(_without_jumps(table, there))
         lines.extend(
             f"-I {chain} 1 {rule}" for chain, rule in JUMPS[table] if any(rule.endswith(f"-j {ours}") for ours in wanted)
@@ -131,7 +131,7 @@ def install(version: int, content: Listed, parts: Parts, there: SavedRules) -> s
 
 
 def _without_jumps(table: str, there: SavedRules) -> list[str]:
-    """Delete every jump to one of ours, however it is written."""
+    """Commands that delete every jump to our chains, whatever its matches."""
     return [
         f"-D {chain} {rule}"
         for chain, rules in there.get(table, {}).items()
@@ -183,7 +183,7 @@ def probe(version: int, parts: Parts) -> tuple[str, str]:
 
 
 def parse_saved(text: str) -> SavedRules:
-    """Read what iptables-save prints."""
+    """Parse the output of iptables-save."""
     tables: dict[str, dict[str, list[str]]] = {}
     chains: dict[str, list[str]] = {}
     for line in text.splitlines():

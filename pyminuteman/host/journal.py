@@ -23,7 +23,7 @@ from pyminuteman.whole_file import write_whole
 _log = logging.getLogger(__name__)
 
 FILE_NAME: Final = "host-undo.json"
-"""Its name in the state directory."""
+"""The journal's name in the state directory."""
 _ASIDE: Final = f"{FILE_NAME}.damaged"
 """The new name of an unreadable journal; only the latest is kept."""
 _WHY: Final = "what set-up changes on this host is remembered there, for --undo"

@@ -1,6 +1,6 @@
-"""Checks whether the kernel supports what VIPs need, by asking for it: that loads its modules, without modprobe.
+"""Checks kernel support for VIPs by using each feature, which also loads its module without modprobe.
 
-``/proc/modules`` is no proof: what is built in is not listed there.
+``/proc/modules`` would not do: it omits built-in modules.
 """
 
 from __future__ import annotations
@@ -61,7 +61,7 @@ class IPVSStep:
 
 
 def check_schedulers(names: Sequence[str], netns: str | None = None) -> list[Finding]:
-    """Whether the kernel has these schedulers: each is tried with a service that is removed at once."""
+    """Check that the kernel has these schedulers: each is tried with a service that is removed at once."""
     findings = []
     for name in names:
         identity = f"kernel.scheduler.{name}"

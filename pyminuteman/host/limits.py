@@ -1,4 +1,4 @@
-"""Checks the sizes of kernel tables: ports, conntrack, neighbours, file descriptors. The sums are pure functions."""
+"""Checks the sizes of kernel tables: ports, conntrack, neighbours, file descriptors."""
 
 from __future__ import annotations
 
@@ -63,7 +63,7 @@ def check_ports(netns: str | None = None) -> Finding:
 
 
 def check_conntrack(netns: str | None = None) -> Finding:
-    """The connection tracking table's size, and how much of it is in use."""
+    """Check the size and usage of the connection tracking table."""
     limit, count = (read_sysctl(f"net.netfilter.nf_conntrack_{name}", netns) for name in ("max", "count"))
     if limit is None or count is None or not (limit.isdigit() and count.isdigit()):
         return Finding("limits.conntrack", Severity.INFO, "connections are not tracked here (yet)", _WHY_CONNTRACK)

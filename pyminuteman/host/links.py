@@ -18,7 +18,7 @@ from pyminuteman.host.errors import HostSetupError
 from pyminuteman.host.namespaces import open_namespace, refused
 
 DEVICE_NAME_MAX: Final = 15
-"""Bytes of a device's name (IFNAMSIZ, without the zero)."""
+"""In bytes: IFNAMSIZ without the terminating NUL."""
 LOOPBACK: Final = "lo"
 _IFF_UP: Final = 1
 _PERMISSION_HINT: Final = "run as root, or with CAP_NET_ADMIN"
@@ -32,13 +32,12 @@ class Announce(IntEnum):
     ROUTE = 1
     """A local route, as dcos-net had it: visible in ``ip route show table local proto 77``."""
     INSIDE = 2
-    """A local route with one of the namespace's own addresses as source, for containers that route for nobody else.
+    """A local route with one of the namespace's own addresses as source, for containers that forward no traffic.
     Replies need no masquerade, and backends in the same namespace are reachable.
     """
 
     @classmethod
     def parse(cls, text: str) -> Self:
-        """``address``, ``route`` or ``inside``."""
         return cls[text.upper()]
 
 
@@ -93,13 +92,11 @@ class Links:
         self.close()
 
     def close(self) -> None:
-        """Close the socket. Idempotent."""
         if self._socket is not None:
             self._lib.pmm_route_close(self._socket)
             self._socket = None
 
     def get(self, name: str) -> Link | None:
-        """The device of this name; None when there is none."""
         out = self._ffi.new("struct pmm_link *")
         result = self._lib.pmm_link_get(self._opened(), _name(name), out)
         if result == -ENODEV:
@@ -133,7 +130,7 @@ class Links:
             self._check(result, f"remove device {link.index}")
 
     def addresses(self, how: Announce, link: Link) -> frozenset[str]:
-        """The virtual addresses on a device. As routes, only ours (protocol 77)."""
+        """The virtual addresses on a device. Of routes, only ours (protocol 77) are listed."""
         out = self._ffi.new("struct pmm_vip **")
         count = self._check(self._lib.pmm_vips_list(self._opened(), int(how), link.index, out), "list virtual addresses")
         raw = bytes(self._ffi.buffer(out[0], count * self._ffi.sizeof("struct pmm_vip"))) if count else b""

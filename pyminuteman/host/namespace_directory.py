@@ -139,11 +139,7 @@ def _printable(name: str) -> str:
 
 
 def _target(path: Path, nsfs: int) -> tuple[str, int] | None:
-    """Path and inode of the namespace that an entry stands for; None when the entry has gone.
-
-    Raises:
-        _UnusableError: The entry is invalid.
-    """
+    """Path and inode of the namespace that an entry stands for; None when the entry has gone."""
     if not _NAME.fullmatch(path.name):
         raise _UnusableError("a name is letters, digits and _.:@+- (128 at most), and begins with one of the first three")
     try:
@@ -182,12 +178,7 @@ def _resolve_path_file(content: bytes, nsfs: int) -> tuple[str, int]:
 
 
 def _open_namespace(path: str, identity: int) -> Entry:
-    """Open a namespace.
-
-    Raises:
-        _UnusableError: It is not a network namespace, or has gone.
-        HostSetupError: It may not be entered.
-    """
+    """Open a namespace and enter it once; HostSetupError if that is not permitted."""
     try:
         descriptor = os.open(path, _OPEN)
     except OSError as error:

@@ -1,7 +1,7 @@
-"""Runs functions in other network namespaces, in threads of their own.
+"""Runs functions in other network namespaces, each call in a short-lived thread.
 
-Each call gets a short-lived thread. Programs it starts, sockets it opens and what it sees under ``/proc/sys/net`` and
-``/proc/thread-self/net`` are of that namespace; what is under ``/proc/net`` is not.
+Child processes, new sockets, ``/proc/sys/net`` and ``/proc/thread-self/net`` follow the thread's namespace;
+``/proc/net`` does not.
 """
 
 from __future__ import annotations
@@ -25,7 +25,8 @@ def in_namespace(netns: str | None, work: Callable[[], T]) -> T:
     """Run ``work`` in the network namespace at this path (None: in the calling thread).
 
     Raises:
-        HostSetupError: There is no such namespace, or we may not enter it: that needs CAP_SYS_ADMIN, beside CAP_NET_ADMIN in there.
+        HostSetupError: There is no such namespace, or we may not enter it. That needs CAP_SYS_ADMIN, in addition to
+            CAP_NET_ADMIN inside it.
     """
     if netns is None:
         return work()

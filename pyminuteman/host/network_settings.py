@@ -1,4 +1,4 @@
-"""Checks network settings that others depend on too: they are reported, never changed."""
+"""Checks network settings that other software depends on too: they are reported, never changed."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ MTU_LEAST: Final = 1280
 """The IPv6 minimum (RFC 8200, section 5); it also fits gossip's 1,200-byte datagrams with headers."""
 _SHOWN: Final = 3
 _MASK: Final = 7
-"""Its column in /proc/net/route."""
+"""The netmask's column in /proc/net/route."""
 _NO_GATEWAY: Final = "00000000"
 _REUSE_FIXED: Final = (5, 9)
 _WHY_BRIDGE: Final = (
@@ -53,10 +53,10 @@ def check_bridge() -> Finding:
 
 
 def check_reverse_path(*, routed: bool, netns: str | None = None) -> Finding:
-    """``rp_filter``; ``routed``: whether any VIP is forwarded by route or tunnel."""
+    """Check ``rp_filter``. ``routed`` is whether any VIP is forwarded by route or tunnel."""
     everywhere = "net.ipv4.conf.all.rp_filter"
     values = read_of_devices("net.ipv4.conf", "rp_filter", netns)
-    # The larger one of "all" and the device's own counts (ip-sysctl.rst).
+    # The kernel uses the maximum of "all" and the device's own value (ip-sysctl.rst).
     strict = [everywhere] if values.get(everywhere) == "1" else []
     if values.get(everywhere) == "0":
         strict = [name for name, value in values.items() if value == "1" and ".default." not in name]
@@ -94,7 +94,7 @@ def check_counters(netns: str | None = None) -> Finding | None:
 
 
 def check_uplink_mtu(netns: str | None = None) -> Iterable[Finding]:
-    """The MTU of the devices that have a default route."""
+    """Check the MTU of the devices that have a default route."""
     names = sorted(_uplinks(netns))
     if not names:
         yield Finding("network.mtu", Severity.INFO, "there is no default route", _WHY_MTU)
@@ -110,7 +110,7 @@ def check_uplink_mtu(netns: str | None = None) -> Iterable[Finding]:
 
 
 def check_vip_networks(managed: Iterable[str], netns: str | None = None) -> Finding:
-    """Whether VIPs may be in a network that this host is in itself."""
+    """Warn if a VIP range overlaps a network that this host is directly attached to."""
     identity = "network.arp"
     wanted = [network for text in managed if isinstance(network := ip_network(text), IPv4Network)]
     for device, network, gateway in _routes(netns):
@@ -140,5 +140,5 @@ def _routes(netns: str | None) -> list[tuple[str, IPv4Network, str]]:
 
 
 def _number(text: str) -> int:
-    """An address of /proc/net/route: the word in memory, which is in network order (fib_trie.c, ``fib_route_seq_show``)."""
+    """Parse an address of /proc/net/route: network-order bytes printed as a native word (fib_route_seq_show, fib_trie.c)."""
     return int.from_bytes(int(text, 16).to_bytes(4, sys.byteorder), "big")

@@ -3,23 +3,25 @@
 Everything is in the table ``inet minuteman``; no other is read, changed or relied on. Each change is one transaction.
 Addresses and ports are in sets, so the rules never change.
 
-**bypass** (nat, prerouting and output, priority -101). The first NAT chain that sets up a mapping for a connection decides it, and later
-ones are skipped (nf_nat_inet_fn in net/netfilter/nf_nat_core.c). So a connection to a VIP is mapped to its own destination, before the
-chains at -100: those of Docker, of CNI portmap and of all of iptables, legacy or not. To ``accept`` would not do: it ends this chain only.
+**bypass** (nat, prerouting and output, priority -101). The first NAT chain that maps a connection wins, and later ones are
+skipped (nf_nat_inet_fn in net/netfilter/nf_nat_core.c). So a connection to a VIP is mapped to its own destination before the
+chains at -100 see it: those of Docker, CNI portmap and all of iptables, legacy or not. ``accept`` would end only this chain.
 
-**masquerade** (nat, postrouting, priority 100). nftables cannot ask whether IPVS has a packet, but conntrack knows where its connection
-went first. Needs ``net.ipv4.vs.conntrack=1``. A packet that still goes to the VIP is forwarded by route or tunnel and must keep its sender.
+**masquerade** (nat, postrouting, priority 100). nftables has no match for IPVS packets, so the rule matches conntrack's
+original destination. Needs ``net.ipv4.vs.conntrack=1``. A packet still addressed to the VIP is being forwarded by route or
+tunnel and must keep its source address.
 
-**here** (filter, prerouting and output, priority -150), only without a daemon. What IPVS masquerades was sent to an address of this host,
-leaves for another one, and is marked by no destination NAT: IPVS changes the reply of conntrack's entry, not its status
-(ip_vs_update_conntrack in net/netfilter/ipvs/ip_vs_nfct.c). Where a connection was sent to is known at its first packet only, before IPVS has it
-(in LOCAL_OUT at -99): so these addresses are kept in a set, for a moment.
+**here** (filter, prerouting and output, priority -150), only without a daemon. A connection that IPVS forwards by NAT has three
+signs: it was sent to a local address, it leaves for a remote one, and it has no DNAT status, because IPVS changes only the
+reply tuple of the conntrack entry (ip_vs_update_conntrack in net/netfilter/ipvs/ip_vs_nfct.c). The first sign can be tested
+only on the first packet, before IPVS takes it (in LOCAL_OUT at -99), so these chains record such addresses briefly in a set.
 
-**guard** (filter, input, priority 101). IPVS takes its packets in the hook LOCAL_IN at priorities 98 and 99 (ip_vs_ops in
-net/netfilter/ipvs/ip_vs_core.c). Behind it comes only what IPVS did not want, whatever its table is at that moment: so nothing is rejected for
-a set that is a moment late. The set is for services whose destination is this host at the VIP itself. Local clients' packets come by here, too:
-what IPVS does not take in LOCAL_OUT arrives over lo. Answers to a local client are addressed to the VIP (the kernel chose it as their
-sender), but are of a connection that is known. An ``accept`` here overrides nobody's ``drop``: an INPUT policy counts as before.
+**guard** (filter, input, priority 101). IPVS takes its packets in LOCAL_IN at priorities 98 and 99 (ip_vs_ops in
+net/netfilter/ipvs/ip_vs_core.c). The guard sees only what IPVS left, so a set that lags behind the IPVS table causes no false
+rejections. The service set is for services whose backend is this host at the VIP itself. Local clients are covered too: what
+IPVS does not take in LOCAL_OUT arrives over lo. Replies to a local client are addressed to the VIP (the kernel chose it as the
+client's source), but pass as part of an established connection. An ``accept`` here overrides no other table's ``drop``: an
+INPUT policy still applies.
 """
 
 from __future__ import annotations
@@ -85,7 +87,7 @@ def probe(parts: Parts) -> list[Command]:
 def is_whole(listing: Mapping[str, Any], parts: Parts) -> bool:
     """Whether the chains and rules of a listing (``nft -j list table``) are those of :func:`install`.
 
-    By their hooks, their order and their comments: how ``nft`` writes an expression back changes between its versions.
+    Only hooks, order and comments are compared: versions of ``nft`` print expressions differently.
     """
     chains: dict[str, tuple[Any, ...]] = {}
     rules: dict[str, list[str]] = {}
@@ -122,7 +124,6 @@ def listed(listing: Mapping[str, Any]) -> Listed:
 
 
 def _renamed(command: Command, name: str) -> Command:
-    """The command with its table renamed."""
     ((verb, ((kind, what),)),) = ((verb, tuple(inside.items())) for verb, inside in command.items())
     return {verb: {kind: {**what, "name" if kind == "table" else "table": name}}}
 

@@ -10,7 +10,7 @@ from pyminuteman.plain.readers import setting, switch, text, word
 
 EngineName = Literal["auto", "nft", "iptables"]
 DEVICE: Final = "minuteman"
-"""The default device name: the predecessors', so that their tools still find it."""
+"""The default device name; the predecessors used it too, so their tools still find the device."""
 _DEVICE_NAME: Final = text(
     r"(?!\.{1,2}$)[!-.0-9;-~]{1,15}", "the name of a network device: 1 to 15 characters without blanks, / and :"
 )

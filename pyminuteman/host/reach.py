@@ -22,7 +22,7 @@ from pyminuteman.membership.messages import Peer, Probe, ProbeReply, RecordReque
 from pyminuteman.membership.security.keyring import Ring
 
 DATAGRAM_BYTES: Final = 1200
-"""The largest that gossip sends."""
+"""The largest datagram that gossip sends."""
 _TRIES: Final = 3
 _WHY_PORT: Final = "nodes hear of each other over UDP, and exchange bulk over TCP, both on the gossip port"
 _WHY_API_PORT: Final = "the API listens there besides its socket: where it cannot, the daemon does not start"
@@ -89,25 +89,16 @@ def _port(identity: str, bind: Endpoint, kinds: Sequence[tuple[socket.SocketKind
 
 @dataclass(frozen=True, slots=True)
 class Reached:
-    """The result of a probe.
-
-    Attributes:
-        seconds: The round-trip time; None without an answer.
-        reason: Why none came.
-    """
+    """The result of a probe: the round-trip time, or None and the reason why no answer came."""
 
     seconds: float | None
     reason: str = ""
 
 
 def probe_udp(contact: Endpoint, ring: Ring, *, size: int, timeout_seconds: float = 1.0) -> Reached:
-    """Probe a member with a datagram of about this size, sent as the transport would.
+    """Probe a member with a datagram of about ``size`` bytes, sent as the transport would.
 
-    Args:
-        contact: Where it listens.
-        ring: The cluster's keys and name.
-        size: The datagram's size in bytes, raised to the smallest probe if necessary.
-        timeout_seconds: The longest wait for the answer to one of three attempts.
+    ``size`` is raised to that of the smallest probe. ``timeout_seconds`` applies to each of three attempts.
     """
     family = socket.AF_INET6 if ":" in contact.address else socket.AF_INET
     try:
@@ -175,12 +166,9 @@ def _tcp(contact: Endpoint, timeout_seconds: float) -> Reached:
 
 
 def check_contact(contact: Endpoint, ring: Ring | None, timeout_seconds: float = 1.0) -> Iterable[Finding]:
-    """Whether a member is reached: over TCP, over UDP, and with a full datagram.
+    """Check that a member is reachable over TCP, over UDP, and with a full-size datagram.
 
-    Args:
-        contact: Where it listens.
-        ring: The cluster's keys and name; None when there is none to ask with.
-        timeout_seconds: For each attempt.
+    Without a ``ring`` only TCP is tested. ``timeout_seconds`` applies to each attempt.
     """
     port = contact.port
     tcp = _tcp(contact, timeout_seconds)

@@ -16,13 +16,7 @@ _WHY_SYS: Final = "entering another network namespace (containers', --netns) nee
 
 
 def check_rights(*, iptables: bool = False, namespaces: bool = False, ports: Iterable[int] = ()) -> Iterable[Finding]:
-    """Check the effective capabilities.
-
-    Args:
-        iptables: Whether rules go through iptables.
-        namespaces: Whether other network namespaces are to be served.
-        ports: The ports to listen on.
-    """
+    """Check the effective capabilities: CAP_NET_ADMIN, and those for iptables, other namespaces and listening on ``ports``."""
     privileges = Privileges.now()
     if privileges.may(Capability.NET_ADMIN):
         yield Finding("rights.net_admin", Severity.OK, "CAP_NET_ADMIN is there", _WHY_ADMIN)

@@ -49,7 +49,7 @@ class _Cache:
 
 
 class HostSetup:
-    """Host set-up of one network namespace. All calls block, and one is made at a time: make them in a worker thread.
+    """Host set-up of one network namespace. Calls block and run one at a time: use a worker thread.
 
     Args:
         settings: The desired set-up.
@@ -286,7 +286,6 @@ class HostSetup:
         return self._cache.addresses != before
 
     def _repair_steps(self) -> bool:
-        """Repair the sysctls and the device."""
         steps = [step for step in self.steps() if isinstance(step, SysctlStep | DummyDevice)]
         wrong = [step for step in steps if not (finding := step.check()).ok and finding.fixable]
         for step in wrong:

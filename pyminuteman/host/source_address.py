@@ -13,9 +13,9 @@ from pyminuteman.host.namespaces import in_namespace
 
 _SIOCGIFADDR: Final = 0x8915  # linux/sockios.h
 _REQUEST: Final = struct.Struct("16s24x")  # struct ifreq of linux/if.h
-_ADDRESS_AT: Final = slice(20, 24)  # in it, that of its sockaddr_in
+_ADDRESS_AT: Final = slice(20, 24)  # sin_addr within struct ifreq
 _PROBE_DESTINATION: Final = ("192.0.2.1", 9)
-"""TEST-NET-1 (RFC 5737): where the default route leads. Nothing is sent there."""
+"""TEST-NET-1 (RFC 5737), so that the default route applies. Nothing is sent there."""
 
 
 def source_address(netns: str | None, device: str) -> str | None:

@@ -1,6 +1,6 @@
-"""Kernel settings that VIPs need, each with its reason; written only where they differ, and undone at the end.
+"""Kernel settings that VIPs need, each with its reason. They are written only where they differ, and can be undone.
 
-Names are as sysctl(8) has them: a dot in a device's name is a slash, ``net.ipv6.conf.eth0/100.accept_ra``.
+Names follow sysctl(8): a dot in a device's name becomes a slash, ``net.ipv6.conf.eth0/100.accept_ra``.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ _ROOT: Final = "/proc/sys/"
 _VALUE_MAX: Final = 4096
 _SWAPPED: Final = str.maketrans("./", "/.")
 _ROUTE_OF_ROUTER: Final = 0x00010000 | 0x00040000
-"""RTF_DEFAULT and RTF_ADDRCONF of linux/ipv6_route.h: a route that a router's advertisement has made."""
+"""RTF_DEFAULT and RTF_ADDRCONF of linux/ipv6_route.h: a route from a router advertisement."""
 _REUSE_FIXED: Final = (5, 9)
 """Linux 5.9: conn_reuse_mode=1 no longer delays a SYN by a second, nor sends it to a destination of weight 0."""
 
@@ -32,10 +32,8 @@ class Setting:
     """A sysctl and the value that VIPs need.
 
     Attributes:
-        name: As sysctl(8) writes it.
-        value: What it must be.
-        why: What goes wrong otherwise.
-        severity: How bad it is otherwise.
+        why: What goes wrong with another value.
+        severity: How bad another value is.
         is_written: Whether set-up writes it; otherwise it is only reported.
     """
 
@@ -85,7 +83,7 @@ def settings(*, conntrack: bool = True, persistent: bool = True, forward: bool =
     Args:
         conntrack: Whether connections are masqueraded (and not only routed or tunnelled), or a packet filter looks at their state.
         persistent: Whether any VIP is persistent, or may become so.
-        forward: Whether this host serves others, and set-up may make a router of it.
+        forward: Whether this host serves other machines, so that set-up may enable IP forwarding.
         ipv6: Whether there are IPv6 VIPs.
     """
     wanted = [*([_CONNTRACK] if conntrack else []), _EXPIRE_NODEST, *([_EXPIRE_TEMPLATE] if persistent else [])]
@@ -205,7 +203,7 @@ class SysctlStep:
                 write_sysctl(name, wanted, self._netns)
 
     def undo(self) -> bool:
-        """A value that somebody else has set since stays."""
+        """Restore the original value, unless somebody else has changed the sysctl since."""
         namespace = namespace_id(self._netns)
         before = self._journal.recall(namespace, self.name)
         if "value" not in before:
@@ -231,14 +229,14 @@ class SysctlStep:
 
 
 class ForwardingStep(SysctlStep):
-    """``net.ipv4.ip_forward`` or ``net.ipv6.conf.all.forwarding``, which change more than themselves.
+    """The step for ``net.ipv4.ip_forward`` or ``net.ipv6.conf.all.forwarding``. Writing them has side effects in the kernel.
 
-    1. IPv6, when it is switched on: routes that advertisements of routers have made are removed, the default route among them, and
-       advertisements are ignored, unless a device's ``accept_ra`` is 2 (rt6_purge_dflt_routers in net/ipv6/route.c, ipv6_accept_ra
-       in include/net/ipv6.h). So devices with such routes get that first, and lose it last.
-    2. On and off: ``forwarding`` of every device gets the same value (addrconf_fixup_forwarding in net/ipv6/addrconf.c, inet_forward_change in
-       net/ipv4/devinet.c).
-    3. IPv4, on and off: ``conf.all.accept_redirects`` gets the opposite one (inet_forward_change).
+    1. Enabling IPv6 forwarding removes routes from router advertisements, including the default route, and ignores further
+       advertisements, unless the device's ``accept_ra`` is 2 (rt6_purge_dflt_routers in net/ipv6/route.c, ipv6_accept_ra in
+       include/net/ipv6.h). So ``accept_ra`` of devices with such routes is set to 2 first, and restored last.
+    2. Any change is copied to ``forwarding`` of every device (addrconf_fixup_forwarding in net/ipv6/addrconf.c,
+       inet_forward_change in net/ipv4/devinet.c).
+    3. Any IPv4 change sets ``conf.all.accept_redirects`` to the opposite value (inet_forward_change).
     """
 
     @property
@@ -262,9 +260,9 @@ class ForwardingStep(SysctlStep):
         return {**lost, **dict.fromkeys(self._prerequisites(), "1")}
 
     def _restore(self, before: Mapping[str, str]) -> None:
-        # The daemon's user may write the journal, and root reads it here: no other setting is written, whatever it says.
+        # The daemon's user can write the journal and this may run as root, so ignore any other sysctl that it names.
         mine = [name for name in before if name.startswith(f"{self._conf}.")]
-        # A device's forwarding removes routes as well: accept_ra is last.
+        # Enabling a device's forwarding removes routes too, so restore accept_ra last.
         for name in sorted(mine, key=lambda name: (name.endswith(".accept_ra"), name)):
             if read_sysctl(name, self._netns) not in {None, before[name]}:  # None: the device has gone
                 write_sysctl(name, before[name], self._netns)

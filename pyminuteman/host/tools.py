@@ -1,4 +1,4 @@
-"""Runs nft and iptables, with limits on time and output."""
+"""Runs nft and iptables, with a time limit."""
 
 from __future__ import annotations
 
@@ -25,10 +25,10 @@ class Answer:
     """The result of a command."""
 
     code: int
-    """Its exit code; 127 when there is no such program, 124 when its time was up."""
+    """The exit code; 127 if there is no such program, 126 if it cannot be started, 124 after a timeout."""
     output: str = ""
     error: str = ""
-    """One line."""
+    """Its stderr as one line, truncated."""
 
     @property
     def ok(self) -> bool:
@@ -43,7 +43,7 @@ def find(name: str) -> str | None:
 def run(command: Sequence[str], *, stdin: str = "", netns: str | None = None, extra: Mapping[str, str] | None = None) -> Answer:
     """Run a program, in a network namespace.
 
-    It is handed CAP_NET_ADMIN and CAP_NET_RAW where we have them: a process without root loses its capabilities to ``exec`` otherwise.
+    CAP_NET_ADMIN and CAP_NET_RAW, if we have them, are made ambient: otherwise a non-root process loses them on ``exec``.
 
     Raises:
         HostSetupError: The namespace cannot be entered.
@@ -69,7 +69,7 @@ def _run(command: Sequence[str], stdin: str, extra: Mapping[str, str]) -> Answer
             timeout=TIMEOUT_SECONDS,
             env=environment,
             cwd="/",
-            start_new_session=True,  # no terminal's ^C half way
+            start_new_session=True,  # so that ^C on the terminal cannot interrupt it half way
         )
     except subprocess.TimeoutExpired:
         return Answer(124, error=f"{os.path.basename(command[0])} did not end within {TIMEOUT_SECONDS:g} s")  # noqa: PTH119
