@@ -41,16 +41,7 @@ class _Change:
 
 
 class ChangeEvents:
-    """A queue of changes waiting to become events. For use in one trio loop.
-
-    Args:
-        emit: Emits an event: kind, text, data, and its time in seconds of the epoch.
-        kernels: Returns the reconcilers to wait for.
-        clock: Seconds of the epoch.
-
-    Attributes:
-        state_times: The time of each backend's last state change.
-    """
+    """A queue of changes waiting to become events. For use in one trio loop; times are seconds of the epoch."""
 
     def __init__(
         self,
@@ -66,7 +57,6 @@ class ChangeEvents:
         self._wake = trio.Event()
 
     def note(self, before: DesiredState, after: DesiredState, refusals: Collection[Refusal]) -> None:
-        """Queue a change."""
         if before is after and not refusals:
             return
         now = self._clock()

@@ -20,7 +20,7 @@ from pyminuteman.pieces import Pieces
 from pyminuteman.vips.model import VIP, Backend, BackendKey
 
 _PIECE: Final = 256
-"""VIPs examined between two yields: 50 us if they are unchanged."""
+"""VIPs examined between two yields; takes 50 us if they are unchanged."""
 _HERE: Final = ""
 """Stands for this host in place of an address."""
 
@@ -53,11 +53,9 @@ class CheckTargets:
         return self._targets(lambda wanted: wanted.elsewhere(has_daemon))
 
     def of_others(self, here: Iterable[Backend], make_target: Callable[[Backend], Target | None]) -> dict[BackendKey, Target]:
-        """Targets on this host that only other nodes' sources list.
+        """Targets among ``here``, all backends on this host, that only other nodes' sources list.
 
-        Args:
-            here: All backends on this host.
-            make_target: Builds a backend's target. After a reload it may be newer than the last :meth:`follow`.
+        After a reload, ``make_target`` may be newer than the last :meth:`follow`.
         """
         others = (backend for backend in here if not any(wanted.has(backend.key) for wanted in self._wanted.values()))
         return {backend.key: target for backend in others if (target := make_target(backend)) is not None}

@@ -54,13 +54,10 @@ class _Head(NamedTuple):
     principal: str
     source: str
     order: int
-    is_newer: bool = False
-    """Whether it has extra fields from a later version."""
+    is_newer: bool = False  # has extra fields from a later version
 
 
 class _Row(NamedTuple):
-    """A backend, and whether the source vouches for its addresses."""
-
     backend: Backend
     vouched: bool
     is_newer: bool = False
@@ -223,7 +220,7 @@ class ClaimTable:
         self._heads: dict[_ClaimId, _Head] = {}
         self._rows: dict[_ClaimId, dict[str, _Row]] = {}
         self._halted: dict[_ClaimId, set[str]] = {}
-        """Keys of rows."""
+        """The keys in ``_rows`` of backends that are being stopped."""
         self._by_place: dict[str, set[_ClaimId]] = {}
         self._at: dict[str, tuple[Claim, ...]] = {}
         self._by_owner: dict[NodeId, set[_ClaimId]] = {}
@@ -244,7 +241,6 @@ class ClaimTable:
 
     @property
     def faults_now(self) -> int:
-        """The number of entries that are malformed now."""
         return len(self._faults) + len(self._unlisted_faults)
 
     def update(self, owner: NodeId, key: str, value: bytes | None) -> None:
@@ -286,7 +282,6 @@ class ClaimTable:
         return touched
 
     def places(self) -> tuple[str, ...]:
-        """The places that have claims."""
         return tuple(self._by_place)
 
     def claims_at(self, place: str) -> tuple[Claim, ...]:
@@ -296,7 +291,6 @@ class ClaimTable:
         return self._at.get(place, ())
 
     def claims(self, key: VIPKey) -> list[Claim]:
-        """All claims on one VIP."""
         return [claim for claim in self.claims_at(place_of(key)) if claim.vip.key == key]
 
     def all(self) -> list[Claim]:

@@ -47,10 +47,7 @@ def failing(
 ) -> frozenset[Target]:
     """The backends that their claimants report as unhealthy.
 
-    Args:
-        bad: The entries under :data:`BAD`.
-        good: Returns the owners of a key.
-        claimants: The nodes that claim a backend, by VIP.
+    ``bad`` holds the entries under :data:`BAD`; ``good`` returns the owners of a key.
     """
     unhealthy: set[Target] = set()
     reports: dict[BackendKey, dict[str, Verdict]] = {}

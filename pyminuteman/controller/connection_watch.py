@@ -31,7 +31,7 @@ _PAUSE_FACTOR: Final = 4
 """Pause after a reading, as a multiple of its duration: a long table costs at most a fifth of a core."""
 _FOLLOW_UP_SECONDS: Final = 2.5
 _FOLLOWED_SECONDS: Final = 10.0
-"""By then it is known whether clients got another backend."""
+"""How long extra readings go on after a backend is taken out: by then it is known whether its clients got another."""
 _LINES_PER_CHECK: Final = 1000
 """Lines between two checks for cancellation: a few milliseconds."""
 
@@ -65,7 +65,7 @@ class WatchStatus:
 @dataclass(frozen=True, slots=True)
 class _Tables:
     lines: list[str] | None
-    """None: too many."""
+    """None if there are more than ``lines_max``."""
     metrics: Mapping[str, TCPMetric]
     latency_reason: str
 
@@ -76,10 +76,10 @@ class ConnectionWatch:
     Args:
         reader: A dedicated reader for the namespace, so that a long reading does not delay programming. The caller closes
             it after :meth:`run` has ended.
-        interval_seconds: From the start of one reading to that of the next.
+        interval_seconds: The time from the start of one reading to the start of the next.
         jitter_seconds: A random time of up to this much is added, so that many hosts do not read at once.
         lines_max: Limit on connections of all protocols; the only bound on a reading's time and memory.
-        dice: For the jitter.
+        dice: The random generator for the jitter.
 
     Raises:
         ValueError: A number is negative, or the interval or the limit is 0.
@@ -122,11 +122,11 @@ class ConnectionWatch:
         return {**self._reading.metrics, **own, "reading_seconds": self._status.took_seconds}
 
     def keep_only(self, services: Collection[ServiceKey]) -> None:
-        """Forget, before the next reading, what was counted for other services."""
+        """Forget the counts of all other services, at the next reading."""
         self._keep = frozenset(services)
 
     async def run(self) -> NoReturn:
-        """Read now and then periodically. Cancellation takes a few milliseconds, or waits for counting to finish."""
+        """Read at once, then periodically. Cancellation takes a few milliseconds, or waits for counting to finish."""
         while True:
             began = trio.current_time()
             await self.look()

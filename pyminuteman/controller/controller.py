@@ -72,7 +72,6 @@ class Controller:
     # Publishing
 
     def own_claims(self, sources: Sequence[SourceSnapshot], members: Mapping[NodeId, Member]) -> Pieces[OwnClaims]:
-        """This node's published and local-only claims."""
         for source in sources if self._inherited else ():
             if source.state is None or source.state is self._described.get(source.name):
                 continue
@@ -97,7 +96,7 @@ class Controller:
         return self._reader.set_local(entries, published)
 
     def has_daemon(self, host: str) -> bool:
-        """Whether the host of that address takes part in the cluster, as far as is known."""
+        """Whether the host with this address is a known member of the cluster."""
         return host in self._own or host in self.hosts.heard or host in self.hosts.unheard
 
     def runs_no_daemon(self, backend: Backend) -> bool:
@@ -134,7 +133,6 @@ class Controller:
         return entries | claimant_checks.verdicts(others, published)
 
     def _published_health(self, backends: Iterable[BackendKey]) -> dict[str, bytes]:
-        """This node's current health entries for these backends."""
         me = self._store.me
         keys = (
             key
@@ -144,7 +142,6 @@ class Controller:
         return {key: value for key in keys if (value := self._store.get_all(key).get(me)) is not None}
 
     def has_connections(self, drained: OverrideTarget, tables: Tables) -> bool:
-        """Whether the kernel still has connections to a drained target."""
         return has_connections(self._drained(drained), self._builder.state, tables)
 
     def _drained(self, target: OverrideTarget) -> Iterator[tuple[VIP, Backend]]:
@@ -198,12 +195,7 @@ class Controller:
     ) -> Pieces[DesiredState]:
         """Compute the desired state.
 
-        Args:
-            members: All but this node.
-            me: This node's addresses.
-            sources: The sources' current states.
-            answer_of: Returns a backend's probe result.
-            now: On the clock of the answers.
+        ``members`` excludes this node, whose addresses are ``me``. ``answer_of`` returns probe results, timed like ``now``.
         """
         self._update_hosts(members, me)
         hosts, agents, builder = self.hosts, self._agents, self._builder
@@ -228,7 +220,6 @@ class Controller:
         return replace(state, services=known, unknown=frozenset((None,)))
 
     def _update_hosts(self, members: Mapping[NodeId, Member], me: Iterable[str]) -> None:
-        """Recompute the hosts' addresses and reachability if the members have changed."""
         known = dict(members), frozenset(self._restarting()), tuple(me)
         if known == self._known:
             return

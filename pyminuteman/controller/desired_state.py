@@ -86,7 +86,6 @@ class DesiredStateBuilder:
 
     @property
     def judgement(self) -> Judgement:
-        """The accepted claims, and the reasons for refusing the others."""
         if self._whole is None:
             ordered = [self._judgements[place] for place in sorted(self._judgements)]
             accepted = chain.from_iterable(part.accepted for part in ordered)
@@ -99,14 +98,12 @@ class DesiredStateBuilder:
         return fresh
 
     def refresh(self, reach: Mapping[str, Reach]) -> DesiredState:
-        """Run :meth:`refreshing` without pauses."""
         return at_once(self.refreshing(reach))
 
     def refreshing(self, reach: Mapping[str, Reach]) -> Pieces[DesiredState]:
         """Compute the desired state; the same object as last time if nothing changed.
 
-        Args:
-            reach: Reachability by host address. Other hosts are not members, and count as reachable.
+        ``reach`` is keyed by host address. Hosts not in it are not members, and count as reachable.
         """
         yield from self.judge_changes()
         self.state = yield from self._table.refreshing(lambda agent: reach.get(agent, Reach.UP))

@@ -40,7 +40,6 @@ class NameServer:
         self._published: Mapping[str, NameRecord] | None = None
 
     def publish(self, state: DesiredState) -> None:
-        """Serve the names of this state."""
         if state.names is self._published:  # as nearly always: names stay while backends come and go
             return
         self._published = state.names
@@ -51,7 +50,6 @@ class NameServer:
         self._too_long = now
 
     def metrics(self) -> dict[str, float]:
-        """Query counts by outcome, and the server's counters."""
         queries = self._responder.counters
         counted = {f"queries_{outcome}": count for outcome, count in queries.items() if outcome != "truncated"}
         counted |= {"truncated": queries["truncated"], **self._server.counters}

@@ -1,7 +1,7 @@
 """Drain reports: whether a node still has connections to a drained target. Pure.
 
 1. Each node has one own entry per drain: the time of the drain, and whether connections remain.
-2. A node without a report on that very drain is unknown: it has not seen the drain yet, or its version does not report.
+2. A node without a report with that time is unknown: it has not seen the drain yet, or its version does not report.
 3. Reporting stops after a day; the drain itself stays until it is undone.
 """
 
@@ -40,7 +40,7 @@ def report(drain: Override, *, connected: bool) -> bytes:
 
 
 def has_connections(backends: Iterable[tuple[VIP, Backend]], state: DesiredState, tables: Tables) -> bool:
-    """Whether any of these has connections, or gets new ones still. UDP has none: the kernel only sees datagrams."""
+    """Whether any of these backends has connections or still gets new ones. UDP has none: the kernel only sees datagrams."""
     places: dict[ServiceKey, set[BackendKey]] = {}
     for vip, backend in backends:
         resolution = state.resolutions.get(vip.key)

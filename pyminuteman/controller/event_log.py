@@ -17,7 +17,7 @@ from typing import Any, Final
 import trio
 
 EVENTS_KEPT: Final = 2000
-"""A day of a quiet cluster, and some minutes of a storm."""
+"""Enough for a day of a quiet cluster, or some minutes of mass failures."""
 
 KINDS: Final = (
     "member_up",
@@ -60,15 +60,7 @@ _log = logging.getLogger("pyminuteman.daemon")
 
 @dataclass(frozen=True, slots=True)
 class Event:
-    """An entry of the event log.
-
-    Attributes:
-        id: Its number, from 1.
-        time: When, in seconds of the epoch.
-        kind: One of :data:`KINDS`.
-        text: In words, for people.
-        data: The same for programs; plain values only.
-    """
+    """A logged event. ``id`` counts from 1, ``time`` is in seconds of the epoch, ``data`` holds plain values only."""
 
     id: int
     time: float
@@ -78,12 +70,9 @@ class Event:
 
 
 class EventLog:
-    """A ring buffer of events. For use in one trio loop.
+    """A ring buffer of the last ``kept`` events, at least 1. For use in one trio loop.
 
-    Args:
-        kept: How many events are kept, 1 or more.
-        clock: Seconds of the epoch.
-        life: Identifies this run of the process, so that clients can detect numbers from an earlier one. Default: random.
+    ``life`` identifies this run of the process, so that clients can detect event numbers from an earlier one.
     """
 
     def __init__(
@@ -111,11 +100,7 @@ class EventLog:
         return self._newest
 
     def emit(self, kind: str, text: str, data: Mapping[str, Any] | None = None, at: float | None = None) -> Event:
-        """Add an event. ``at`` is in seconds of the epoch; None means now.
-
-        Raises:
-            ValueError: The kind is not in :data:`KINDS`.
-        """
+        """Add an event. ``at`` is in seconds of the epoch; None means now."""
         if kind not in KINDS:
             raise ValueError(f"{kind!r} is not an event kind")
         assert not self._events or self._events[-1].id == self._newest, "numbers have no gaps: readers find their place by them"
@@ -128,12 +113,11 @@ class EventLog:
         return event
 
     def since(self, number: int) -> list[Event]:
-        """The events that are kept with a higher number, the oldest first."""
+        """The kept events with a higher number, oldest first."""
         skip = max(0, number - self.oldest + 1) if self._events else 0
         return list(islice(self._events, skip, None))
 
     async def wait_beyond(self, number: int) -> None:
-        """Return as soon as there is an event with a higher number."""
         await trio.lowlevel.checkpoint()
         while self._newest <= number:
             await self._waiting.park()

@@ -95,11 +95,7 @@ def override_events(
 ) -> Iterator[EventMessage]:
     """Events for overrides that were set or undone, with author and reason.
 
-    Args:
-        before: The overrides that were known.
-        after: The overrides now.
-        since: Older overrides cause no event. Seconds of the epoch, compared with the clock of the node that wrote them.
-        names: Returns a node's display name, or its id if unknown.
+    Overrides older than ``since`` cause none. It is in seconds of the epoch, and is compared with the writing node's clock.
     """
     was, now = dict(_records(before)), dict(_records(after))
     for key, record in now.items():

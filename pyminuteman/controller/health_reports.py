@@ -46,12 +46,9 @@ def read_reports(
     addresses_of: Callable[[NodeId], Collection[str]],
     placed: Callable[[BackendKey], Mapping[VIPKey, str]],
 ) -> HealthReports:
-    """Accept or reject each report. Never raises, whatever other nodes wrote.
+    """Accept or reject each entry under :data:`PREFIX`. Never raises, whatever other nodes wrote.
 
-    Args:
-        entries: The store's entries under :data:`PREFIX`.
-        addresses_of: The known addresses of a node's host.
-        placed: Returns a backend's VIPs, each with the address of the backend's host.
+    ``placed`` returns a backend's VIPs, each with the address of the backend's host.
     """
     unhealthy: set[Target] = set()
     faults: list[tuple[NodeId, str, str]] = []
@@ -84,7 +81,7 @@ def reasons(entries: Iterable[Entry]) -> dict[BackendKey, tuple[NodeId, str]]:
 
 @lru_cache(maxsize=1 << 14)  # every refresh parses all keys
 def backend_of(key: str, prefix: str) -> BackendKey | None:
-    """The backend that an entry under that prefix is about; None when it names none."""
+    """The backend in the key of an entry with this prefix; None if the key is malformed."""
     address, _, digits = key.removeprefix(prefix).rpartition(":")
     port = parse_digits(digits)
     if port is None:
@@ -93,4 +90,4 @@ def backend_of(key: str, prefix: str) -> BackendKey | None:
         backend = Backend(address.strip("[]"), port).key
     except ValueError:
         return None
-    return backend if f"{prefix}{backend}" == key else None  # or two keys would be of one backend
+    return backend if f"{prefix}{backend}" == key else None  # canonical form only, so that a backend has one key

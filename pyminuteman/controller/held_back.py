@@ -25,17 +25,16 @@ from pyminuteman.vips.model import BackendKey
 from pyminuteman.vips.resolution import Reason, Resolution
 
 QUIET_SECONDS: Final = 60.0
-"""A registry that loses its entries gets them back within seconds, or one lease. The price: an unchecked backend that is
-really gone gets connections for this much longer."""
+"""Long enough for a registry that lost its entries to get them back, which takes seconds or one lease. The price: an unchecked
+backend that is really gone gets connections for this much longer.
+"""
 _KNOWN_OUT: Final = frozenset({Reason.HALTED, Reason.OPERATOR, Reason.DRAINED, Reason.UNHEALTHY, Reason.SUSPECT, Reason.DOWN})
 
 
 class Unsettled:
     """The services that are not desired but may still be wanted (:attr:`DesiredState.unknown`).
 
-    Args:
-        state: The desired state.
-        named: Services desired at some time since startup. If one is no longer desired, it was withdrawn on purpose.
+    ``named`` holds the services desired at some time since startup. If one is no longer desired, it was withdrawn on purpose.
     """
 
     def __init__(self, state: DesiredState | None = None, named: Container[ServiceKey] = ()) -> None:

@@ -15,10 +15,7 @@ SYNC_BOUNDS: Final = tuple(0.001 * 2**k for k in range(15))
 class Histogram:
     """An immutable histogram.
 
-    Attributes:
-        bounds: Upper bounds, rising, without the infinite one.
-        counts: Values per bucket, not cumulative; the last bucket is above all bounds.
-        sum: Of all values.
+    ``bounds`` are ascending upper bounds. ``counts`` are not cumulative, and have one more bucket for values above all bounds.
     """
 
     bounds: tuple[float, ...]

@@ -73,13 +73,9 @@ class HostFollower:
         return self._done, self._doing, frozenset() if self._next is None else self._next.services
 
     def follow(self, services: frozenset[ServiceKey], *, audit: bool, then: Callable[[], object]) -> None:
-        """Queue an update of the host.
+        """Queue an update of the host to announce exactly these services; ``audit`` also repairs other programs' changes.
 
-        Args:
-            services: All services to announce.
-            audit: Also repair changes made by other programs.
-            then: Called after the attempt, successful or not; not called if a newer update replaces this one before it
-                starts.
+        ``then`` is called after the attempt, successful or not, unless a newer update replaces this one before it starts.
         """
         is_done = services is self._done or services == self._done  # with many services the first is much faster
         if is_done and self._next is None and not (audit or self._failures):

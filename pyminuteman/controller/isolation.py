@@ -13,7 +13,7 @@ from pyminuteman.membership import Member, MemberStatus, Record
 from pyminuteman.strings import abbreviate
 
 GRACE_SECONDS: Final = 5.0
-"""A node that starts joins within a second or two, and one that was cut off is let in again as fast."""
+"""Shorter isolation is not reported: joining at startup, or again after a partition, takes a second or two."""
 _HEARD: Final = frozenset({MemberStatus.ALIVE, MemberStatus.SUSPECT})
 _MAX_NAMES: Final = 5
 _CLUES: Final = (
@@ -35,13 +35,7 @@ def isolation(
 ) -> str:
     """The likely reason for this node's isolation; empty if it is not isolated, or only briefly.
 
-    Args:
-        me: This node.
-        members: All others that are known.
-        contacts: The configured contacts.
-        metrics: Of the membership.
-        started_at: On the clock of ``now`` and :attr:`Member.since`.
-        now: Seconds.
+    ``members`` excludes this node, and ``metrics`` are the membership's. Times are on the clock of :attr:`Member.since`.
     """
     if any(member.status in _HEARD for member in members):
         return ""

@@ -18,20 +18,17 @@ class KernelStatus:
     """The sync status of one network namespace. Times are seconds of the epoch; None for never.
 
     Attributes:
-        namespace: Its name; empty for the host's own.
-        services: The number of our services in the kernel.
-        destinations: The number of their destinations.
+        namespace: Empty for the host's own.
+        services: Only ours are counted; likewise ``destinations``.
         last_sync_at: When the last successful sync ended, with or without changes.
-        last_sync_seconds: How long that took.
-        last_queued_at: When a change was last asked for.
-        syncs_total: How many syncs there were.
-        errors: How often each operation failed, with which errno (its symbol).
-        draining: Destinations that keep their connections a little longer.
+        last_queued_at: When a sync was last requested.
+        errors: Failure counts by operation and errno name.
+        draining: Removed destinations that still keep their connections.
         held: The loss that is held back.
         foreign: Services in our networks that are not ours, and left alone.
         error: Why the last sync failed; empty when it did not.
         sync: How long syncs took, in seconds.
-        programming: From a source's event to the kernel's acknowledgement, in seconds.
+        programming: The time from a source's event to the kernel's acknowledgement, in seconds.
     """
 
     namespace: str = ""
@@ -51,5 +48,4 @@ class KernelStatus:
 
     @property
     def changes_pending(self) -> bool:
-        """Whether a change waits for a sync."""
         return self.last_queued_at is not None and (self.last_sync_at is None or self.last_queued_at > self.last_sync_at)

@@ -52,14 +52,11 @@ class SyncResult:
     Attributes:
         made: The report on creating new services.
         report: The report on all other changes.
-        services: The number of our services in the kernel.
-        destinations: The number of their destinations.
         foreign: Services in our networks that are not ours, and left alone.
         served: Our services that take or still have connections, for the host to announce. The same object while
             unchanged.
         kept: Served services that are not desired.
         leaving: Whether removed services are waiting for the host to withdraw them.
-        losses: The loss tracking state.
         failure: The error, if the sync was incomplete.
     """
 
@@ -102,8 +99,6 @@ class _Intent(NamedTuple):
 
 
 class _LastSync(NamedTuple):
-    """The last clean sync."""
-
     state: DesiredState
     options: ReconcilerOptions
     open: frozenset[ServiceKey]
@@ -121,7 +116,7 @@ class KernelSync:
         self._unsettled = Unsettled()
         self._losses = Losses()
         self._served: frozenset[ServiceKey] = frozenset()
-        self._last: _LastSync | None = None
+        self._last: _LastSync | None = None  # set only by a clean sync
         # Results of earlier syncs, for the services that a partial sync skips.
         self._ours: dict[ServiceKey, tuple[Service, tuple[Any, ...]]] = {}
         self._foreign: tuple[ServiceKey, ...] = ()
@@ -163,7 +158,6 @@ class KernelSync:
             self._drains.update((service.key, drain) for service, _ in resolution.services)
 
     def _forget_others(self, part: _Part, present: Collection[ServiceKey]) -> None:
-        """Forget the drain times of services that are neither desired nor in the kernel."""
         named = {service.key for service in part.desired}
         about = tuple(self._drains) if part.keys is None else part.keys
         for key in about:
@@ -180,15 +174,10 @@ class KernelSync:
         announced: Collection[Collection[ServiceKey]] | None = (),
         confirmed: Shrinkage | None = None,
     ) -> SyncResult:
-        """Sync the table to the desired state.
+        """Sync the table, which must have our scope and drain policy, to the desired state.
 
-        Args:
-            table: With our scope and drain policy.
-            state: The desired state.
-            audit: Whether to read the kernel's table, instead of taking it to be as we left it.
-            now: Monotonic seconds.
-            announced: Sets of services that the host may be announcing; None for any.
-            confirmed: A loss that an operator has confirmed.
+        With ``audit`` the kernel's table is read; otherwise it is assumed to be as we left it. ``now`` is in monotonic seconds.
+        ``announced`` holds sets of services that the host may be announcing; None means any.
 
         Raises:
             IPVSError: The table could not be read, or kept changing during the sync.
@@ -251,7 +240,6 @@ class KernelSync:
     def _judge(
         self, table: IPVSTable, state: DesiredState, part: _Part, services: Services, *, now: float, confirmed: Shrinkage | None
     ) -> Losses:
-        """Decide what to hold back."""
         whole = table.snapshot(audit=False)
         besides: Callable[[], int] = int
         current, wanted = whole, table.pack(services) if part.keys is None else Snapshot.of(services)
@@ -272,7 +260,6 @@ class KernelSync:
         )
 
     def _working(self, table: Snapshot, without: Snapshot) -> int:
-        """Count our working destinations in ``table``, skipping the services in ``without``."""
         ours = (key.packed for key in self._ours)
         return sum(working(table.entries[key]) for key in ours if key in table.entries and key not in without.entries)
 
@@ -378,13 +365,10 @@ class KernelSync:
         return bool(self._ledger.problem) and current.entries[service.key.packed] == pack_service(service, rows)
 
     def empty(self, table: IPVSTable) -> tuple[ApplyReport, frozenset[ServiceKey]]:
-        """Remove all our services according to ``on_exit``. When draining, call it repeatedly.
-
-        Returns:
-            The report, and the remaining services.
+        """Remove all our services according to ``on_exit``, and return those that remain. When draining, call it repeatedly.
 
         Raises:
-            IPVSError: It could not be done.
+            IPVSError: The table could not be changed.
             LedgerError: Removed services are still in the ledger.
         """
         self._unsettled = Unsettled()  # on exit, unsettled services go too

@@ -36,12 +36,7 @@ def boot_id() -> str:
 class Ledger:
     """The services of one network namespace that are ours. Calls block: make them in the thread that programs the table.
 
-    Args:
-        path: The file; None keeps it in memory, and forgets it with the process.
-        boot: This boot; for tests.
-
-    Attributes:
-        problem: Why the file could not be read; empty if it could.
+    Without a ``path`` it is kept in memory only. ``problem`` is why the file could not be read; empty if it could.
     """
 
     def __init__(self, path: Path | None, *, boot: str | None = None) -> None:
@@ -62,19 +57,11 @@ class Ledger:
         return self._keys
 
     def add(self, keys: Iterable[ServiceKey]) -> None:
-        """Record services before they are created.
-
-        Raises:
-            LedgerError: It cannot be written; they are not in it.
-        """
+        """Record services before they are created. On :class:`LedgerError` they are not recorded."""
         self._write(self._keys | frozenset(keys))
 
     def strike(self, keys: Iterable[ServiceKey]) -> None:
-        """Remove services that are gone or were never created.
-
-        Raises:
-            LedgerError: It cannot be written; they stay in the file until the next write.
-        """
+        """Remove services that are gone or were never created. On :class:`LedgerError` the file lists them until rewritten."""
         keys = self._keys - frozenset(keys)
         try:
             self._write(keys)

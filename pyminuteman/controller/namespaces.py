@@ -57,14 +57,7 @@ class ManagedNamespace:
 
 @dataclass(frozen=True, slots=True)
 class Place:
-    """The parameters for building a namespace's reconciler.
-
-    Attributes:
-        name: The name of its directory entry.
-        path: The namespace's path, valid while it is served.
-        ledger: The file of its ledger.
-        limiter: The thread limiter to use.
-    """
+    """The parameters for building a namespace's reconciler. ``name`` is its directory entry; ``path`` is valid while served."""
 
     name: str
     path: str
@@ -93,16 +86,8 @@ class _Served:
 class Namespaces:
     """The namespaces of one directory. For use in one trio loop.
 
-    Args:
-        directory: The directory to watch.
-        make: Builds a namespace's reconciler; may block.
-        ledgers: A directory for their ledgers only; created if missing.
-        emit: Emits an event: kind, text, data.
-        max_namespaces: The limit on namespaces.
-        scan_seconds: The interval between scans of an idle directory.
-        rescan_seconds: The delay before rescanning a bad entry.
-        forget_seconds: How long an unused ledger is kept.
-        rng: For the jitter.
+    ``make`` may block. The directory ``ledgers`` is created if missing, and must hold nothing else: unused files in it are
+    deleted after ``forget_seconds``.
     """
 
     def __init__(
@@ -167,7 +152,6 @@ class Namespaces:
         return scan
 
     def _forget(self, used: set[int], now: float) -> None:
-        """Remove ledgers that have been unused for a while."""
         prefixes = {f"{identity}." for identity in used}  # also matches damaged ledgers that were set aside
         names = [path.name for path in self._ledgers.iterdir()]
         self._unused = {name: self._unused.get(name, now) for name in names if name[: name.find(".") + 1] not in prefixes}
@@ -197,7 +181,7 @@ class Namespaces:
             if entry.descriptor is None:
                 again |= (
                     name not in self._served or self._served[name].scope.cancel_called
-                )  # it came back when its reconciler was ending
+                )  # it came back while its reconciler was stopping
             elif name in self._served or entry.identity in {other.identity for other in self._served.values()}:
                 os.close(entry.descriptor)
                 again = True  # a reconciler with this name or inode has yet to stop

@@ -55,7 +55,7 @@ from pyminuteman.vips.state_times import VIPTimes
 _SETTLE_SECONDS: Final = 10.0
 """How long to wait at startup for the store, and then for the sources, before syncing what is known."""
 _PROBES_AT_ONCE: Final = 256
-"""Concurrent probes when many hosts fall silent: a thousand that hang take 2.4 s."""
+"""Concurrent probes when many hosts fall silent. At this limit, a thousand probes that time out take 2.4 s."""
 _DRAIN_POLL_SECONDS: Final = (1.0, 30.0)
 """Minimum and maximum interval of drain polls. Each reads the whole table, and operators mostly wait on recent drains."""
 _UNDONE_SECONDS: Final = 3600.0
@@ -132,7 +132,6 @@ class Node:
         return self._controller.reports
 
     def drain_progress(self) -> Mapping[OverrideTarget, DrainProgress]:
-        """For each drain, the nodes that still have connections."""
         drains = self.overrides.drains
         gone = {MemberStatus.DOWN, MemberStatus.LEFT}
         present = (node for node, member in self.membership.members().items() if member.status not in gone) if drains else ()
@@ -143,7 +142,6 @@ class Node:
         }
 
     def failed_checks(self) -> Mapping[BackendKey, tuple[NodeId, str]]:
-        """For each backend that fails its checks, a reporting node and the reason."""
         entries = chain.from_iterable(map(self.store.entries, (health_reports.PREFIX, claimant_checks.BAD)))
         return health_reports.reasons(entries)
 
@@ -161,12 +159,10 @@ class Node:
 
     @property
     def faults(self) -> Faults:
-        """Invalid store entries, and claims that could not be published."""
         return gather(self._builder.claims, self.overrides, self.reports, self.publisher.unpublished)
 
     @property
     def host(self) -> Sequence[StepStatus]:
-        """The status of the host's set-up and of other namespaces."""
         namespaces = self._parts.namespaces
         return [*self._parts.host_status(), *(() if namespaces is None else namespaces.status())]
 
@@ -225,7 +221,7 @@ class Node:
             await write
         except StoreError as error:
             raise NotNow(str(error)) from error
-        with suppress(StoreError):  # the next one tries again
+        with suppress(StoreError):  # retried with the next override
             await overrides.forget(self.store, before=self._parts.clock() - _UNDONE_SECONDS)
 
     # Other namespaces
@@ -421,7 +417,7 @@ class Node:
         here = self._targets.of_others(self._controller.backends_here(), self._sources.target_here)
         if here != self._here:
             self._here = here
-            self.publish()  # which checks them
+            self.publish()  # also starts their health checks
         for reconciler in self.reconcilers.values():
             reconciler.want(state, since=since)
         self._change_events.note(before, state, self._builder.take_refusals())

@@ -41,7 +41,7 @@ class NodeOperations(Protocol):
 
     Raises:
         NoSuchThing: The target does not exist.
-        NotNow: It cannot be done.
+        NotNow: The operation is not possible now.
     """
 
     async def drain(self, target: OverrideTarget, *, by: str, reason: str) -> None:

@@ -68,7 +68,7 @@ class SourceConfig:
 
 
 def _range(family: int) -> Reader:
-    """``LOW-HIGH`` of that family, or a network."""
+    """A reader for ``LOW-HIGH`` or a network of that family."""
 
     def parse(text: str) -> AddressRange:
         ends = ip_network(text) if "/" in text else text.partition("-")[::2]

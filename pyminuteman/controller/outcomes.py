@@ -31,7 +31,7 @@ _HALF_OPEN, _OPEN, _CLOSING, _ENDED = range(4)
 _STAGES: Final = {
     "SYN_SENT": _HALF_OPEN,
     "SYN_RECV": _HALF_OPEN,
-    "SYNACK": _HALF_OPEN,  # of secure_tcp; Minuteman took it for an open one
+    "SYNACK": _HALF_OPEN,  # only with secure_tcp; Minuteman counted it as open
     "ESTABLISHED": _OPEN,
     "LISTEN": _OPEN,
     "FIN_WAIT": _CLOSING,
@@ -46,7 +46,7 @@ _RESET: Final = "CLOSE"
 _RESET_LISTED_SECONDS: Final = 9.0
 """Those ten seconds, less the kernel's rounding."""
 _RETRY_SECONDS: Final = 5.0
-"""A client whose first SYN was thrown away has sent another by then: TCP waits for one second, two, four (RFC 6298)."""
+"""A client whose first SYN was dropped has sent another by then: TCP waits for one second, two, four (RFC 6298)."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,11 +54,11 @@ class Latency:
     """A latency histogram, in seconds: one sample per opened connection whose address had TCP metrics."""
 
     counts: tuple[int, ...]
-    """Estimates (:attr:`TCPMetric.estimate_seconds`) at or below each of ``bounds``, not cumulated; the last count is of those above."""
+    """Estimates (:attr:`TCPMetric.estimate_seconds`) per bucket, not cumulative; the last bucket is above all ``bounds``."""
     sum: float
     """The sum of the estimates."""
     rtt_sum_seconds: float
-    """The sum of the smoothed round-trip times behind them."""
+    """The sum of the smoothed round-trip times that the estimates are based on."""
     latest_seconds: float
     """The estimate counted last."""
     bounds: tuple[float, ...] = LATENCY_BOUNDS_SECONDS
@@ -78,20 +78,22 @@ class Outcome:
     """Connection counts for one backend of one service, since counting began."""
 
     opened: int = 0
-    """Both ends were seen to be connected, or to have been."""
+    """The handshake completed."""
     failed: int = 0
     """The handshake never completed, or the backend was removed while the connection was open (then it is in ``opened``
     too). Usually the backend did not answer; a client that never answers, as in a SYN flood, looks the same."""
     reset: int = 0
-    """First seen ended by a RST, or gone between two readings that are far apart: refused, or opened and cut off. Neither of the others."""
+    """First seen after a RST, or last seen half-open and gone by a much later reading: refused, or opened and cut off. Not
+    counted in ``opened`` or ``failed``.
+    """
     undecided: int = 0
     """Currently half-open; a gauge."""
     latency: Latency | None = None
-    """None: nothing is known of the backend's address."""
+    """None if the kernel had no TCP metrics for the backend's address."""
 
     @property
     def latency_seconds(self) -> float | None:
-        """The latest estimate: the smoothed round trip and three of its deviations."""
+        """The latest estimate: the smoothed round-trip time plus three times its deviation."""
         return None if self.latency is None else self.latency.latest_seconds
 
 
@@ -162,7 +164,6 @@ class _HalfOpen(NamedTuple):
     """An undecided connection.
 
     Attributes:
-        row: Where it will be counted.
         client: A hash of the client's end and the virtual address.
         dead_at: When the kernel will expire it; for a dropped one, when it counts as failed.
     """
@@ -205,10 +206,10 @@ class Outcomes:
     """Counts outcomes. Used by one thread at a time.
 
     Args:
-        interval_seconds: From one reading to the next.
-        jitter_seconds: How much later a reading may come. A half-open connection that the kernel will have forgotten by then, unless
-            another SYN comes, has failed.
-        connections_max: Most connections remembered from one reading to the next; 90 bytes each, a half-open one 170.
+        interval_seconds: The time between readings.
+        jitter_seconds: How much later a reading may come. A half-open connection counts as failed if, without another SYN, it
+            would expire before that reading.
+        connections_max: Limit on connections remembered between readings; 90 bytes each, a half-open one 170.
         backends_max: Limit on counted pairs of service and backend, about 1 KB each. At the limit, idle pairs are
             evicted.
         idle_seconds: How long a pair must go without a count to be idle.
@@ -239,7 +240,7 @@ class Outcomes:
         self._decided: dict[int, _Decided] = {}
         self._undecided: dict[int, _HalfOpen] = {}
         self._lost: list[_HalfOpen] = []
-        """Thrown away by the kernel; their clients may try again."""
+        """Half-open connections that the kernel dropped; their clients may try again."""
         self._read_at = -math.inf
         self._readings = self._unremembered = self._uncounted = 0
 
@@ -324,7 +325,6 @@ class Outcomes:
     def _count(
         self, row: _Row, connection: Connection, metrics: Mapping[str, TCPMetric], now: float, *, has_failed: bool
     ) -> None:
-        """Count a newly decided connection."""
         row.touched_at = now
         if _STAGES[connection.state] == _HALF_OPEN:
             row.failed += 1

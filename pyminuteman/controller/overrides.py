@@ -4,6 +4,8 @@ An override is a last-writer-wins register named after its target (``drain/node/
 ``weight/...``); a VIP too long for a key is hashed. The value holds the full target, and author, time and reason.
 
 Undoing writes an undo record in its place, so that every node can report who undid it; :func:`forget` removes that later.
+
+Writes raise :class:`~pyminuteman.kv.errors.StoreError` if the store fails; nothing is changed then, except by :func:`forget`.
 """
 
 from __future__ import annotations
@@ -41,9 +43,6 @@ class Overrides:
     """All current overrides.
 
     Attributes:
-        node_drains: Nodes that are drained.
-        backend_drains: Individually drained backends.
-        weights: Weights that operators have set.
         undone: Recent undo records, by key name. They have no effect.
         malformed: The number of unreadable overrides, which are ignored.
         faults: Name and reason of some of these, :data:`FAULTS_KEPT` at most.
@@ -66,13 +65,7 @@ class Overrides:
         unhealthy: frozenset[Target],
         silent: Mapping[BackendKey, Reach] | None = None,
     ) -> Adjustments:
-        """Combine the overrides with the results of health checks and probes.
-
-        Args:
-            agents_of: The addresses of a node's host.
-            unhealthy: Backends that fail their health checks.
-            silent: Backends on unheard hosts that fail their probes.
-        """
+        """Combine the overrides with failed health checks (``unhealthy``) and failed probes (``silent``)."""
         agents = frozenset(address for node in self.node_drains for address in agents_of(node))
         weights = {target: weight for target, (weight, _) in self.weights.items()}
         return Adjustments(unhealthy, frozenset(self.backend_drains), agents, weights, silent or {})
@@ -109,49 +102,28 @@ def read_overrides(shared: Mapping[SharedKey, SharedValue]) -> Overrides:
 
 
 async def drain(store: Store, target: OverrideTarget, *, by: str, reason: str, at: float) -> None:
-    """Take a node, or a backend behind one VIP or (None) all, out of service.
-
-    Raises:
-        StoreError: The store could not be written to. Nothing was changed.
-    """
+    """Take a node, or a backend behind one VIP or (None) all, out of service."""
     await store.update(drain_key(target), Assign(_packed(target, Override(by, at, reason), None)))
 
 
 async def undrain(store: Store, target: OverrideTarget, *, by: str, reason: str, at: float) -> None:
-    """Undo a drain, if there is one.
-
-    Raises:
-        StoreError: The store could not be written to. Nothing was changed.
-    """
+    """Undo a drain, if there is one."""
     await _undo(store, drain_key(target), target, Override(by, at, reason))
 
 
 async def set_weight(store: Store, target: Target, weight: int, *, by: str, reason: str, at: float) -> None:
-    """Give a backend this weight (0 to 65535) in place of its source's.
-
-    Raises:
-        InvalidVIPError: The weight is out of its range. Nothing was changed.
-        StoreError: The store could not be written to. Nothing was changed.
-    """
+    """Give a backend this weight in place of its source's. Raises InvalidVIPError unless it is 0 to 65535."""
     Adjustments(weights={target: weight})  # validates the weight; readers would reject an invalid one
     await store.update(_weight_key(target), Assign(_packed(target, Override(by, at, reason), weight)))
 
 
 async def clear_weight(store: Store, target: Target, *, by: str, reason: str, at: float) -> None:
-    """Remove a backend's weight override, if there is one.
-
-    Raises:
-        StoreError: The store could not be written to. Nothing was changed.
-    """
+    """Remove a backend's weight override, if there is one."""
     await _undo(store, _weight_key(target), target, Override(by, at, reason))
 
 
 async def forget(store: Store, *, before: float) -> None:
-    """Remove a batch of undo records older than ``before``, in seconds of the epoch.
-
-    Raises:
-        StoreError: The store could not be written to. Some of it may be removed.
-    """
+    """Remove a batch of undo records older than ``before``, in seconds of the epoch. A failure may leave it half done."""
     overrides = read_overrides({**store.shared(DRAIN), **store.shared(WEIGHT)})
     names = [name for name, (_, override) in overrides.undone.items() if override.at < before]
     for name in names[:_FORGET_BATCH]:
@@ -206,7 +178,6 @@ class _Record(NamedTuple):
 
 
 def _target_of(name: str, record: _Record) -> OverrideTarget:
-    """The target of an override. Raises ValueError if name and value do not match."""
     if name.startswith(_NODE):
         node = NodeId.parse(name.removeprefix(_NODE))
         if name != f"{_NODE}{node}":

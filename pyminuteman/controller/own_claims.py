@@ -48,7 +48,6 @@ class ClaimEntries(NamedTuple):
     wrong: dict[str, str]
 
     def add(self, claim: Claim) -> None:
-        """Add a claim, or record why it cannot be encoded."""
         try:
             entries = encode([claim])
         except (ValueError, TypeError, OverflowError) as error:
@@ -72,12 +71,7 @@ def claim_entries(claims: Iterable[Claim]) -> ClaimEntries:
 
 
 class OwnClaims(NamedTuple):
-    """The claims of a node. Both parts share one record of encoding errors.
-
-    Attributes:
-        published: For all nodes.
-        local: For this node alone (``publish = "none"``).
-    """
+    """The claims of a node: for all nodes, and for itself (``publish = "none"``). Both share one record of encoding errors."""
 
     published: ClaimEntries
     local: ClaimEntries
@@ -111,7 +105,7 @@ class ClaimCache:
 
     def __init__(self) -> None:
         self.known: dict[tuple[str, Publish, Vouch], dict[int, _CacheEntry]] = {}
-        """By the source's name and options, then by the identity of the VIP, which is kept with it."""
+        """By the source's name and options, then by ``id`` of the VIP, which the entry keeps alive."""
 
 
 def own_claims(
@@ -124,16 +118,9 @@ def own_claims(
     inherited: Container[tuple[str, VIPKey]],
     memory: ClaimCache | None = None,
 ) -> Pieces[OwnClaims]:
-    """Build all claims of a node.
+    """Build all claims of a node, given the existing ``claims`` of all nodes and the addresses of all cluster ``hosts``.
 
-    Args:
-        sources: The sources' current states.
-        claims: The existing claims of all nodes.
-        node: This node.
-        own_addresses: This host's addresses.
-        hosts: The addresses of all cluster hosts.
-        inherited: Source and VIP of claims from before the restart that no source has described since.
-        memory: The cache; None recomputes everything.
+    ``inherited`` holds source and VIP of claims from before the restart that no source has described since.
     """
     wrong: dict[str, str] = {}
     result = OwnClaims(ClaimEntries({}, {}, wrong), ClaimEntries({}, {}, wrong))
@@ -219,18 +206,10 @@ def claims_of(
     vouch: Vouch,
     standing: Callable[[VIPKey], Iterable[Claim]],
 ) -> list[Claim]:
-    """The claims of one source.
+    """The claims of one source. ``standing`` returns the existing claims on a VIP, which take precedence.
 
-    Args:
-        source: The source's name.
-        vips: Its VIPs.
-        node: This node's id, in text.
-        own_addresses: This host's.
-        hosts: Addresses of all hosts of the cluster. A backend that names no host, and is at one of these or ours, is on that host: it
-            is unreachable, or drained, when the host is.
-        publish: With ``own``, only backends on this host are included, and VIPs without any are skipped.
-        vouch: For which addresses the source vouches.
-        standing: Returns the existing claims on a VIP, which take precedence.
+    A backend that names no host, and is at one of ``hosts`` or ``own_addresses``, is assigned to that host: it is unreachable,
+    or drained, when the host is.
     """
     claims: list[Claim] = []
     for vip in vips:

@@ -35,8 +35,7 @@ KernelTable = Mapping[ServiceKey, Mapping[BackendKey, int]]
 def policy(min_timeout_seconds: float = 0.0) -> CheckPolicy:
     """The probe policy: two attempts, since a packet may be lost. Detects a dead backend in half a second.
 
-    Args:
-        min_timeout_seconds: The membership's minimum timeout, which is longer between sites.
+    ``min_timeout_seconds`` is the membership's minimum timeout, which is longer between sites.
     """
     return CheckPolicy(
         interval_seconds=1.0,
@@ -81,11 +80,9 @@ class Probes:
         self._inherited: dict[BackendKey, Reach] = {}
 
     def begin(self, kernel: KernelTable, backends: Iterable[tuple[VIP, Backend]]) -> None:
-        """Inherit backend states from the kernel at startup. Each holds until the backend answers or its host is heard.
+        """Inherit the states of unheard hosts' backends from the table that the previous run left in the kernel.
 
-        Args:
-            kernel: Our services as the previous run left them.
-            backends: The backends of unheard hosts.
+        Each holds until the backend answers or its host is heard.
         """
         for vip, backend in backends:
             host = vip.key.host
@@ -97,11 +94,9 @@ class Probes:
 
     @property
     def has_inherited(self) -> bool:
-        """Whether any backend still has its inherited state."""
         return bool(self._inherited)
 
     def is_inherited(self, backend: BackendKey) -> bool:
-        """Whether this backend still has its inherited state."""
         return backend in self._inherited
 
     def was_out(self, backend: BackendKey) -> bool:
@@ -116,14 +111,9 @@ class Probes:
         answer_of: Callable[[BackendKey], Answer | None],
         now: float,
     ) -> dict[BackendKey, Reach]:
-        """The reachability of backends on hosts that are not heard, where that is not UP.
+        """The reachability of backends on unheard hosts, except those that are UP.
 
-        Args:
-            unheard: These hosts, by address, with the port of their daemon; None where it is not known.
-            heard: The reachability of the other hosts.
-            backends_on: The backends of a host.
-            answer_of: Returns a backend's probe result, or None.
-            now: On the clock of the answers.
+        ``unheard`` maps each host's address to its daemon's port, or None if unknown. ``now`` is on the clock of the answers.
         """
         self._heard = {**{agent: reach for agent, reach in self._heard.items() if agent in unheard}, **heard}
         self.targets, self.again_at = {}, math.inf

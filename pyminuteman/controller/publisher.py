@@ -115,7 +115,7 @@ class Publisher:
                 await self._publish_groups(groups[:middle])
                 await self._publish_groups(groups[middle:])
             elif len(groups[0]) > 1:
-                await self._publish_groups([groups[0][:1]])  # as a rule the head
+                await self._publish_groups([groups[0][:1]])  # usually the head
                 await self._publish_groups([[entry] for entry in groups[0][1:]])
             else:
                 self._refuse(groups[0][0][0], error)

@@ -1,10 +1,7 @@
 """Derives the reachability of hosts from the members and their addresses. Pure.
 
-1. Each address of a member follows its status: alive is UP, suspect is SUSPECT, down and left are DOWN.
-2. If two members share an address, the better state wins: a reinstalled host leaves its old record behind.
-3. A host is *unheard* if its member is, or if it fell silent after announcing a restart. Its backends are then probed
-   (:mod:`pyminuteman.controller.probes`).
-4. An address of no member counts as reachable: its host is not in the cluster.
+A host is *unheard* if its member is, or if it fell silent after announcing a restart. Its backends are then probed
+(:mod:`pyminuteman.controller.probes`). An address of no member counts as reachable: its host is not in the cluster.
 """
 
 from __future__ import annotations
@@ -52,7 +49,7 @@ def hosts_of_members(members: Mapping[NodeId, Member], restarting: Collection[No
         for address in addresses_of(member.record):
             if verdict is Verdict.UNKNOWN:
                 unheard[address] = member.record.endpoint.port
-            else:
+            else:  # the better state wins, because a reinstalled host leaves its old record behind
                 heard[address] = max(reach, heard.get(address, reach))
     for address in heard.keys() & unheard.keys():
         if heard[address] is Reach.UP:

@@ -48,21 +48,10 @@ _log = logging.getLogger("pyminuteman.daemon")
 
 
 class Reconciler:
-    """The control loop of one network namespace.
+    """The control loop of one network namespace. ``name`` is empty for the host's own.
 
-    Args:
-        name: The namespace's name; empty for the host's own.
-        open_table: Opens its table, with that scope and drain policy.
-        ledger: Which services are ours.
-        options: The ``[ipvs]`` settings.
-        emit: Emits an event: kind, text, data.
-        host: The host set-up to keep in step, if any.
-        synced: Called once a state is in the kernel, so that its names can be published.
-        on_result: Called after each sync with the desired state, and the result or error.
-        retry: How long to wait after failures.
-        limiter: The thread limiter; None for trio's default.
-        clock: Seconds of the epoch.
-        rng: For the jitter.
+    ``synced`` is called once a state is in the kernel, so that its names can be published; ``on_result`` after each sync.
+    ``clock`` returns seconds of the epoch.
     """
 
     def __init__(
@@ -138,11 +127,9 @@ class Reconciler:
         self._wake.set()
 
     def compare(self, there: AbstractSet[ServiceKey], served: frozenset[ServiceKey]) -> None:
-        """Audit at once if another program has removed one of our services.
+        """Audit at once if one of our services is missing from ``there``, a reading of the kernel's services.
 
-        Args:
-            there: All services that were read from the kernel.
-            served: :attr:`served` from before that reading. If it has changed since, the reading is ignored.
+        ``served`` is :attr:`served` from before that reading. If it has changed since, the reading is ignored.
         """
         is_fight = self._audit_seconds > self._next_options.audit_seconds
         if served is self.served and not there >= served and not is_fight:

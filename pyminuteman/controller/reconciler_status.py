@@ -36,16 +36,9 @@ class StatusReporter:
         self._report_once("ledger", "sync_failed", problem)
 
     def done(self, done: SyncResult, *, at: float, took: float, programmed: float | None) -> bool:
-        """Record the result of a sync.
+        """Record the result of a sync; return whether it changed anything.
 
-        Args:
-            done: The result.
-            at: When it ended, in seconds of the epoch.
-            took: Its duration in seconds.
-            programmed: Seconds since its cause; None if unknown or already counted.
-
-        Returns:
-            Whether anything was changed.
+        It ended ``at``, in seconds of the epoch, ``programmed`` seconds after its cause (None if unknown or already counted).
         """
         status = replace(
             self.status,
@@ -85,11 +78,9 @@ class StatusReporter:
         self.status = replace(self.status, error=text)
 
     def host(self, errors: tuple[str, ...]) -> None:
-        """Report the errors of a host update."""
         self._report_once("host", "host", "; ".join(dict.fromkeys(errors)))
 
     def interference(self, audit_seconds: float) -> None:
-        """Report that another program keeps changing our services."""
         text = f"another program keeps changing our services; the table is checked every {audit_seconds:.0f} s while that lasts"
         self._emit("foreign", self._named(text), {"namespace": self._name})
 
@@ -121,7 +112,6 @@ class StatusReporter:
 
 
 def _symbol(number: int) -> str:
-    """The name of an errno: ``ENOMEM`` for 12."""
     return errno.errorcode.get(abs(number), str(number))
 
 

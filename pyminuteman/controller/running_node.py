@@ -34,7 +34,6 @@ class RunningNode(NodeOperations):
         engine: The store's engine, ``gossip`` or ``etcd``.
         zone: The DNS zone of named VIPs.
         plain: Returns the configuration without secrets.
-        reloading: Reloads the configuration.
     """
 
     node: Node

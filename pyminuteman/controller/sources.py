@@ -60,7 +60,7 @@ class SourceRunner:
 
     @property
     def age_seconds(self) -> float | None:
-        """Since the source was last known to be good; None for never."""
+        """The time since the source was last known to be good; None for never."""
         last = self.source.status.last_good_at
         return None if last is None else trio.current_time() - last
 
@@ -86,7 +86,6 @@ class SourceRunner:
         self._update_status()
 
     def end(self) -> None:
-        """Make :meth:`run` return."""
         self._run_scope.cancel()
 
     async def run(self) -> None:
@@ -127,7 +126,6 @@ class SourceRunner:
             self._update_status()
 
     def _update_status(self) -> None:
-        """Update the failing, stale and withdrawn states, and report changes."""
         status, since = self.source.status, self.source.status.failing_since
         silent = 0.0 if since is None else trio.current_time() - since
         if silent > _REPORT_AFTER_SECONDS and not self._is_reported:
@@ -153,12 +151,7 @@ class SourceRunner:
 
 @dataclass(frozen=True, slots=True)
 class PublishOptions:
-    """How a source is published.
-
-    Attributes:
-        publish: ``all``; ``own``: the backends on this host; ``none``: it applies to this node only.
-        vouch: The addresses that come from the source's own records, not from labels that anybody may write.
-    """
+    """How a source is published. ``vouch``: the addresses that come from its own records, not from labels anybody may write."""
 
     publish: Publish = "all"
     vouch: Vouch = False

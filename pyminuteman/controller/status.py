@@ -30,18 +30,13 @@ from pyminuteman.vips.state_times import VIPTimes
 
 
 def rfc3339(wall: float) -> str:
-    """``2026-11-28T04:18:00.123Z``. ``wall`` is in seconds of the epoch."""
+    """Format seconds of the epoch as ``2026-11-28T04:18:00.123Z``."""
     return datetime.fromtimestamp(wall, UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
 
 
 @dataclass(frozen=True, slots=True)
 class Moment:
-    """One instant on both clocks.
-
-    Attributes:
-        wall: Seconds of the epoch.
-        clock: Seconds of the loop's clock (:func:`trio.current_time`), which intervals are measured by.
-    """
+    """One instant, in seconds of the epoch (``wall``) and of :func:`trio.current_time` (``clock``)."""
 
     wall: float
     clock: float
@@ -77,7 +72,6 @@ class DrainProgress(NamedTuple):
     """The progress of a drain.
 
     Attributes:
-        drain: Who asked for it, when, and why.
         connected: Nodes that still have connections to the target.
         unknown: Nodes that have not reported yet; earlier versions never do.
     """
@@ -92,12 +86,10 @@ class RunnerStatus:
     """The status of one source.
 
     Attributes:
-        name: Its configured name.
         place: Where it is read, without secrets.
         state: Its last good state; None before the first.
-        status: Its failures and counters.
         stale: It has been failing for longer than ``silence_seconds``.
-        age_seconds: Since it was last known to be good; None for never.
+        age_seconds: The time since it was last known to be good; None for never.
     """
 
     name: str
@@ -115,8 +107,6 @@ class EntryFault:
     Attributes:
         kind: ``claim``, ``mark`` or ``health``.
         node: The owner's id; empty for overrides (``mark``), which are shared.
-        key: The entry's key.
-        reason: What is wrong with it.
     """
 
     kind: str
@@ -130,9 +120,9 @@ class Faults:
     """Invalid store entries, and claims that this node could not publish.
 
     Attributes:
-        counts: How many there are now, by kind.
-        shown: Some of them, 100 of a kind at most.
-        claims_total: Entries of claims that could not be read since the start.
+        counts: The current number of invalid entries, by kind.
+        shown: At most 100 of each kind.
+        claims_total: The number of unreadable claim entries since the start.
         unpublished: VIPs that are not fully published, with the reason.
         newer: Entries from later versions, understood only in part.
     """
@@ -197,7 +187,6 @@ class Observation:
     dns_metrics: Mapping[str, float] = field(default_factory=dict)
     event_counts: Mapping[str, int] = field(default_factory=dict)
     zone: str = "l4lb.minuteman"
-    """The DNS zone that named VIPs are in."""
 
     def names(self) -> Names:
         """Display names of the nodes. Each call builds a new index, so reuse the result."""
