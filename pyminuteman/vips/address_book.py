@@ -16,13 +16,10 @@ from pyminuteman.vips.names import dns_name
 
 
 class AddressBook:
-    """Names with their addresses.
-
-    Args:
-        ranges: Where addresses are taken from, one range a family; a family without one has no named VIPs.
+    """Names with their addresses, taken from one range per family. A family without a range has no named VIPs.
 
     Raises:
-        InvalidVIPError: Two ranges are of one family.
+        InvalidVIPError: Two ranges have the same family.
     """
 
     def __init__(self, ranges: Iterable[AddressRange] = (IPV4_RANGE, IPV6_RANGE)) -> None:
@@ -104,7 +101,6 @@ class AddressBook:
 
     @property
     def families(self) -> tuple[int, ...]:
-        """The families in which names have addresses, in order."""
         return tuple(sorted(self._allocations))
 
     def take_changed(self) -> set[VIPName]:
@@ -145,7 +141,7 @@ class AddressBook:
 
     @property
     def nameless(self) -> Mapping[VIPName, str]:
-        """Names that make no DNS name, and why, in order."""
+        """Names without a valid DNS name, each with the reason; sorted."""
         return {name: self._nameless[name] for name in sorted(self._nameless)}
 
     def homeless(self, family: int) -> list[str]:

@@ -1,9 +1,7 @@
 """Allocates addresses to VIP names: the same on every node, in whatever order names were added and removed. Pure.
 
-1. A name's address depends only on the current set of names and reserved addresses.
-2. Without a collision a name has the address that dcos-net gave it: the start of the range plus ``phash2`` of the name (IPv4)
-   or its SHA-1 (IPv6), modulo the range's size.
-3. Adding or removing a name moves only names that it collides with.
+Without a collision a name has the address that dcos-net gave it: the start of the range plus ``phash2`` of the name (IPv4)
+or its SHA-1 (IPv6), modulo the range's size. Adding or removing a name moves only names that it collides with.
 
 The predecessors resolved collisions by arrival order, so nodes disagreed. Here each slot prefers the name nearest to its home
 slot, then the lesser name; a displaced name tries the next slot. This gives the unique name-optimal stable matching: strongly
@@ -22,7 +20,7 @@ from pyminuteman.vips.model import InvalidVIPError
 from pyminuteman.vips.names import phash2, sha1_number
 
 _PROBES_MAX: Final = 4096
-"""How far from its hash a name may land. In a range that is nine tenths full they land some fifty addresses away."""
+"""Limit on the distance of a name from its home slot. In a range that is 90 % full, distances are about fifty."""
 
 
 class AddressRange(NamedTuple):
@@ -55,17 +53,13 @@ class AddressRange(NamedTuple):
         return format_address((self.low + slot).to_bytes(4 if self.family == IPV4 else 16, "big"))
 
     def slot(self, address: str) -> int | None:
-        """The slot of an address; None if it is outside the range.
-
-        Raises:
-            ValueError: The address is invalid.
-        """
+        """The slot of an address; None if it is outside the range. Raises ValueError for an invalid address."""
         family, packed = parse_address(address)
         slot = int.from_bytes(packed, "big") - self.low
         return slot if family == self.family and 0 <= slot < self.size else None
 
     def networks(self) -> tuple[str, ...]:
-        """Networks that cover the range, and beyond it at most ``high`` and the address after that."""
+        """Networks that cover the range. They may also include ``high`` and the address after it."""
         kind = IPv4Address if self.family == IPV4 else IPv6Address
         ends = (self.high + 1, self.high, self.high - 1)
         last = next((end for end in ends if _is_network(self.low, end)), self.high)
@@ -84,18 +78,13 @@ def _is_network(low: int, last: int) -> bool:
 IPV4_RANGE: Final = AddressRange.parse("11.0.0.0", "11.255.255.254")
 """Minuteman's range. It is public address space: choose 10.x or 198.18.0.0/15 if hosts must reach the real 11.0.0.0/8."""
 IPV6_RANGE: Final = AddressRange.parse("fd01:c::", "fd01:c::ffff:ffff:ffff:ffff")
-"""dcos-net's."""
+"""dcos-net's range."""
 DEFAULT_ZONE: Final = "l4lb.minuteman.internal"
 """The DNS zone of names. ``internal`` is reserved for private use (ICANN, 2024): no resolver finds it elsewhere."""
 
 
 class Allocation:
-    """Names and their addresses, of one range.
-
-    Args:
-        addresses: The range.
-        home: Returns a name's home slot; tests replace it to force collisions.
-    """
+    """The addresses of names in one range. Tests replace ``home``, a name's home slot, to force collisions."""
 
     def __init__(self, addresses: AddressRange, home: Callable[[str], int] | None = None) -> None:
         self._range = addresses
@@ -114,13 +103,13 @@ class Allocation:
         return len(self._homes)
 
     def address(self, name: str) -> str | None:
-        """The name's address; None when it is not there, or when the range is too full for it."""
+        """The name's address; None if the name is unknown, or the range is too full for it."""
         slot = self._slots.get(name)
         return None if slot is None else self._range.address(slot)
 
     @property
     def homeless(self) -> list[str]:
-        """Names that found no address, in order: the range is too small."""
+        """Names that found no address because the range is too small; sorted."""
         return sorted(self._homeless)
 
     def take_moved(self) -> list[str]:
@@ -147,11 +136,7 @@ class Allocation:
             self._vacate(slot)
 
     def reserve(self, address: str) -> None:
-        """Keep an address from being allocated. Addresses outside the range are ignored.
-
-        Raises:
-            ValueError: The address is invalid.
-        """
+        """Keep an address from being allocated. One outside the range is ignored; an invalid one raises ValueError."""
         slot = self._range.slot(address)
         if slot is None or (slot in self._holders and self._holders[slot] is None):
             return
@@ -162,11 +147,7 @@ class Allocation:
             self._place(displaced, self._distance(displaced, slot) + 1)
 
     def release(self, address: str) -> None:
-        """Free an address, however often it was reserved.
-
-        Raises:
-            ValueError: The address is invalid.
-        """
+        """Free an address, however often it was reserved. Raises ValueError for an invalid one."""
         slot = self._range.slot(address)
         if slot is not None and slot in self._holders and self._holders[slot] is None:
             self._vacate(slot)

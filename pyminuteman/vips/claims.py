@@ -24,11 +24,10 @@ class Claim:
     order: int = 0
     """Its precedence among claims on this VIP: see :func:`order_of_new_claim`. Replicated, and kept while the claim exists."""
     vouched: frozenset[str] = frozenset()
-    """Addresses of tasks and agents that the source has from its own records, and not from a label that anybody may write."""
+    """Addresses of tasks and agents that come from the source's own records, not from a label that anybody may write."""
 
     @property
     def claimant(self) -> tuple[str, str]:
-        """Source and principal."""
         return self.source, self.vip.principal
 
     @property
@@ -42,7 +41,6 @@ class Conflict:
     """A disagreement between two claims on one VIP; the lesser claim wins.
 
     Attributes:
-        vip: The VIP.
         what: ``settings``, or the backend that they describe differently.
         kept: Principal, source and node of the winning claim.
         passed_over: The same for the losing claim.
@@ -78,7 +76,7 @@ def join(claims: Sequence[Claim]) -> tuple[VIP, tuple[Conflict, ...]]:
     """Merge the claims on one VIP: all backends, and the settings and principal of the first by :attr:`Claim.sort_key`.
 
     Raises:
-        ValueError: There are none, or they are of more than one VIP.
+        ValueError: There are no claims, or they are on different VIPs.
     """
     if len({claim.vip.key for claim in claims}) != 1:
         raise ValueError("one or more claims of one VIP can be joined")

@@ -81,15 +81,14 @@ class DesiredState:
     names: Mapping[str, NameRecord] = field(default_factory=dict)
     """DNS names, without their zone."""
     conflicts: tuple[Conflict, ...] = ()
-    """Claims that disagree."""
     unaddressed: Mapping[VIPName, str] = field(default_factory=dict)
-    """Names that have no address, in a family at least, and why."""
+    """Names that lack an address in at least one family, with the reason."""
     unknown: frozenset[ServiceKey | None] = frozenset()
     """Services that an unreadable or invalid source may want. Unless desired otherwise, they stay unchanged in the kernel.
     None in the set stands for every service."""
 
     def may_want(self, key: ServiceKey) -> bool:
-        """Whether a service that is not among the desired ones may be wanted all the same, and has to stay."""
+        """Whether a service that is not desired may still be wanted, and so must stay."""
         return key in self.unknown or None in self.unknown
 
     @property
@@ -99,24 +98,17 @@ class DesiredState:
 
     @property
     def exclusions(self) -> Iterator[Exclusion]:
-        """Backends that take no new connections."""
         return chain.from_iterable(resolution.exclusions for resolution in self.resolutions.values())
 
     @property
     def failed_open(self) -> Iterator[FailedOpen]:
-        """Services that keep unreachable or unhealthy backends because they have no others."""
         return chain.from_iterable(resolution.failed_open for resolution in self.resolutions.values())
 
 
 class DesiredTable:
     """Turns accepted claims into desired states, incrementally.
 
-    Args:
-        own_addresses: This host's, in canonical form.
-        book: The addresses of names; the default has the predecessors' ranges.
-
-    Attributes:
-        resolved: The number of VIP resolutions so far.
+    ``own_addresses`` must be in canonical form. ``resolved`` counts the VIP resolutions so far.
     """
 
     def __init__(self, *, own_addresses: Iterable[str] = (), book: AddressBook | None = None) -> None:
@@ -148,7 +140,7 @@ class DesiredTable:
         """Replace the accepted claims on one VIP (:meth:`pyminuteman.vips.policy.Policy.judge`). No claims removes it.
 
         Raises:
-            ValueError: One of them is on another VIP.
+            ValueError: A claim is on another VIP.
         """
         if any(claim.vip.key != key for claim in claims):
             raise ValueError(f"a claim on another VIP was put to {key}")
@@ -183,7 +175,6 @@ class DesiredTable:
             self.put(key, stated)
 
     def adjust(self, adjustments: Adjustments) -> None:
-        """Replace the weight overrides."""
         before, self._adjustments = self._adjustments, adjustments
         targets: set[Target] = set(before.unhealthy ^ adjustments.unhealthy) | (before.drained ^ adjustments.drained)
         targets |= {target for target, _ in before.weights.items() ^ adjustments.weights.items()}
@@ -218,7 +209,6 @@ class DesiredTable:
         return self._by_agent.keys()
 
     def backends_on(self, agent: str) -> Iterator[tuple[VIP, Backend]]:
-        """The backends of a host, each with its VIP."""
         for key in self._by_agent.get(agent, ()):
             vip = self._vips[key]
             yield from ((vip, backend) for backend in vip.backends if backend.agent == agent)
@@ -226,7 +216,6 @@ class DesiredTable:
     # Results
 
     def refresh(self, reach: Callable[[str], Reach]) -> DesiredState:
-        """Run :meth:`refreshing` without pauses."""
         return at_once(self.refreshing(reach))
 
     def refreshing(self, reach: Callable[[str], Reach]) -> Pieces[DesiredState]:

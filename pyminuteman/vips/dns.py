@@ -7,7 +7,7 @@ Pure, except for the names that :meth:`Responder.publish` replaces. Invariants:
 3. TTLs are a few seconds, because addresses move when names collide, and names are removed.
 4. A UDP answer has at most 512 bytes or, with EDNS, the client's limit up to :data:`PAYLOAD_MAX_BYTES`.
 
-The form is RFC 1035; negative answers are RFC 2308's (and, for names that only have names below them, RFC 8020's), EDNS is RFC 6891.
+Messages follow RFC 1035, negative answers RFC 2308, empty non-terminals RFC 8020, and EDNS RFC 6891.
 For a VIP ``foo.marathon`` in the zone ``l4lb.minuteman.internal``:
 
     foo.marathon.l4lb.minuteman.internal             A, AAAA   its addresses
@@ -45,7 +45,7 @@ from pyminuteman.vips.allocation import DEFAULT_ZONE
 from pyminuteman.vips.desired import NameRecord
 
 PAYLOAD_MAX_BYTES: Final = 1232
-"""Largest datagram sent: fits the least MTU of IPv6, so it is not fragmented (the DNS flag day of 2020)."""
+"""Largest datagram sent: fits the minimum MTU of IPv6, so it is not fragmented (the DNS flag day of 2020)."""
 _PLAIN_MAX_BYTES: Final = 512  # RFC 1035, 4.2.1
 _STREAM_MAX_BYTES: Final = 65535
 _NAME_MAX_BYTES: Final = 255  # RFC 1035, 2.3.4: with the lengths of its labels and the root's
@@ -54,7 +54,6 @@ _ZONE_MAX_BYTES: Final = _NAME_MAX_BYTES - 64
 _HEADER: Final = struct.Struct("!6H")
 _TTL_MAX_SECONDS: Final = 86400
 _ID_BYTES: Final = 2
-"""The length of the id that begins a message."""
 _ANSWERS_MAX: Final = 1024
 """The size of the answer cache, at most 1.7 KiB per entry. Building an answer takes about 100 times as long as a hit."""
 _ADDITIONAL_MAX: Final = 2
@@ -138,7 +137,7 @@ class Responder:
 
     Attributes:
         counters: Queries by outcome: ``noerror``, ``nodata``, ``nxdomain``, ``refused``, ``formerr``, ``notimp``,
-            ``notauth``, ``badvers``; ``ignored`` got no answer; ``truncated`` are among the others.
+            ``notauth``, ``badvers``; ``ignored`` got no answer; ``truncated`` are also counted under their outcome.
     """
 
     def __init__(self, config: ZoneConfig | None = None) -> None:
@@ -167,12 +166,9 @@ class Responder:
         return sorted(name for name in names if len(name) + 1 > room)
 
     def answer(self, query: bytes, *, stream: bool = False) -> bytes | None:
-        """The answer to one message; None when it is to be ignored.
+        """The answer to one message, both without TCP's length prefix; None if the message is to be ignored.
 
-        Args:
-            query: The message, without TCP's length prefix.
-            stream: It came over TCP, so the answer may have 65535 bytes. Otherwise it is truncated to the client's limit
-                (TC).
+        With ``stream`` (TCP) the answer may have 65535 bytes. Otherwise it is truncated to the client's limit (TC).
         """
         if len(query) < _HEADER.size or query[2] & 0x80:  # answering a response could loop forever
             self.counters["ignored"] += 1
@@ -191,7 +187,6 @@ class Responder:
         return query[:_ID_BYTES] + wire[_ID_BYTES:]
 
     def _make(self, query: bytes, *, stream: bool) -> tuple[bytes, str]:
-        """Build an answer without the cache; return it with its outcome."""
         _, flags, questions, answers, authorities, additionals = _HEADER.unpack_from(query)
         if dns.opcode.from_flags(flags) != dns.opcode.QUERY:
             return _bare(flags, dns.rcode.NOTIMP)

@@ -7,7 +7,7 @@
 A client costs bounded memory and time, and cannot block others. Errors are counted and never stop the server. A connection is
 closed after :attr:`ServerLimits.idle_seconds` without a complete message, even if bytes keep trickling in.
 
-Bind the addresses that clients ask, not 0.0.0.0: on a host of several addresses, a datagram's answer would leave by another.
+Bind the addresses that clients query, not 0.0.0.0: if a host has several, a UDP answer could come from the wrong one.
 """
 
 from __future__ import annotations
@@ -38,17 +38,17 @@ class ServerLimits:
     """Resource limits for clients.
 
     Raises:
-        ConfigurationError: One is not positive.
+        ConfigurationError: A limit is not positive.
     """
 
     connections_max: int = 128
-    """Connections at a time. Beyond, they are closed at once."""
+    """Limit on open connections; further ones are closed at once."""
     connections_per_source_max: int = 32
-    """Connections from one address, so that no client takes them all."""
+    """Limit on connections from one address, so that no client takes them all."""
     idle_seconds: float = 10.0
-    """How long a connection may go without a whole message, and how long an answer may take to be read. RFC 7766 asks for seconds."""
+    """Timeout for receiving a whole message, and for sending an answer. RFC 7766 recommends a few seconds."""
     query_max_bytes: int = 4096
-    """A larger message is not looked at, and ends its connection: the longest sensible query is below 1,000 bytes."""
+    """A larger message is dropped, and ends its connection. The longest sensible query is below 1,000 bytes."""
 
     def __post_init__(self) -> None:
         for key in ("connections_max", "connections_per_source_max", "idle_seconds", "query_max_bytes"):
@@ -60,14 +60,9 @@ class ServerLimits:
 class DNSServer:
     """Serves DNS over UDP and TCP on one or more endpoints.
 
-    Args:
-        responder: Builds the answers.
-        endpoints: Where to listen; port 0 picks one that is free for both protocols.
-        limits: Resource limits for clients.
-
     Attributes:
         endpoints: Where to listen; port 0 picks one that is free for both protocols.
-        counters: ``datagrams``, ``oversized``, ``unsent`` (the system took no answer), ``receive_errors``; ``connections``,
+        counters: ``datagrams``, ``oversized``, ``unsent`` (sending failed or timed out), ``receive_errors``; ``connections``,
             ``connections_refused``, ``connections_timed_out``, ``connections_broken``, ``messages`` over TCP.
     """
 
@@ -195,7 +190,7 @@ async def _bind(endpoint: Endpoint) -> tuple[trio.socket.SocketType, trio.socket
             return stream, await _bind_one(Endpoint(endpoint.address, port), trio.socket.SOCK_DGRAM)
         except ConfigurationError:
             stream.close()
-            if endpoint.port or not left:  # a port that was chosen for TCP may be taken for UDP: have another one chosen
+            if endpoint.port or not left:  # a random port that is free for TCP may be in use for UDP: try another
                 raise
     raise AssertionError  # pragma: no cover - the last try returns or raises
 

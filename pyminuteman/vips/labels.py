@@ -26,7 +26,7 @@ from pyminuteman.vips.names import dns_name
 
 _PORT_MAX: Final = 65535
 _INDEX_MAX: Final = 65535
-"""A task has no more ports than there are."""
+"""A task cannot have more ports than this."""
 _TASK_KEY: Final = "vip_port"
 _MAX_SHOWN: Final = 80
 """How much of a value is shown in an error: labels may hold whole documents."""
@@ -54,9 +54,8 @@ class LabelVIP:
     """A VIP parsed from a label.
 
     Attributes:
-        host: An address in its canonical text, or a name exactly as written: ``/foo``.
+        host: An address in canonical form, or a name exactly as written: ``/foo``.
         port: 1 to 65535.
-        named: Whether ``host`` is a name.
         warning: Advice if the label is valid but should be rewritten; otherwise empty.
     """
 
@@ -94,11 +93,7 @@ class LabelProblem:
 
 @dataclass(frozen=True, slots=True)
 class PortLabels:
-    """The parsed labels of one port.
-
-    Attributes:
-        valid: Each key with its latest valid value.
-    """
+    """The parsed labels of one port. ``valid`` has each key with its latest valid value."""
 
     vips: tuple[LabelVIP, ...] = ()
     scope: NetworkScope | None = None
@@ -128,7 +123,7 @@ class TaskLabels:
 
 
 def port_key(key: str, *, legacy: bool = False) -> bool:
-    """Whether a port's label of that key holds a VIP: it begins with ``VIP``, in any case.
+    """Whether a port label holds a VIP: its key begins with ``VIP``, in any case.
 
     Legacy: it contains ``VIP`` or ``vip`` anywhere.
     """
@@ -157,8 +152,8 @@ def task_key(key: str) -> int | None:
 def parse_port_value(value: str, *, legacy: bool = False) -> LabelVIP:
     """Read ``HOST:PORT`` with an IPv4 address, an IPv6 address (in brackets, or bare with a warning) or a name.
 
-    The last colon divides them. Legacy: the first, so there is no IPv6; and an address may be short, octal or hexadecimal, as
-    ``inet_aton`` has it: ``10.1`` is 10.0.0.1.
+    The last colon separates them. Legacy: the first, so there is no IPv6; and an address may be short, octal or hexadecimal, as
+    for ``inet_aton``: ``10.1`` is 10.0.0.1.
 
     Raises:
         InvalidLabelError: The text has another form.
@@ -184,7 +179,7 @@ def parse_task_value(value: str, *, legacy: bool = False) -> tuple[Protocol, Lab
 
 
 def parse_protocol(text: str) -> Protocol:
-    """``tcp`` or ``udp`` in any case; empty is TCP, as Mesos has it.
+    """``tcp`` or ``udp`` in any case; empty is TCP, as in Mesos.
 
     Raises:
         InvalidLabelError: The text has another form.
@@ -260,12 +255,7 @@ class _Reader:
     def read(self, key: str, value: str, parse: Callable[[str], Read], lost: LostVIPs, name: str = "") -> Read | None:
         """Parse a value, falling back on the last valid one.
 
-        Args:
-            key: The key as written.
-            value: The value as written.
-            parse: Parses it, or raises InvalidLabelError.
-            lost: The VIPs that may be lost if there is no fallback.
-            name: The canonical form of the key.
+        ``lost`` are the VIPs that may be lost if there is no fallback. ``name`` is the canonical form of the key.
         """
         try:
             parsed = parse(value)

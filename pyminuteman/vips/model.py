@@ -1,7 +1,7 @@
 """VIPs, their backends and settings. Pure.
 
 A VIP is known by its key (protocol, host, port); the host is an address, or a name that every node maps to the same addresses
-(:mod:`pyminuteman.vips.allocation`). Nothing here knows who is reachable: that is decided in :mod:`pyminuteman.vips.desired`.
+(:mod:`pyminuteman.vips.allocation`). Reachability is applied later, in :mod:`pyminuteman.vips.desired`.
 """
 
 from __future__ import annotations
@@ -19,11 +19,11 @@ from pyminuteman.ipvs.service import Persistence, Protocol, Service, ServiceFlag
 from pyminuteman.strings import parse_digits
 
 WEIGHT_MAX: Final = 65535
-"""Largest weight of a backend; the kernel takes more, and no scheduler makes use of it."""
+"""Largest weight of a backend. The kernel accepts larger ones, but no scheduler makes use of them."""
 _PORT_MAX: Final = 65535
 _KEY_TEXT_MAX: Final = 1024  # a key prints as half of that at most
 _TEXT_MAX_BYTES: Final = 255
-"""Longest label, framework or principal, in UTF-8: what a DNS name has room for."""
+"""Longest label, framework or principal, in UTF-8: the limit of a DNS name."""
 _DRAIN_MAX_SECONDS: Final = 86400
 _ANYWHERE: Final = ("0.0.0.0", "::")  # noqa: S104 - stand for the addresses that a name will have; nothing is bound
 
@@ -76,7 +76,7 @@ class VIPKey:
 
     protocol: Protocol
     host: str | VIPName
-    """An address in its canonical text, or a name."""
+    """An address in canonical form, or a name."""
     port: int
 
     if TYPE_CHECKING:  # the constructor accepts more types than the fields hold
@@ -164,10 +164,11 @@ class Backend:
     weight: int = 1
     """Relative share, 0 to :data:`WEIGHT_MAX`; 0 takes no new connections and keeps those it has."""
     agent: str = ""
-    """Address of the host it runs on: it is reachable when that member is. Empty: it is on no member, and always counts as reachable."""
+    """The address of its host, whose reachability it shares. Empty if it is on no member: then it counts as reachable."""
     local: BackendKey | None = None
-    """Where the same container is reached on its own host, past the host's port mapping; None where there is none. Connections that
-    start on that host do not pass its port mapping a second time."""
+    """The container's own endpoint behind the host's port mapping, if any. Connections that start on that host go there,
+    because they do not pass the port mapping a second time.
+    """
     is_halted: bool = False
     """Whether its source knows that it is stopping or paused. Weight 0 for this reason is never held back."""
     key: BackendKey = field(init=False, repr=False, compare=False)
@@ -206,8 +207,9 @@ class VIPSettings:
     persistence: Persistence | None = None
     forward: ForwardingMethod = ForwardingMethod.MASQUERADE
     drain_seconds: float = 0.0
-    """How long a backend that is taken away keeps its connections (weight 0) before it goes. 0 means not set: the daemon
-    uses ``ipvs.drain_seconds``, and ``vips apply`` takes it away at once."""
+    """How long a removed backend stays with weight 0, keeping its connections. 0 means not set: the daemon uses
+    ``ipvs.drain_seconds``, and ``vips apply`` removes it at once.
+    """
 
     def __post_init__(self) -> None:
         seconds = self.drain_seconds
@@ -220,7 +222,7 @@ class VIPSettings:
         """The IPVS service with this key and these settings.
 
         Raises:
-            InvalidServiceError: They do not fit the key: a netmask of the other family, one-packet scheduling of TCP.
+            InvalidServiceError: The settings do not fit the key: a netmask of the other family, one-packet scheduling of TCP.
         """
         return Service(key, self.scheduler, self.flags, self.persistence)
 
@@ -233,7 +235,7 @@ class VIP:
     """A VIP with its backends, in the order of their keys.
 
     Raises:
-        InvalidVIPError: Two backends have one address and port, or the kernel could hold no such VIP with these settings.
+        InvalidVIPError: Two backends have the same address and port, or the kernel would reject the settings for this VIP.
     """
 
     key: VIPKey
@@ -270,5 +272,4 @@ class VIP:
         raise InvalidVIPError(f"{self.key}: {reason}")
 
     def with_backends(self, backends: Iterable[Backend]) -> VIP:
-        """The same VIP with other backends."""
         return VIP(self.key, tuple(backends), self.settings, self.principal)

@@ -63,7 +63,7 @@ def sha1_number(text: str) -> int:
 def phash2(text: str, size: int = _RANGE_DEFAULT) -> int:
     """Erlang's ``phash2(<<"text">>, size)``, from which Minuteman and dcos-net derive IPv4 addresses.
 
-    Bob Jenkins's hash of 1996 ("lookup2", Dr. Dobb's Journal, September 1997), begun as Erlang does for binaries.
+    Bob Jenkins's hash of 1996 ("lookup2", Dr. Dobb's Journal, September 1997), seeded as Erlang does for binaries.
     """
     data = text.encode()
     a = b = _GOLDEN_RATIO
@@ -79,7 +79,7 @@ def phash2(text: str, size: int = _RANGE_DEFAULT) -> int:
     tail = data[whole:]
     a = a + int.from_bytes(tail[:4], "little") & _MASK
     b = b + int.from_bytes(tail[4:8], "little") & _MASK
-    c = c + len(data) + (int.from_bytes(tail[8:], "little") << 8) & _MASK  # the lowest byte is the length's
+    c = c + len(data) + (int.from_bytes(tail[8:], "little") << 8) & _MASK  # the lowest byte holds the length
     return _mix(a, b, c)[2] % size
 
 

@@ -32,10 +32,10 @@ class InvalidPolicyError(MinutemanError, ValueError):
 
 
 class Networks:
-    """A set of addresses, described by networks: ``11.0.0.0/8``, ``fd00::/8``; an address alone is itself.
+    """A set of addresses, given as networks (``11.0.0.0/8``, ``fd00::/8``) or single addresses.
 
     Raises:
-        InvalidPolicyError: One is not a network, or has bits set beyond its prefix.
+        InvalidPolicyError: A network is invalid, or has bits set beyond its prefix.
     """
 
     __slots__ = ("_by_family", "texts")
@@ -77,7 +77,7 @@ NEVER: Final = (
 )
 """Networks forbidden to VIPs and backends, with their descriptions."""
 GUARDED_PORTS: Final = frozenset({22, 61420})
-"""Ports of hosts that no VIP leads to, by default: SSH, and the gossip of the members."""
+"""Host ports that by default no backend may use: SSH and gossip."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,7 +109,6 @@ class Rule:
                 raise InvalidPolicyError(f"{low}-{high} is not a range of ports (1 to {_PORT_MAX}, the lower one first)")
 
     def fits(self, claim: Claim) -> bool:
-        """Whether the rule matches the claim's source and principal."""
         return self.covers(claim.source, claim.vip.principal)
 
     def covers(self, source: str, principal: str) -> bool:
@@ -137,7 +136,6 @@ class Refusal:
 
     Attributes:
         claimant: Source and principal.
-        node: The claiming node.
         detail: The owner of the place, the kind of address, or the like. May be empty.
     """
 
@@ -264,7 +262,6 @@ class Policy:
     def _refuse_backend(
         self, backend: Backend, claim: Claim, rule: Rule | None, hosts: Collection[str]
     ) -> tuple[RefusalReason, str] | None:
-        """The reason to refuse a backend, if any. Its host-local endpoint is checked too."""
         places = [backend.key] if backend.local is None else [backend.key, backend.local]
         for place in places:
             if kind := self._denied(place.address):

@@ -33,7 +33,7 @@ class Reach(IntEnum):
     DOWN = 0
     """Unreachable: its backends are removed."""
     SUSPECT = 1
-    """It has fallen silent, and may be back in a moment: its backends keep their connections, and get no new ones."""
+    """Silent, but may be back soon: its backends keep their connections, and get no new ones."""
     UP = 2
 
 
@@ -133,7 +133,6 @@ class Adjustments:
 
 
 def _why_zero(backend: Backend) -> Reason:
-    """Why a backend has weight 0, if its source gives it that."""
     return Reason.HALTED if backend.is_halted else Reason.SOURCE
 
 
@@ -145,9 +144,8 @@ class Conditions:
     """The inputs of resolution, besides the VIP and its addresses.
 
     Attributes:
-        reach: The reachability of the host of that address.
+        reach: Returns the reachability of a host address.
         own_addresses: This host's, in canonical form. They are always reachable, and their port mappings are bypassed.
-        adjustments: Weight overrides.
     """
 
     reach: Callable[[str], Reach]
@@ -161,7 +159,7 @@ class Conditions:
 
 @dataclass(frozen=True, slots=True)
 class Resolution:
-    """A VIP as the kernel should hold it: no service, one, or one of each family."""
+    """A VIP as the kernel should hold it: at most one service per address family."""
 
     vip: VIP
     services: tuple[tuple[Service, tuple[Destination, ...]], ...] = ()
@@ -245,7 +243,7 @@ def _destinations(
 
 
 def _candidates(vip: VIP, backends: Sequence[Backend], conditions: Conditions, exclusions: list[Exclusion]) -> list[_Candidate]:
-    """The backends that the kernel can hold, with the weights that they have if all is well."""
+    """The backends that the kernel can hold, with their weights before reachability and health are applied."""
     candidates: list[_Candidate] = []
     places: dict[tuple[str, int], BackendKey] = {}
     adjustments, own = conditions.adjustments, conditions.own_addresses

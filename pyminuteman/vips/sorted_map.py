@@ -19,14 +19,7 @@ _MAX_PAGE_KEYS: Final = 256
 
 
 class SortedMap(Mapping[K, V]):
-    """An immutable sorted mapping, initially empty.
-
-    Args:
-        order: The sort key, which must be unique.
-
-    Attributes:
-        pages: Its parts, in order. Not to be changed.
-    """
+    """An immutable sorted mapping, initially empty. ``order`` gives each key a unique sort key. Do not modify ``pages``."""
 
     __slots__ = ("_firsts", "_order", "pages")
 

@@ -21,7 +21,7 @@ class VIPTimes(NamedTuple):
     """The state change times of one VIP, in seconds of the epoch. Immutable."""
 
     first: float
-    """When it was first seen: for the backends that are not in ``changed``."""
+    """When the VIP was first seen; the time of all backends that are not in ``changed``."""
     changed: Mapping[BackendKey, float] = {}
 
     def of(self, backend: BackendKey) -> float:
@@ -45,7 +45,6 @@ class StateTimes:
             at_once(self.catch_up())
 
     def known(self) -> dict[VIPKey, VIPTimes]:
-        """The up-to-date times of each VIP."""
         at_once(self.catch_up())
         return self._times.copy()
 
