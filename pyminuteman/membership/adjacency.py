@@ -103,7 +103,6 @@ class AdjacencyTable:
         return entry is None or (encoded.epoch, encoded.version) > (entry.encoded.epoch, entry.encoded.version)
 
     def supersedes_own(self, encoded: EncodedRecord) -> bool:
-        """Whether this record has our id, differs from ours, and is at least as new."""
         mine = self._entries[self.me].encoded
         return encoded.id == self.me and encoded != mine and (encoded.epoch, encoded.version) >= (mine.epoch, mine.version)
 
@@ -124,7 +123,6 @@ class AdjacencyTable:
         return Change(None if entry is None else entry.record, record, was_void)
 
     def check(self, encoded: EncodedRecord, wall: float) -> None:
-        """Raise RemoteProtocolError if the epoch is far in the future or the version jumps."""
         if encoded.epoch > wall + self._config.clock_skew_max_seconds:
             raise RemoteProtocolError(f"epoch {encoded.epoch} of {encoded.id.short} is far ahead of our clock")
         entry = self._entries.get(encoded.id)
@@ -134,7 +132,6 @@ class AdjacencyTable:
             raise RemoteProtocolError(f"version {encoded.version} of {encoded.id.short} jumps")
 
     def put(self, record: Record) -> EncodedRecord:
-        """Store a locally created record and return its wire form."""
         encoded = record.encode()
         self._put(record, encoded)
         return encoded
@@ -206,7 +203,6 @@ class AdjacencyTable:
         return entry is None or accusation[1:] >= (entry.record.epoch, entry.record.version)
 
     def accusers(self, node: NodeId) -> list[NodeId]:
-        """The nodes whose accusation of ``node`` still stands."""
         accusations = self._accusers.get(node, {}).items()
         return [accuser for accuser, known in accusations if self.stands(Version(node, *known))]
 
@@ -229,7 +225,6 @@ class AdjacencyTable:
         return self._sum & _HASH_MASK
 
     def summary(self) -> TableSummary:
-        """Hashes of the table by bucket."""
         count = bucket_count_for(len(self._included))
         sums = self._bucket_sums(count)
         return TableSummary(b"".join((value & _HASH_MASK).to_bytes(4, "big") for value in sums))
@@ -242,7 +237,6 @@ class AdjacencyTable:
         return TableDigest(count, tuple(differing), tuple(self._versions(count, differing)))
 
     def digest_around(self, node: NodeId) -> TableDigest:
-        """The versions we hold in the bucket of that node."""
         count = bucket_count_for(len(self._included))
         bucket = _bucket(node, count)
         return TableDigest(count, (bucket,), tuple(self._versions(count, [bucket])))
@@ -264,7 +258,6 @@ class AdjacencyTable:
         return wanted, newer
 
     def included_records(self) -> list[EncodedRecord]:
-        """The records of all reachable nodes, in wire form."""
         return [self._entries[node].encoded for node in self._included]
 
     def _bucket_sums(self, count: int) -> list[int]:

@@ -1,9 +1,4 @@
-"""Admission of senders: which process may use which node id. Pure.
-
-1. A datagram without an identity is attributed by its boot id to a current or recent neighbour.
-2. A sender with an old epoch is ignored and sent the newer record. An epoch far ahead of our clock is rejected.
-3. An epoch belongs to one process: a second process with a neighbour's id and epoch is an impostor.
-"""
+"""Admission of senders: which process may use which node id. Pure."""
 
 from __future__ import annotations
 
@@ -22,7 +17,10 @@ _FORMER_MAX: Final = 64
 
 
 class Admission:
-    """Known processes by boot id, the random value that identifies a process in its datagrams."""
+    """Current and recent neighbours by boot id, the random value that identifies a process in its datagrams.
+
+    The boot id is all that shows who sent a datagram without an identity.
+    """
 
     def __init__(
         self,
@@ -44,11 +42,9 @@ class Admission:
         self._former: OrderedDict[bytes, Peer] = OrderedDict()
 
     def neighbour(self, boot: bytes) -> NodeId | None:
-        """The current neighbour with this boot id."""
         return self._neighbours.get(boot)
 
     def former(self, boot: bytes) -> Peer | None:
-        """The recent neighbour with this boot id."""
         return self._former.get(boot)
 
     def linked(self, peer: Peer, boot: bytes) -> None:
@@ -82,7 +78,7 @@ class Admission:
                     self._views.active.add(link._replace(peer=sender))  # same process, new epoch
                 steps += self._detector.heard(sender, now)
             elif sender.epoch == link.peer.epoch:
-                # Same epoch, different process: a copied state directory, or a forgery.
+                # An epoch belongs to one process, so this is a copied state directory or a forgery.
                 self._counters["datagrams_impersonating"] += 1
                 return False, []
             else:

@@ -27,8 +27,7 @@ _HANDSHAKES_MAX: Final = 32
 _CONNECTIONS_RATE: Final = 32.0
 """Connections a second per source, with a burst of twice that. Enough for forty nodes starting on one machine."""
 _HANDSHAKE_SECONDS: Final = 5.0
-_IDLE_SECONDS: Final = 10.0
-"""Idle timeout of an incoming connection."""
+_IDLE_SECONDS: Final = 10.0  # of an incoming connection
 _OUTGOING_MAX: Final = 8
 """Outgoing connections at a time: they compete with heartbeats for the same link."""
 _OUTGOING_IDLE_SECONDS: Final = 1.0
@@ -99,7 +98,6 @@ class BulkExchange:
         }
 
     def send(self, to: Endpoint, payload: bytes) -> None:
-        """Queue a payload, or drop and count it."""
         outbox = self._outboxes.get(to)
         if outbox is None:
             if self._nursery is None:

@@ -1,11 +1,7 @@
 """Cluster state derived from the records: members, their reachability and status, and our own record.
 
-Pure. Combines the table, the link graph, member statuses and gossip. Rules:
-
-1. A newer record is stored and forwarded. Changed links may change reachability; a new accusation starts the cascade.
-2. A member that becomes reachable is up. One that becomes unreachable is suspect, immediately if it is accused.
-3. Our record lists our links to peers whose current epoch is in the table. Each change is a new version.
-4. We refute accusations immediately, and supersede records that others publish under our id.
+Pure. Combines the table, the link graph, member statuses and gossip. The rules for statuses are in
+:mod:`pyminuteman.membership.members`.
 """
 
 from __future__ import annotations
@@ -95,7 +91,6 @@ class Census:
         return status is not None and status[0] is MemberStatus.ALIVE
 
     def alive(self) -> frozenset[NodeId]:
-        """The live members, including this node."""
         return frozenset((self.table.me, *(node for node in self.table if self.is_alive(node))))
 
     def all(self) -> dict[NodeId, Member]:
@@ -113,7 +108,6 @@ class Census:
         return [Peer(record.id, record.epoch, record.endpoint) for record in records if record is not None]
 
     def candidates(self, count: int) -> list[Peer]:
-        """A random sample of reachable members that are not neighbours."""
         nodes = [node for node in self.reach.nodes() if node != self.table.me and node not in self._active]
         return self.peers(self._rng.sample(nodes, min(count, len(nodes))))
 
@@ -128,7 +122,6 @@ class Census:
 
     @property
     def accuses(self) -> bool:
-        """Whether we currently accuse any member of having failed."""
         return bool(self._accused)
 
     def has_member_at(self, endpoint: Endpoint) -> bool:
@@ -176,12 +169,10 @@ class Census:
         return record.state is MemberState.LEFT or record.epoch != neighbour.epoch or self.table.me not in record.neighbours
 
     def on_summary(self, summary: TableSummary, sender: Peer) -> list[Step]:
-        """Answer a table summary with our versions in the buckets that differ."""
         digest = self.table.digest_of_difference(summary)
         return [Send(sender.endpoint, (digest,))] if digest.buckets else []
 
     def on_digest(self, digest: TableDigest, sender: Peer, now: float) -> list[Step]:
-        """Request the records that are newer in the digest, and send those that are newer here."""
         steps: list[Step] = []
         wanted, newer = self.table.compare(digest)
         if (
@@ -221,7 +212,6 @@ class Census:
     # -- links ---------------------------------------------------------------------------------------------------------
 
     def link_made(self, peer: Peer, now: float, *, joined: bool) -> list[Step]:
-        """Send a new neighbour our record, or all records if it has just joined."""
         self._accused.pop(peer.id, None)
         self._repair_at[peer.id] = now + self._config.repair_after_seconds / 3
         self.members.neighbours_changed(now)
@@ -384,9 +374,8 @@ class Census:
         return [*steps, *self.heard_of(node, now)]
 
     def _on_path_found(self, node: NodeId, now: float) -> list[Step]:
-        """Mark a node reachable and apply the accusations it made while it was not."""
         steps = self._mark_reachable(node, now)
-        for accusation in self.table.known(node).accused:
+        for accusation in self.table.known(node).accused:  # ignored while the accuser was unreachable
             if self.table.stands(accusation):
                 steps += self._apply_accusation(accusation.id, now)
         return steps
@@ -403,7 +392,6 @@ class Census:
         return any(accuser in self.reach for accuser in self.table.accusers(node))
 
     def _note_name(self, record: Record) -> list[Step]:
-        """Register the member's name, and report a conflict if another live member has it."""
         holders = self._names.setdefault(record.name, {})
         if record.id in holders:
             return []
@@ -418,7 +406,6 @@ class Census:
     # -- timers --------------------------------------------------------------------------------------------------------
 
     def refresh(self, now: float) -> list[Step]:
-        """Recompute reachability."""
         self._refreshed_at = now
         self._refresh_planned = False
         gained, lost = self.reach.refresh()
@@ -435,7 +422,6 @@ class Census:
         return [] if record is None else self.members.judge(timer, record, now)
 
     def forget(self, now: float) -> list[Step]:
-        """Drop members that have been unreachable for too long."""
         steps: list[Step] = []
         for record in filter(None, map(self.table.record, self.members.to_forget(now))):
             self.reach.forget(record.id, record.neighbours)

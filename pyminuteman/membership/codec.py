@@ -25,7 +25,6 @@ PROTOCOL_VERSIONS: Final = (1, 1)
 """Lowest and highest protocol version that this release speaks. Versions of one major (``version >> 4``) differ only by messages
 and fields that the older of them skip."""
 STREAM_MAX_BYTES: Final = 16 * 1024 * 1024
-"""Largest payload over TCP, in bytes."""
 
 _DATAGRAM_MAX_BYTES: Final = 9000
 _DATAGRAMS_PER_MESSAGE: Final = 8  # with more, one is likely lost on a lossy path, and the burst fills queues
@@ -36,13 +35,7 @@ _TYPE_MAX: Final = 127  # one byte
 
 
 class Unpacked(NamedTuple):
-    """A decoded payload.
-
-    Attributes:
-        sender: The claimed sender; None if omitted.
-        messages: In order.
-        unknown: How many messages were skipped because this release does not know their type.
-    """
+    """A decoded payload. ``sender`` is None if it was omitted; ``unknown`` counts the skipped messages of unknown type."""
 
     sender: Peer | None
     messages: tuple[Message, ...]
@@ -58,20 +51,13 @@ def agree(mine: tuple[int, int], theirs: tuple[int, int]) -> int | None:
 def pack(
     messages: Sequence[Message], sender: Peer | None, *, limit: int, version: int = PROTOCOL_VERSIONS[0]
 ) -> tuple[list[bytes], list[bytes]]:
-    """Encode messages, in order, into as few payloads as possible.
+    """Encode messages, in order, into as few payloads as possible. Return those for datagrams and those for TCP.
 
-    A message that fits no datagram goes over TCP. Records, digests, announcements and requests are cut instead, as long as
-    at most eight datagrams hold them; a digest is cut between its buckets, so that each part is complete for those it names.
+    A message that fits no datagram goes over TCP. Records, digests, announcements and requests are split instead, as long as
+    at most eight datagrams hold them.
 
-    Args:
-        messages: The messages to send.
-        sender: Written at the start of every payload, unless None.
-        limit: Largest datagram payload: the datagram's size less the keyring's ``overhead``.
-        version: The protocol version to write: the highest shared with the receiver (:func:`agree`); without knowing that, the
-            lowest of ours.
-
-    Returns:
-        Payloads of datagrams, each of at most ``limit`` bytes, and payloads for TCP, each of at most :data:`STREAM_MAX_BYTES`.
+    ``limit`` is the size of a datagram less the keyring's ``overhead``. ``version`` is the highest protocol version shared with
+    the receiver (:func:`agree`), or our lowest if that is unknown. ``sender``, if given, starts every payload.
 
     Raises:
         LocalProtocolError: A message is too large even for TCP, or a digest has a version outside its buckets.

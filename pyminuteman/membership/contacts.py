@@ -14,7 +14,7 @@ from pyminuteman.lookup import addresses_of
 _log = logging.getLogger("pyminuteman.membership")
 
 _LOOKUP_TIMEOUT_SECONDS: Final = 3.0
-"""Lookup timeout, which also bounds how long DNS can delay startup."""
+"""Also bounds how long DNS can delay startup."""
 
 
 class Contacts:

@@ -190,4 +190,3 @@ READERS: Final[dict[int, Callable[[Fields], Message]]] = {
     50: lambda f: MulticastRequest(_packet_ids(f[1])),
     51: lambda f: Unicast(_topic(f[1]), read_bytes(f[2], 0, _U32)),
 }
-"""Decoders by message type."""

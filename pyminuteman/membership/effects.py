@@ -40,11 +40,8 @@ class MemberStatus(Enum):
 class Received:
     """An authenticated datagram, or a message over TCP.
 
-    Attributes:
-        boot: The boot id of the sending process.
-        sender: The claimed sender, or None (heartbeats between neighbours leave it out).
-        messages: The messages, in order.
-        size: Bytes on the wire, for the counters.
+    ``boot`` is the boot id of the sending process. ``sender`` is its claimed identity, or None: heartbeats between neighbours
+    leave it out. ``size`` is the bytes on the wire.
     """
 
     boot: bytes

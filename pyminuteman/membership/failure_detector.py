@@ -57,7 +57,7 @@ def answer_timeout(samples: Sequence[float], minimum: float, maximum: float) -> 
 
 
 class RoundTripEstimator:
-    """A window of round trips and the timeout that follows from it."""
+    """A window of round-trip times in seconds, and the reply timeout computed from it."""
 
     __slots__ = ("_maximum", "_minimum", "_samples", "_timeout")
 
@@ -73,12 +73,10 @@ class RoundTripEstimator:
 
     @property
     def last(self) -> float | None:
-        """The latest round trip in seconds; None before the first."""
         return self._samples[-1] if self._samples else None
 
     @property
     def timeout(self) -> float:
-        """:func:`answer_timeout` of the window, computed lazily."""
         if self._timeout is None:
             self._timeout = answer_timeout(self._samples, self._minimum, self._maximum)
         return self._timeout
@@ -149,7 +147,6 @@ class Watch:
         self.is_shared = False
         """Whether helpers were asked in this confirmation."""
         self.cleared = 0
-        """Confirmations that turned out to be false alarms."""
         self.probe = 0
         self.unsure = True
         """Whether the peer may not know the link. Our heartbeats carry our identity until it sends one."""
@@ -279,12 +276,12 @@ class FailureDetector:
     # -- timers --------------------------------------------------------------------------------------------------------
 
     def heartbeat_due(self, timer: HeartbeatDue, due: float, now: float, table_hash: int) -> list[Step]:
-        """Send a heartbeat and schedule the next, relative to ``due`` so that the period does not drift."""
         watch = self.watches.get(timer.node)
         if watch is None or watch.serial != timer.serial:
             return []
         interval = self._config.heartbeat_interval_seconds
         jitter = self._config.heartbeat_jitter
+        # Relative to ``due``, so that the period does not drift.
         planned = max(due, now - interval) + interval * (1 + jitter * (2 * self._rng.random() - 1))
         return [
             Send(watch.peer.endpoint, (watch.next_heartbeat(now, table_hash),), identify=watch.unsure),
@@ -313,7 +310,6 @@ class FailureDetector:
         return self._begin(watch, timer, now, is_shared=True)
 
     def suspect(self, node: NodeId, now: float) -> list[Step]:
-        """Start confirming a neighbour that another node suspects, unless it was just heard."""
         watch = self.watches.get(node)
         if watch is None or watch.confirming_until or now - watch.heard_directly_at < self._config.timeout_min_seconds:
             return []
@@ -332,7 +328,6 @@ class FailureDetector:
     # -- internals -----------------------------------------------------------------------------------------------------
 
     def timeout(self, watch: Watch, now: float) -> float:
-        """The reply timeout in seconds, stretched by the local health score."""
         return min(self._config.timeout_stretched_max_seconds, watch.round_trips.timeout * (1 + self.health.score(now)))
 
     def _overdue_at(self, watch: Watch, now: float) -> float:
@@ -383,6 +378,5 @@ class FailureDetector:
 
     @property
     def doubts_itself(self) -> bool:
-        """Whether more than half of the neighbours, and at least three, are overdue at once."""
         doubtful = sum(1 for watch in self.watches.values() if watch.confirming_until)
         return doubtful >= _SELF_DOUBT_MIN and 2 * doubtful > len(self.watches)

@@ -20,8 +20,8 @@ _OWN_PAUSE_SECONDS: Final = 0.1
 """Minimum time between versions of our record, unless one reports a failure. While a cluster forms, links change dozens of
 times a second and only the final state matters."""
 _OWN_PAUSE_PER_MEMBER_SECONDS: Final = 0.002
-_OWN_PAUSE_MAX_SECONDS: Final = 5.0
 """Each version costs every member some datagrams, so the pause grows with the cluster."""
+_OWN_PAUSE_MAX_SECONDS: Final = 5.0
 
 
 class Gossip:
@@ -36,7 +36,6 @@ class Gossip:
         self._own_sent_at = -inf
 
     def add(self, encoded: EncodedRecord, source: NodeId, now: float, *, urgent: bool) -> list[Step]:
-        """Queue a record received from the neighbour ``source``."""
         self._pending[encoded.id] = (encoded, {source: None, encoded.id: None})
         self._due = min(self._due, now + (self._config.gossip_urgent_seconds if urgent else self._config.gossip_batch_seconds))
         return self._timer()
@@ -48,7 +47,6 @@ class Gossip:
             waiting[1][neighbour] = None
 
     def add_own(self, encoded: EncodedRecord, now: float, *, urgent: bool, members: int) -> list[Step]:
-        """Queue a new version of our record. ``members`` is the cluster size."""
         if urgent:
             due = now + self._config.gossip_urgent_seconds
         else:
@@ -62,7 +60,6 @@ class Gossip:
         self._pending.pop(node, None)
 
     def flush(self, now: float, peers: Sequence[Peer], is_unsure: Callable[[NodeId], bool]) -> list[Step]:
-        """Send the queued records, with our identity to neighbours for which ``is_unsure`` is true."""
         pending = list(self._pending.values())
         self._pending = {}
         self._due = inf

@@ -47,7 +47,6 @@ class Healing:
         return self._try(node, now)
 
     def due(self, now: float) -> list[Step]:
-        """Try one of the unreachable members."""
         members = self._census.members
         unreachable = members.unreachable
         strangers = [contact for contact in self._views.contacts if not self._census.has_member_at(contact)]

@@ -103,7 +103,6 @@ class HyParView:
     # -- starting ------------------------------------------------------------------------------------------------------
 
     def start(self, now: float, contacts: Sequence[Endpoint], known: Sequence[Peer]) -> list[Step]:
-        """Start joining through ``contacts`` and previously ``known`` members."""
         self._take_contacts(contacts)
         for peer in known:
             self._remember(peer)
@@ -144,7 +143,6 @@ class HyParView:
         ]
 
     def on_join_denied(self, message: JoinDenied, now: float) -> list[Step]:
-        """Retry the join at one of the members that the busy contact suggested."""
         request = self._requests.get(message.number)
         if request is None or request.priority is not None:
             return []
@@ -217,7 +215,6 @@ class HyParView:
         return [Send(sender.endpoint, (Disconnect(DisconnectReason.NOT_LINKED),))]
 
     def on_disconnect(self, message: Disconnect, sender: Peer, boot: bytes, now: float) -> list[Step]:
-        """Drop the link. If we were evicted for a newcomer, ask the newcomer instead."""
         link = self.active.get(sender.id)
         if link is None or link.boot != boot:
             return []
@@ -236,7 +233,6 @@ class HyParView:
         return steps
 
     def drop(self, node: NodeId, reason: DisconnectReason, now: float) -> list[Step]:
-        """End a link, and look for another."""
         link = self.active.remove(node)
         if link is None:
             return []
@@ -264,7 +260,6 @@ class HyParView:
     # -- timers --------------------------------------------------------------------------------------------------------
 
     def request_due(self, timer: RequestDue, now: float) -> list[Step]:
-        """Time out a request and remove the peer from the passive view."""
         request = self._requests.pop(timer.number, None)
         if request is None:
             return []
@@ -294,7 +289,6 @@ class HyParView:
         return [*steps, *self._plan_search(now)]
 
     def shuffle_due(self, now: float) -> list[Step]:
-        """Start a shuffle: a random walk that exchanges contacts with its last node."""
         pause = self._config.shuffle_interval_seconds * (0.5 + self._rng.random())
         again = SetTimer(ShuffleDue(), now + pause)
         neighbours = self.active.peers()
@@ -411,12 +405,9 @@ class HyParView:
         return [Send(endpoint, (message,)), SetTimer(RequestDue(self._number), now + timeout)]
 
     def _restart_search(self, now: float) -> list[Step]:
-        """Reset the backoff and search for a link to replace a lost one.
-
-        Below half capacity the search starts immediately. Otherwise it waits briefly, so that failure reports go out first.
-        """
         self._search_pause = self._config.neighbor_retry_seconds
         self._failed_rounds = 0
+        # With enough links left, wait briefly so that failure reports go out first.
         few = 2 * len(self.active) < self.active.capacity
         steps = self._plan_search(now, 0.0 if few else self._search_pause * (0.5 + self._rng.random()))
         return steps if len(self.active) else [*steps, SetTimer(JoinDue(), now + self._config.join_timeout_seconds)]

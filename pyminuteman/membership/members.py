@@ -37,19 +37,12 @@ from pyminuteman.membership.views import ActiveView
 
 _ROUNDS_OF_HEALING: Final = 4
 """Healing intervals allowed for isolated nodes to reconnect. Each tries one member per interval, and gains its links too."""
-_PARTITION_MIN: Final = 3
-"""Minimum number of unreachable members that is reported as a partition."""
+_PARTITION_MIN: Final = 3  # unreachable members
 
 
 @dataclass(frozen=True, slots=True)
 class Member:
-    """A member as this node sees it.
-
-    Attributes:
-        record: Its newest record.
-        status: Its current status.
-        since: Time of the last status change, in seconds of the node's clock.
-    """
+    """A member as this node sees it. ``since`` is the time of its last status change, in seconds of the node's clock."""
 
     record: Record
     status: MemberStatus
@@ -156,7 +149,6 @@ class Members:
         return self._suspect(record, state, now)
 
     def judge(self, timer: OrphanDue | DownDue | ReturnDue, record: Record, now: float) -> list[Step]:
-        """Make the status transition that the timer was set for, unless the timer is stale."""
         state = self._states.get(timer.node)
         if state is None:
             return []
@@ -185,7 +177,6 @@ class Members:
         return [Notify(MemberDown(record))]
 
     def left(self, record: Record, now: float) -> list[Step]:
-        """Apply a LEFT record."""
         state = self._states.get(record.id)
         if state is None:
             state = self._states[record.id] = _State(now)
@@ -210,7 +201,6 @@ class Members:
             self._unreachable[node] = None
 
     def to_forget(self, now: float) -> list[NodeId]:
-        """Members unreachable for longer than ``forget_after_seconds``."""
         before = now - self._config.forget_after_seconds
         return [node for node, state in self._states.items() if not state.reachable and state.unreachable_since < before]
 

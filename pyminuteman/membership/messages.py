@@ -129,7 +129,7 @@ class Shuffle:
 
 @dataclass(frozen=True, slots=True)
 class ShuffleReply:
-    """The other half of an exchange of contacts."""
+    """The reply to a Shuffle: contacts from the passive view of the walk's last node."""
 
     number: int
     peers: tuple[Peer, ...]
@@ -176,7 +176,7 @@ class IndirectProbe:
 
 @dataclass(frozen=True, slots=True)
 class IndirectReply:
-    """The target has answered the helper."""
+    """The reply to an IndirectProbe: the helper has heard from the target."""
 
     number: int
     target: NodeId
@@ -191,7 +191,7 @@ class Records:
 
 @dataclass(frozen=True, slots=True)
 class TableSummary:
-    """Hashes of a table cut in ``len(hashes) / 4`` buckets (a power of two, 16 to 256) by the first bits of the node id."""
+    """A table's hashes, four bytes per bucket. The first bits of a node id select its bucket, one of 16, 32, ... 256."""
 
     hashes: bytes
 

@@ -9,7 +9,6 @@ Pure. Rules:
    requests it from each announcer in turn. (This is the lazy push of Plumtree, Leitao, Pereira, Rodrigues, SRDS 2007. Plumtree
    also repairs its tree this way; ours follows the membership.)
 4. A new neighbour is sent the ids of all kept packets, so a brief absence loses nothing.
-5. Everything is bounded: packets kept (bytes and seconds), ids remembered, ids awaited.
 """
 
 from __future__ import annotations
@@ -104,7 +103,6 @@ class MulticastOverlay:
         self.delivered = 0
 
     def send(self, topic: str, payload: bytes, now: float, *, record_route: bool) -> list[Step]:
-        """Send a packet to every other member."""
         self._number += 1
         packet_id = PacketId(self.me.id, self.me.epoch, self._number)
         route = (self.me.id,) if record_route else None
@@ -161,13 +159,11 @@ class MulticastOverlay:
         return [Send(sender.endpoint, tuple(delivery.packet for delivery in deliveries))]
 
     def neighbour_made(self, peer: Peer, now: float) -> list[Step]:
-        """Announce the kept packets to a new neighbour."""
         self._expire(now)
         ids = tuple(packet_id for packet_id, delivery in self._kept.items() if peer.id not in delivery.known_by)
         return [Send(peer.endpoint, (MulticastAnnounce(ids),))] if ids else []
 
     def announce_due(self, timer: AnnounceDue, now: float) -> list[Step]:
-        """Announce recent packets to the neighbours not known to have them."""
         ids = self._again if timer.again else self._fresh
         steps: list[Step] = []
         for node, peer in self._neighbours().items():

@@ -96,8 +96,8 @@ _FAILURE_TIMERS: Final = (DeadlineDue, OrphanDue, DownDue)
 class MembershipNode:
     """The membership of one node, sans I/O.
 
-    The driver calls :meth:`start` once, then :meth:`handle` with what arrives and :meth:`wake` at :attr:`next_wake`, and does the
-    effects that each returns. Times are seconds of a monotonic clock.
+    The driver calls :meth:`start` once, then :meth:`handle` with what arrives and :meth:`wake` at :attr:`next_wake`, and
+    performs the effects that each returns. Times are seconds of a monotonic clock.
 
     Args:
         me: The first record of this node: id, epoch, name, endpoint, tags.
@@ -291,7 +291,6 @@ class MembershipNode:
 
     @property
     def me(self) -> Record:
-        """This node's present record."""
         return self._census.me
 
     @property
@@ -427,13 +426,12 @@ class MembershipNode:
                 assert_never(message)
 
     def _on_indirect_probe(self, message: IndirectProbe, sender: Peer, now: float) -> list[Step]:
-        """Probe known members only, so that the cluster cannot be used as a port scanner."""
         if message.target == self.me.id:
             return [Send(sender.endpoint, (IndirectReply(message.number, message.target),))]
         if self._detector.neighbour(message.target) is not None:
             return self._detector.asked(message, sender, now)
         record = self._census.table.record(message.target)
-        if record is None:
+        if record is None:  # known members only, so that the cluster cannot be used as a port scanner
             self._counters["indirect_probes_refused"] += 1
             return []
         return self._relays.relay(message, sender, record.endpoint)
@@ -535,7 +533,6 @@ class MembershipNode:
                 assert_never(timer)
 
     def _detect_stall(self, now: float) -> list[Effect]:
-        """Detect a local stall, and extend failure deadlines by its length."""
         self._now = now
         stall = self._config.stall_seconds
         if now - self._timers.earliest <= stall:

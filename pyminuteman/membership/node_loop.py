@@ -78,7 +78,7 @@ class NodeLoop:
     def perform(self, effects: Iterable[Effect]) -> None:
         """Perform the effects of a call to the core made outside this loop."""
         self._perform(effects)
-        # The core may want to be woken earlier now than the loop sleeps.
+        # The call may have set a timer that is due before the sleeping loop would wake.
         self._due = self.node.next_wake
         self._update_pulse()
         self._wire.hurry(self._due)
@@ -186,7 +186,6 @@ class NodeLoop:
             self._notify(effect.notification)
 
     def _learn(self, record: Record) -> None:
-        """Note which protocol versions a member speaks."""
         if len(self._protocols) >= _PROTOCOLS_MAX:
             self._protocols.clear()  # safe: unknown peers get our lowest version
         self._protocols[record.endpoint] = record.protocol

@@ -54,18 +54,20 @@ async def open_membership(
 ) -> AsyncIterator[Membership]:
     """Join a cluster for the duration of the block. The node leaves at the end, unless the block is cancelled.
 
-    The block is entered at once, before any contact has answered: see :meth:`Membership.wait_joined`. Endpoints may be texts, such as
-    ``10.0.0.1:61420`` or ``[fd00::1]``; without a port it is :data:`~pyminuteman.membership.transport.DEFAULT_PORT`.
+    The block is entered at once, before any contact has answered: see :meth:`Membership.wait_joined`. Endpoints may be
+    strings, such as ``10.0.0.1:61420`` or ``[fd00::1]``; the port defaults to
+    :data:`~pyminuteman.membership.transport.DEFAULT_PORT`.
 
     Args:
         name: A label for people, up to 64 bytes. No two nodes should share one.
         bind: Where to listen, for UDP and TCP. Port 0 takes a free one.
-        advertise: Where others reach this node, if not there (see :class:`~pyminuteman.membership.transport.NetworkTransport`).
+        advertise: Where others reach this node, if not at ``bind``; see
+            :class:`~pyminuteman.membership.transport.NetworkTransport`.
         dual_stack: With a bind address of ``[::]``: IPv4 as well.
         contacts: Members to join through; none for the first node of a cluster. Our own endpoint among them does no harm.
             A :class:`~pyminuteman.addresses.HostPort` is resolved periodically, and all its addresses are contacts.
         config: Protocol settings; the ``lan`` profile by default.
-        keyring: The keys, and the cluster's name with them. None: nothing is sealed, which takes a loopback address or ``insecure``.
+        keyring: The keys and the cluster's name. None: nothing is sealed, which requires a loopback address or ``insecure``.
         cluster: The cluster's name, when there is no keyring: nodes of other clusters are ignored.
         state_directory: Where id, epoch and known members are kept. None: a new id each time.
         tags: Metadata to publish with this node.
@@ -80,8 +82,8 @@ async def open_membership(
 
     Raises:
         ConfigurationError: An argument is invalid.
-        NoTrioLoop: Trio does not run here; the text says how to run it under asyncio.
-        HostNotReady: The state directory cannot be used, or there is no route yet to say which address others reach: a
+        NoTrioLoop: Not called from trio; the message says how to run it under asyncio.
+        HostNotReady: The state directory cannot be used, or there is no route yet to derive ``advertise`` from. It is a
             ``ConfigurationError`` that may go away on retry.
         InsecureError: No keyring, and others can reach us.
         MembershipError: The C module cannot be loaded; the text says what to install.
@@ -167,8 +169,8 @@ def _contacts(given: Sequence[Contact | Address]) -> list[Contact]:
 
 
 def _start_pulse(transport: NetworkTransport, ring: Ring, config: MembershipConfig, me: NodeId, *, realtime: bool) -> Pulse:
-    """Start the pulse thread. The C module is imported here so that the pure parts work without it."""
     try:
+        # Imported here so that the pure parts work without the C module.
         from pyminuteman.membership.pulse import Pulse  # noqa: PLC0415
     except ImportError as error:
         msg = f"the C module cannot be loaded ({error}): install libssl3, or in a checkout run make install"

@@ -14,16 +14,11 @@ from contextlib import suppress
 from typing import Final, NamedTuple
 
 REALTIME_PRIORITY: Final = 10
-"""Of 1 to 99: above every ordinary process, below the kernel's threads that serve interrupts (50)."""
+"""On the scale of 1 to 99: above every ordinary process, below the kernel's interrupt threads (50)."""
 
 
 class Priority(NamedTuple):
-    """The result of requesting real-time priority.
-
-    Attributes:
-        granted: Whether there is real-time priority.
-        reason: Why not, and what would help; empty when there is.
-    """
+    """The result of requesting real-time priority. ``reason`` says why it was refused and what would help; else it is empty."""
 
     granted: bool
     reason: str = ""
@@ -39,7 +34,7 @@ def reason_of(number: int) -> str:
 def take_realtime_priority(priority: int = REALTIME_PRIORITY, *, hand_on: bool = False) -> Priority:
     """Ask for ``SCHED_FIFO`` for the calling thread.
 
-    Should it ever spin, the kernel keeps a share of each second for the others (``sched_rt_runtime_us``, 5 %).
+    If the thread ever spins, the kernel reserves a share of each second for other threads (``sched_rt_runtime_us``, 5 %).
 
     Args:
         priority: 1 to 99.

@@ -203,14 +203,9 @@ class _Gossip(Gossip):
 
 
 class Pulse:
-    """The thread, and the wire of a :class:`~pyminuteman.membership.node_loop.NodeLoop`.
+    """The pulse thread, and the wire of a :class:`~pyminuteman.membership.node_loop.NodeLoop`.
 
-    Args:
-        transport: Provides the socket, and must outlive the pulse.
-        ring: The keyring. From now on it seals and opens in C, for all its users.
-        config: Constants of the detector.
-        me: Id of this node.
-        realtime: Whether the thread asks for real-time priority.
+    ``transport`` provides the socket and must outlive the pulse. From now on ``ring`` seals and opens in C, for all its users.
 
     Raises:
         OSError: No thread or descriptor is available.
@@ -267,7 +262,6 @@ class Pulse:
 
     @property
     def priority(self) -> Priority:
-        """Whether its thread has real-time priority."""
         refused = -self._count().realtime
         return Priority(granted=not refused, reason=reason_of(refused) if refused else "")
 

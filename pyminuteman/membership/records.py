@@ -25,9 +25,7 @@ from pyminuteman.packing import packb
 NAME_MAX_BYTES: Final = 64
 """Longest name of a node, in UTF-8."""
 BODY_MAX_BYTES: Final = 8192
-"""Largest body of a record."""
 ACCUSED_MAX: Final = 16
-"""Maximum number of accusations in a record."""
 VERSION_LAYOUT: Final = Struct(">16sQQ")
 """The wire form of a :class:`Version`."""
 _NEIGHBOURS_MAX: Final = 64
@@ -45,7 +43,7 @@ version, and would reject nodes for being newer."""
 _ID: Final = re.compile(b".{%d}" % NodeId.SIZE, re.DOTALL)
 
 shared_id: Final = lru_cache(maxsize=4096)(NodeId)
-"""One object for equal ids of received records: it saves memory, and dictionaries find it without hashing or comparing."""
+"""Interns the ids of received records: that saves memory, and dictionaries find them without hashing or comparing."""
 
 
 def _refuse(*_value: object) -> NoReturn:
@@ -88,7 +86,7 @@ class EncodedRecord(NamedTuple):
 
     @property
     def hash(self) -> int:
-        """64 bits that differ for different (id, epoch, version), the same on every machine: tables are compared by their sum."""
+        """A 64-bit hash of (id, epoch, version), the same on every machine. Tables are compared by the sum of these."""
         return int.from_bytes(blake2b(b"%b%d.%d" % (self.id, self.epoch, self.version), digest_size=8).digest(), "big")
 
 
@@ -101,13 +99,13 @@ class Record:
         epoch: Its incarnation, which increases with each start. Based on wall-clock seconds, so a lost state file does no harm.
         version: Counts up with each change within the epoch.
         name: A label for people, up to 64 bytes of UTF-8. Two nodes should not share one.
-        endpoint: Where its membership is reached.
+        endpoint: The address and port of its membership protocol.
         addresses: Other addresses of this host, for mapping backends to nodes.
         tags: Metadata set by the operator, as (name, value) pairs.
         state: Alive, or left for good.
         neighbours: Its active view, sorted.
         accused: Nodes that it dropped as failed, sorted by id, each with the version known then. A later version refutes it.
-        keys: Ids of the keys it holds, the one that it seals with first.
+        keys: Ids of the keys it holds. It seals with the first.
         protocol: Lowest and highest protocol version that it speaks.
     """
 

@@ -30,7 +30,6 @@ class Relays:
         return [Send(target, (Probe(self._number),))]
 
     def on_reply(self, message: ProbeReply, sender: Peer) -> list[Step]:
-        """Forward the target's reply to the node that requested the probe."""
         asked = self._under_way.get(message.number)
         if asked is None or asked[1].target != sender.id:
             return []

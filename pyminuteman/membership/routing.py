@@ -18,9 +18,9 @@ _TREES_KEPT: Final = 64
 
 
 def breadth_first(table: AdjacencyTable, root: NodeId) -> dict[NodeId, NodeId]:
-    """Parents in the tree of shortest paths from ``root`` over links that both ends claim; the root is its own parent.
+    """The shortest-path tree from ``root``, as each node's parent. The root is its own parent.
 
-    Neighbours are visited in order of id, so every node with the same table grows the same tree.
+    Neighbours are visited in order of id, so every node with the same table builds the same tree.
     """
     parents = {root: root}
     queue = deque([root])
@@ -33,7 +33,7 @@ def breadth_first(table: AdjacencyTable, root: NodeId) -> dict[NodeId, NodeId]:
 
 
 class Reachability:
-    """The nodes that some path of links reaches from this one."""
+    """The nodes reachable from this one, kept as a spanning tree."""
 
     def __init__(self, table: AdjacencyTable) -> None:
         self._table = table
@@ -132,7 +132,7 @@ class Reachability:
 
 
 class Routes:
-    """Exact trees by root, kept until the graph changes."""
+    """Shortest-path trees by root, cached until the graph changes."""
 
     def __init__(self, table: AdjacencyTable) -> None:
         self._table = table
@@ -144,7 +144,6 @@ class Routes:
         self._children.clear()
 
     def tree(self, root: NodeId) -> dict[NodeId, NodeId]:
-        """Parents in the tree rooted there (see :func:`breadth_first`)."""
         tree = self._trees.get(root)
         if tree is None:
             tree = self._trees[root] = breadth_first(self._table, root)

@@ -3,7 +3,7 @@
 Two small JSON files, each replaced atomically, so a crash or a full disk leaves the old one. A damaged file is renamed and
 logged, and the node still starts: as a new node if the identity is lost, through its contacts if the members are.
 
-    minuteman.lock   held for as long as a process uses the directory: two with one identity would fight over it
+    minuteman.lock   held while a process uses the directory, so that no two share an identity
     identity.json    {"id": "32 hexadecimal digits", "epoch": 1700000000}
     members.json     {"members": [{"id": "...", "epoch": 1, "address": "10.0.0.1:61420"}, ...]}
 """
@@ -42,7 +42,7 @@ class Identity(NamedTuple):
 class StateDirectory:
     """A node's state directory, locked by one process at a time. Created with mode 0700 if missing.
 
-    Methods block on the disk: from trio, call them in a thread. None is called by two threads at once.
+    Methods block on the disk: from trio, call them in a thread. Do not call them from two threads at once.
 
     Raises:
         HostNotReady: It cannot be made or used now, or another process uses it; nothing was changed.
@@ -51,7 +51,7 @@ class StateDirectory:
     def __init__(self, path: Path) -> None:
         self._path = path
         self.write_failures = 0
-        """Failed writes. Only the first of consecutive failures is logged."""
+        """A failed write does not raise. It is counted here, and the first of consecutive failures is logged."""
         self._failing = False
         try:
             path.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -76,12 +76,10 @@ class StateDirectory:
             self._lock = -1
 
     def take_identity(self, wall_seconds: float, *, new: NodeId) -> Identity:
-        """Start a new epoch and store the identity before returning. A failed write is only logged.
+        """Start a new epoch and store the identity, with the id ``new`` if none is stored. A failed write is only logged.
 
-        Args:
-            wall_seconds: Since 1970. The epoch is above the last one, and not below this: so neither a clock that was set back nor
-                a lost file gives an epoch that was used before.
-            new: The id to take when none is stored.
+        The epoch is above the stored one and at least ``wall_seconds`` (Unix time), so that no epoch is reused after the clock
+        is set back or the file is lost.
         """
         stored = self._read("identity.json", _identity)
         node, epoch = (new, 0) if stored is None else stored
@@ -90,15 +88,12 @@ class StateDirectory:
         return identity
 
     def store_identity(self, identity: Identity) -> None:
-        """Replace the stored identity. A failed write is logged and counted, and leaves the old file."""
         self._write("identity.json", {"id": str(identity.id), "epoch": identity.epoch})
 
     def known_members(self) -> tuple[Peer, ...]:
-        """The members stored last, if any."""
         return self._read("members.json", _members) or ()
 
     def store_members(self, members: Iterable[Peer]) -> None:
-        """Store the first thousand of these members. A failed write is logged and counted."""
         rows = [
             {"id": str(peer.id), "epoch": peer.epoch, "address": str(peer.endpoint)}
             for peer, _ in zip(members, range(_MEMBERS_MAX), strict=False)

@@ -164,7 +164,7 @@ class LinkSilent:
 
 @dataclass(frozen=True, slots=True)
 class Accused:
-    """Another member reports this node as failed. If it is our neighbour, confirm that now."""
+    """Another member reports ``node`` as failed. If it is our neighbour, confirm that now."""
 
     node: NodeId
 

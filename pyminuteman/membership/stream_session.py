@@ -1,12 +1,12 @@
 """One TCP connection between two nodes: a handshake of one hello each way, then sealed frames. Bytes in, bytes out.
 
-Pure except for the entropy source, which is injectable. The driver moves bytes, and closes the connection when this raises:
+Pure except for the entropy source, which is injectable. The driver moves bytes, and closes the connection when this raises.
 
-1. The client sends its hello: 16 random bytes, sealed like a datagram but as a kind of its own, and opened once.
-2. Only then the server answers: its boot id, 16 random bytes, and a tag that only a holder of the key can make. Whoever sends
-   anything else gets no byte back.
-3. Frames: four bytes of length, then sealed bytes, under keys made of both sides' random bytes, one for each direction. A frame
-   recorded on another connection therefore does not open, nor does one that is repeated, left out or swapped.
+1. The client sends its hello: 16 random bytes, sealed like a datagram but with its own format byte. A replay is rejected.
+2. Only then does the server answer: its boot id, 16 random bytes, and a tag that only a holder of the key can make. A client
+   that sends anything else gets no reply.
+3. A frame is four bytes of length, then sealed bytes. Each direction has a key derived from both sides' random bytes, so a
+   frame from another connection fails authentication. So does a stream with repeated, missing or reordered frames.
 
 =========  ==================  =========================================  ====================
  role       state               takes                                      becomes
@@ -75,11 +75,7 @@ class FrameReader:
 
 
 class StreamSession:
-    """One end of a connection.
-
-    Attributes:
-        peer_boot: The boot id of the other end; None until its hello has been opened.
-    """
+    """One end of a connection. ``peer_boot`` is the other end's boot id, or None until its hello is authenticated."""
 
     def __init__(self, ring: Ring, *, server: bool, entropy: Callable[[int], bytes] = os.urandom) -> None:
         self._ring: Final = ring
@@ -101,7 +97,6 @@ class StreamSession:
 
     @property
     def ready(self) -> bool:
-        """Whether the handshake is complete."""
         return self._sealing is not None and not self._failed
 
     def client_hello(self) -> bytes:
@@ -115,7 +110,7 @@ class StreamSession:
         """Add received bytes; then call :meth:`next` until it returns None.
 
         Returns:
-            What to send back now: the server's hello, once, and else nothing.
+            The bytes to send back: the server's hello once, otherwise empty.
 
         Raises:
             RemoteProtocolError: The peer violated the protocol. Close, and send nothing.
@@ -130,7 +125,7 @@ class StreamSession:
         """The next payload, or None until more is fed.
 
         Raises:
-            RemoteProtocolError: A frame is out of range or does not open. Close.
+            RemoteProtocolError: A frame has an invalid length or fails authentication. Close the connection.
         """
         if self._opening is None or self._failed:
             return None

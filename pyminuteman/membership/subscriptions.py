@@ -108,11 +108,7 @@ class Inbox(trio.abc.ReceiveChannel[T_co]):
 
 
 class PacketInbox(Inbox[Delivered]):
-    """Multicast packets of one topic.
-
-    Attributes:
-        dropped: How many were lost because they were not read in time.
-    """
+    """A queue of the packets of one topic. ``dropped`` counts those lost because they were not read in time."""
 
     def __init__(self, forget: Callable[[Inbox[Delivered]], object], size: int) -> None:
         """Keep up to ``size`` (1 or more) packets."""
@@ -132,14 +128,10 @@ class PacketInbox(Inbox[Delivered]):
 
 
 class NotificationInbox(Inbox[Notification]):
-    """A queue of membership notifications.
-
-    Attributes:
-        coalesced: How many were folded into later ones because they were not read in time.
-    """
+    """A queue of membership notifications. ``coalesced`` counts those merged into later ones before they were read."""
 
     def __init__(self, forget: Callable[[Inbox[Notification]], object], kept: int = NOTIFICATIONS_KEPT) -> None:
-        """Coalesce once ``kept`` (1 or more) wait."""
+        """Coalesce when more than ``kept`` (1 or more) notifications are queued."""
         super().__init__(forget)
         self._kept = self._limit = kept
         self.coalesced = 0

@@ -71,7 +71,6 @@ class TimerHeap:
             yield timer, due
 
     def postpone(self, chosen: Callable[[Timer], bool], seconds: float) -> None:
-        """Move the chosen timers later."""
         for timer, due in self._due.items():
             if chosen(timer):
                 self._due[timer] = due + seconds

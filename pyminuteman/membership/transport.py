@@ -28,8 +28,8 @@ from pyminuteman.routes import is_loopback
 DEFAULT_PORT: Final = 61420
 """The default UDP and TCP port."""
 _RECEIVE_BUFFER_BYTES: Final = 1 << 20
-"""Asked of the kernel, which may give less: room for what arrives while the process is off its core. A node of 1,000 members gets
-some 60 datagrams a second, each of which the kernel counts as about 800 bytes; this outlasts a freeze of ten seconds."""
+"""SO_RCVBUF, which the kernel may cap. In a cluster of 1,000 a node gets some 60 datagrams a second, and the kernel counts
+about 800 bytes for each, so this outlasts a freeze of ten seconds."""
 _DATAGRAM_MAX_BYTES: Final = 65536
 """Size of the receive buffer: no datagram is larger, so none is truncated."""
 _PORT_TRIES: Final = 32
@@ -108,12 +108,11 @@ class Readiness:
         self._waiting: trio.CancelScope | None = None
 
     async def wait(self, until: float) -> None:
-        """Return when the descriptor is readable; at ``until``, in seconds of :func:`trio.current_time`, at the latest."""
+        """Wait until the descriptor is readable, or until the :func:`trio.current_time` deadline ``until``."""
         with trio.CancelScope(deadline=until) as self._waiting:
             await trio.lowlevel.wait_readable(self._descriptor)
 
     def hurry(self, until: float) -> None:
-        """Bring the deadline of a pending :meth:`wait` forward."""
         if self._waiting is not None and until < self._waiting.deadline:
             self._waiting.deadline = until
 
@@ -128,9 +127,10 @@ class NetworkTransport:
 
     Args:
         bind: Where to listen. Port 0 takes one that is free for both. ``0.0.0.0`` and ``[::]`` mean every address.
-        advertise: Where others reach us, when that is not where we listen (NAT, several addresses). Port 0 stands for the real one.
-            None: the address bound; for every address, the one from which the first contact, or else the default route, is reached.
-        contacts: Only to find that address.
+        advertise: Where others reach us, if not at ``bind`` (NAT, several addresses). Port 0 stands for the bound port.
+            Defaults to the bound address or, if that is a wildcard, to the source address of the route to the first contact,
+            or else of the default route.
+        contacts: Used only to derive ``advertise``.
         dual_stack: With ``[::]``: IPv4 as well, on the same socket.
 
     Raises:
@@ -212,7 +212,6 @@ class NetworkTransport:
         return True
 
     async def connect(self, to: Endpoint) -> trio.abc.Stream:
-        """Open a TCP connection, from the address that we are bound to."""
         target = self._targets.get(to) or self._target(to)
         sock = trio.socket.socket(self._family, socket.SOCK_STREAM)
         try:
@@ -247,8 +246,7 @@ class NetworkTransport:
         self._listening.close()
 
     def _open(self, bind: Endpoint) -> tuple[socket.socket, socket.socket]:
-        """Both sockets. Where any port will do, several are tried: one free for UDP may be taken for TCP."""
-        tries = 1 if bind.port else _PORT_TRIES
+        tries = 1 if bind.port else _PORT_TRIES  # a port that is free for UDP may be taken for TCP
         while True:
             tries -= 1
             with contextlib.ExitStack() as stack:
@@ -273,11 +271,7 @@ class NetworkTransport:
                 return datagrams, listener
 
     def _target(self, to: Endpoint) -> tuple[str, int]:
-        """The socket address of an endpoint, cached because every datagram needs it.
-
-        Raises:
-            OSError: EAFNOSUPPORT, for an IPv6 address on an IPv4 socket and the reverse.
-        """
+        """The socket address of an endpoint, cached because every datagram needs it."""
         family = IPV6 if ":" in to.address else IPV4
         if family == self._family:
             target = (to.address, to.port)
@@ -292,7 +286,7 @@ class NetworkTransport:
 
 
 def _usable(address: str, key: str, *, any_address: bool) -> int:
-    """Return the family of a bind or advertise address, or raise ConfigurationError if it is unusable."""
+    """Validate a bind or advertise address, and return its family."""
     try:
         family, packed = parse_address(address)
     except ValueError as error:

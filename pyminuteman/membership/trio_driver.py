@@ -44,12 +44,10 @@ if TYPE_CHECKING:
 
 _BYTES: Final = (bytes, bytearray, memoryview)
 _GOODBYES: Final = 3
+"""A leave is not acknowledged, so it is repeated: even at 10 % loss, one of seven neighbours gets it."""
 _GOODBYE_PAUSE_SECONDS: Final = 0.04
-"""A leave is not acknowledged, so it is sent three times: even at 10 % loss, one of seven neighbours gets it."""
 _STORE_INTERVAL_SECONDS: Final = 30.0
-"""Interval for saving the known members, if they changed."""
 _LOOK_UP_SECONDS: Final = 30.0
-"""Interval for resolving contact names; a fifth of it while we have no neighbour."""
 
 
 class Membership:
@@ -151,12 +149,12 @@ class Membership:
     def notifications(self) -> NotificationInbox:
         """Subscribe to membership changes.
 
-        Read it together with :meth:`members`, which says how things are now::
+        Use :meth:`members` for the initial state::
 
             async with membership.notifications() as notifications:
                 known = membership.members()  # no await in between: nothing is missed, nothing comes twice
 
-        A reader that falls behind gets the latest state of each member, and not what led to it.
+        A reader that falls behind gets only the latest state of each member.
         """
         inbox = NotificationInbox(self._listeners.remove)  # type: ignore[arg-type]
         self._listeners.append(inbox)
@@ -167,9 +165,7 @@ class Membership:
     def subscribe(self, topic: str, *, size: int = PACKETS_KEPT) -> PacketInbox:
         """Subscribe to a topic: other nodes' multicasts, and unicasts to this node.
 
-        Args:
-            topic: The topic's name.
-            size: How many may wait (1 or more); beyond, the oldest are dropped and counted.
+        Up to ``size`` (1 or more) packets are queued; beyond that, the oldest are dropped and counted.
         """
         inboxes = self._topics.setdefault(topic, [])
 
@@ -188,7 +184,7 @@ class Membership:
         """Return as soon as another member is alive.
 
         Raises:
-            NoContactAnswered: None is after so many seconds. The node goes on looking.
+            NoContactAnswered: No other member is alive after ``seconds``. The node keeps trying.
         """
         with self.notifications() as notifications, trio.move_on_after(seconds):
             while len(self.reachable) < 2:  # noqa: PLR2004 - it and another
@@ -199,7 +195,7 @@ class Membership:
     # Sending
 
     async def multicast(self, topic: str, payload: bytes, *, record_route: bool = False) -> None:
-        """Send a packet to every member. It is on its way when this returns; that it arrives is likely, not certain.
+        """Send a packet to every member. It has been sent when this returns; delivery is likely, but not guaranteed.
 
         Args:
             topic: 1 to 64 bytes of UTF-8; those who subscribed to it get the packet.
@@ -217,12 +213,8 @@ class Membership:
     async def unicast(self, to: NodeId, topic: str, payload: bytes) -> None:
         """Send a packet to one member's subscribers of ``topic``, once and without acknowledgement.
 
-        A payload too large for a datagram goes over TCP. Nothing is sent to an unknown member.
-
-        Args:
-            to: The member.
-            topic: As with :meth:`multicast`.
-            payload: As with :meth:`multicast`.
+        The limits are those of :meth:`multicast`. A payload too large for a datagram goes over TCP. Nothing is sent to an
+        unknown member.
 
         Raises:
             LocalProtocolError: Too large, or this node has left. Nothing was sent.
@@ -259,10 +251,10 @@ class Membership:
         """Replace the keys, primary first, and publish their ids. Call it when the key file changes.
 
         Returns:
-            Ids of the keys retained because live members still seal with them: call again when they do not.
+            Ids of the keys retained because live members still seal with them: call again once they have stopped.
 
         Raises:
-            KeyringError: The node was opened without a keyring, or the keys do not make one. Nothing was changed.
+            KeyringError: The node was opened without a keyring, or the keys are rejected. Nothing was changed.
             LocalProtocolError: This node has left.
         """
         self._must_be_running()

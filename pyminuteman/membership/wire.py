@@ -56,7 +56,7 @@ class Wire(Protocol):
         """Traffic counters."""
 
     async def wait(self, until: float) -> None:
-        """Return when there may be something to :meth:`take`; at ``until``, in seconds of :func:`trio.current_time`, at the latest."""
+        """Wait until there may be an event, or until the :func:`trio.current_time` deadline ``until``."""
 
     def hurry(self, until: float) -> None:
         """Bring the deadline of a pending :meth:`wait` forward."""

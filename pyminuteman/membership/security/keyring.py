@@ -53,8 +53,6 @@ class _Clear:
 
 
 class _Ring:
-    """Base class of :class:`Keyring` and :class:`PlainRing`."""
-
     stream_tag_bytes: ClassVar[int]
     """Bytes that sealing adds to a frame of a stream, its length not counted."""
 
@@ -148,8 +146,8 @@ class Keyring(_Ring):
         """Create a keyring.
 
         Args:
-            keys: One to 16, the one to seal with first.
-            cluster: Name of the cluster (1 to 64 bytes of UTF-8): nodes of another with the same key are not understood.
+            keys: One to 16. The first seals.
+            cluster: Name of the cluster (1 to 64 bytes of UTF-8). Other clusters are rejected, even with the same key.
             boot: The boot id; None for 12 random bytes. For tests and simulations only: reusing one repeats nonces, which gives
                 the key away to an eavesdropper.
             next_counter: First counter to seal with.
@@ -181,7 +179,7 @@ class Keyring(_Ring):
         """Add a key for opening. Does nothing if it is already installed.
 
         Raises:
-            KeyringError: There are 16, or the id is that of another key.
+            KeyringError: The ring already holds 16 keys, or a different key with this id.
         """
         held = self._keys.get(key.id)
         if held is not None and held != key:
@@ -202,11 +200,7 @@ class Keyring(_Ring):
         self._datagrams.hold(self._keys.values())
 
     def remove(self, key_id: bytes, *, used_elsewhere: Collection[bytes] = ()) -> None:
-        """Remove a key.
-
-        Args:
-            key_id: Its id.
-            used_elsewhere: Ids of the keys that other nodes seal with, as their records have it.
+        """Remove a key. ``used_elsewhere`` holds the ids of the keys that other nodes seal with, from their records.
 
         Raises:
             KeyringError: It is not installed, or this or another node still seals with it.
@@ -224,12 +218,7 @@ class Keyring(_Ring):
     def replace(self, keys: Sequence[Key], *, used_elsewhere: Collection[bytes] = ()) -> tuple[bytes, ...]:
         """Replace the keys in rotation order: install, use the first, remove the rest.
 
-        Args:
-            keys: The new keys; at least one.
-            used_elsewhere: Ids of the keys that other nodes seal with: these are not removed yet.
-
-        Returns:
-            Ids of the keys retained because other nodes use them.
+        Keys that other nodes still seal with (``used_elsewhere``) are retained, and their ids returned.
 
         Raises:
             KeyringError: No key, too many together with those retained, or one with the id of another. Nothing was changed.
@@ -310,4 +299,3 @@ class PlainRing(_Ring):
 
 
 Ring: TypeAlias = Keyring | PlainRing
-"""A keyring, with or without keys."""

@@ -18,7 +18,7 @@ from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 from pyminuteman.membership.errors import KeyringError
 
 KEY_ID_BYTES: Final = 4
-"""Size of a key's id. Of 16 keys, two share one once in 36 million times, and then the second is refused."""
+"""Among 16 keys, the odds of two equal ids are 1 in 36 million. The second key is then refused."""
 _SECRET_BYTES: Final = 32
 _ID_LABEL: Final = b"pyminuteman key id"
 
@@ -29,7 +29,7 @@ class Key:
     Neither ``str`` nor ``repr`` shows it.
 
     Attributes:
-        id: 4 bytes that name it in datagrams and listings: the beginning of a keyed hash, which tells nothing of the key.
+        id: 4 bytes that name it in datagrams and listings: a truncated keyed hash, which reveals nothing about the key.
     """
 
     __slots__ = ("_secret", "id")
@@ -43,7 +43,6 @@ class Key:
 
     @classmethod
     def generate(cls, entropy: Callable[[int], bytes] = os.urandom) -> Self:
-        """Generate a key. ``entropy(n)`` returns n random bytes."""
         return cls(entropy(_SECRET_BYTES))
 
     @classmethod

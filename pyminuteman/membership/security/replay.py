@@ -1,7 +1,7 @@
 """Replay protection: a sliding window of counters per sender, for a bounded number of senders.
 
-Pure. The window is that of RFC 6479 (the anti-replay of IPsec and WireGuard): a number that is newer moves it, one within is
-accepted once, one behind it never. Python's integers are the bitmap.
+Pure. The window is that of RFC 6479 (the anti-replay of IPsec and WireGuard). A newer counter advances it, a counter
+inside it is accepted once, and a counter behind it is rejected.
 """
 
 from __future__ import annotations
@@ -10,11 +10,11 @@ from collections import OrderedDict
 from typing import ClassVar, Final
 
 WINDOW: Final = 1024
-"""Counters a window spans. UDP reorders by a few; a burst to others in between may be hundreds."""
+"""Counters that a window spans. UDP reorders by only a few, but the sender may use hundreds for other peers in between."""
 
 
 class ReplayWindow:
-    """The counters seen from one sender, of the newest :attr:`span`. Bit ``n`` of the bitmap stands for the highest less ``n``."""
+    """A bitmap of the last :attr:`span` counters of one sender. Bit ``n`` is set if counter ``highest - n`` was seen."""
 
     __slots__ = ("_highest", "_seen")
     span: ClassVar[int] = WINDOW

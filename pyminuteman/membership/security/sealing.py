@@ -1,7 +1,7 @@
-"""Sealing and opening under one format byte: counter nonces, subkeys, replay windows.
+"""Authenticated encryption of messages (sealing and opening): counter nonces, subkeys, replay windows.
 
-Pure. A lane is one kind of sealed message (datagrams; hellos of streams), with a counter, a label and windows of its own, so that
-nothing sealed for one is taken by the other. Layouts are described in ``docs/internals/wire.md``.
+Pure. A lane is one kind of sealed message: datagrams, or stream hellos. Each has its own counter, label and replay windows, so
+that neither accepts the other's messages. Layouts are described in ``docs/internals/wire.md``.
 
 Nonces (NIST SP 800-38D section 8.2.1, the deterministic construction): the key is derived for each process, from 12 random bytes
 that it draws at its start, so the counter alone makes the nonce unique, and a restart cannot repeat one.
