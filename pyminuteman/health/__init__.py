@@ -1,4 +1,4 @@
-"""Checks of local backends: whether one takes connections, before connections are sent to it.
+"""Health checks of local backends.
 
 Programs may import what ``docs/reference/library.md`` names; other modules may change between releases.
 """

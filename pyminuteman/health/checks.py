@@ -1,10 +1,7 @@
 """Health checks of a backend: a TCP connection, an HTTP request, or a command.
 
-1. A check passes by returning, and fails by raising :class:`CheckFailed`. The caller enforces the deadline by cancelling, which
-   leaves no socket or process behind.
-2. Each check opens a new connection: a reused one would not show whether new ones are accepted.
-3. No name is resolved and no shell is run. Replies are bounded, and shown without control characters.
-4. A local shortage of descriptors, ports or memory raises OSError, and is not the backend's failure.
+The caller enforces the deadline by cancelling, which leaves no socket or process behind. No name is resolved and no shell is
+run. Replies are bounded, and shown without control characters.
 """
 
 from __future__ import annotations
@@ -58,11 +55,11 @@ class Check(Protocol):
     """A health check. Equal checks must test the same thing."""
 
     async def run(self) -> None:
-        """Run the check once.
+        """Run the check once, and return if it passes.
 
         Raises:
             CheckFailed: The backend failed it.
-            OSError: The check could not be run.
+            OSError: The check could not be run, for lack of descriptors, ports or memory. This is not the backend's failure.
         """
 
 
@@ -273,14 +270,12 @@ def _signal_name(number: int) -> str:
 
 
 def _shown(output: bytearray) -> str:
-    """The first line of output, sanitised for a message."""
     text = bytes(output[:1024]).decode(errors="replace").strip()
     line = printable(text.split("\n", 1)[0])[:_MAX_SHOWN]
     return f": {line}" if line else ""
 
 
 def _checked(address: Address, port: int) -> str:
-    """The address in canonical form."""
     try:
         canonical = canonical_address(address)
     except ValueError as error:
@@ -292,11 +287,12 @@ def _checked(address: Address, port: int) -> str:
 
 @asynccontextmanager
 async def _connected(address: str, port: int) -> AsyncIterator[trio.socket.SocketType]:
+    """A new connection for each check: a reused one would not show whether new ones are accepted."""
     check_trio("a check")
     family = socket.AF_INET6 if parse_address(address)[0] == IPV6 else socket.AF_INET
     with trio.socket.socket(family, socket.SOCK_STREAM) as sock:
-        # For a minute after the check, the kernel keeps our port. It may be one that Docker publishes: without this, an engine that restarts
-        # cannot bind it again, and its container stays without a port (inet_csk_get_port() asks that both sides allow it).
+        # The kernel keeps our source port for a minute after the check. If Docker publishes that port, a restarting engine
+        # could not bind it again, and the container would lose it: inet_csk_get_port() requires SO_REUSEADDR on both sockets.
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         try:
             await sock.connect((address, port))
@@ -310,10 +306,10 @@ async def _connected(address: str, port: int) -> AsyncIterator[trio.socket.Socke
 
 
 def refuse_itself(sock: trio.socket.SocketType) -> None:
-    """Fail where a socket was connected to itself.
+    """Fail the check if the socket is connected to itself.
 
-    On the loopback, a connection to a free port of the ephemeral range may get just that one as its source, and TCP's simultaneous
-    open then succeeds with nobody there (RFC 9293, 3.5).
+    On loopback, a connection to an unused port in the ephemeral range may get that same port as its source. TCP's simultaneous
+    open then succeeds although nothing listens (RFC 9293, 3.5).
     """
     if sock.getsockname() == sock.getpeername():
         host, port = sock.getsockname()[:2]

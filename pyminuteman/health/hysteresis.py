@@ -80,10 +80,7 @@ class CheckPolicy:
 class Hysteresis:
     """The health state machine of one backend.
 
-    Args:
-        policy: Intervals and thresholds.
-        dice: For the jitter.
-        now: Monotonic seconds. The first check is due within the shorter interval.
+    Times are monotonic seconds, and ``dice`` supplies the jitter. The first check is due within the shorter interval.
     """
 
     __slots__ = ("_last", "_rng", "_streak", "confirmed", "due", "healthy", "policy")

@@ -4,7 +4,6 @@
    so they cannot starve the others.
 2. A check is *void* if this process was stalled or could not run it (no free descriptor). It is counted and repeated.
 3. The monitor never waits for a subscriber, and queues only the latest state of each backend.
-4. A target keeps its verdict when its check or policy changes, until the new check decides otherwise.
 """
 
 from __future__ import annotations
@@ -25,7 +24,7 @@ from pyminuteman.verdict import Verdict
 K = TypeVar("K", bound=Hashable)
 
 _STALL_FRACTION: Final = 0.5
-"""A timeout noticed late by more than this fraction of it is blamed on this process, not the backend."""
+"""If a timeout fires late by more than this fraction of its length, this process is blamed, not the backend."""
 _CONCURRENCY_MAX: Final = 10_000
 _COUNTERS: Final = ("checks", "passed", "failed", "timed_out", "void", "became_healthy", "became_unhealthy", "coalesced")
 
@@ -44,7 +43,7 @@ class Health:
 
     healthy: bool
     confirmed: bool
-    """Whether checks have decided that; until then it is the policy's guess."""
+    """Whether checks have decided ``healthy``; until then it is the policy's ``starts_healthy``."""
     since: float
     """When ``healthy`` last changed."""
     reason: str = ""
@@ -52,7 +51,6 @@ class Health:
     checked_at: float | None = None
     """When the last check ended; None before the first."""
     took_seconds: float = 0.0
-    """How long the last check took."""
 
     @property
     def verdict(self) -> Verdict:
@@ -61,8 +59,6 @@ class Health:
 
 
 class _TargetState:
-    """A target's state, and the cancel scope of its checks."""
-
     def __init__(self, target: Target, rng: Random, now: float, before: Health | None) -> None:
         self.target = target
         self.scope = trio.CancelScope()
@@ -104,7 +100,7 @@ class Changes(Generic[K]):
         return fresh
 
     async def receive(self) -> Mapping[K, Health]:
-        """The states of all backends that changed since the last call; waits for one at least.
+        """Wait for a change, and return the states of all backends that changed since the last call.
 
         Raises:
             trio.ClosedResourceError: You closed it.
@@ -139,7 +135,7 @@ class Changes(Generic[K]):
 
 
 class Monitor(Generic[K]):
-    """Checks its targets while it is open; get one from :func:`open_monitor`. ``K`` is the type of your backend keys."""
+    """A runner of health checks, returned by :func:`open_monitor`. ``K`` is the type of your backend keys."""
 
     def __init__(self, nursery: trio.Nursery, dice: Random, concurrency: int) -> None:
         self._nursery = nursery
@@ -150,7 +146,10 @@ class Monitor(Generic[K]):
         self._counts = dict.fromkeys(_COUNTERS, 0)
 
     def watch(self, targets: Mapping[K, Target]) -> None:
-        """Replace the set of targets."""
+        """Replace the set of targets.
+
+        A target whose check or policy changes keeps its verdict until the new check decides otherwise.
+        """
         before: dict[K, Health] = {}
         for key in [key for key, watched in self._watched.items() if targets.get(key) != watched.target]:
             watched = self._watched.pop(key)
