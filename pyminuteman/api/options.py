@@ -94,21 +94,7 @@ def load_tokens(path: Path) -> Tokens:
     Raises:
         ConfigurationError: It cannot be read, others can read it, or it holds no valid token.
     """
-    try:
-        descriptor = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC | os.O_NONBLOCK)
-        try:
-            status = os.fstat(descriptor)
-            if not stat.S_ISREG(status.st_mode):
-                raise ConfigurationError(path, "", "is not a regular file")
-            if status.st_mode & 0o077:
-                raise ConfigurationError(path, "", f"can be read or written by others; do: chmod 600 {path}")
-            text = decode(os.read(descriptor, _MAX_FILE_BYTES))
-        finally:
-            os.close(descriptor)
-    except OSError as error:
-        raise ConfigurationError(path, "", f"cannot be read: {error.strerror}") from None
-    except UnicodeDecodeError:
-        raise ConfigurationError(path, "", "is not text") from None
+    text = _read_private(path)
     if not text.isascii():
         raise ConfigurationError(path, "", "tokens are ASCII")
     tokens: list[tuple[str, bool]] = []
@@ -129,6 +115,26 @@ def load_tokens(path: Path) -> Tokens:
     if not tokens:
         raise ConfigurationError(path, "", "holds no token; make one with: openssl rand -hex 32")
     return Tokens(tokens)
+
+
+def _read_private(path: Path) -> str:
+    try:
+        descriptor = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC | os.O_NONBLOCK)
+        try:
+            status = os.fstat(descriptor)
+            if not stat.S_ISREG(status.st_mode):
+                raise ConfigurationError(path, "", "is not a regular file")
+            if status.st_mode & 0o077:
+                raise ConfigurationError(path, "", f"can be read or written by others; do: chmod 600 {path}")
+            if status.st_size > _MAX_FILE_BYTES:  # a token cut at the limit would be accepted
+                raise ConfigurationError(path, "", f"is larger than {_MAX_FILE_BYTES >> 10} KiB")
+            return decode(os.read(descriptor, _MAX_FILE_BYTES))
+        finally:
+            os.close(descriptor)
+    except OSError as error:
+        raise ConfigurationError(path, "", f"cannot be read: {error.strerror}") from None
+    except UnicodeDecodeError:
+        raise ConfigurationError(path, "", "is not text") from None
 
 
 def tls_context(options: ApiOptions) -> ssl.SSLContext | None:

@@ -21,6 +21,7 @@ from pyminuteman.cli.terminal import err
 from pyminuteman.peers import credentials_of
 
 _CONNECT_SECONDS: Final = 5.0
+_POLL_MAX_MILLISECONDS: Final = 2**31 - 1  # poll(2) takes an int: 24 days
 
 
 @click.command("leave")
@@ -48,7 +49,7 @@ def leave_command(*, seconds: float, path: Path) -> int:
         raise DaemonUnreachable(f"the daemon at {path} ended before it could be signalled") from None
     poll = select.poll()
     poll.register(process, select.POLLIN)
-    if not poll.poll(seconds * 1000):
+    if not poll.poll(min(seconds * 1000, _POLL_MAX_MILLISECONDS)):
         raise Stopped(f"the daemon was asked to leave, and has not ended after {seconds:g} s: see its log")
     err("this node has left the cluster, and its daemon has ended")
     return exit_codes.OK

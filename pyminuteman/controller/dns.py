@@ -60,7 +60,7 @@ class NameServer:
         try:
             await self._server.run(task_status=task_status)
         except ConfigurationError as error:
-            self._emit("host", f"names are not answered yet: {error}", {"reason": str(error)})
+            self._emit("host", f"names are not answered yet: names.dns_bind: {error.reason}", {"reason": str(error)})
         task_status.started(())
         while True:
             await trio.sleep(_RETRY_SECONDS)

@@ -152,7 +152,7 @@ class Publisher:
         self.unpublished = unpublished
         if overflow := [what for what, reason in fresh.items() if reason == self._full]:
             whose = f"{overflow[0]} is" if len(overflow) == 1 else f"{len(overflow)} VIPs, {overflow[0]} first, are"
-            text = f"{whose} not published, or not completely: {self._full} (store.{limit})"
+            text = f"{whose} not published, or not completely: {self._full} (store.limits.{limit})"
             self._emit("refused", text, {"vip": overflow[0], "reason": self._full, "count": len(overflow)})
         others = [(what, reason) for what, reason in fresh.items() if reason != self._full]
         for what, reason in others[:_MAX_REPORTED]:

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from enum import IntEnum
 from typing import Final
 
-from pyminuteman.addresses import parse_address
+from pyminuteman.addresses import canonical_address
 from pyminuteman.ipvs.validation import PORT_MAX, check_number
 
 TIMEOUT_MAX_SECONDS: Final = 2147483
@@ -83,4 +83,4 @@ class SyncDaemon:
         check_number("port", self.port, 0, PORT_MAX)
         check_number("ttl", self.ttl, 0, 255)
         if self.group:
-            parse_address(self.group)
+            object.__setattr__(self, "group", canonical_address(self.group))  # as the kernel reports it

@@ -14,7 +14,7 @@ from typing import Final
 
 import trio
 
-from pyminuteman.addresses import Endpoint
+from pyminuteman.addresses import Endpoint, parse_address
 from pyminuteman.membership.errors import MembershipError
 from pyminuteman.membership.security.keyring import Ring
 from pyminuteman.membership.stream_session import StreamSession
@@ -42,6 +42,11 @@ _CHUNK_BYTES: Final = 65536
 _SOURCES_MAX: Final = 4096
 
 
+def _source_of(address: str) -> str:
+    """The source that limits apply to: an IPv4 address, or an IPv6 /64, since one host may use all of it."""
+    return parse_address(address.partition("%")[0])[1][:8].hex()
+
+
 class TokenBuckets:
     """A per-source rate limiter: ``rate`` events a second, with a burst of twice that.
 
@@ -54,9 +59,7 @@ class TokenBuckets:
         self._buckets: dict[str, tuple[float, float]] = {}
 
     def take(self, source: str, now: float) -> bool:
-        """Take a token for the address ``source``; False if none is left."""
-        if ":" in source:
-            source = ":".join(source.split(":")[:4])  # a host has a whole /64 to choose from
+        """Take a token; False if none is left."""
         tokens, at = self._buckets.pop(source, (2 * self._rate, now))
         tokens = min(2 * self._rate, tokens + (now - at) * self._rate)
         allowed = tokens >= 1
@@ -117,7 +120,8 @@ class BulkExchange:
             self._nursery = nursery
             task_status.started()
             while True:
-                stream, source = await self._transport.accept()
+                stream, address = await self._transport.accept()
+                source = _source_of(address)
                 crowded = self._incoming >= _CONNECTIONS_MAX or self._handshakes.get(source, 0) >= _HANDSHAKES_MAX
                 if crowded or not self._buckets.take(source, trio.current_time()):
                     self._counts["refused"] += 1

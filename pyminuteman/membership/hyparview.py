@@ -59,7 +59,6 @@ _HURRY_SECONDS: Final = 0.02
 class Request:
     """A pending Join (``priority`` is None) or Neighbor request."""
 
-    endpoint: Endpoint
     node: NodeId | None
     priority: Priority | None
 
@@ -93,7 +92,7 @@ class HyParView:
         self._search_at = inf
         self._search_pause = config.neighbor_retry_seconds
         self._failed_rounds = 0
-        self._joins_allowed = config.join_rate_per_second
+        self._joins_allowed = max(1.0, config.join_rate_per_second)
         self._joins_at = 0.0
         self._shuffle_number = 0
         self._shuffle_sent: tuple[NodeId, ...] | None = None
@@ -395,7 +394,7 @@ class HyParView:
         if node is not None and any(request.node == node for request in self._requests.values()):
             return []
         self._number += 1
-        self._requests[self._number] = Request(endpoint, node, priority)
+        self._requests[self._number] = Request(node, priority)
         config = self._config
         message: Message
         if priority is None:
@@ -423,7 +422,8 @@ class HyParView:
 
     def _join_allowed(self, now: float) -> bool:
         rate = self._config.join_rate_per_second
-        self._joins_allowed = min(rate, self._joins_allowed + (now - self._joins_at) * rate)
+        burst = max(1.0, rate)  # a smaller bucket would never hold a whole join
+        self._joins_allowed = min(burst, self._joins_allowed + (now - self._joins_at) * rate)
         self._joins_at = now
         if self._joins_allowed < 1:
             return False

@@ -165,8 +165,10 @@ class Membership:
     def subscribe(self, topic: str, *, size: int = PACKETS_KEPT) -> PacketInbox:
         """Subscribe to a topic: other nodes' multicasts, and unicasts to this node.
 
-        Up to ``size`` (1 or more) packets are queued; beyond that, the oldest are dropped and counted.
+        Up to ``size`` packets are queued; beyond that, the oldest are dropped and counted.
         """
+        if size < 1:
+            raise ValueError(f"size: expected 1 or more, not {size}")
         inboxes = self._topics.setdefault(topic, [])
 
         def forget(closed: Inbox[Delivered]) -> None:

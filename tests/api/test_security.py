@@ -161,6 +161,7 @@ def test_options_that_would_be_open_to_others_are_refused(tmp_path: Path, token_
         (f"write {SECRET}", 0o600, "line 1"),
         ("# none\n", 0o600, "holds no token"),
         ("ä" * 16, 0o600, "ASCII"),
+        pytest.param("#" * (65536 - 17) + f"\n{SECRET}\n", 0o600, "larger than 64 KiB", id="a token across the limit"),
     ],
 )
 def test_invalid_token_files_are_rejected(tmp_path: Path, text: str, mode: int, said: str) -> None:

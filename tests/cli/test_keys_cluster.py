@@ -227,6 +227,11 @@ def test_a_node_that_is_away_is_named_and_may_be_left_out(keys: Any, cluster: Cl
     assert held["one"] == held["two"] != [OLD]
 
 
+def test_a_via_with_an_open_quote_is_a_usage_error(cli: Console, cluster: Cluster) -> None:
+    words = ("rotate", str(cluster.file), "--via", "ssh '{name}", "--socket", str(cluster.running.path))
+    assert "--via: No closing quotation" in cli(*words, group="keys", expect=2).stderr
+
+
 def test_a_rotation_dry_run_changes_nothing(keys: Any, cluster: Cluster) -> None:
     assert "3 nodes can be reached" in keys("rotate", "--dry-run").stderr
     assert cluster.all_hold([OLD])

@@ -11,6 +11,7 @@ from pyminuteman.cli.ipvs.rates import rates, short
 from pyminuteman.cli.ipvs.tables import large_number
 from pyminuteman.cli.terminal import clean
 from pyminuteman.ipvs import Connections, Counters, Destination, DestinationStatistics, Rates, ServiceKey
+from tests.cli.conftest import Console
 
 RULES = """\
 -A -t 11.0.0.1:80 -s sh -p 77 -M 255.255.0.0 -b sh-fallback,sh-port
@@ -132,10 +133,23 @@ def test_large_numbers(number: int, text: str) -> None:
 
 @pytest.mark.parametrize(
     ("number", "text"),
-    [(0.4, "0"), (99999, "99999"), (100000, "100K"), (999999, "1000K"), (12345678, "12.3M"), (2**64, "18.4E")],
+    [
+        (0.4, "0"),
+        (99999, "99999"),
+        (100000, "100K"),
+        (999999, "1000K"),
+        (12345678, "12.3M"),
+        (2**64, "18.4E"),
+        (99999.6, "100K"),
+        (99_960_000, "100M"),
+    ],
 )
 def test_numbers_that_fit_a_narrow_column(number: float, text: str) -> None:
     assert short(number) == text
+
+
+def test_watch_refuses_an_endless_interval(cli: Console) -> None:
+    assert "--interval" in cli("watch", "--count", "1", "--interval", "inf", expect=2).stderr
 
 
 def test_rates() -> None:

@@ -215,8 +215,9 @@ def test_the_payload_is_kept_within_what_a_datagram_holds(
     subject.backend.stop_sync_daemon(role)
 
 
-def test_a_daemon_may_use_an_ipv6_group(subject: Subject, interface: str) -> None:
-    six = SyncDaemon(SyncRole.BACKUP, interface, 1, 1100, "ff02::81", 8848, 1)
+@pytest.mark.parametrize("group", ["ff02::81", "FF02:0::0081"])
+def test_a_daemon_may_use_an_ipv6_group(subject: Subject, interface: str, group: str) -> None:
+    six = SyncDaemon(SyncRole.BACKUP, interface, 1, 1100, group, 8848, 1)
     start(subject, six)
     assert subject.backend.sync_daemons() == (six,)
     subject.backend.stop_sync_daemon(SyncRole.BACKUP)

@@ -87,7 +87,7 @@ async def test_a_full_store_keeps_earlier_claims_and_still_updates_them() -> Non
         assert await one.publish(claim_entries([first, second, third]), {}) is None
         assert set(store.own()) == set(list(encode([first, second]))[:10])
         assert set(one.unpublished) == {str(second.vip.key), str(third.vip.key)}
-        reason = "this node would have 11 keys; the limit is 10 (store.own_keys_max)"
+        reason = "this node would have 11 keys; the limit is 10 (store.limits.own_keys_max)"
         assert log.texts == [f"2 VIPs, {second.vip.key} first, are not published, or not completely: {reason}"]
         heavier = VIP(first.vip.key, tuple(Backend(row.address, 80, 7) for row in first.vip.backends))
         assert await one.publish(claim_entries([Claim(heavier, "file"), second, third]), {}) is None
@@ -127,7 +127,7 @@ async def test_publishing_is_retried_when_others_may_make_room() -> None:
     async with publisher(entries_max=10) as (one, store, log):
         assert await one.publish(claim_entries([claim(number) for number in range(6)]), {}) == 60.0
         assert len(store.own()) == 10
-        assert log.texts[0].endswith("the limit is 10 (store.entries_max)")
+        assert log.texts[0].endswith("the limit is 10 (store.limits.entries_max)")
 
 
 @pytest.mark.trio

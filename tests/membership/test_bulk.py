@@ -153,6 +153,25 @@ async def test_connections_are_limited_per_source_and_in_total() -> None:
         assert len(streams) == 340
 
 
+@pytest.mark.parametrize("address", ["fd00:1:2:3::{}", "fd00::{}", "2001:db8::{}:0:0:1"])
+@pytest.mark.parametrize(("is_closed", "refused"), [(False, 68), (True, 36)], ids=["handshakes", "rate"])
+@in_jumping_time
+async def test_the_addresses_of_one_ipv6_network_share_their_limits(address: str, is_closed: bool, refused: int) -> None:
+    network = MemoryNetwork()
+    node = Node(network, "[fd00:9::1]:1", keyring())
+    async with trio.open_nursery() as nursery:
+        await nursery.start(node.bulk.run)
+        for number in range(1, 101):
+            stream = await network.transport(f"[{address.format(number)}]:1").connect(node.endpoint)
+            if is_closed:
+                await stream.aclose()
+            await trio.testing.wait_all_tasks_blocked()
+        await network.transport("[fd00:0:0:1::1]:1").connect(node.endpoint)  # of another network, and accepted
+        await trio.testing.wait_all_tasks_blocked()
+        assert node.count("refused_total") == refused
+        nursery.cancel_scope.cancel()
+
+
 @in_jumping_time
 async def test_connections_are_rate_limited() -> None:
     async with two_nodes() as (_, two, network):
@@ -218,8 +237,6 @@ def test_token_buckets() -> None:
     assert [buckets.take("10.0.0.1", 1.0) for _ in range(3)] == [True, True, False]
     assert buckets.take("10.0.0.2", 1.0)
     assert not any(buckets.take("10.0.0.1", 1.0) for _ in range(3))
-    # All of a /64 is one source.
-    assert [buckets.take(f"fd00:1:2:3::{number}", 0.0) for number in range(1, 6)] == [True] * 4 + [False]
     # One that was forgotten starts anew.
     for number in range(3, 6):
         buckets.take(f"10.0.0.{number}", 1.0)

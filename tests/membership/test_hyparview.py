@@ -259,6 +259,12 @@ def test_joins_beyond_the_rate_are_told_whom_to_ask_instead() -> None:
     assert said(setting.join(12, START + 0.5), JoinDenied) == [], "a moment later there is room again"
 
 
+def test_a_join_rate_below_one_a_second_admits_joins() -> None:
+    setting = Setting([1, 2, 3], config=replace(SMALL, join_rate_per_second=0.5))
+    joins = ((10, START), (11, START + 1), (12, START + 2))
+    assert [bool(said(setting.join(number, at), JoinDenied)) for number, at in joins] == [False, True, False]
+
+
 def test_the_join_rate_limit_applies_only_when_evicting() -> None:
     setting = Setting(config=replace(SMALL, join_rate_per_second=0.1))
     for number in (10, 11, 12, 12, 12):

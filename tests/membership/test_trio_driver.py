@@ -272,6 +272,13 @@ async def test_invalid_sends_are_rejected() -> None:
 
 
 @in_jumping_time
+async def test_a_subscription_without_room_is_refused() -> None:
+    async with a_cluster(1) as cluster:
+        with pytest.raises(ValueError, match="size: expected 1 or more, not 0"):
+            cluster.nodes[0].subscribe("news", size=0)
+
+
+@in_jumping_time
 async def test_subscribers_who_sleep_lose_the_oldest() -> None:
     async with a_cluster(2) as cluster:
         with cluster.nodes[1].subscribe("news", size=2) as slow, cluster.nodes[1].subscribe("news") as fast:

@@ -55,12 +55,12 @@ def busiest(before: Table | None, after: Table, seconds: float) -> list[ServiceS
 
 def short(number: float) -> str:
     """Five characters at most: ``99999``, ``100K``, ``12.3M``."""
-    if number < 10**5:
+    if round(number) < 10**5:
         return f"{number:.0f}"
     units = iter("KMGTPEZ")
     while number >= 1000:  # noqa: PLR2004 - the units are of thousands
         number, unit = number / 1000, next(units)
-    return f"{number:.0f}{unit}" if number >= 100 else f"{number:.1f}{unit}"  # noqa: PLR2004 - see above
+    return f"{number:.0f}{unit}" if round(number, 1) >= 100 else f"{number:.1f}{unit}"  # noqa: PLR2004 - see above
 
 
 def format_sample(before: Table | None, after: Table, seconds: float, *, busiest_first: bool = False) -> Iterator[str]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import math
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
@@ -27,7 +28,7 @@ if TYPE_CHECKING:
 @click.command("watch")
 @click.option(
     "--interval",
-    type=Seconds(0.1),
+    type=Seconds(0.1, math.inf, max_open=True),
     default=2.0,
     show_default=True,
     metavar="SECONDS",

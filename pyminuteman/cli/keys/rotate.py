@@ -103,8 +103,12 @@ def rotate_command(
     """
     if "{name}" not in via and "{address}" not in via:
         raise click.UsageError("--via must contain {name} or {address}")
+    try:
+        prefix = shlex.split(via)
+    except ValueError as error:
+        raise click.UsageError(f"--via: {error}") from None
     with DaemonClient(path) as client:
-        rotation = _Rotation(application, client, file, shlex.split(via), frozenset(without))
+        rotation = _Rotation(application, client, file, prefix, frozenset(without))
         rotation.check(key_id)
         if dry_run:
             return exit_codes.OK
