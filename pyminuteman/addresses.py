@@ -16,6 +16,8 @@ from pyminuteman.strings import parse_digits
 
 IPV4: Final = int(AF_INET)
 IPV6: Final = int(AF_INET6)
+WILDCARDS: Final = frozenset({"0.0.0.0", "::"})  # noqa: S104 - compared with, not bound
+GOSSIP_PORT: Final = 61420
 
 Address: TypeAlias = str | IPv4Address | IPv6Address
 Network: TypeAlias = str | IPv4Network | IPv6Network | IPv4Address | IPv6Address

@@ -5,6 +5,9 @@ from __future__ import annotations
 import ctypes
 import os
 from functools import cache
+from typing import Final
+
+CLONE_NEWNET: Final = 0x40000000  # linux/sched.h
 
 
 @cache

@@ -6,11 +6,10 @@ import socket
 from contextlib import suppress
 from typing import Final
 
-from pyminuteman.addresses import IPV4, IPV6, canonical_address
+from pyminuteman.addresses import IPV4, IPV6, WILDCARDS, canonical_address
 
 REMOTE_ADDRESSES: Final = {IPV4: "192.0.2.1", IPV6: "2001:db8::1"}
 """A remote address per family, from the documentation ranges (RFC 5737, RFC 3849)."""
-_ANY: Final = frozenset({"0.0.0.0", "::"})  # noqa: S104 - compared with, not bound to
 _DISCARD: Final = 9
 
 
@@ -29,7 +28,7 @@ def address_towards(address: str) -> str | None:
     with suppress(OSError), socket.socket(family, socket.SOCK_DGRAM) as probe:
         probe.connect((address, _DISCARD))
         local = str(probe.getsockname()[0])
-        if local not in _ANY and not local.startswith("fe80:") and (is_loopback(address) or not is_loopback(local)):
+        if local not in WILDCARDS and not local.startswith("fe80:") and (is_loopback(address) or not is_loopback(local)):
             return local
     return None
 

@@ -36,7 +36,7 @@ def backends_command(*, vip: str | None, out_only: bool, path: Path, form: str) 
 
     def view(answer: Any) -> tuple[dict[str, Any], list[str]]:
         chosen = filter_backends(answer, vip, out_only=out_only)
-        return chosen, list(backend_lines(chosen, datetime.now(UTC), out_only=out_only))
+        return chosen, list(backend_lines(chosen, datetime.now(UTC)))
 
     with DaemonClient(path) as client:
         _, (chosen, lines) = ask(client, "/v1/backends", view)
@@ -82,16 +82,13 @@ def names_of(vip: dict[str, Any]) -> set[str]:
     return names | ({vip["name"], f"{vip['name']}:{vip['port']}"} if vip["name"] else set())
 
 
-def backend_lines(backends: Plain, now: datetime, *, out_only: bool = False) -> Iterator[str]:
+def backend_lines(backends: Plain, now: datetime) -> Iterator[str]:
     """Format each VIP with its backends, then refused claims and conflicts."""
     for vip in backends["vips"]:
-        rows = [backend for backend in vip["backends"] if not out_only or backend["state"] != "in"]
-        if out_only and not rows:
-            continue
         at = f" at {', '.join(vip['addresses']) or 'no address'}" if vip["name"] else ""
         yield f"{vip['vip']}{at}  {vip['scheduler']}"
         yield from (f"  ! all backends are kept in use: {reason}" for reason in vip["failed_open"])
-        yield from (f"  {line}" for line in aligned(_backend_row(backend, now) for backend in rows))
+        yield from (f"  {line}" for line in aligned(_backend_row(backend, now) for backend in vip["backends"]))
         if not vip["backends"]:
             yield "  (no backends)"
     for refusal in backends["refused"]:

@@ -12,7 +12,7 @@ from typing import Any, Final
 import click
 from click.core import ParameterSource
 
-from pyminuteman.addresses import Endpoint, parse_contact
+from pyminuteman.addresses import GOSSIP_PORT, Endpoint, parse_contact
 from pyminuteman.cli import exit_codes
 from pyminuteman.cli.application import Application, pass_application
 from pyminuteman.cli.config_options import config_file, settings
@@ -33,15 +33,14 @@ from pyminuteman.host.diagnosis import examine, fix, undo
 from pyminuteman.host.findings import Finding, Severity
 from pyminuteman.strings import counted
 
-_PORT: Final = 61420
 _COLORS: Final = {Severity.OK: "green", Severity.INFO: "blue", Severity.WARNING: "yellow", Severity.ERROR: "red"}
 
 
 def _endpoint(_context: click.Context, _parameter: click.Parameter, text: Any) -> Any:
     try:
         if isinstance(text, tuple):
-            return tuple(parse_contact(contact, default_port=_PORT) for contact in text)
-        return None if text is None else Endpoint.parse(text, default_port=_PORT)
+            return tuple(parse_contact(contact, default_port=GOSSIP_PORT) for contact in text)
+        return None if text is None else Endpoint.parse(text, default_port=GOSSIP_PORT)
     except ValueError as error:
         raise click.BadParameter(str(error)) from error
 
@@ -69,7 +68,7 @@ def _endpoint(_context: click.Context, _parameter: click.Parameter, text: Any) -
 @click.option("--ipv6", is_flag=True, help="Some VIPs are IPv6.")
 @click.option("--scheduler", "schedulers", multiple=True, default=("rr", "wlc"), show_default=True, metavar="NAME",
               help="A scheduler that VIPs use; repeatable.")  # fmt: skip
-@click.option("--bind", metavar="ADDRESS[:PORT]", callback=_endpoint, help=f"The gossip port; {_PORT} by default.")
+@click.option("--bind", metavar="ADDRESS[:PORT]", callback=_endpoint, help=f"The gossip port; {GOSSIP_PORT} by default.")
 @click.option("--contact", "contacts", multiple=True, metavar="ADDRESS[:PORT]", callback=_endpoint,
               help="A member to try to reach; repeatable.")  # fmt: skip
 @click.option("--cluster", default="minuteman", show_default=True, metavar="NAME", help="The cluster's name.")

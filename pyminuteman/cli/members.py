@@ -8,16 +8,15 @@ from typing import Any, Final, cast
 
 import click
 
-from pyminuteman.addresses import Contact, Endpoint, parse_contact
+from pyminuteman.addresses import GOSSIP_PORT, Contact, Endpoint, parse_contact
 from pyminuteman.cli.groups import LazyGroup
 from pyminuteman.cli.options import PATH, examples, output
 
-_DEFAULT_PORT: Final = 61420  # copied from pyminuteman.membership.transport, so that --help need not import it
 _HELP: Final = f"""{examples("minuteman members run --bind 10.0.0.1 --contact 10.0.0.2 --key-file cluster.key")}
 \b
 With -o json, one line per event:
   {{"time_ns": 1700000000000000000, "event": "suspect", "node": "32 hexadecimal digits",
-   "name": "web1", "address": "10.0.0.1:{_DEFAULT_PORT}"}}
+   "name": "web1", "address": "10.0.0.1:{GOSSIP_PORT}"}}
 event is up, suspect, unheard, down, left, updated or conflict; the first line is this node's own up.
 \b
 Signals, once the node runs; before that, HUP and USR1 wait or are ignored:
@@ -36,10 +35,10 @@ class EndpointType(click.ParamType[Endpoint]):
         if isinstance(value, Endpoint):
             return value
         try:
-            return Endpoint.parse(value, default_port=_DEFAULT_PORT)
+            return Endpoint.parse(value, default_port=GOSSIP_PORT)
         except ValueError as error:
             self.fail(
-                f"{error}; accepted are 10.0.0.1:{_DEFAULT_PORT}, [fd00::1]:{_DEFAULT_PORT}, and either without port",
+                f"{error}; accepted are 10.0.0.1:{GOSSIP_PORT}, [fd00::1]:{GOSSIP_PORT}, and either without port",
                 param,
                 ctx,
             )
@@ -54,9 +53,9 @@ class ContactType(click.ParamType[Contact]):
         if not isinstance(value, str):
             return cast("Contact", value)
         try:
-            return parse_contact(value, default_port=_DEFAULT_PORT)
+            return parse_contact(value, default_port=GOSSIP_PORT)
         except ValueError:
-            self.fail(f"{value!r} is neither ADDRESS:PORT nor NAME:PORT, such as 10.0.0.1:{_DEFAULT_PORT}", param, ctx)
+            self.fail(f"{value!r} is neither ADDRESS:PORT nor NAME:PORT, such as 10.0.0.1:{GOSSIP_PORT}", param, ctx)
 
 
 class TagType(click.ParamType[tuple[str, str]]):
@@ -90,7 +89,7 @@ def group() -> None:
     "--bind",
     type=EndpointType(),
     required=True,
-    help=f"Where to listen, UDP and TCP; port {_DEFAULT_PORT} by default, 0 for a free one.",
+    help=f"Where to listen, UDP and TCP; port {GOSSIP_PORT} by default, 0 for a free one.",
 )
 @click.option("--advertise", type=EndpointType(), help="Where others reach this node, if not at --bind.")
 @click.option("--dual-stack", is_flag=True, help="With --bind [::]: IPv4 as well.")

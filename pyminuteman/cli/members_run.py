@@ -205,9 +205,7 @@ class NodeProgram:
             return
         err(f"minuteman: holding the keys {', '.join(key.hex() for key in keyring.key_ids)}; the first seals")
         for key in kept:
-            err(
-                f"minuteman: {key.hex()} is not in the file, but others still seal with it: read the file again when they do not"
-            )
+            err(f"minuteman: {key.hex()} is not in the file, but is kept while other nodes use it: read the file again later")
 
     async def _print(self, membership: Membership, writer: LineWriter, state_requests: trio.MemoryReceiveChannel[None]) -> None:
         with membership.notifications() as notifications:

@@ -28,7 +28,7 @@ _PROGRESS_FROM = 2000
 
 
 def clean(text: str) -> str:
-    """Remove control characters, line breaks and unencodable characters."""
+    """Remove control characters other than tabs, line breaks and unencodable characters."""
     if text.isascii() and text.isprintable():
         return text
     return "".join(c for c in text if c.isprintable() or c == "\t").encode("utf-8", "replace").decode()

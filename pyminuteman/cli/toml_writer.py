@@ -1,6 +1,6 @@
 """Desired tables as TOML text. Pure.
 
-Only what differs from the defaults is written, so that people can read it; the JSON form has every key.
+Most defaults are left out, so that people can read it; the JSON form has every key.
 """
 
 from __future__ import annotations

@@ -86,7 +86,7 @@ def encode(claims: Iterable[Claim]) -> dict[str, bytes]:
         )
         for backend in vip.backends:
             local = None if backend.local is None else [backend.local.address, backend.local.port]
-            vouched = _addresses(backend) <= claim.vouched
+            vouched = backend_addresses(backend) <= claim.vouched
             place = f"{head}/{backend.address}/{backend.port}"
             entries[place] = packb([backend.weight, backend.agent, local, vouched])
             if backend.is_halted:
@@ -124,7 +124,8 @@ def _plain_settings(settings: VIPSettings) -> list[Any] | None:
     return [settings.scheduler, int(settings.flags), *kept, int(settings.forward), settings.drain_seconds]
 
 
-def _addresses(backend: Backend) -> frozenset[str]:
+def backend_addresses(backend: Backend) -> frozenset[str]:
+    """The addresses that a source must vouch for."""
     local = "" if backend.local is None else backend.local.address
     return frozenset(filter(None, (backend.address, backend.agent, local)))
 
@@ -348,7 +349,7 @@ class ClaimTable:
             rows = by_key.values()
             backends = [replace(row.backend, is_halted=True) if key in halted else row.backend for key, row in by_key.items()]
             vip = VIP(head.key, tuple(backends), head.settings, head.principal)
-            vouched = frozenset(address for row in rows if row.vouched for address in _addresses(row.backend))
+            vouched = frozenset(address for row in rows if row.vouched for address in backend_addresses(row.backend))
             claim = self._claims[claim_id] = Claim(vip, head.source, str(claim_id[0]), head.order, vouched)
         return claim
 

@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Final
 
 from pyminuteman.addresses import NodeId
-from pyminuteman.controller.health_reports import backend_of
+from pyminuteman.controller.health_reports import REASON_MAX_BYTES, backend_of
 from pyminuteman.health.monitor import Health
 from pyminuteman.kv.store import Entry
 from pyminuteman.verdict import Verdict, joined
@@ -23,7 +23,6 @@ from pyminuteman.vips.resolution import Target
 PREFIX: Final = "checked/"
 GOOD: Final = f"{PREFIX}good/"
 BAD: Final = f"{PREFIX}bad/"
-_REASON_MAX_BYTES: Final = 200
 
 
 def verdicts(health: Mapping[BackendKey, Health], previous: Mapping[str, bytes]) -> dict[str, bytes]:
@@ -36,7 +35,7 @@ def verdicts(health: Mapping[BackendKey, Health], previous: Mapping[str, bytes])
         if verdict is Verdict.GOOD:
             entries[good] = b""
         elif last is not Verdict.UNKNOWN:
-            entries[bad] = known.reason.encode()[:_REASON_MAX_BYTES] if known.confirmed else previous[bad]
+            entries[bad] = known.reason.encode()[:REASON_MAX_BYTES] if known.confirmed else previous[bad]
     return entries
 
 

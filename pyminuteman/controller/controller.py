@@ -24,7 +24,7 @@ from pyminuteman.controller.claim_reader import ClaimReader, StoreReader
 from pyminuteman.controller.desired_state import DesiredStateBuilder
 from pyminuteman.controller.drain_reports import Tables, has_connections
 from pyminuteman.controller.health_reports import PREFIX as UNHEALTHY
-from pyminuteman.controller.health_reports import HealthReports, read_reports, report_key
+from pyminuteman.controller.health_reports import REASON_MAX_BYTES, HealthReports, read_reports, report_key
 from pyminuteman.controller.overrides import DRAIN, WEIGHT, Overrides, read_overrides
 from pyminuteman.controller.own_claims import ClaimCache, OwnClaims, SourceSnapshot, own_claims
 from pyminuteman.controller.probes import Answer, KernelTable, Probes
@@ -42,7 +42,6 @@ from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey
 
 RESTARTING: Final = "restarting/daemon"
 """The key by which a node announces that its daemon is restarting."""
-_REASON_MAX_BYTES: Final = 200
 
 
 class Controller:
@@ -129,7 +128,7 @@ class Controller:
             if health.verdict is Verdict.UNKNOWN and entry_key in published:
                 entries[entry_key] = published[entry_key]
             elif health.verdict is Verdict.BAD and (key in own or key in self._answered or entry_key in published):
-                entries[entry_key] = health.reason.encode()[:_REASON_MAX_BYTES]
+                entries[entry_key] = health.reason.encode()[:REASON_MAX_BYTES]
         return entries | claimant_checks.verdicts(others, published)
 
     def _published_health(self, backends: Iterable[BackendKey]) -> dict[str, bytes]:

@@ -20,7 +20,7 @@ from pyminuteman.vips.resolution import Target
 
 PREFIX: Final = "unhealthy/"
 _NOT_ITS_HOST: Final = "it is not on a host of that node"
-_REASON_MAX_BYTES: Final = 200
+REASON_MAX_BYTES: Final = 200
 _NO_BACKEND: Final = "it names no backend"
 
 
@@ -75,7 +75,7 @@ def reasons(entries: Iterable[Entry]) -> dict[BackendKey, tuple[NodeId, str]]:
     for entry in entries:
         backend = backend_of(entry.key, entry.key[: entry.key.rfind("/") + 1])
         if backend is not None:
-            by_backend[backend] = entry.owner, entry.value[:_REASON_MAX_BYTES].decode(errors="replace")
+            by_backend[backend] = entry.owner, entry.value[:REASON_MAX_BYTES].decode(errors="replace")
     return by_backend
 
 

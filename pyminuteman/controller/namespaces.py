@@ -217,7 +217,7 @@ class Namespaces:
                 place = Place(name, entry.path, self._ledgers / f"{entry.identity}.json", self._limiter)
                 served.managed = await trio.to_thread.run_sync(self._make, place, limiter=self._limiter)
                 node.admit(served.managed.reconciler)
-                self._emit("namespace", f"{name}: it gets the table from now on", {"namespace": name})
+                self._emit("namespace", f"{name}: its IPVS table is now managed", {"namespace": name})
                 await self._run_reconciler(served.managed)
         except (MinutemanError, OSError) as error:  # building it failed; the next scan retries
             self._emit("sync_failed", f"{name}: {error}", {"namespace": name})

@@ -213,7 +213,9 @@ class Node:
         if reconciler is None or held is None:
             raise NotNow(f"nothing is held back in {where}")
         if not reconciler.confirm(identity):
-            raise NotNow(f"what is held back in {where} is {held.identity} now, and would take away {held}: look at it again")
+            raise NotNow(
+                f"the held change in {where} is now {held.identity}, and would take away {held}: review it and confirm again"
+            )
         await trio.lowlevel.checkpoint()
 
     async def _write_override(self, write: Any) -> None:

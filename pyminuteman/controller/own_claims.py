@@ -10,7 +10,7 @@ from dataclasses import replace
 from typing import Final, NamedTuple, TypeAlias
 
 from pyminuteman.addresses import NodeId
-from pyminuteman.controller.claim_entries import ClaimTable, encode
+from pyminuteman.controller.claim_entries import ClaimTable, backend_addresses, encode
 from pyminuteman.controller.options import Publish
 from pyminuteman.pieces import Pieces
 from pyminuteman.sources.base import SourceState
@@ -222,8 +222,8 @@ def claims_of(
         vouched = frozenset(
             address
             for one in backends
-            for address in (one.address, one.agent, "" if one.local is None else one.local.address)
-            if address and (vouch if isinstance(vouch, bool) else address in vouch)
+            for address in backend_addresses(one)
+            if (vouch if isinstance(vouch, bool) else address in vouch)
         )
         order = order_of_new_claim(standing(vip.key), (source, vip.principal))
         claims.append(Claim(claimed, source, node, order, vouched))

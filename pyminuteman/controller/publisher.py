@@ -159,7 +159,7 @@ class Publisher:
             self._emit("refused", f"{what} is not published, or not completely: {reason}", {"vip": what, "reason": reason})
         if len(others) > _MAX_REPORTED:
             more = len(others) - _MAX_REPORTED
-            self._emit("refused", f"nor are {more} more; see /v1/status", {"count": more})
+            self._emit("refused", f"{more} more VIPs are not published, or not completely; see /v1/status", {"count": more})
 
 
 def _head(key: str) -> str:

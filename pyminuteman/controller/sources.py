@@ -134,7 +134,7 @@ class SourceRunner:
             self._emit("source_failing", f"{status.reason}; {stands}")
         elif since is None and self._is_reported:
             self._is_reported = False
-            self._events.emit("source_good", f"{self.name} is read again", {"source": self.name})
+            self._events.emit("source_good", f"{self.name} has recovered", {"source": self.name})
         stale, before = silent > self._silence_seconds, self.stale
         self.stale = stale
         withdrawn = stale and self._withdraws

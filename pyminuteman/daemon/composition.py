@@ -12,6 +12,7 @@ from typing import Any, Final
 
 import trio
 
+from pyminuteman.addresses import WILDCARDS
 from pyminuteman.capabilities import Capability
 from pyminuteman.controller.claim_entries import ClaimTable
 from pyminuteman.controller.desired_state import DesiredStateBuilder
@@ -42,7 +43,6 @@ from pyminuteman.vips.desired import DesiredState, DesiredTable
 from pyminuteman.vips.model import Backend
 from pyminuteman.vips.policy import Networks, Policy, Rule
 
-_ANYWHERE: Final = frozenset({"0.0.0.0", "::"})  # noqa: S104 - only compared, never bound
 _OPERATOR_KINDS: Final = frozenset({"file", "ipvsadm", "push", "http", "https", "etcd"})
 """Kinds of sources in which operators themselves write VIPs and backends."""
 _ORCHESTRATOR_KINDS: Final = frozenset({"mesos", "marathon", "docker"})
@@ -104,7 +104,7 @@ def store_of(config: DaemonConfig, membership: Membership) -> AbstractAsyncConte
 def own_addresses(config: DaemonConfig, membership: Membership) -> frozenset[str]:
     """The addresses of this host, as far as they are known."""
     addresses = {membership.me.endpoint.address, config.node.bind.address, *membership.me.addresses, *config.node.addresses}
-    return frozenset(addresses - _ANYWHERE)
+    return frozenset(addresses - WILDCARDS)
 
 
 def builder(config: DaemonConfig, own: frozenset[str]) -> DesiredStateBuilder:
@@ -145,7 +145,7 @@ def _with_agent(source: SourceConfig, node: NodeConfig) -> str:
     """A source's place, with this host's address added as ``agent`` for a local container engine."""
     place, known = source.place, (node.advertise or node.bind).address
     is_local = source.kind == "docker" and not place.partition(":")[2].strip().startswith("http")
-    if not is_local or known in _ANYWHERE or "agent=" in place:
+    if not is_local or known in WILDCARDS or "agent=" in place:
         return place
     return f"{place}{'&' if '?' in place else '?'}agent={known}"
 

@@ -11,7 +11,7 @@ from __future__ import annotations
 import os
 import socket
 import time
-from collections.abc import Callable, MutableMapping
+from collections.abc import MutableMapping
 from typing import Final, Self
 
 import trio
@@ -26,10 +26,6 @@ _RETRY_SECONDS: Final = 1.0
 _MAX_WATCHDOG_SECONDS: Final = 86400.0
 _START_USEC: Final = 90_000_000
 """The start timeout extension after each wait: the same as the unit's whole start timeout."""
-
-
-def _nothing() -> str:
-    return ""
 
 
 class Notifier:
@@ -54,7 +50,7 @@ class Notifier:
         self._socket: socket.socket | None = None
         self._state: list[str] = []
         """State lines not yet delivered."""
-        self._status = self._sent_status = self._trouble = ""
+        self._status = self._sent_status = ""
         if address:
             self._open(address)
 
@@ -109,20 +105,10 @@ class Notifier:
         self._status = _line(why)
         self._flush([f"EXTEND_TIMEOUT_USEC={_START_USEC}"])
 
-    def beat(self) -> None:
-        """Ping the watchdog. Call it only from a task of the main loop."""
-        self._flush(["WATCHDOG=1"])
-
-    async def keep(self, stuck: Callable[[], str] = _nothing) -> None:
-        """Ping the watchdog at twice the required rate, and retry undelivered messages, until cancelled.
-
-        Args:
-            stuck: Returns why the daemon is stuck although its loop runs (a thread blocked for minutes, for example), or
-                empty. A reason suspends the pings and becomes the status.
-        """
+    async def keep(self) -> None:
+        """Ping the watchdog at twice the required rate, and retry undelivered messages, until cancelled."""
         while self.has_manager:
-            self._trouble = _line(stuck())
-            self._flush(["WATCHDOG=1"] if self.watchdog_seconds and not self._trouble else [])
+            self._flush(["WATCHDOG=1"] if self.watchdog_seconds else [])
             await trio.sleep(self.watchdog_seconds / 2 or _RETRY_SECONDS)
 
     def close(self) -> None:
@@ -137,7 +123,7 @@ class Notifier:
         self._flush([])
 
     def _flush(self, more: list[str]) -> None:
-        status = f"stuck: {self._trouble}" if self._trouble else self._status
+        status = self._status
         lines = [*self._state, *([f"STATUS={status}"] if status != self._sent_status else []), *more]
         if self._socket is None or not lines:
             return

@@ -114,7 +114,7 @@ class Reloader:
             [] if after == before else [f"cluster.key_file: holding {', '.join(key.hex() for key in after)}; the first seals"]
         )
         return lines + [
-            f"cluster.key_file: {key.hex()} is not in it, but others still seal with it: reload when they do not"
+            f"cluster.key_file: {key.hex()} is not in it, but is kept while other nodes use it: reload again later"
             for key in kept
         ]
 

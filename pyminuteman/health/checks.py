@@ -126,9 +126,12 @@ class HTTPCheck:
     def __post_init__(self) -> None:
         """Validate the fields, so that none can inject lines into the request."""
         object.__setattr__(self, "address", _checked(self.address, self.port))
-        for what, text, pattern in (("path", self.path, r"/[!-~]{0,2047}"), ("host", self.host, r"[!-~]{0,255}")):
+        for what, text, pattern, expected in (
+            ("path", self.path, r"/[!-~]{0,2047}", "a slash and up to 2,047 characters"),
+            ("host", self.host, r"[!-~]{0,255}", "up to 255 characters"),
+        ):
             if re.fullmatch(pattern, text) is None:
-                raise InvalidCheckError(f"{what} {text!r} is not {pattern} (printable ASCII without blanks)")
+                raise InvalidCheckError(f"{what} {text!r} is not {expected} (printable ASCII without blanks)")
         if not self.statuses or not all(isinstance(status, int) and 100 <= status <= 599 for status in self.statuses):  # noqa: PLR2004 - RFC 9110
             raise InvalidCheckError(f"{sorted(self.statuses)!r} are not statuses (100 to 599, at least one)")
 

@@ -46,7 +46,7 @@ def check_state_directory(path: Path) -> Iterable[Finding]:
         yield Finding(identity, Severity.ERROR, what, _WHY_STATE, f"chmod go-w {path}", fixable=True)
     elif others := [name for _, _, name in _foreign_files(path)]:
         owner = name_of(status.st_uid)
-        what = f"in the state directory {path}, which is {owner}'s, files are somebody else's: {abbreviate(others)}"
+        what = f"files in the state directory {path} do not belong to its owner {owner}: {abbreviate(others)}"
         yield Finding(identity, Severity.ERROR, what, _WHY_OWNER, f"chown -R {owner}: {path}", fixable=True)
     else:
         yield Finding(identity, Severity.OK, f"the state directory {path} can be used", _WHY_STATE)

@@ -61,7 +61,7 @@ class FirewallStep:
             return Finding("host.firewall", Severity.ERROR, what, why, fix, fixable=True)
         what = f"{wanted} through {engine.name}: {len(content.addresses)} addresses, {len(content.ports)} ports"
         if content.all_but is not None:
-            what += "; no daemon lists VIPs, so masquerade is for all that IPVS forwards, and guard and bypass are for those listed before"
+            what += "; no daemon lists VIPs, so all IPVS traffic is masqueraded, and guard and bypass cover only VIPs listed earlier"
         return Finding("host.firewall", Severity.OK, what, why)
 
     def apply(self) -> None:
@@ -117,7 +117,7 @@ def masquerade_finding(missing: frozenset[str], ours: frozenset[str], device: st
         what = f"connections to {abbreviate(lost)} are not masqueraded: no daemon runs that lists these VIPs"
         return Finding(identity, Severity.ERROR, what, why, "start the daemon, or minuteman doctor --fix", fixable=True)
     if others := sorted(missing):
-        what = f"connections to {abbreviate(others)} are not masqueraded: not on the device {device}, they count as others'"
+        what = f"connections to {abbreviate(others)} are not masqueraded: they are not on the device {device}, so they count as foreign"
         fix = f"if they are VIPs of yours: ip address add ADDRESS dev {device}, then minuteman doctor --fix"
         return Finding(identity, Severity.INFO, what, why, fix)
     return Finding(identity, Severity.OK, "replies of all IPVS NAT services return through this host", why)

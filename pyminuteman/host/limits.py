@@ -23,8 +23,8 @@ _ALMOST_FULL: Final = 0.75
 _FULL: Final = 0.95
 _PORTS_USUAL: Final = 28232
 _WHY_PORTS: Final = (
-    "a connection to a VIP takes a port of the client's host until it is forgotten, so that ports / seconds is how many new ones a second one "
-    f"host can make to one VIP port: with the {_PORTS_USUAL} ports of 32768-60999, {_PORTS_USUAL // TIME_WAIT_SECONDS} by the "
+    "a connection to a VIP takes a port of the client's host until it is forgotten. That limits the new connections a second from one "
+    f"host to one VIP port: with the {_PORTS_USUAL} ports of 32768-60999, {_PORTS_USUAL // TIME_WAIT_SECONDS} by the "
     f"{TIME_WAIT_SECONDS} s of the socket's own TIME_WAIT, and {_PORTS_USUAL // _FORWARDED_TIME_WAIT_SECONDS} by the "
     f"{_FORWARDED_TIME_WAIT_SECONDS} s that IPVS and conntrack remember it"
 )
@@ -53,7 +53,7 @@ def check_ports(netns: str | None = None) -> Finding:
     safe_rate = connection_rate(first, last, max(remembered, _FORWARDED_TIME_WAIT_SECONDS))
     max_rate = connection_rate(first, last, TIME_WAIT_SECONDS)
     what = (
-        f"ports {first}-{last} allow {int(safe_rate)} new connections a second to one VIP port for sure, and not more than {int(max_rate)} "
+        f"ports {first}-{last} allow at least {int(safe_rate)} new connections a second to one VIP port, and at most {int(max_rate)} "
         "where the client closes first"
     )
     if last - first + 1 < _PORTS_USUAL:
@@ -68,7 +68,7 @@ def check_conntrack(netns: str | None = None) -> Finding:
     if limit is None or count is None or not (limit.isdigit() and count.isdigit()):
         return Finding("limits.conntrack", Severity.INFO, "connections are not tracked here (yet)", _WHY_CONNTRACK)
     used = int(count) / int(limit) if int(limit) else 0.0  # 0: without a limit
-    what = f"{count} of {limit} tracked connections ({used:.0%}); the table lasts for {int(limit) / 120:.0f} new ones a second"
+    what = f"{count} of {limit} tracked connections ({used:.0%}); enough for {int(limit) / 120:.0f} new connections a second"
     wanted = max(CONNTRACK_LEAST * 4, int(limit) * 2)
     fix = f"sysctl -w net.netfilter.nf_conntrack_max={wanted} (an entry takes about 320 bytes)"
     if used > _FULL:

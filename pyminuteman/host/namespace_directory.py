@@ -21,6 +21,7 @@ from pyminuteman.errors import MinutemanError
 from pyminuteman.host.errors import HostSetupError
 from pyminuteman.host.findings import Finding, Severity
 from pyminuteman.host.namespaces import enter_open
+from pyminuteman.libc import CLONE_NEWNET
 from pyminuteman.strings import abbreviate
 
 DIRECTORY: Final = ""
@@ -28,7 +29,6 @@ DIRECTORY: Final = ""
 NAMESPACES_MAX: Final = 256
 """Each namespace costs about five file descriptors and the memory of its table."""
 _NS_GET_NSTYPE: Final = 0xB703  # linux/nsfs.h
-_CLONE_NEWNET: Final = 0x40000000  # linux/sched.h
 _OWN: Final = "/proc/self/ns/net"
 _THREADS: Final = "/proc/thread-self/ns/net"
 _NAME: Final = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.:@+-]{0,127}")
@@ -192,7 +192,7 @@ def _open_namespace(path: str, identity: int) -> Entry:
     try:
         if os.fstat(descriptor).st_ino != identity:
             raise _UnusableError(f"{path} is being replaced")
-        if fcntl.ioctl(descriptor, _NS_GET_NSTYPE) != _CLONE_NEWNET:
+        if fcntl.ioctl(descriptor, _NS_GET_NSTYPE) != CLONE_NEWNET:
             raise _UnusableError(f"{path} is a namespace, but not a network namespace")
         return Entry(identity, in_own_thread(enter))
     except OSError as error:

@@ -10,15 +10,13 @@ import ctypes
 import os
 from collections.abc import Callable
 from errno import EINVAL, EPERM
-from typing import Final, TypeVar
+from typing import TypeVar
 
 from pyminuteman.capabilities import in_own_thread
 from pyminuteman.host.errors import HostSetupError
-from pyminuteman.libc import libc
+from pyminuteman.libc import CLONE_NEWNET, libc
 
 T = TypeVar("T")
-
-_CLONE_NEWNET: Final = 0x40000000  # linux/sched.h
 
 
 def in_namespace(netns: str | None, work: Callable[[], T]) -> T:
@@ -66,7 +64,7 @@ def enter_open(descriptor: int, netns: str) -> None:
     Raises:
         HostSetupError: It may not be entered, or is not a network namespace.
     """
-    if libc().setns(descriptor, _CLONE_NEWNET) != 0:  # os.setns came with Python 3.12
+    if libc().setns(descriptor, CLONE_NEWNET) != 0:  # os.setns came with Python 3.12
         raise refused(netns, ctypes.get_errno())
 
 

@@ -10,7 +10,7 @@ from typing import Final
 from pyminuteman.host.findings import Finding, Severity
 from pyminuteman.host.links import Links
 from pyminuteman.host.namespaces import in_namespace
-from pyminuteman.host.sysctls import kernel_version, read_of_devices, read_sysctl
+from pyminuteman.host.sysctls import REUSE_FIXED, kernel_version, read_of_devices, read_sysctl
 
 MTU_LEAST: Final = 1280
 """The IPv6 minimum (RFC 8200, section 5); it also fits gossip's 1,200-byte datagrams with headers."""
@@ -18,7 +18,6 @@ _SHOWN: Final = 3
 _MASK: Final = 7
 """The netmask's column in /proc/net/route."""
 _NO_GATEWAY: Final = "00000000"
-_REUSE_FIXED: Final = (5, 9)
 _WHY_BRIDGE: Final = (
     "with it, what passes between containers of one bridge goes through iptables as well: connections to a VIP within one bridge are then "
     "translated once on each way, and may break; Kubernetes and Docker's isolation want it to be 1"
@@ -70,7 +69,7 @@ def check_reverse_path(*, routed: bool, netns: str | None = None) -> Finding:
 
 def check_connection_reuse(netns: str | None = None) -> Finding | None:
     """Warn about ``conn_reuse_mode`` before Linux 5.9; None on newer kernels, where set-up handles it."""
-    if kernel_version() >= _REUSE_FIXED:
+    if kernel_version() >= REUSE_FIXED:
         return None
     value = read_sysctl("net.ipv4.vs.conn_reuse_mode", netns)
     fix = "a kernel from 5.9 on; until then set it to 0 where clients open many connections, and drain long"

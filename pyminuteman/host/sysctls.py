@@ -23,7 +23,7 @@ _VALUE_MAX: Final = 4096
 _SWAPPED: Final = str.maketrans("./", "/.")
 _ROUTE_OF_ROUTER: Final = 0x00010000 | 0x00040000
 """RTF_DEFAULT and RTF_ADDRCONF of linux/ipv6_route.h: a route from a router advertisement."""
-_REUSE_FIXED: Final = (5, 9)
+REUSE_FIXED: Final = (5, 9)
 """Linux 5.9: conn_reuse_mode=1 no longer delays a SYN by a second, nor sends it to a destination of weight 0."""
 
 
@@ -87,7 +87,7 @@ def settings(*, conntrack: bool = True, persistent: bool = True, forward: bool =
         ipv6: Whether there are IPv6 VIPs.
     """
     wanted = [*([_CONNTRACK] if conntrack else []), _EXPIRE_NODEST, *([_EXPIRE_TEMPLATE] if persistent else [])]
-    if kernel_version() >= _REUSE_FIXED:
+    if kernel_version() >= REUSE_FIXED:
         wanted.append(_REUSE)
     severity = Severity.WARNING if forward else Severity.INFO
     wanted.append(Setting(_IP_FORWARD, "1", _FORWARD, severity, is_written=forward))

@@ -12,14 +12,12 @@ from collections.abc import Callable, Collection, Container, Iterator, Mapping
 from dataclasses import dataclass
 
 from pyminuteman.ipvs.destination import Destination
-from pyminuteman.ipvs.records import DESTINATION_KEY_SIZE, Entry, destination_keys, destination_rows
+from pyminuteman.ipvs.records import DESTINATION_KEY_SIZE, WEIGHT, WEIGHT_0, Entry, destination_keys, destination_rows
 from pyminuteman.ipvs.service import Protocol, ServiceKey
 from pyminuteman.ipvs.snapshot import Snapshot
 from pyminuteman.ipvs.weight_zero import can_hold_weight_0, service_to_hold
 
 _KEY = slice(DESTINATION_KEY_SIZE)
-_WEIGHT = slice(DESTINATION_KEY_SIZE, DESTINATION_KEY_SIZE + 4)
-_ZERO = bytes(4)
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,7 +78,7 @@ class Drain:
         """
         entries = dict(wanted.entries)
         leaving = list(self._leaving(current, entries))
-        done = finished([row_key for row_key, _, _, row in leaving if row[_WEIGHT] == _ZERO])
+        done = finished([row_key for row_key, _, _, row in leaving if row[WEIGHT] == WEIGHT_0])
         deadlines = self._deadlines_outside(only)
         waiting: list[tuple[ServiceKey, Destination, float]] = []
         held: dict[bytes, list[bytes]] = {}
@@ -90,7 +88,7 @@ class Drain:
                 continue
             deadlines[row_key] = deadline
             waiting.append((key, Destination.from_packed(row), deadline - now))
-            held.setdefault(row_key[0], []).append(row[: _WEIGHT.start] + _ZERO + row[_WEIGHT.stop :])
+            held.setdefault(row_key[0], []).append(row[: WEIGHT.start] + WEIGHT_0 + row[WEIGHT.stop :])
         for packed, rows in held.items():
             service, desired = entries.get(packed, (current.entries[packed][0], b""))
             entries[packed] = service_to_hold((service, b"".join(sorted([*destination_rows(desired), *rows]))))

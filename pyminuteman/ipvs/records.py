@@ -29,6 +29,9 @@ SERVICE_SIZE: Final = SERVICE.size
 DESTINATION_SIZE: Final = DESTINATION.size
 DESTINATION_KEY_SIZE: Final = 20
 OPERATION_SIZE: Final = OPERATION.size
+WEIGHT: Final = slice(DESTINATION_KEY_SIZE, DESTINATION_KEY_SIZE + 4)
+"""The weight in a destination's record."""
+WEIGHT_0: Final = bytes(4)
 NO_SERVICE: Final = 0xFFFFFFFF
 """The service index of an operation on the whole table."""
 

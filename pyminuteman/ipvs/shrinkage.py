@@ -10,7 +10,7 @@ from collections.abc import Callable, Collection, Mapping
 from hashlib import blake2b
 from typing import NamedTuple
 
-from pyminuteman.ipvs.records import DESTINATION_KEY_SIZE, DESTINATION_SIZE, Entry, destination_rows
+from pyminuteman.ipvs.records import DESTINATION_KEY_SIZE, DESTINATION_SIZE, WEIGHT, WEIGHT_0, Entry, destination_rows
 from pyminuteman.ipvs.scope import Scope
 from pyminuteman.ipvs.service import ServiceKey
 from pyminuteman.ipvs.snapshot import Snapshot
@@ -18,9 +18,6 @@ from pyminuteman.strings import counted
 
 KnownOut = Callable[[bytes], Collection[bytes]]
 """Maps a packed service key to the packed keys of its destinations that are known to be out of service."""
-
-_WEIGHT = slice(DESTINATION_KEY_SIZE, DESTINATION_KEY_SIZE + 4)
-_ZERO = bytes(4)
 
 
 class Shrinkage(NamedTuple):
@@ -74,7 +71,7 @@ def shrinkage(current: Snapshot, wanted: Snapshot, scope: Scope, known_out: Know
             if before > after:
                 out = known_out(packed)
                 before = sum(
-                    row[_WEIGHT] != _ZERO and row[:DESTINATION_KEY_SIZE] not in out for row in destination_rows(entry[1])
+                    row[WEIGHT] != WEIGHT_0 and row[:DESTINATION_KEY_SIZE] not in out for row in destination_rows(entry[1])
                 )
             present += before
             if before > after:
@@ -90,12 +87,12 @@ def sparing(loss: Shrinkage, current: Snapshot, wanted: Snapshot, known_out: Kno
         entry = current.entries[key.packed]
         service, rows = wanted.entries.get(key.packed, (entry[0], b""))
         out = known_out(key.packed)
-        kept = {row[:DESTINATION_KEY_SIZE]: row for row in destination_rows(entry[1]) if row[_WEIGHT] != _ZERO}
+        kept = {row[:DESTINATION_KEY_SIZE]: row for row in destination_rows(entry[1]) if row[WEIGHT] != WEIGHT_0}
         kept = {row_key: row for row_key, row in kept.items() if row_key not in out}
         kept |= {
             row[:DESTINATION_KEY_SIZE]: row
             for row in destination_rows(rows)
-            if row[_WEIGHT] != _ZERO or row[:DESTINATION_KEY_SIZE] not in kept
+            if row[WEIGHT] != WEIGHT_0 or row[:DESTINATION_KEY_SIZE] not in kept
         }
         spared[key.packed] = service, b"".join(sorted(kept.values()))
     return spared
@@ -104,6 +101,6 @@ def sparing(loss: Shrinkage, current: Snapshot, wanted: Snapshot, known_out: Kno
 def working(entry: Entry) -> int:
     """How many destinations of a service have a weight above 0."""
     rows = entry[1]
-    if 0 not in rows[_WEIGHT.start :: DESTINATION_SIZE]:  # fast path (4 times): no weight has a zero first byte
+    if 0 not in rows[WEIGHT.start :: DESTINATION_SIZE]:  # fast path (4 times): no weight has a zero first byte
         return len(rows) // DESTINATION_SIZE
-    return sum(row[_WEIGHT] != _ZERO for row in destination_rows(rows))
+    return sum(row[WEIGHT] != WEIGHT_0 for row in destination_rows(rows))

@@ -14,15 +14,16 @@ from __future__ import annotations
 
 from typing import Final
 
-from pyminuteman.ipvs.plan import Plan
+from pyminuteman.ipvs.plan import Plan, select
 from pyminuteman.ipvs.records import (
     COUNTED_SERVICE,
-    DESTINATION_KEY_SIZE,
     DESTINATION_SIZE,
     OPERATION,
     OPERATION_SIZE,
     SERVICE,
     SERVICE_KEY_SIZE,
+    WEIGHT,
+    WEIGHT_0,
     Command,
     Entry,
     destination_rows,
@@ -34,14 +35,12 @@ _SCHEDULER: Final = slice(SERVICE_KEY_SIZE, SERVICE_KEY_SIZE + 16)
 HASHING: Final = frozenset({"mh", "sh", "dh"})
 _HASHING: Final = {name.encode().ljust(16, b"\0") for name in HASHING}
 _DH: Final = b"dh".ljust(16, b"\0")
-_WEIGHT: Final = slice(DESTINATION_KEY_SIZE, DESTINATION_KEY_SIZE + 4)
-_ZERO: Final = bytes(4)
 
 
 def can_hold_weight_0(entry: Entry) -> bool:
     """Whether destinations of this service can stay at weight 0, keeping their connections."""
     service, destinations = entry
-    return service[_SCHEDULER] != _DH or all(row[_WEIGHT] == _ZERO for row in destination_rows(destinations))
+    return service[_SCHEDULER] != _DH or all(row[WEIGHT] == WEIGHT_0 for row in destination_rows(destinations))
 
 
 def service_to_hold(entry: Entry) -> Entry:
@@ -50,7 +49,7 @@ def service_to_hold(entry: Entry) -> Entry:
     if service[_SCHEDULER] not in _HASHING or not _has_weight_0(destinations):
         return entry
     if service[_SCHEDULER] == _DH:
-        return service, b"".join(row for row in destination_rows(destinations) if row[_WEIGHT] != _ZERO) or destinations
+        return service, b"".join(row for row in destination_rows(destinations) if row[WEIGHT] != WEIGHT_0) or destinations
     key, scheduler, engine, flags, timeout, netmask = SERVICE.unpack(service)
     return SERVICE.pack(key, scheduler, engine, flags | ServiceFlags.SH_FALLBACK, timeout, netmask), destinations
 
@@ -82,9 +81,8 @@ def in_safe_order(plan: Plan, current: Snapshot, target: Snapshot) -> Plan:
     if not first and not last:
         return plan
     moved = {*first, *last}
-    order = [*first, *(at for at in range(len(plan)) if at not in moved), *last]
-    return Plan(plan.services, b"".join(plan.operations[at * OPERATION_SIZE : (at + 1) * OPERATION_SIZE] for at in order))
+    return select(plan, [*first, *(at for at in range(len(plan)) if at not in moved), *last])
 
 
 def _has_weight_0(destinations: bytes) -> bool:
-    return 0 in memoryview(destinations).cast("I")[_WEIGHT.start // 4 :: DESTINATION_SIZE // 4]
+    return 0 in memoryview(destinations).cast("I")[WEIGHT.start // 4 :: DESTINATION_SIZE // 4]

@@ -243,7 +243,7 @@ def cut(whole: LogPart, part_bytes: int) -> Iterator[LogPart]:
     """Split into parts of about ``part_bytes`` of keys and values (more if a single value is larger)."""
     low, begin, size = whole.low, 0, 0
     for end, change in enumerate(whole.changes, start=1):
-        size += len(change.key) + len(change.value or b"") + 8
+        size += change.size
         if size >= part_bytes and end < len(whole.changes):
             yield replace(whole, low=low, high=change.version, changes=whole.changes[begin:end])
             low, begin, size = change.version, end, 0

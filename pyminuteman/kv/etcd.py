@@ -38,8 +38,8 @@ from pyminuteman.kv.errors import RemoteStoreError, StoreClosed, StoreUnavailabl
 from pyminuteman.kv.etcd_index import StoreIndex, StoreKeys
 from pyminuteman.kv.etcd_session import EtcdSession
 from pyminuteman.kv.etcd_values import changed, decode_value, encode_value
-from pyminuteman.kv.operations import Operation, SharedKey, SharedValue, check_bytes, check_key, check_operation
-from pyminuteman.kv.store import Changes, Entry, StoreLimits
+from pyminuteman.kv.operations import Operation, SharedKey, SharedValue, check_key, check_operation
+from pyminuteman.kv.store import Changes, Entry, StoreLimits, check_own_changes
 from pyminuteman.kv.watches import Watches
 from pyminuteman.nurseries import open_background
 
@@ -167,22 +167,7 @@ class EtcdStore:
         More than 127 changes, or a megabyte, take several transactions. If one fails, the earlier ones stay committed.
         """
         self._must_be_open()
-        for key, value in changes.items():
-            check_key(key)
-            if value is not None:
-                check_bytes("a value", value)
-                if len(value) > self._limits.value_max_bytes:
-                    raise ValueTooLarge(f"{key}: {len(value)} bytes; a value has at most {self._limits.value_max_bytes}")
-        entries = self._session.entries
-        more = sum(
-            (value is not None) - (key in entries) for key, value in changes.items() if (value is not None) != (key in entries)
-        )
-        if more > 0 and len(entries) + more > self._limits.own_keys_max:
-            raise TooManyKeys(f"{len(entries) + more} own entries; a node has at most {self._limits.own_keys_max}")
-        if more > 0 and self._index.entries_count + more > self._limits.entries_max:
-            raise TooManyKeys(
-                f"{self._index.entries_count + more} entries of all nodes; there are at most {self._limits.entries_max}"
-            )
+        check_own_changes(changes, self._session.entries, self._index.entries_count, self._limits)
         await self._session.change_own(changes)
 
     async def update(self, key: SharedKey, *operations: Operation) -> SharedValue | None:
@@ -208,7 +193,7 @@ class EtcdStore:
             return encoded
 
         if not await self._session.change_shared(raw, partial(self._mirror.contents.get, raw), make):
-            raise StoreUnavailable(f"nothing was changed: others changed {key} again and again before we could")
+            raise StoreUnavailable(f"nothing was changed: every attempt to update {key} conflicted with another writer")
         return after
 
     async def leave(self) -> None:

@@ -27,6 +27,11 @@ class Change(NamedTuple):
     key: str
     value: bytes | None
 
+    @property
+    def size(self) -> int:
+        """About how many bytes it takes on the wire."""
+        return len(self.key) + len(self.value or b"") + 8
+
 
 @dataclass(frozen=True, slots=True)
 class LogPart:

@@ -18,14 +18,13 @@ from typing import Final
 from pyminuteman.addresses import NodeId
 from pyminuteman.kv.crdt import State
 from pyminuteman.kv.entries import Log, cut
-from pyminuteman.kv.errors import TooManyKeys, ValueTooLarge
 from pyminuteman.kv.messages import LogPart, Message, States
-from pyminuteman.kv.operations import Operation, SharedKey, SharedValue, check_bytes, check_key, check_operation
+from pyminuteman.kv.operations import Operation, SharedKey, SharedValue, check_key, check_operation
 from pyminuteman.kv.owner_liveness import OwnerLiveness, Presence
 from pyminuteman.kv.owners import OwnerTable
 from pyminuteman.kv.replication import PART_BYTES, READY, Broadcast, Output, Replication, SendTo
 from pyminuteman.kv.shared import SharedTable
-from pyminuteman.kv.store import StoreLimits
+from pyminuteman.kv.store import StoreLimits, check_own_changes
 from pyminuteman.kv.versions import Actor
 from pyminuteman.membership.effects import (
     EpochTaken,
@@ -195,20 +194,7 @@ class Replica:
 
     def change_own(self, changes: Mapping[str, bytes | None]) -> list[Output]:
         """Put or delete own entries atomically. Raises as :meth:`pyminuteman.kv.store.Store.change_own` does."""
-        limits = self.limits
-        held = self._log.entries
-        more = 0
-        for key, value in changes.items():
-            check_key(key)
-            if value is not None:
-                check_bytes(f"the value of {key}", value)
-                if len(value) > limits.value_max_bytes:
-                    raise ValueTooLarge(f"{key}: {len(value)} bytes; the limit is {limits.value_max_bytes}")
-            more += (value is not None and key not in held) - (value is None and key in held)
-        if more > 0 and len(held) + more > limits.own_keys_max:
-            raise TooManyKeys(f"this node would have {len(held) + more} keys; the limit is {limits.own_keys_max}")
-        if more > 0 and self.owners.count + more > limits.entries_max:
-            raise TooManyKeys(f"there would be {self.owners.count + more} entries in all; the limit is {limits.entries_max}")
+        check_own_changes(changes, self._log.entries, self.owners.count, self.limits)
         part = self.owners.write(self._log, changes.items())
         if part is None:
             return []

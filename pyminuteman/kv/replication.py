@@ -197,4 +197,4 @@ class Replication:
 
 
 def _size(part: LogPart) -> int:
-    return sum(len(change.key) + len(change.value or b"") + 8 for change in part.changes)
+    return sum(change.size for change in part.changes)

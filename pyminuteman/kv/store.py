@@ -15,14 +15,15 @@ Keys are 1 to 255 bytes of printable text, as in ``vips/tcp:11.0.0.1:80``; prefi
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Collection, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, fields
 from typing import Final, NamedTuple, Protocol
 
 from pyminuteman.addresses import NodeId
 from pyminuteman.errors import ConfigurationError
-from pyminuteman.kv.operations import Operation, SharedKey, SharedValue
+from pyminuteman.kv.errors import TooManyKeys, ValueTooLarge
+from pyminuteman.kv.operations import Operation, SharedKey, SharedValue, check_bytes, check_key
 
 NOT_COMPARED: Final = "not yet compared with a neighbour"
 NO_NEIGHBOUR: Final = "no neighbour is reachable"
@@ -95,6 +96,22 @@ RANGES: Final[dict[str, tuple[int, int]]] = {
     "watch_keys_max": (1, 1_000_000),
 }
 """Inclusive range of each limit."""
+
+
+def check_own_changes(changes: Mapping[str, bytes | None], own: Collection[str], total: int, limits: StoreLimits) -> None:
+    """Raise as :meth:`Store.change_own` does, for a node with the keys ``own`` in a store of ``total`` entries."""
+    more = 0
+    for key, value in changes.items():
+        check_key(key)
+        if value is not None:
+            check_bytes(f"the value of {key}", value)
+            if len(value) > limits.value_max_bytes:
+                raise ValueTooLarge(f"{key}: {len(value)} bytes; the limit is {limits.value_max_bytes}")
+        more += (value is not None) - (key in own)
+    if more > 0 and len(own) + more > limits.own_keys_max:
+        raise TooManyKeys(f"this node would have {len(own) + more} keys; the limit is {limits.own_keys_max}")
+    if more > 0 and total + more > limits.entries_max:
+        raise TooManyKeys(f"there would be {total + more} entries in all; the limit is {limits.entries_max}")
 
 
 class Store(Protocol):

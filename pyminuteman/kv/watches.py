@@ -82,10 +82,6 @@ class Watches:
         for watch in self._open:
             self.overflows += watch.put(own, shared)
 
-    def put_everything(self) -> None:
-        for watch in self._open:
-            watch.put_everything()
-
     def end(self) -> None:
         """End all watches once their pending changes have been read."""
         self._ended = True

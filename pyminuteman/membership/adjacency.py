@@ -21,7 +21,7 @@ from pyminuteman.addresses import NodeId
 from pyminuteman.membership.config import MembershipConfig
 from pyminuteman.membership.errors import RemoteProtocolError
 from pyminuteman.membership.messages import TableDigest, TableSummary
-from pyminuteman.membership.records import EncodedRecord, Record, Version
+from pyminuteman.membership.records import EncodedRecord, Record, Version, bucket_of
 
 _HASH_MASK: Final = 0xFFFF_FFFF
 _BUCKETS_MIN: Final = 16
@@ -238,7 +238,7 @@ class AdjacencyTable:
 
     def digest_around(self, node: NodeId) -> TableDigest:
         count = bucket_count_for(len(self._included))
-        bucket = _bucket(node, count)
+        bucket = bucket_of(node, count)
         return TableDigest(count, (bucket,), tuple(self._versions(count, [bucket])))
 
     def compare(self, digest: TableDigest) -> tuple[list[NodeId], list[EncodedRecord]]:
@@ -263,16 +263,12 @@ class AdjacencyTable:
     def _bucket_sums(self, count: int) -> list[int]:
         sums = [0] * count
         for node, value in self._included.items():
-            sums[_bucket(node, count)] += value
+            sums[bucket_of(node, count)] += value
         return sums
 
     def _versions(self, count: int, buckets: Iterable[int]) -> Iterator[Version]:
         wanted = frozenset(buckets)
         for node in self._included:
-            if _bucket(node, count) in wanted:
+            if bucket_of(node, count) in wanted:
                 encoded = self._entries[node].encoded
                 yield Version(node, encoded.epoch, encoded.version)
-
-
-def _bucket(node: NodeId, count: int) -> int:
-    return (node[0] << 8 | node[1]) * count >> 16

@@ -106,7 +106,7 @@ class MembershipConfig:
     repair_after_seconds: float = 0.3
     """How long a neighbour's table must differ from ours before the two are compared; four times that before they are again."""
     multicast_announce_seconds: float = 0.03
-    """How long ids of multicast packets wait to be announced to the neighbours they were not sent to."""
+    """How long ids of multicast packets wait to be announced to neighbours that are not known to have them."""
     multicast_request_seconds: float = 0.06
     """How long an announced packet may take by the tree before it is asked for."""
     multicast_keep_seconds: float = 30.0
@@ -169,7 +169,7 @@ class MembershipConfig:
 
     @classmethod
     def local(cls) -> Self:
-        """Many nodes on one machine, for trying things out: half the traffic of :meth:`lan`, and longer timeouts for busy cores."""
+        """Many nodes on one machine, for trying things out: fewer heartbeats than :meth:`lan`, and longer timeouts for busy cores."""
         return cls(heartbeat_interval_seconds=0.3, timeout_min_seconds=0.15, down_after_seconds=1.0)
 
     @classmethod

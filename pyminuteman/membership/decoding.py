@@ -39,7 +39,15 @@ from pyminuteman.membership.messages import (
     TableSummary,
     Unicast,
 )
-from pyminuteman.membership.records import BODY_MAX_BYTES, VERSION_LAYOUT, EncodedRecord, Version, shared_id, unpack_endpoint
+from pyminuteman.membership.records import (
+    BODY_MAX_BYTES,
+    VERSION_LAYOUT,
+    EncodedRecord,
+    Version,
+    bucket_of,
+    shared_id,
+    unpack_endpoint,
+)
 from pyminuteman.packing import read_bytes, read_integer, read_list
 
 LIST_MAX: Final = 512
@@ -130,7 +138,7 @@ def _read_digest(fields: Fields) -> TableDigest:
     if count not in _BUCKET_COUNTS or any(bucket >= count for bucket in buckets) or len(set(buckets)) != len(buckets):
         raise ValueError("buckets of a digest")
     named = set(buckets)
-    if any(id_[0] * count >> 8 not in named for id_, _, _ in VERSION_LAYOUT.iter_unpack(packed)):
+    if any(bucket_of(id_, count) not in named for id_, _, _ in VERSION_LAYOUT.iter_unpack(packed)):
         raise ValueError("a version outside the digest's buckets")
     return TableDigest(
         count, tuple(buckets), tuple([Version(NodeId(id_), *rest) for id_, *rest in VERSION_LAYOUT.iter_unpack(packed)])

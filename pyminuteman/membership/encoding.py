@@ -35,7 +35,7 @@ from pyminuteman.membership.messages import (
     TableSummary,
     Unicast,
 )
-from pyminuteman.membership.records import VERSION_LAYOUT
+from pyminuteman.membership.records import VERSION_LAYOUT, bucket_of
 from pyminuteman.packing import packb
 
 _LIST_MAX: Final = 512  # the decoder's limit
@@ -154,7 +154,7 @@ class _Digest(NamedTuple):
 def _digest(message: TableDigest) -> _Digest:
     buckets: dict[int, list[bytes]] = {bucket: [] for bucket in message.buckets}
     for version in message.versions:
-        bucket = version.id[0] * message.bucket_count >> 8
+        bucket = bucket_of(version.id, message.bucket_count)
         if bucket not in buckets:
             raise LocalProtocolError(f"{version.id.short} is in none of the digest's buckets")
         buckets[bucket].append(VERSION_LAYOUT.pack(*version))

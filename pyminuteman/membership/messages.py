@@ -140,7 +140,7 @@ class Heartbeat:
     """A liveness signal that echoes the last one received (RFC 5880's asynchronous mode, with its echo folded in).
 
     Attributes:
-        number: Counts up by one a heartbeat on this link, modulo 65,536.
+        number: Counts up by one a heartbeat on this link, from 1 to 65,535 and then from 1 again.
         echo: The last ``number`` received from the other end; 0 when none.
         held_100us: How long ago that was, in units of 100 us; 65,535 when longer, and no round trip is measured then.
         table_hash: 32 bits over every reachable member's newest (epoch, version): equal tables have equal hashes.

@@ -134,7 +134,7 @@ class NodeLoop:
                 return taken
             match event:
                 case Payload():
-                    self._take(event)
+                    self._take(event.boot, event.plain, event.size)
                 case Silent():
                     self._perform(self.node.silent(event.node, event.reason, trio.current_time()))
                 case Differs():
@@ -143,23 +143,17 @@ class NodeLoop:
                     pass
         return _DATAGRAMS_PER_TURN
 
-    def _take(self, payload: Payload) -> None:
+    def _take(self, boot: bytes, plain: bytes, size: int, *, stream: bool = False) -> None:
         try:
-            sender, messages, unknown = unpack(payload.plain)
+            sender, messages, unknown = unpack(plain, stream=stream)
         except RemoteProtocolError:
             self._malformed += 1
             return
         self._unknown += unknown
-        self._handle(Received(payload.boot, sender, messages, payload.size))
+        self._handle(Received(boot, sender, messages, size))
 
     def _take_bulk(self, boot: bytes, plain: bytes) -> None:
-        try:
-            sender, messages, unknown = unpack(plain, stream=True)
-        except RemoteProtocolError:
-            self._malformed += 1
-            return
-        self._unknown += unknown
-        self._handle(Received(boot, sender, messages, len(plain)))
+        self._take(boot, plain, len(plain), stream=True)
         self.perform(())
 
     def _handle(self, received: Received) -> None:

@@ -3,15 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from typing import Final
 
 from pyminuteman.addresses import Address, Endpoint, NodeId, canonical_address
 from pyminuteman.arguments import check_list
 from pyminuteman.errors import ConfigurationError
-from pyminuteman.membership.records import NAME_MAX_BYTES, Record
-
-_TAGS_MAX: Final = 64
-_ADDRESSES_MAX: Final = 16
+from pyminuteman.membership.records import ADDRESSES_MAX, NAME_MAX_BYTES, TAGS_MAX, Record
 
 
 def own_record(
@@ -48,8 +44,8 @@ def checked_name(name: str) -> str:
 def checked_tags(tags: Mapping[str, str], max_bytes: int) -> tuple[tuple[str, str], ...]:
     """Return the tags sorted by name, or raise ConfigurationError."""
     pairs = tuple(sorted(tags.items()))
-    if len(pairs) > _TAGS_MAX:
-        raise ConfigurationError(None, "tags", f"{len(pairs)} of them, and at most {_TAGS_MAX} are allowed")
+    if len(pairs) > TAGS_MAX:
+        raise ConfigurationError(None, "tags", f"{len(pairs)} of them, and at most {TAGS_MAX} are allowed")
     if any(not key or not (key + value).isprintable() for key, value in pairs):
         raise ConfigurationError(None, "tags", "each is NAME=VALUE in printable text, and the name is not empty")
     size = sum(len(key.encode()) + len(value.encode()) for key, value in pairs)
@@ -65,6 +61,6 @@ def checked_addresses(addresses: Iterable[Address]) -> tuple[str, ...]:
         canonical = tuple(dict.fromkeys(canonical_address(address) for address in addresses))
     except ValueError as error:
         raise ConfigurationError(None, "addresses", str(error)) from None
-    if len(canonical) > _ADDRESSES_MAX:
-        raise ConfigurationError(None, "addresses", f"{len(canonical)} of them, and at most {_ADDRESSES_MAX} are allowed")
+    if len(canonical) > ADDRESSES_MAX:
+        raise ConfigurationError(None, "addresses", f"{len(canonical)} of them, and at most {ADDRESSES_MAX} are allowed")
     return canonical

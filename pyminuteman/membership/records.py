@@ -29,8 +29,8 @@ ACCUSED_MAX: Final = 16
 VERSION_LAYOUT: Final = Struct(">16sQQ")
 """The wire form of a :class:`Version`."""
 _NEIGHBOURS_MAX: Final = 64
-_ADDRESSES_MAX: Final = 16
-_TAGS_MAX: Final = 64
+ADDRESSES_MAX: Final = 16
+TAGS_MAX: Final = 64
 _KEYS_MAX: Final = 16
 _TEXT_MAX_BYTES: Final = 4096
 _MULTICAST_V4: Final = 224  # and what is above it: reserved, and broadcast
@@ -131,8 +131,8 @@ class Record:
         """
         for what, size, limit in (
             ("bytes of name", len(self.name.encode()), NAME_MAX_BYTES),
-            ("addresses", len(self.addresses), _ADDRESSES_MAX),
-            ("tags", len(self.tags), _TAGS_MAX),
+            ("addresses", len(self.addresses), ADDRESSES_MAX),
+            ("tags", len(self.tags), TAGS_MAX),
             ("neighbours", len(self.neighbours), _NEIGHBOURS_MAX),
             ("accused", len(self.accused), ACCUSED_MAX),
             ("keys", len(self.keys), _KEYS_MAX),
@@ -175,7 +175,7 @@ class Record:
         body = msgpack.unpackb(
             encoded.body,
             **MSGPACK_CAPS,
-            max_array_len=_TAGS_MAX + 1,
+            max_array_len=TAGS_MAX + 1,
             max_str_len=_TEXT_MAX_BYTES,
             max_bin_len=BODY_MAX_BYTES,
         )
@@ -184,7 +184,7 @@ class Record:
         name, endpoint, addresses, tags, state, neighbours, accused, keys, protocol = body[:_FIELDS_MIN]
         if not isinstance(name, str) or len(name.encode()) > NAME_MAX_BYTES or not name or _CONTROL.search(name):
             raise ValueError("name")
-        low, high, *_ = _items(protocol, _TAGS_MAX)
+        low, high, *_ = _items(protocol, TAGS_MAX)
         if not (type(low) is type(high) is int and 1 <= low <= high <= _PROTOCOL_MAX):  # type(), to exclude bool
             raise ValueError("protocol versions")
         if type(state) is not int:
@@ -197,8 +197,8 @@ class Record:
             version=encoded.version,
             name=name,
             endpoint=unpack_endpoint(endpoint),
-            addresses=tuple(_address(address) for address in _strings(addresses, _ADDRESSES_MAX)),
-            tags=tuple(_tag(*_strings(pair, 2)) for pair in _items(tags, _TAGS_MAX)),
+            addresses=tuple(_address(address) for address in _strings(addresses, ADDRESSES_MAX)),
+            tags=tuple(_tag(*_strings(pair, 2)) for pair in _items(tags, TAGS_MAX)),
             state=MemberState(state),
             neighbours=_ids(neighbours),
             accused=_versions(accused),
@@ -273,3 +273,8 @@ def _key(value: object) -> bytes:
     if not isinstance(value, bytes) or not 0 < len(value) <= NodeId.SIZE:
         raise ValueError("key id")
     return value
+
+
+def bucket_of(node: bytes, count: int) -> int:
+    """The bucket of a node id among ``count``, a power of two up to 256: its first bits."""
+    return node[0] * count >> 8

@@ -98,7 +98,7 @@ class ForgetDue:
 
 @dataclass(frozen=True, slots=True)
 class AnnounceDue:
-    """Announce multicast packets to the neighbours they were not sent to."""
+    """Announce multicast packets to the neighbours that are not known to have them."""
 
     again: bool
 

@@ -18,14 +18,14 @@ from typing import Final, Protocol
 import trio
 
 from pyminuteman import routes
-from pyminuteman.addresses import IPV4, IPV6, Endpoint, format_address, parse_address
+from pyminuteman.addresses import GOSSIP_PORT, IPV4, IPV6, WILDCARDS, Endpoint, format_address, parse_address
 from pyminuteman.arguments import check_kind
 from pyminuteman.errors import ConfigurationError
 from pyminuteman.membership.errors import HostNotReady
 from pyminuteman.membership.security.sealing import Buffer
 from pyminuteman.routes import is_loopback
 
-DEFAULT_PORT: Final = 61420
+DEFAULT_PORT: Final = GOSSIP_PORT
 """The default UDP and TCP port."""
 _RECEIVE_BUFFER_BYTES: Final = 1 << 20
 """SO_RCVBUF, which the kernel may cap. In a cluster of 1,000 a node gets some 60 datagrams a second, and the kernel counts
@@ -37,7 +37,6 @@ _BACKLOG: Final = 64
 _TARGETS_MAX: Final = 65536
 _ACCEPT_PAUSE_SECONDS: Final = 0.1
 _V4_MAPPED: Final = "::ffff:"
-_ANY: Final = frozenset({"0.0.0.0", "::"})  # noqa: S104 - compared with, not bound to
 
 
 @dataclass(slots=True)
@@ -155,7 +154,7 @@ class NetworkTransport:
             raise ConfigurationError(None, "dual_stack", f"requires a bind address of [::], not {bind.address}")
         if advertise is None:
             address = bind.address
-            if address in _ANY:
+            if address in WILDCARDS:
                 address = address_towards(contacts, self._family, dual=self._dual)
             advertise = Endpoint(address, 0)
         _usable(advertise.address, "advertise", any_address=False)
@@ -215,7 +214,7 @@ class NetworkTransport:
         target = self._targets.get(to) or self._target(to)
         sock = trio.socket.socket(self._family, socket.SOCK_STREAM)
         try:
-            if self._source not in _ANY:
+            if self._source not in WILDCARDS:
                 await sock.bind((self._source, 0))
             await sock.connect(target)
         except BaseException:
@@ -300,7 +299,7 @@ def _usable(address: str, key: str, *, any_address: bool) -> int:
         )
     if packed[0] >= 0xE0 if family == IPV4 else packed[0] == 0xFF:  # noqa: PLR2004 - 224.0.0.0/3 and ff00::/8
         raise ConfigurationError(None, key, f"{address} is not a unicast address")
-    if not any_address and format_address(packed) in _ANY:
+    if not any_address and format_address(packed) in WILDCARDS:
         raise ConfigurationError(None, key, f"{address} means every address, which cannot be sent to: use one of this machine")
     return family
 

@@ -125,7 +125,7 @@ class Membership:
         )
 
     def members(self) -> dict[NodeId, Member]:
-        """Every member that is known, by id; ``since`` is in seconds of :func:`trio.current_time`."""
+        """Every other member that has been seen alive, by id; ``since`` is in seconds of :func:`trio.current_time`."""
         return self._node.members()
 
     def route_to(self, node: NodeId) -> tuple[NodeId, ...] | None:

@@ -6,11 +6,12 @@ in its :class:`SourceStatus`.
 
 from __future__ import annotations
 
+import json
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from dataclasses import dataclass, field
 from random import Random
-from typing import Final, NoReturn, Protocol, Self
+from typing import Any, Final, NoReturn, Protocol, Self
 
 import trio
 
@@ -20,6 +21,8 @@ from pyminuteman.nurseries import open_background
 from pyminuteman.sources.backoff import Backoff
 from pyminuteman.vips.model import VIP, VIPKey
 
+_IN_THREAD_BYTES: Final = 256 << 10
+"""JSON that takes more than some milliseconds is parsed in a thread, so that health checks and gossip go on."""
 RETRY_AFTER_MAX_SECONDS: Final = 600.0
 """Upper limit on a server's ``Retry-After``."""
 
@@ -28,7 +31,7 @@ class SourceError(MinutemanError):
     """A source is unreadable or its data is invalid. Its last good state stays in effect."""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, order=True)
 class SourceProblem:
     """An item that was skipped; the rest of the state still applies.
 
@@ -69,7 +72,7 @@ class SourceState:
         reason = "it is described twice; the first description is used"
         all_problems += [SourceProblem(str(vip.key), reason) for vip in vips if kept.setdefault(vip.key, vip) is not vip]
         ordered = sorted(kept.values(), key=lambda vip: vip.key.sort_key)
-        problems = tuple(sorted(all_problems, key=lambda problem: (problem.where, problem.reason)))
+        problems = tuple(sorted(all_problems))
         return cls(tuple(ordered), problems, frozenset(unknown) - kept.keys())
 
     @classmethod
@@ -222,10 +225,24 @@ async def poll(
         except MinutemanError as error:
             counters["failures"] += 1
             status.failed(trio.current_time(), str(error))
-            retry_after = min(getattr(error, "retry_after_seconds", None) or 0.0, RETRY_AFTER_MAX_SECONDS)
-            wait = max(retry_after, backoff.wait_seconds(status.failures, random))
+            wait = max(retry_after(error), backoff.wait_seconds(status.failures, random))
         else:
             status.good(trio.current_time())
             counters["states"] += state is not None and latest.put(state)
             wait = interval_seconds * random.uniform(0.9, 1.0)
         await trio.sleep(wait)
+
+
+def retry_after(error: MinutemanError) -> float:
+    """The pause in seconds that a server asked for with this error; 0 for none."""
+    return min(getattr(error, "retry_after_seconds", None) or 0.0, RETRY_AFTER_MAX_SECONDS)
+
+
+async def parse_json(body: bytes, where: str) -> Any:
+    """Parse JSON, in a thread if it is large; raise SourceError if it is invalid."""
+    try:
+        if len(body) > _IN_THREAD_BYTES:
+            return await trio.to_thread.run_sync(json.loads, body)
+        return json.loads(body)
+    except (ValueError, RecursionError) as error:
+        raise SourceError(f"{where}: the answer is not JSON: {error}") from None

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from hashlib import blake2b
@@ -14,12 +13,11 @@ import trio
 from pyminuteman.errors import MinutemanError
 from pyminuteman.http_client import HttpClient, HttpError, without_secrets
 from pyminuteman.sources.backoff import Backoff
-from pyminuteman.sources.base import SourceError, SourceStatus
+from pyminuteman.sources.base import SourceStatus, parse_json
 from pyminuteman.sources.consul_answers import QueryIndex
 from pyminuteman.sources.consul_options import ConsulOptions
 
 _BODY_MAX_BYTES: Final = 64 << 20
-_READ_IN_PLACE_MAX_BYTES: Final = 1 << 16
 _POLL_SECONDS: Final = 1.0
 """Polling interval when Consul returns no index, so that queries cannot block."""
 
@@ -99,7 +97,7 @@ class Queries:
                 if is_trusted and digest == last_digest:
                     counters["unchanged"] += 1
                 elif is_trusted:
-                    is_trusted = take(await _parse(answer.body), answer.is_whole)
+                    is_trusted = take(await parse_json(answer.body, "Consul"), answer.is_whole)
                     last_digest = digest if is_trusted else last_digest
             except MinutemanError as error:
                 cursor.reset()
@@ -139,12 +137,3 @@ class Queries:
                 is_streamed = cursor.index and headers.get("x-consul-query-backend") == "streaming"
                 return Answer(body, headers.get("x-consul-index"), None if is_streamed and is_whole else is_whole)
         raise HttpError(f"{without_secrets(self._client.base_url + request.path)}: no complete answer in time")
-
-
-async def _parse(body: bytes) -> object:
-    try:
-        if len(body) <= _READ_IN_PLACE_MAX_BYTES:
-            return json.loads(body)
-        return await trio.to_thread.run_sync(json.loads, body)
-    except (ValueError, RecursionError) as error:
-        raise SourceError(f"the answer is not JSON: {error}") from None

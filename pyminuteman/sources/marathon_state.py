@@ -34,6 +34,7 @@ from pyminuteman.sources.mesos_tasks import (
     TaskPhase,
     TaskPort,
     resolve,
+    runtime_of,
     task_phase,
 )
 from pyminuteman.verdict import Verdict
@@ -249,10 +250,7 @@ def _app(row: Mapping[str, Any], reader: LabelReader) -> _App:
         discovery = table(table(row.get("ipAddress")).get("discovery"))
         ports += _ports(rows(discovery.get("ports")), "number", problems, reader, on_host=lambda _: False)
     of_app = reader.of_task(labels(row.get("labels")))
-    try:
-        runtime = Runtime(text(container.get("type")).lower())
-    except ValueError:
-        runtime = Runtime.UNKNOWN
+    runtime = runtime_of(container)
     checks = _checks(row.get("healthChecks"))
     return _App(
         text(row.get("id")),

@@ -21,10 +21,10 @@ import trio
 from pyminuteman.errors import MinutemanError
 from pyminuteman.http_client import HttpResponse
 from pyminuteman.sources.backoff import Backoff
-from pyminuteman.sources.base import LatestState, SourceError, SourceState, poll
+from pyminuteman.sources.base import LatestState, SourceError, SourceState, parse_json, poll
 from pyminuteman.sources.mesos_lookup import HostAddresses
 from pyminuteman.sources.mesos_outage import withdraw_when_silent
-from pyminuteman.sources.mesos_servers import Servers, parse_json
+from pyminuteman.sources.mesos_servers import Servers
 from pyminuteman.sources.mesos_source import TaskSource, TaskSourceOptions, shared_options
 from pyminuteman.sources.mesos_state import MesosState, Readiness
 from pyminuteman.sources.mesos_tasks import Task

@@ -6,7 +6,6 @@ anywhere. Other redirects are reported, since they suggest that the configuratio
 
 from __future__ import annotations
 
-import json
 from collections.abc import AsyncIterator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from typing import Any, Final, Self
@@ -17,13 +16,11 @@ import trio
 from pyminuteman.addresses import format_endpoint
 from pyminuteman.errors import ConfigurationError
 from pyminuteman.http_client import HttpClient, HttpError, HttpOptions, HttpResponse, without_secrets
-from pyminuteman.sources.base import SourceError
+from pyminuteman.sources.base import SourceError, parse_json
 
 _REDIRECTS: Final = frozenset({301, 302, 303, 307, 308})
 _SHOWN: Final = 100
 _DEFAULT_PORTS: Final = {"http": 80, "https": 443}
-_IN_THREAD_BYTES: Final = 256 << 10
-"""JSON that takes more than some milliseconds is parsed in a thread, so that health checks and gossip go on."""
 
 
 class Servers:
@@ -119,13 +116,3 @@ def _place(url: str, base: str) -> tuple[str, int]:
         parts = urlsplit(base)  # a path: the same server
     scheme = parts.scheme or urlsplit(base).scheme
     return parts.hostname or "", parts.port or _DEFAULT_PORTS.get(scheme, 0)
-
-
-async def parse_json(body: bytes, where: str) -> Any:
-    """Parse JSON, in a thread if it is large; raise SourceError if it is invalid."""
-    try:
-        if len(body) > _IN_THREAD_BYTES:
-            return await trio.to_thread.run_sync(json.loads, body)
-        return json.loads(body)
-    except (ValueError, RecursionError) as error:
-        raise SourceError(f"{where}: the answer is not JSON: {error}") from None

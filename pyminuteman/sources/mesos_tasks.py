@@ -178,7 +178,7 @@ def describe(
         return None
     discovery = table(task.get("discovery"))
     container = table(task.get("container"))
-    runtime = _runtime(container)
+    runtime = runtime_of(container)
     networks = rows(container.get("network_infos"))
     docker = table(container.get("docker"))
     name = text(discovery.get("name")) or text(task.get("name"))
@@ -217,7 +217,8 @@ def _first_result_seconds(check: Mapping[str, Any]) -> float:
     return max(delay, grace) + interval + timeout
 
 
-def _runtime(container: Mapping[str, Any]) -> Runtime:
+def runtime_of(container: Mapping[str, Any]) -> Runtime:
+    """The runtime that a ``container`` object names."""
     try:
         return Runtime(text(container.get("type")).lower())
     except ValueError:

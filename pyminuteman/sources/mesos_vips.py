@@ -65,7 +65,7 @@ def vips_of(tasks: Iterable[Task], *, ipv6: bool = True, settings: VIPSettings |
             claims.add(task)
     vips = claims.settle(settings or VIPSettings())
     unknown = frozenset(claims.unknown) - {vip.key for vip in vips}
-    return TaskVIPs(vips, _in_order(claims.problems), _in_order(claims.warnings), unknown)
+    return TaskVIPs(vips, tuple(sorted(claims.problems)), tuple(sorted(claims.warnings)), unknown)
 
 
 class _UnknownPlaceError(InvalidVIPError):
@@ -124,10 +124,6 @@ class _Claims:
 def _key(label: LabelVIP, protocol: Protocol, framework: str) -> VIPKey:
     """Return the VIP's key; raise InvalidVIPError if it is invalid, or the framework is not a valid principal."""
     return VIP(label.key(protocol, framework), principal=framework).key
-
-
-def _in_order(problems: set[SourceProblem]) -> tuple[SourceProblem, ...]:
-    return tuple(sorted(problems, key=lambda problem: (problem.where, problem.reason)))
 
 
 def _backends(task: Task, entry: TaskPort, label: LabelVIP, *, ipv6: bool) -> list[Backend]:

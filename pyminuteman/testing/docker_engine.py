@@ -184,7 +184,7 @@ def _namespaces(directory: Path, netns: str | None) -> Iterator[None]:
         assert holder.stdout is not None
         try:
             if not holder.stdout.readline():  # without a /run of its own it would take another engine's place
-                raise DockerError("there can be no namespaces for it here")
+                raise DockerError("cannot create namespaces for dockerd")
             (directory / "net").symlink_to(netns or f"/proc/{holder.pid}/ns/net")
             (directory / "mnt").symlink_to(f"/proc/{holder.pid}/ns/mnt")
             (directory / "pid").symlink_to(f"/proc/{holder.pid}/ns/pid_for_children")

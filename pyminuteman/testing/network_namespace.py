@@ -15,9 +15,8 @@ import subprocess
 import sys
 import threading
 
-from pyminuteman.libc import errno_error, libc
+from pyminuteman.libc import CLONE_NEWNET, errno_error, libc
 
-_CLONE_NEWNET = 0x40000000  # <linux/sched.h>
 _TRIO_THREAD = "Trio thread"  # how the names of trio's threads begin
 _MOVE_SECONDS = 10.0
 _SIOCSIFFLAGS = 0x8914  # <linux/sockios.h>
@@ -38,7 +37,7 @@ def fresh_network_namespace() -> None:
         PermissionError: the process has no CAP_SYS_ADMIN.
         OSError: the kernel has no network namespaces, or refused another one.
     """
-    if libc().unshare(_CLONE_NEWNET) != 0:
+    if libc().unshare(CLONE_NEWNET) != 0:
         raise errno_error("unshare(CLONE_NEWNET)")
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as any_socket:
         fcntl.ioctl(any_socket, _SIOCSIFFLAGS, struct.pack("16sh22x", b"lo", _IFF_UP))
@@ -65,7 +64,7 @@ def bring_idle_threads() -> None:
     errors: list[OSError] = []
 
     def move() -> None:
-        if libc().setns(here, _CLONE_NEWNET) != 0:
+        if libc().setns(here, CLONE_NEWNET) != 0:
             errors.append(errno_error("setns"))
         barrier.wait(_MOVE_SECONDS)
 

@@ -16,11 +16,10 @@ import subprocess
 import time
 from collections.abc import Iterable, Iterator
 
-from pyminuteman.libc import errno_error, libc
+from pyminuteman.libc import CLONE_NEWNET, errno_error, libc
 
 PATH = f"{os.environ.get('PATH', '')}:/usr/sbin:/sbin"  # where iproute2 is, also for those who have become root by `su`
 
-_CLONE_NEWNET = 0x40000000  # <linux/sched.h>
 _NETNS = pathlib.Path("/run/netns")  # where iproute2 keeps the named ones
 _NAME = re.compile(r"(?P<stem>minuteman-(?P<owner>\d+)-(?P<start>\d+)-\d+)-\w+")
 _COMMAND_TIMEOUT_SECONDS = 60.0
@@ -80,7 +79,7 @@ def thread_inside(name: str) -> Iterator[None]:
     """Enter a named namespace temporarily. Sockets and processes created inside stay there."""
 
     def enter(descriptor: int) -> None:
-        if libc().setns(descriptor, _CLONE_NEWNET) != 0:
+        if libc().setns(descriptor, CLONE_NEWNET) != 0:
             raise errno_error(f"setns({name})")
 
     with contextlib.ExitStack() as stack:

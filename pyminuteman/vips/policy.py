@@ -100,8 +100,8 @@ class Rule:
     ports: tuple[tuple[int, int], ...] = setting(((1, _PORT_MAX),), many(port_range))
     """Ports of VIPs, such as ``"80"`` and ``"8000-8999"``."""
     backend_networks: Networks = setting(_NOWHERE, _NETWORKS)
-    """Where backends may be, besides at addresses that the source vouches for. For a source that people write, and that the rule
-    names, nowhere else."""
+    """Networks that backends may be in, besides the addresses that the source vouches for. If the rule names a source that
+    operators write, such as a file, its backends may be in these networks only."""
 
     def __post_init__(self) -> None:
         for low, high in self.ports:

@@ -157,7 +157,7 @@ def test_keys_are_read_again_and_rotated(start: Start, tmp_path: Path) -> None:
     newer = Key.generate()
     change([new, newer])
     change_one(one, [newer])  # too early: the other one still seals with the key that is gone from the file
-    wait_talk(one, f"{new} is not in the file, but others still seal with it")
+    wait_talk(one, f"{new} is not in the file, but is kept while other nodes use it")
     one.wait_members(2)
     change_one(two, [newer])
     change_one(one, [newer])

@@ -312,7 +312,7 @@ def test_valid_entries_apply_beside_invalid_ones(vips: Vips) -> None:
         "-a -t 11.0.0.3:80 -r 10.0.0.5:8083 -m -w 7",
         "-e -t 11.0.0.1:80 -r 10.0.0.5:8081 -m -w 0",
     ]
-    assert "may be wanted, and stays as it is: tcp 11.0.0.2:80\n" in applied.stderr
+    assert "kept, since a source may still want it: tcp 11.0.0.2:80\n" in applied.stderr
     many = [f"11.0.1.{n}:80" for n in range(1, 13)]
     vips.cli.load("".join(f"-A -t {place} -s rr\n" for place in many))
     assert f"{many[8]} and 3 more\n" in vips("apply", "--scope", "everything", web=text, expect=4).stderr

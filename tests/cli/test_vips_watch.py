@@ -194,7 +194,7 @@ async def test_nothing_is_applied_before_every_source_is_complete(setting: Setti
         assert setting.rules == before
         two.say(vip(API, 1, 2, 3))
         await setting.becomes(*rows(WEB, 1, 2), *rows(API, 1, 2, 3))
-        await setting.said("two: is read again")
+        await setting.said("two: has recovered")
 
 
 @pytest.mark.trio

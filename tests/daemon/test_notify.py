@@ -119,7 +119,6 @@ async def test_without_a_manager_nothing_happens_and_nothing_fails(address: str)
     notifier = Notifier(address, watchdog_seconds=0.01)
     notifier.ready("up")
     notifier.reloading()
-    notifier.beat()
     notifier.stopping()
     with trio.move_on_after(0.05):
         await notifier.keep()
@@ -163,22 +162,6 @@ async def test_a_loop_that_does_not_turn_does_not_beat(manager: Manager, notifie
         with trio.fail_after(5):
             while not manager.heard():  # noqa: ASYNC110 - nobody tells
                 await trio.sleep(0.01)
-        nursery.cancel_scope.cancel()
-
-
-@pytest.mark.trio
-async def test_a_stuck_daemon_stops_watchdog_pings_and_reports_why(manager: Manager, notifier: Notifier) -> None:
-    reason = ["the kernel has not answered for 90 s"]
-    notifier.status("3 services")
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(notifier.keep, lambda: reason[0])
-        await trio.sleep(0.3)
-        assert manager.heard() == [{"STATUS": "3 services"}, {"STATUS": f"stuck: {reason[0]}"}]
-        reason[0] = ""
-        with trio.fail_after(5):
-            while not (again := manager.heard()):  # noqa: ASYNC110 - nobody tells
-                await trio.sleep(0.01)
-        assert again[0] == {"STATUS": "3 services", "WATCHDOG": "1"}
         nursery.cancel_scope.cancel()
 
 

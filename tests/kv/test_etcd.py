@@ -317,7 +317,7 @@ async def test_endless_update_conflicts_raise(monkeypatch: pytest.MonkeyPatch) -
             return False, None
 
         monkeypatch.setattr(store._session, "_commit", commit)
-        with pytest.raises(StoreUnavailable, match="others changed counter:c again and again"):
+        with pytest.raises(StoreUnavailable, match="every attempt to update counter:c conflicted with another writer"):
             await store.update(COUNTER, Add(1))
         assert store.metrics()["store_etcd_conflicts_total"] == 20
 

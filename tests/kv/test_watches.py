@@ -42,7 +42,7 @@ async def test_a_reader_waits_for_what_concerns_it() -> None:
         watches.put({"a1"}, ())
         watches.put({"a2"}, ())
         await trio.testing.wait_all_tasks_blocked()
-        watches.put_everything()
+        watches.put({f"a{number}" for number in range(11)}, ())  # one more than is kept
         watches.put({"a3"}, ())
         watches.end()
     assert got[1:] == [Changes(frozenset({"a1", "a2"})), Changes(everything=True)]

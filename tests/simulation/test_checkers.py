@@ -277,7 +277,7 @@ WRONG: list[tuple[type[ToyCore], tuple[tuple[Operation, ...], ...], str]] = [
     (DeliveredTwice, ((Multicast(0.0, 0, 1, 10),),), "got packet 1 twice"),
     (NotDelivered, ((Multicast(2.0, 0, 1, 10),),), "did not get packet 1, sent by n01"),
     (PacketsOfNobody, ((Multicast(0.0, 0, 1, 10),),), "got a packet that nobody sent"),
-    (Restless, (), "was as it should be, but then n01 reported MemberUp"),
+    (Restless, (), "converged, but then n01 reported MemberUp"),
     (Breaks, (), "raised ZeroDivisionError"),
 ]
 

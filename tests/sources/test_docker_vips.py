@@ -170,7 +170,7 @@ def test_containers_become_backends(labels: dict[str, str], options: dict[str, A
         (VIP, {"published": {}, "exposed": ["1/tcp", "2/tcp"]}, "minuteman.port: it has ports 1, 2: set this label to one of them"),
         (VIP | {"minuteman.port": "web"}, {}, "'web' is not a container port, such as 80 or 53/udp"),
         (VIP | {"minuteman.port": "80/ip"}, {}, "'80/ip' is not a container port"),
-        (VIP | {"minuteman.port": "80/udp"}, {}, "80/udp does not go with a VIP that is not udp"),
+        (VIP | {"minuteman.port": "80/udp"}, {}, "80/udp needs a udp VIP"),
         (VIP | {"minuteman.port": "80"}, {"mode": "container:0123456789abcdef"}, "network of container 0123456789ab: put the labels there"),
         (VIP | {"minuteman.port": "80"}, {"mode": "none", "networks": {}, "published": {}}, "it has no network"),
         ({"minuteman.vip": "tcp://[fd00::1]:80"}, {}, "needs an IPv6 address, and it is reached at 10.0.0.5"),

@@ -279,7 +279,7 @@ async def test_lists_come_in_parts(double: DoubleCluster) -> None:
         ("/services?watch", Fault(hang=True), "services: the watch did not begin within 0.3 s"),
         ("/services?watch", Fault(cut_after=0), "services: the watch ended at once"),
         ("/services?watch", Fault(body=b"[]\n"), "contains a malformed event"),
-        ("/services?watch", Fault(status=410), "services: what was listed just now is too old to be watched"),
+        ("/services?watch", Fault(status=410), "services: the list's resource version has already expired (410 Gone)"),
         ("/services?watch", Fault(body=b'{"type":"ERROR","object":{"code":500,"message":"etcd is full"}}\n'), "etcd is full"),
     ],
 )

@@ -171,7 +171,7 @@ def _once(
         plan = table.plan(services)
         err([*outside, f"scope: {given or 'just the services that the sources name: no other can be removed'}"])
         if kept:
-            err(f"may be wanted, and stays as it is: {abbreviate(kept, _KEPT_SHOWN)}")
+            err(f"kept, since a source may still want it: {abbreviate(kept, _KEPT_SHOWN)}")
         preview_plan(plan, form, dry_run=dry_run)
         code = exit_codes.PARTIAL if outside else exit_codes.OK
         if loss.exceeds(max_loss_percent):

@@ -8,7 +8,7 @@ from typing import Any
 
 import click
 
-from pyminuteman.addresses import format_address, parse_address
+from pyminuteman.addresses import canonical_address
 from pyminuteman.cli.options import Seconds, Verb
 from pyminuteman.errors import MinutemanError
 from pyminuteman.health.backends import MakeCheck, parse_check
@@ -37,7 +37,7 @@ class AddressType(click.ParamType[str]):
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:
         try:
-            return format_address(parse_address(str(value))[1])
+            return canonical_address(str(value))
         except ValueError as error:
             self.fail(str(error), param, ctx)
 

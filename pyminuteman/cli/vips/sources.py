@@ -124,7 +124,7 @@ class SourceSet:
             if reason and reason != self._reasons[at] and not is_problem:
                 err(f"{source.name}: {reason}{'' if state is None else '; keeping its last good state'}")
             elif self._reasons[at] and not reason and source.status.last_good_at is not None:
-                err(f"{source.name}: is read again")
+                err(f"{source.name}: has recovered")
             self._reasons[at] = reason
             for problem in problems:
                 if problem not in self._problems[at]:

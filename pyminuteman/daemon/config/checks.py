@@ -11,7 +11,7 @@ from ipaddress import IPv4Network, IPv6Network, collapse_addresses, ip_network
 from typing import Final, NamedTuple, TypeAlias
 from urllib.parse import urlsplit
 
-from pyminuteman.addresses import Endpoint, parse_address
+from pyminuteman.addresses import WILDCARDS, Endpoint, parse_address
 from pyminuteman.api.options import ApiOptions
 from pyminuteman.controller.options import SourceConfig
 from pyminuteman.daemon.config.settings import DaemonConfig
@@ -26,7 +26,6 @@ from pyminuteman.vips.policy import ANYBODY, Networks
 
 Network: TypeAlias = IPv4Network | IPv6Network
 Remarks: TypeAlias = Iterator[tuple[str, str]]
-_ANYWHERE: Final = frozenset({"0.0.0.0", "::"})  # noqa: S104 - only compared, never bound
 _HTTP_OPTIONS: Final = frozenset(
     {"interval", "deadline", "token-file", "token-scheme", "timeout", "insecure", "socket", "ca", "cert", "key"}
 )
@@ -77,7 +76,7 @@ def _check_node(config: DaemonConfig) -> None:
                 "or cluster.insecure = true to run without one",
             )
     if node.advertise is not None:
-        if node.advertise.address in _ANYWHERE or node.advertise.port == 0:
+        if node.advertise.address in WILDCARDS or node.advertise.port == 0:
             raise Invalid(("node", "advertise"), f"advertise {node.advertise} is not an address that others can reach")
         if parse_address(node.advertise.address)[0] != parse_address(node.bind.address)[0]:
             raise Invalid(
@@ -123,7 +122,7 @@ def _check_ports(config: DaemonConfig) -> None:
         if at is None or at.port == 0:
             continue
         for other, there in taken:
-            if at.port == there.port and (at.address == there.address or not _ANYWHERE.isdisjoint({at.address, there.address})):
+            if at.port == there.port and (at.address == there.address or not WILDCARDS.isdisjoint({at.address, there.address})):
                 raise Invalid(tuple(key.split(".")), f"{key} {at} is taken: {other} is {there}")
         taken.append((key, at))
 
@@ -158,7 +157,7 @@ def _own_addresses(config: DaemonConfig) -> Iterator[str]:
     yield from dict.fromkeys(
         address
         for address in (*node.addresses, *(at.address for at in endpoints if at is not None))
-        if address not in _ANYWHERE and not is_loopback(address)
+        if address not in WILDCARDS and not is_loopback(address)
     )
 
 

@@ -10,7 +10,7 @@ from dataclasses import dataclass, field, fields, replace
 from pathlib import Path
 from typing import Final, Literal
 
-from pyminuteman.addresses import Contact, Endpoint
+from pyminuteman.addresses import GOSSIP_PORT, Contact, Endpoint
 from pyminuteman.api.options import ApiOptions
 from pyminuteman.controller.options import NamesConfig, NamespacesConfig, ReconcilerOptions, SourceConfig
 from pyminuteman.errors import ConfigurationError
@@ -39,7 +39,6 @@ from pyminuteman.plain.readers import (
 )
 from pyminuteman.vips.policy import Policy, Rule
 
-GOSSIP_PORT: Final = 61420
 """The default membership port, UDP and TCP."""
 _EVERYWHERE: Final = Endpoint("0.0.0.0", GOSSIP_PORT)  # noqa: S104 - members are reached from elsewhere; that takes a key
 _DAY: Final = 86_400

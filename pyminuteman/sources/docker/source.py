@@ -30,7 +30,16 @@ from pyminuteman.etcd.messages import LineSplitter
 from pyminuteman.http_client import HttpClient, HttpError, HttpOptions, HttpResponse, without_secrets
 from pyminuteman.routes import outward_addresses
 from pyminuteman.sources.backoff import Backoff
-from pyminuteman.sources.base import LatestState, Source, SourceError, SourceProblem, SourceState, SourceStatus, feeding
+from pyminuteman.sources.base import (
+    LatestState,
+    Source,
+    SourceError,
+    SourceProblem,
+    SourceState,
+    SourceStatus,
+    feeding,
+    parse_json,
+)
 from pyminuteman.sources.docker.containers import (
     CONTAINERS_MAX,
     Container,
@@ -46,7 +55,6 @@ from pyminuteman.sources.docker.pid_file import PidFile
 from pyminuteman.sources.docker.vips import ContainerVIPs, HostNetwork
 from pyminuteman.sources.mesos_json import address
 from pyminuteman.sources.mesos_lookup import HostAddresses
-from pyminuteman.sources.mesos_servers import parse_json
 from pyminuteman.sources.options import SourceSpec
 from pyminuteman.vips.model import BackendKey
 

@@ -219,7 +219,7 @@ def _wanted_port(container: Container, wanted: str, listen: Listen) -> PortKey:
         known = sorted(key for key in container.ports if key[1] == number)
         protocol = known[0][0] if known else Protocol.TCP
     if listen.protocol not in {None, protocol}:
-        raise SourceError(f"{wanted} does not go with a VIP that is not {word}")
+        raise SourceError(f"{wanted} needs a {word} VIP")
     return protocol, number
 
 

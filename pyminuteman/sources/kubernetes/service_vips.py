@@ -180,7 +180,7 @@ class ServiceVIPs:
             for name, reason in known.unreadable.items():
                 outcome = "it stays as it was" if name in known.objects else "no VIP that it may refer to is removed"
                 problems.append(SourceProblem(f"{kind} {name}", f"{reason}; until it is fixed, {outcome}"))
-        return tuple(sorted(problems, key=lambda problem: (problem.where, problem.reason)))
+        return tuple(sorted(problems))
 
     def _unknown(self) -> frozenset[VIPKey | None]:
         return (

@@ -24,7 +24,7 @@ from pyminuteman.etcd.messages import LineSplitter
 from pyminuteman.http_client import HttpClient, HttpError
 from pyminuteman.nurseries import open_background
 from pyminuteman.sources.backoff import Backoff
-from pyminuteman.sources.base import RETRY_AFTER_MAX_SECONDS, SourceError, SourceStatus
+from pyminuteman.sources.base import SourceError, SourceStatus, retry_after
 from pyminuteman.sources.kubernetes.access import Access, connected
 from pyminuteman.sources.kubernetes.objects import Page, Read, Updates, WatchError, read_event, read_page, status_message
 
@@ -98,8 +98,7 @@ class Watcher(Generic[T]):
                 self._failures += 1
                 self._failing[self._kind.what] = reason = self._reason(error)
                 self._status.failed(trio.current_time(), reason)
-                retry_after = min(getattr(error, "retry_after_seconds", None) or 0.0, RETRY_AFTER_MAX_SECONDS)
-                await trio.sleep(max(retry_after, self._backoff.wait_seconds(self._failures, self._random)))
+                await trio.sleep(max(retry_after(error), self._backoff.wait_seconds(self._failures, self._random)))
 
     def _reason(self, error: MinutemanError) -> str:
         """Prefer the server's message, which names the user and the missing permission."""
@@ -114,7 +113,7 @@ class Watcher(Generic[T]):
                 version = await self._watch(client, path, version)
             self._status.counters["expired"] += 1
             if trio.current_time() - begun < _MIN_WATCH_SECONDS:
-                raise SourceError(f"{self._kind.what}: what was listed just now is too old to be watched")
+                raise SourceError(f"{self._kind.what}: the list's resource version has already expired (410 Gone)")
 
     # -- lists --
 

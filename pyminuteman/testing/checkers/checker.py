@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 from pyminuteman.addresses import NodeId
 from pyminuteman.membership.effects import Notification
@@ -42,3 +42,8 @@ class Checker:
             [node for node in nodes if isinstance(node, NodeId)] if isinstance(nodes, tuple | list | set | frozenset) else []
         )
         return " ".join(sorted(map(self.world.name_of, known)))
+
+
+def unsettled_of(checkers: Iterable[Checker]) -> Iterator[str]:
+    """What keeps the cluster from having converged, according to all checkers."""
+    return (finding for checker in checkers for finding in checker.unsettled())

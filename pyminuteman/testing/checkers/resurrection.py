@@ -43,7 +43,7 @@ class NoResurrection(Checker):
             return
         if suspected >= min(ends):
             self.found(
-                time, process, f"sees {life.name} as alive, which ended at {min(ends):.4f} and was known to at {known:.4f}"
+                time, process, f"sees {life.name} as alive, which ended at {min(ends):.4f} and was marked gone at {known:.4f}"
             )
         elif time > min(ends) + self.bounds.down(dead=self.world.config.active_view_size, fresh=True):
             self.found(time, process, f"sees {life.name} as alive, which ended at {min(ends):.4f}")

@@ -41,6 +41,10 @@ class Clock:
         """Convert simulation time to the node's monotonic time."""
         return self.offset + self.rate * time
 
+    def wall(self, time: float) -> int:
+        """Convert simulation time to the node's whole seconds since 1970."""
+        return int(self.local(time) + self.wall_offset)
+
     def world(self, local: float) -> float:
         """Convert the node's monotonic time to simulation time."""
         return (local - self.offset) / self.rate

@@ -28,6 +28,7 @@ from pyminuteman.testing.checkers import (
     RoutesHold,
     ViewsBounded,
 )
+from pyminuteman.testing.checkers.checker import unsettled_of
 from pyminuteman.testing.simulation.bounds import Bounds
 from pyminuteman.testing.simulation.process import Host, Process
 from pyminuteman.testing.simulation.seeds import seeded
@@ -245,16 +246,12 @@ def _until_known(world: Simulation, stopwatch: _Stopwatch, newcomer: Host, bound
 
 def _settle(world: Simulation, checkers: list[Checker], seconds: float) -> list[str]:
     deadline = world.now + seconds
-    while any(_unsettled(checkers)):
+    while any(unsettled_of(checkers)):
         if world.now >= deadline:
-            return list(_unsettled(checkers))
+            return list(unsettled_of(checkers))
         world.run(seconds=_POLL_SECONDS)
     world.truth.mark_converged()
     return []
-
-
-def _unsettled(checkers: list[Checker]) -> Iterator[str]:
-    return (finding for checker in checkers for finding in checker.unsettled())
 
 
 def _resident_bytes() -> float:

@@ -12,6 +12,7 @@ from pathlib import Path
 
 from pyminuteman.membership.effects import MemberDown, MemberSuspect, MemberUp, Notification
 from pyminuteman.testing.checkers import EVERY_CHECKER, Checker
+from pyminuteman.testing.checkers.checker import unsettled_of
 from pyminuteman.testing.simulation.bounds import Bounds
 from pyminuteman.testing.simulation.narrator import Narrator
 from pyminuteman.testing.simulation.operations import Operation, Pause
@@ -123,7 +124,7 @@ def _play(world: Simulation, act: Iterable[Operation], name: str, bounds: Bounds
     deadline = end + bounds.settled
     while _is_unsettled(checkers):
         if world.now >= deadline:
-            return [f"{world.now:.4f} after {bounds.settled:.1f} s without a fault: {what}" for what in _unsettled(checkers)]
+            return [f"{world.now:.4f} after {bounds.settled:.1f} s without a fault: {what}" for what in unsettled_of(checkers)]
         world.run(seconds=POLL_SECONDS)
     world.tell(WORLD, "everything is as it should be")
     world.truth.mark_converged()
@@ -132,12 +133,12 @@ def _play(world: Simulation, act: Iterable[Operation], name: str, bounds: Bounds
     world.run(seconds=HOLD_SECONDS)
     world.observers.remove(calm)
     if calm.seen:
-        return [f"{world.now:.4f} was as it should be, but then {what}" for what in calm.seen]
+        return [f"{world.now:.4f} converged, but then {what}" for what in calm.seen]
     # Nodes with free view slots may have made new links that are still propagating.
     deadline = world.now + bounds.news + bounds.repair
     while _is_unsettled(checkers):
         if world.now >= deadline:
-            return [f"{world.now:.4f} no longer as it was: {what}" for what in _unsettled(checkers)]
+            return [f"{world.now:.4f} diverged again: {what}" for what in unsettled_of(checkers)]
         world.run(seconds=POLL_SECONDS / 5)
     return []
 
@@ -160,13 +161,8 @@ def _perform(world: Simulation) -> Callable[[Operation], None]:
     return perform
 
 
-def _unsettled(checkers: Iterable[Checker]) -> Iterator[str]:
-    for checker in checkers:
-        yield from checker.unsettled()
-
-
 def _is_unsettled(checkers: Iterable[Checker]) -> bool:
-    return next(_unsettled(checkers), None) is not None
+    return next(unsettled_of(checkers), None) is not None
 
 
 def run_seed(seed: int) -> Outcome:

@@ -60,9 +60,7 @@ class _SharedReachability(Reachability):
             return super().refresh()  # cut off from the model: from now on on its own
         self.rebuilds += 1
         self._stale = False
-        depths: dict[NodeId, int] = {}
-        for node, parent in tree.items():
-            depths[node] = 0 if node == parent else depths[parent] + 1
+        depths = _depths(tree)
         gone = [node for node in self.base_parents if node not in tree]
         base_parents, base_depths = self.base_parents, self.base_depths
         moved = {node: parent for node, parent in tree.items() if base_parents.get(node) != parent}
@@ -87,9 +85,7 @@ def share_tables(model: Process, processes: list[Process]) -> None:
     census = _census(model)
     trees = _Trees(model.id)
     tree = trees.of(census.table, model.id)
-    depths: dict[NodeId, int] = {}
-    for node, parent in tree.items():
-        depths[node] = 0 if node == parent else depths[parent] + 1
+    depths = _depths(tree)
     entries, included = dict(census.table._entries), dict(census.table._included)
     states = {node: copy(state) for node, state in census.members._states.items()}  # the model changes its own in place
     names = {name: dict(holders) for name, holders in census._names.items()}
@@ -122,3 +118,10 @@ def _census(process: Process) -> Census:
     node = process.node
     assert isinstance(node, MembershipNode)  # tables are shared between real cores
     return node._census
+
+
+def _depths(tree: dict[NodeId, NodeId]) -> dict[NodeId, int]:
+    depths: dict[NodeId, int] = {}
+    for node, parent in tree.items():  # parents come first
+        depths[node] = 0 if node == parent else depths[parent] + 1
+    return depths

@@ -14,7 +14,7 @@ from pyminuteman.addresses import NodeId
 from pyminuteman.membership.effects import Received
 from pyminuteman.membership.messages import Neighbor, Peer, Priority, Records
 from pyminuteman.membership.records import EncodedRecord
-from pyminuteman.testing.simulation.process import Disk, Host, Process
+from pyminuteman.testing.simulation.process import Disk, Process
 from pyminuteman.testing.simulation.seeds import seeded
 from pyminuteman.testing.simulation.shared_tables import share_tables
 from pyminuteman.testing.simulation.world import Simulation
@@ -87,16 +87,12 @@ def _deliver_records(world: Simulation, process: Process, source: Process, recor
 
 
 def _prepare_disks(world: Simulation, rng: Random) -> None:
-    disks = [Disk(NodeId(rng.randbytes(NodeId.SIZE)), _wall(host, world.now)) for host in world.hosts]
+    disks = [Disk(NodeId(rng.randbytes(NodeId.SIZE)), host.clock.wall(world.now)) for host in world.hosts]
     peers = [Peer(disk.id, disk.epoch, host.endpoint) for disk, host in zip(disks, world.hosts, strict=True)]
     for disk, host in zip(disks, world.hosts, strict=True):
         known = rng.sample(peers, min(len(peers), world.config.passive_view_size))
         disk.known = tuple(peer for peer in known if peer.id != disk.id)
         host.disk = disk
-
-
-def _wall(host: Host, now: float) -> int:
-    return int(host.clock.local(now) + host.clock.wall_offset)
 
 
 def _peer(process: Process) -> Peer:

@@ -118,7 +118,7 @@ class Simulation(Engine):
             return
         life = len(host.lives)
         rng = seeded("node", self.seed, host.index, life)
-        wall = int(host.clock.local(self.now) + host.clock.wall_offset)
+        wall = host.clock.wall(self.now)
         if host.disk is None:
             host.disk = Disk(NodeId(rng.randbytes(NodeId.SIZE)), wall)
         elif host.lives:
