@@ -27,10 +27,12 @@ TRACER = sys.modules["coverage"].Coverage.current() if "coverage" in sys.modules
 if "PYTEST_XDIST_WORKER" in os.environ:
     os.environ.pop("COVERAGE_PROCESS_START", None)
 
-# See support/prefault.c. A copy, because tests start programs as users who may not be able to read the checkout.
-_PREFAULT = ROOT / ".cache/prefault.so"
-if _PREFAULT.exists() and "User Mode Linux" in Path("/proc/cpuinfo").read_text():
-    os.environ["LD_PRELOAD"] = shutil.copy(_PREFAULT, f"/dev/shm/prefault-{os.getpid()}.so")  # noqa: S108 - the guest's own
+_PRELOAD = ROOT / ".cache/guest_preload.so"  # see support/guest_preload.c
+if _PRELOAD.exists():
+    os.environ["PMM_UML_PRELOAD"] = str(_PRELOAD)
+    if "User Mode Linux" in Path("/proc/cpuinfo").read_text():
+        # A copy, because tests start programs as users who may not be able to read the checkout.
+        os.environ["LD_PRELOAD"] = shutil.copy(_PRELOAD, f"/dev/shm/preload-{os.getpid()}.so")  # noqa: S108 - the guest's own
 
 # A shell has what it starts in the background ignore Ctrl-C, and all that tests start would inherit that.
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:

@@ -119,8 +119,8 @@ fi
 if [ "$purpose" = dev ]; then
     tools/fetch_guest_kernel.sh
     mkdir -p .cache
-    [ "$(uname -m)" != x86_64 ] || [ .cache/prefault.so -nt tests/support/prefault.c ] ||
-        cc -O2 -shared -fPIC -o .cache/prefault.so tests/support/prefault.c
+    [ "$(uname -m)" != x86_64 ] || [ .cache/guest_preload.so -nt tests/support/guest_preload.c ] ||
+        cc -O2 -shared -fPIC -o .cache/guest_preload.so tests/support/guest_preload.c
 fi
 
 # 4. The second kernel: unpacked into .cache, so that this machine's own boot files stay as they are

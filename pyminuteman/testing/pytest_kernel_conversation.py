@@ -19,7 +19,7 @@ from collections.abc import Sequence
 from types import ModuleType
 from typing import IO, Any, Protocol
 
-from pyminuteman.testing import guest_processes
+from pyminuteman.testing import guest_processes, kernel_guest
 from pyminuteman.testing.guest import DIED, AnyGuest, Sink, forwarded_environment
 from pyminuteman.testing.guest_init import FILES
 
@@ -201,6 +201,8 @@ def in_guest(module: ModuleType, plan: dict[str, Any], *, cwd: str, mem: str, rw
     path = f"{FILES}/{_PLAN_FILE}"
     data = json.dumps(plan | {"channel": module.CHANNEL}).encode("ascii")
     environment = {PLAN: path, "PYTHONDONTWRITEBYTECODE": "1"}
+    if module is kernel_guest and (library := os.environ.get("PMM_UML_PRELOAD")):
+        environment["LD_PRELOAD"] = library
     guest: AnyGuest = module.Guest(
         [sys.executable, "-c", _START, path],
         mem=mem,
