@@ -7,8 +7,9 @@ VENV := .venv/bin
 # Much of the tests is waiting. A file's tests stay together, and each worker that meets a kernel test boots a guest of its own. Files go in the
 # order that tests/conftest.py gives them.
 PARALLEL := --numprocesses 5 --dist loadfile --no-loadscope-reorder
-# On a fresh checkout, once and not by all workers at the same time. The run itself reports what cannot be collected.
-COMPILE_TESTS := [ -d tests/vips/__pycache__ ] || $(VENV)/python -m pytest --collect-only >/dev/null || true
+# On a fresh checkout, once, in two halves, and not by all workers at the same time. The run itself reports what cannot be collected.
+COLLECT := $(VENV)/python -m pytest -p no:cacheprovider --collect-only >/dev/null
+COMPILE_TESTS := [ -d tests/vips/__pycache__ ] || { $(COLLECT) --ignore-glob='tests/[a-i]*' & $(COLLECT) --ignore-glob='tests/[!a-i]*'; wait; }
 
 # What must be covered to the last branch: the modules without clock, socket or C, which call themselves pure.
 PURE = $(shell grep -rlw --include='*.py' --exclude-dir=cli --exclude-dir=testing Pure pyminuteman)

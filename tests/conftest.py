@@ -100,6 +100,11 @@ def pytest_runtestloop(session: pytest.Session) -> Iterator[None]:
         return (yield)
 
 
+def pytest_collection_finish() -> None:
+    """The pytests that this one starts, in guests and under sanitizers, do without a plugin that takes a second to load."""
+    os.environ["PYTEST_ADDOPTS"] = f"{os.environ.get('PYTEST_ADDOPTS', '')} -p no:schemathesis"
+
+
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """What `make quick` leaves out is marked: those, and whatever needs a kernel or runs a loop, which waits for real time."""
     slow = tuple(str(ROOT / "tests" / name) for name in SLOW)

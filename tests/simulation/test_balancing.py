@@ -6,8 +6,6 @@ from __future__ import annotations
 
 import sys
 import time
-from concurrent.futures import ProcessPoolExecutor
-from multiprocessing import get_context
 from typing import Any
 
 import pytest
@@ -22,6 +20,7 @@ from pyminuteman.sources import marathon_state
 from pyminuteman.sources.base import SourceState
 from pyminuteman.testing.simulation.balancers import BalancerCore
 from pyminuteman.testing.simulation.balancing import run_seed
+from pyminuteman.testing.simulation.runner import seed_pool
 from pyminuteman.vips.claims import Claim
 
 SEEDS = 120
@@ -29,7 +28,7 @@ SEEDS = 120
 
 def test_live_backends_are_kept_and_dead_ones_removed() -> None:
     began = time.perf_counter()
-    with ProcessPoolExecutor(None, get_context("spawn")) as pool:
+    with seed_pool() as pool:
         outcomes = list(pool.map(run_seed, range(SEEDS), chunksize=5))
     print(f"{SEEDS} seeds in {time.perf_counter() - began:.1f} s", file=sys.stderr)  # noqa: T201 - progress
     failed = [outcome for outcome in outcomes if outcome.findings]

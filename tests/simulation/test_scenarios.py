@@ -5,10 +5,12 @@ from __future__ import annotations
 import sys
 import time
 from collections import Counter
+from collections.abc import Iterator
+from concurrent.futures import Executor
 
 import pytest
 
-from pyminuteman.testing.simulation.runner import run_many
+from pyminuteman.testing.simulation.runner import run_seed, seed_pool
 from pyminuteman.testing.simulation.scenarios import FAMILIES, family_of
 
 SEEDS = 200
@@ -27,13 +29,19 @@ ALSO_JUDGED = {
 """What each family is for: a checker that never had anything to judge would pass for the wrong reason."""
 
 
+@pytest.fixture(scope="module")
+def pool() -> Iterator[Executor]:
+    with seed_pool() as made:
+        yield made
+
+
 @pytest.mark.parametrize("family", FAMILIES)
-def test_the_cluster_converges_in_every_scenario(family: str) -> None:
+def test_the_cluster_converges_in_every_scenario(pool: Executor, family: str) -> None:
     seeds = [seed for seed in range(SEEDS) if family_of(seed) == family]
     began = time.perf_counter()
     judged: Counter[str] = Counter()
     failed = []
-    for outcome in run_many(seeds):
+    for outcome in pool.map(run_seed, seeds):
         judged.update(outcome.judged)
         if not outcome.passed:
             failed.append(outcome)

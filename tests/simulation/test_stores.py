@@ -5,10 +5,8 @@ from __future__ import annotations
 import sys
 import time
 from collections.abc import Iterator
-from concurrent.futures import ProcessPoolExecutor
 from dataclasses import dataclass
 from itertools import chain
-from multiprocessing import get_context
 
 import pytest
 
@@ -18,6 +16,7 @@ from pyminuteman.testing.checkers.stores import NoEntryComesBack, ReplicasAgree
 from pyminuteman.testing.simulation.bounds import Bounds
 from pyminuteman.testing.simulation.faults import CLEAN
 from pyminuteman.testing.simulation.operations import Operation, Pause
+from pyminuteman.testing.simulation.runner import seed_pool
 from pyminuteman.testing.simulation.scenarios import FAMILIES, draw, family_of
 from pyminuteman.testing.simulation.seeds import seeded
 from pyminuteman.testing.simulation.stores import LIMITS, TOKENS, StoreCore, StoreCores, Write, writes
@@ -86,7 +85,7 @@ def remove_tokens(world: Simulation, host: int) -> None:
 
 
 def run_all(seeds: list[int]) -> Iterator[Outcome]:
-    with ProcessPoolExecutor(None, get_context("spawn")) as pool:
+    with seed_pool() as pool:
         yield from pool.map(run_seed, seeds)
 
 

@@ -2,20 +2,18 @@
 
 from __future__ import annotations
 
-from concurrent.futures import ProcessPoolExecutor
-from multiprocessing import get_context
-
 from pyminuteman.membership.config import MembershipConfig
 from pyminuteman.testing.simulation.bounds import Bounds
 from pyminuteman.testing.simulation.faults import CLEAN
 from pyminuteman.testing.simulation.large import measure_large
+from pyminuteman.testing.simulation.runner import seed_pool
 
 NODES = 1000
 
 
 def test_a_thousand_nodes_are_one_cluster() -> None:
     # In a process of its own: its memory goes with it, and no tracer of a coverage run slows it down.
-    with ProcessPoolExecutor(1, get_context("spawn")) as pool:
+    with seed_pool(1) as pool:
         figures = pool.submit(measure_large, NODES, deaths=3, shared_tables=True).result()
     config = MembershipConfig.lan()
     bounds = Bounds(config, CLEAN, NODES)

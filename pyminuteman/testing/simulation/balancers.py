@@ -212,6 +212,7 @@ class BalancerCore(StoreCore):
         self._kernel = KernelSync(self.machine.ledger, cores.options)
         self._table = IPVSTable(scope=self._kernel.scope, drain=self._kernel.drain_policy, backend=self.machine.kernel)
         self._started_at = math.inf
+        self._is_join_over = False
         self._losses_due = math.inf
         self._states: list[SourceState | None] = []
         self._is_audited = False
@@ -222,7 +223,7 @@ class BalancerCore(StoreCore):
         if self._has_left:
             return mine
         if self.begun_at == math.inf:
-            return min(mine, self._started_at + _JOIN_SECONDS, self._started_at + _JOIN_SECONDS + _SETTLE_SECONDS)
+            return min(mine, self._started_at + _JOIN_SECONDS + (_SETTLE_SECONDS if self._is_join_over else 0.0))
         return min(mine, self._checks.due, self._probes.due, self.controller.probes.again_at, self._losses_due)
 
     def start(self, now: float, **known: Iterable[object]) -> list[Effect]:
@@ -262,7 +263,8 @@ class BalancerCore(StoreCore):
             return effects
         if self.begun_at == math.inf:
             waited = now - self._started_at
-            is_joined = bool(self.active_view) or waited >= _JOIN_SECONDS
+            self._is_join_over = waited >= _JOIN_SECONDS
+            is_joined = bool(self.active_view) or self._is_join_over
             if is_joined and (self.replica.is_ready or waited >= _JOIN_SECONDS + _SETTLE_SECONDS):
                 return effects + self._begin(now)
             return effects

@@ -176,10 +176,15 @@ def _collect_seldom() -> None:
     gc.set_threshold(50_000, 20, 20)
 
 
+def seed_pool(processes: int | None = None) -> ProcessPoolExecutor:
+    """Processes to run seeds in, one per core by default."""
+    # Not forked: a fork would take along the threads' locks of whoever calls, and the tracer of a coverage run.
+    return ProcessPoolExecutor(processes, get_context("spawn"), _collect_seldom)
+
+
 def run_many(seeds: Iterable[int], *, processes: int | None = None) -> Iterator[Outcome]:
     """Run seeds in parallel, one process per core by default, and yield outcomes as they finish."""
-    # Not forked: a fork would take along the threads' locks of whoever calls, and the tracer of a coverage run.
-    with ProcessPoolExecutor(processes, get_context("spawn"), _collect_seldom) as pool:
+    with seed_pool(processes) as pool:
         running = [pool.submit(run_seed, seed) for seed in seeds]
         for done in as_completed(running):
             yield done.result()
