@@ -150,7 +150,7 @@ def test_the_rate_that_ports_allow() -> None:
     assert int(connection_rate(32768, 60999, 60)) == 470
     write_sysctl("net.ipv4.ip_local_port_range", "32768 60999")
     assert check_ports().severity == OK
-    assert "allow 235 new connections a second" in check_ports().what
+    assert "allow at least 235 new connections a second" in check_ports().what
     write_sysctl("net.ipv4.ip_local_port_range", "40000 49999")
     found = check_ports()
     assert (found.severity, "83 new" in found.what, "32768 60999" in found.fix) == (WARNING, True, True)

@@ -128,7 +128,7 @@ def _depths(tree: dict[NodeId, NodeId]) -> dict[NodeId, int]:
 
 
 def _copy(state: _State) -> _State:
-    """As ``copy.copy``, which takes four times as long, for a million states."""
+    """As ``copy.copy``, which takes three times as long, for a million states."""
     new = _State.__new__(_State)
     for name in _State.__slots__:
         setattr(new, name, getattr(state, name))
