@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 @click.command("watch")
 @click.option(
     "--interval",
-    type=Seconds(0.1, math.inf, max_open=True),
+    type=Seconds(0.1),
     default=2.0,
     show_default=True,
     metavar="SECONDS",
@@ -46,6 +46,8 @@ def watch_command(
 
     -o json prints one line per sample.
     """
+    if math.isinf(interval):
+        raise click.UsageError("--interval must be a finite time")
     with application.table() as table, _display(application, form) as show:
         samples = _samples(application, table, service, interval)
         with suppress(KeyboardInterrupt):
