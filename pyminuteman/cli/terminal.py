@@ -28,7 +28,7 @@ _PROGRESS_FROM = 2000
 
 
 def clean(text: str) -> str:
-    """Remove control characters other than tabs, line breaks and unencodable characters."""
+    """Remove line breaks, unencodable characters, and control characters other than tabs."""
     if text.isascii() and text.isprintable():
         return text
     return "".join(c for c in text if c.isprintable() or c == "\t").encode("utf-8", "replace").decode()
