@@ -1,30 +1,48 @@
-"""`minuteman leave`, with a process that listens on the socket and ends on the signal as the daemon does."""
+"""`minuteman leave`, with a process that listens on the socket in the daemon's place."""
 
 from __future__ import annotations
 
 import signal
 import subprocess
 import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
 
+from pyminuteman.cli import exit_codes
 from tests.cli.conftest import Console
 
 LISTENER = """
-import socket, sys, time
+import signal, socket, sys
+signal.signal(signal.SIGUSR2, getattr(signal, sys.argv[2]))
 server = socket.socket(socket.AF_UNIX)
 server.bind(sys.argv[1])
 server.listen()
 print(flush=True)
-time.sleep(60)
+sys.stdin.read()
 """
 
 
-@pytest.mark.parametrize("timeout", ["30", "1000h", "inf"])
-def test_leave_waits_for_the_daemon_with_any_timeout(cli: Console, tmp_path: Path, timeout: str) -> None:
-    path = str(tmp_path / "api")
-    with subprocess.Popen([sys.executable, "-S", "-c", LISTENER, path], stdout=subprocess.PIPE) as process:
+@contextmanager
+def listening(path: str, on_signal: str) -> Iterator[subprocess.Popen[bytes]]:
+    command = [sys.executable, "-S", "-c", LISTENER, path, on_signal]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
         process.stdout.readline()
+        yield process
+
+
+@pytest.mark.parametrize("timeout", ["30", "1000h", "inf"])
+def test_leave_ends_the_daemon_with_any_timeout(cli: Console, tmp_path: Path, timeout: str) -> None:
+    path = str(tmp_path / "api")
+    with listening(path, "SIG_DFL") as process:
         assert "has left the cluster" in cli("leave", "--socket", path, "--timeout", timeout, group="").stderr
         assert process.poll() == -signal.SIGUSR2
+
+
+def test_leave_fails_if_the_daemon_does_not_end(cli: Console, tmp_path: Path) -> None:
+    path = str(tmp_path / "api")
+    with listening(path, "SIG_IGN"):
+        result = cli("leave", "--socket", path, "--timeout", "0.05", group="", expect=exit_codes.FAILED)
+    assert "has not ended after 0.05 s" in result.stderr

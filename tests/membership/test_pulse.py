@@ -163,10 +163,10 @@ def test_heartbeats_go_at_their_pace_and_echo_what_came(setting: Setting) -> Non
         other.say(Heartbeat(beat.number + 10, beat.number, 0, setting.node.table_hash), named=False)
     assert time.perf_counter() - began == pytest.approx(1.0, rel=0.6)
     assert [beat.number for _, beat in beats] == list(range(beats[0][1].number, beats[0][1].number + 20))
-    # A stall of more than an interval makes it name itself again, so only heartbeats sent sooner after an answer count.
-    assert {sender for sender, beat in beats if beat.echo and beat.held_100us < CONFIG.heartbeat_interval_seconds * 1e4} == {
-        None
-    }
+    # Only a stall makes it name itself again, and never within an interval of an answer.
+    assert beats[-1][0] is None or setting.pulse.metrics()["pulse_stalls_total"]
+    interval = CONFIG.heartbeat_interval_seconds * 1e4
+    assert {sender for sender, beat in beats if beat.echo and beat.held_100us < interval} == {None}
     echoes = [beat.echo - before.number for (_, before), (_, beat) in pairwise(beats)]
     assert max(echoes) == 10, "but where this test was late"
     assert setting.pulse.take() is None, "nothing to decide"
