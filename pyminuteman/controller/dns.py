@@ -60,7 +60,8 @@ class NameServer:
         try:
             await self._server.run(task_status=task_status)
         except ConfigurationError as error:
-            self._emit("host", f"names are not answered yet: names.dns_bind: {error.reason}", {"reason": str(error)})
+            reason = f"names.dns_bind: {error.reason}"  # the server does not know the daemon's name for the setting
+            self._emit("host", f"names are not answered yet: {reason}", {"reason": reason})
         task_status.started(())
         while True:
             await trio.sleep(_RETRY_SECONDS)

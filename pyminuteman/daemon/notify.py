@@ -123,8 +123,7 @@ class Notifier:
         self._flush([])
 
     def _flush(self, more: list[str]) -> None:
-        status = self._status
-        lines = [*self._state, *([f"STATUS={status}"] if status != self._sent_status else []), *more]
+        lines = [*self._state, *([f"STATUS={self._status}"] if self._status != self._sent_status else []), *more]
         if self._socket is None or not lines:
             return
         try:
@@ -134,7 +133,7 @@ class Notifier:
             return
         self.sent += 1
         self.problem = ""
-        self._state, self._sent_status = [], status
+        self._state, self._sent_status = [], self._status
 
     def _failed(self, why: str) -> None:
         self.failures += 1

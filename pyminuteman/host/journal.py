@@ -18,6 +18,7 @@ from typing import Any, Final
 from pyminuteman.host.errors import HostSetupError
 from pyminuteman.host.files import keep_owner, name_of
 from pyminuteman.host.findings import Finding, Severity
+from pyminuteman.host.namespaces import open_namespace
 from pyminuteman.whole_file import write_whole
 
 _log = logging.getLogger(__name__)
@@ -41,11 +42,11 @@ def namespace_id(netns: str | None) -> str:
     Raises:
         HostSetupError: There is none at this path.
     """
+    descriptor = open_namespace(netns or "/proc/thread-self/ns/net")
     try:
-        return str(os.stat(netns or "/proc/thread-self/ns/net").st_ino)  # noqa: PTH116 - an inode
-    except (OSError, ValueError) as error:
-        reason = error.strerror if isinstance(error, OSError) else str(error)
-        raise HostSetupError("namespace", f"network namespace {netns} cannot be opened: {reason}") from error
+        return str(os.fstat(descriptor).st_ino)
+    finally:
+        os.close(descriptor)
 
 
 class Journal:

@@ -92,7 +92,7 @@ class HyParView:
         self._search_at = inf
         self._search_pause = config.neighbor_retry_seconds
         self._failed_rounds = 0
-        self._joins_allowed = max(1.0, config.join_rate_per_second)
+        self._joins_allowed = inf  # the bucket starts full
         self._joins_at = 0.0
         self._shuffle_number = 0
         self._shuffle_sent: tuple[NodeId, ...] | None = None

@@ -29,6 +29,7 @@ from typing import Any, Self
 
 from pyminuteman.testing import owned_namespaces
 from pyminuteman.testing.owned_namespaces import CommandFailedError, run_command, run_lines, sweep, thread_inside
+from pyminuteman.testing.processes import search_path
 
 _BRIDGE = "bridge0"
 _INTERFACE = "eth0"  # of every node
@@ -262,7 +263,7 @@ def why_no_cluster_namespaces() -> str | None:
     """The reason why :class:`ClusterNamespaces` is unavailable here, or None."""
     if os.geteuid() != 0:
         return "not root: it takes CAP_SYS_ADMIN to make network namespaces"
-    missing = [command for command in ("ip", "bridge") if shutil.which(command, path=owned_namespaces.PATH) is None]
+    missing = [command for command in ("ip", "bridge") if shutil.which(command, path=search_path()) is None]
     if missing:
         return f"no {' and no '.join(missing)} command: install iproute2"
     return None

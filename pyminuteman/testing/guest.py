@@ -26,6 +26,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import TypedDict
 
 from pyminuteman.testing import guest_init, guest_processes
+from pyminuteman.testing.processes import search_path
 
 TIMED_OUT = 124
 DIED = 125
@@ -303,11 +304,6 @@ def run_to_its_end(guest: AnyGuest) -> CompletedGuest:
 def missing_programs(*names: str) -> list[str]:
     """Those of `names` that are not on the search path."""
     return [name for name in names if not shutil.which(name, path=search_path())]
-
-
-def search_path() -> str:
-    """PATH, with the sbin directories."""
-    return os.environ.get("PATH", "/usr/local/bin:/usr/bin:/bin") + ":/usr/local/sbin:/usr/sbin:/sbin"
 
 
 def _to_stdout(data: bytes) -> None:

@@ -28,6 +28,7 @@ from pyminuteman.testing.guest import forwarded_environment as forwarded_environ
 from pyminuteman.testing.guest_init import FILES as FILES
 from pyminuteman.testing.guest_processes import sweep as sweep
 from pyminuteman.testing.network_namespace import fresh_network_namespace as fresh_network_namespace
+from pyminuteman.testing.processes import search_path
 
 INSTALL = "apt-get install --no-install-recommends user-mode-linux kmod iproute2 iptables ipvsadm"
 #: Where the command finds the two-way stream of `Guest.run(channel=...)` and `Guest.send`.
@@ -102,7 +103,7 @@ class Guest(AnyGuest):
         return Started(process, (first, second, third, fourth), to_guest)
 
     def _host_environment(self, run_dir: pathlib.Path) -> dict[str, str]:
-        env = {"PATH": any_guest.search_path(), "HOME": str(run_dir)}
+        env = {"PATH": search_path(), "HOME": str(run_dir)}
         # UML's memory is an executable mapping of a file: on /dev/shm, unless TMPDIR says else.
         # Containers often have a /dev/shm of 64 MB, or one mounted noexec.
         size = int(self._mem[:-1]) << {"K": 10, "M": 20, "G": 30}[self._mem[-1].upper()]

@@ -16,6 +16,7 @@ import sys
 import threading
 
 from pyminuteman.libc import CLONE_NEWNET, errno_error, libc
+from pyminuteman.testing.processes import search_path
 
 _TRIO_THREAD = "Trio thread"  # how the names of trio's threads begin
 _MOVE_SECONDS = 10.0
@@ -100,7 +101,7 @@ def _try_ipvs() -> str | None:
     except OSError as error:
         return f"no right to make a network namespace ({error})"
     if not pathlib.Path("/proc/thread-self/net/ip_vs").exists():
-        modprobe = shutil.which("modprobe", path=f"{os.environ.get('PATH', '')}:/usr/sbin:/sbin")
+        modprobe = shutil.which("modprobe", path=search_path())
         if modprobe:
             subprocess.run([modprobe, "-q", "ip_vs"], check=False, capture_output=True)  # noqa: S603
     # A listing is no proof that a service can be added: add one, for firewall mark 1.

@@ -17,8 +17,7 @@ import time
 from collections.abc import Iterable, Iterator
 
 from pyminuteman.libc import CLONE_NEWNET, errno_error, libc
-
-PATH = f"{os.environ.get('PATH', '')}:/usr/sbin:/sbin"  # where iproute2 is, also for those who have become root by `su`
+from pyminuteman.testing.processes import search_path
 
 _NETNS = pathlib.Path("/run/netns")  # where iproute2 keeps the named ones
 _NAME = re.compile(r"(?P<stem>minuteman-(?P<owner>\d+)-(?P<start>\d+)-\d+)-\w+")
@@ -111,7 +110,7 @@ def run_command(command: list[str], text: str = "") -> str:
         capture_output=True,
         text=True,
         check=False,
-        env=os.environ | {"PATH": PATH, "LC_ALL": "C"},
+        env=os.environ | {"PATH": search_path(), "LC_ALL": "C"},
         timeout=_COMMAND_TIMEOUT_SECONDS,
     )
     if done.returncode != 0:

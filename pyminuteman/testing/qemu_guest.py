@@ -19,6 +19,7 @@ from typing import Unpack
 from pyminuteman.testing import guest as any_guest
 from pyminuteman.testing import guest_init, guest_processes, qemu_kernel
 from pyminuteman.testing.guest import AnyGuest, CompletedGuest, Options, Started
+from pyminuteman.testing.processes import search_path
 
 #: Where the command finds the two-way stream of `Guest.run(channel=...)` and `Guest.send`.
 CHANNEL = "/dev/ttyS3"
@@ -107,7 +108,7 @@ class Guest(AnyGuest):
         command += _export(qemu_kernel.ROOT_TAG, "/", "readonly=on") + _export("run", str(run_dir))
         for directory, tag in self._tags.items():
             command += _export(tag, directory)
-        env = {"PATH": any_guest.search_path(), "HOME": str(run_dir)}
+        env = {"PATH": search_path(), "HOME": str(run_dir)}
         # What QEMU complains about comes with the console's text.
         process = any_guest.launch(command, env, given[0], given)
         return Started(process, (console, out, err, channel), os.dup(channel))

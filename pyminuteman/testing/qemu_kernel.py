@@ -21,6 +21,8 @@ import tarfile
 import tempfile
 from collections.abc import Sequence
 
+from pyminuteman.testing.processes import search_path
+
 #: Programs that `prepare` starts.
 PROGRAMS = ("dpkg-deb", "depmod")
 _WANTED = re.compile(
@@ -69,7 +71,7 @@ def prepare(packages: Sequence[pathlib.Path], into: pathlib.Path) -> str:
         (image,) = _glob_one(here, "boot/vmlinuz-*")
         (busybox,) = _glob_one(here, "bin/busybox")
         (modules,) = _glob_one(here, "lib/modules/*")
-        subprocess.run(["depmod", "-b", here, modules.name], check=True, env=os.environ | {"PATH": _path()})  # noqa: S603, S607
+        subprocess.run(["depmod", "-b", here, modules.name], check=True, env=os.environ | {"PATH": search_path()})  # noqa: S603, S607
         needed = load_order((modules / "modules.dep").read_text(encoding="ascii"), _FIRST_MODULES)
         (here / "initrd").write_bytes(initrd(busybox.read_bytes(), {name: (modules / name).read_bytes() for name in needed}))
         (here / "vmlinux").write_bytes(uncompressed(image.read_bytes()))
@@ -151,10 +153,6 @@ def _glob_one(here: pathlib.Path, pattern: str) -> list[pathlib.Path]:
     if len(paths) != 1:
         raise UnusablePackageError(f"{len(paths)} of {pattern} in these packages, where one was expected")
     return paths
-
-
-def _path() -> str:
-    return f"{os.environ.get('PATH', '')}:/usr/sbin:/sbin"
 
 
 def main(arguments: Sequence[str] | None = None) -> int:

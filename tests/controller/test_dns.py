@@ -107,7 +107,7 @@ async def test_a_busy_dns_port_is_retried_without_blocking() -> None:
             names.publish(DesiredState(names={"foo": NameRecord(("11.0.0.1",))}))
             assert [kind for kind, _ in told] == ["host"]
             assert "Address already in use" in told[0][1]
-            assert "names.dns_bind: " in told[0][1], "the setting to change"
+            assert told[0][1].startswith(f"names are not answered yet: names.dns_bind: {ADDRESS}:{port} ")
             other.close()
             with trio.fail_after(20):
                 while True:

@@ -13,7 +13,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final
 
-from pyminuteman.addresses import format_endpoint
+from pyminuteman.addresses import WILDCARDS, format_endpoint
 from pyminuteman.ipvs.service import Protocol
 from pyminuteman.plain import typed
 from pyminuteman.plain.fields import short
@@ -274,7 +274,7 @@ def _reached(container: Container, place: PortKey, host_network: HostNetwork) ->
 
 def _published(binding: Binding, number: int, inside: Sequence[str], hosts: Sequence[str]) -> list[Row]:
     """Return the backends for a published port, with the container's own address as the local shortcut."""
-    is_any = binding.address in {"", "0.0.0.0", "::"}  # noqa: S104 - read, not bound
+    is_any = not binding.address or binding.address in WILDCARDS
     rows: list[Row] = []
     for address in _known(hosts) if is_any else [binding.address]:
         if is_any and binding.address and (":" in binding.address) != (":" in address):

@@ -13,11 +13,11 @@ Only this module reaches into the core's private state. It changes where data is
 from __future__ import annotations
 
 from collections import OrderedDict
+from copy import copy
 
 from pyminuteman.addresses import NodeId
 from pyminuteman.membership.adjacency import AdjacencyTable
 from pyminuteman.membership.census import Census
-from pyminuteman.membership.members import _State
 from pyminuteman.membership.node import MembershipNode
 from pyminuteman.membership.routing import Reachability, Routes, breadth_first
 from pyminuteman.testing.simulation.layered import Layered
@@ -87,7 +87,7 @@ def share_tables(model: Process, processes: list[Process]) -> None:
     tree = trees.of(census.table, model.id)
     depths = _depths(tree)
     entries, included = dict(census.table._entries), dict(census.table._included)
-    states = {node: _copy(state) for node, state in census.members._states.items()}  # the model changes its own in place
+    states = {node: copy(state) for node, state in census.members._states.items()}  # the model changes its own in place
     names = {name: dict(holders) for name, holders in census._names.items()}
     some = next(iter(states.values()))
     for process in processes:
@@ -100,7 +100,7 @@ def share_tables(model: Process, processes: list[Process]) -> None:
         table._entries = Layered(entries)
         table._included = Layered(included)
         table._sum = census.table._sum
-        members._states = Layered(states, {model.id: _copy(some)}, [process.id], copy=_copy)
+        members._states = Layered(states, {model.id: copy(some)}, [process.id], copy=copy)
         members._unreachable = {}
         members._reachable = len(processes) - 1
         mine._names = Layered(names, copy=dict.copy)
@@ -125,11 +125,3 @@ def _depths(tree: dict[NodeId, NodeId]) -> dict[NodeId, int]:
     for node, parent in tree.items():  # parents come first
         depths[node] = 0 if node == parent else depths[parent] + 1
     return depths
-
-
-def _copy(state: _State) -> _State:
-    """As ``copy.copy``, which takes three times as long, for a million states."""
-    new = _State.__new__(_State)
-    for name in _State.__slots__:
-        setattr(new, name, getattr(state, name))
-    return new
