@@ -19,8 +19,8 @@ shipped |= {
 }
 # Of pyminuteman.testing, what docs/reference/library.md names and what that imports; the rest is for the tests of this repository.
 TESTING = {
-    "__init__", "fake_kernel", "guest", "guest_init", "guest_processes", "kernel_guest", "network_namespace", "pytest_kernel",
-    "pytest_kernel_conversation", "pytest_kernel_inner", "qemu_guest", "qemu_kernel", "uml_registers",
+    "__init__", "fake_kernel", "guest", "guest_init", "guest_processes", "kernel_guest", "network_namespace", "processes",
+    "pytest_kernel", "pytest_kernel_conversation", "pytest_kernel_inner", "qemu_guest", "qemu_kernel", "uml_registers",
 }  # fmt: skip
 
 

@@ -287,5 +287,5 @@ def test_unavailable_namespaces_are_explained(monkeypatch: pytest.MonkeyPatch) -
     with pytest.raises(ClusterUnavailableError, match="root"):
         ClusterNamespaces(1)
     monkeypatch.setattr(os, "geteuid", lambda: 0)
-    monkeypatch.setattr(owned_namespaces, "PATH", "/nowhere")
+    monkeypatch.setattr(cluster_namespaces, "search_path", lambda: "/nowhere")
     assert why_no_cluster_namespaces() == "no ip and no bridge command: install iproute2"
