@@ -138,8 +138,13 @@ class Dockerd:
 
     def remove_all(self) -> None:
         """Kill and remove every container; DockerError if one remains."""
+        if not (names := self.docker("ps", "-aq").split()):
+            return
+        # User-mode-linux 6.12 panics if a process is killed in the middle of a fork. A paused one has finished it.
+        with suppress(DockerError):  # one of them is not running
+            self.docker("pause", *names)
         with suppress(DockerError):  # one of them ended meanwhile
-            self.docker("rm", "-f", *self.docker("ps", "-aq").split())
+            self.docker("rm", "-f", *names)
         if names := self.docker("ps", "-aq").split():
             self.docker("rm", "-f", *names)
 
