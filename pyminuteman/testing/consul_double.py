@@ -16,15 +16,16 @@ It serves real HTTP on loopback. No real Consul is available to the tests, so it
 from __future__ import annotations
 
 import json
-from collections.abc import AsyncIterator, Iterable, Iterator
+from collections.abc import AsyncIterator, Iterator, Mapping
 from contextlib import asynccontextmanager, contextmanager
 from copy import deepcopy
-from functools import partial
+from http import HTTPStatus
 from typing import Any, Final
 from urllib.parse import parse_qs, unquote, urlsplit
 
-import h11
 import trio
+
+from pyminuteman.testing.http_double import Fault, Reply, Request, open_http_double
 
 _CATALOG: Final = ""
 _PREFIX: Final = "/v1/health/service/"
@@ -165,39 +166,23 @@ class ConsulDouble:
     @asynccontextmanager
     async def serving(self) -> AsyncIterator[ConsulDouble]:
         """Serve on a free loopback port."""
-        async with trio.open_nursery() as nursery:
-            listeners = await nursery.start(partial(trio.serve_tcp, self._serve_connection, 0, host="127.0.0.1"))
-            self.url = f"http://127.0.0.1:{listeners[0].socket.getsockname()[1]}"
+        async with open_http_double(self._answer) as server:
+            self.url = server.url
             yield self
-            nursery.cancel_scope.cancel()
 
-    async def _serve_connection(self, stream: trio.SocketStream) -> None:
-        connection = h11.Connection(h11.SERVER)
-        try:
-            while True:
-                request = await _next_request(connection, stream)
-                if request is None:
-                    return
-                await self._answer(connection, stream, request)
-                if connection.our_state is not h11.DONE:
-                    return
-                connection.start_next_cycle()
-        except (trio.BrokenResourceError, trio.ClosedResourceError, h11.RemoteProtocolError):
-            return
-
-    async def _answer(self, connection: h11.Connection, stream: trio.SocketStream, request: h11.Request) -> None:
-        parts = urlsplit(request.target.decode())
+    async def _answer(self, request: Request, reply: Reply) -> None:
+        parts = urlsplit(request.target)
         query = {name: values[-1] for name, values in parse_qs(parts.query, keep_blank_values=True).items()}
         self.requests.append((unquote(parts.path), query))
-        token = dict(request.headers).get(b"authorization", b"").decode().removeprefix("Bearer ")
+        token = request.headers.get("authorization", "").removeprefix("Bearer ")
         if self.token and token != self.token:
-            await self._send(connection, stream, 403, b"ACL not found", "text/plain", 0)
+            await self._send(reply, 403, b"ACL not found")
         elif self.broken:
             self.broken -= 1
             status, text = self.refusal
-            await self._send(connection, stream, status, text.encode(), "text/plain", 0)
+            await self._send(reply, status, text.encode())
         elif not self.has_leader and "stale" not in query:
-            await self._send(connection, stream, 500, b"No cluster leader", "text/plain", 0)
+            await self._send(reply, 500, b"No cluster leader")
         elif parts.path == "/v1/catalog/services":
             await self._block(_CATALOG, query)
             with self._as_seen_by(query):
@@ -207,7 +192,7 @@ class ConsulDouble:
                         del catalog[name]
                 seen = {name: tags for name, tags in catalog.items() if name not in self.hides} if self.hides else catalog
                 answer = self._answer_of(_CATALOG, seen, is_whole=seen == catalog)
-            await self._send(connection, stream, 200, *answer)
+            await self._send(reply, 200, *answer)
         elif parts.path.startswith(_PREFIX):
             service = unquote(parts.path.removeprefix(_PREFIX))
             await self._block(service, query)
@@ -218,9 +203,9 @@ class ConsulDouble:
                 hidden = any(self.hides & {service, row["Node"]["Node"]} for row in self._rows.get(service, {}).values())
                 is_streamed = self.streams and "index" in query
                 answer = self._answer_of(service, rows, is_whole=not hidden or is_streamed, is_streamed=is_streamed)
-            await self._send(connection, stream, 200, *answer)
+            await self._send(reply, 200, *answer)
         else:
-            await self._send(connection, stream, 404, b"no such endpoint", "text/plain", 0)
+            await self._send(reply, 404, b"no such endpoint")
 
     async def _block(self, resource: str, query: dict[str, str]) -> None:
         asked = int(query.get("index", "0"))
@@ -270,50 +255,23 @@ class ConsulDouble:
 
     def _answer_of(
         self, resource: str, data: object, *, is_whole: bool, is_streamed: bool = False
-    ) -> tuple[bytes, str, int, list[tuple[str, str]]]:
-        """The arguments of :meth:`_send` from the body on."""
-        headers = [("x-consul-query-backend", "streaming" if is_streamed else "blocking-query")]
-        headers += [] if is_whole else [("x-consul-results-filtered-by-acls", "true")]
-        return json.dumps(data).encode(), "application/json", self._index_of(resource), headers
+    ) -> tuple[bytes, dict[str, str]]:
+        """Body and headers."""
+        headers = {
+            "content-type": "application/json",
+            "x-consul-query-backend": "streaming" if is_streamed else "blocking-query",
+        }
+        if not is_whole:
+            headers["x-consul-results-filtered-by-acls"] = "true"
+        if self.sends_index:
+            headers["x-consul-index"] = str(self._index_of(resource))
+        return json.dumps(data).encode(), headers
 
-    async def _send(  # noqa: PLR0917 - what an answer has
-        self,
-        connection: h11.Connection,
-        stream: trio.SocketStream,
-        status: int,
-        body: bytes,
-        kind: str,
-        index: int,
-        more: Iterable[tuple[str, str]] = (),
-    ) -> None:
-        known = "true" if self.has_leader else "false"
-        headers = [("content-type", kind), ("content-length", str(len(body))), ("x-consul-knownleader", known), *more]
-        if (index or status == 200) and self.sends_index:  # noqa: PLR2004
-            headers.append(("x-consul-index", str(index)))
-        head = connection.send(h11.Response(status_code=status, headers=headers))
-        await stream.send_all(head or b"")
-        if status == 200 and self.cut:  # noqa: PLR2004
+    async def _send(self, reply: Reply, status: int, body: bytes, headers: Mapping[str, str] | None = None) -> None:
+        fields = {"content-type": "text/plain", "content-length": str(len(body)), **(headers or {})}
+        fields["x-consul-knownleader"] = "true" if self.has_leader else "false"
+        fault = Fault(piece=_CHUNK if self.chunk_seconds else 0, pause_seconds=self.chunk_seconds)
+        if status == HTTPStatus.OK and self.cut:
             self.cut -= 1
-            await stream.send_all(body[: len(body) // 2])
-            await stream.aclose()
-            return
-        size = _CHUNK if self.chunk_seconds else max(len(body), 1)
-        for begin in range(0, len(body), size):
-            await stream.send_all(connection.send(h11.Data(data=body[begin : begin + size])) or b"")
-            await trio.sleep(self.chunk_seconds)
-        await stream.send_all(connection.send(h11.EndOfMessage()) or b"")
-
-
-async def _next_request(connection: h11.Connection, stream: trio.SocketStream) -> h11.Request | None:
-    """Read the next request, discarding its body; None when the connection closes."""
-    request = None
-    while True:
-        event = connection.next_event()
-        if event is h11.NEED_DATA:
-            connection.receive_data(await stream.receive_some(1 << 16))
-        elif isinstance(event, h11.Request):
-            request = event
-        elif isinstance(event, h11.EndOfMessage):
-            return request
-        elif isinstance(event, h11.ConnectionClosed):
-            return None
+            fault = Fault(cut_after=len(body) // 2)
+        await reply.send(status, body, fields, fault)

@@ -23,7 +23,7 @@ from pyminuteman.sources.docker import source as module
 from pyminuteman.sources.docker.source import DockerOptions, DockerSource
 from pyminuteman.sources.options import parse_source
 from pyminuteman.testing.docker_engine import Dockerd, open_dockerd, why_no_dockerd
-from pyminuteman.testing.mesos_double import Fault
+from pyminuteman.testing.http_double import Fault
 from tests.sources.support import reading, settled, until
 from tests.support.container_engines import Engine, EngineDouble, RealEngine
 

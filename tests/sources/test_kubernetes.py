@@ -21,8 +21,8 @@ from pyminuteman.sources.kubernetes import watching
 from pyminuteman.sources.kubernetes.access import ServerAccess
 from pyminuteman.sources.kubernetes.source import KubernetesOptions, KubernetesSource
 from pyminuteman.sources.options import parse_source
+from pyminuteman.testing.http_double import Fault
 from pyminuteman.testing.kubernetes_server import KubernetesServer, why_no_kubernetes
-from pyminuteman.testing.mesos_double import Fault
 from tests.sources.support import reading, settled, until
 from tests.support.gate import open_gate
 from tests.support.kubernetes_clusters import Cluster, DoubleCluster, Hand, Json, RealCluster, endpoints, service

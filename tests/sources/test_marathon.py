@@ -14,8 +14,8 @@ from pyminuteman.sources import marathon as marathon_module
 from pyminuteman.sources.base import SourceState
 from pyminuteman.sources.marathon import MarathonOptions, MarathonSource
 from pyminuteman.sources.sse import EventDecoder
+from pyminuteman.testing.http_double import Fault
 from pyminuteman.testing.marathon_double import MarathonDouble, open_marathon_double
-from pyminuteman.testing.mesos_double import Fault
 from pyminuteman.vips.model import VIPName
 from tests.sources.support import SOON, comes_about, states_of
 

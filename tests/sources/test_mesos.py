@@ -16,7 +16,8 @@ from pyminuteman.http_client import HttpOptions
 from pyminuteman.sources.base import SourceState
 from pyminuteman.sources.mesos import MesosMode, MesosOptions, MesosSource
 from pyminuteman.sources.mesos_state import MesosState
-from pyminuteman.testing.mesos_double import Fault, MesosDouble, open_mesos_double
+from pyminuteman.testing.http_double import Fault
+from pyminuteman.testing.mesos_double import MesosDouble, open_mesos_double
 from pyminuteman.vips.model import VIPKey, VIPName
 from tests.sources.support import SOON, comes_about, states_of
 

@@ -13,7 +13,8 @@ from pyminuteman.sources.base import LatestState, SourceError, SourceState, pars
 from pyminuteman.sources.mesos_lookup import HostAddresses
 from pyminuteman.sources.mesos_outage import OutageStatus, withdraw_when_silent
 from pyminuteman.sources.mesos_servers import Servers
-from pyminuteman.testing.mesos_double import Fault, MesosDouble, open_mesos_double
+from pyminuteman.testing.http_double import Fault
+from pyminuteman.testing.mesos_double import MesosDouble, open_mesos_double
 from pyminuteman.vips.model import VIP, VIPKey
 
 pytestmark = pytest.mark.trio

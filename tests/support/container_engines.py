@@ -21,7 +21,7 @@ import trio
 
 from pyminuteman.nurseries import open_background
 from pyminuteman.testing.docker_engine import Dockerd
-from pyminuteman.testing.mesos_double import Fault, HttpDouble, Reply, Request
+from pyminuteman.testing.http_double import Fault, HttpDouble, Reply, Request
 
 _TERM: Final = "15"
 

@@ -21,8 +21,8 @@ import yaml
 
 from pyminuteman.http_client import HttpClient, HttpError, HttpOptions
 from pyminuteman.nurseries import open_background
+from pyminuteman.testing.http_double import Fault, HttpDouble, Reply, Request
 from pyminuteman.testing.kubernetes_server import ADMIN, READER, KubernetesServer
-from pyminuteman.testing.mesos_double import Fault, HttpDouble, Reply, Request
 from tests.conftest import ROOT
 
 Json = dict[str, Any]
