@@ -16,14 +16,15 @@ from pyminuteman.strings import parse_digits
 
 IPV4: Final = int(AF_INET)
 IPV6: Final = int(AF_INET6)
-WILDCARDS: Final = frozenset({"0.0.0.0", "::"})  # noqa: S104 - compared with, not bound
+WILDCARDS: Final = ("0.0.0.0", "::")  # noqa: S104 - compared with, not bound
+"""The address that means every address: of IPv4, of IPv6."""
+PORT_MAX: Final = 65535
 GOSSIP_PORT: Final = 61420
 
 Address: TypeAlias = str | IPv4Address | IPv6Address
 Network: TypeAlias = str | IPv4Network | IPv6Network | IPv4Address | IPv6Address
 """A network; a bare address is a single-address network."""
 
-_PORT_MAX: Final = 65535
 _PACKED_ENDPOINT_SIZES: Final = (6, 18)
 
 
@@ -97,9 +98,9 @@ def parse_endpoint(text: str) -> tuple[str, int | None]:
     canonical = inet_ntop(family, packed)
     if bare:
         return canonical, None
-    number = parse_digits(port, _PORT_MAX)
+    number = parse_digits(port, PORT_MAX)
     if number is None:
-        raise ValueError(f"{text!r:.80}: {port!r:.40} is not a port (0 to {_PORT_MAX})")
+        raise ValueError(f"{text!r:.80}: {port!r:.40} is not a port (0 to {PORT_MAX})")
     return canonical, number
 
 
@@ -140,8 +141,8 @@ class Endpoint(_Endpoint):
     __slots__ = ()
 
     def __new__(cls, address: Address, port: int) -> Self:
-        if not isinstance(port, int) or not 0 <= port <= _PORT_MAX:
-            raise ValueError(f"{port!r} is not a port (0 to {_PORT_MAX})")
+        if not isinstance(port, int) or not 0 <= port <= PORT_MAX:
+            raise ValueError(f"{port!r} is not a port (0 to {PORT_MAX})")
         return super().__new__(cls, address if isinstance(address, str) else canonical_address(address), port)
 
     @classmethod
@@ -198,7 +199,7 @@ class HostPort(NamedTuple):
         """
         whole = text if ":" in text or default_port is None else f"{text}:{default_port}"
         match = _NAME.fullmatch(whole.lower())
-        if match is None or not 0 < int(match[2]) <= _PORT_MAX:  # nothing can be sent to port 0
+        if match is None or not 0 < int(match[2]) <= PORT_MAX:  # nothing can be sent to port 0
             raise ValueError(f"{text!r} is not NAME:PORT")
         return cls(match[1], int(match[2]))
 

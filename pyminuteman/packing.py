@@ -8,6 +8,9 @@ from typing import Any, Final
 
 import msgpack
 
+U8, U16, U32, U64 = 0xFF, 0xFFFF, 0xFFFF_FFFF, 0xFFFF_FFFF_FFFF_FFFF
+"""The largest unsigned integers of these widths."""
+
 _BUFFER_BYTES: Final = 4096
 """Fits nearly every message, and grows if needed. The default of 256 KiB, dozens of times a second, fragments the heap."""
 

@@ -10,7 +10,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
-from pyminuteman.addresses import IPV4, IPV6
+from pyminuteman.addresses import IPV4, IPV6, PORT_MAX
 from pyminuteman.ipvs import (
     WEIGHT_MAX,
     Destination,
@@ -23,6 +23,7 @@ from pyminuteman.ipvs import (
     TunnelFlags,
     TunnelType,
 )
+from pyminuteman.ipvs.validation import U32_MAX
 from pyminuteman.plain.fields import Invalid, Place, as_table, choice, get, ip_address, number
 from pyminuteman.plain.ipvs_words import (
     FORWARD_WORDS,
@@ -61,8 +62,7 @@ _CHECKSUMS: Final = {
     "remote": TunnelFlags.REMOTE_CHECKSUM,
 }
 _FAMILIES: Final = {"ipv4": IPV4, "ipv6": IPV6}
-_PORTS: Final = (0, 65535)
-_U32_MAX: Final = 2**32 - 1
+_PORTS: Final = (0, PORT_MAX)
 
 
 @dataclass(frozen=True)
@@ -151,7 +151,7 @@ def _key(row: Mapping[str, Any], place: Place) -> ServiceKey:
             for name in ("protocol", "address", "port"):
                 if row.get(name) is not None:
                     raise Invalid((*place, name), f"a service by fwmark has no {name}")
-            mark = number(row, "fwmark", place, (1, _U32_MAX))
+            mark = number(row, "fwmark", place, (1, U32_MAX))
             return ServiceKey.fwmark(mark, choice(row, "family", place, _FAMILIES, "ipv4"))
         if row.get("family") is not None:
             raise Invalid((*place, "family"), "family is for fwmark services only; for others it follows from the address")
@@ -190,8 +190,8 @@ def _destination(row: Mapping[str, Any], place: Place, port: int) -> Destination
             number(row, "port", place, _PORTS, port),
             number(row, "weight", place, (0, WEIGHT_MAX), 1),
             choice(row, "forward", place, FORWARDS, "masquerade", also=FORWARD_WORDS),
-            number(row, "upper_threshold", place, (0, _U32_MAX), 0),
-            number(row, "lower_threshold", place, (0, _U32_MAX), 0),
+            number(row, "upper_threshold", place, (0, U32_MAX), 0),
+            number(row, "lower_threshold", place, (0, U32_MAX), 0),
             tunnel,
         )
     except IPVSError as error:

@@ -104,7 +104,7 @@ def store_of(config: DaemonConfig, membership: Membership) -> AbstractAsyncConte
 def own_addresses(config: DaemonConfig, membership: Membership) -> frozenset[str]:
     """The addresses of this host, as far as they are known."""
     addresses = {membership.me.endpoint.address, config.node.bind.address, *membership.me.addresses, *config.node.addresses}
-    return frozenset(addresses - WILDCARDS)
+    return frozenset(addresses).difference(WILDCARDS)
 
 
 def builder(config: DaemonConfig, own: frozenset[str]) -> DesiredStateBuilder:

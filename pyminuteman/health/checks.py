@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 import trio
 
-from pyminuteman.addresses import IPV6, Address, canonical_address, format_endpoint, parse_address
+from pyminuteman.addresses import IPV6, PORT_MAX, Address, canonical_address, format_endpoint, parse_address
 from pyminuteman.arguments import check_list
 from pyminuteman.capabilities import drop_all_capabilities, in_own_thread
 from pyminuteman.errors import MinutemanError
@@ -37,7 +37,6 @@ _MAX_SHOWN: Final = 120
 _REAP_POLL_SECONDS: Final = 0.005
 _REAP_SECONDS: Final = 1.0
 """How long to wait for a killed command. One stuck on a broken disk is reaped later."""
-_PORT_MAX: Final = 65535
 _LOCAL_ERRNOS: Final = {EMFILE, ENFILE, ENOBUFS, ENOMEM, EAGAIN, EADDRNOTAVAIL}
 _STATUS_LINE: Final = re.compile(rb"HTTP/1\.[01] ([1-5][0-9]{2})(?: [^\r\n]*)?\r?\n")
 _ENVIRONMENT: Final = {"PATH": "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "LANG": "C.UTF-8"}
@@ -283,8 +282,8 @@ def _checked(address: Address, port: int) -> str:
         canonical = canonical_address(address)
     except ValueError as error:
         raise InvalidCheckError(str(error)) from None
-    if isinstance(port, bool) or not isinstance(port, int) or not 0 < port <= _PORT_MAX:
-        raise InvalidCheckError(f"{port!r} is not a port (1 to {_PORT_MAX})")
+    if isinstance(port, bool) or not isinstance(port, int) or not 0 < port <= PORT_MAX:
+        raise InvalidCheckError(f"{port!r} is not a port (1 to {PORT_MAX})")
     return canonical
 
 

@@ -6,8 +6,8 @@ from dataclasses import dataclass
 from enum import IntEnum
 from typing import Final
 
-from pyminuteman.addresses import canonical_address
-from pyminuteman.ipvs.validation import PORT_MAX, check_number
+from pyminuteman.addresses import PORT_MAX, canonical_address
+from pyminuteman.ipvs.validation import check_number
 
 TIMEOUT_MAX_SECONDS: Final = 2147483
 """Beyond it the kernel's clock ticks overflow (``ip_vs_set_timeout``: ``INT_MAX / HZ``, with 1,000 ticks a second)."""

@@ -9,11 +9,11 @@ from dataclasses import dataclass, field
 from enum import IntEnum, IntFlag
 from typing import TYPE_CHECKING, Final, Self
 
-from pyminuteman.addresses import IPV4, IPV6, Address, format_address, format_endpoint, parse_address
+from pyminuteman.addresses import IPV4, IPV6, PORT_MAX, Address, format_address, format_endpoint, parse_address
 from pyminuteman.arguments import check_kind
 from pyminuteman.ipvs import records
 from pyminuteman.ipvs.errors import InvalidDestinationError
-from pyminuteman.ipvs.validation import PORT_MAX, U32_MAX, check_number
+from pyminuteman.ipvs.validation import U32_MAX, check_number
 
 WEIGHT_MAX: Final = 2**31 - 1
 """The kernel keeps weights as signed integers. ipvsadm itself accepts no more than 65535."""

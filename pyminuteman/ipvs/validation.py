@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import Final
 
-PORT_MAX: Final = 65535
 U32_MAX: Final = 2**32 - 1
 
 

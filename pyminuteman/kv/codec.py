@@ -35,14 +35,13 @@ from pyminuteman.kv.messages import (
 from pyminuteman.kv.operations import Kind, SharedKey, check_key
 from pyminuteman.kv.state_codec import decode_state, encode_state
 from pyminuteman.kv.versions import Actor
-from pyminuteman.packing import packb, read_bytes, read_integer, read_list
+from pyminuteman.packing import U64, packb, read_bytes, read_integer, read_list
 
 PAYLOAD_MAX_BYTES: Final = 8 * 1024 * 1024
 """Larger payloads are rejected unread. Only the rows of 100,000 owners come near it."""
 _VERSION: Final = 1
 _LOG_PART, _STATES, _SUMMARY, _SAME, _BUCKETS, _ROWS, _WANT = range(1, 8)
 _VERSION_MAX: Final = 1 << 62
-_U64: Final = 0xFFFF_FFFF_FFFF_FFFF
 _LIST_MAX: Final = 1 << 20
 _CAPS: Final[dict[str, Any]] = {
     "raw": False,
@@ -105,7 +104,7 @@ def decode(payload: bytes, *, origin: Actor | None = None) -> Message | None:
         raise RemoteStoreError(f"a payload of {len(payload)} bytes, beginning with {payload[:1].hex() or 'nothing'}")
     try:
         kind, *fields = read_list(msgpack.unpackb(memoryview(payload)[1:], **_CAPS), 0, _LIST_MAX)
-        return _message(read_integer(kind, 0, _U64), fields, origin)
+        return _message(read_integer(kind, 0, U64), fields, origin)
     except (ValueError, TypeError, IndexError, msgpack.UnpackException) as error:
         raise RemoteStoreError(f"{type(error).__name__}: {error!s:.200}") from None
 
@@ -170,7 +169,7 @@ def _shared_state(value: object) -> SharedState | None:
     """Decode one state, or return None for an unknown kind so that the rest of the payload is still used."""
     kind, name, state, *_ = read_list(value, 0, _LIST_MAX)
     check_key(name)
-    if read_integer(kind, 1, _U64) > max(Kind):
+    if read_integer(kind, 1, U64) > max(Kind):
         return None
     key = SharedKey(Kind(kind), name)
     return SharedState(key, decode_state(key.kind, state))

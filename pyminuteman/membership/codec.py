@@ -15,10 +15,10 @@ from typing import Any, Final, NamedTuple
 
 import msgpack
 
-from pyminuteman.membership.decoding import LIST_MAX, READERS, TOPIC_MAX_BYTES, read_peer
+from pyminuteman.membership.decoding import READERS, TOPIC_MAX_BYTES, read_peer
 from pyminuteman.membership.encoding import CUTTERS, WRITERS, encode_identity
 from pyminuteman.membership.errors import LocalProtocolError, RemoteProtocolError
-from pyminuteman.membership.messages import Message, Peer
+from pyminuteman.membership.messages import LIST_MAX, Message, Peer
 from pyminuteman.membership.records import MSGPACK_CAPS
 
 PROTOCOL_VERSIONS: Final = (1, 1)

@@ -12,6 +12,7 @@ from typing import Any, Final, TypeAlias
 
 from pyminuteman.addresses import Endpoint, NodeId
 from pyminuteman.membership.messages import (
+    LIST_MAX,
     Disconnect,
     DisconnectReason,
     ForwardJoin,
@@ -48,10 +49,8 @@ from pyminuteman.membership.records import (
     shared_id,
     unpack_endpoint,
 )
-from pyminuteman.packing import read_bytes, read_integer, read_list
+from pyminuteman.packing import U8, U16, U32, U64, read_bytes, read_integer, read_list
 
-LIST_MAX: Final = 512
-"""Maximum length of a MessagePack array."""
 TOPIC_MAX_BYTES: Final = 255
 """Longest topic of a multicast, in UTF-8; no other text is as long."""
 
@@ -59,7 +58,6 @@ _PEERS_MAX: Final = 128
 _ROUTE_MAX: Final = 256
 _BUCKET_COUNTS: Final = (16, 32, 64, 128, 256)
 _INTERVAL_MAX_MS: Final = 60_000
-_U8, _U16, _U32, _U64 = 0xFF, 0xFFFF, 0xFFFF_FFFF, 0xFFFF_FFFF_FFFF_FFFF
 _ID: Final = Struct(">16s")
 
 
@@ -76,7 +74,7 @@ def _node_id(value: object) -> NodeId:
 def read_peer(value: object) -> Peer:
     """Decode ``[id, epoch, endpoint]``, ignoring extra fields, or raise ValueError."""
     id_, epoch, endpoint, *_ = read_list(value, 0, LIST_MAX)
-    return Peer(_node_id(id_), read_integer(epoch, 0, _U64), _read_endpoint(endpoint))
+    return Peer(_node_id(id_), read_integer(epoch, 0, U64), _read_endpoint(endpoint))
 
 
 def _read_endpoint(value: object) -> Endpoint:
@@ -94,13 +92,11 @@ def _read_ids(value: object, maximum: int) -> tuple[NodeId, ...]:
 
 
 def _packet_id(id_: bytes, epoch: int, number: int) -> PacketId:
-    return PacketId(NodeId(id_), epoch, read_integer(number, 1, _U64))
+    return PacketId(NodeId(id_), epoch, read_integer(number, 1, U64))
 
 
 def _packet_ids(value: object) -> tuple[PacketId, ...]:
-    return tuple(
-        [_packet_id(*fields) for fields in VERSION_LAYOUT.iter_unpack(read_bytes(value, 0, _U32, VERSION_LAYOUT.size))]
-    )
+    return tuple([_packet_id(*fields) for fields in VERSION_LAYOUT.iter_unpack(read_bytes(value, 0, U32, VERSION_LAYOUT.size))])
 
 
 def _heartbeat(fields: Fields) -> Heartbeat:
@@ -108,10 +104,10 @@ def _heartbeat(fields: Fields) -> Heartbeat:
     # Inlined for speed: every node reads fifty of these a second.
     if (
         type(number) is type(echo) is type(held) is type(table_hash) is int
-        and 0 <= number <= _U16
-        and 0 <= echo <= _U16
-        and 0 <= held <= _U16
-        and 0 <= table_hash <= _U32
+        and 0 <= number <= U16
+        and 0 <= echo <= U16
+        and 0 <= held <= U16
+        and 0 <= table_hash <= U32
     ):
         return Heartbeat(number, echo, held, table_hash)
     raise ValueError("a heartbeat has three numbers of 16 bits and one of 32")
@@ -120,7 +116,7 @@ def _heartbeat(fields: Fields) -> Heartbeat:
 def _record(value: object) -> EncodedRecord:
     id_, epoch, version, body, *_ = read_list(value, 0, LIST_MAX)
     return EncodedRecord(
-        _node_id(id_), read_integer(epoch, 0, _U64), read_integer(version, 0, _U64), read_bytes(body, 0, BODY_MAX_BYTES)
+        _node_id(id_), read_integer(epoch, 0, U64), read_integer(version, 0, U64), read_bytes(body, 0, BODY_MAX_BYTES)
     )
 
 
@@ -132,9 +128,9 @@ def _summary(fields: Fields) -> TableSummary:
 
 
 def _read_digest(fields: Fields) -> TableDigest:
-    count = read_integer(fields[1], 0, _U16)
+    count = read_integer(fields[1], 0, U16)
     buckets = read_bytes(fields[2], 0, count)
-    packed = read_bytes(fields[3], 0, _U32, VERSION_LAYOUT.size)
+    packed = read_bytes(fields[3], 0, U32, VERSION_LAYOUT.size)
     if count not in _BUCKET_COUNTS or any(bucket >= count for bucket in buckets) or len(set(buckets)) != len(buckets):
         raise ValueError("buckets of a digest")
     named = set(buckets)
@@ -161,40 +157,40 @@ def _multicast(fields: Fields) -> Multicast:
     origin, epoch, number = read_list(fields[1], 0, 3)
     payload, route = fields[4], fields[5]
     return Multicast(
-        PacketId(_node_id(origin), read_integer(epoch, 0, _U64), read_integer(number, 1, _U64)),
+        PacketId(_node_id(origin), read_integer(epoch, 0, U64), read_integer(number, 1, U64)),
         _topic(fields[2]),
-        read_integer(fields[3], 0, _U8),
-        read_bytes(payload, 0, _U32),
+        read_integer(fields[3], 0, U8),
+        read_bytes(payload, 0, U32),
         None if route is None else _read_ids(route, _ROUTE_MAX),
     )
 
 
 READERS: Final[dict[int, Callable[[Fields], Message]]] = {
     1: _heartbeat,
-    2: lambda f: Probe(read_integer(f[1], 0, _U64)),
-    3: lambda f: ProbeReply(read_integer(f[1], 0, _U64)),
-    4: lambda f: IndirectProbe(read_integer(f[1], 0, _U64), _node_id(f[2])),
-    5: lambda f: IndirectReply(read_integer(f[1], 0, _U64), _node_id(f[2])),
-    16: lambda f: Join(read_integer(f[1], 0, _U64)),
-    17: lambda f: JoinDenied(read_integer(f[1], 0, _U64), _read_peers(f[2])),
-    18: lambda f: ForwardJoin(read_peer(f[1]), read_integer(f[2], 0, _U8)),
+    2: lambda f: Probe(read_integer(f[1], 0, U64)),
+    3: lambda f: ProbeReply(read_integer(f[1], 0, U64)),
+    4: lambda f: IndirectProbe(read_integer(f[1], 0, U64), _node_id(f[2])),
+    5: lambda f: IndirectReply(read_integer(f[1], 0, U64), _node_id(f[2])),
+    16: lambda f: Join(read_integer(f[1], 0, U64)),
+    17: lambda f: JoinDenied(read_integer(f[1], 0, U64), _read_peers(f[2])),
+    18: lambda f: ForwardJoin(read_peer(f[1]), read_integer(f[2], 0, U8)),
     19: lambda f: Neighbor(
-        read_integer(f[1], 0, _U64), Priority(read_integer(f[2], 0, max(Priority))), read_integer(f[3], 1, _INTERVAL_MAX_MS)
+        read_integer(f[1], 0, U64), Priority(read_integer(f[2], 0, max(Priority))), read_integer(f[3], 1, _INTERVAL_MAX_MS)
     ),
     20: lambda f: NeighborReply(
-        read_integer(f[1], 0, _U64), _flag(f[2]), read_integer(f[3], 1, _INTERVAL_MAX_MS), _read_peers(f[4])
+        read_integer(f[1], 0, U64), _flag(f[2]), read_integer(f[3], 1, _INTERVAL_MAX_MS), _read_peers(f[4])
     ),
     21: lambda f: Disconnect(
         DisconnectReason(read_integer(f[1], 0, max(DisconnectReason))), None if f[2] is None else read_peer(f[2])
     ),
-    22: lambda f: Shuffle(read_peer(f[1]), read_integer(f[2], 0, _U64), read_integer(f[3], 0, _U8), _read_peers(f[4])),
-    23: lambda f: ShuffleReply(read_integer(f[1], 0, _U64), _read_peers(f[2])),
+    22: lambda f: Shuffle(read_peer(f[1]), read_integer(f[2], 0, U64), read_integer(f[3], 0, U8), _read_peers(f[4])),
+    23: lambda f: ShuffleReply(read_integer(f[1], 0, U64), _read_peers(f[2])),
     32: lambda f: Records(tuple([_record(record) for record in read_list(f[1], 0, LIST_MAX)])),
     33: _summary,
     34: _read_digest,
-    35: lambda f: RecordRequest(_read_ids(f[1], _U32)),
+    35: lambda f: RecordRequest(_read_ids(f[1], U32)),
     48: _multicast,
     49: lambda f: MulticastAnnounce(_packet_ids(f[1])),
     50: lambda f: MulticastRequest(_packet_ids(f[1])),
-    51: lambda f: Unicast(_topic(f[1]), read_bytes(f[2], 0, _U32)),
+    51: lambda f: Unicast(_topic(f[1]), read_bytes(f[2], 0, U32)),
 }

@@ -12,6 +12,7 @@ from typing import Any, Final, NamedTuple, Protocol
 from pyminuteman.addresses import Endpoint
 from pyminuteman.membership.errors import LocalProtocolError
 from pyminuteman.membership.messages import (
+    LIST_MAX,
     Disconnect,
     ForwardJoin,
     Heartbeat,
@@ -36,11 +37,7 @@ from pyminuteman.membership.messages import (
     Unicast,
 )
 from pyminuteman.membership.records import VERSION_LAYOUT, bucket_of
-from pyminuteman.packing import packb
-
-_LIST_MAX: Final = 512  # the decoder's limit
-_U8, _U16, _U32 = 0xFF, 0xFFFF, 0xFFFF_FFFF
-
+from pyminuteman.packing import U8, U16, U32, packb
 
 _HEADER_MAX_BYTES: Final = 5
 
@@ -52,9 +49,9 @@ def _array(count: int) -> bytes:
 
 
 def _bin(size: int) -> bytes:
-    if size <= _U8:
+    if size <= U8:
         return bytes((0xC4, size))
-    return b"\xc5" + size.to_bytes(2, "big") if size <= _U16 else b"\xc6" + size.to_bytes(4, "big")
+    return b"\xc5" + size.to_bytes(2, "big") if size <= U16 else b"\xc6" + size.to_bytes(4, "big")
 
 
 @lru_cache(maxsize=4096)
@@ -170,10 +167,10 @@ def _bin_header(_count: int, size: int) -> bytes:
 
 
 CUTTERS: Final[dict[type[Any], Callable[[Any], Cuttable]]] = {
-    Records: lambda m: _List(32, [packb(record) for record in m.records], _list_header, _LIST_MAX),
+    Records: lambda m: _List(32, [packb(record) for record in m.records], _list_header, LIST_MAX),
     TableDigest: _digest,
-    RecordRequest: lambda m: _List(35, list(m.ids), _bin_header, _U32),
-    MulticastAnnounce: lambda m: _List(49, [VERSION_LAYOUT.pack(*id_) for id_ in m.ids], _bin_header, _U32),
-    MulticastRequest: lambda m: _List(50, [VERSION_LAYOUT.pack(*id_) for id_ in m.ids], _bin_header, _U32),
+    RecordRequest: lambda m: _List(35, list(m.ids), _bin_header, U32),
+    MulticastAnnounce: lambda m: _List(49, [VERSION_LAYOUT.pack(*id_) for id_ in m.ids], _bin_header, U32),
+    MulticastRequest: lambda m: _List(50, [VERSION_LAYOUT.pack(*id_) for id_ in m.ids], _bin_header, U32),
 }
 """Encoders of the messages that may be split."""

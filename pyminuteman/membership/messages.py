@@ -17,10 +17,13 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from enum import IntEnum
-from typing import NamedTuple, TypeAlias
+from typing import Final, NamedTuple, TypeAlias
 
 from pyminuteman.addresses import Endpoint, NodeId
 from pyminuteman.membership.records import EncodedRecord, Version
+
+LIST_MAX: Final = 512
+"""Maximum length of a MessagePack array."""
 
 
 class Peer(NamedTuple):

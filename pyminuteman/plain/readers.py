@@ -14,14 +14,13 @@ from pathlib import Path
 from typing import Any, Final
 from urllib.parse import urlsplit
 
-from pyminuteman.addresses import Endpoint, parse_contact, parse_network
+from pyminuteman.addresses import PORT_MAX, Endpoint, parse_contact, parse_network
 from pyminuteman.errors import ConfigurationError
 from pyminuteman.plain import typed
 from pyminuteman.plain.fields import Invalid, Place, closest, short
 
 _LIST_MAX: Final = 10_000
 _PATH_MAX: Final = 4096
-_PORT_MAX: Final = 65535
 _TYPES: Final[dict[type, str]] = {str: "a string", list: "a list", dict: "a table"}
 
 
@@ -237,13 +236,13 @@ host_name: Final = parsed(_host_name, "a DNS name", "a DNS name, such as l4lb.mi
 
 
 def _read_port_range(value: Any, place: Place) -> tuple[int, int]:
-    raw = str(value) if type(value) is int and 0 < value <= _PORT_MAX else value
+    raw = str(value) if type(value) is int and 0 < value <= PORT_MAX else value
     string: str = _typed(raw, place, str)
     if match := re.fullmatch(r"([0-9]{1,5})(?:-([0-9]{1,5}))?", string, re.ASCII):
         low, high = int(match[1]), int(match[2] or match[1])
-        if 0 < low <= high <= _PORT_MAX:
+        if 0 < low <= high <= PORT_MAX:
             return low, high
-    raise _invalid(place, string, f'a port or a range of them (1 to {_PORT_MAX}), such as "80" or "8000-8999"')
+    raise _invalid(place, string, f'a port or a range of them (1 to {PORT_MAX}), such as "80" or "8000-8999"')
 
 
 port_range: Final = Reader(
@@ -251,7 +250,7 @@ port_range: Final = Reader(
     schema={
         "title": "a port, or FROM-TO",
         "anyOf": [
-            {"type": "integer", "minimum": 1, "maximum": _PORT_MAX},
+            {"type": "integer", "minimum": 1, "maximum": PORT_MAX},
             {"type": "string", "pattern": "^[0-9]{1,5}(?:-[0-9]{1,5})?$"},
         ],
     },

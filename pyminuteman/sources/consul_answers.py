@@ -12,7 +12,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
-from pyminuteman.addresses import HostPort, parse_address
+from pyminuteman.addresses import PORT_MAX, HostPort, parse_address
 from pyminuteman.sources.base import SourceError, SourceProblem
 from pyminuteman.sources.consul_tags import own_tags
 from pyminuteman.strings import parse_digits
@@ -100,7 +100,7 @@ def read_instances(answer: object) -> tuple[list[Instance], list[SourceProblem]]
         address, port = _text(service, "Address") or agent, service.get("Port")
         if not (_is_address(address) or _is_name(address)):
             problems.append(SourceProblem(where, f"address {address!r:.60} is neither an IP address nor a host name"))
-        elif not isinstance(port, int) or isinstance(port, bool) or not 0 < port <= 65535:  # noqa: PLR2004 - a port
+        elif not isinstance(port, int) or isinstance(port, bool) or not 0 < port <= PORT_MAX:
             problems.append(SourceProblem(where, f"it has no port ({port!r:.20}); register the service with one"))
         else:
             tags = _tags(_or(service.get("Tags"), []), where)

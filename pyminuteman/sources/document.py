@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from functools import lru_cache
 from typing import Any, Final
 
-from pyminuteman.addresses import parse_address, parse_endpoint
+from pyminuteman.addresses import PORT_MAX, WILDCARDS, parse_address, parse_endpoint
 from pyminuteman.errors import ConfigurationError
 from pyminuteman.ipvs.destination import Destination, ForwardingMethod
 from pyminuteman.ipvs.errors import IPVSError
@@ -59,13 +59,12 @@ KEYS: Final[Mapping[str, frozenset[str]]] = {
 }
 """The allowed keys of each kind of table. Those of ``persistence`` are :data:`PERSISTENCE_KEYS`."""
 
-_PORTS: Final = (1, 65535)
+_PORTS: Final = (1, PORT_MAX)
 _FORWARDS: Final = {
     name: method
     for name, method in FORWARDS.items()
     if method in {ForwardingMethod.MASQUERADE, ForwardingMethod.ROUTE, ForwardingMethod.TUNNEL}
 }
-_ANYWHERE: Final = {True: "::", False: "0.0.0.0"}  # noqa: S104 - stands for the address that a name will get
 _LISTEN: Final = "tcp://11.0.0.1:80, udp://[fd00::1]:53"
 _ADDRESS_SIGNS: Final = frozenset("0123456789abcdefABCDEF.:[]")
 
@@ -256,7 +255,7 @@ def _key_by_address(listen: str) -> VIPKey:
         raise ValueError(f"is invalid: {error}{hint}") from None
     if port is None:
         raise ValueError("has no port (one after an IPv6 address needs that in brackets)")
-    if address in _ANYWHERE.values():
+    if address in WILDCARDS:
         raise ValueError(f"means every address, and IPVS balances one: give that in place of {address}")
     return VIPKey(protocol, address, port)
 
@@ -297,7 +296,7 @@ def _service_refusal(
     protocol: Protocol, is_ipv6: bool, scheduler: str, flags: ServiceFlags, persistence: Persistence | None
 ) -> str:
     try:
-        Service(ServiceKey(protocol, _ANYWHERE[is_ipv6], 1), scheduler, flags, persistence)
+        Service(ServiceKey(protocol, WILDCARDS[is_ipv6], 1), scheduler, flags, persistence)  # only the family matters
     except IPVSError as error:
         return str(error).partition(": ")[2]
     return ""

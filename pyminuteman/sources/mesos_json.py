@@ -9,10 +9,9 @@ import math
 from collections.abc import Mapping
 from typing import Any, Final
 
-from pyminuteman.addresses import format_address, parse_address, parse_endpoint
+from pyminuteman.addresses import PORT_MAX, format_address, parse_address, parse_endpoint
 
 _NOTHING: Final[Mapping[str, Any]] = {}
-_PORT_MAX: Final = 65535
 
 
 def table(value: object) -> Mapping[str, Any]:
@@ -40,7 +39,7 @@ def number(value: object) -> float | None:
 def port(value: object) -> int | None:
     """A port from 1 to 65535. Marathon writes 0 for no port."""
     parsed = number(value)
-    return int(parsed) if parsed is not None and parsed.is_integer() and 0 < parsed <= _PORT_MAX else None
+    return int(parsed) if parsed is not None and parsed.is_integer() and 0 < parsed <= PORT_MAX else None
 
 
 def identity(value: object) -> str:

@@ -17,14 +17,13 @@ from functools import lru_cache, partial
 from socket import inet_aton
 from typing import Final, TypeVar
 
-from pyminuteman.addresses import format_address, parse_address
+from pyminuteman.addresses import PORT_MAX, format_address, parse_address
 from pyminuteman.errors import MinutemanError
 from pyminuteman.ipvs.service import Protocol
 from pyminuteman.strings import parse_digits
 from pyminuteman.vips.model import InvalidVIPError, VIPKey, VIPName
 from pyminuteman.vips.names import dns_name
 
-_PORT_MAX: Final = 65535
 _INDEX_MAX: Final = 65535
 """A task cannot have more ports than this."""
 _TASK_KEY: Final = "vip_port"
@@ -195,9 +194,9 @@ def _parse(value: str, *, legacy: bool) -> LabelVIP:
     host = host.strip()  # web forms leave blanks
     if not colon or not host:
         raise InvalidLabelError(f"{_shown(value)} is not HOST:PORT")
-    port = parse_digits(digits, _PORT_MAX, max_digits=5)
+    port = parse_digits(digits, PORT_MAX, max_digits=5)
     if not port:
-        raise InvalidLabelError(f"{_shown(value)}: {_shown(digits)} is not a port (1 to {_PORT_MAX})")
+        raise InvalidLabelError(f"{_shown(value)}: {_shown(digits)} is not a port (1 to {PORT_MAX})")
     if legacy:
         address = _lenient_ipv4(host)
         return LabelVIP(host, port, named=True) if address is None else LabelVIP(address, port)

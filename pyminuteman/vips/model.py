@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from itertools import pairwise
 from typing import TYPE_CHECKING, Final, Self
 
-from pyminuteman.addresses import Address, canonical_address, format_endpoint, parse_endpoint
+from pyminuteman.addresses import PORT_MAX, WILDCARDS, Address, canonical_address, format_endpoint, parse_endpoint
 from pyminuteman.errors import MinutemanError
 from pyminuteman.ipvs.destination import ForwardingMethod
 from pyminuteman.ipvs.errors import InvalidServiceError
@@ -20,12 +20,10 @@ from pyminuteman.strings import parse_digits
 
 WEIGHT_MAX: Final = 65535
 """Largest weight of a backend. The kernel accepts larger ones, but no scheduler makes use of them."""
-_PORT_MAX: Final = 65535
 _KEY_TEXT_MAX: Final = 1024  # a key prints as half of that at most
 _TEXT_MAX_BYTES: Final = 255
 """Longest label, framework or principal, in UTF-8: the limit of a DNS name."""
 _DRAIN_MAX_SECONDS: Final = 86400
-_ANYWHERE: Final = ("0.0.0.0", "::")  # noqa: S104 - stand for the addresses that a name will have; nothing is bound
 
 
 class InvalidVIPError(MinutemanError, ValueError):
@@ -39,8 +37,8 @@ def _check_text(what: str, text: str, *, empty: bool = False) -> None:
 
 
 def _check_port(port: int) -> None:
-    if isinstance(port, bool) or not isinstance(port, int) or not 0 < port <= _PORT_MAX:
-        raise InvalidVIPError(f"{port!r} is not a port (1 to {_PORT_MAX})")
+    if isinstance(port, bool) or not isinstance(port, int) or not 0 < port <= PORT_MAX:
+        raise InvalidVIPError(f"{port!r} is not a port (1 to {PORT_MAX})")
 
 
 def _canonical(address: Address) -> str:
@@ -262,7 +260,7 @@ class VIP:
     def _check_settings(self) -> None:
         """A named VIP's settings must be valid in at least one family; the other is checked at resolution."""
         host, reason = self.key.host, ""
-        for address in _ANYWHERE if isinstance(host, VIPName) else (host,):
+        for address in WILDCARDS if isinstance(host, VIPName) else (host,):
             try:
                 self.settings.service(ServiceKey(self.key.protocol, address, self.key.port))
             except InvalidServiceError as error:

@@ -14,7 +14,7 @@ from enum import StrEnum
 from functools import lru_cache
 from typing import Final
 
-from pyminuteman.addresses import IPV4, IPV6, Address, Network, parse_address, parse_network
+from pyminuteman.addresses import IPV4, IPV6, PORT_MAX, Address, Network, parse_address, parse_network
 from pyminuteman.errors import MinutemanError
 from pyminuteman.plain.readers import many, network, port_range, setting, switch, text, whole
 from pyminuteman.vips.claims import Claim, describe_claimant
@@ -23,7 +23,6 @@ from pyminuteman.vips.names import dns_name, vip_name
 
 ANYBODY: Final = "*"
 """In a rule: any source, or any principal."""
-_PORT_MAX: Final = 65535
 _BITS: Final = {IPV4: 32, IPV6: 128}
 
 
@@ -97,7 +96,7 @@ class Rule:
     """Where VIPs by address may be. Not within the ranges of names."""
     names: bool = setting(True, switch)
     """Whether VIPs by name are allowed."""
-    ports: tuple[tuple[int, int], ...] = setting(((1, _PORT_MAX),), many(port_range))
+    ports: tuple[tuple[int, int], ...] = setting(((1, PORT_MAX),), many(port_range))
     """Ports of VIPs, such as ``"80"`` and ``"8000-8999"``."""
     backend_networks: Networks = setting(_NOWHERE, _NETWORKS)
     """Networks that backends may be in, besides the addresses that the source vouches for. If the rule names a source that
@@ -105,8 +104,8 @@ class Rule:
 
     def __post_init__(self) -> None:
         for low, high in self.ports:
-            if not 0 < low <= high <= _PORT_MAX:
-                raise InvalidPolicyError(f"{low}-{high} is not a range of ports (1 to {_PORT_MAX}, the lower one first)")
+            if not 0 < low <= high <= PORT_MAX:
+                raise InvalidPolicyError(f"{low}-{high} is not a range of ports (1 to {PORT_MAX}, the lower one first)")
 
     def fits(self, claim: Claim) -> bool:
         return self.covers(claim.source, claim.vip.principal)
@@ -187,7 +186,7 @@ class Policy:
     """The first that fits counts; a claimant that none fits is refused."""
     denied: Networks = setting(_NOWHERE, _NETWORKS)
     """Networks without VIPs and backends, besides loopback, link-local, multicast and the like. Name the hosts' networks here."""
-    guarded_ports: frozenset[int] = setting(GUARDED_PORTS, many(whole(1, _PORT_MAX), frozenset))
+    guarded_ports: frozenset[int] = setting(GUARDED_PORTS, many(whole(1, PORT_MAX), frozenset))
     """Ports of hosts that no VIP may lead to, besides this daemon's. Add those of the hosts' own services."""
 
     def judge(self, claims: Iterable[Claim], hosts: Collection[str] = ()) -> Judgement:

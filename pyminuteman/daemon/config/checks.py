@@ -122,7 +122,7 @@ def _check_ports(config: DaemonConfig) -> None:
         if at is None or at.port == 0:
             continue
         for other, there in taken:
-            if at.port == there.port and (at.address == there.address or not WILDCARDS.isdisjoint({at.address, there.address})):
+            if at.port == there.port and (at.address == there.address or at.address in WILDCARDS or there.address in WILDCARDS):
                 raise Invalid(tuple(key.split(".")), f"{key} {at} is taken: {other} is {there}")
         taken.append((key, at))
 
