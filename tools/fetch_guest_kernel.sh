@@ -5,7 +5,7 @@ set -eu
 cd "$(dirname "$0")/.."
 into=$PWD/.cache/uml wanted=6.12 suite=trixie
 
-[ ! -e "$into/linux.uml" ] || exit 0
+[ ! "$into/linux.uml" -nt tests/support/guest_ptrace.c ] || exit 0
 [ "$(uname -m)" = x86_64 ] && command -v apt-get >/dev/null && command -v linux.uml >/dev/null || exit 0
 [ "$(printf '%s\n' "$wanted" "$(linux.uml --version)" | sort -V | head -n 1)" != "$wanted" ] || exit 0
 
@@ -29,6 +29,8 @@ rm -rf "$into"
 mkdir -p "$into"
 cp -r "$scratch/unpacked/usr/lib/uml/modules" "$into"
 cp "$scratch"/unpacked/usr/lib/x86_64-linux-gnu/libc.so.6 "$scratch"/unpacked/usr/lib/x86_64-linux-gnu/ld-linux-x86-64.so.2 "$into"
+cc -O2 -shared -fPIC -Wl,-z,now -o "$into/guest_ptrace.so" tests/support/guest_ptrace.c
+.venv/bin/patchelf --add-needed guest_ptrace.so "$scratch/unpacked/usr/bin/linux.uml"
 .venv/bin/patchelf --set-interpreter "$into/ld-linux-x86-64.so.2" --set-rpath "$into" \
     --output "$into/linux.new" "$scratch/unpacked/usr/bin/linux.uml"
 "$into/linux.new" --version >/dev/null
