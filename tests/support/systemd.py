@@ -41,6 +41,7 @@ systemd-sysusers minuteman.conf
 systemd-tmpfiles --create minuteman.conf minuteman-iptables.conf
 /lib/systemd/systemd-sysctl /etc/sysctl.d/50-minuteman.conf
 export SYSTEMD_UNIT_PATH={directory}/units container=other
+export SYSTEMD_GENERATOR_PATH={directory}/none # what generators write is not on that unit path (systemd(1), "Environment")
 exec unshare --pid --fork --kill-child --mount-proc {manager} --system --show-status=no --log-target=null
 """
 
