@@ -61,7 +61,7 @@ UNMEASURED = (*SLOW, "contracts", "etcd/test_client", "kv/test_etcd.", "sources/
 
 @contextmanager
 def _unmeasured() -> Iterator[None]:
-    if TRACER is None:
+    if TRACER is None or sys.gettrace() is None:  # or paused already
         yield
         return
     TRACER.stop()
@@ -75,6 +75,14 @@ def _unmeasured() -> Iterator[None]:
 def _pause_coverage(request: pytest.FixtureRequest) -> Iterator[None]:
     with _unmeasured() if request.node.nodeid.removeprefix("tests/").startswith(UNMEASURED) else nullcontext():
         yield
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_call(item: pytest.Item) -> Iterator[None]:
+    """Nor do property tests count: what they cover depends on what is drawn."""
+    is_drawn = item.get_closest_marker("hypothesis") or item.name == "runTest"  # the latter is a state machine
+    with _unmeasured() if is_drawn else nullcontext():
+        return (yield)
 
 
 @pytest.hookimpl(wrapper=True)

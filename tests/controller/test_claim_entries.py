@@ -112,6 +112,15 @@ def test_a_halted_backend_can_resume() -> None:
     assert [one.is_halted for claim in table.all() for one in claim.vip.backends] == [False]
 
 
+def test_a_halt_may_arrive_before_its_claim() -> None:
+    claim = Claim(VIP(WEB, (Backend("10.0.0.1", 8080, weight=0, is_halted=True),)), "file")
+    entries = encode([claim])
+    table = told(ClaimTable(), ONE, {key: value for key, value in entries.items() if key.startswith(HALTED)})
+    assert list(table.all()) == []
+    told(table, ONE, {key: value for key, value in entries.items() if not key.startswith(HALTED)})
+    assert [one.vip for one in table.all()] == [claim.vip]
+
+
 def test_claims_of_different_owners_are_independent() -> None:
     entries = encode([Claim(VIP(WEB, (Backend("10.0.0.1", 8080),)), "file")])
     table = told(told(ClaimTable(), ONE, entries), TWO, entries)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import sys
+
 import pytest
 from hypothesis import given
 
@@ -45,6 +47,12 @@ def test_flat_records_are_the_entries_one_behind_the_other(table: dict) -> None:
     assert destination_keys(rows) == [row.key for service in sorted(table) for row in sorted(table[service])]
     assert [services[at : at + 68] for at in range(0, len(services), 72)] == [service.packed for service in sorted(table)]
     assert [services[at + 68] for at in range(0, len(services), 72)] == [len(table[service]) for service in sorted(table)]
+
+
+def test_flat_records_are_sorted_and_each_service_has_its_count() -> None:
+    services, rows = Snapshot.of({SIX: [], WEB: [B, A]}).flat
+    assert services == WEB.packed + (2).to_bytes(4, sys.byteorder) + SIX.packed + bytes(4)
+    assert rows == A.packed + B.packed
 
 
 def test_only_an_equal_service_finds_its_destinations() -> None:

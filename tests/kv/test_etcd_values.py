@@ -92,6 +92,18 @@ def test_a_shared_value_survives_encoding(value: tuple[Kind, SharedValue]) -> No
 
 
 @pytest.mark.parametrize(
+    ("value", "stored"),
+    [
+        (b"a", b'"YQ=="'),
+        (frozenset({b"b", b"a"}), b'["YQ==","Yg=="]'),
+        ({FLAG: True, COUNTER: -2}, b'{"counter:c":-2,"flag:f":true}'),
+    ],
+)
+def test_shared_values_are_stored_as_sorted_json(value: SharedValue, stored: bytes) -> None:
+    assert encode_value(value) == stored
+
+
+@pytest.mark.parametrize(
     ("kind", "data"),
     [
         (Kind.REGISTER, b"{"),

@@ -182,6 +182,11 @@ def test_a_state_is_what_it_was_after_encoding(history: tuple[Kind, list[State],
         assert decode_state(kind, encode_state(state)) == state
 
 
+def test_the_item_of_a_map_is_read_with_its_field() -> None:
+    state = decode_state(Kind.MAP, [0, [[bytes(node(1)), EPOCH, 1]], [[0, 1, b"a", 0, int(Kind.SET), "hosts"]]])
+    assert list(state.dots.values()) == [Item(SET, b"a", 0)]
+
+
 NODE = bytes(node(1))
 ACTOR = [NODE, EPOCH, 2]
 BROKEN = {

@@ -28,6 +28,11 @@ def test_a_set_of_dots_has_one_context_whatever_the_order(some: frozenset[Dot]) 
     assert len(Context.of(some)) == len({dot.actor for dot in some})
 
 
+def test_a_set_keeps_one_of_equal_contexts() -> None:
+    one, two = Context.of([Dot(ACTORS[0], 1)]), Context.of([Dot(ACTORS[1], 1)])
+    assert len({one.join(two), two.join(one), one}) == 2
+
+
 def test_numbers_without_a_gap_are_one_number() -> None:
     assert Seen.of(2, [4, 3, 7, 1]) == Seen(4, frozenset({7}))
     assert Seen(2).join(Seen(5)) == Seen(5).join(Seen(2)) == Seen(5)

@@ -11,6 +11,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from pyminuteman.addresses import NodeId
 from pyminuteman.membership import codec
 from pyminuteman.membership.codec import PROTOCOL_VERSIONS, STREAM_MAX_BYTES, Unpacked, agree, pack, unpack
 from pyminuteman.membership.decoding import READERS
@@ -79,6 +80,14 @@ def test_every_message_comes_back_as_it_was(kind: type[Any], data: st.DataObject
     assert {payload.sender for payload in datagrams + streams} == {sender}
     assert not any(payload.unknown for payload in datagrams + streams)
     assert len(datagrams) <= 8
+
+
+@pytest.mark.parametrize("count", [15, 16])
+def test_ids_come_back_on_both_sides_of_255_bytes(count: int) -> None:
+    """MessagePack has another header from there on."""
+    request = RecordRequest(tuple(NodeId(bytes([number]) * 16) for number in range(count)))
+    (datagram,), _ = roundtrip([request], None)
+    assert list(datagram.messages) == [request]
 
 
 @given(st.lists(messages, max_size=12), st.none() | peers, st.sampled_from([500, LIMIT, 8900]))

@@ -70,6 +70,12 @@ def test_vip_documents_round_trip(made: list[VIP]) -> None:
         assert parse_vip(json.loads(json.dumps(plain_vip(vip))), "x") == vip
 
 
+def test_optional_settings_are_written_as_they_were_read() -> None:
+    more = {"scheduler": "mh", "flags": ["mh-port"], "persistence": {"timeout": 60}, "forward": "masquerade"}
+    row = WEB | more | {"backend": [BACKEND | {"weight": 1}]}
+    assert plain_document(parse_document({"version": 1, "vip": [row]}, "x")) == {"version": 1, "vip": [row]}
+
+
 ROOT = Path(__file__).parents[2]
 PAGES = sorted(ROOT.glob("docs/sources/*.md"))
 

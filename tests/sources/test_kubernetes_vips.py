@@ -183,6 +183,15 @@ def test_the_state_does_not_depend_on_update_order(items: list[Json], listed: in
     )
 
 
+def test_a_changed_slice_leaves_its_siblings_and_a_changed_address_its_old_vip() -> None:
+    vips = ServiceVIPs("wlc")
+    slices = item(endpoints("web", READY)), item(endpoints("web", {"10.244.0.6": "ready"}, "web-2"))
+    told(vips, item(service("web", clusterIP="10.96.1.1")), *slices)
+    changes = item(service("web", clusterIP="10.96.1.2")), item(endpoints("web", {"10.244.0.7": "ready"}, "web-2"))
+    assert shown(told(vips, *changes, is_whole=False)) == {"tcp://10.96.1.2:80": ["10.244.0.5:8080*1", "10.244.0.7:8080*1"]}
+    assert vips.counts == (1, 2)
+
+
 # -- answers -----------------------------------------------------------------------------------------------------------
 
 META = {"namespace": "default", "name": "web", "resourceVersion": "7"}

@@ -95,3 +95,8 @@ def test_any_split_gives_the_same_events(parts: list[bytes], cuts: list[int]) ->
     whole = decode(data, [], 30)
     assert decode(data, cuts, 30) == whole
     assert decode(data, list(range(len(data))), 30) == whole
+
+
+def test_a_line_end_cut_between_cr_and_lf_counts_once() -> None:
+    found, *_ = decode(b"data:a\r\ndata:b\r\n\r\n", [7])
+    assert [event.data for event in found] == ["a\nb"]

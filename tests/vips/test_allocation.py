@@ -83,6 +83,14 @@ def test_addresses_depend_only_on_the_current_names(steps: list[tuple[str, str]]
     assert all((name in allocation) == (name in names) for name in NAMES)
 
 
+def test_a_name_passes_over_a_reserved_address_and_is_added_once() -> None:
+    allocation = Allocation(TINY, home)
+    allocation.reserve("11.0.0.5")
+    allocation.add("5-a")
+    allocation.add("5-a")
+    assert (allocation.address("5-a"), len(allocation), "5-a" in allocation) == ("11.0.0.6", 1, True)
+
+
 @given(st.sets(st.sampled_from(NAMES)), st.sampled_from(NAMES))
 def test_a_name_that_comes_moves_only_names_it_collides_with(names: set[str], newcomer: str) -> None:
     """Those that stand in the run of addresses without a gap into which it falls."""
