@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import tokenize
 from pathlib import Path
 
 import pytest
@@ -11,6 +12,7 @@ from tests.conftest import ROOT
 
 PACKAGE = ROOT / "pyminuteman"
 IMPURE = {"asyncio", "cffi", "select", "subprocess", "threading", "time", "trio"}
+_BLANK = {tokenize.COMMENT, tokenize.NL}
 MODULES_MAX = 40
 """In one folder: more than that nobody reads as a list."""
 
@@ -25,7 +27,13 @@ def _imports(path: Path) -> set[str]:
     return found
 
 
-PURE = [path for path in sorted(PACKAGE.rglob("*.py")) if "Pure" in (ast.get_docstring(ast.parse(path.read_text())) or "")]
+def _docstring(path: Path) -> str:
+    with tokenize.open(path) as file:  # parsing all modules would take each worker a second
+        first = next(token for token in tokenize.generate_tokens(file.readline) if token.type not in _BLANK)
+    return first.string if first.type == tokenize.STRING else ""
+
+
+PURE = [path for path in sorted(PACKAGE.rglob("*.py")) if "Pure" in _docstring(path)]
 
 
 @pytest.mark.parametrize("path", PURE, ids=lambda path: str(path.relative_to(PACKAGE)))
