@@ -111,6 +111,7 @@ class Node:
         self._wake = trio.Event()
         self._woken_at: float | None = None
         self._publish = trio.Event()
+        self._published = trio.Event()
         self._drains_changed = trio.Event()
         self._drain_reports: dict[str, bytes] = {}
         self._sources = parts.sources
@@ -252,6 +253,11 @@ class Node:
         """Schedule publishing of this node's entries."""
         self._publish.set()
 
+    async def wait_published(self) -> None:
+        """Wait until the claims of the present sources are published, or that has failed."""
+        self.publish()
+        await self._published.wait()
+
     async def run(self) -> None:
         async with open_monitor(concurrency=_PROBES_AT_ONCE) as probing, trio.open_nursery() as nursery:
             self._probing = probing
@@ -301,7 +307,9 @@ class Node:
         while True:
             await self._publish.wait()
             self._publish = trio.Event()
+            published, self._published = self._published, trio.Event()  # later waiters need the next round
             seconds = await self._publish_claims()
+            published.set()
             if seconds is not None:
                 with trio.move_on_after(seconds):
                     await self._publish.wait()

@@ -1,14 +1,15 @@
 """Reloads the configuration, and the keys and tokens that it names, while the daemon runs.
 
 A reload is atomic: everything that can fail or block comes first, then the result is applied in one turn of the loop.
+Only the policy's rules for removed sources outlast that turn, until their claims are withdrawn.
 A reload that changes nothing writes nothing to the kernel or the store.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass, field
-from typing import Protocol
+from dataclasses import dataclass, field, replace
+from typing import Final, Protocol
 
 import trio
 
@@ -26,6 +27,9 @@ from pyminuteman.errors import MinutemanError
 from pyminuteman.membership import Key, load_key_file
 from pyminuteman.sources.base import Source
 from pyminuteman.vips.policy import Policy
+
+_WITHDRAW_SECONDS: Final = 2.0
+"""How long a reload waits for the store to take the withdrawal of removed sources' claims."""
 
 
 class _Renewable(Protocol):
@@ -84,7 +88,18 @@ class Reloader:
             except MinutemanError as error:
                 self.node.events.emit("reload", f"nothing was changed: {error}", {"error": str(error)})
                 raise
-            return self._apply(pending, keys)
+            names = {source.name for source in pending.config.sources}
+            removed = [source for source in self.config.sources if source.name not in names]
+            # A removed source stays permitted until its claims are withdrawn: otherwise each would be reported as refused.
+            self.set_policy(make.policy_of(replace(pending.config, sources=(*pending.config.sources, *removed))))
+            reloaded = self._apply(pending, keys)
+            if removed:
+                with trio.move_on_after(_WITHDRAW_SECONDS) as scope:
+                    scope.shield = True  # a client that hangs up must not leave the wider policy in force
+                    await self.node.wait_published()
+                self.set_policy(make.policy_of(self.config))
+                self.node.wake()
+            return reloaded
 
     def _read(self) -> _PendingReload:
         """Read and validate everything. Blocks."""
@@ -128,7 +143,6 @@ class Reloader:
         start_log(config.log)
         log_remarks(pending.remarks)
         pending.apply_api()
-        self.set_policy(make.policy_of(config))
         before = {runner.name: runner for runner in node.runners}
         node.set_sources(make.sources(config, pending.readers, before=before, make_runner=self._runner))
         for reconciler in node.reconcilers.values():
