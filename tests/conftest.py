@@ -123,6 +123,10 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         _spread_guest_tests(items)
 
 
+_GOLDEN_RATIO = 1.618
+"""Its multiples put neighbours far apart. The files of a folder are alike: all compute, all wait, or all need the same build."""
+
+
 def _spread_guest_tests(items: list[pytest.Item]) -> None:
     """Mix the files that need a guest, and other long ones, evenly among the rest.
 
@@ -134,7 +138,7 @@ def _spread_guest_tests(items: list[pytest.Item]) -> None:
     short = [path for path in paths if path not in long]
     # The long ones end earlier: else one worker would be left with the last.
     places = {
-        path: end * number / len(group)
+        path: end * (number * _GOLDEN_RATIO % 1)
         for group, end in ((in_guest, 0.85), (long, 0.85), (short, 1))
         for number, path in enumerate(group)
     }
