@@ -139,7 +139,7 @@ def _spread_guest_tests(items: list[pytest.Item]) -> None:
     # The long ones end earlier: else one worker would be left with the last.
     places = {
         path: end * (number * _GOLDEN_RATIO % 1)
-        for group, end in ((in_guest, 0.85), (long, 0.85), (short, 1))
+        for group, end in ((in_guest, 0.8), (long, 0.7), (short, 1))
         for number, path in enumerate(group)
     }
     items.sort(key=lambda item: (places[item.path], item.path))

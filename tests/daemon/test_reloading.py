@@ -226,11 +226,14 @@ async def test_sources_come_and_go_and_those_that_stay_are_not_opened_again(file
 
 @pytest.mark.trio
 async def test_a_removed_source_loses_its_vips_while_the_store_hangs(files: Files, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def hang(*_: object) -> None:
+        await trio.sleep_forever()
+
     files.source("more")
     files.vips("more", VIPKey.tcp("11.0.0.2", 80), 1)
     async with bench(files) as one:
         await until(lambda: one.weights() == {**ALL, "11.0.0.2:80 1": 1})
-        monkeypatch.setattr(one.node.publisher, "publish", lambda *_: trio.sleep_forever())
+        monkeypatch.setattr(one.node.publisher, "publish", hang)
         del files.sources["more"]
         with trio.fail_after(30):
             assert (await one.reload()).changes == ("source.more: removed",)
