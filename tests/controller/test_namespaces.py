@@ -23,6 +23,7 @@ from pyminuteman.host.namespace_directory import DIRECTORY, Look, check_namespac
 from pyminuteman.ipvs import DrainPolicy, IPVSTable, IPVSUnavailableError, Scope
 from pyminuteman.vips.desired import DesiredState
 from tests.controller.test_reconciler import MANAGED, WEB, Kernel, state, until, vip
+from tests.support.descriptors import nothing_left_open, open_descriptors
 from tests.support.host_namespaces import Inside
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="not root: it takes CAP_SYS_ADMIN to make network namespaces")
@@ -147,9 +148,8 @@ def test_a_directory_that_anybody_may_write_to_is_not_believed(directory: Path, 
 def test_doctor_lists_served_and_rejected_namespaces(directory: Path, blue: Inside) -> None:
     (directory / "blue").write_text(blue.path)
     (directory / "old").write_text("/no/such")
-    before = descriptors()
-    served, old = check_namespaces(directory)
-    assert descriptors() == before
+    with nothing_left_open():
+        served, old = check_namespaces(directory)
     assert (served.ok, served.what) == (True, f"1 network namespaces of {directory} can be served")
     assert (old.id, old.severity, old.what) == (
         "namespaces.entry",
@@ -179,11 +179,6 @@ class Node:
 
     def dismiss(self, reconciler: Reconciler) -> None:
         del self.reconcilers[reconciler.name]
-
-
-def descriptors() -> int:
-    """How many this process has open."""
-    return len(list(Path("/proc/self/fd").iterdir()))
 
 
 class Bench:
@@ -268,9 +263,9 @@ async def test_namespaces_that_come_get_the_table_and_those_that_go_keep_theirs(
         await until(lambda: {path.name for path in one.ledgers.iterdir()} == {f"{inode(red)}.json"})
         one.node.reconcilers["red"].want(state(vip(1)))
         await until(lambda: one.node.reconcilers["red"].status.destinations == 1)
-        open_before = descriptors()
+        open_before = len(open_descriptors())
     assert not one.has(red), "at its own end the daemon does with them as on_exit says"
-    assert descriptors() < open_before
+    assert len(open_descriptors()) < open_before
 
 
 @pytest.mark.trio

@@ -35,6 +35,7 @@ from pyminuteman.health.checks import (
     refuse_itself,
 )
 from pyminuteman.health.hysteresis import InvalidCheckError
+from tests.support.descriptors import nothing_left_open
 
 OK = b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n"
 
@@ -123,11 +124,10 @@ async def test_a_listener_whose_queue_is_full_holds_the_check_until_its_deadline
         for filler in fillers:
             filler.setblocking(False)
             filler.connect_ex(server.getsockname())
-        before = len(os.listdir("/proc/self/fd"))  # noqa: PTH208
-        with trio.move_on_after(0.3) as scope:
-            await TCPCheck("127.0.0.1", server.getsockname()[1]).run()
-        assert scope.cancelled_caught
-        assert len(os.listdir("/proc/self/fd")) == before  # noqa: PTH208
+        with nothing_left_open():
+            with trio.move_on_after(0.3) as scope:
+                await TCPCheck("127.0.0.1", server.getsockname()[1]).run()
+            assert scope.cancelled_caught
         for filler in fillers:
             filler.close()
 
@@ -444,11 +444,10 @@ async def test_a_stopped_command_is_killed_too() -> None:
 @pytest.mark.trio
 async def test_checks_leave_no_descriptor_and_no_child_behind() -> None:
     others = children()  # other tests' kernels, for one
-    before = len(os.listdir("/proc/self/fd"))  # noqa: PTH208
-    for text in ("exit 0", "exit 1", "sleep 9"):
-        with trio.move_on_after(0.2), pytest.raises(CheckFailed) if text == "exit 1" else trio.CancelScope():
-            await script(text).run()
-    assert len(os.listdir("/proc/self/fd")) == before  # noqa: PTH208
+    with nothing_left_open():
+        for text in ("exit 0", "exit 1", "sleep 9"):
+            with trio.move_on_after(0.2), pytest.raises(CheckFailed) if text == "exit 1" else trio.CancelScope():
+                await script(text).run()
     assert children() <= others
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import resource
 import socket
 import stat
@@ -40,6 +39,7 @@ from pyminuteman.host.rights import check_rights
 from pyminuteman.host.sysctls import kernel_version, read_sysctl, settings, step_of, write_sysctl
 from pyminuteman.membership import open_membership
 from pyminuteman.membership.security.keyring import Key, Keyring, PlainRing, Ring
+from tests.support.descriptors import nothing_left_open
 from tests.support.host_namespaces import Inside, own_namespace
 from tests.support.kernel import ip
 from tests.support.tools import tool
@@ -462,10 +462,9 @@ def test_a_probe_is_retried_after_path_mtu_discovery() -> None:
 
 
 def test_probing_leaks_no_descriptor() -> None:
-    before = os.listdir("/proc/self/fd")  # noqa: PTH208
-    asked(Endpoint("127.0.0.1", 61420), PlainRing(cluster="minuteman"))
-    check_gossip_port(Endpoint("127.0.0.1", 61420))
-    assert os.listdir("/proc/self/fd") == before  # noqa: PTH208
+    with nothing_left_open():
+        asked(Endpoint("127.0.0.1", 61420), PlainRing(cluster="minuteman"))
+        check_gossip_port(Endpoint("127.0.0.1", 61420))
 
 
 @pytest.mark.parametrize(("value", "severity"), [(None, None), ("1", OK), ("0", WARNING)])

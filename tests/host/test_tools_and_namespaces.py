@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import subprocess
 import sys
 import threading
@@ -17,6 +16,7 @@ from pyminuteman.host.errors import HostSetupError
 from pyminuteman.host.journal import namespace_id
 from pyminuteman.host.namespaces import in_namespace
 from tests.conftest import ROOT
+from tests.support.descriptors import nothing_left_open
 from tests.support.host_namespaces import Inside, own_namespace
 from tests.support.tools import missing, tool
 
@@ -72,12 +72,10 @@ def test_a_path_that_is_no_namespace(path: str) -> None:
 
 
 def test_no_descriptor_is_left_behind() -> None:
-    with Inside() as there:
-        before = os.listdir("/proc/self/fd")  # noqa: PTH208
+    with Inside() as there, nothing_left_open():
         for _ in range(20):
             in_namespace(there.path, lambda: None)
             tools.run(["true"], netns=there.path)
-        assert os.listdir("/proc/self/fd") == before  # noqa: PTH208
 
 
 def test_a_tool_inherits_capabilities_without_root() -> None:

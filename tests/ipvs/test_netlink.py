@@ -9,6 +9,7 @@ import pytest
 
 from pyminuteman.ipvs import IPVSUnavailableError, KernelError, NetlinkBackend, Snapshot
 from pyminuteman.ipvs import netlink as module
+from tests.support.descriptors import nothing_left_open
 from tests.support.puppet import PuppetKernel
 
 
@@ -31,11 +32,10 @@ def test_a_missing_library_is_named_with_its_cure(monkeypatch: pytest.MonkeyPatc
 
 def test_a_failure_to_open_leaves_no_descriptor(tmp_path: Path) -> None:
     (tmp_path / "plain").touch()
-    before = sorted(Path("/proc/self/fd").iterdir())
-    for opener in (None, lambda *_: -93):
-        with pytest.raises((KernelError, IPVSUnavailableError)):
-            NetlinkBackend(netns=tmp_path / "plain", opener=opener)
-    assert sorted(Path("/proc/self/fd").iterdir()) == before
+    with nothing_left_open():
+        for opener in (None, lambda *_: -93):
+            with pytest.raises((KernelError, IPVSUnavailableError)):
+                NetlinkBackend(netns=tmp_path / "plain", opener=opener)
 
 
 def test_the_connections_are_read_from_their_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from pyminuteman.ipvs import Destination, IPVSTable, NetlinkBackend, Scope, Service, Snapshot
+from tests.support.descriptors import open_descriptors
 
 pytestmark = pytest.mark.kernel
 
@@ -16,10 +17,6 @@ PAGE = os.sysconf("SC_PAGE_SIZE")
 
 def resident() -> int:
     return int(Path("/proc/self/statm").read_text().split()[1]) * PAGE
-
-
-def descriptors() -> int:
-    return len(os.listdir("/proc/self/fd"))  # noqa: PTH208
 
 
 def table_of(weight: int) -> dict[Service, tuple[Destination, ...]]:
@@ -38,11 +35,11 @@ def test_ten_thousand_reconciles_take_no_more_memory_than_two_thousand() -> None
         before, files = 0, 0
         for turn in range(10_000):
             if turn == 2_000:
-                before, files = resident(), descriptors()
+                before, files = resident(), len(open_descriptors())
             table.converge(desired[turn // 4 % 4], audit=bool(turn % 2))
         grown = resident() - before
         assert table.snapshot() == Snapshot.of(desired[9_999 // 4 % 4])
-    assert descriptors() < files
+    assert len(open_descriptors()) < files
     assert grown < 1 << 20, grown
 
 

@@ -24,6 +24,7 @@ from pyminuteman.ipvs import (
     Snapshot,
 )
 from pyminuteman.testing.network_namespace import bring_idle_threads, fresh_network_namespace
+from tests.support.descriptors import nothing_left_open
 from tests.support.kernel import ipvsadm
 
 pytestmark = pytest.mark.kernel
@@ -91,10 +92,9 @@ def test_a_table_of_another_namespace_is_another_table(other: str) -> None:
 
 
 def test_no_descriptor_is_left_behind(other: str) -> None:
-    before = os.listdir("/proc/self/fd")  # noqa: PTH208
-    for _ in range(20):
-        NetlinkBackend(netns=other).close()
-    assert os.listdir("/proc/self/fd") == before  # noqa: PTH208
+    with nothing_left_open():
+        for _ in range(20):
+            NetlinkBackend(netns=other).close()
 
 
 @pytest.mark.parametrize("path", ["/no/such/namespace", "/proc/self/ns/nothing"])

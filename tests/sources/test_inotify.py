@@ -19,6 +19,7 @@ from hypothesis import strategies as st
 from pyminuteman.sources import inotify as module
 from pyminuteman.sources.base import SourceError
 from pyminuteman.sources.inotify import Changes, DirectoryWatch, Event, Inotify, parse_events
+from tests.support.descriptors import nothing_left_open
 
 
 def record(event: Event, padding: int = 0) -> bytes:
@@ -236,21 +237,16 @@ async def test_without_a_watch_it_says_what_to_raise_and_goes_on(
         assert (await hear(watch)).names == {"b"}
 
 
-def open_files() -> int:
-    return len(list(Path("/proc/self/fd").iterdir()))
-
-
 @pytest.mark.trio
 async def test_watches_are_given_back(tmp_path: Path) -> None:
-    before = open_files()
-    for _ in range(300):  # more than a user may have at once, by default
-        with DirectoryWatch(tmp_path) as watch:
-            watch.renew()
-            assert not watch.unwatched
-    made = Inotify()
-    made.close()
-    made.close()
-    assert open_files() == before
+    with nothing_left_open():
+        for _ in range(300):  # more than a user may have at once, by default
+            with DirectoryWatch(tmp_path) as watch:
+                watch.renew()
+                assert not watch.unwatched
+        made = Inotify()
+        made.close()
+        made.close()
 
 
 @pytest.mark.trio

@@ -22,6 +22,7 @@ from pyminuteman.testing.cluster_namespaces import (
     sweep,
     why_no_cluster_namespaces,
 )
+from tests.support.descriptors import nothing_left_open
 from tests.support.tools import needs
 
 ROOT = pathlib.Path(cluster_namespaces.__file__).parents[2]
@@ -148,12 +149,11 @@ def test_processes_run_in_the_node_under_the_returned_pid(cluster: ClusterNamesp
 @needs_namespaces
 def test_the_thread_always_returns_to_its_namespace(cluster: ClusterNamespaces) -> None:
     here = network_of("self")
-    descriptors = len(list(pathlib.Path("/proc/self/fd").iterdir()))
-    with pytest.raises(KeyError), cluster.inside(0):  # noqa: PT012 - the raise is what is tried
-        assert network_of("thread-self") != here
-        raise KeyError
-    assert network_of("thread-self") == here
-    assert len(list(pathlib.Path("/proc/self/fd").iterdir())) == descriptors
+    with nothing_left_open():
+        with pytest.raises(KeyError), cluster.inside(0):  # noqa: PT012 - the raise is what is tried
+            assert network_of("thread-self") != here
+            raise KeyError
+        assert network_of("thread-self") == here
 
 
 @needs_namespaces
