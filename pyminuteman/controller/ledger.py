@@ -15,22 +15,17 @@ from struct import error as StructError  # noqa: N812 - it is a class
 from typing import Any, Final
 
 from pyminuteman.errors import MinutemanError
+from pyminuteman.host.boot import boot_id as boot_id
 from pyminuteman.ipvs import ServiceKey
 from pyminuteman.whole_file import set_aside, write_whole
 
 _VERSION: Final = 1
-_BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
 _MAX_BYTES: Final = 64 << 20
 _UNKNOWN: Final = "services that differ from the desired state are left alone, since they may belong to another program"
 
 
 class LedgerError(MinutemanError):
     """The ledger cannot be written, so no service is added. Check the state directory's free space and permissions."""
-
-
-def boot_id() -> str:
-    """The kernel's unique id for this boot."""
-    return _BOOT_ID.read_text().strip()
 
 
 class Ledger:

@@ -15,6 +15,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final
 
+from pyminuteman.host.boot import boot_id
 from pyminuteman.host.errors import HostSetupError
 from pyminuteman.host.files import keep_owner, name_of
 from pyminuteman.host.findings import Finding, Severity
@@ -30,7 +31,6 @@ _ASIDE: Final = f"{FILE_NAME}.damaged"
 _WHY: Final = "what set-up changes on this host is remembered there, for --undo"
 _VERSION: Final = 1
 _SIZE_MAX: Final = 16 << 20
-_BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
 
 Changes = dict[str, dict[str, dict[str, str]]]
 """Original values by namespace, step and key."""
@@ -64,7 +64,7 @@ class Journal:
         self.path = None if directory is None else Path(directory) / FILE_NAME
         self.problem = ""
         self._lock = threading.Lock()
-        self._boot = _boot_id()
+        self._boot = _boot_id_if_known()
         self._changes = self._read(looking=looking)
 
     def remember(self, namespace: str, step: str, before: Mapping[str, str]) -> None:
@@ -191,8 +191,8 @@ def _open_nonblocking(path: str, flags: int) -> int:
     return os.open(path, flags | os.O_NONBLOCK)
 
 
-def _boot_id() -> str:
+def _boot_id_if_known() -> str:
     try:
-        return _BOOT_ID.read_text(encoding="ascii").strip()
+        return boot_id()
     except OSError:
         return ""

@@ -1,0 +1,10 @@
+"""Tells one boot of this host from another: what a file records of the kernel is void after a reboot."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+
+def boot_id() -> str:
+    """The kernel's unique id for this boot (random(4)); OSError without ``/proc/sys``."""
+    return Path("/proc/sys/kernel/random/boot_id").read_text(encoding="ascii").strip()
