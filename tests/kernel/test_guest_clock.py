@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import ctypes
 import os
+import subprocess
+import sys
 import time
 from pathlib import Path
 
@@ -29,3 +31,14 @@ def test_the_estimated_clock_is_never_ahead_never_goes_back_and_keeps_up() -> No
     assert estimates == sorted(estimates)
     lags = sorted(before - estimate for before, estimate, _ in readings)
     assert lags[len(lags) // 2] < 200_000, "the median: a single reading may be interrupted"
+
+
+def test_the_clock_does_not_go_back_from_one_process_to_another() -> None:
+    echo = "import sys, time\nfor _ in sys.stdin: print(time.monotonic_ns(), flush=True)"
+    with subprocess.Popen([sys.executable, "-c", echo], stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0) as other:
+        assert other.stdin is not None
+        assert other.stdout is not None
+        for _ in range(1000):
+            before = time.monotonic_ns()
+            other.stdin.write(b"\n")
+            assert before < int(other.stdout.readline()) < time.monotonic_ns()

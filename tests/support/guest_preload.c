@@ -1,11 +1,13 @@
 /* Preloaded into the tests' programs in user-mode-linux, where a system call takes 20 us and a page fault 70. With it, Python
  * starts a third sooner. */
 #define _GNU_SOURCE
+#include <fcntl.h>
 #include <malloc.h>
 #include <stdatomic.h>
 #include <stdint.h>
 #include <stdlib.h>
 #include <sys/mman.h>
+#include <sys/stat.h>
 #include <sys/syscall.h>
 #include <time.h>
 #include <unistd.h>
@@ -58,7 +60,21 @@ static _Thread_local struct {
 	double ns_per_tick;
 } readings;
 
-static _Atomic int64_t latest_ns; /* of any thread */
+/* The last time given to any Python of this guest: estimates lag by different amounts, and tests compare them. */
+static _Atomic int64_t *latest_ns;
+
+__attribute__((constructor)) static void share_latest(void)
+{
+	int file = Py_Initialize ? open("/dev/shm/guest-clock", O_RDWR | O_CREAT, 0666) : -1;
+	if (file < 0)
+		return;
+	fchmod(file, 0666); /* tests start programs as other users */
+	void *shared = MAP_FAILED;
+	if (ftruncate(file, sizeof *latest_ns) == 0)
+		shared = mmap(NULL, sizeof *latest_ns, PROT_READ | PROT_WRITE, MAP_SHARED, file, 0);
+	latest_ns = shared == MAP_FAILED ? NULL : shared;
+	close(file);
+}
 
 static int64_t monotonic_ns(void)
 {
@@ -81,12 +97,12 @@ static int64_t monotonic_ns(void)
 
 int clock_gettime(clockid_t clock, struct timespec *time)
 {
-	if (clock != CLOCK_MONOTONIC)
+	if (clock != CLOCK_MONOTONIC || !latest_ns)
 		return (int)syscall(SYS_clock_gettime, clock, time);
-	int64_t now = monotonic_ns(), latest = latest_ns;
-	while (now > latest && !atomic_compare_exchange_weak(&latest_ns, &latest, now))
-		continue;
-	now = now > latest ? now : latest;
+	int64_t estimate = monotonic_ns(), latest = *latest_ns, now;
+	do
+		now = estimate > latest ? estimate : latest + 1;
+	while (!atomic_compare_exchange_weak(latest_ns, &latest, now));
 	*time = (struct timespec){ now / SECOND_NS, now % SECOND_NS };
 	return 0;
 }
