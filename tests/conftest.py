@@ -57,6 +57,12 @@ SLOW = (
 """Folders and files of tests that start programs, or simulate whole clusters."""
 UNMEASURED = (*SLOW, "contracts", "etcd/test_client", "kv/test_etcd.", "sources/test_docker.", "sources/test_kubernetes.")
 """Tests that do not count for coverage: tracing doubles their time, and pure modules have quick tests of their own."""
+LONGEST = (
+    "api/web/test_browser", "csrc/test_sanitizers", "daemon/test_reloading", "docs/test_how_to", "docs/test_migration",
+    "docs/test_one_host", "examples/test_docker_example.", "kernel/test_docker_cluster", "kernel/test_doctor", "packaging/test_deb",
+    "simulation/test_balancing", "simulation/test_scenarios", "simulation/test_thousand",
+)  # fmt: skip
+"""Files that take a minute or more in a parallel run."""
 
 
 @contextmanager
@@ -120,26 +126,18 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         if str(item.path).startswith(slow) or item.get_closest_marker("kernel") or item.get_closest_marker("trio"):
             item.add_marker("slow")
     if hasattr(config, "workerinput"):
-        _spread_guest_tests(items)
+        _order_files(items)
 
 
-_GOLDEN_RATIO = 1.618
-"""Its multiples put neighbours far apart. The files of a folder are alike: all compute, all wait, or all need the same build."""
-
-
-def _spread_guest_tests(items: list[pytest.Item]) -> None:
-    """Mix the files that need a guest, and other long ones, evenly among the rest.
-
-    A guest is pinned to one processor. If all workers are in guests at once, these starve each other, or one processor idles.
-    """
-    in_guest = dict.fromkeys(item.path for item in items if item.get_closest_marker("kernel"))
-    paths = dict.fromkeys(item.path for item in items if item.path not in in_guest)
-    long = [path for path in paths if str(path).removeprefix(f"{ROOT}/tests/").startswith(UNMEASURED)]
-    short = [path for path in paths if path not in long]
-    # The long ones end earlier: else one worker would be left with the last.
+def _order_files(items: list[pytest.Item]) -> None:
+    """Keep the processors busy to the end: the longest files begin early, and the quick ones fill the last gaps."""
+    slow = {item.path for item in items if item.get_closest_marker("slow")}
+    paths = list(dict.fromkeys(item.path for item in items))
+    longest = [path for path in paths if str(path).removeprefix(f"{ROOT}/tests/").startswith(LONGEST)]
+    others = [path for path in paths if path in slow and path not in longest]
+    # Multiples of the golden ratio put neighbours far apart. The files of a folder are alike: all wait, or all need the same
+    # build, or a guest, which is pinned to one processor.
     places = {
-        path: end * (number * _GOLDEN_RATIO % 1)
-        for group, end in ((in_guest, 0.8), (long, 0.7), (short, 1))
-        for number, path in enumerate(group)
+        path: end * (number * 1.618 % 1) for group, end in ((longest, 0.7), (others, 1)) for number, path in enumerate(group)
     }
-    items.sort(key=lambda item: (places[item.path], item.path))
+    items.sort(key=lambda item: (places.get(item.path, 1), item.path))
