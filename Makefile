@@ -1,6 +1,5 @@
 # `make demo` and `make test` do all their own set-up on a fresh Debian or Ubuntu. `make help` lists the rest.
-PYTHON ?= python3
-export PYTHON
+# PYTHON=... names the interpreter of the virtual environment: by default the distribution's, if it is new enough.
 # Container images often set it. Every worker and every guest would then compile all tests again, 15 s each.
 unexport PYTHONDONTWRITEBYTECODE
 VENV := .venv/bin

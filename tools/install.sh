@@ -6,7 +6,10 @@ set -eu
 
 purpose=${1:-install}
 cd "$(dirname "$0")/.."
-python=${PYTHON:-python3}
+# Debian builds its Python with profile-guided optimisation, version managers mostly do not: simulations take a quarter less time.
+python=python3
+if [ -e /etc/debian_version ] && /usr/bin/python3 -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null; then python=/usr/bin/python3; fi
+python=${PYTHON:-$python}
 venv=.venv
 
 say() { printf 'set-up: %s\n' "$*" >&2; }
