@@ -51,9 +51,10 @@ place = "file:{0}/vips.toml"
 
 
 def python(checkout: Path, *arguments: str) -> str:
-    done = subprocess.run(
-        [checkout / ".venv/bin/python", *arguments], cwd=checkout, capture_output=True, text=True, check=False
-    )
+    # The distribution's guest kernel for both: a checkout may have fetched a faster one.
+    environment = {"PMM_UML": "linux.uml"} | os.environ
+    command = [checkout / ".venv/bin/python", *arguments]
+    done = subprocess.run(command, cwd=checkout, env=environment, capture_output=True, text=True, check=False)
     if done.returncode:
         sys.exit(f"{checkout}: {' '.join(arguments)} failed:\n{done.stderr[-2000:]}")
     return done.stdout
