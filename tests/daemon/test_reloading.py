@@ -225,8 +225,15 @@ async def test_sources_come_and_go_and_those_that_stay_are_not_opened_again(file
 
 
 @pytest.mark.trio
-async def test_a_removed_source_loses_its_vips_while_the_store_hangs(files: Files, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("client_hangs_up", [False, True])
+async def test_a_removed_source_loses_its_vips_while_the_store_hangs(
+    files: Files, monkeypatch: pytest.MonkeyPatch, client_hangs_up: bool
+) -> None:
+    client = trio.CancelScope()
+
     async def hang(*_: object) -> None:
+        if client_hangs_up:
+            client.cancel()
         await trio.sleep_forever()
 
     files.source("more")
@@ -235,7 +242,7 @@ async def test_a_removed_source_loses_its_vips_while_the_store_hangs(files: File
         await until(lambda: one.weights() == {**ALL, "11.0.0.2:80 1": 1})
         monkeypatch.setattr(one.node.publisher, "publish", hang)
         del files.sources["more"]
-        with trio.fail_after(30):
+        with trio.fail_after(30), client:
             assert (await one.reload()).changes == ("source.more: removed",)
         await until(lambda: one.weights() == ALL)
 
