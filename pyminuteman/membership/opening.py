@@ -6,7 +6,7 @@ import os
 import random
 import time
 from collections.abc import AsyncIterator, Mapping, Sequence
-from contextlib import asynccontextmanager
+from contextlib import ExitStack, asynccontextmanager
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -68,6 +68,7 @@ async def open_membership(
             A :class:`~pyminuteman.addresses.HostPort` is resolved periodically, and all its addresses are contacts.
         config: Protocol settings; the ``lan`` profile by default.
         keyring: The keys and the cluster's name. None: nothing is sealed, which requires a loopback address or ``insecure``.
+            Memberships may share one; change the keys of each with :meth:`Membership.change_keys`.
         cluster: The cluster's name, when there is no keyring: nodes of other clusters are ignored.
         state_directory: Where id, epoch and known members are kept. None: a new id each time.
         tags: Metadata to publish with this node.
@@ -104,6 +105,7 @@ async def open_membership(
             raise ConfigurationError(None, "bind", "set the address to listen on, as in 10.0.0.1:61420")
         transport = NetworkTransport(listen, advertise=advertised, contacts=seeds.endpoints, dual_stack=dual_stack)
     state = pulse = None
+    rings = ExitStack()
     try:
         if keyring is None and not (insecure or transport.is_private):
             raise InsecureError(f"{transport.advertised} can be reached by others: set a key, or insecure=True to allow it")
@@ -116,7 +118,7 @@ async def open_membership(
         if state is not None:
             identity = await trio.to_thread.run_sync(partial(state.take_identity, wall, new=new))
             known = await trio.to_thread.run_sync(state.known_members)
-        ring: Ring = keyring or PlainRing(cluster=cluster)
+        ring: Ring = PlainRing(cluster=cluster) if keyring is None else rings.enter_context(keyring.borrowed())
         me = own_record(
             *identity,
             name=name,
@@ -143,6 +145,7 @@ async def open_membership(
     finally:
         if pulse is not None:
             pulse.close()
+        rings.close()
         transport.close()
         if state is not None:
             state.close()

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import copy
+import os
 import base64
 import copy
 import os
@@ -458,3 +460,25 @@ def test_entropy_is_the_systems_own() -> None:
 def test_a_ring_moves_to_the_c_module_only_once() -> None:
     ring = sealed_ring()
     assert ring.native() is ring.native()
+
+
+def test_each_user_of_a_keyring_has_nonces_of_its_own() -> None:
+    ring = Keyring([Key.generate()], cluster="a")
+    boots = [ring.boot]
+    with ring.borrowed() as first, ring.borrowed() as second:
+        assert first is ring
+        assert second.open(first.seal(b"one")) is not None
+        boots += [first.boot, second.boot]
+    with ring.borrowed() as third:
+        assert third is ring
+        boots.append(third.boot)
+    assert len(set(boots)) == 4
+
+
+@pytest.mark.parametrize("seal", [Keyring.seal, Keyring.seal_hello])
+def test_a_keyring_in_another_process_does_not_repeat_nonces(seal, monkeypatch: pytest.MonkeyPatch) -> None:
+    parent = Keyring([Key.generate()], cluster="a")
+    child = copy.deepcopy(parent)
+    sealed = seal(parent, b"same")
+    monkeypatch.setattr(os, "getpid", lambda: -1)
+    assert seal(child, b"same") != sealed

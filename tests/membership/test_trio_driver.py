@@ -626,3 +626,10 @@ async def _until_left(notifications: Any) -> AsyncIterator[type[Notification]]:
             yield type(notification)
         if isinstance(notification, MemberLeft):
             return
+
+
+@in_jumping_time
+async def test_memberships_that_share_a_keyring_form_a_cluster() -> None:
+    async with a_cluster(3, keyring=Keyring([Key.generate()], cluster="minuteman")) as cluster:
+        assert [len(node.reachable) for node in cluster.nodes] == [3, 3, 3]
+        assert [node.metrics()["refused_reflected_total"] for node in cluster.nodes] == [0, 0, 0]

@@ -3,13 +3,16 @@
 Entropy is injectable. A rejected datagram yields None and a counted reason, so unauthenticated traffic costs microseconds and
 retains no memory. ``docs/internals/wire.md`` has the reasons and the threat model.
 
-Do not share a ring between threads or across a fork: both sides would use the same nonces.
+A nonce is a boot id and a counter, and no two senders may have the same (NIST SP 800-38D, section 8). So each membership draws a
+boot id of its own (:meth:`Keyring.borrowed`), and so does a ring that seals in another process than the one that made it.
 """
 
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
+from contextlib import contextmanager
+from functools import partial
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Protocol, TypeAlias
 
 from pyminuteman.arguments import check_kind
@@ -67,16 +70,26 @@ class _Ring:
         name = cluster.encode()
         if not 0 < len(name) <= _CLUSTER_MAX_BYTES:
             raise ConfigurationError(None, "cluster", f"{cluster!r:.80} is not a name of 1 to {_CLUSTER_MAX_BYTES} bytes")
-        self.boot: Final = entropy(BOOT_BYTES) if boot is None else boot
-        """The boot id: 12 random bytes that identify this process."""
-        if len(self.boot) != BOOT_BYTES:
-            raise KeyringError(f"a boot id has {BOOT_BYTES} bytes, not {len(self.boot)}")
         self.counters: Final = dict.fromkeys(("opened", *REASONS, "senders_forgotten"), 0)
         """How many were opened, how many refused for each of :data:`REASONS`, and how many senders' windows were forgotten."""
         self._cluster: Final = name
         self._keys: dict[bytes, Key] = {}
+        self._entropy, self._lanes = entropy, lanes
+        self._begin(boot)
+
+    def _begin(self, boot: bytes | None = None) -> None:
+        """Start counting nonces under a boot id, by default a new one."""
+        self.boot = self._entropy(BOOT_BYTES) if boot is None else boot
+        """The boot id: 12 random bytes that identify this sender."""
+        if len(self.boot) != BOOT_BYTES:
+            raise KeyringError(f"a boot id has {BOOT_BYTES} bytes, not {len(self.boot)}")
+        self._pid = os.getpid()
         self._datagrams: Lane | NativeLane
-        self._datagrams, self._hellos = lanes(name, self.boot, self.counters)
+        self._datagrams, self._hellos = self._lanes(self._cluster, self.boot, self.counters)
+
+    def _begin_after_fork(self) -> None:
+        if self._pid != os.getpid():
+            self._begin()
 
     @property
     def overhead(self) -> int:
@@ -112,6 +125,7 @@ class _Ring:
         Raises:
             KeyringError: The nonce counter is exhausted.
         """
+        self._begin_after_fork()
         return self._datagrams.seal(self._primary, plain)
 
     def open(self, sealed: Buffer) -> Opened | None:
@@ -120,6 +134,7 @@ class _Ring:
 
     def seal_hello(self, plain: bytes) -> tuple[bytes, bytes]:
         """Seal a stream's hello, which cannot be confused with a datagram. Return the key id and the sealed bytes."""
+        self._begin_after_fork()
         key = self._primary
         return (PLAIN_KEY_ID if key is None else key.id), self._hellos.seal(key, plain)
 
@@ -129,7 +144,7 @@ class _Ring:
 
 
 class Keyring(_Ring):
-    """Keys of a cluster: the first seals, any opens."""
+    """Keys of a cluster: the first seals, any opens. Several memberships may use one, in one process or after a fork."""
 
     stream_tag_bytes: ClassVar[int] = TAG_BYTES
 
@@ -174,6 +189,25 @@ class Keyring(_Ring):
             if key.id in self._keys:
                 raise KeyringError(f"the key {key} is listed twice")
             self.install(key)
+        self._copy = partial(Keyring, cluster=cluster, senders_max=senders_max)
+        self._unused = [True]
+
+    @contextmanager
+    def borrowed(self) -> Iterator[Keyring]:
+        """The ring for one membership, with a new boot id: this one, or a copy while another membership uses this one."""
+        try:
+            self._unused.pop()  # atomic, so that two threads cannot both take it
+        except IndexError:
+            is_taken = False
+        else:
+            is_taken = True
+        try:
+            if is_taken:
+                self._begin()
+            yield self if is_taken else self._copy(tuple(self._keys.values()))
+        finally:
+            if is_taken:
+                self._unused.append(True)
 
     def install(self, key: Key) -> None:
         """Add a key for opening. Does nothing if it is already installed.
