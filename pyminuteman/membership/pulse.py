@@ -168,7 +168,9 @@ class _Detector:
         if not self.peers:
             return []
         watches = ffi.new("struct pmm_watched[]", len(self.peers))
-        return list(watches[0 : lib.pmm_pulse_watched(self._pulse, watches, len(self.peers))])
+        count = lib.pmm_pulse_watched(self._pulse, watches, len(self.peers))
+        # Copies, because an item of a cffi array points into the array and does not keep it alive.
+        return [ffi.new("struct pmm_watched *", watch) for watch in watches[0:count]]
 
 
 class _Gossip(Gossip):

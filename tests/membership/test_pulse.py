@@ -7,6 +7,8 @@ import os
 import random
 import socket
 import struct
+import subprocess
+import sys
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -559,3 +561,23 @@ def test_a_closed_pulse_can_still_be_queried() -> None:
         assert setting.pulse.detector.is_unsure(one.me.id)
         setting.pulse.detector.unwatch(one.me.id)
         assert setting.pulse.take() is None
+
+
+def test_the_detector_reports_no_freed_memory() -> None:
+    """glibc overwrites what is freed (mallopt(3), M_PERTURB), so that stale values show."""
+    program = """
+import trio
+from pyminuteman.membership import open_membership
+
+async def main():
+    async with open_membership(name="one", bind="127.0.0.1:0", realtime=False) as one:
+        async with open_membership(name="two", bind="127.0.0.1:0", contacts=[one.me.endpoint], realtime=False):
+            while not one.active_view or not one.metrics()["round_trip_seconds"]:
+                await trio.sleep(0.05)
+            print(one.metrics()["round_trip_seconds"], one.metrics()["answer_timeout_seconds"])
+
+trio.run(main)
+"""
+    environment = {**os.environ, "GLIBC_TUNABLES": "glibc.malloc.tcache_count=0:glibc.malloc.perturb=69"}
+    done = subprocess.run([sys.executable, "-c", program], env=environment, capture_output=True, check=True, timeout=60)
+    assert [0 < float(seconds) < 60 for seconds in done.stdout.split()] == [True, True]
