@@ -7,7 +7,7 @@ Addresses and ports are in sets, so the rules never change.
 skipped (nf_nat_inet_fn in net/netfilter/nf_nat_core.c). So a connection to a VIP is mapped to its own destination before the
 chains at -100 see it: those of Docker, CNI portmap and all of iptables, legacy or not. ``accept`` would end only this chain.
 
-**masquerade** (nat, postrouting, priority 100). nftables has no match for IPVS packets, so the rule matches conntrack's
+**masquerading** (nat, postrouting, priority 100). nftables has no match for IPVS packets, so the rule matches conntrack's
 original destination. Needs ``net.ipv4.vs.conntrack=1``. A packet still addressed to the VIP is being forwarded by route or
 tunnel and must keep its source address.
 
@@ -165,7 +165,8 @@ def _chains(parts: Parts, *, is_listed: bool) -> Iterable[Chain]:
             rules += [_masquerade_all(version) for version in (4, 6)]
             here = [_here(version) for version in (4, 6)]
             chains += [(f"here_{hook}", _hook("filter", hook, -150), here) for hook in ("prerouting", "output")]
-        chains.append(("masquerade", _hook("nat", "postrouting", 100), rules))
+        # Not "masquerade": that is a keyword, so a ruleset saved by `nft list ruleset` would not load.
+        chains.append(("masquerading", _hook("nat", "postrouting", 100), rules))
     if parts.guard:
         chains.append(("guarded", {}, _guarded()))
         to_vip = [(f"guard: ipv{version}", [_to_vip(version), {"jump": {"target": "guarded"}}]) for version in (4, 6)]

@@ -94,7 +94,7 @@ def test_the_hooks_are_where_they_must_be() -> None:
     assert places == {
         "bypass_prerouting": ("nat", "prerouting", -101),
         "bypass_output": ("nat", "output", -101),
-        "masquerade": ("nat", "postrouting", 100),
+        "masquerading": ("nat", "postrouting", 100),
         "guarded": (None, None, None),
         "guard": ("filter", "input", 101),
     }

@@ -12,6 +12,7 @@ from collections.abc import Iterator
 
 import pytest
 
+from pyminuteman.host import nft_table
 from pyminuteman.host.errors import HostSetupError
 from pyminuteman.host.filtering import Listed, Parts
 from pyminuteman.host.firewall import Engine, IPTablesEngine, NftEngine, VIPFirewall, choose
@@ -289,3 +290,24 @@ def others(engine: Engine) -> None:
         for chain in ("INPUT", "FORWARD"):
             command = [f"iptables{getattr(engine, '_variant', '')}", "-A", chain, "-p", "tcp", "--dport", "7", "-j", "DROP"]
             subprocess.run(command, check=True)
+
+
+def test_a_saved_ruleset_loads_after_the_chain_of_an_earlier_release_is_replaced(monkeypatch: pytest.MonkeyPatch) -> None:
+    nft, parts = NftEngine(), Parts()
+    if reason := nft.probe(parts):
+        pytest.skip(f"nft does not work on this kernel: {reason}")
+
+    def save_and_load() -> int:
+        saved = subprocess.run([tool("nft"), "list", "ruleset"], capture_output=True, check=True).stdout
+        load = [tool("nft"), "-f", "/proc/self/fd/0"]
+        return subprocess.run(load, input=b"flush ruleset\n" + saved, capture_output=True, check=False).returncode
+
+    content = Listed(ALL.addresses, ALL.ports, all_but=frozenset({OTHER}))  # the form that has every chain and set
+    released = json.loads(json.dumps(nft_table.install(content, parts)).replace('"masquerading"', '"masquerade"'))
+    with monkeypatch.context() as patch:
+        patch.setattr(nft_table, "install", lambda *_: released)
+        nft.install(content, parts)
+    assert save_and_load() != 0
+    FirewallStep(Journal(), "nft", parts).apply()
+    assert save_and_load() == 0
+    assert nft.read(parts) == content
