@@ -43,16 +43,16 @@ from benchmarks.aims import Aim, aims_table
 from benchmarks.machine import machine, measured_on
 from benchmarks.tables import fill, table
 from pyminuteman.addresses import Endpoint, NodeId
-from pyminuteman.controller.claim_entries import ClaimTable, encode
+from pyminuteman.controller.backends.health_reports import report_key
+from pyminuteman.controller.claims.entries import ClaimTable, encode
+from pyminuteman.controller.claims.own import Publish, claims_of
+from pyminuteman.controller.claims.sources import PublishOptions, SourceRunner, Sources
 from pyminuteman.controller.desired_state import DesiredStateBuilder
 from pyminuteman.controller.event_log import EventLog
-from pyminuteman.controller.health_reports import report_key
-from pyminuteman.controller.ledger import Ledger
+from pyminuteman.controller.kernel.ledger import Ledger
+from pyminuteman.controller.kernel.reconciler import Reconciler
 from pyminuteman.controller.node import Node, NodeParts
 from pyminuteman.controller.options import ReconcilerOptions
-from pyminuteman.controller.own_claims import Publish, claims_of
-from pyminuteman.controller.reconciler import Reconciler
-from pyminuteman.controller.sources import PublishOptions, SourceRunner, Sources
 from pyminuteman.daemon.heap import collect_daily
 from pyminuteman.health.hysteresis import CheckPolicy
 from pyminuteman.health.monitor import Target, open_monitor

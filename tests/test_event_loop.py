@@ -19,7 +19,7 @@ from pyminuteman.health.monitor import open_monitor
 from pyminuteman.kv import open_store
 from pyminuteman.kv.etcd import open_etcd_store
 from pyminuteman.membership import open_membership
-from pyminuteman.sources.consul import ConsulSource
+from pyminuteman.sources.consul.source import ConsulSource
 from pyminuteman.sources.etcd import EtcdSource
 from pyminuteman.sources.options import parse_source
 from pyminuteman.sources.push import PushSource

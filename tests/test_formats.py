@@ -8,7 +8,7 @@ from contextlib import closing
 from pathlib import Path
 
 from pyminuteman.addresses import Endpoint, NodeId
-from pyminuteman.controller.ledger import Ledger, boot_id
+from pyminuteman.controller.kernel.ledger import Ledger, boot_id
 from pyminuteman.host.journal import FILE_NAME, Journal
 from pyminuteman.ipvs import ServiceKey
 from pyminuteman.kv import SharedKey

@@ -54,3 +54,10 @@ def test_a_module_that_lacks_something_says_so(monkeypatch: pytest.MonkeyPatch) 
     monkeypatch.setitem(sys.modules, "trio", None)
     with pytest.raises(ModuleNotFoundError, match="trio"):
         _ = package.Membership
+
+
+def test_a_module_that_has_moved_is_the_same_module_under_its_released_name() -> None:
+    old, new = (importlib.import_module(f"pyminuteman.sources.{name}") for name in ("mesos_json", "lenient_json"))
+    assert old is new
+    with pytest.raises(ModuleNotFoundError):
+        importlib.import_module("pyminuteman.sources.mesos_yaml")

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from pyminuteman.api import schema
-from pyminuteman.controller.kernel_status import KernelStatus
+from pyminuteman.controller.kernel.status import KernelStatus
 from pyminuteman.controller.status import Observation, RunnerStatus
 from pyminuteman.kv.store import NO_NEIGHBOUR, NOT_COMPARED
 

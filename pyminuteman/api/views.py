@@ -14,7 +14,7 @@ from pyminuteman.api import schema
 from pyminuteman.api.problems import node_state, problems, source_state
 from pyminuteman.api.summary import summary_view
 from pyminuteman.controller.event_log import Event
-from pyminuteman.controller.kernel_status import KernelStatus
+from pyminuteman.controller.kernel.status import KernelStatus
 from pyminuteman.controller.status import Names, Observation, Override, RunnerStatus, rfc3339
 from pyminuteman.membership import MemberStatus, Record
 

@@ -26,7 +26,7 @@ _CHANGES_KEPT: Final = 64
 
 
 class SyncWaiter(Protocol):
-    """The part of :class:`pyminuteman.controller.reconciler.Reconciler` that is used here."""
+    """The part of :class:`pyminuteman.controller.kernel.reconciler.Reconciler` that is used here."""
 
     async def caught_up(self) -> None:
         """Wait until a sync of the newest desired state has been attempted."""

@@ -7,8 +7,8 @@ Missing information changes nothing (:mod:`pyminuteman.verdict`):
 1. If a source is unreadable, or its description of a VIP is invalid, this node's last claims stay.
 2. Unclaimed services found in the kernel at startup stay while an unreadable source may want them. Until the store has been
    read once, services found at startup are not changed at all.
-3. Backends on hosts of unknown state are probed (:mod:`pyminuteman.controller.probes`); those on hosts without a daemon are
-   checked by their claimants (:mod:`pyminuteman.controller.claimant_checks`).
+3. Backends on hosts of unknown state are probed (:mod:`pyminuteman.controller.backends.probes`); those on hosts without a daemon are
+   checked by their claimants (:mod:`pyminuteman.controller.backends.claimant_checks`).
 """
 
 from __future__ import annotations
@@ -19,16 +19,16 @@ from itertools import chain
 from typing import Final
 
 from pyminuteman.addresses import NodeId
-from pyminuteman.controller import claimant_checks
-from pyminuteman.controller.claim_reader import ClaimReader, StoreReader
+from pyminuteman.controller.backends import claimant_checks
+from pyminuteman.controller.backends.health_reports import PREFIX as UNHEALTHY
+from pyminuteman.controller.backends.health_reports import REASON_MAX_BYTES, HealthReports, read_reports, report_key
+from pyminuteman.controller.backends.probes import Answer, KernelTable, Probes
+from pyminuteman.controller.backends.reachability import Hosts, addresses_of, hosts_of_members
+from pyminuteman.controller.claims.own import ClaimCache, OwnClaims, SourceSnapshot, own_claims
+from pyminuteman.controller.claims.reader import ClaimReader, StoreReader
 from pyminuteman.controller.desired_state import DesiredStateBuilder
 from pyminuteman.controller.drain_reports import Tables, has_connections
-from pyminuteman.controller.health_reports import PREFIX as UNHEALTHY
-from pyminuteman.controller.health_reports import REASON_MAX_BYTES, HealthReports, read_reports, report_key
 from pyminuteman.controller.overrides import DRAIN, WEIGHT, Overrides, read_overrides
-from pyminuteman.controller.own_claims import ClaimCache, OwnClaims, SourceSnapshot, own_claims
-from pyminuteman.controller.probes import Answer, KernelTable, Probes
-from pyminuteman.controller.reachability import Hosts, addresses_of, hosts_of_members
 from pyminuteman.controller.status import OverrideTarget
 from pyminuteman.health.monitor import Health
 from pyminuteman.ipvs import Protocol, ServiceKey

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator, KeysView, Mapping
 from itertools import chain
 from typing import Final
 
-from pyminuteman.controller.claim_entries import ClaimTable
+from pyminuteman.controller.claims.entries import ClaimTable
 from pyminuteman.pieces import Pieces, at_once
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.desired import DesiredState, DesiredTable

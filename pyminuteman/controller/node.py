@@ -21,23 +21,24 @@ from typing import Any, Final
 import trio
 
 from pyminuteman.addresses import NodeId
-from pyminuteman.controller import claimant_checks, drain_reports, health_reports, overrides
+from pyminuteman.controller import drain_reports, overrides
+from pyminuteman.controller.backends import claimant_checks, health_reports
+from pyminuteman.controller.backends.check_targets import CheckTargets
+from pyminuteman.controller.backends.probes import KernelTable, Probes, policy
 from pyminuteman.controller.change_events import ChangeEvents
-from pyminuteman.controller.check_targets import CheckTargets
-from pyminuteman.controller.claim_entries import PREFIXES
-from pyminuteman.controller.claim_faults import gather
+from pyminuteman.controller.claims.entries import PREFIXES
+from pyminuteman.controller.claims.faults import gather
+from pyminuteman.controller.claims.publisher import Publisher
+from pyminuteman.controller.claims.sources import SourceRunner, Sources
 from pyminuteman.controller.controller import Controller
 from pyminuteman.controller.desired_state import DesiredStateBuilder
 from pyminuteman.controller.event_log import EventLog
 from pyminuteman.controller.event_messages import is_about_member, member_event, override_events
-from pyminuteman.controller.namespaces import Namespaces
+from pyminuteman.controller.kernel.namespaces import Namespaces
+from pyminuteman.controller.kernel.own_ports import OwnPorts
+from pyminuteman.controller.kernel.reconciler import Reconciler
 from pyminuteman.controller.node_api import NotNow
 from pyminuteman.controller.overrides import Overrides
-from pyminuteman.controller.own_ports import OwnPorts
-from pyminuteman.controller.probes import KernelTable, Probes, policy
-from pyminuteman.controller.publisher import Publisher
-from pyminuteman.controller.reconciler import Reconciler
-from pyminuteman.controller.sources import SourceRunner, Sources
 from pyminuteman.controller.status import DrainProgress, Faults, Names, OverrideTarget
 from pyminuteman.health.hysteresis import CheckPolicy
 from pyminuteman.health.monitor import Monitor, Target, open_monitor

@@ -19,7 +19,7 @@ from typing import Any, Final, NamedTuple
 import msgpack
 
 from pyminuteman.addresses import NodeId
-from pyminuteman.controller.claim_entries import FAULTS_KEPT, FIELDS_MAX, parse_key, plain_key
+from pyminuteman.controller.claims.entries import FAULTS_KEPT, FIELDS_MAX, parse_key, plain_key
 from pyminuteman.controller.status import Override, OverrideTarget
 from pyminuteman.kv.operations import KEY_MAX_BYTES, Assign, Kind, Remove, SharedKey, SharedValue
 from pyminuteman.kv.store import Store

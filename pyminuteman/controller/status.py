@@ -14,7 +14,7 @@ from functools import cached_property
 from typing import NamedTuple, TypeAlias
 
 from pyminuteman.addresses import NodeId
-from pyminuteman.controller.kernel_status import KernelStatus
+from pyminuteman.controller.kernel.status import KernelStatus
 from pyminuteman.controller.outcomes import Outcome
 from pyminuteman.health.monitor import Health
 from pyminuteman.host.findings import StepStatus

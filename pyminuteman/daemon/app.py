@@ -8,11 +8,11 @@ from typing import Any
 
 import trio
 
+from pyminuteman.controller.backends.probes import policy
 from pyminuteman.controller.connection_watch import ConnectionWatch
 from pyminuteman.controller.dns import open_names
 from pyminuteman.controller.event_log import EventLog
 from pyminuteman.controller.node import Node, NodeParts
-from pyminuteman.controller.probes import policy
 from pyminuteman.controller.restart import announce_exit, clear_restart
 from pyminuteman.controller.running_node import RunningNode
 from pyminuteman.daemon import composition as make

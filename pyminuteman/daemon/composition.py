@@ -14,16 +14,16 @@ import trio
 
 from pyminuteman.addresses import WILDCARDS
 from pyminuteman.capabilities import Capability
-from pyminuteman.controller.claim_entries import ClaimTable
+from pyminuteman.controller.claims.entries import ClaimTable
+from pyminuteman.controller.claims.own import Vouch
+from pyminuteman.controller.claims.sources import PublishOptions, SourceRunner, Sources, no_check
 from pyminuteman.controller.desired_state import DesiredStateBuilder
 from pyminuteman.controller.event_log import Emit
-from pyminuteman.controller.ledger import Ledger
-from pyminuteman.controller.namespaces import ManagedNamespace, Namespaces, Place
+from pyminuteman.controller.kernel.ledger import Ledger
+from pyminuteman.controller.kernel.namespaces import ManagedNamespace, Namespaces, Place
+from pyminuteman.controller.kernel.own_ports import OwnPorts
+from pyminuteman.controller.kernel.reconciler import Reconciler
 from pyminuteman.controller.options import SourceConfig
-from pyminuteman.controller.own_claims import Vouch
-from pyminuteman.controller.own_ports import OwnPorts
-from pyminuteman.controller.reconciler import Reconciler
-from pyminuteman.controller.sources import PublishOptions, SourceRunner, Sources, no_check
 from pyminuteman.daemon.config.settings import DaemonConfig, NodeConfig
 from pyminuteman.daemon.privileges import needed
 from pyminuteman.health.backends import parse_check

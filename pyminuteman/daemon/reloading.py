@@ -14,9 +14,9 @@ from typing import Final, Protocol
 import trio
 
 from pyminuteman.api.options import ApiOptions
+from pyminuteman.controller.claims.sources import SourceRunner
 from pyminuteman.controller.node import Node
 from pyminuteman.controller.node_api import Reloaded
-from pyminuteman.controller.sources import SourceRunner
 from pyminuteman.daemon import composition as make
 from pyminuteman.daemon.config.changes import describe_changes, in_force
 from pyminuteman.daemon.config.checks import Remark

@@ -26,7 +26,7 @@ class RatesReader(Protocol):
 
 
 class Table(Protocol):
-    """The part of :class:`pyminuteman.controller.reconciler.Reconciler` that is used here."""
+    """The part of :class:`pyminuteman.controller.kernel.reconciler.Reconciler` that is used here."""
 
     served: frozenset[ServiceKey]
 

@@ -35,7 +35,7 @@ KINDS: Final[dict[str, str]] = {
     "etcd": "pyminuteman.sources.etcd:from_spec",
     "consul": "pyminuteman.sources.consul:from_spec",
     "mesos": "pyminuteman.sources.mesos:from_spec",
-    "marathon": "pyminuteman.sources.marathon:from_spec",
+    "marathon": "pyminuteman.sources.mesos.marathon:from_spec",
     "docker": "pyminuteman.sources.docker.source:from_spec",
     "kubernetes": "pyminuteman.sources.kubernetes.source:from_spec",
 }

@@ -15,7 +15,7 @@ from typing import Self
 
 import trio
 
-from pyminuteman.sources.recordio import encode_record
+from pyminuteman.sources.mesos.recordio import encode_record
 from pyminuteman.testing.http_double import Fault as Fault
 from pyminuteman.testing.http_double import Handler as Handler
 from pyminuteman.testing.http_double import HttpDouble as HttpDouble

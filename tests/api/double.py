@@ -14,7 +14,7 @@ import trio
 from pyminuteman.addresses import Endpoint, NodeId
 from pyminuteman.api import Api, ApiOptions, open_api
 from pyminuteman.controller.histogram import Histogram
-from pyminuteman.controller.kernel_status import KernelStatus
+from pyminuteman.controller.kernel.status import KernelStatus
 from pyminuteman.controller.node_api import NoSuchThing, NotNow, Reloaded
 from pyminuteman.controller.outcomes import Latency, Outcome
 from pyminuteman.controller.status import DrainProgress, Moment, Observation, Override, RunnerStatus, StoreSummary

@@ -20,7 +20,7 @@ from pyminuteman.api.openapi import document
 from pyminuteman.api.options import METRICS_LABELS
 from pyminuteman.api.part_metrics import API, HEALTH, MEMBERSHIP, STORE
 from pyminuteman.api.process import process_exposition
-from pyminuteman.controller.kernel_status import KernelStatus
+from pyminuteman.controller.kernel.status import KernelStatus
 from pyminuteman.controller.status import EntryFault, Faults, Observation, Override
 from pyminuteman.http_client import HttpClient, HttpError
 from pyminuteman.ipvs import ServiceKey

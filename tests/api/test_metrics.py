@@ -29,7 +29,7 @@ from pyminuteman.api.part_metrics import API, DNS, HEALTH, MEMBERSHIP, STORE
 from pyminuteman.api.process import PROCESS, process_exposition
 from pyminuteman.api.traffic_metrics import BACKENDS, LATENCY, OUTCOMES, SERVICES
 from pyminuteman.controller.histogram import Histogram
-from pyminuteman.controller.kernel_status import KernelStatus
+from pyminuteman.controller.kernel.status import KernelStatus
 from pyminuteman.controller.outcomes import Outcome
 from pyminuteman.controller.status import Faults
 from pyminuteman.health.monitor import open_monitor

@@ -11,7 +11,7 @@ import pytest
 from pyminuteman.api import schema
 from pyminuteman.api.views import status_view
 from pyminuteman.api.vip_state import vip_state
-from pyminuteman.controller.kernel_status import KernelStatus
+from pyminuteman.controller.kernel.status import KernelStatus
 from pyminuteman.controller.status import Observation, Override
 from pyminuteman.membership import Member, MemberStatus
 from pyminuteman.vips.claims import Claim

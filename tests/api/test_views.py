@@ -21,7 +21,7 @@ from pyminuteman.api.views import (
     topology_view,
 )
 from pyminuteman.api.vip_views import backends_view, legacy_vips_view
-from pyminuteman.controller.kernel_status import KernelStatus
+from pyminuteman.controller.kernel.status import KernelStatus
 from pyminuteman.controller.status import EntryFault, Faults, Moment, Names, Observation, Override, StoreSummary, rfc3339
 from pyminuteman.host.findings import StepStatus
 from pyminuteman.ipvs import Rates, ServiceKey

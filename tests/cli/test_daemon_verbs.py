@@ -22,7 +22,7 @@ from pyminuteman.cli import exit_codes
 from pyminuteman.cli.backends import backend_lines
 from pyminuteman.cli.status import status_lines
 from pyminuteman.cli.watch import event_line
-from pyminuteman.controller.kernel_status import KernelStatus
+from pyminuteman.controller.kernel.status import KernelStatus
 from pyminuteman.controller.node_api import NotNow, Reloaded
 from pyminuteman.controller.status import Override
 from pyminuteman.ipvs import ServiceKey

@@ -48,7 +48,12 @@ BEING = {
             "pyminuteman.cli.vips.sources",
             {"pyminuteman.cli.vips.watch"} | NODE,
         ),
-        ("vips --netns /nonexistent apply --watch --source file:/nonexistent", 69, "pyminuteman.controller.reconciler", NODE),
+        (
+            "vips --netns /nonexistent apply --watch --source file:/nonexistent",
+            69,
+            "pyminuteman.controller.kernel.reconciler",
+            NODE,
+        ),
         (
             "check-config --config CONFIG",
             0,

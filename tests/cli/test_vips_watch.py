@@ -337,7 +337,7 @@ async def test_what_would_lose_too_much_is_held_back_until_it_is_confirmed(setti
 async def test_when_half_of_a_source_is_back_the_rest_stays_until_it_is_quiet(
     setting: Setting, monkeypatch: pytest.MonkeyPatch, weight: int | None
 ) -> None:
-    monkeypatch.setattr("pyminuteman.controller.held_back.QUIET_SECONDS", 1.0)
+    monkeypatch.setattr("pyminuteman.controller.kernel.held_back.QUIET_SECONDS", 1.0)
     (source,) = setting.sources
     new = Service.tcp("11.0.0.3", 80)
     out = () if weight is None else (vip(new, 1, weight=weight),)

@@ -5,9 +5,9 @@ from __future__ import annotations
 from functools import partial
 from random import Random
 
-from pyminuteman.controller.check_targets import CheckTargets
+from pyminuteman.controller.backends.check_targets import CheckTargets
+from pyminuteman.controller.claims.sources import SourceRunner, Sources
 from pyminuteman.controller.event_log import EventLog
-from pyminuteman.controller.sources import SourceRunner, Sources
 from pyminuteman.health.checks import TCPCheck
 from pyminuteman.health.hysteresis import CheckPolicy
 from pyminuteman.health.monitor import Target

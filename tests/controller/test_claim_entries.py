@@ -8,7 +8,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from pyminuteman.addresses import NodeId
-from pyminuteman.controller.claim_entries import ENTRY_MAX_BYTES, FAULTS_KEPT, HALTED, ClaimTable, changes, decode_head, encode
+from pyminuteman.controller.claims.entries import ENTRY_MAX_BYTES, FAULTS_KEPT, HALTED, ClaimTable, changes, decode_head, encode
 from pyminuteman.ipvs import ForwardingMethod, Persistence, ServiceFlags
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey, VIPName, VIPSettings

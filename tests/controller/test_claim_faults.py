@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from pyminuteman.addresses import NodeId
-from pyminuteman.controller.claim_entries import FAULTS_KEPT, ClaimTable
-from pyminuteman.controller.claim_faults import gather
-from pyminuteman.controller.health_reports import HealthReports
+from pyminuteman.controller.backends.health_reports import HealthReports
+from pyminuteman.controller.claims.entries import FAULTS_KEPT, ClaimTable
+from pyminuteman.controller.claims.faults import gather
 from pyminuteman.controller.overrides import read_overrides
 from pyminuteman.controller.status import EntryFault
 from pyminuteman.kv.operations import SharedKey

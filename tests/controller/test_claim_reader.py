@@ -11,8 +11,8 @@ import pytest
 import trio
 
 from pyminuteman.addresses import Endpoint
-from pyminuteman.controller.claim_entries import ClaimTable, encode
-from pyminuteman.controller.claim_reader import ClaimReader
+from pyminuteman.controller.claims.entries import ClaimTable, encode
+from pyminuteman.controller.claims.reader import ClaimReader
 from pyminuteman.kv import StoreLimits, open_store
 from pyminuteman.kv.store import Changes, Store
 from pyminuteman.membership import open_membership

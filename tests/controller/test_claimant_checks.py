@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from pyminuteman.addresses import NodeId
-from pyminuteman.controller.claimant_checks import BAD, GOOD, failing, verdicts
+from pyminuteman.controller.backends.claimant_checks import BAD, GOOD, failing, verdicts
 from pyminuteman.health.monitor import Health
 from pyminuteman.kv.store import Entry
 from pyminuteman.vips.model import BackendKey, VIPKey

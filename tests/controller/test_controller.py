@@ -8,14 +8,14 @@ from dataclasses import replace
 import pytest
 
 from pyminuteman.addresses import NodeId
-from pyminuteman.controller import health_reports as health_words
-from pyminuteman.controller.claim_entries import ClaimTable, encode
-from pyminuteman.controller.claimant_checks import BAD, GOOD
+from pyminuteman.controller.backends import health_reports as health_words
+from pyminuteman.controller.backends.claimant_checks import BAD, GOOD
+from pyminuteman.controller.backends.probes import KernelTable, Probes, policy
+from pyminuteman.controller.claims.entries import ClaimTable, encode
+from pyminuteman.controller.claims.own import SourceSnapshot
 from pyminuteman.controller.controller import RESTARTING, Controller
 from pyminuteman.controller.desired_state import DesiredStateBuilder
 from pyminuteman.controller.overrides import Overrides
-from pyminuteman.controller.own_claims import SourceSnapshot
-from pyminuteman.controller.probes import KernelTable, Probes, policy
 from pyminuteman.controller.status import Override, OverrideTarget
 from pyminuteman.health.monitor import Health
 from pyminuteman.ipvs import ServiceKey, ServiceStatistics

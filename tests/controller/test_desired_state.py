@@ -8,7 +8,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from pyminuteman.addresses import NodeId
-from pyminuteman.controller.claim_entries import ClaimTable, encode
+from pyminuteman.controller.claims.entries import ClaimTable, encode
 from pyminuteman.controller.desired_state import DesiredStateBuilder
 from pyminuteman.controller.event_messages import vip_events
 from pyminuteman.vips.claims import Claim

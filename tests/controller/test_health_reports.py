@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from pyminuteman.addresses import NodeId
-from pyminuteman.controller.health_reports import HealthReports, read_reports, reasons, report_key
+from pyminuteman.controller.backends.health_reports import HealthReports, read_reports, reasons, report_key
 from pyminuteman.kv.store import Entry
 from pyminuteman.vips.model import BackendKey, VIPKey
 

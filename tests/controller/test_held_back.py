@@ -6,7 +6,7 @@ from math import inf
 
 import pytest
 
-from pyminuteman.controller.held_back import QUIET_SECONDS, Losses, Unsettled, known_out, with_names_of
+from pyminuteman.controller.kernel.held_back import QUIET_SECONDS, Losses, Unsettled, known_out, with_names_of
 from pyminuteman.ipvs import Destination, Protocol, Scope, Service, ServiceKey, Snapshot
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.desired import DesiredState, DesiredTable, NameRecord

@@ -10,7 +10,7 @@ from random import Random
 import pytest
 import trio
 
-from pyminuteman.controller.host_follower import HostFollower
+from pyminuteman.controller.kernel.host_follower import HostFollower
 from pyminuteman.host.errors import HostSetupError
 from pyminuteman.ipvs import ServiceKey
 

@@ -8,8 +8,8 @@ from random import Random
 
 import pytest
 
-from pyminuteman.controller.kernel_sync import KernelSync, SyncResult
-from pyminuteman.controller.ledger import Ledger
+from pyminuteman.controller.kernel.ledger import Ledger
+from pyminuteman.controller.kernel.sync import KernelSync, SyncResult
 from pyminuteman.controller.options import ReconcilerOptions
 from pyminuteman.ipvs import Destination, IPVSTable, Service, ServiceKey, Timeouts
 from pyminuteman.ipvs.records import Command

@@ -14,10 +14,10 @@ from typing import Any
 import pytest
 import trio
 
-from pyminuteman.controller.ledger import Ledger
-from pyminuteman.controller.namespaces import ManagedNamespace, Namespaces, Place
+from pyminuteman.controller.kernel.ledger import Ledger
+from pyminuteman.controller.kernel.namespaces import ManagedNamespace, Namespaces, Place
+from pyminuteman.controller.kernel.reconciler import Reconciler
 from pyminuteman.controller.options import ReconcilerOptions
-from pyminuteman.controller.reconciler import Reconciler
 from pyminuteman.host.findings import Severity
 from pyminuteman.host.namespace_directory import DIRECTORY, Look, check_namespaces, look
 from pyminuteman.ipvs import DrainPolicy, IPVSTable, IPVSUnavailableError, Scope

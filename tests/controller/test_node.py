@@ -14,14 +14,14 @@ import trio
 import trio.testing
 
 from pyminuteman.addresses import Endpoint
-from pyminuteman.controller.claim_entries import ClaimTable
+from pyminuteman.controller.claims.entries import ClaimTable
+from pyminuteman.controller.claims.sources import PublishOptions, SourceRunner, Sources
 from pyminuteman.controller.desired_state import DesiredStateBuilder
 from pyminuteman.controller.event_log import EventLog
-from pyminuteman.controller.ledger import Ledger
+from pyminuteman.controller.kernel.ledger import Ledger
+from pyminuteman.controller.kernel.reconciler import Reconciler
 from pyminuteman.controller.node import Node, NodeParts
 from pyminuteman.controller.options import ReconcilerOptions
-from pyminuteman.controller.reconciler import Reconciler
-from pyminuteman.controller.sources import PublishOptions, SourceRunner, Sources
 from pyminuteman.health.checks import TCPCheck
 from pyminuteman.health.hysteresis import CheckPolicy
 from pyminuteman.health.monitor import Target, open_monitor

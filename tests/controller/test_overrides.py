@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 
 from pyminuteman.addresses import Endpoint, NodeId
 from pyminuteman.controller import overrides as overrides
-from pyminuteman.controller.claim_entries import FAULTS_KEPT
+from pyminuteman.controller.claims.entries import FAULTS_KEPT
 from pyminuteman.controller.overrides import Overrides, read_overrides
 from pyminuteman.controller.status import Override, rfc3339
 from pyminuteman.kv import Assign, GossipStore, SharedKey, open_store

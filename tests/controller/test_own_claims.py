@@ -6,8 +6,8 @@ from collections.abc import Collection
 from random import Random
 
 from pyminuteman.addresses import NodeId
-from pyminuteman.controller.claim_entries import ClaimTable, encode
-from pyminuteman.controller.own_claims import ClaimCache, OwnClaims, SourceSnapshot, own_claims
+from pyminuteman.controller.claims.entries import ClaimTable, encode
+from pyminuteman.controller.claims.own import ClaimCache, OwnClaims, SourceSnapshot, own_claims
 from pyminuteman.pieces import at_once
 from pyminuteman.sources.base import SourceState
 from pyminuteman.vips.claims import Claim

@@ -7,10 +7,10 @@ from pathlib import Path
 import pytest
 import trio
 
-from pyminuteman.controller.ledger import Ledger
+from pyminuteman.controller.kernel.ledger import Ledger
+from pyminuteman.controller.kernel.own_ports import OwnPorts
+from pyminuteman.controller.kernel.reconciler import Reconciler
 from pyminuteman.controller.options import ReconcilerOptions
-from pyminuteman.controller.own_ports import OwnPorts
-from pyminuteman.controller.reconciler import Reconciler
 from pyminuteman.ipvs import IPVSTable, Scope, ServiceKey
 from pyminuteman.sources.base import SourceState
 from pyminuteman.testing.fake_kernel import FakeKernel

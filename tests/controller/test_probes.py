@@ -6,7 +6,7 @@ from math import inf
 
 import pytest
 
-from pyminuteman.controller.probes import REMOVE_AFTER_SECONDS, Probes, policy
+from pyminuteman.controller.backends.probes import REMOVE_AFTER_SECONDS, Probes, policy
 from pyminuteman.health.checks import TCPCheck
 from pyminuteman.health.monitor import Health
 from pyminuteman.ipvs import ForwardingMethod, Protocol, ServiceKey

@@ -12,9 +12,9 @@ import pytest
 import trio
 
 from pyminuteman.addresses import Endpoint
-from pyminuteman.controller.claim_entries import encode, head_of
-from pyminuteman.controller.own_claims import claim_entries
-from pyminuteman.controller.publisher import Publisher
+from pyminuteman.controller.claims.entries import encode, head_of
+from pyminuteman.controller.claims.own import claim_entries
+from pyminuteman.controller.claims.publisher import Publisher
 from pyminuteman.kv import StoreLimits, open_store
 from pyminuteman.kv.errors import StoreUnavailable
 from pyminuteman.kv.store import Store

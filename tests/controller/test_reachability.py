@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from pyminuteman.addresses import Endpoint, NodeId
-from pyminuteman.controller.reachability import Hosts, addresses_of, hosts_of_members
+from pyminuteman.controller.backends.reachability import Hosts, addresses_of, hosts_of_members
 from pyminuteman.membership.effects import MemberStatus
 from pyminuteman.membership.members import Member
 from pyminuteman.membership.records import MemberState, Record

@@ -12,11 +12,11 @@ from typing import Any
 import pytest
 import trio
 
-from pyminuteman.controller.claim_entries import ClaimTable, encode
+from pyminuteman.controller.claims.entries import ClaimTable, encode
 from pyminuteman.controller.desired_state import DesiredStateBuilder
-from pyminuteman.controller.ledger import Ledger, LedgerError
+from pyminuteman.controller.kernel.ledger import Ledger, LedgerError
+from pyminuteman.controller.kernel.reconciler import Reconciler
 from pyminuteman.controller.options import ReconcilerOptions
-from pyminuteman.controller.reconciler import Reconciler
 from pyminuteman.host.errors import HostSetupError
 from pyminuteman.ipvs import Destination, IPVSTable, Protocol, Scope, Service, ServiceKey, Snapshot
 from pyminuteman.ipvs.plan import AddDestination, AddService, Plan
@@ -418,7 +418,7 @@ async def test_a_confirmation_does_not_cover_another_loss() -> None:
 
 @pytest.mark.trio
 async def test_a_rest_that_is_held_back_goes_when_the_source_is_quiet(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("pyminuteman.controller.held_back.QUIET_SECONDS", 0.5)
+    monkeypatch.setattr("pyminuteman.controller.kernel.held_back.QUIET_SECONDS", 0.5)
     async with bench(max_loss_percent=50.0, audit_seconds=3600) as one:
         await one.carry_out(state(vip(10)))
         await one.carry_out(state())

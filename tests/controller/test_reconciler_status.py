@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from pyminuteman.controller.held_back import Losses
-from pyminuteman.controller.kernel_sync import SyncResult
-from pyminuteman.controller.reconciler_status import StatusReporter
+from pyminuteman.controller.kernel.held_back import Losses
+from pyminuteman.controller.kernel.reporter import StatusReporter
+from pyminuteman.controller.kernel.sync import SyncResult
 from pyminuteman.ipvs import ApplyReport, NotConverged, NotPermitted, Service, ServiceKey
 from pyminuteman.ipvs.plan import AddService, Plan
 from pyminuteman.ipvs.shrinkage import Shrinkage

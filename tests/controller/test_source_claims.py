@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any
 
-from pyminuteman.controller.own_claims import claims_of
+from pyminuteman.controller.claims.own import claims_of
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey
 from pyminuteman.vips.policy import Networks

@@ -9,8 +9,8 @@ import pytest
 import trio
 from trio.testing import MockClock
 
+from pyminuteman.controller.claims.sources import SourceRunner
 from pyminuteman.controller.event_log import EventLog
-from pyminuteman.controller.sources import SourceRunner
 from pyminuteman.sources.base import SourceState, SourceStatus
 from pyminuteman.vips.model import VIP, VIPKey
 

@@ -11,7 +11,7 @@ import trio
 
 from pyminuteman.addresses import Endpoint
 from pyminuteman.api.views import status_view
-from pyminuteman.controller.kernel_status import KernelStatus
+from pyminuteman.controller.kernel.status import KernelStatus
 from pyminuteman.controller.node_api import NoSuchThing, NotNow
 from pyminuteman.controller.running_node import RunningNode
 from pyminuteman.controller.status import Faults, Override

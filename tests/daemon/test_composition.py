@@ -15,9 +15,9 @@ import trio
 from pyminuteman.addresses import Endpoint, NodeId
 from pyminuteman.api import ApiOptions
 from pyminuteman.capabilities import Capability
+from pyminuteman.controller.claims.sources import SourceRunner
 from pyminuteman.controller.event_log import EventLog
 from pyminuteman.controller.options import SourceConfig
-from pyminuteman.controller.sources import SourceRunner
 from pyminuteman.daemon.composition import policy_of, reader_of, rights_of, sources, store_of
 from pyminuteman.daemon.config.load import load_config
 from pyminuteman.daemon.config.settings import DaemonConfig, NodeConfig

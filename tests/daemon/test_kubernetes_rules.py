@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
+from pyminuteman.controller.claims.own import claims_of
+from pyminuteman.controller.claims.sources import SourceRunner
 from pyminuteman.controller.event_log import EventLog
-from pyminuteman.controller.own_claims import claims_of
-from pyminuteman.controller.sources import SourceRunner
 from pyminuteman.daemon.composition import policy_of, reader_of, sources
 from pyminuteman.daemon.config.load import load_config
 from pyminuteman.daemon.config.settings import DaemonConfig

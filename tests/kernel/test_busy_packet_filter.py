@@ -12,9 +12,9 @@ from pathlib import Path
 import pytest
 import trio
 
-from pyminuteman.controller.ledger import Ledger
+from pyminuteman.controller.kernel.ledger import Ledger
+from pyminuteman.controller.kernel.reconciler import Reconciler
 from pyminuteman.controller.options import ReconcilerOptions
-from pyminuteman.controller.reconciler import Reconciler
 from pyminuteman.host.journal import Journal
 from pyminuteman.host.setup import HostSettings, HostSetup
 from pyminuteman.ipvs import IPVSTable

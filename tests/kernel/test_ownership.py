@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 import trio
 
-from pyminuteman.controller.ledger import Ledger
+from pyminuteman.controller.kernel.ledger import Ledger
+from pyminuteman.controller.kernel.reconciler import Reconciler
 from pyminuteman.controller.options import ReconcilerOptions
-from pyminuteman.controller.reconciler import Reconciler
 from pyminuteman.ipvs import ApplyReport, IPVSTable, NetlinkBackend, Scope, Service, ServiceKey
 from tests.controller.test_reconciler import state, vip
 from tests.support.kernel import ipvsadm

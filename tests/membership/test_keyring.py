@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import copy
-import os
 import base64
 import copy
 import os

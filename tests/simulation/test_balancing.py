@@ -11,13 +11,14 @@ from typing import Any
 import pytest
 
 from pyminuteman.addresses import NodeId
-from pyminuteman.controller import claimant_checks, held_back
-from pyminuteman.controller.claim_entries import ClaimTable
+from pyminuteman.controller.backends import claimant_checks
+from pyminuteman.controller.backends.probes import Probes
+from pyminuteman.controller.claims.entries import ClaimTable
 from pyminuteman.controller.controller import Controller
-from pyminuteman.controller.probes import Probes
+from pyminuteman.controller.kernel import held_back
 from pyminuteman.ipvs.shrinkage import Shrinkage
-from pyminuteman.sources import marathon_state
 from pyminuteman.sources.base import SourceState
+from pyminuteman.sources.mesos import marathon_state
 from pyminuteman.testing.simulation.balancers import BalancerCore
 from pyminuteman.testing.simulation.balancing import run_seed
 from pyminuteman.testing.simulation.runner import seed_pool
@@ -48,7 +49,7 @@ def _only_of_unread_sources(claims: ClaimTable, node: NodeId, source: str, state
     return claims.claims_by(node, source) if state is None else []
 
 
-SPEECH = sys.modules["pyminuteman.controller.own_claims"]
+SPEECH = sys.modules["pyminuteman.controller.claims.own"]
 FAULTS: dict[str, tuple[object, str, object, int]] = {
     # Where it was, what was wrong there, and the first seed that finds it: tried first, for it saves a minute.
     "a Marathon without results has no healthy tasks": (marathon_state, "_healthy", _forget_health, 31),

@@ -14,7 +14,7 @@ import trio
 from pyminuteman.http_client import HttpOptions
 from pyminuteman.sources.backoff import Backoff
 from pyminuteman.sources.base import SourceState
-from pyminuteman.sources.consul import ConsulOptions, ConsulSource
+from pyminuteman.sources.consul.source import ConsulOptions, ConsulSource
 from pyminuteman.testing.consul_double import ConsulDouble
 from tests.sources.support import until
 

@@ -11,9 +11,9 @@ import trio
 from pyminuteman.addresses import Endpoint, HostPort
 from pyminuteman.errors import ConfigurationError
 from pyminuteman.http_client import HttpOptions
-from pyminuteman.sources import consul as consul_module
 from pyminuteman.sources import host_names
-from pyminuteman.sources.consul import ConsulOptions, ConsulSource
+from pyminuteman.sources.consul import source as consul_module
+from pyminuteman.sources.consul.source import ConsulOptions, ConsulSource
 from pyminuteman.sources.options import parse_source
 from pyminuteman.testing import consul_double
 from pyminuteman.testing.consul_double import ConsulDouble

@@ -11,8 +11,8 @@ from hypothesis import strategies as st
 from pyminuteman.ipvs.destination import ForwardingMethod
 from pyminuteman.ipvs.service import ServiceFlags
 from pyminuteman.sources.base import SourceError, SourceState
-from pyminuteman.sources.consul_answers import QueryIndex, VisibleInstances, is_sidecar, read_failing
-from pyminuteman.sources.consul_services import (
+from pyminuteman.sources.consul.answers import QueryIndex, VisibleInstances, is_sidecar, read_failing
+from pyminuteman.sources.consul.services import (
     Instance,
     assemble,
     is_claimed,

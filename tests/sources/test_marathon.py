@@ -10,9 +10,9 @@ from typing import Any
 import pytest
 import trio
 
-from pyminuteman.sources import marathon as marathon_module
 from pyminuteman.sources.base import SourceState
-from pyminuteman.sources.marathon import MarathonOptions, MarathonSource
+from pyminuteman.sources.mesos import marathon as marathon_module
+from pyminuteman.sources.mesos.marathon import MarathonOptions, MarathonSource
 from pyminuteman.sources.sse import EventDecoder
 from pyminuteman.testing.http_double import Fault
 from pyminuteman.testing.marathon_double import MarathonDouble, open_marathon_double

@@ -8,7 +8,7 @@ import pytest
 
 from pyminuteman.errors import ConfigurationError
 from pyminuteman.http_client import HttpOptions
-from pyminuteman.sources.marathon import MarathonOptions, MarathonSource
+from pyminuteman.sources.mesos.marathon import MarathonOptions, MarathonSource
 from pyminuteman.sources.options import parse_source
 
 

@@ -11,11 +11,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from pyminuteman.errors import MinutemanError
-from pyminuteman.sources import marathon_state
 from pyminuteman.sources.base import SourceError
-from pyminuteman.sources.marathon_state import MarathonState
-from pyminuteman.sources.mesos_tasks import Task, TaskKey, TaskMemory, TaskPhase
-from pyminuteman.sources.mesos_vips import TaskVIPs, vips_of
+from pyminuteman.sources.mesos import marathon_state
+from pyminuteman.sources.mesos.marathon_state import MarathonState
+from pyminuteman.sources.mesos.tasks import Task, TaskKey, TaskMemory, TaskPhase
+from pyminuteman.sources.mesos.vips import TaskVIPs, vips_of
 from pyminuteman.vips.model import VIPKey, VIPName
 
 AGENT = "10.0.0.1"

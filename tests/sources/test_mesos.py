@@ -14,8 +14,8 @@ import trio
 
 from pyminuteman.http_client import HttpOptions
 from pyminuteman.sources.base import SourceState
-from pyminuteman.sources.mesos import MesosMode, MesosOptions, MesosSource
-from pyminuteman.sources.mesos_state import MesosState
+from pyminuteman.sources.mesos.source import MesosMode, MesosOptions, MesosSource
+from pyminuteman.sources.mesos.state import MesosState
 from pyminuteman.testing.http_double import Fault
 from pyminuteman.testing.mesos_double import MesosDouble, open_mesos_double
 from pyminuteman.vips.model import VIPKey, VIPName

@@ -10,9 +10,9 @@ from typing import Any
 import pytest
 
 from pyminuteman.ipvs.service import Protocol
-from pyminuteman.sources.mesos_state import MesosState
-from pyminuteman.sources.mesos_tasks import Task, TaskKey, TaskPhase
-from pyminuteman.sources.mesos_vips import TaskVIPs, vips_of
+from pyminuteman.sources.mesos.state import MesosState
+from pyminuteman.sources.mesos.tasks import Task, TaskKey, TaskPhase
+from pyminuteman.sources.mesos.vips import TaskVIPs, vips_of
 from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey, VIPName
 
 DATA = Path(__file__).parents[1] / "data"

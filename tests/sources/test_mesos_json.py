@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from pyminuteman.sources.mesos_json import address, agent_address, identity, labels, number, port, rows, table, text
+from pyminuteman.sources.lenient_json import address, agent_address, identity, labels, number, port, rows, table, text
 
 JSON = st.recursive(
     st.none() | st.booleans() | st.integers() | st.floats() | st.text(max_size=8),

@@ -8,7 +8,7 @@ import pytest
 
 from pyminuteman.errors import ConfigurationError
 from pyminuteman.http_client import HttpOptions
-from pyminuteman.sources.mesos import MesosMode, MesosOptions, MesosSource
+from pyminuteman.sources.mesos.source import MesosMode, MesosOptions, MesosSource
 from pyminuteman.sources.options import parse_source
 
 

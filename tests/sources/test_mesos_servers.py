@@ -9,10 +9,10 @@ import trio
 from trio.testing import MockClock
 
 from pyminuteman.http_client import HttpError, HttpOptions
+from pyminuteman.sources.address_cache import HostAddresses
 from pyminuteman.sources.base import LatestState, SourceError, SourceState, parse_json
-from pyminuteman.sources.mesos_lookup import HostAddresses
-from pyminuteman.sources.mesos_outage import OutageStatus, withdraw_when_silent
-from pyminuteman.sources.mesos_servers import Servers
+from pyminuteman.sources.mesos.outage import OutageStatus, withdraw_when_silent
+from pyminuteman.sources.mesos.servers import Servers
 from pyminuteman.testing.http_double import Fault
 from pyminuteman.testing.mesos_double import MesosDouble, open_mesos_double
 from pyminuteman.vips.model import VIP, VIPKey

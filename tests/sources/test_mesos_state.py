@@ -14,11 +14,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from pyminuteman.errors import MinutemanError
-from pyminuteman.sources import mesos_state
 from pyminuteman.sources.base import SourceError
-from pyminuteman.sources.mesos_state import MesosState, Readiness
-from pyminuteman.sources.mesos_tasks import TaskMemory, TaskPhase
-from pyminuteman.sources.mesos_vips import vips_of
+from pyminuteman.sources.mesos import state as mesos_state
+from pyminuteman.sources.mesos.state import MesosState, Readiness
+from pyminuteman.sources.mesos.tasks import TaskMemory, TaskPhase
+from pyminuteman.sources.mesos.vips import vips_of
 
 DATA = Path(__file__).parents[1] / "data"
 NAMED = json.loads((DATA / "minuteman" / "named-base-vips.json").read_text())

@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from pyminuteman.ipvs.service import Protocol
-from pyminuteman.sources.mesos_tasks import (
+from pyminuteman.sources.mesos.tasks import (
     PortMapping,
     Runtime,
     Task,

@@ -10,8 +10,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from pyminuteman.ipvs.service import Protocol
-from pyminuteman.sources.mesos_tasks import Runtime, Task, TaskKey, TaskPhase, TaskPort
-from pyminuteman.sources.mesos_vips import vips_of
+from pyminuteman.sources.mesos.tasks import Runtime, Task, TaskKey, TaskPhase, TaskPort
+from pyminuteman.sources.mesos.vips import vips_of
 from pyminuteman.vips.labels import LabelProblem, LabelVIP
 from pyminuteman.vips.model import Backend, BackendKey, VIPKey, VIPName, VIPSettings
 

@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from pyminuteman.sources.base import SourceError
-from pyminuteman.sources.recordio import HEADER_MAX_BYTES, RecordDecoder, RecordError, encode_record
+from pyminuteman.sources.mesos.recordio import HEADER_MAX_BYTES, RecordDecoder, RecordError, encode_record
 
 
 def pieces(data: bytes, cuts: list[int]) -> list[bytes]:

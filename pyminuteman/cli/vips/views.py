@@ -7,7 +7,7 @@ from typing import Any
 
 from pyminuteman.addresses import format_endpoint
 from pyminuteman.cli.desired import to_plain
-from pyminuteman.controller.held_back import describe_loss
+from pyminuteman.controller.kernel.held_back import describe_loss
 from pyminuteman.ipvs import Destination, Scope, Service
 from pyminuteman.ipvs.shrinkage import Shrinkage
 from pyminuteman.plain.ipvs_words import flag_names

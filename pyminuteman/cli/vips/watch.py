@@ -1,6 +1,6 @@
 """``minuteman vips apply --watch``: keeps the kernel equal to the sources, using the daemon's control loop.
 
-This module gives :class:`~pyminuteman.controller.reconciler.Reconciler` its desired state, handles signals and prints results.
+This module gives :class:`~pyminuteman.controller.kernel.reconciler.Reconciler` its desired state, handles signals and prints results.
 """
 
 from __future__ import annotations
@@ -21,10 +21,10 @@ from pyminuteman.cli.bare_errors import bare_errors
 from pyminuteman.cli.terminal import clean, err, out
 from pyminuteman.cli.vips.sources import SourceSet, everywhere_up
 from pyminuteman.cli.vips.views import held_back, in_scope, remarks
-from pyminuteman.controller.kernel_sync import SyncResult
-from pyminuteman.controller.ledger import Ledger
+from pyminuteman.controller.kernel.ledger import Ledger
+from pyminuteman.controller.kernel.reconciler import Reconciler
+from pyminuteman.controller.kernel.sync import SyncResult
 from pyminuteman.controller.options import ReconcilerOptions
-from pyminuteman.controller.reconciler import Reconciler
 from pyminuteman.errors import MinutemanError
 from pyminuteman.health.backends import MakeCheck, failing, targets
 from pyminuteman.health.hysteresis import CheckPolicy

@@ -26,7 +26,7 @@ from pyminuteman.plain import typed
 from pyminuteman.plain.ipvs_words import PROTOCOLS
 from pyminuteman.sources.base import SourceError
 from pyminuteman.sources.docker.labels import has_claims
-from pyminuteman.sources.mesos_json import address, labels, number, port, rows, table, text
+from pyminuteman.sources.lenient_json import address, labels, number, port, rows, table, text
 from pyminuteman.verdict import Verdict
 
 Version = tuple[int, int]

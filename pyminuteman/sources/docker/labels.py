@@ -17,9 +17,9 @@ from typing import Final
 from pyminuteman.ipvs.service import Protocol
 from pyminuteman.plain.fields import short
 from pyminuteman.sources.base import SourceError
-from pyminuteman.sources.consul_tags import SETTINGS, TAG_PREFIX, is_claim, vip_document
 from pyminuteman.sources.document import parse_vip
-from pyminuteman.sources.mesos_labels import LabelPlace, LabelReader
+from pyminuteman.sources.labels import LabelPlace, LabelReader
+from pyminuteman.sources.tags import SETTINGS, TAG_PREFIX, is_claim, vip_document
 from pyminuteman.vips.labels import port_key
 from pyminuteman.vips.model import VIPKey, VIPName
 

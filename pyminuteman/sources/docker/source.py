@@ -29,6 +29,7 @@ from pyminuteman.errors import MinutemanError
 from pyminuteman.etcd.messages import LineSplitter
 from pyminuteman.http_client import HttpClient, HttpError, HttpOptions, HttpResponse, without_secrets
 from pyminuteman.routes import outward_addresses
+from pyminuteman.sources.address_cache import HostAddresses
 from pyminuteman.sources.backoff import Backoff
 from pyminuteman.sources.base import (
     LatestState,
@@ -53,8 +54,7 @@ from pyminuteman.sources.docker.listening import Listening, without
 from pyminuteman.sources.docker.own_ports import own_ports
 from pyminuteman.sources.docker.pid_file import PidFile
 from pyminuteman.sources.docker.vips import ContainerVIPs, HostNetwork
-from pyminuteman.sources.mesos_json import address
-from pyminuteman.sources.mesos_lookup import HostAddresses
+from pyminuteman.sources.lenient_json import address
 from pyminuteman.sources.options import SourceSpec
 from pyminuteman.vips.model import BackendKey
 

@@ -20,12 +20,12 @@ from pyminuteman.plain.fields import short
 from pyminuteman.plain.ipvs_words import PROTOCOLS
 from pyminuteman.routes import is_loopback
 from pyminuteman.sources.base import SourceError, SourceProblem, SourceState
-from pyminuteman.sources.consul_tags import setting, wrong_settings
 from pyminuteman.sources.docker.containers import Binding, Container, Phase, PortKey
 from pyminuteman.sources.docker.labels import LabelGroup, Listen, read_labels, shown
 from pyminuteman.sources.document import parse_vip_with, plain_without_backends
-from pyminuteman.sources.mesos_json import port as port_number
-from pyminuteman.sources.mesos_labels import LabelPlace
+from pyminuteman.sources.labels import LabelPlace
+from pyminuteman.sources.lenient_json import port as port_number
+from pyminuteman.sources.tags import setting, wrong_settings
 from pyminuteman.vips.model import VIP, Backend, VIPKey
 
 Row = Mapping[str, object]

@@ -21,7 +21,7 @@ from pyminuteman.addresses import format_endpoint
 from pyminuteman.errors import ConfigurationError
 from pyminuteman.http_client import HttpClient, HttpOptions, without_secrets
 from pyminuteman.plain.fields import short
-from pyminuteman.sources.mesos_json import rows, table, text
+from pyminuteman.sources.lenient_json import rows, table, text
 
 ACCOUNT: Final = Path("/var/run/secrets/kubernetes.io/serviceaccount")
 """The service account mount: ``token``, which is rotated, and ``ca.crt``."""

@@ -17,7 +17,7 @@ from typing import Any, Final, Generic, NamedTuple, TypeVar
 from pyminuteman.ipvs.service import Persistence, Protocol
 from pyminuteman.plain.ipvs_words import PROTOCOLS
 from pyminuteman.sources.base import SourceError
-from pyminuteman.sources.mesos_json import address, number, port, rows, table, text
+from pyminuteman.sources.lenient_json import address, number, port, rows, table, text
 from pyminuteman.vips.model import VIPKey
 
 T = TypeVar("T")

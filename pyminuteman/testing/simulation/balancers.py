@@ -13,16 +13,16 @@ from random import Random
 from typing import Final
 
 from pyminuteman.addresses import NodeId
-from pyminuteman.controller import claimant_checks
-from pyminuteman.controller import health_reports as health_words
-from pyminuteman.controller.claim_entries import PREFIX, ClaimTable, changes
+from pyminuteman.controller.backends import claimant_checks
+from pyminuteman.controller.backends import health_reports as health_words
+from pyminuteman.controller.backends.probes import Probes, policy
+from pyminuteman.controller.claims.entries import PREFIX, ClaimTable, changes
+from pyminuteman.controller.claims.own import SourceSnapshot
 from pyminuteman.controller.controller import RESTARTING, Controller
 from pyminuteman.controller.desired_state import DesiredStateBuilder
-from pyminuteman.controller.kernel_sync import KernelSync
-from pyminuteman.controller.ledger import Ledger
+from pyminuteman.controller.kernel.ledger import Ledger
+from pyminuteman.controller.kernel.sync import KernelSync
 from pyminuteman.controller.options import ReconcilerOptions
-from pyminuteman.controller.own_claims import SourceSnapshot
-from pyminuteman.controller.probes import Probes, policy
 from pyminuteman.health.checks import TCPCheck
 from pyminuteman.health.hysteresis import CheckPolicy, Hysteresis
 from pyminuteman.health.monitor import Health, Target

@@ -11,12 +11,12 @@ from random import Random
 from typing import Any, Final, Protocol
 
 from pyminuteman.sources.base import SourceState
-from pyminuteman.sources.consul_answers import VisibleInstances, read_failing, read_instances
-from pyminuteman.sources.consul_services import assemble
+from pyminuteman.sources.consul.answers import VisibleInstances, read_failing, read_instances
+from pyminuteman.sources.consul.services import assemble
 from pyminuteman.sources.keyed import KeyedVIPs
-from pyminuteman.sources.marathon_state import MarathonState
-from pyminuteman.sources.mesos_tasks import TaskMemory
-from pyminuteman.sources.mesos_vips import vips_of
+from pyminuteman.sources.mesos.marathon_state import MarathonState
+from pyminuteman.sources.mesos.tasks import TaskMemory
+from pyminuteman.sources.mesos.vips import vips_of
 from pyminuteman.vips.model import BackendKey, VIPKey
 
 _FIRST_CHECK_SECONDS: Final = 5.0

@@ -23,7 +23,7 @@ from typing import Final, Protocol
 import trio
 
 from pyminuteman.controller.event_log import Emit
-from pyminuteman.controller.reconciler import Reconciler
+from pyminuteman.controller.kernel.reconciler import Reconciler
 from pyminuteman.errors import MinutemanError
 from pyminuteman.host.errors import HostSetupError
 from pyminuteman.host.findings import Severity, StepStatus

@@ -1,4 +1,4 @@
-"""Consul's blocking queries. They follow rules 2 to 5 of :mod:`pyminuteman.sources.consul`."""
+"""Consul's blocking queries. They follow rules 2 to 5 of :mod:`pyminuteman.sources.consul.source`."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ from pyminuteman.errors import MinutemanError
 from pyminuteman.http_client import HttpClient, HttpError, without_secrets
 from pyminuteman.sources.backoff import Backoff
 from pyminuteman.sources.base import SourceStatus, parse_json
-from pyminuteman.sources.consul_answers import QueryIndex
-from pyminuteman.sources.consul_options import ConsulOptions
+from pyminuteman.sources.consul.answers import QueryIndex
+from pyminuteman.sources.consul.options import ConsulOptions
 
 _BODY_MAX_BYTES: Final = 64 << 20
 _POLL_SECONDS: Final = 1.0

@@ -19,13 +19,13 @@ from urllib.parse import urlencode
 import trio
 
 from pyminuteman.errors import ConfigurationError, MinutemanError
+from pyminuteman.sources.address_cache import HostAddresses
 from pyminuteman.sources.backoff import Backoff
 from pyminuteman.sources.base import LatestState, SourceError, SourceState
-from pyminuteman.sources.marathon_state import MarathonState
-from pyminuteman.sources.mesos_lookup import HostAddresses
-from pyminuteman.sources.mesos_outage import withdraw_when_silent
-from pyminuteman.sources.mesos_servers import Servers
-from pyminuteman.sources.mesos_source import TaskSource, TaskSourceOptions, shared_options
+from pyminuteman.sources.mesos.base import TaskSource, TaskSourceOptions, shared_options
+from pyminuteman.sources.mesos.marathon_state import MarathonState
+from pyminuteman.sources.mesos.outage import withdraw_when_silent
+from pyminuteman.sources.mesos.servers import Servers
 from pyminuteman.sources.options import SourceSpec
 from pyminuteman.sources.sse import EventDecoder
 

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from pyminuteman.errors import ConfigurationError
-from pyminuteman.sources.consul_tags import vip_document
+from pyminuteman.sources.tags import vip_document
 
 CONSISTENCIES: Final = ("stale", "default", "consistent")
 """Consul's consistency modes (api-docs, features/consistency)."""

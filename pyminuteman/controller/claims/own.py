@@ -10,7 +10,7 @@ from dataclasses import replace
 from typing import Final, NamedTuple, TypeAlias
 
 from pyminuteman.addresses import NodeId
-from pyminuteman.controller.claim_entries import ClaimTable, backend_addresses, encode
+from pyminuteman.controller.claims.entries import ClaimTable, backend_addresses, encode
 from pyminuteman.controller.options import Publish
 from pyminuteman.pieces import Pieces
 from pyminuteman.sources.base import SourceState

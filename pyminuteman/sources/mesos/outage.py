@@ -14,7 +14,7 @@ import trio
 
 from pyminuteman.errors import ConfigurationError
 from pyminuteman.sources.base import LatestState, SourceState, SourceStatus
-from pyminuteman.sources.mesos_json import address
+from pyminuteman.sources.lenient_json import address
 
 _DAY_SECONDS: Final = 86400
 

@@ -6,7 +6,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Protocol
 
 from pyminuteman.addresses import NodeId
-from pyminuteman.controller.claim_entries import PREFIXES, ClaimTable, changes
+from pyminuteman.controller.claims.entries import PREFIXES, ClaimTable, changes
 from pyminuteman.kv.operations import SharedKey, SharedValue
 from pyminuteman.kv.store import Changes, Entry
 from pyminuteman.pieces import Pieces

@@ -20,16 +20,16 @@ import trio
 
 from pyminuteman.errors import MinutemanError
 from pyminuteman.http_client import HttpResponse
+from pyminuteman.sources.address_cache import HostAddresses
 from pyminuteman.sources.backoff import Backoff
 from pyminuteman.sources.base import LatestState, SourceError, SourceState, parse_json, poll
-from pyminuteman.sources.mesos_lookup import HostAddresses
-from pyminuteman.sources.mesos_outage import withdraw_when_silent
-from pyminuteman.sources.mesos_servers import Servers
-from pyminuteman.sources.mesos_source import TaskSource, TaskSourceOptions, shared_options
-from pyminuteman.sources.mesos_state import MesosState, Readiness
-from pyminuteman.sources.mesos_tasks import Task
+from pyminuteman.sources.mesos.base import TaskSource, TaskSourceOptions, shared_options
+from pyminuteman.sources.mesos.outage import withdraw_when_silent
+from pyminuteman.sources.mesos.recordio import RECORD_MAX_BYTES, RecordDecoder
+from pyminuteman.sources.mesos.servers import Servers
+from pyminuteman.sources.mesos.state import MesosState, Readiness
+from pyminuteman.sources.mesos.tasks import Task
 from pyminuteman.sources.options import SourceSpec
-from pyminuteman.sources.recordio import RECORD_MAX_BYTES, RecordDecoder
 
 _API: Final = "/api/v1"
 _HEARTBEATS_MISSED: Final = 3

@@ -13,7 +13,7 @@ from functools import lru_cache
 
 from pyminuteman.ipvs.service import Protocol
 from pyminuteman.sources.base import SourceProblem, SourceState
-from pyminuteman.sources.mesos_tasks import Runtime, Task, TaskPort
+from pyminuteman.sources.mesos.tasks import Runtime, Task, TaskPort
 from pyminuteman.vips.labels import LabelVIP
 from pyminuteman.vips.model import VIP, Backend, BackendKey, InvalidVIPError, VIPKey, VIPSettings
 

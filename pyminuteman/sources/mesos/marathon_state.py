@@ -21,11 +21,11 @@ from typing import Any, Final
 
 from pyminuteman.ipvs.service import Protocol
 from pyminuteman.sources.base import SourceError
-from pyminuteman.sources.mesos_json import address, labels, number, port, rows, table, text
-from pyminuteman.sources.mesos_labels import LabelPlace, LabelReader, lost
-from pyminuteman.sources.mesos_state import TASKS_MAX
-from pyminuteman.sources.mesos_status import TaskStatus
-from pyminuteman.sources.mesos_tasks import (
+from pyminuteman.sources.labels import LabelPlace, LabelReader, lost
+from pyminuteman.sources.lenient_json import address, labels, number, port, rows, table, text
+from pyminuteman.sources.mesos.state import TASKS_MAX
+from pyminuteman.sources.mesos.status import TaskStatus
+from pyminuteman.sources.mesos.tasks import (
     Runtime,
     Task,
     TaskDescription,

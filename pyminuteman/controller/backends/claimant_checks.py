@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Final
 
 from pyminuteman.addresses import NodeId
-from pyminuteman.controller.health_reports import REASON_MAX_BYTES, backend_of
+from pyminuteman.controller.backends.health_reports import REASON_MAX_BYTES, backend_of
 from pyminuteman.health.monitor import Health
 from pyminuteman.kv.store import Entry
 from pyminuteman.verdict import Verdict, joined

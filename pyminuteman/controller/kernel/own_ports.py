@@ -11,7 +11,7 @@ from itertools import chain
 
 import trio
 
-from pyminuteman.controller.reconciler import Reconciler
+from pyminuteman.controller.kernel.reconciler import Reconciler
 from pyminuteman.sources.base import SourceState
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.desired import DesiredTable

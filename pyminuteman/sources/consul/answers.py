@@ -14,7 +14,7 @@ from typing import Final
 
 from pyminuteman.addresses import PORT_MAX, HostPort, parse_address
 from pyminuteman.sources.base import SourceError, SourceProblem
-from pyminuteman.sources.consul_tags import own_tags
+from pyminuteman.sources.tags import own_tags
 from pyminuteman.strings import parse_digits
 from pyminuteman.vips.model import WEIGHT_MAX
 

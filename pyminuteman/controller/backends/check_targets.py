@@ -13,7 +13,7 @@ from functools import partial
 from itertools import chain
 from typing import Final
 
-from pyminuteman.controller.sources import Sources
+from pyminuteman.controller.claims.sources import Sources
 from pyminuteman.health.monitor import Target
 from pyminuteman.ipvs import Protocol
 from pyminuteman.pieces import Pieces

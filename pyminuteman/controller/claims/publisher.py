@@ -16,9 +16,9 @@ from typing import Final
 
 import trio
 
-from pyminuteman.controller.claim_entries import PREFIX, PREFIXES
+from pyminuteman.controller.claims.entries import PREFIX, PREFIXES
+from pyminuteman.controller.claims.own import ClaimEntries
 from pyminuteman.controller.event_log import Emit
-from pyminuteman.controller.own_claims import ClaimEntries
 from pyminuteman.kv.errors import InvalidKeyError, StoreError, StoreLimitError, TooManyKeys
 from pyminuteman.kv.store import Store
 from pyminuteman.time_slice import TimeSlice

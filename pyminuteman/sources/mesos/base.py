@@ -16,10 +16,10 @@ import trio
 
 from pyminuteman.http_client import HttpOptions, without_secrets
 from pyminuteman.sources.base import LatestState, SourceProblem, SourceState, feeding
-from pyminuteman.sources.mesos_outage import OutageStatus, check_agent, check_times
-from pyminuteman.sources.mesos_servers import Servers
-from pyminuteman.sources.mesos_tasks import Task, TaskMemory
-from pyminuteman.sources.mesos_vips import vips_of
+from pyminuteman.sources.mesos.outage import OutageStatus, check_agent, check_times
+from pyminuteman.sources.mesos.servers import Servers
+from pyminuteman.sources.mesos.tasks import Task, TaskMemory
+from pyminuteman.sources.mesos.vips import vips_of
 from pyminuteman.sources.options import SourceSpec
 from pyminuteman.vips.model import VIPSettings
 

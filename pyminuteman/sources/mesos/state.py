@@ -3,7 +3,7 @@
 1. A malformed document, or more than :data:`TASKS_MAX` tasks, raises SourceError: an error page must not remove every VIP.
 2. A task is parked until its framework's name and its agent's address are known.
 3. Applying a stream's events gives the same tasks as ``GET_STATE`` at its end.
-4. Missing status fields keep their previous values (:class:`~pyminuteman.sources.mesos_tasks.TaskMemory`), because Mesos keeps
+4. Missing status fields keep their previous values (:class:`~pyminuteman.sources.mesos.tasks.TaskMemory`), because Mesos keeps
    only the last status of each state.
 5. A new leader knows almost nothing, so publishing waits until its agents reregister or time out (:class:`Readiness`).
 
@@ -19,10 +19,10 @@ from math import inf
 from typing import Any, Final, Self
 
 from pyminuteman.sources.base import SourceError
-from pyminuteman.sources.mesos_json import agent_address, identity, number, rows, table, text
-from pyminuteman.sources.mesos_labels import LabelPlace
-from pyminuteman.sources.mesos_status import TaskStatus, newest_status
-from pyminuteman.sources.mesos_tasks import Task, TaskDescription, TaskKey, TaskMemory, TaskPhase, describe, resolve, task_phase
+from pyminuteman.sources.labels import LabelPlace
+from pyminuteman.sources.lenient_json import agent_address, identity, number, rows, table, text
+from pyminuteman.sources.mesos.status import TaskStatus, newest_status
+from pyminuteman.sources.mesos.tasks import Task, TaskDescription, TaskKey, TaskMemory, TaskPhase, describe, resolve, task_phase
 
 TASKS_MAX: Final = 500_000
 """Limit on tasks per state: ten times the largest cluster that Mesos's authors reported."""

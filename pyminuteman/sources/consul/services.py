@@ -18,12 +18,13 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
 
 from pyminuteman.sources.base import SourceError, SourceProblem, SourceState
-from pyminuteman.sources.consul_answers import Instance
-from pyminuteman.sources.consul_answers import next_index as next_index
-from pyminuteman.sources.consul_answers import read_catalog as read_catalog
-from pyminuteman.sources.consul_answers import read_instances as read_instances
-from pyminuteman.sources.consul_tags import FRAMEWORK as FRAMEWORK
-from pyminuteman.sources.consul_tags import (
+from pyminuteman.sources.consul.answers import Instance
+from pyminuteman.sources.consul.answers import next_index as next_index
+from pyminuteman.sources.consul.answers import read_catalog as read_catalog
+from pyminuteman.sources.consul.answers import read_instances as read_instances
+from pyminuteman.sources.document import parse_vip, parse_vip_with, plain_without_backends
+from pyminuteman.sources.tags import FRAMEWORK as FRAMEWORK
+from pyminuteman.sources.tags import (
     SETTINGS,
     TAG_PREFIX,
     claimed_key,
@@ -33,8 +34,7 @@ from pyminuteman.sources.consul_tags import (
     vip_document,
     wrong_settings,
 )
-from pyminuteman.sources.consul_tags import is_claimed as is_claimed
-from pyminuteman.sources.document import parse_vip, parse_vip_with, plain_without_backends
+from pyminuteman.sources.tags import is_claimed as is_claimed
 from pyminuteman.verdict import Verdict
 from pyminuteman.vips.model import VIP, InvalidVIPError, VIPKey
 

@@ -26,19 +26,19 @@ import trio
 from pyminuteman.http_client import HttpClient, HttpOptions, without_secrets
 from pyminuteman.sources.backoff import Backoff
 from pyminuteman.sources.base import LatestState, Source, SourceProblem, SourceState, SourceStatus, feeding
-from pyminuteman.sources.consul_answers import VisibleInstances, is_sidecar, read_catalog, read_failing, read_instances
-from pyminuteman.sources.consul_options import CONSISTENCIES, WAIT_MAX_SECONDS, ConsulOptions
-from pyminuteman.sources.consul_queries import Queries, Query
-from pyminuteman.sources.consul_services import assemble
-from pyminuteman.sources.consul_tags import is_claimed
+from pyminuteman.sources.consul.answers import VisibleInstances, is_sidecar, read_catalog, read_failing, read_instances
+from pyminuteman.sources.consul.options import CONSISTENCIES, WAIT_MAX_SECONDS, ConsulOptions
+from pyminuteman.sources.consul.queries import Queries, Query
+from pyminuteman.sources.consul.services import assemble
 from pyminuteman.sources.host_names import HostNames
 from pyminuteman.sources.options import SourceSpec
+from pyminuteman.sources.tags import is_claimed
 
 SERVICES_MAX: Final = 128
 """Limit on watched services: each holds a connection, and an agent allows 200 per client (http_max_conns_per_client)."""
 _CATALOG: Final = "catalog"
 _NO_SIDECARS: Final = {"filter": 'ServiceKind != "connect-proxy"'}
-"""Older versions ignore the filter; :func:`~pyminuteman.sources.consul_answers.is_sidecar` covers them."""
+"""Older versions ignore the filter; :func:`~pyminuteman.sources.consul.answers.is_sidecar` covers them."""
 _SEES_NONE: Final = "the token sees no service that claims a VIP, but some services are hidden from it; it needs service:read"
 _SEES_SOME: Final = (
     "the token may not see all of its instances, so the known ones are kept; it needs service:read and node:read"

@@ -1,7 +1,7 @@
 """Derives the reachability of hosts from the members and their addresses. Pure.
 
 A host is *unheard* if its member is, or if it fell silent after announcing a restart. Its backends are then probed
-(:mod:`pyminuteman.controller.probes`). An address of no member counts as reachable: its host is not in the cluster.
+(:mod:`pyminuteman.controller.backends.probes`). An address of no member counts as reachable: its host is not in the cluster.
 """
 
 from __future__ import annotations

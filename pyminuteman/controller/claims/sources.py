@@ -15,9 +15,9 @@ from typing import Final
 
 import trio
 
+from pyminuteman.controller.claims.own import SourceSnapshot, Vouch
 from pyminuteman.controller.event_log import EventLog
 from pyminuteman.controller.options import SILENCE_SECONDS, Publish
-from pyminuteman.controller.own_claims import SourceSnapshot, Vouch
 from pyminuteman.health.monitor import Target
 from pyminuteman.sources.base import Source, SourceState
 from pyminuteman.sources.document import keep_last_good

@@ -8,7 +8,7 @@ from math import inf
 from typing import Any, NamedTuple
 
 from pyminuteman.ipvs.service import Protocol
-from pyminuteman.sources.mesos_json import address, number, port, rows, table, text
+from pyminuteman.sources.lenient_json import address, number, port, rows, table, text
 from pyminuteman.vips.labels import InvalidLabelError, parse_protocol
 
 

@@ -1,6 +1,6 @@
 """The control loop that keeps the IPVS table of one network namespace equal to the desired state.
 
-It schedules syncs, which :class:`~pyminuteman.controller.kernel_sync.KernelSync` performs in a thread.
+It schedules syncs, which :class:`~pyminuteman.controller.kernel.sync.KernelSync` performs in a thread.
 
 1. Nothing happens before the first desired state. Of those that arrive during a sync, only the newest is applied.
 2. A failed sync is retried with back-off, after re-reading the table.
@@ -22,13 +22,13 @@ from typing import Any, Final
 
 import trio
 
-from pyminuteman.controller.held_back import with_names_of
-from pyminuteman.controller.host_follower import HostChanges, HostFollower
-from pyminuteman.controller.kernel_status import KernelStatus
-from pyminuteman.controller.kernel_sync import KernelSync, SyncResult
-from pyminuteman.controller.ledger import Ledger, LedgerError
+from pyminuteman.controller.kernel.held_back import with_names_of
+from pyminuteman.controller.kernel.host_follower import HostChanges, HostFollower
+from pyminuteman.controller.kernel.ledger import Ledger, LedgerError
+from pyminuteman.controller.kernel.reporter import StatusReporter
+from pyminuteman.controller.kernel.status import KernelStatus
+from pyminuteman.controller.kernel.sync import KernelSync, SyncResult
 from pyminuteman.controller.options import ReconcilerOptions
-from pyminuteman.controller.reconciler_status import StatusReporter
 from pyminuteman.ipvs import DrainPolicy, IPVSError, IPVSTable, Scope, ServiceKey, ServiceStatistics
 from pyminuteman.ipvs.shrinkage import Shrinkage
 from pyminuteman.sources.backoff import Backoff

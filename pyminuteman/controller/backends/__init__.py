@@ -1,0 +1,1 @@
+"""Which backends work: checks, probes, and what other nodes report."""

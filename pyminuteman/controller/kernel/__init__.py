@@ -1,0 +1,1 @@
+"""Keeps the kernel's tables, and the host around them, equal to the desired state."""

@@ -1,0 +1,12 @@
+"""VIPs from services registered in Consul."""
+
+from typing import TYPE_CHECKING
+
+from pyminuteman.lazy import lazy_exports
+
+if TYPE_CHECKING:
+    from pyminuteman.sources.consul.options import ConsulOptions as ConsulOptions
+    from pyminuteman.sources.consul.source import ConsulSource as ConsulSource
+    from pyminuteman.sources.consul.source import from_spec as from_spec
+else:
+    __getattr__, __dir__, __all__ = lazy_exports(__name__, {"options": "ConsulOptions", "source": "ConsulSource from_spec"})
