@@ -79,8 +79,7 @@ class _Ring:
 
     def _begin(self, boot: bytes | None = None) -> None:
         """Start counting nonces under a boot id, by default a new one."""
-        self.boot = self._entropy(BOOT_BYTES) if boot is None else boot
-        """The boot id: 12 random bytes that identify this sender."""
+        self._boot = self._entropy(BOOT_BYTES) if boot is None else boot
         if len(self.boot) != BOOT_BYTES:
             raise KeyringError(f"a boot id has {BOOT_BYTES} bytes, not {len(self.boot)}")
         self._pid = os.getpid()
@@ -90,6 +89,11 @@ class _Ring:
     def _begin_after_fork(self) -> None:
         if self._pid != os.getpid():
             self._begin()
+
+    @property
+    def boot(self) -> bytes:
+        """The boot id: 12 random bytes that identify this sender."""
+        return self._boot
 
     @property
     def overhead(self) -> int:
