@@ -6,7 +6,7 @@ import sys
 
 from pyminuteman.api.exposition import COUNTER, GAUGE
 from pyminuteman.api.metrics import ANSWERS, METRICS
-from pyminuteman.api.part_metrics import API, DNS, HEALTH, MEMBERSHIP, STORE
+from pyminuteman.api.part_metrics import API, DNS, HEALTH, MEMBERSHIP, SECOND_CHANCE, STORE
 from pyminuteman.api.process import PROCESS
 from pyminuteman.api.traffic_metrics import BACKENDS, LATENCY, OUTCOMES, SERVICES
 
@@ -64,6 +64,7 @@ def main() -> None:
         ("The membership", MEMBERSHIP),
         ("The store", STORE),
         ("Health checks", HEALTH),
+        ("The second chance", SECOND_CHANCE),
         ("The DNS server", DNS),
         ("The API", API),
     ):

@@ -66,6 +66,24 @@ groups:
           summary: "{{ $value | humanizePercentage }} of the connections from {{ $labels.instance }} to {{ $labels.service }} fail"
           description: "Backends do not answer, their answers do not come back through this host, or a host died with its connections."
           runbook: docs/operations.md#minutemanconnectionsfail
+      - alert: MinutemanBackendsEjected
+        expr: >-
+          sum by (instance) (minuteman_backends_excluded{reason="ejected"}) > 0
+          or sum by (instance) (increase(minuteman_ejections_total[15m])) > 10
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot connect to some backends, or they keep failing"
+          description: "No health check has noticed it. Clients get another backend, after a second."
+          runbook: docs/operations.md#minutemanbackendsejected
+      - alert: MinutemanSecondChanceFails
+        expr: sum by (instance) (increase(minuteman_second_chance_passed_total[5m])) > 10
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "Clients of {{ $labels.instance }} are refused, because no other backend answers"
+          description: "{{ $value | humanize }} connections in five minutes could not be rescued."
+          runbook: docs/operations.md#minutemansecondchancefails
       - alert: MinutemanForeignServices
         expr: max by (instance, namespace) (minuteman_kernel_foreign_services) > 0
         for: 15m

@@ -97,6 +97,10 @@ class AsyncDaemonClient:
         """Override a backend's weight (0 to 65535) on all nodes; None restores the source's weight."""
         await self._post("/v1/weight", schema.Done, _target("", backend, vip), weight=weight, reason=reason)
 
+    async def forget(self, node: str) -> None:
+        """Forget a dead member, by name, label or id, on all nodes. What only it claimed is removed."""
+        await self._post("/v1/forget", schema.Done, {"node": node})
+
     async def confirm(self, held_back: schema.HeldBack, *, namespace: str = "") -> None:
         """Apply a held-back plan (``kernel[...].held_back`` in the status), unless it has changed since."""
         await self._post("/v1/confirm", schema.Done, {"id": held_back.id, "namespace": namespace})

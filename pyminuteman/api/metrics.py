@@ -13,7 +13,7 @@ from functools import partial
 from typing import Final, TypeVar
 
 from pyminuteman.api.exposition import COUNTER, GAUGE, HISTOGRAM, Metric, Values
-from pyminuteman.api.part_metrics import API, DNS, HEALTH, MEMBERSHIP, STORE
+from pyminuteman.api.part_metrics import API, DNS, HEALTH, MEMBERSHIP, SECOND_CHANCE, STORE
 from pyminuteman.api.problems import KERNEL_STATES, kernel_state, node_state, problems
 from pyminuteman.api.traffic_metrics import traffic
 from pyminuteman.api.views import member_counts
@@ -228,6 +228,7 @@ def exposition(observation: Observation, api: Mapping[str, float], labels: tuple
     yield from MEMBERSHIP.exposition(observation.membership_metrics)
     yield from STORE.exposition(observation.store_metrics)
     yield from HEALTH.exposition(observation.health_metrics)
+    yield from SECOND_CHANCE.exposition(observation.second_chance_metrics)
     yield from DNS.exposition(observation.dns_metrics)
     yield from ANSWERS.exposition(ANSWERS.value(api))
     yield from API.exposition(api)

@@ -59,6 +59,12 @@ class ConfirmRequest(Struct, forbid_unknown_fields=True):
     namespace: Annotated[str, schema.described("Empty, the default, is the host's own.")] = ""
 
 
+class ForgetRequest(Struct, forbid_unknown_fields=True):
+    """The dead member to forget."""
+
+    node: Annotated[str, schema.described("Name, label or id. 409 unless it is down or has left.", minLength=1)]
+
+
 class Nothing(Struct, forbid_unknown_fields=True):
     """An empty object."""
 
@@ -68,7 +74,7 @@ _NAMED: Final = (
     *(schema.Drains, schema.Drain, schema.Backends, schema.VIP, schema.Backend, schema.Refusal, schema.Statistics),
     schema.History,
     *(schema.Events, schema.Event, schema.Config, schema.Done, schema.Reloaded, schema.Pushed),
-    *(WeightRequest, ConfirmRequest, Nothing),
+    *(WeightRequest, ConfirmRequest, ForgetRequest, Nothing),
 )
 """Schemas referenced by name; all others are inlined."""
 
@@ -286,6 +292,7 @@ def document() -> Plain:
             "/v1/drain": _post("drain", "Take a node or a backend out of service, on all nodes", "DrainRequest"),
             "/v1/undrain": _post("undrain", "Undo a drain", "DrainRequest"),
             "/v1/weight": _post("weight", "Set a backend's weight, or leave it to its source", "WeightRequest"),
+            "/v1/forget": _post("forget", "Forget a dead member and its claims, on all nodes", "ForgetRequest"),
             "/v1/reload": _reload(),
             "/v1/confirm": _post("confirm", "Apply a held-back plan", "ConfirmRequest"),
             "/v1/sources/{name}": _push(),

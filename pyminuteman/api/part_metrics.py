@@ -171,6 +171,20 @@ HEALTH: Final = Part(
     elsewhere=("targets", "healthy"),
 )
 
+SECOND_CHANCE: Final = Part(
+    "second_chance",
+    "minuteman_second_chance_",
+    {
+        "refusals_total": "Refusals of new connections that the kernel reported: at most 1,000 a second.",
+        "repeated_syns_total": "Repeated SYNs without an answer that the kernel reported: at most 100 a second.",
+        "retried_total": "Connections that were given another backend.",
+        "passed_total": "Reported refusals that reached their clients, because no other backend answered or no chance was left.",
+        "overflows_total": "Times that reports were lost, because they came faster than they were read.",
+        "probes_total": "Probes of backends and hosts from this host.",
+        "ejections_total": "Times that a backend in use was taken out of a VIP because this host could not connect to it.",
+    },
+    names={"probes_total": "minuteman_probes_total", "ejections_total": "minuteman_ejections_total"},
+)
 DNS: Final = Part(
     "dns",
     "minuteman_dns_",

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import shlex
 from typing import Final
 
 from pyminuteman.api import schema
 from pyminuteman.controller.kernel.status import KernelStatus
 from pyminuteman.controller.status import Observation, RunnerStatus
 from pyminuteman.kv.store import NO_NEIGHBOUR, NOT_COMPARED
+from pyminuteman.strings import abbreviate
+from pyminuteman.vips.resolution import Reason
 
 KERNEL_STATES: Final = ("waiting", "running", "held", "failing")
 _MAX_PROBLEMS: Final = 100
@@ -68,9 +71,40 @@ def problems(observation: Observation) -> list[schema.Problem]:
         if left_out:
             entries.append(("source_problem", f"source {runner.name}: {left_out} left out, such as {_first_problem(runner)}"))
     entries += [("host", f"{step.step}: {step.reason}") for step in observation.host if not step.ok]
+    entries += _ejections(observation)
+    entries += _orphans(observation)
     entries += _publishing_problems(observation)
     entries += [("unaddressed", f"{name} has no address: {why}") for name, why in observation.desired.unaddressed.items()]
     return [schema.Problem(kind, text) for kind, text in entries[:_MAX_PROBLEMS]]
+
+
+def _ejections(observation: Observation) -> list[tuple[str, str]]:
+    """The backends that only this host's connections show to be bad, so that no check will point anybody to them."""
+    if all(probe.healthy for probe in observation.probes.values()):
+        return []
+    ejected = sorted({one.backend for one in observation.desired.exclusions if one.reason is Reason.EJECTED})
+    if not ejected:
+        return []
+    text = (
+        f"this host cannot connect to {abbreviate(ejected)}, and no health check reports that. Look at the server, and at firewalls "
+        "and routes on the way; 'minuteman backends --out' has the errors"
+    )
+    return [("ejected", text)]
+
+
+def _orphans(observation: Observation) -> list[tuple[str, str]]:
+    """One problem for each dead node whose claims are kept."""
+    by_node: dict[str, set[str]] = {}
+    for claim in observation.orphans:
+        by_node.setdefault(claim.node, set()).add(str(claim.vip.key))
+    names, entries = observation.names(), []
+    for node, vips in sorted(by_node.items()):
+        text = (
+            f"{names(node)} is down, and no other node claims what it claimed of {abbreviate(sorted(vips))}. That is kept for as long "
+            f"as its backends answer. Claim it on another node, or remove it with: minuteman members forget {shlex.quote(names(node))}"
+        )
+        entries.append(("orphaned", text))
+    return entries
 
 
 def _publishing_problems(observation: Observation) -> list[tuple[str, str]]:

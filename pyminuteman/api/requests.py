@@ -103,6 +103,12 @@ async def read_weight(request: Request, observation: Observation) -> WeightReque
     return WeightRequest(_target(row, observation), weight, _reason(row))
 
 
+async def read_forget(request: Request, observation: Observation) -> NodeId:
+    """Parse the body of ``/v1/forget``."""
+    row = await _row(request, {"node"})
+    return find_node(_checked(lambda: get(row, "node", (), str)), observation)
+
+
 async def read_confirm(request: Request) -> tuple[str, str]:
     """Parse the body of ``/v1/confirm`` into the namespace (empty for the host's own) and the plan's id."""
     row = await _row(request, {"namespace", "id"})
@@ -123,8 +129,9 @@ async def read_nothing(request: Request) -> None:
 def find_node(text: str, observation: Observation) -> NodeId:
     """Find the single node with this name, label or id."""
     records = [observation.me, *(member.record for member in observation.members.values())]
-    # Ids win over names, which nodes choose freely. A drained node that has been forgotten can still be undrained.
-    by_id = [node for node in (*(record.id for record in records), *observation.node_drains) if text.lower() == str(node)]
+    # Ids win over names, which nodes choose freely. A drain or a claim may outlive the knowledge of its node.
+    unknown = (*observation.node_drains, *(NodeId.parse(claim.node) for claim in observation.orphans))
+    by_id = [node for node in (*(record.id for record in records), *unknown) if text.lower() == str(node)]
     label = observation.names()
     by_name = [record.id for record in records if text in {record.name, label(record.id)}]
     if not by_id and len(by_name) > 1:

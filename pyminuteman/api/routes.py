@@ -28,7 +28,7 @@ from pyminuteman.api.listings import Listings
 from pyminuteman.api.openapi import document
 from pyminuteman.api.process import process_exposition
 from pyminuteman.api.rendered import CachedBody
-from pyminuteman.api.requests import read_body, read_confirm, read_mark, read_nothing, read_weight
+from pyminuteman.api.requests import read_body, read_confirm, read_forget, read_mark, read_nothing, read_weight
 from pyminuteman.api.traffic_views import history_view
 from pyminuteman.api.views import drains_view, members_view, status_view, topology_view
 from pyminuteman.api.vip_views import legacy_vips_view
@@ -99,6 +99,7 @@ class Routes:
             Route("/v1/drain", self._drain, methods=["POST"]),
             Route("/v1/undrain", self._undrain, methods=["POST"]),
             Route("/v1/weight", self._weight, methods=["POST"]),
+            Route("/v1/forget", self._forget, methods=["POST"]),
             Route("/v1/reload", self._reload, methods=["POST"]),
             Route("/v1/confirm", self._confirm, methods=["POST"]),
             Route("/v1/sources/{name}", self._push, methods=["PUT"]),
@@ -147,6 +148,10 @@ class Routes:
             await self._apply(self._node.clear_weight(change.target, by=who, reason=change.reason))
         else:
             await self._apply(self._node.set_weight(change.target, change.weight, by=who, reason=change.reason))
+        return _done(schema.Done())
+
+    async def _forget(self, request: Request) -> Response:
+        await self._apply(self._node.forget(await read_forget(request, await self._node.observe()), by=await _caller(request)))
         return _done(schema.Done())
 
     async def _reload(self, request: Request) -> Response:

@@ -355,6 +355,10 @@ class Backend(Struct, kw_only=True):
     outcomes: Outcomes | None
     since: Annotated[Time | None, described("When this daemon first saw it in this state.")] = None
     last_check: LastCheck | None = None
+    ejections: Annotated[Count, described("How often this node has taken it out because connections to it failed.")] = 0
+    retried: Annotated[
+        Count, described("Connections through this host that it failed and that got a second chance, behind any VIP.")
+    ] = 0
 
 
 class BackendCounts(Struct):

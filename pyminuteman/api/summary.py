@@ -22,6 +22,7 @@ _MAX_FINDINGS: Final = 5
 _TROUBLED: Final = (MemberStatus.DOWN, MemberStatus.SUSPECT, MemberStatus.UNHEARD)
 _FAILED_OPEN_TEXTS: Final = {
     Reason.UNHEALTHY: "all backends fail their health checks, and are kept in use",
+    Reason.EJECTED: "connections from this host to all backends fail, and they are kept in use",
     Reason.DOWN: "all backends are on unreachable hosts, and are kept in use",
     Reason.SUSPECT: "all backends are on hosts that have fallen silent, and are kept in use",
 }

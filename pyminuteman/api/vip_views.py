@@ -163,7 +163,7 @@ class _ViewBuilder:
             state="in" if exclusion is None else "held" if exclusion.held else "out",
             reason="" if exclusion is None else str(exclusion.reason),
             cause="" if exclusion is None else exclusion.reason.name.lower(),
-            detail="" if exclusion is None else exclusion.detail,
+            detail=self.detail(exclusion),
             health=self.health(observation.health.get(key)),
             drain=mark_view(drain),
             weight_set=None if mark is None else _set_weight(*mark),
@@ -173,7 +173,15 @@ class _ViewBuilder:
             last_check=self.last_check(
                 key, others=kernel.all_fail or (exclusion is not None and exclusion.reason is Reason.UNHEALTHY)
             ),
+            ejections=observation.ejections.get((vip, key), 0),
+            retried=observation.retried.get(key, 0),
         )
+
+    def detail(self, exclusion: Exclusion | None) -> str:
+        if exclusion is None:
+            return ""
+        probe = self.observation.probes.get(exclusion.backend) if exclusion.reason is Reason.EJECTED else None
+        return exclusion.detail if probe is None else probe.reason
 
     def host_drain(self, backend: Backend) -> Override | None:
         agent = self.nodes.get(backend.agent) if backend.agent else None

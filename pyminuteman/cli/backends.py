@@ -20,6 +20,7 @@ from pyminuteman.cli.exit_codes import Stopped
 from pyminuteman.cli.options import examples, output
 from pyminuteman.cli.terminal import clean, out
 from pyminuteman.cli.times import age
+from pyminuteman.strings import counted
 
 
 @click.command("backends", epilog=examples("minuteman backends tcp://11.0.0.1:80", "minuteman backends --out"))
@@ -109,7 +110,7 @@ def _backend_row(backend: Plain, now: datetime) -> tuple[str, ...]:
 
 
 def why_out(backend: Plain, now: datetime) -> str:
-    """Explain a backend's exclusion or changed weight: reason, detail, overrides, health."""
+    """Explain a backend's exclusion or changed weight: reason, detail, overrides, health, second chances."""
     words = [": ".join(filter(None, (backend["reason"], backend["detail"])))]
     if drain := backend["drain"]:
         words.append(f"drained by {drain['by']} {age(drain['at'], now)} ago{because(drain['reason'])}")
@@ -119,4 +120,8 @@ def why_out(backend: Plain, now: datetime) -> str:
     if health is not None and not health["healthy"]:
         when = "" if health["checked_at"] is None else f" {age(health['checked_at'], now)} ago"
         words.append(f"its check failed{when}: {health['reason'] or 'not healthy'}")
+    if ejections := backend.get("ejections"):
+        words.append(f"ejected {counted(ejections, 'time')}")
+    if retried := backend.get("retried"):
+        words.append(f"{counted(retried, 'connection')} got a second chance")
     return "; ".join(filter(None, words))

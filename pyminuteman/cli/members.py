@@ -74,6 +74,7 @@ class TagType(click.ParamType[tuple[str, str]]):
 
 VERBS: Final = {
     "list": ("pyminuteman.cli.members_list", "The members of the cluster that the daemon is in."),
+    "forget": ("pyminuteman.cli.members_forget", "Forget a dead member, and remove what only it claimed."),
     "run": ("pyminuteman.cli.members", "Join a cluster and print membership events."),
 }
 

@@ -7,57 +7,82 @@ Missing information changes nothing (:mod:`pyminuteman.verdict`):
 1. If a source is unreadable, or its description of a VIP is invalid, this node's last claims stay.
 2. Unclaimed services found in the kernel at startup stay while an unreadable source may want them. Until the store has been
    read once, services found at startup are not changed at all.
-3. Backends on hosts of unknown state are probed (:mod:`pyminuteman.controller.backends.probes`); those on hosts without a daemon are
-   checked by their claimants (:mod:`pyminuteman.controller.backends.claimant_checks`).
+3. What was out in the kernel at startup stays out until it answers. So does a host that no known member has, if it was out.
+4. The claims of a dead node stay while their backends answer (:mod:`pyminuteman.controller.claims.orphans`).
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
+from functools import partial
 from itertools import chain
 from typing import Final
 
-from pyminuteman.addresses import NodeId
-from pyminuteman.controller.backends import claimant_checks
-from pyminuteman.controller.backends.health_reports import PREFIX as UNHEALTHY
-from pyminuteman.controller.backends.health_reports import REASON_MAX_BYTES, HealthReports, read_reports, report_key
-from pyminuteman.controller.backends.probes import Answer, KernelTable, Probes
-from pyminuteman.controller.backends.reachability import Hosts, addresses_of, hosts_of_members
+from pyminuteman.addresses import GOSSIP_PORT, NodeId
+from pyminuteman.controller import forgotten
+from pyminuteman.controller.backends.reachability import HostNews, addresses_of, hosts_of_members
+from pyminuteman.controller.backends.reports import HealthReports, own_verdicts, read_reports
+from pyminuteman.controller.backends.rule import Gossip
+from pyminuteman.controller.backends.states import BackendStates, Knowledge
+from pyminuteman.controller.claims.orphans import REVIEW_SECONDS, Orphans
 from pyminuteman.controller.claims.own import ClaimCache, OwnClaims, SourceSnapshot, own_claims
 from pyminuteman.controller.claims.reader import ClaimReader, StoreReader
 from pyminuteman.controller.desired_state import DesiredStateBuilder
 from pyminuteman.controller.drain_reports import Tables, has_connections
+from pyminuteman.controller.kernel.held_back import QUIET_SECONDS
 from pyminuteman.controller.overrides import DRAIN, WEIGHT, Overrides, read_overrides
 from pyminuteman.controller.status import OverrideTarget
 from pyminuteman.health.monitor import Health
 from pyminuteman.ipvs import Protocol, ServiceKey
 from pyminuteman.kv.store import Changes
+from pyminuteman.membership.effects import MemberStatus
 from pyminuteman.membership.members import Member
 from pyminuteman.pieces import Pieces
 from pyminuteman.sources.base import SourceState
 from pyminuteman.verdict import Verdict
+from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.desired import DesiredState
 from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey
+from pyminuteman.vips.resolution import Target, place_of_backend
 
 RESTARTING: Final = "restarting/daemon"
 """The key by which a node announces that its daemon is restarting."""
 
+KernelTable = Mapping[ServiceKey, Mapping[BackendKey, int]]
+"""Weights by service and destination."""
+
 
 class Controller:
-    """One node's decisions. ``overrides``, ``reports`` and ``hosts`` hold the inputs as last read."""
+    """One node's decisions. ``members`` returns the other members, as the membership has them.
 
-    def __init__(self, store: StoreReader, builder: DesiredStateBuilder, own_addresses: frozenset[str], probes: Probes) -> None:
+    Attributes:
+        overrides: As last read; likewise ``reports``, and ``forgotten``, the members that an operator has declared dead.
+        path_of: Returns the path of the HTTP check that this node's sources give a backend; empty for none.
+    """
+
+    def __init__(
+        self,
+        store: StoreReader,
+        builder: DesiredStateBuilder,
+        states: BackendStates,
+        members: Callable[[], Mapping[NodeId, Member]],
+    ) -> None:
         self.overrides = Overrides()
         self.reports = HealthReports()
-        self.hosts = Hosts()
-        self.probes = probes
+        self.forgotten: frozenset[NodeId] = frozenset()
+        self.states = states
+        self.orphans = Orphans(store, builder.claims)
+        self.path_of: Callable[[Backend], str] = lambda _backend: ""
         self._store = store
         self._builder = builder
-        self._own = own_addresses
-        self._reader = ClaimReader(store, builder.claims)
+        self._table = builder.table
+        self._own = builder.table.own_addresses
+        self._all_members = members
+        self._reader = ClaimReader(store, builder.claims, self._losing)
         self._claim_cache = ClaimCache()
-        self._known: tuple[dict[NodeId, Member], frozenset[NodeId], tuple[str, ...]] | None = None
+        self._known: tuple[dict[NodeId, Member], frozenset[NodeId]] | None = None
+        self._hosts: dict[str, HostNews] = {}
         self._agents: dict[NodeId, tuple[str, ...]] = {}
         self._in_kernel: frozenset[ServiceKey] = frozenset()
         self._has_old_claims = False
@@ -66,11 +91,30 @@ class Controller:
         """By source, the state last scanned for inherited claims. Saves rescans: ``_inherited`` may never become empty."""
         self._previous_hosts: frozenset[str] = frozenset()
         self._began_cut_off = False
-        self._answered: set[BackendKey] = set()
+        self._strangers: dict[str, Gossip] = {}
+        """Hosts of backends that were no members at startup, and have not answered since."""
+        self._out_at_start: dict[str, set[Target]] = {}
+        """By the address of such a host, until it is a member."""
+        self._dismissed: dict[BackendKey, float] = {}
+        self._looked_at = 0.0
+
+    def members(self) -> dict[NodeId, Member]:
+        """The other members, without the forgotten ones."""
+        members = dict(self._all_members())
+        for node in self.forgotten & members.keys():
+            if members[node].status is not MemberStatus.ALIVE:
+                del members[node]
+        return members
+
+    @property
+    def again_at(self) -> float:
+        """When to :meth:`look` again without any news."""
+        is_timed = self.orphans.kept or self._dismissed
+        return min(self.states.again_at, self._looked_at + REVIEW_SECONDS) if is_timed else self.states.again_at
 
     # Publishing
 
-    def own_claims(self, sources: Sequence[SourceSnapshot], members: Mapping[NodeId, Member]) -> Pieces[OwnClaims]:
+    def own_claims(self, sources: Sequence[SourceSnapshot]) -> Pieces[OwnClaims]:
         for source in sources if self._inherited else ():
             if source.state is None or source.state is self._described.get(source.name):
                 continue
@@ -78,7 +122,9 @@ class Controller:
                 self._inherited.discard((source.name, vip.key))
                 yield
             self._described[source.name] = source.state
-        hosts = self._previous_hosts | {address for member in members.values() for address in addresses_of(member.record)}
+        hosts = self._previous_hosts | {
+            address for member in self.members().values() for address in addresses_of(member.record)
+        }
         return (
             yield from own_claims(
                 sources,
@@ -95,50 +141,13 @@ class Controller:
         return self._reader.set_local(entries, published)
 
     def has_daemon(self, host: str) -> bool:
-        """Whether the host with this address is a known member of the cluster."""
-        return host in self._own or host in self.hosts.heard or host in self.hosts.unheard
-
-    def runs_no_daemon(self, backend: Backend) -> bool:
-        return backend.address not in self._own and not self.has_daemon(backend.agent or backend.address)
+        """Whether a daemon on the host with this address checks its backends, or will when it is back."""
+        return host in self._own or (host in self._hosts and host not in self.states.unattended)
 
     def backends_here(self) -> list[Backend]:
         """The backends of TCP VIPs on this host, whoever claims them."""
-        placed = chain.from_iterable(self._builder.backends_on(address) for address in self._own)
+        placed = chain.from_iterable(self._table.backends_on(address) for address in self._own)
         return [backend for vip, backend in placed if vip.key.protocol is Protocol.TCP]
-
-    def health_entries(
-        self, known: Mapping[BackendKey, Health], own: Collection[BackendKey], here: Collection[BackendKey] = ()
-    ) -> dict[str, bytes]:
-        """Store entries for the backends that this node checks. Old entries stay until checks decide, even across a restart.
-
-        Args:
-            known: The check results.
-            own: Backends on this host from this node's sources.
-            here: Backends on this host from other nodes' sources; unknown until they have answered once.
-        """
-        published = self._published_health(key for key, health in known.items() if health.verdict is not Verdict.GOOD)
-        self._answered = {key for key in here if key in known and (key in self._answered or known[key].verdict is Verdict.GOOD)}
-        entries: dict[str, bytes] = {}
-        others: dict[BackendKey, Health] = {}
-        for key, health in known.items():
-            if key not in own and key not in here:
-                others[key] = health
-                continue
-            entry_key = report_key(key)
-            if health.verdict is Verdict.UNKNOWN and entry_key in published:
-                entries[entry_key] = published[entry_key]
-            elif health.verdict is Verdict.BAD and (key in own or key in self._answered or entry_key in published):
-                entries[entry_key] = health.reason.encode()[:REASON_MAX_BYTES]
-        return entries | claimant_checks.verdicts(others, published)
-
-    def _published_health(self, backends: Iterable[BackendKey]) -> dict[str, bytes]:
-        me = self._store.me
-        keys = (
-            key
-            for backend in backends
-            for key in (report_key(backend), f"{claimant_checks.GOOD}{backend}", f"{claimant_checks.BAD}{backend}")
-        )
-        return {key: value for key in keys if (value := self._store.get_all(key).get(me)) is not None}
 
     def has_connections(self, drained: OverrideTarget, tables: Tables) -> bool:
         return has_connections(self._drained(drained), self._builder.state, tables)
@@ -147,10 +156,10 @@ class Controller:
         """The backends that a drain covers."""
         if isinstance(target, NodeId):
             for address in self._agents.get(target, ()):
-                yield from self._builder.backends_on(address)
+                yield from self._table.backends_on(address)
             return
         only, key = target
-        for vip in self._builder.placed(key):
+        for vip in self._table.placed(key):
             if only in {None, vip} and (resolution := self._builder.state.resolutions.get(vip)) is not None:
                 yield from ((resolution.vip, backend) for backend in resolution.vip.backends if backend.key == key)
 
@@ -158,6 +167,9 @@ class Controller:
 
     def update(self, changes: Changes) -> Pieces[Overrides | None]:
         """Apply changes of the store. Return the previous overrides if they were re-read, else None."""
+        if changes.everything or any(key.name.startswith(forgotten.PREFIX) for key in changes.shared):
+            self.forgotten = forgotten.read_forgotten(self._store.shared(forgotten.PREFIX))
+        self.orphans.update(changes)
         yield from self._reader.update(changes)
         if not changes.everything and not any(key.name.startswith((DRAIN, WEIGHT)) for key in changes.shared):
             return None
@@ -165,12 +177,16 @@ class Controller:
         self.overrides = read_overrides({**self._store.shared(DRAIN), **self._store.shared(WEIGHT)})
         return before
 
+    def _losing(self, owner: NodeId) -> None:
+        if (member := self.members().get(owner)) is not None:
+            self.orphans.adopt(member)
+
     # The desired state
 
-    def begin(self, kernel: KernelTable, members: Mapping[NodeId, Member]) -> Pieces[None]:
+    def begin(self, kernel: KernelTable, now: float) -> Pieces[None]:
         """Prepare the first :meth:`look`, given our services as found in the kernel."""
         self._in_kernel = frozenset(kernel)
-        yield from self._builder.judge_changes()
+        members = yield from self._follow_members(now)
         own = self._builder.claims.claims_by(self._store.me)
         self._inherited = {(claim.source, claim.vip.key) for claim in own}
         self._has_old_claims = bool(own)
@@ -179,67 +195,99 @@ class Controller:
         self._previous_hosts = frozenset(
             backend.agent for backend in backends if backend.agent and backend.agent == backend.address
         )
-        hosts = hosts_of_members(members, self._restarting())
-        self._began_cut_off = hosts.alone and len(own) < len(self._builder.claims)
-        lost = [agent for agent in self._builder.agents if agent not in hosts.heard and agent not in self._own]
-        self.probes.begin(kernel, (backend for agent in lost for backend in self._builder.backends_on(agent)))
+        self._began_cut_off = _is_alone(members) and len(own) < len(self._builder.claims)
+        self._strangers = dict.fromkeys(self._table.agents - self._hosts.keys() - self._own, Gossip.SUSPECTED)
+        for vip in tuple(self._table.vips.values()):
+            self._inherit(vip, kernel, now)
+            yield
 
-    def look(
-        self,
-        members: Mapping[NodeId, Member],
-        me: Iterable[str],
-        sources: Iterable[SourceSnapshot],
-        answer_of: Callable[[BackendKey], Answer | None],
-        now: float,
-    ) -> Pieces[DesiredState]:
-        """Compute the desired state.
+    def _inherit(self, vip: VIP, kernel: KernelTable, now: float) -> None:
+        tables = [kernel[key] for key in self._table.service_keys(vip.key) if key in kernel]
+        for backend in vip.backends:
+            place = place_of_backend(vip, backend, self._own)
+            is_out = bool(tables) and not any(rows.get(place) for rows in tables)
+            if is_out and backend.weight:
+                self.states.doubt([(vip, backend)], now)
+            if backend.agent in self._strangers:
+                if is_out:
+                    self._out_at_start.setdefault(backend.agent, set()).add((vip.key, backend.key))
+                else:
+                    self._strangers[backend.agent] = Gossip.UNHEARD
 
-        ``members`` excludes this node, whose addresses are ``me``. ``answer_of`` returns probe results, timed like ``now``.
-        """
-        self._update_hosts(members, me)
-        hosts, agents, builder = self.hosts, self._agents, self._builder
-        yield from builder.judge_changes()
-        self.reports = read_reports(self._store.entries(UNHEALTHY), lambda node: agents.get(node, ()), builder.placed)
-        failing = claimant_checks.failing(self._store.entries(claimant_checks.BAD), self._store.get_all, builder.claimants)
-        # The address of a drained node not heard from since startup is unknown, so a probe must not put backends back.
-        is_hidden = self.probes.was_out if self.overrides.node_drains.keys() - agents.keys() else _never
-        silent = self.probes.look(
-            self._unheard(hosts),
-            hosts.heard,
-            builder.backends_on,
-            lambda backend: None if is_hidden(backend) else answer_of(backend),
-            now,
+    def look(self, sources: Iterable[SourceSnapshot], checks: Mapping[BackendKey, Health], now: float) -> Pieces[DesiredState]:
+        """Compute the desired state. ``checks`` has the results of this node's checks, timed like ``now``."""
+        self._looked_at = now
+        members = yield from self._follow_members(now)
+        agents, states = self._agents, self.states
+        self.reports = read_reports(self._store, self._table, lambda node: agents.get(node, ()))
+        known = Knowledge(
+            hosts=self._hosts | self._unmet_hosts(members),
+            checks=checks,
+            has_verdict=lambda backend: bool(own_verdicts(self._store, backend)),
+            reports=self.reports.unhealthy,
+            path_of=self.path_of,
+            operator=self.overrides.adjustments(lambda node: agents.get(node, ())),
         )
-        builder.adjust(self.overrides.adjustments(lambda node: agents.get(node, ()), self.reports.unhealthy | failing, silent))
-        builder.set_unknown(self._may_be_wanted(sources))
-        state = yield from builder.refreshing(hosts.heard)
+        adjustments = states.decide(known, now)
+        # The address of a drained node not heard from since startup is unknown, so a probe must not put backends back.
+        if self._out_at_start and self.overrides.node_drains.keys() - agents.keys():
+            adjustments = replace(adjustments, drained=adjustments.drained.union(*self._out_at_start.values()))
+        self._table.adjust(adjustments)
+        self._table.set_unknown(self._may_be_wanted(sources))
+        self._table.set_removed(dead=states.dead, dismissed=frozenset(self._dismissed))
+        state = yield from self._builder.refreshing(states.reach)
         if self._store.is_complete:
             return state
-        known = {service: rows for service, rows in state.services.items() if service.key not in self._in_kernel}
-        return replace(state, services=known, unknown=frozenset((None,)))
+        known_services = {service: rows for service, rows in state.services.items() if service.key not in self._in_kernel}
+        return replace(state, services=known_services, unknown=frozenset((None,)))
 
-    def _update_hosts(self, members: Mapping[NodeId, Member], me: Iterable[str]) -> None:
-        known = dict(members), frozenset(self._restarting()), tuple(me)
-        if known == self._known:
-            return
-        self._known = known
-        self.hosts = hosts_of_members(members, known[1])
-        self._agents = {node: addresses_of(member.record) for node, member in members.items()} | {self._store.me: known[2]}
-        self._builder.set_hosts(chain.from_iterable(self._agents.values()))
+    def _follow_members(self, now: float) -> Pieces[dict[NodeId, Member]]:
+        """Bring hosts and claims up to date with the members, and return those."""
+        members, me = self.members(), self._store.me
+        known = members, frozenset(self._store.get_all(RESTARTING))
+        if known != self._known:
+            self._known = known
+            self._hosts = hosts_of_members(*known)
+            self._agents = {node: addresses_of(member.record) for node, member in members.items()} | {me: tuple(self._own)}
+            self._builder.set_hosts(chain.from_iterable(self._agents.values()))
+        ignored = self.forgotten - members.keys() - {me}
+        ended = [claim for (node, _), claim in self.orphans.kept.items() if node in ignored]
+        if ignored != self._reader.ignored:
+            ended += chain.from_iterable(map(self._builder.claims.claims_by, ignored))
+            self._reader.ignored = ignored
+            yield from self._reader.update(Changes(everything=True))
+        ended += self.orphans.review(members, ignored, partial(self.states.answers, now=now), now)
+        self._dismiss(ended, now)
+        yield from self._builder.judge_changes()
+        return members
 
-    def _restarting(self) -> Collection[NodeId]:
-        return self._store.get_all(RESTARTING).keys()
+    def _dismiss(self, claims: Iterable[Claim], now: float) -> None:
+        self._dismissed = {key: until for key, until in self._dismissed.items() if until > now}
+        self._dismissed.update((backend.key, now + QUIET_SECONDS) for claim in claims for backend in claim.vip.backends)
 
-    def _unheard(self, hosts: Hosts) -> dict[str, int | None]:
-        """The hosts with backends whose reachability is unknown."""
-        unheard: dict[str, int | None] = {agent: port for agent, port in hosts.unheard.items() if agent in self._builder.agents}
-        is_cut_off = self._began_cut_off and hosts.alone
-        for agent in self._builder.agents if is_cut_off or self.probes.has_inherited else ():
-            if agent in self._own or agent in hosts.heard or agent in hosts.unheard:
-                continue
-            if is_cut_off or any(self.probes.is_inherited(backend.key) for _, backend in self._builder.backends_on(agent)):
-                unheard[agent] = None
-        return unheard
+    def _unmet_hosts(self, members: Mapping[NodeId, Member]) -> dict[str, HostNews]:
+        """The hosts of backends that may be members, although this node has not met them since its start."""
+        if not (self._strangers or self._began_cut_off or self._out_at_start):
+            return {}
+        for address in self._out_at_start.keys() & self._hosts.keys():
+            del self._out_at_start[address]
+        probes = self.states.probes.hosts
+        self._strangers = {
+            address: gossip
+            for address, gossip in self._strangers.items()
+            if address in self._table.agents
+            and address not in self._hosts
+            and not (address in probes and probes[address].verdict is Verdict.GOOD)
+        }
+        self._began_cut_off &= _is_alone(members)
+        unmet = self._table.agents - self._hosts.keys() - self._own if self._began_cut_off else ()
+        # The port is a guess. So its silence alone takes no backend out: only a host with a TCP backend can be judged.
+        return {
+            address: HostNews(gossip, GOSSIP_PORT)
+            for address, gossip in (dict.fromkeys(unmet, Gossip.UNHEARD) | self._strangers).items()
+            if gossip is Gossip.SUSPECTED
+            or any(vip.key.protocol is Protocol.TCP for vip, _ in self._table.backends_on(address))
+        }
 
     def _may_be_wanted(self, sources: Iterable[SourceSnapshot]) -> Iterator[VIPKey | None]:
         """The VIPs that unreadable or invalid sources may want; None means any."""
@@ -251,5 +299,5 @@ class Controller:
                 yield None
 
 
-def _never(_: BackendKey) -> bool:
-    return False
+def _is_alone(members: Mapping[NodeId, Member]) -> bool:
+    return not any(member.status in {MemberStatus.ALIVE, MemberStatus.SUSPECT} for member in members.values())

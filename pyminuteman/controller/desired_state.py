@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, KeysView, Mapping
+from collections.abc import Iterable, Mapping
 from itertools import chain
 from typing import Final
 
@@ -10,9 +10,9 @@ from pyminuteman.controller.claims.entries import ClaimTable
 from pyminuteman.pieces import Pieces, at_once
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.desired import DesiredState, DesiredTable
-from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey
+from pyminuteman.vips.model import VIPKey
 from pyminuteman.vips.policy import Judgement, Policy, Refusal
-from pyminuteman.vips.resolution import Adjustments, Reach
+from pyminuteman.vips.resolution import Reach
 
 _NOTHING: Final = Judgement()
 
@@ -26,7 +26,7 @@ class DesiredStateBuilder:
     def __init__(self, claims: ClaimTable, table: DesiredTable, policy: Policy) -> None:
         self.claims = claims
         self.state = DesiredState()
-        self._table = table
+        self.table = table
         self._policy = policy
         self._hosts: frozenset[str] = frozenset()
         self._moved: set[str] = set()
@@ -50,11 +50,8 @@ class DesiredStateBuilder:
         self._moved |= now ^ self._hosts
         self._hosts = now
 
-    def adjust(self, adjustments: Adjustments) -> None:
-        self._table.adjust(adjustments)
-
     def judge_changes(self) -> Pieces[None]:
-        """Apply the policy to changed claims. :meth:`refresh` does so too; call this if :meth:`placed` is needed earlier."""
+        """Apply the policy to changed claims. :meth:`refresh` does so too; call this if ``table`` is needed earlier."""
         moved, self._moved = self._moved, set()
         for place in self.claims.places() if moved else ():
             if any(self._policy.depends_on_hosts(claim, moved) for claim in self.claims.claims_at(place)):
@@ -67,22 +64,6 @@ class DesiredStateBuilder:
             yield
 
     # Results
-
-    def placed(self, backend: BackendKey) -> Mapping[VIPKey, str]:
-        return self._table.placed(backend)
-
-    def claimants(self, backend: BackendKey) -> Mapping[VIPKey, frozenset[str]]:
-        return self._table.claimants(backend)
-
-    @property
-    def agents(self) -> KeysView[str]:
-        return self._table.agents
-
-    def backends_on(self, agent: str) -> Iterator[tuple[VIP, Backend]]:
-        return self._table.backends_on(agent)
-
-    def set_unknown(self, keys: Iterable[VIPKey | None]) -> None:
-        self._table.set_unknown(keys)
 
     @property
     def judgement(self) -> Judgement:
@@ -106,7 +87,7 @@ class DesiredStateBuilder:
         ``reach`` is keyed by host address. Hosts not in it are not members, and count as reachable.
         """
         yield from self.judge_changes()
-        self.state = yield from self._table.refreshing(lambda agent: reach.get(agent, Reach.UP))
+        self.state = yield from self.table.refreshing(lambda agent: reach.get(agent, Reach.UP))
         return self.state
 
     def _judge(self, place: str) -> None:
@@ -125,8 +106,8 @@ class DesiredStateBuilder:
         for claim in after.accepted:
             by_key.setdefault(claim.vip.key, []).append(claim)
         for key in self._accepted.pop(place, {}).keys() - by_key.keys():
-            self._table.put(key, ())
+            self.table.put(key, ())
         for key, stated in by_key.items():
-            self._table.put(key, stated)
+            self.table.put(key, stated)
         if by_key:
             self._accepted[place] = by_key

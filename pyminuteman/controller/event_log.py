@@ -35,6 +35,7 @@ KINDS: Final = (
     "backend_out",
     "backend_in",
     "failed_open",
+    "second_chance",
     "refused",
     "source_failing",
     "source_stale",

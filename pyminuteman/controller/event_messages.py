@@ -33,9 +33,9 @@ _MIN_REPORTED_STALL_SECONDS: Final = 1.0
 
 _MEMBER_EVENTS: Final[dict[type[Any], tuple[str, str]]] = {
     MemberUp: ("member_up", "is there"),
-    MemberSuspect: ("member_suspect", "is suspected: its backends get no new connections"),
-    MemberUnheard: ("member_unheard", "is not heard, nor is any other member: its backends are checked by TCP"),
-    MemberDown: ("member_down", "is marked down: its backends are removed"),
+    MemberSuspect: ("member_suspect", "is suspected: its backends get no new connections until its host answers a probe"),
+    MemberUnheard: ("member_unheard", "is not heard, nor is any other member: its host is probed"),
+    MemberDown: ("member_down", "is marked down: its backends are removed if its host stays silent"),
     MemberLeft: ("member_left", "has left"),
     MemberUpdated: ("member_updated", "was updated"),
 }

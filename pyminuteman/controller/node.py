@@ -12,25 +12,26 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Set as AbstractSet
 from contextlib import suppress
 from dataclasses import dataclass, field
-from itertools import chain
 from math import inf
 from typing import Any, Final
 
 import trio
 
 from pyminuteman.addresses import NodeId
-from pyminuteman.controller import drain_reports, overrides
-from pyminuteman.controller.backends import claimant_checks, health_reports
+from pyminuteman.controller import drain_reports, forgotten, overrides
+from pyminuteman.controller.backends import reports
 from pyminuteman.controller.backends.check_targets import CheckTargets
-from pyminuteman.controller.backends.probes import KernelTable, Probes, policy
+from pyminuteman.controller.backends.prober import Prober
 from pyminuteman.controller.change_events import ChangeEvents
 from pyminuteman.controller.claims.entries import PREFIXES
 from pyminuteman.controller.claims.faults import gather
+from pyminuteman.controller.claims.orphans import PREFIX as ORPHANS
 from pyminuteman.controller.claims.publisher import Publisher
 from pyminuteman.controller.claims.sources import SourceRunner, Sources
-from pyminuteman.controller.controller import Controller
+from pyminuteman.controller.controller import Controller, KernelTable
 from pyminuteman.controller.desired_state import DesiredStateBuilder
 from pyminuteman.controller.event_log import EventLog
 from pyminuteman.controller.event_messages import is_about_member, member_event, override_events
@@ -40,13 +41,13 @@ from pyminuteman.controller.kernel.reconciler import Reconciler
 from pyminuteman.controller.node_api import NotNow
 from pyminuteman.controller.overrides import Overrides
 from pyminuteman.controller.status import DrainProgress, Faults, Names, OverrideTarget
-from pyminuteman.health.hysteresis import CheckPolicy
-from pyminuteman.health.monitor import Monitor, Target, open_monitor
+from pyminuteman.health.monitor import Monitor, Target
 from pyminuteman.host.findings import StepStatus
 from pyminuteman.kv.errors import StoreError
 from pyminuteman.kv.store import Changes, Store
-from pyminuteman.membership import Membership, MemberStatus, MemberUp, MemberUpdated
+from pyminuteman.membership import Member, Membership, MemberStatus, MemberUp, MemberUpdated
 from pyminuteman.time_slice import in_slices
+from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.desired import DesiredState
 from pyminuteman.vips.model import BackendKey, VIPKey
 from pyminuteman.vips.policy import Judgement
@@ -55,8 +56,6 @@ from pyminuteman.vips.state_times import VIPTimes
 
 _SETTLE_SECONDS: Final = 10.0
 """How long to wait at startup for the store, and then for the sources, before syncing what is known."""
-_PROBES_AT_ONCE: Final = 256
-"""Concurrent probes when many hosts fall silent. At this limit, a thousand probes that time out take 2.4 s."""
 _DRAIN_POLL_SECONDS: Final = (1.0, 30.0)
 """Minimum and maximum interval of drain polls. Each reads the whole table, and operators mostly wait on recent drains."""
 _UNDONE_SECONDS: Final = 3600.0
@@ -73,12 +72,10 @@ class NodeParts:
     monitor: Monitor[BackendKey]
     reconcilers: dict[str, Reconciler]
     events: EventLog
-    own_addresses: frozenset[str]
+    prober: Prober
     sources: Sources = field(default_factory=Sources)
     """The initial sources: see :meth:`Node.set_sources`."""
     host_status: Callable[[], Sequence[StepStatus]] = field(default=tuple)
-    probing: CheckPolicy = field(default_factory=policy)
-    """The policy for probing backends on unheard hosts."""
     namespaces: Namespaces | None = None
     """Further network namespaces to program."""
     own_ports: OwnPorts | None = None
@@ -99,12 +96,16 @@ class Node:
         self.ready = trio.Event()
         """Set after the first attempt to sync the kernel."""
         self._builder = parts.builder
-        self._controller = Controller(parts.store, parts.builder, parts.own_addresses, Probes(parts.probing))
-        self._probing: Monitor[BackendKey] | None = None
+        self.prober = parts.prober
+        self._controller = Controller(parts.store, parts.builder, parts.prober.states, parts.membership.members)
+        self._controller.path_of = lambda backend: reports.path_of(self._targets.listed(backend))
         self._here: dict[BackendKey, Target] = {}
         """Check targets on this host that other nodes claim."""
+        self._checked: AbstractSet[BackendKey] = frozenset()
+        self._last_published: object = None
+        """The results of a refresh that this node's entries depend on."""
         self.publisher = Publisher(
-            parts.store, parts.events.emit, (*PREFIXES, health_reports.PREFIX, claimant_checks.PREFIX, drain_reports.PREFIX)
+            parts.store, parts.events.emit, (*PREFIXES, *reports.PREFIXES, ORPHANS, drain_reports.PREFIX)
         )
         self._own_reconcilers = tuple(parts.reconcilers.values())
         self._change_events = ChangeEvents(parts.events.emit, lambda: self._own_reconcilers, parts.clock)
@@ -116,7 +117,7 @@ class Node:
         self._drains_changed = trio.Event()
         self._drain_reports: dict[str, bytes] = {}
         self._sources = parts.sources
-        self._targets = CheckTargets(parts.own_addresses)
+        self._targets = CheckTargets(parts.builder.table.own_addresses)
         self._source_nursery: trio.Nursery | None = None
 
     # Status
@@ -130,13 +131,17 @@ class Node:
         return self._controller.overrides
 
     @property
-    def reports(self) -> health_reports.HealthReports:
+    def health_reports(self) -> reports.HealthReports:
         return self._controller.reports
+
+    def members(self) -> dict[NodeId, Member]:
+        """The other members, without those that an operator has forgotten."""
+        return self._controller.members()
 
     def drain_progress(self) -> Mapping[OverrideTarget, DrainProgress]:
         drains = self.overrides.drains
         gone = {MemberStatus.DOWN, MemberStatus.LEFT}
-        present = (node for node, member in self.membership.members().items() if member.status not in gone) if drains else ()
+        present = (node for node, member in self.members().items() if member.status not in gone) if drains else ()
         nodes = {self.membership.me.id, *present}
         return {
             target: drain_reports.progress(drain, self.store.get_all(drain_reports.report_key(target)), nodes)
@@ -144,8 +149,7 @@ class Node:
         }
 
     def failed_checks(self) -> Mapping[BackendKey, tuple[NodeId, str]]:
-        entries = chain.from_iterable(map(self.store.entries, (health_reports.PREFIX, claimant_checks.BAD)))
-        return health_reports.reasons(entries)
+        return reports.reasons(self.store)
 
     def state_times(self) -> Mapping[VIPKey, VIPTimes]:
         return self._change_events.state_times.known()
@@ -160,13 +164,19 @@ class Node:
         return self._builder.judgement
 
     @property
+    def orphans(self) -> tuple[Claim, ...]:
+        return tuple(self._controller.orphans.kept.values())
+
+    @property
     def faults(self) -> Faults:
-        return gather(self._builder.claims, self.overrides, self.reports, self.publisher.unpublished)
+        return gather(self._builder.claims, self.overrides, self.health_reports, self.publisher.unpublished)
 
     @property
     def host(self) -> Sequence[StepStatus]:
         namespaces = self._parts.namespaces
-        return [*self._parts.host_status(), *(() if namespaces is None else namespaces.status())]
+        followers = filter(None, (reconciler.second_chance for reconciler in self.reconcilers.values()))
+        retrying = {step.step: step for follower in followers for step in follower.status()}  # namespaces tend to fail alike
+        return [*self._parts.host_status(), *(() if namespaces is None else namespaces.status()), *retrying.values()]
 
     # Operator commands
 
@@ -183,6 +193,23 @@ class Node:
 
     async def clear_weight(self, target: WeightTarget, *, by: str, reason: str) -> None:
         await self._write_override(overrides.clear_weight(self.store, target, by=by, reason=reason, at=self._parts.clock()))
+
+    async def forget(self, node: NodeId, *, by: str) -> None:
+        """Forget a dead member on all nodes, with its claims and its drain.
+
+        Raises:
+            NotNow: It is not dead, as far as this node knows; or the store cannot be written.
+        """
+        member, now = self.members().get(node), self._parts.clock()
+        if node == self.store.me or (member is not None and member.status not in {MemberStatus.DOWN, MemberStatus.LEFT}):
+            status = MemberStatus.ALIVE if member is None else member.status
+            raise NotNow(
+                f"this member is {status.value}, not down; a node that runs is removed by 'minuteman leave' on its host"
+            )
+        await self._write_override(forgotten.forget(self.store, node, at=now))
+        await self.undrain(node, by=by, reason="the member was forgotten")
+        name = str(node) if member is None else member.record.name
+        self.events.emit("member_left", f"{name} was forgotten by {by or 'an operator'}", {"node": str(node), "name": name})
 
     def set_sources(self, sources: Sources) -> None:
         """Replace the sources: start new ones, stop removed ones and withdraw their claims."""
@@ -260,8 +287,8 @@ class Node:
         await self._published.wait()
 
     async def run(self) -> None:
-        async with open_monitor(concurrency=_PROBES_AT_ONCE) as probing, trio.open_nursery() as nursery:
-            self._probing = probing
+        self.prober.listeners.append(self.wake)
+        async with trio.open_nursery() as nursery:
             nursery.start_soon(self._watch_members)
             self._source_nursery = nursery
             for runner in self.runners:
@@ -274,7 +301,7 @@ class Node:
                 nursery.start_soon(self._parts.own_ports.run)
             nursery.start_soon(self._change_events.run)
             nursery.start_soon(self._watch_health)
-            nursery.start_soon(self._watch_probes, probing)
+            nursery.start_soon(self.prober.run)
             with trio.move_on_after(_SETTLE_SECONDS):
                 await self.store.wait_ready()
             nursery.start_soon(self._watch_store)
@@ -282,7 +309,7 @@ class Node:
                 while not all(runner.is_settled for runner in self.runners):  # noqa: ASYNC110 - sources do not signal failures
                     await trio.sleep(0.02)
             await self._update(Changes(everything=True))  # load this node's claims from before the restart
-            await in_slices(self._controller.begin(await self._in_kernel(), self.membership.members()))
+            await in_slices(self._controller.begin(await self._in_kernel(), trio.current_time()))
             await self._publish_claims()
             await self._update(Changes(everything=True))  # so that the first refresh sees the new claims
             nursery.start_soon(self._publish_loop)
@@ -321,26 +348,29 @@ class Node:
         if self._parts.own_ports is not None:
             self._parts.own_ports.want([runner.state for runner in self.runners])
         await in_slices(self._targets.follow(self._sources))
-        claims = await in_slices(self._controller.own_claims(self._sources.snapshots(), self.membership.members()))
+        claims = await in_slices(self._controller.own_claims(self._sources.snapshots()))
         if self._controller.set_local(claims.local.entries, claims.published.entries):
             self.wake()
-        return await self.publisher.publish(claims.published, self._health_entries() | self._drain_reports)
+        return await self.publisher.publish(
+            claims.published, self._health_entries() | self._controller.orphans.entries | self._drain_reports
+        )
 
     def _health_entries(self) -> dict[str, bytes]:
         """Update the monitor's targets, and return the health entries to publish."""
-        own = self._targets.own()
-        self.monitor.watch(self._targets.elsewhere(self._controller.has_daemon) | self._here | own)
-        return self._controller.health_entries(self.monitor.known(), own.keys(), self._here.keys())
+        here = self._here | self._targets.own()
+        targets = self._targets.elsewhere(self._controller.has_daemon) | here
+        if targets.keys() != self._checked:
+            self._checked = targets.keys()
+            self.wake()  # the verdicts of checks that end no longer count
+        self.monitor.watch(targets)
+        failing = self.prober.states.failing
+        return reports.verdict_entries(self.store, targets, self.monitor.known(), here=here, failing=failing)
 
     async def _watch_health(self) -> None:
         with self.monitor.changes() as changes:
             async for _ in changes:
-                self.publish()
-
-    async def _watch_probes(self, probing: Monitor[BackendKey]) -> None:
-        with probing.changes() as changes:
-            async for _ in changes:
                 self.wake()
+                self.publish()
 
     async def _watch_drains(self) -> None:
         """Report on drains when they change, and while connections remain here."""
@@ -382,6 +412,9 @@ class Node:
 
     async def _update(self, changes: Changes) -> None:
         before = await in_slices(self._controller.update(changes))
+        if self.store.me in self._controller.forgotten:
+            with suppress(StoreError):  # tried again with the next change
+                await forgotten.remember(self.store, self.store.me)
         if before is not None:
             self._drains_changed.set()
             names = Names([self.membership.me, *(member.record for member in self.membership.members().values())])
@@ -402,7 +435,7 @@ class Node:
 
     async def _refresh_loop(self) -> None:
         while True:
-            with trio.move_on_at(self._controller.probes.again_at):
+            with trio.move_on_at(self._controller.again_at):
                 await self._wake.wait()
             self._wake = trio.Event()
             since, self._woken_at = self._woken_at, None
@@ -413,27 +446,15 @@ class Node:
             await trio.lowlevel.checkpoint()
 
     async def _refresh(self, since: float | None) -> None:
-        probing, before = self._probing, self._builder.state
-        state = await in_slices(
-            self._controller.look(
-                self.membership.members(),
-                self._parts.own_addresses,
-                self._sources.snapshots(),
-                _nothing_known if probing is None else probing.health,
-                trio.current_time(),
-            )
-        )
-        if probing is not None:
-            probing.watch(self._controller.probes.targets)
-        here = self._targets.of_others(self._controller.backends_here(), self._sources.target_here)
-        if here != self._here:
-            self._here = here
-            self.publish()  # also starts their health checks
+        controller, states, before = self._controller, self.prober.states, self._builder.state
+        states.probes.policy = self._sources.policy
+        state = await in_slices(controller.look(self._sources.snapshots(), self.monitor.known(), trio.current_time()))
+        self.prober.wake()
+        self._here = self._targets.of_others(controller.backends_here(), self._sources.target_here)
+        if (to_publish := (self._here, states.failing, states.unattended, controller.orphans.entries)) != self._last_published:
+            self._last_published = to_publish
+            self.publish()  # also starts and ends health checks
         for reconciler in self.reconcilers.values():
             reconciler.want(state, since=since)
         self._change_events.note(before, state, self._builder.take_refusals())
         self._has_refreshed = True
-
-
-def _nothing_known(_: BackendKey) -> None:
-    return None

@@ -6,6 +6,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Protocol
 
+from pyminuteman.addresses import NodeId
 from pyminuteman.controller.event_log import EventLog
 from pyminuteman.controller.status import Observation, OverrideTarget
 from pyminuteman.errors import MinutemanError
@@ -55,6 +56,9 @@ class NodeOperations(Protocol):
 
     async def clear_weight(self, target: Target, *, by: str, reason: str) -> None:
         """Use the source's weight again."""
+
+    async def forget(self, node: NodeId, *, by: str) -> None:
+        """Forget a dead member on all nodes, with its claims."""
 
     async def reload(self) -> Reloaded:
         """Reload the configuration.

@@ -25,8 +25,8 @@ from pyminuteman.kv.operations import KEY_MAX_BYTES, Assign, Kind, Remove, Share
 from pyminuteman.kv.store import Store
 from pyminuteman.membership.records import MSGPACK_CAPS
 from pyminuteman.packing import packb
-from pyminuteman.vips.model import WEIGHT_MAX, Backend, BackendKey
-from pyminuteman.vips.resolution import Adjustments, Reach, Target
+from pyminuteman.vips.model import WEIGHT_MAX, Backend
+from pyminuteman.vips.resolution import Adjustments, Target
 
 DRAIN: Final = "drain/"
 WEIGHT: Final = "weight/"
@@ -59,16 +59,11 @@ class Overrides:
     def drains(self) -> dict[OverrideTarget, Override]:
         return dict(chain(self.node_drains.items(), self.backend_drains.items()))
 
-    def adjustments(
-        self,
-        agents_of: Callable[[NodeId], Iterable[str]],
-        unhealthy: frozenset[Target],
-        silent: Mapping[BackendKey, Reach] | None = None,
-    ) -> Adjustments:
-        """Combine the overrides with failed health checks (``unhealthy``) and failed probes (``silent``)."""
+    def adjustments(self, agents_of: Callable[[NodeId], Iterable[str]]) -> Adjustments:
+        """The overrides as they apply to backends, given the addresses of each node."""
         agents = frozenset(address for node in self.node_drains for address in agents_of(node))
         weights = {target: weight for target, (weight, _) in self.weights.items()}
-        return Adjustments(unhealthy, frozenset(self.backend_drains), agents, weights, silent or {})
+        return Adjustments(drained=frozenset(self.backend_drains), drained_agents=agents, weights=weights)
 
 
 def read_overrides(shared: Mapping[SharedKey, SharedValue]) -> Overrides:

@@ -9,6 +9,7 @@ from typing import Any, Final, NoReturn
 
 import trio
 
+from pyminuteman.addresses import NodeId
 from pyminuteman.controller.event_log import EventLog
 from pyminuteman.controller.isolation import isolation
 from pyminuteman.controller.node import Node
@@ -72,7 +73,7 @@ class RunningNode(NodeOperations):
         membership, moment = self.node.membership, now()
         return isolation(
             membership.me,
-            membership.members().values(),
+            self.node.members().values(),
             membership.contacts,
             membership.metrics(),
             started_at=moment.clock - (moment.wall - self.node.started_at),
@@ -110,6 +111,9 @@ class RunningNode(NodeOperations):
 
     async def clear_weight(self, target: Target, *, by: str, reason: str) -> None:
         await self.node.clear_weight(target, by=by, reason=reason)
+
+    async def forget(self, node: NodeId, *, by: str) -> None:
+        await self.node.forget(node, by=by)
 
     async def reload(self) -> Reloaded:
         return await self.reloading()

@@ -20,8 +20,9 @@ from pyminuteman.health.monitor import Health
 from pyminuteman.host.findings import StepStatus
 from pyminuteman.ipvs import ServiceKey, ServiceStatistics
 from pyminuteman.ipvs.traffic_history import TrafficSample
-from pyminuteman.membership import Member, Record
+from pyminuteman.membership import Member, MemberStatus, Record
 from pyminuteman.sources.base import SourceState, SourceStatus
+from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.desired import DesiredState
 from pyminuteman.vips.model import BackendKey, VIPKey
 from pyminuteman.vips.policy import Judgement
@@ -164,6 +165,8 @@ class Observation:
     runners: tuple[RunnerStatus, ...] = ()
     desired: DesiredState = field(default_factory=DesiredState)
     judgement: Judgement = field(default_factory=Judgement)
+    orphans: tuple[Claim, ...] = ()
+    """The claims of dead nodes that are kept because their backends answer."""
     node_drains: Mapping[NodeId, Override] = field(default_factory=dict)
     backend_drains: Mapping[Target, Override] = field(default_factory=dict)
     weights: Mapping[Target, tuple[int, Override]] = field(default_factory=dict)
@@ -172,6 +175,11 @@ class Observation:
     health: Mapping[BackendKey, Health] = field(default_factory=dict)
     failed_checks: Mapping[BackendKey, tuple[NodeId, str]] = field(default_factory=dict)
     """For each backend that fails its checks, a reporting node and the reason."""
+    probes: Mapping[BackendKey, Health] = field(default_factory=dict)
+    """This host's last probe of each backend that it has recently had a reason to probe."""
+    ejections: Mapping[Target, int] = field(default_factory=dict)
+    retried: Mapping[BackendKey, int] = field(default_factory=dict)
+    """The connections to each backend that got a second chance."""
     state_times: Mapping[VIPKey, VIPTimes] = field(default_factory=dict)
     kernels: tuple[KernelStatus, ...] = ()
     """The host's own first, then namespaces by name."""
@@ -185,6 +193,7 @@ class Observation:
     store_metrics: Mapping[str, float] = field(default_factory=dict)
     health_metrics: Mapping[str, float] = field(default_factory=dict)
     dns_metrics: Mapping[str, float] = field(default_factory=dict)
+    second_chance_metrics: Mapping[str, float] = field(default_factory=dict)
     event_counts: Mapping[str, int] = field(default_factory=dict)
     zone: str = "l4lb.minuteman"
 
@@ -193,9 +202,10 @@ class Observation:
         return Names((self.me, *(member.record for member in self.members.values())))
 
     def nodes_by_address(self) -> dict[str, Record]:
-        """The node at each known address. This node wins if an address is shared."""
+        """The node at each known address. If an address is shared, this node wins, and then a member that is alive."""
         nodes: dict[str, Record] = {}
-        for record in (self.me, *(member.record for member in self.members.values())):
+        members = sorted(self.members.values(), key=lambda member: member.status is not MemberStatus.ALIVE)
+        for record in (self.me, *(member.record for member in members)):
             for address in (record.endpoint.address, *record.addresses):
                 nodes.setdefault(address, record)
         return nodes

@@ -11,9 +11,11 @@ from typing import Final
 import trio
 
 from pyminuteman import __version__
+from pyminuteman.controller.backends.states import BackendStates
 from pyminuteman.controller.node import Node
 from pyminuteman.controller.outcomes import Outcome
 from pyminuteman.controller.status import Moment, Observation, RunnerStatus, StoreSummary
+from pyminuteman.health.monitor import Health
 from pyminuteman.ipvs import ServiceKey, ServiceStatistics
 from pyminuteman.ipvs.traffic_history import TrafficSample
 from pyminuteman.sources.base import SourceStatus
@@ -54,7 +56,7 @@ async def observe(
         started_at=node.started_at,
         cluster=cluster,
         me=membership.me,
-        members={key: member for key, member in membership.members().items() if key != membership.me.id},
+        members={key: member for key, member in node.members().items() if key != membership.me.id},
         neighbours=tuple(peer.id for peer in membership.active_view),
         store=StoreSummary(engine, ready=not problem, problem=problem, entries=int(store_metrics.get("store_entries", 0))),
         runners=tuple(
@@ -65,6 +67,7 @@ async def observe(
         ),
         desired=node.state,
         judgement=node.judgement,
+        orphans=node.orphans,
         node_drains=dict(node.overrides.node_drains),
         backend_drains=dict(node.overrides.backend_drains),
         weights=dict(node.overrides.weights),
@@ -72,6 +75,9 @@ async def observe(
         faults=node.faults,
         health=monitor.known(),
         failed_checks=node.failed_checks() if statistics else {},
+        probes=_probes(node.prober.states),
+        ejections=dict(node.prober.states.ejections),
+        retried=dict(node.prober.states.retried),
         state_times=node.state_times(),
         kernels=tuple(node.reconcilers[name].status for name in sorted(node.reconcilers)),
         statistics=counters,
@@ -82,10 +88,26 @@ async def observe(
         store_metrics=store_metrics,
         health_metrics=monitor.metrics(),
         dns_metrics=dns_metrics,
+        second_chance_metrics=_second_chance_metrics(node),
         event_counts=dict(node.events.counts),
         zone=zone,
         isolation=isolation,
     )
+
+
+def _probes(states: BackendStates) -> dict[BackendKey, Health]:
+    return {
+        key: Health(not probes.fails, confirmed=True, since=probes.since, reason=probes.reason, checked_at=probes.checked_at)
+        for key, probes in states.probes.backends.items()
+        if probes.result is not None
+    }
+
+
+def _second_chance_metrics(node: Node) -> dict[str, float]:
+    """Only the host's own connections are counted: a sum over short-lived containers is not monotonic."""
+    own, states = node.reconcilers.get(""), node.prober.states
+    counts = {} if own is None or own.second_chance is None else own.second_chance.metrics()
+    return {**counts, "probes_total": states.probes.probes_total, "ejections_total": states.ejections_total}
 
 
 def _copied(status: SourceStatus) -> SourceStatus:

@@ -8,7 +8,7 @@ from typing import Any
 
 import trio
 
-from pyminuteman.controller.backends.probes import policy
+from pyminuteman.controller.backends.prober import Prober
 from pyminuteman.controller.connection_watch import ConnectionWatch
 from pyminuteman.controller.dns import open_names
 from pyminuteman.controller.event_log import EventLog
@@ -53,19 +53,21 @@ async def run(config: DaemonConfig, load: Callable[[], DaemonConfig], plain: Cal
                 await stack.enter_async_context(announce_exit(membership, store, lambda: handler.leaves))
                 setup = await set_up(config, events)  # meanwhile the store catches up with the cluster
                 names = await stack.enter_async_context(open_names(config.names.dns_bind, config.names.zone, events.emit))
-                reconciler = make.reconciler(config, emit=events.emit, host=setup, synced=names.publish if names else None)
+                builder = make.builder(config, own)
+                prober = Prober(builder.table, min_timeout_seconds=config.membership.timeout_min_seconds)
+                synced = names.publish if names else None
+                reconciler = make.reconciler(config, emit=events.emit, host=setup, synced=synced, prober=prober)
                 node = Node(
                     NodeParts(
                         membership=membership,
                         store=store,
-                        builder=(builder := make.builder(config, own)),
+                        builder=builder,
                         monitor=await stack.enter_async_context(open_monitor(concurrency=config.health.concurrency)),
                         reconcilers={"": reconciler},
                         events=events,
-                        own_addresses=own,
-                        probing=policy(config.membership.timeout_min_seconds),
+                        prober=prober,
                         host_status=setup.status if setup is not None else tuple,
-                        namespaces=make.namespaces(config, events.emit),
+                        namespaces=make.namespaces(config, events.emit, prober),
                         own_ports=make.own_ports(config, events.emit),
                     )
                 )

@@ -8,12 +8,14 @@ from contextlib import AbstractAsyncContextManager
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
+from random import Random
 from typing import Any, Final
 
 import trio
 
 from pyminuteman.addresses import WILDCARDS
 from pyminuteman.capabilities import Capability
+from pyminuteman.controller.backends.prober import Prober
 from pyminuteman.controller.claims.entries import ClaimTable
 from pyminuteman.controller.claims.own import Vouch
 from pyminuteman.controller.claims.sources import PublishOptions, SourceRunner, Sources, no_check
@@ -24,6 +26,7 @@ from pyminuteman.controller.kernel.namespaces import ManagedNamespace, Namespace
 from pyminuteman.controller.kernel.own_ports import OwnPorts
 from pyminuteman.controller.kernel.reconciler import Reconciler
 from pyminuteman.controller.options import SourceConfig
+from pyminuteman.controller.second_chance import SecondChance
 from pyminuteman.daemon.config.settings import DaemonConfig, NodeConfig
 from pyminuteman.daemon.privileges import needed
 from pyminuteman.health.backends import parse_check
@@ -32,7 +35,7 @@ from pyminuteman.health.options import SourceHealthConfig
 from pyminuteman.host.firewall import takes_raw_sockets
 from pyminuteman.host.rights import first_free_port
 from pyminuteman.host.setup import HostSettings, HostSetup
-from pyminuteman.ipvs import DrainPolicy, IPVSTable, Scope
+from pyminuteman.ipvs import IPVSTable, Scope
 from pyminuteman.kv import GossipStore, Store, open_store
 from pyminuteman.membership import Keyring, Membership, load_key_file, open_membership
 from pyminuteman.sources.base import Source
@@ -47,8 +50,6 @@ _OPERATOR_KINDS: Final = frozenset({"file", "ipvsadm", "push", "http", "https", 
 """Kinds of sources in which operators themselves write VIPs and backends."""
 _ORCHESTRATOR_KINDS: Final = frozenset({"mesos", "marathon", "docker"})
 """Kinds that take task and host addresses from their own records, not from the tasks."""
-
-OpenTable = Callable[[Scope, DrainPolicy | None], IPVSTable]
 
 
 def membership_of(config: DaemonConfig) -> AbstractAsyncContextManager[Membership]:
@@ -177,6 +178,7 @@ def sources(
         options=options,
         target=lambda source, backend: checks[source](backend) if source in checks else None,
         target_here=_checks_of(config.health),
+        policy=config.health,
     )
 
 
@@ -214,19 +216,21 @@ def rights_of(config: DaemonConfig) -> frozenset[Capability]:
     )
 
 
-def namespaces(config: DaemonConfig, emit: Emit) -> Namespaces | None:
+def namespaces(config: DaemonConfig, emit: Emit, prober: Prober) -> Namespaces | None:
     """Build the manager of other network namespaces; None if none are configured."""
     if config.namespaces.directory is None:
         return None
     ledgers = config.node.state_directory / "namespaces"
-    return Namespaces(config.namespaces.directory, make=partial(_manage_namespace, config, emit), ledgers=ledgers, emit=emit)
+    return Namespaces(
+        config.namespaces.directory, make=partial(_manage_namespace, config, emit, prober), ledgers=ledgers, emit=emit
+    )
 
 
-def _manage_namespace(config: DaemonConfig, emit: Emit, place: Place) -> ManagedNamespace:
+def _manage_namespace(config: DaemonConfig, emit: Emit, prober: Prober, place: Place) -> ManagedNamespace:
     """Build the reconciler and set-up of a namespace.
 
-    Its packet filter is left alone: connections come from the namespace's own address, and it routes for nobody. Set-up changes
-    are not journalled, since they vanish with the namespace.
+    Its packet filter gets only the rules of the second chance: connections come from the namespace's own address, and it routes
+    for nobody. Set-up changes are not journalled, since they vanish with the namespace.
     """
     host = config.host
     own = host_settings(config)
@@ -235,11 +239,15 @@ def _manage_namespace(config: DaemonConfig, emit: Emit, place: Place) -> Managed
     )
     setup = HostSetup(inside, netns=place.path) if host.setup else None
 
-    def open_table(scope: Scope, drain: DrainPolicy | None) -> IPVSTable:
-        return IPVSTable(scope=scope, drain=drain, netns=place.path)
-
     kept = reconciler(
-        config, emit=emit, name=place.name, host=setup, open_table=open_table, ledger=place.ledger, limiter=place.limiter
+        config,
+        emit=emit,
+        name=place.name,
+        host=setup,
+        prober=prober,
+        netns=place.path,
+        ledger=place.ledger,
+        limiter=place.limiter,
     )
     return ManagedNamespace(kept, setup)
 
@@ -259,14 +267,21 @@ def reconciler(
     name: str = "",
     host: Any = None,
     synced: Callable[[DesiredState], object] | None = None,
-    open_table: OpenTable | None = None,
+    prober: Prober | None = None,
+    netns: str | None = None,
     ledger: Path | None = None,
     limiter: trio.CapacityLimiter | None = None,
 ) -> Reconciler:
-    """Build the reconciler of a namespace, by default the host's own."""
+    """Build the reconciler of a namespace, by default the host's own. With ``prober``, its connections get a second chance."""
+    masquerade = config.host.wanted.masquerade
+    engine = None if masquerade == "none" else masquerade
+    retrying = (
+        None if prober is None else SecondChance(prober, engine=engine, emit=emit, name=name, netns=netns, limiter=limiter)
+    )
     return Reconciler(
         name,
-        open_table=open_table or (lambda scope, drain: IPVSTable(scope=scope, drain=drain)),
+        open_table=lambda scope, drain: IPVSTable(scope=scope, drain=drain, netns=netns, shuffle=Random()),  # noqa: S311 - no secret
+        second_chance=retrying,
         ledger=Ledger(ledger or config.node.state_directory / "ledger.json"),
         options=config.ipvs,
         emit=emit,

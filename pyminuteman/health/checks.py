@@ -27,6 +27,7 @@ from pyminuteman.capabilities import drop_all_capabilities, in_own_thread
 from pyminuteman.errors import MinutemanError
 from pyminuteman.event_loop import check_trio
 from pyminuteman.health.hysteresis import InvalidCheckError
+from pyminuteman.health.results import Result
 from pyminuteman.strings import printable
 
 OUTPUT_MAX_BYTES: Final = 65536
@@ -45,9 +46,19 @@ _ENVIRONMENT: Final = {"PATH": "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bi
 class CheckFailed(MinutemanError):
     """A backend failed a check; the message gives the reason."""
 
+    result = Result.FAILED
+
 
 class ConnectionRefused(CheckFailed):
     """The host is reachable, but nothing listens on the port."""
+
+    result = Result.REFUSED
+
+
+class _Unreachable(CheckFailed):
+    """An ICMP error, or this host has no route."""
+
+    result = Result.REFUSED
 
 
 class Check(Protocol):
@@ -301,7 +312,7 @@ async def _connected(address: str, port: int) -> AsyncIterator[trio.socket.Socke
         except OSError as error:
             if error.errno in _LOCAL_ERRNOS:
                 raise
-            kind = ConnectionRefused if error.errno == ECONNREFUSED else CheckFailed
+            kind = ConnectionRefused if error.errno == ECONNREFUSED else _Unreachable
             raise kind(f"{format_endpoint(address, port)}: {os.strerror(error.errno or 0)}") from None
         refuse_itself(sock)
         yield sock

@@ -49,6 +49,8 @@ class CheckPolicy:
     starts_healthy: bool = True
     """The assumed state until checks decide. True: our own restart takes no backend out of service. False: a backend gets no
     connections until it has passed ``rise`` checks."""
+    trusts_first_failure: bool = False
+    """Whether a refusal or a wrong answer decides at once while nothing is decided. Silence always takes ``fall`` checks."""
 
     def __post_init__(self) -> None:
         for name in ("interval_seconds", "undecided_interval_seconds", "timeout_seconds"):
@@ -101,12 +103,13 @@ class Hysteresis:
         """Whether the state is decided, and the last result agrees with it."""
         return self.confirmed and self._last == self.healthy
 
-    def record(self, passed: bool, now: float) -> bool:
+    def record(self, passed: bool, now: float, *, is_silent: bool = False) -> bool:
         """Record a check that ended ``now``, and schedule the next. Return whether ``healthy`` changed."""
         self._streak = self._streak + 1 if passed == self._last else 1
         self._last = passed
         before = self.healthy
-        if self._streak >= (self.policy.rise if passed else self.policy.fall):
+        is_trusted = self.policy.trusts_first_failure and not (self.confirmed or is_silent)
+        if self._streak >= (self.policy.rise if passed else 1 if is_trusted else self.policy.fall):
             self.healthy, self.confirmed = passed, True
         self.postpone(now)
         return self.healthy != before

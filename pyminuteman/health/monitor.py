@@ -17,14 +17,14 @@ from typing import Any, Final, Generic, Self, TypeVar
 import trio
 
 from pyminuteman.event_loop import check_trio
-from pyminuteman.health.checks import Check, CheckFailed
+from pyminuteman.health.attempts import Attempt, attempt
+from pyminuteman.health.checks import Check
 from pyminuteman.health.hysteresis import CheckPolicy, Hysteresis, InvalidCheckError
+from pyminuteman.health.results import Result
 from pyminuteman.verdict import Verdict
 
 K = TypeVar("K", bound=Hashable)
 
-_STALL_FRACTION: Final = 0.5
-"""If a timeout fires late by more than this fraction of its length, this process is blamed, not the backend."""
 _CONCURRENCY_MAX: Final = 10_000
 _COUNTERS: Final = ("checks", "passed", "failed", "timed_out", "void", "became_healthy", "became_unhealthy", "coalesced")
 
@@ -51,6 +51,10 @@ class Health:
     checked_at: float | None = None
     """When the last check ended; None before the first."""
     took_seconds: float = 0.0
+    failure: Result | None = None
+    """How the last check that failed did so; None if none has."""
+    has_passed: bool = False
+    """Whether any check has passed."""
 
     @property
     def verdict(self) -> Verdict:
@@ -67,12 +71,15 @@ class _TargetState:
         self.health = before or Health(self.hysteresis.healthy, confirmed=False, since=now)
         self.hysteresis.healthy, self.hysteresis.confirmed = self.health.healthy, self.health.confirmed
 
-    def note(self, now: float, reason: str, took_seconds: float) -> bool:
+    def note(self, now: float, last: Attempt) -> bool:
         """Update ``health``; return whether the state changed or was confirmed."""
         before, state = self.health, self.hysteresis
-        changed = state.healthy != before.healthy
+        changed, passed = state.healthy != before.healthy, last.result is Result.PASSED
         since = now if changed else before.since
-        self.health = Health(state.healthy, state.confirmed, since, reason, now, took_seconds)
+        failure = before.failure if passed else last.result or before.failure
+        self.health = Health(
+            state.healthy, state.confirmed, since, last.reason, now, last.took_seconds, failure, passed or before.has_passed
+        )
         return changed or state.confirmed != before.confirmed
 
 
@@ -200,42 +207,23 @@ class Monitor(Generic[K]):
             while True:
                 await trio.sleep_until(watched.hysteresis.due)
                 async with self._lanes[watched.hung]:
-                    passed, reason, took = await self._run_check(watched.target)
-                watched.hung = passed is False and took >= watched.target.policy.timeout_seconds
-                self._record(key, watched, passed, reason, took)
+                    last = await attempt(watched.target.check, watched.target.policy.timeout_seconds)
+                watched.hung = last.result is Result.SILENT
+                self._record(key, watched, last)
 
-    async def _run_check(self, target: Target) -> tuple[bool | None, str, float]:
-        """Whether the check passed (None: it was void), why not, and how long it took."""
-        limit, began = target.policy.timeout_seconds, trio.current_time()
-        passed: bool | None = True
-        reason = ""
-        with trio.move_on_after(limit) as scope:
-            try:
-                await target.check.run()
-            except CheckFailed as error:
-                passed, reason = False, str(error)
-            except Exception as error:  # noqa: BLE001 - not the backend's fault; the next check may work
-                passed, reason = None, f"the check could not be made: {type(error).__name__}: {error}"
-        took = trio.current_time() - began
-        if scope.cancelled_caught:
-            if took > limit * (1 + _STALL_FRACTION):
-                return None, f"this process did not run for {took - limit:.1f} s", took
-            passed, reason = False, f"no answer within {limit:g} s"
-            self._counts["timed_out"] += 1
-        return passed, reason, took
-
-    def _record(self, key: K, watched: _TargetState, passed: bool | None, reason: str, took: float) -> None:
+    def _record(self, key: K, watched: _TargetState, last: Attempt) -> None:
         if self._watched.get(key) is not watched:
             return  # the target was removed just as its result arrived
-        now, state = trio.current_time(), watched.hysteresis
+        now, state, passed = trio.current_time(), watched.hysteresis, last.result is Result.PASSED
         counts = self._counts
         counts["checks"] += 1
-        counts["void" if passed is None else "passed" if passed else "failed"] += 1
-        if passed is None:
+        counts["void" if last.result is None else "passed" if passed else "failed"] += 1
+        counts["timed_out"] += watched.hung
+        if last.result is None:
             state.postpone(now)
-        elif state.record(passed, now):
+        elif state.record(passed, now, is_silent=watched.hung):
             counts["became_healthy" if passed else "became_unhealthy"] += 1
-        if watched.note(now, reason, took):
+        if watched.note(now, last):
             for reader in self._readers:
                 counts["coalesced"] += not reader.put(key, watched.health)
 

@@ -23,6 +23,7 @@ class SourceHealthConfig(CheckPolicy):
     check: str = setting("tcp", parsed(_check, "tcp, http:/PATH, exec:/PROGRAM, or empty"))
     """``tcp`` (accepts a connection), ``http:/PATH`` (answers 2xx), ``exec:/PROGRAM`` (exits with 0; its arguments are address and
     port), or empty: no check."""
+    trusts_first_failure: bool = True
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -34,6 +34,8 @@ from pyminuteman.host.network_settings import (
 )
 from pyminuteman.host.reach import check_api_port, check_contact, check_dns_port, check_gossip_port, is_own
 from pyminuteman.host.rights import check_rights
+from pyminuteman.host.second_chance.filter import check_second_chance, remove_leftovers
+from pyminuteman.host.second_chance.rules import STEP as SECOND_CHANCE
 from pyminuteman.host.setup import HostSettings, HostSetup
 from pyminuteman.lookup import addresses_of
 from pyminuteman.membership.errors import MembershipError
@@ -121,6 +123,8 @@ def _checks(options: HostCheckOptions) -> Iterable[tuple[str, Callable[[], Itera
     enters = options.namespaces is not None or netns is not None
     yield "rights", lambda: check_rights(iptables=uses_iptables, namespaces=enters, ports=ports)
     yield "host", lambda: _host(options)
+    if (engine := options.host.masquerade) != "none":
+        yield "host.second_chance", lambda: [check_second_chance(engine, netns)]
     yield "kernel.scheduler", lambda: check_schedulers(options.schedulers, netns)
     yield "network.conn_reuse_mode", lambda: filter(None, [check_connection_reuse(netns)])
     yield "network.counters", lambda: filter(None, [check_counters(netns)])
@@ -240,4 +244,4 @@ def undo(patient: HostCheckOptions) -> list[str]:
         HostSetupError: A step could not be undone; the others were.
     """
     with HostSetup(patient.host, netns=patient.netns, journal=patient.journal()) as setup:
-        return setup.undo()
+        return [*setup.undo(), *([SECOND_CHANCE] if remove_leftovers(patient.netns) else [])]

@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping
 from functools import reduce
 from operator import or_
 from pathlib import Path
-from typing import Any, Final, Protocol
+from typing import Any, Final, Literal, Protocol
 
 from pyminuteman.host import iptables_rules, nft_table
 from pyminuteman.host.errors import HostSetupError
@@ -19,8 +19,8 @@ from pyminuteman.host.options import EngineName as EngineName
 from pyminuteman.host.tools import Answer, find, run
 
 STEP: Final = "firewall"
-_VARIANTS: Final = ("", "-legacy", "-nft")
-_NFT_PLACE: Final = re.compile(r"internal:0:0(?:-0:)?")
+VARIANTS: Final = ("", "-legacy", "-nft")
+_NFT_PLACE: Final = re.compile(r"internal:0:0(?:-0:)?|/proc/self/fd/0:[-0-9:]+")
 _XTABLES_LOCK: Final = "/run/xtables.lock"
 
 
@@ -68,8 +68,7 @@ class NftEngine:
     def probe(self, parts: Parts) -> str:
         if find("nft") is None:
             return "there is no nft on this machine (apt-get install nftables)"
-        answer = self._submit(nft_table.probe(parts))
-        return "" if answer is None else answer
+        return self._submit(nft_table.probe(parts))
 
     def install(self, content: Listed, parts: Parts) -> None:
         self._apply(nft_table.install(content, parts))
@@ -103,18 +102,11 @@ class NftEngine:
             raise HostSetupError(STEP, f"nft's listing of our table is invalid: {error}") from error
 
     def _apply(self, commands: list[nft_table.Command]) -> None:
-        error = self._submit(commands)
-        if error is not None:
+        if error := self._submit(commands):
             raise _failed("nft refused our rules", error)
 
-    def _submit(self, commands: list[nft_table.Command]) -> str | None:
-        # nft opens /dev/stdin for "-", which is missing in some containers.
-        answer = run(["nft", "-j", "-f", "/proc/self/fd/0"], stdin=json.dumps({"nftables": commands}), netns=self._netns)
-        if answer.ok:
-            return None
-        # nft prints one error per command, with a JSON position that is useless to the user.
-        messages = [text.strip() for text in _NFT_PLACE.split(answer.error.replace("Error: ", ""))]
-        return "; ".join(dict.fromkeys(filter(None, messages))) or f"it exited with {answer.code}"
+    def _submit(self, commands: list[nft_table.Command]) -> str:
+        return run_nft(json.dumps({"nftables": commands}), self._netns, "-j")
 
 
 class IPTablesEngine:
@@ -132,7 +124,7 @@ class IPTablesEngine:
         if self._variant is not None:
             return ""
         reasons = []
-        for variant in _VARIANTS:
+        for variant in VARIANTS:
             reason = self._try(variant, 4, parts)
             if not reason:
                 self._variant = variant
@@ -195,8 +187,7 @@ class IPTablesEngine:
         return "" if answer.ok else answer.error or f"it exited with {answer.code}"
 
     def _run(self, variant: str, version: int, text: str) -> Answer:
-        name = f"ip{'6' if version == 6 else ''}tables{variant}-restore"  # noqa: PLR2004 - IPv6
-        return run([name, "--noflush", "-w", "5"], stdin=text, netns=self._netns, extra=_lock())
+        return run_iptables(variant, version, "restore", self._netns, text)
 
     def _restore(self, version: int, text: str) -> None:
         if text:
@@ -290,11 +281,28 @@ class VIPFirewall:
         return True
 
 
+def run_nft(text: str, netns: str | None, *options: str) -> str:
+    """Give input to ``nft``; return its error, or "" if it was accepted."""
+    # nft opens /dev/stdin for "-", which is missing in some containers.
+    answer = run(["nft", *options, "-f", "/proc/self/fd/0"], stdin=text, netns=netns)
+    if answer.ok:
+        return ""
+    # nft prints one error per command, with a position that is useless to the user.
+    messages = [part.strip() for part in _NFT_PLACE.split(answer.error.replace("Error: ", ""))]
+    return "; ".join(dict.fromkeys(filter(None, messages))) or f"it exited with {answer.code}"
+
+
+def run_iptables(variant: str, version: int, verb: Literal["save", "restore"], netns: str | None, text: str = "") -> Answer:
+    """Run one of :data:`VARIANTS` of iptables-save, or of iptables-restore with input that changes only what it names."""
+    name = f"ip{'6' if version == 6 else ''}tables{variant}-{verb}"  # noqa: PLR2004 - IPv6
+    return run([name, *(("--noflush", "-w", "5") if verb == "restore" else ())], stdin=text, netns=netns, extra=_lock())
+
+
 def takes_raw_sockets(name: EngineName) -> bool:
     """Whether the engine is ``iptables-legacy``, which needs CAP_NET_RAW. Assumes that ``auto`` picks an installed ``nft``."""
     if name == "nft" or (name == "auto" and find("nft") is not None):
         return False
-    paths = (find(f"iptables{variant}-restore") for variant in _VARIANTS)
+    paths = (find(f"iptables{variant}-restore") for variant in VARIANTS)
     first = next((path for path in paths if path is not None), None)
     return first is not None and "nft" not in Path(first).resolve().name  # xtables-nft-multi; before 1.8 there was only legacy
 

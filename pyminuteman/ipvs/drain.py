@@ -35,6 +35,8 @@ class DrainPolicy:
     stay until the kernel's UDP timeout (300 s) passes without a datagram, or until the drain timeout."""
     timeout_of: Callable[[ServiceKey], float] | None = None
     """Returns the timeout of each service; 0 removes at once. None: ``timeout_seconds`` for all."""
+    skips: Callable[[ServiceKey, Destination], bool] | None = None
+    """Returns whether a destination is removed at once, such as one on a dead host, whose clients would only hang."""
 
     def __post_init__(self) -> None:
         if not self.timeout_seconds > 0:
@@ -106,6 +108,7 @@ class Drain:
         self, current: Snapshot, wanted: Mapping[bytes, Entry]
     ) -> Iterator[tuple[tuple[bytes, bytes], ServiceKey, float, bytes]]:
         """Yield (packed keys, service key, timeout, record) for each removed destination that may drain."""
+        skips = self.policy.skips
         for packed, (service, rows) in sorted(current.entries.items()):
             want = wanted.get(packed, (service, b""))
             key = ServiceKey.from_packed(packed)
@@ -113,5 +116,5 @@ class Drain:
             if timeout and can_hold_weight_0(want):
                 staying = set(destination_keys(want[1]))
                 for row in destination_rows(rows):
-                    if row[_KEY] not in staying:
+                    if row[_KEY] not in staying and not (skips and skips(key, Destination.from_packed(row))):
                         yield (packed, row[_KEY]), key, timeout, row

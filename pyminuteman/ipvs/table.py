@@ -8,6 +8,7 @@ import time
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from errno import ECANCELED
+from random import Random
 from types import TracebackType
 from typing import Final, Self
 
@@ -46,6 +47,7 @@ from pyminuteman.ipvs.scope import Scope
 from pyminuteman.ipvs.service import Service, ServiceKey, key_of
 from pyminuteman.ipvs.settling import is_race, settle
 from pyminuteman.ipvs.snapshot import Desired, Features, Snapshot, pack_table
+from pyminuteman.ipvs.spread import spread
 from pyminuteman.ipvs.statistics import ServiceStatistics
 from pyminuteman.ipvs.weight_zero import in_safe_order
 
@@ -86,6 +88,8 @@ class IPVSTable:
         drain: How removed destinations finish their connections; None removes them at once.
         backend: A replacement for the kernel, such as a test double.
         clock: For drain deadlines and elapsed times.
+        shuffle: Chooses the order in which new destinations are added, so that hosts with one table do not all send their
+            first connection to the same one. None adds them sorted, as hashing schedulers always do.
 
     Raises:
         IPVSUnavailableError: IPVS is not available; the message says what to do.
@@ -100,6 +104,7 @@ class IPVSTable:
         drain: DrainPolicy | None = None,
         backend: TableBackend | None = None,
         clock: Callable[[], float] = time.monotonic,  # noqa: TID251 - this is the driver
+        shuffle: Random | None = None,
     ) -> None:
         check_kind("scope", scope, Scope, 'a Scope, such as Scope.networks("11.0.0.0/8") or Scope.everything()')
         check_kind("drain", drain, DrainPolicy | None, "a DrainPolicy, such as DrainPolicy(timeout_seconds=60)")
@@ -107,6 +112,7 @@ class IPVSTable:
         self._backend: TableBackend = backend if backend is not None else NetlinkBackend(netns=netns)
         self._drain: Final = Drain(drain) if drain else None
         self._clock: Final = clock
+        self._shuffle: Final = shuffle
         self._lock: Final = threading.Lock()
         self._open: Final = OpenConnections(self._backend, clock, self._lock.locked)
         self._mirror: Snapshot | None = None
@@ -439,7 +445,7 @@ class IPVSTable:
         plan = in_safe_order(backend.diff(before, after), before, after)
         if Features.ALL & ~current.features:
             check_features(plan, current.features)
-        return Step(plan, before, after, waiting)
+        return Step(plan if self._shuffle is None else spread(plan, self._shuffle), before, after, waiting)
 
     def _apply(
         self,

@@ -52,7 +52,7 @@ KEYS: Final[Mapping[str, frozenset[str]]] = {
     "vip": frozenset(
         {
             *("listen", "name", "framework", "protocol", "port"),
-            *("scheduler", "flags", "persistence", "forward", "drain", "backend"),
+            *("scheduler", "flags", "persistence", "forward", "drain", "second_chance", "backend"),
         }
     ),
     "backend": frozenset({"address", "port", "weight", "agent", "local"}),
@@ -285,7 +285,7 @@ def _settings(row: Mapping[str, Any], key: VIPKey, place: Place) -> VIPSettings:
     is_ipv6 = ":" in key.host if isinstance(key.host, str) else persistence is not None and _is_for_ipv6(persistence.netmask)
     if refusal := _service_refusal(key.protocol, is_ipv6, scheduler, flags, persistence):
         raise Invalid(place, refusal)
-    return VIPSettings(scheduler, flags, persistence, forward, drain)
+    return VIPSettings(scheduler, flags, persistence, forward, drain, get(row, "second_chance", place, bool, default=True))
 
 
 # Validate by constructing the IPVS objects. Cached, because that is slow and most are alike.
@@ -361,6 +361,8 @@ def plain_vip(vip: VIP) -> dict[str, Any]:
     plain["forward"] = settings.forward.name.lower()
     if settings.drain_seconds:
         plain["drain"] = settings.drain_seconds
+    if not settings.second_chance:
+        plain["second_chance"] = False
     plain["backend"] = [_plain_backend(backend) for backend in vip.backends]
     return plain
 

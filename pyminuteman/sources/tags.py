@@ -17,7 +17,7 @@ from pyminuteman.vips.model import VIPKey
 TAG_PREFIX: Final = "minuteman."
 FRAMEWORK: Final = "consul"
 """The framework of named VIPs that come from tags."""
-SETTINGS: Final = ("scheduler", "flags", "persistence", "forward", "drain")
+SETTINGS: Final = ("scheduler", "flags", "persistence", "forward", "drain", "second_chance")
 _ADDRESS_SIGNS: Final = frozenset("0123456789.:[]")
 
 

@@ -25,6 +25,8 @@ class Claim:
     """Its precedence among claims on this VIP: see :func:`order_of_new_claim`. Replicated, and kept while the claim exists."""
     vouched: frozenset[str] = frozenset()
     """Addresses of tasks and agents that come from the source's own records, not from a label that anybody may write."""
+    is_orphan: bool = False
+    """Whether its node has died, and it is kept only because its backends answer."""
 
     @property
     def claimant(self) -> tuple[str, str]:

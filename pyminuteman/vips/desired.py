@@ -8,13 +8,24 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable, ItemsView, Iterable, Iterator, KeysView, Mapping, Sequence, ValuesView
+from collections.abc import (
+    Callable,
+    Collection,
+    Hashable,
+    ItemsView,
+    Iterable,
+    Iterator,
+    KeysView,
+    Mapping,
+    Sequence,
+    ValuesView,
+)
 from dataclasses import dataclass, field
 from itertools import chain
 from operator import is_
 from typing import TypeVar
 
-from pyminuteman.ipvs.destination import Destination
+from pyminuteman.ipvs.destination import Destination, ForwardingMethod
 from pyminuteman.ipvs.service import Protocol, Service, ServiceKey
 from pyminuteman.pieces import Pieces, at_once
 from pyminuteman.vips.address_book import AddressBook
@@ -86,6 +97,10 @@ class DesiredState:
     unknown: frozenset[ServiceKey | None] = frozenset()
     """Services that an unreadable or invalid source may want. Unless desired otherwise, they stay unchanged in the kernel.
     None in the set stands for every service."""
+    dead: frozenset[BackendKey] = frozenset()
+    """Backends on dead hosts, claimed or not. They are removed without a drain, so that their clients get an error."""
+    dismissed: frozenset[BackendKey] = frozenset()
+    """Backends whose claims have recently been dropped on purpose. Removing them is not held back."""
 
     def may_want(self, key: ServiceKey) -> bool:
         """Whether a service that is not desired may still be wanted, and so must stay."""
@@ -112,7 +127,7 @@ class DesiredTable:
     """
 
     def __init__(self, *, own_addresses: Iterable[str] = (), book: AddressBook | None = None) -> None:
-        self._own = frozenset(own_addresses)
+        self.own_addresses = frozenset(own_addresses)
         self._book = AddressBook() if book is None else book
         self._adjustments = Adjustments()
         self._vips: dict[VIPKey, VIP] = {}
@@ -122,6 +137,8 @@ class DesiredTable:
         self._by_name: dict[VIPName, set[VIPKey]] = {}
         self._reach: dict[str, Reach] = {}
         self._dns_names: dict[VIPName, str] = {}
+        self.routed: set[VIPKey] = set()
+        """The VIPs that forward by route or tunnel."""
         self._dirty: set[VIPKey] = set()
         self._gone: set[VIPKey] = set()
         # Replaced, never mutated: states share them, and compare them by identity.
@@ -130,6 +147,7 @@ class DesiredTable:
         self._names = SortedMap[str, NameRecord](str)
         self._unaddressed = SortedMap[VIPName, str](_order_of_name)
         self._unknown: frozenset[ServiceKey | None] = frozenset()
+        self._removed: tuple[frozenset[BackendKey], frozenset[BackendKey]] = frozenset(), frozenset()
         self._state = DesiredState(_Services(self._resolutions), self._resolutions, self._names, (), self._unaddressed)
         self._composed_conflicts = self._conflicts
         self.resolved = 0
@@ -162,6 +180,7 @@ class DesiredTable:
         else:
             self._relink(before, vip)
         self._vips[key] = vip
+        (self.routed.discard if vip.settings.forward is ForwardingMethod.MASQUERADE else self.routed.add)(key)
         self._dirty.add(key)
 
     def replace(self, claims: Iterable[Claim]) -> None:
@@ -177,6 +196,7 @@ class DesiredTable:
     def adjust(self, adjustments: Adjustments) -> None:
         before, self._adjustments = self._adjustments, adjustments
         targets: set[Target] = set(before.unhealthy ^ adjustments.unhealthy) | (before.drained ^ adjustments.drained)
+        targets |= (before.ejected ^ adjustments.ejected) | (before.waiting ^ adjustments.waiting)
         targets |= {target for target, _ in before.weights.items() ^ adjustments.weights.items()}
         targets |= {(None, backend) for backend, _ in before.silent.items() ^ adjustments.silent.items()}
         for vip, backend in targets:
@@ -187,6 +207,23 @@ class DesiredTable:
     def set_unknown(self, keys: Iterable[VIPKey | None]) -> None:
         """Set :attr:`DesiredState.unknown`. A named VIP may be at any address."""
         self._unknown = frozenset(_service_key(key) for key in keys)
+
+    def set_removed(self, *, dead: frozenset[BackendKey], dismissed: frozenset[BackendKey]) -> None:
+        """Set :attr:`DesiredState.dead` and :attr:`DesiredState.dismissed`."""
+        self._removed = dead, dismissed
+
+    @property
+    def vips(self) -> Mapping[VIPKey, VIP]:
+        return self._vips
+
+    def service_keys(self, key: VIPKey) -> list[ServiceKey]:
+        """The services that a VIP has, or would have with backends of each family."""
+        host = key.host
+        addresses = [host] if isinstance(host, str) else [self._book.address(host, family) for family in self._book.families]
+        return [ServiceKey(key.protocol, address, key.port) for address in addresses if address is not None]
+
+    def vips_with(self, backend: BackendKey) -> Collection[VIPKey]:
+        return self._by_backend.get(backend, ())
 
     def placed(self, backend: BackendKey) -> dict[VIPKey, str]:
         """The VIPs that have this backend, each with the backend's host (empty if unspecified)."""
@@ -225,7 +262,7 @@ class DesiredTable:
             reach: Returns the reachability of a canonical host address. Called once per other host with backends. Return UP
                 until the membership knows anyone, or a starting node has only its own backends.
         """
-        reaches = {agent: Reach.UP if agent in self._own else reach(agent) for agent in self._by_agent}
+        reaches = {agent: Reach.UP if agent in self.own_addresses else reach(agent) for agent in self._by_agent}
         for agent, current in reaches.items():
             if self._reach.get(agent) is not current:
                 self._dirty |= self._by_agent[agent]
@@ -233,7 +270,7 @@ class DesiredTable:
         names = self._book.take_changed()
         for name in names:
             self._dirty |= self._by_name.get(name, set())
-        conditions = Conditions(reaches.__getitem__, self._own, self._adjustments)
+        conditions = Conditions(reaches.__getitem__, self.own_addresses, self._adjustments)
         changes: dict[VIPKey, Resolution | None] = dict.fromkeys(self._gone)
         for key in self._dirty:
             before, resolution = self._resolutions.get(key), resolve(self._vips[key], self._book, conditions)
@@ -262,9 +299,9 @@ class DesiredTable:
             conflicts = tuple(chain.from_iterable(self._conflicts.values()))
         parts = services, self._resolutions, self._names, conflicts, self._unaddressed
         known = before.services, before.resolutions, before.names, before.conflicts, before.unaddressed
-        if all(map(is_, parts, known)) and self._unknown == before.unknown:
+        if all(map(is_, parts, known)) and self._unknown == before.unknown and self._removed == (before.dead, before.dismissed):
             return before
-        return DesiredState(*parts, self._unknown)
+        return DesiredState(*parts, self._unknown, *self._removed)
 
     def _update_names(self, names: Iterable[VIPName]) -> None:
         """Update the DNS records, removals first, since a DNS name may pass from one VIP name to another."""
@@ -307,6 +344,7 @@ class DesiredTable:
     def _leave(self, key: VIPKey) -> None:
         self._unlink(key, self._vips.pop(key).backends)
         del self._claims[key]
+        self.routed.discard(key)
         self._note_conflicts(key, ())
         if key in self._resolutions:
             self._gone.add(key)

@@ -208,6 +208,10 @@ class VIPSettings:
     """How long a removed backend stays with weight 0, keeping its connections. 0 means not set: the daemon uses
     ``ipvs.drain_seconds``, and ``vips apply`` removes it at once.
     """
+    second_chance: bool = True
+    """Whether a TCP connection that a backend refuses or does not answer goes to another one. For a routed or tunnelled VIP,
+    whose replies this host cannot see: whether every host probes the backends regularly.
+    """
 
     def __post_init__(self) -> None:
         seconds = self.drain_seconds
@@ -215,6 +219,8 @@ class VIPSettings:
             raise InvalidVIPError(f"{seconds!r} is not a time to drain (0 to {_DRAIN_MAX_SECONDS} seconds)")
         if self.forward not in ForwardingMethod._value2member_map_:
             raise InvalidVIPError(f"{self.forward!r} is not a way to forward packets")
+        if type(self.second_chance) is not bool:
+            raise InvalidVIPError(f"second_chance {self.second_chance!r} is not True or False")
 
     def service(self, key: ServiceKey) -> Service:
         """The IPVS service with this key and these settings.

@@ -1,9 +1,11 @@
 """Resolves one VIP: which of its backends take connections, and why the others do not. Pure.
 
 1. Every backend becomes a destination with its intended weight, or has an :class:`Exclusion` with the reason.
-2. A service *fails open*: if no backend is reachable, the likeliest ones are kept, and if none is healthy, all are. Weight 0
-   from a source or operator stays 0.
-3. The same VIP under the same conditions gives the same destinations, in the same order.
+2. A service *fails open*: if no backend is known to work, it keeps using those most likely to. Weight 0 from a source or an
+   operator stays 0.
+3. Weight 0 would not move a flow of UDP or SCTP, so a backend of theirs that is out is removed. The exception is a suspected
+   host, which may be back in a moment.
+4. The same VIP under the same conditions gives the same destinations, in the same order.
 """
 
 from __future__ import annotations
@@ -17,7 +19,7 @@ from typing import Final, NamedTuple
 from pyminuteman.addresses import IPV4, IPV6
 from pyminuteman.ipvs.destination import Destination, ForwardingMethod
 from pyminuteman.ipvs.errors import InvalidDestinationError, InvalidServiceError
-from pyminuteman.ipvs.service import Service, ServiceKey
+from pyminuteman.ipvs.service import Protocol, Service, ServiceKey
 from pyminuteman.vips.address_book import AddressBook
 from pyminuteman.vips.model import VIP, WEIGHT_MAX, Backend, BackendKey, InvalidVIPError, VIPKey
 
@@ -45,6 +47,8 @@ class Reason(StrEnum):
     OPERATOR = "an operator gives it weight 0"
     DRAINED = "an operator drains it"
     UNHEALTHY = "it fails its health check"
+    EJECTED = "connections from this host to it fail"
+    WAITING = "it has been out, and must answer this host's probes before it returns"
     SUSPECT = "its host has fallen silent"
     DOWN = "its host is out of reach"
     OTHER_FAMILY = "it is not of the VIP's address family"
@@ -80,7 +84,7 @@ class FailedOpen:
 
     Attributes:
         reason: DOWN or SUSPECT: no host is reachable, and those in this state are kept. UNHEALTHY: no reachable backend is
-            healthy.
+            healthy. EJECTED: connections to all reachable backends fail.
     """
 
     vip: VIPKey
@@ -108,7 +112,11 @@ class Adjustments:
     weights: Mapping[Target, int] = field(default_factory=dict)
     """Operator weights, 0 to 65535. A weight for one VIP takes precedence over one for all VIPs."""
     silent: Mapping[BackendKey, Reach] = field(default_factory=dict)
-    """The reachability of backends on unheard hosts that failed their probes or were out at startup."""
+    """The reachability of single backends, where it is worse than that of their hosts."""
+    ejected: frozenset[Target] = frozenset()
+    """Backends that this host cannot connect to."""
+    waiting: frozenset[Target] = frozenset()
+    """Backends that have been out, and have not answered for long enough since."""
 
     def __post_init__(self) -> None:
         for (vip, backend), weight in self.weights.items():
@@ -117,7 +125,9 @@ class Adjustments:
 
     @property
     def is_empty(self) -> bool:
-        return not (self.unhealthy or self.drained or self.drained_agents or self.weights or self.silent)
+        return not (
+            self.unhealthy or self.drained or self.drained_agents or self.weights or self.silent or self.ejected or self.waiting
+        )
 
     def weigh(self, vip: VIPKey, backend: Backend) -> tuple[int, Reason]:
         """The weight of a backend that is reachable and healthy; and, if that is 0, why."""
@@ -130,6 +140,24 @@ class Adjustments:
     def fails(self, vip: VIPKey, backend: Backend) -> bool:
         """Whether it fails its health check."""
         return (vip, backend.key) in self.unhealthy or (None, backend.key) in self.unhealthy
+
+
+class _Trouble(IntEnum):
+    """What is wrong with a backend, from least to worst. One that answers wrongly may still serve some requests."""
+
+    NONE = 0
+    WAITING = 1
+    UNHEALTHY = 2
+    EJECTED = 3
+
+
+def _trouble(adjustments: Adjustments, vip: VIPKey, backend: Backend, *, fails: bool) -> _Trouble:
+    targets = (vip, backend.key), (None, backend.key)
+    if adjustments.ejected and not adjustments.ejected.isdisjoint(targets):
+        return _Trouble.EJECTED
+    if fails:
+        return _Trouble.UNHEALTHY
+    return _Trouble.WAITING if adjustments.waiting and not adjustments.waiting.isdisjoint(targets) else _Trouble.NONE
 
 
 def _why_zero(backend: Backend) -> Reason:
@@ -172,6 +200,7 @@ class _Candidate(NamedTuple):
     destination: Destination
     reach: Reach
     fails: bool = False
+    trouble: _Trouble = _Trouble.NONE
     zero_reason: Reason | None = None
     """The reason if its weight is 0; None without adjustments."""
 
@@ -217,21 +246,25 @@ def _destinations(
     best = max({candidate.reach for candidate in eligible}, default=Reach.UP)
     failed = [] if best is Reach.UP else [Reason.SUSPECT if best is Reach.SUSPECT else Reason.DOWN]
     standing = [candidate for candidate in eligible if candidate.reach is best]
-    any_healthy = not all(candidate.fails for candidate in standing)
-    if standing and not any_healthy:
-        failed.append(Reason.UNHEALTHY)
-    if len(standing) == len(candidates) and not any(candidate.fails for candidate in standing):
+    least = min({candidate.trouble for candidate in standing}, default=_Trouble.NONE)
+    if least >= _Trouble.UNHEALTHY:
+        are_unhealthy = all(candidate.fails for candidate in standing if candidate.trouble is least)
+        failed.append(Reason.UNHEALTHY if are_unhealthy else Reason.EJECTED)
+    if len(standing) == len(candidates) and all(candidate.trouble is least for candidate in standing):
         return tuple([candidate.destination for candidate in candidates]), failed
     destinations: list[Destination] = []
-    for backend, destination, reach, fails, zero_reason in candidates:
-        held, detail, reason = True, "", zero_reason
+    protocol = vip.key.protocol
+    for backend, destination, reach, fails, trouble, zero_reason in candidates:
+        held, detail = protocol is Protocol.TCP, ""
         if reach < best:
-            held, detail = reach is Reach.SUSPECT, backend.agent
-            reason = Reason.SUSPECT if held else Reason.DOWN
+            # Moving a UDP flow loses little, so that happens as soon as this host has seen the silence for itself.
+            keeps_flows = destination.weight > 0 and (protocol is Protocol.SCTP or not trouble)
+            held, detail = reach is Reach.SUSPECT and (held or keeps_flows), backend.agent
+            reason = Reason.SUSPECT if reach is Reach.SUSPECT else Reason.DOWN
         elif not destination.weight:
             reason = zero_reason or _why_zero(backend)
-        elif fails and any_healthy:
-            reason = Reason.UNHEALTHY
+        elif trouble > least:
+            reason = Reason.UNHEALTHY if fails else Reason.EJECTED if trouble is _Trouble.EJECTED else Reason.WAITING
         else:
             destinations.append(destination)
             continue
@@ -252,11 +285,12 @@ def _candidates(vip: VIP, backends: Sequence[Backend], conditions: Conditions, e
     # Two backends of a VIP can collide only through their host-local endpoints.
     may_collide = any(backend.local is not None and backend.agent in own for backend in backends)
     for backend in backends:
-        place = _place(vip, backend, own) if may_collide else backend.key
-        weight, reach, fails, zero_reason = backend.weight, reaches[backend.agent], False, None
+        place = place_of_backend(vip, backend, own) if may_collide else backend.key
+        weight, reach, fails, trouble, zero_reason = backend.weight, reaches[backend.agent], False, _Trouble.NONE, None
         if are_adjusted:
             weight, zero_reason = adjustments.weigh(vip.key, backend)
             fails = adjustments.fails(vip.key, backend)
+            trouble = _trouble(adjustments, vip.key, backend, fails=fails)
             reach = min(reach, adjustments.silent.get(backend.key, reach))
         try:
             destination = _row(place.address, place.port, weight, forward)
@@ -266,7 +300,7 @@ def _candidates(vip: VIP, backends: Sequence[Backend], conditions: Conditions, e
         if may_collide and (first := places.setdefault((place.address, place.port), backend.key)) != backend.key:
             exclusions.append(Exclusion(vip.key, backend.key, held=False, reason=Reason.DUPLICATE, detail=str(first)))
             continue
-        candidates.append(_Candidate(backend, destination, reach, fails, zero_reason))
+        candidates.append(_Candidate(backend, destination, reach, fails, trouble, zero_reason))
     return candidates
 
 
@@ -276,7 +310,7 @@ def _row(address: str, port: int, weight: int, forward: ForwardingMethod) -> Des
     return Destination(address, port, weight, forward)
 
 
-def _place(vip: VIP, backend: Backend, own_addresses: frozenset[str]) -> BackendKey:
+def place_of_backend(vip: VIP, backend: Backend, own_addresses: frozenset[str]) -> BackendKey:
     """The endpoint at which this host reaches a backend. Only masquerading can change the port."""
     local = backend.local
     if (

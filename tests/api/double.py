@@ -126,6 +126,7 @@ def observation(**changes: Any) -> Observation:
         },
         store_metrics={"store_entries": 3},
         health_metrics={"targets": 5, "healthy": 4},
+        second_chance_metrics={"ejections_total": 2, "passed_total": 0, "retried_total": 3},
         event_counts={"member_up": 2},
     )
     return replace(made, **changes)
@@ -222,6 +223,9 @@ class Double:
         if self.broken_configuration:
             raise ConfigurationError("config.toml", "line 3 (log.level)", self.broken_configuration)
         return Reloaded(('log.level: "info" -> "debug"',), ('node.name: "" -> "x"',), ("source: there is none",))
+
+    async def forget(self, node: NodeId, *, by: str) -> None:
+        self.done.append(("forget", node, by))
 
     async def confirm(self, namespace: str, identity: str) -> None:
         assert len(identity) == 16

@@ -18,7 +18,7 @@ import trio
 from pyminuteman.api.metrics import exposition
 from pyminuteman.api.openapi import document
 from pyminuteman.api.options import METRICS_LABELS
-from pyminuteman.api.part_metrics import API, HEALTH, MEMBERSHIP, STORE
+from pyminuteman.api.part_metrics import API, HEALTH, MEMBERSHIP, SECOND_CHANCE, STORE
 from pyminuteman.api.process import process_exposition
 from pyminuteman.controller.kernel.status import KernelStatus
 from pyminuteman.controller.status import EntryFault, Faults, Observation, Override
@@ -50,6 +50,7 @@ ROUTES: Final[dict[str, object]] = {
     "POST /v1/undrain": _BACKEND,
     "POST /v1/weight": {**_BACKEND, "weight": 3},
     "GET /v1/drains": None,  # after what was drained above
+    "POST /v1/forget": {"node": "two"},
     "POST /v1/confirm": {"id": "0" * 16},
     "POST /v1/reload": None,
     "PUT /v1/sources/pushed": {"vip": []},
@@ -117,6 +118,7 @@ def metrics_text() -> str:
         ],
         "store_metrics": [*STORE.texts],
         "health_metrics": [*HEALTH.texts, "targets", "healthy"],
+        "second_chance_metrics": [*SECOND_CHANCE.texts],
         "api_metrics": [*API.texts, "answers_200_total"],
     }
     counted["membership_metrics"] += [

@@ -25,7 +25,7 @@ from pyminuteman.api import metrics
 from pyminuteman.api.exposition import escaped, family, histogram, labelled
 from pyminuteman.api.metrics import ANSWERS, METRICS, SOURCE_GAUGES
 from pyminuteman.api.options import METRICS_LABELS
-from pyminuteman.api.part_metrics import API, DNS, HEALTH, MEMBERSHIP, STORE
+from pyminuteman.api.part_metrics import API, DNS, HEALTH, MEMBERSHIP, SECOND_CHANCE, STORE
 from pyminuteman.api.process import PROCESS, process_exposition
 from pyminuteman.api.traffic_metrics import BACKENDS, LATENCY, OUTCOMES, SERVICES
 from pyminuteman.controller.histogram import Histogram
@@ -72,7 +72,7 @@ ROWS = {one.name: one for one in (*METRICS, ANSWERS, *SERVICES, *BACKENDS, *OUTC
 def all_names() -> dict[str, str]:
     """Every metric with its meaning."""
     found = {name: row.text for name, row in ROWS.items()}
-    for part in (MEMBERSHIP, STORE, HEALTH, DNS, API):
+    for part in (MEMBERSHIP, STORE, HEALTH, SECOND_CHANCE, DNS, API):
         found.update((part.name(key), text) for key, text in part.texts.items())
     return found
 

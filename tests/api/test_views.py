@@ -292,6 +292,8 @@ def test_backends_say_why_they_are_out() -> None:
         "outcomes": {"opened": 9, "failed": 1, "reset": 0, "latency_ms": 1.234},
         "since": "2026-11-28T04:17:00.123Z",
         "last_check": None,
+        "ejections": 0,
+        "retried": 0,
     }
     assert (web["state"], named["state"]) == ("degraded", "in")
     assert (two["since"], named["backends"][0]["since"]) == ("2026-11-28T04:17:57.123Z", None)

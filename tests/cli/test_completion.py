@@ -52,7 +52,7 @@ def complete(running: Running, monkeypatch: pytest.MonkeyPatch, capsys: pytest.C
         ("backends 11.0", ["11.0.0.1:80"]),
         ("drain ", ["backend", "list", "node"]),
         ("mem", ["members"]),
-        ("members ", ["list", "run"]),
+        ("members ", ["list", "forget", "run"]),
     ],
 )
 def test_names_are_completed(complete: Any, line: str, found: list[str]) -> None:

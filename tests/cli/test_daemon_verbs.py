@@ -439,3 +439,10 @@ def test_rare_states_are_formatted() -> None:
         "  (no backends)",
         "conflict: two say so",
     ]
+
+
+def test_a_member_is_forgotten(verb: Any, running: Running) -> None:
+    assert "only it claims?\n  tcp://foo@marathon:443\n" in verb("members", "forget", str(OTHER), expect=2).stderr
+    assert verb("members", "forget", "two", "--yes").stderr == "two is forgotten\n"
+    assert running.double.done == [("forget", OTHER, "root")]
+    assert 'there is no node "nine"' in verb("members", "forget", "nine", expect=1).stderr

@@ -301,3 +301,17 @@ def test_extra_claim_fields_are_ignored_and_counted() -> None:
     fields[3].append("sticky")  # a setting alone
     told(table, ONE, {head: msgpack.packb(fields)})
     assert (table.all(), table.newer) == (before, {(ONE, head)})
+
+
+def test_a_vip_without_a_second_chance_differs_only_in_an_entry_that_earlier_releases_ignore() -> None:
+    owner, key = NodeId(b"1" * 16), VIPKey.tcp("11.0.0.1", 80)
+    vips = [VIP(key, (Backend("10.0.0.1", 80),), VIPSettings("rr", second_chance=wanted)) for wanted in (True, False)]
+    plain, marked = (encode([Claim(vip)]) for vip in vips)
+    (extra,) = marked.keys() - plain.keys()
+    assert plain.items() < marked.items()
+    table = ClaimTable()
+    for name, value in marked.items():
+        table.update(owner, name, value)
+    assert [claim.vip for claim in table.all()] == vips[1:]
+    table.update(owner, extra, None)
+    assert [claim.vip for claim in table.all()] == vips[:1]

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from pyminuteman.addresses import NodeId
-from pyminuteman.controller.backends.health_reports import HealthReports
+from pyminuteman.controller.backends.reports import HealthReports
 from pyminuteman.controller.claims.entries import FAULTS_KEPT, ClaimTable
 from pyminuteman.controller.claims.faults import gather
 from pyminuteman.controller.overrides import read_overrides

@@ -8,16 +8,15 @@ from dataclasses import replace
 import pytest
 
 from pyminuteman.addresses import NodeId
-from pyminuteman.controller.backends import health_reports as health_words
-from pyminuteman.controller.backends.claimant_checks import BAD, GOOD
-from pyminuteman.controller.backends.probes import KernelTable, Probes, policy
+from pyminuteman.controller.backends import reports as health_words
+from pyminuteman.controller.backends.probes import Probes
+from pyminuteman.controller.backends.states import BackendStates
 from pyminuteman.controller.claims.entries import ClaimTable, encode
 from pyminuteman.controller.claims.own import SourceSnapshot
-from pyminuteman.controller.controller import RESTARTING, Controller
+from pyminuteman.controller.controller import RESTARTING, Controller, KernelTable
 from pyminuteman.controller.desired_state import DesiredStateBuilder
 from pyminuteman.controller.overrides import Overrides
 from pyminuteman.controller.status import Override, OverrideTarget
-from pyminuteman.health.monitor import Health
 from pyminuteman.ipvs import ServiceKey, ServiceStatistics
 from pyminuteman.ipvs.statistics import Connections, Counters, DestinationStatistics, Rates
 from pyminuteman.kv.entries import Log
@@ -33,6 +32,7 @@ from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.desired import DesiredState, DesiredTable
 from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey, VIPName
 from pyminuteman.vips.policy import Networks, Policy, Rule
+from tests.controller.backends import SILENT, Network
 from tests.controller.test_reachability import members, record
 
 ME, OTHER = NodeId(b"\1" * 16), NodeId(b"\2" * 16)
@@ -65,30 +65,44 @@ class Node:
         self.replica.start(0.0, own or {})
         self.replica.wake(1.0)
         self.builder = builder()
-        self.controller = Controller(ReplicaReader(self.replica), self.builder, frozenset({HERE}), Probes(policy()))
-        self.answers: dict[BackendKey, Health] = {}
         self.members = members()
+        self.controller = self.controller_of(self.builder)
+        self.network = Network(self.controller.states.probes)
+
+    def controller_of(self, view: DesiredStateBuilder) -> Controller:
+        states = BackendStates(view.table, Probes(seeded("probes", 1)))
+        return Controller(ReplicaReader(self.replica), view, states, lambda: self.members)
 
     def begin(self, kernel: KernelTable | None = None) -> None:
+        self.update()
+        at_once(self.controller.begin(kernel or {}, self.network.now))
+
+    def update(self) -> None:
         at_once(self.controller.update(EVERYTHING))
-        at_once(self.controller.begin(kernel or {}, self.members))
 
     def say(self, *sources: SourceSnapshot) -> None:
         """As the node does: write down what follows from the sources."""
-        own_claims = at_once(self.controller.own_claims(sources, self.members))
+        own_claims = at_once(self.controller.own_claims(sources))
         self.controller.set_local(own_claims.local.entries, own_claims.published.entries)
         gone = dict.fromkeys(
             key for key in self.replica.own() if key.startswith("vip/") and key not in own_claims.published.entries
         )
         self.replica.change_own({**own_claims.published.entries, **gone})
-        at_once(self.controller.update(EVERYTHING))
+        self.update()
 
-    def look(self, *sources: SourceSnapshot, now: float = 1.0) -> DesiredState:
-        return at_once(self.controller.look(self.members, [HERE], sources, self.answers.get, now))
+    def look(self, *sources: SourceSnapshot) -> DesiredState:
+        return at_once(self.controller.look(sources, {}, self.network.now))
 
-    def weights(self, *sources: SourceSnapshot, now: float = 1.0) -> dict[str, int]:
-        state = self.look(*sources, now=now)
+    def weights(self, *sources: SourceSnapshot, after: float = 0.0) -> dict[str, int]:
+        """The weights after some seconds of probing."""
+        state, until = self.look(*sources), self.network.now + after
+        while self.network.now < until:
+            if self.network.step(min(until, self.controller.again_at)) or self.network.now >= self.controller.again_at:
+                state = self.look(*sources)
         return {row.address: row.weight for rows in state.services.values() for row in rows}
+
+    def probed(self) -> set[str]:
+        return set(self.controller.states.probes.hosts)
 
 
 def claimed(*backends: Backend, source: str = "file", key: VIPKey = WEB) -> dict[str, bytes]:
@@ -132,21 +146,6 @@ def test_while_the_store_was_never_read_the_kernel_stays_as_it_is_and_only_gains
     assert {service.key.address for service in node.look(said).services} == {"11.0.0.1", "11.0.0.2"}
 
 
-def test_backends_of_an_unheard_host_are_probed() -> None:
-    node = Node(others=claimed(on(HERE), on(THERE)))
-    there = record(2, THERE)
-    node.members = members((there, MemberStatus.ALIVE))
-    node.begin()
-    assert node.weights() == {HERE: 1, THERE: 1}
-    assert node.controller.probes.targets == {}
-    node.members = members((there, MemberStatus.UNHEARD))
-    assert node.weights() == {HERE: 1, THERE: 1}
-    assert set(node.controller.probes.targets) == {BackendKey(THERE, 8080)}
-    node.answers[BackendKey(THERE, 8080)] = Health(healthy=False, confirmed=True, since=2.0)
-    assert node.weights(now=2.0) == {HERE: 1, THERE: 0}
-    assert node.weights(now=9.0) == {HERE: 1}
-
-
 @pytest.mark.parametrize("status", [MemberStatus.SUSPECT, MemberStatus.DOWN])
 def test_a_daemon_that_restarts_takes_no_backend_with_it(status: MemberStatus) -> None:
     there = record(2, THERE)
@@ -161,25 +160,36 @@ def test_a_daemon_that_restarts_takes_no_backend_with_it(status: MemberStatus) -
 
 def test_a_node_that_starts_alone_probes_previously_known_hosts() -> None:
     node = Node(others=claimed(on(HERE), on(THERE)))
+    node.network.answers[THERE] = SILENT
     node.begin({SERVICE: {BackendKey(HERE, 8080): 1}})
-    assert node.weights() == {HERE: 1}, "it was out, and is until it answers"
-    node.answers[BackendKey(THERE, 8080)] = Health(healthy=True, confirmed=True, since=2.0)
-    assert node.weights() == {HERE: 1, THERE: 1}
-    assert set(node.controller.probes.targets) == {BackendKey(THERE, 8080)}, "nobody else would tell"
+    assert node.weights() == node.weights(after=5) == {HERE: 1, THERE: 0}, "it was out, and is until it answers"
+    node.network.answers.clear()
+    assert node.weights(after=5) == {HERE: 1, THERE: 1}
+    assert node.probed() == {THERE}, "nobody else would tell"
     node.members = members((record(3, "10.0.0.3"), MemberStatus.ALIVE))
     node.look()
-    assert node.controller.probes.targets == {}
+    assert node.probed() == set()
 
 
-def test_on_unknown_hosts_only_inherited_backends_are_probed() -> None:
-    node = Node(others=claimed(on(HERE), on(THERE)))
-    third, fourth = record(3, "10.0.0.3"), record(4, "10.0.0.4")
-    node.members = members((third, MemberStatus.ALIVE), (fourth, MemberStatus.ALIVE))
-    node.begin({SERVICE: {BackendKey(HERE, 8080): 1}})
-    node.say(SourceSnapshot("file", SourceState.of([VIP(API, (on("10.0.0.4"),))])))
-    node.members = members((third, MemberStatus.ALIVE))  # the other is forgotten
-    node.look()
-    assert set(node.controller.probes.targets) == {BackendKey(THERE, 8080)}
+def test_a_host_that_is_no_member_at_the_start_is_probed_until_it_answers() -> None:
+    udp = claimed(on("10.0.0.4"), key=VIPKey.udp("11.0.0.1", 53))
+    node = Node(others=claimed(on(HERE), on(THERE)) | udp)
+    node.members = members((record(3, "10.0.0.3"), MemberStatus.ALIVE))
+    node.network.answers = {THERE: SILENT, "10.0.0.4": SILENT}
+    node.begin()
+    assert node.weights() == {HERE: 1, THERE: 1, "10.0.0.4": 1}
+    assert node.weights(after=1) == {HERE: 1, THERE: 0, "10.0.0.4": 1}, "a UDP backend cannot show that its host is dead"
+    node.network.answers.clear()
+    assert (node.weights(after=3)[THERE], node.probed()) == (1, set())
+
+
+def test_what_was_ejected_before_a_restart_stays_out_until_it_answers() -> None:
+    node = Node(others=claimed(on(HERE), on(OUTSIDE)) | claimed(on(HERE), key=VIPKey.tcp(VIPName("/a", "b"), 80)))
+    node.network.answers[OUTSIDE] = SILENT
+    node.begin({SERVICE: {BackendKey(HERE, 8080): 1, BackendKey(OUTSIDE, 8080): 0}})
+    assert node.weights()[OUTSIDE] == node.weights(after=5)[OUTSIDE] == 0
+    node.network.answers.clear()
+    assert node.weights(after=9)[OUTSIDE] == 1
 
 
 def test_a_drain_is_about_the_connections_that_it_covers() -> None:
@@ -213,8 +223,7 @@ def test_a_probe_does_not_restore_a_possibly_drained_backend() -> None:
     node = Node(others=claimed(on(HERE), on(THERE)))
     node.begin({SERVICE: {BackendKey(HERE, 8080): 1, BackendKey(THERE, 8080): 0}})
     node.controller.overrides = Overrides(node_drains={OTHER: Override("ann", 0.0, "disk")})
-    node.answers[BackendKey(THERE, 8080)] = Health(healthy=True, confirmed=True, since=2.0)
-    assert node.weights() == {HERE: 1, THERE: 0}
+    assert node.weights(after=2) == {HERE: 1, THERE: 0}
     node.members = members((record(2, THERE), MemberStatus.ALIVE))
     assert node.weights() == {HERE: 1, THERE: 0}, "now the drain is known to be of that host"
     node.controller.overrides = Overrides()
@@ -234,37 +243,15 @@ def test_only_backends_whose_host_runs_no_daemon_are_checked_from_here() -> None
     node.members = members((record(2, THERE), MemberStatus.ALIVE), (record(3, "10.0.0.3"), MemberStatus.UNHEARD))
     node.begin()
     node.look()
-    container = Backend("172.17.0.2", 80, agent=THERE)
-    found = [node.controller.runs_no_daemon(one) for one in (on(HERE), on(THERE), on("10.0.0.3"), container, on(OUTSIDE))]
-    assert found == [False, False, False, False, True]
+    assert [node.controller.has_daemon(one) for one in (HERE, THERE, "10.0.0.3", OUTSIDE)] == [True, True, True, False]
 
 
-def test_health_entries_depend_on_who_claims_the_backend() -> None:
-    node = Node(own={f"{GOOD}{OUTSIDE}:8080": b""})
-    own, here, outside = BackendKey(HERE, 1), BackendKey(HERE, 2), BackendKey(OUTSIDE, 8080)
-    ill = Health(healthy=False, confirmed=True, since=0.0, reason="refused")
-    well = Health(healthy=True, confirmed=True, since=0.0)
-
-    def said(known: dict[BackendKey, Health]) -> set[str]:
-        return set(node.controller.health_entries(known, {own}, {here}))
-
-    own_word, here_word = health_words.report_key(own), health_words.report_key(here)
-    assert said({own: ill, here: ill, outside: ill}) == {own_word, f"{BAD}{outside}"}, "one that others want never answered"
-    assert said({own: well, here: well, outside: well}) == {f"{GOOD}{outside}"}
-    assert said({own: ill, here: ill}) == {own_word, here_word}
-    assert said({}) == set()
-
-
-@pytest.mark.parametrize("healthy", [True, False])
-def test_health_entries_stay_until_checks_have_decided(healthy: bool) -> None:
-    backend = BackendKey(HERE, 1)
-    word = health_words.report_key(backend)
-    node = Node(own={word: b"refused"})
-    undecided = {backend: Health(healthy=True, confirmed=False, since=0.0)}
-    decided = {backend: Health(healthy=healthy, confirmed=True, since=0.0, reason="refused still")}
-    for own, here in (({backend}, set()), (set(), {backend})):
-        assert node.controller.health_entries(undecided, own, here) == {word: b"refused"}
-        assert node.controller.health_entries(decided, own, here) == ({} if healthy else {word: b"refused still"})
+def test_the_backends_of_a_host_that_has_long_been_without_its_daemon_are_checked_from_here() -> None:
+    node = Node(own=claimed(on(THERE)))
+    node.members = members((record(2, THERE), MemberStatus.DOWN))
+    node.begin()
+    assert (node.weights(after=30), node.controller.has_daemon(THERE)) == ({THERE: 1}, True)
+    assert (node.weights(after=40), node.controller.has_daemon(THERE)) == ({THERE: 1}, False)
 
 
 def test_backends_here_lists_only_tcp_backends() -> None:
@@ -310,12 +297,12 @@ def test_the_incremental_desired_state_equals_a_fresh_one() -> None:
             statuses = MemberStatus.ALIVE, MemberStatus.ALIVE, MemberStatus.SUSPECT, MemberStatus.DOWN
             node.members = members(*((record(number, f"10.0.0.{number}"), rng.choice(statuses)) for number in there))
         source = SourceSnapshot("file", SourceState.of(own.values()))
-        own_claims = at_once(node.controller.own_claims([source], node.members)).published.entries
+        own_claims = at_once(node.controller.own_claims([source])).published.entries
         node.replica.change_own({**dict.fromkeys(node.replica.own().keys() - own_claims.keys()), **own_claims})
         changed, node.replica.owners.changed = node.replica.owners.changed, set()
         at_once(node.controller.update(Changes(own=frozenset(changed))))
 
-        fresh = Controller(ReplicaReader(node.replica), view := builder(), frozenset({HERE}), Probes(policy()))
+        fresh = node.controller_of(view := builder())
         at_once(fresh.update(EVERYTHING))
-        assert node.look(source) == at_once(fresh.look(node.members, [HERE], [source], node.answers.get, 1.0))
+        assert node.look(source) == at_once(fresh.look([source], {}, node.network.now))
         assert node.builder.judgement == view.judgement

@@ -64,8 +64,8 @@ def test_placed_lists_the_vips_of_a_backend() -> None:
     say(view, ONE, Claim(VIP(KEYS[0], (HERE, THERE)), "file"))
     view.refresh({})
     (claim,) = view.judgement.accepted
-    assert view.placed(THERE.key) == {KEYS[0]: "10.0.0.2"}
-    assert view.claimants(THERE.key) == {KEYS[0]: {claim.node}}
+    assert view.table.placed(THERE.key) == {KEYS[0]: "10.0.0.2"}
+    assert view.table.claimants(THERE.key) == {KEYS[0]: {claim.node}}
 
 
 def test_a_vip_that_fails_open_is_reported_once() -> None:
@@ -74,7 +74,7 @@ def test_a_vip_that_fails_open_is_reported_once() -> None:
     state = view.refresh({})
     down = view.refresh({"10.0.0.2": Reach.DOWN})
     assert kinds(state, down) == ["failed_open"]
-    view.adjust(Adjustments(weights={(None, THERE.key): 5}))
+    view.table.adjust(Adjustments(weights={(None, THERE.key): 5}))
     assert kinds(down, view.refresh({"10.0.0.2": Reach.DOWN})) == []
 
 

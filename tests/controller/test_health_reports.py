@@ -1,45 +1,65 @@
-"""Whose word on the health of a backend counts."""
+"""What a node publishes of its checks, and whose word on a backend counts."""
 
 from __future__ import annotations
 
 import pytest
 
 from pyminuteman.addresses import NodeId
-from pyminuteman.controller.backends.health_reports import HealthReports, read_reports, reasons, report_key
+from pyminuteman.controller.backends.reports import BAD, GOOD, HealthReports, read_reports, reasons, report_key, verdict_entries
+from pyminuteman.health.checks import CommandCheck, HTTPCheck, TCPCheck
+from pyminuteman.health.monitor import Health, Target
 from pyminuteman.kv.store import Entry
-from pyminuteman.vips.model import BackendKey, VIPKey
+from pyminuteman.vips.claims import Claim
+from pyminuteman.vips.desired import DesiredTable
+from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey
 
-ONE, TWO = NodeId(b"1" * 16), NodeId(b"2" * 16)
+ONE, TWO, THREE = NodeId(b"1" * 16), NodeId(b"2" * 16), NodeId(b"3" * 16)
 ADDRESSES = {ONE: ("10.0.0.1", "fd00::1"), TWO: ("10.0.0.2",)}
 WEB, API = VIPKey.tcp("11.0.0.1", 80), VIPKey.tcp("11.0.0.2", 80)
 HERE, SIX, CONTAINER = BackendKey("10.0.0.1", 8080), BackendKey("fd00::1", 80), BackendKey("172.17.0.2", 80)
-PLACES = {HERE: {WEB: "10.0.0.1"}, CONTAINER: {WEB: "10.0.0.1", API: "10.0.0.2"}, BackendKey("192.0.2.1", 1): {WEB: ""}}
+DATABASE = BackendKey("192.0.2.1", 1)
 
 
-def read(*said: tuple[NodeId, str]) -> HealthReports:
-    entries = [Entry(key, owner, b"refused") for owner, key in said]
-    return read_reports(entries, lambda node: ADDRESSES.get(node, ()), lambda backend: PLACES.get(backend, {}))
+class Store:
+    me = ONE
+
+    def __init__(self, *said: tuple[NodeId, str], value: bytes = b"refused") -> None:
+        self.said = [Entry(key, owner, value) for owner, key in said]
+
+    def entries(self, prefix: str = "") -> list[Entry]:
+        return [entry for entry in self.said if entry.key.startswith(prefix)]
+
+    def get_all(self, key: str) -> dict[NodeId, bytes]:
+        return {entry.owner: entry.value for entry in self.said if entry.key == key}
+
+
+def read(*said: tuple[NodeId, str], claimants=(ONE,), value: bytes = b"refused") -> HealthReports:
+    web = VIP(WEB, (Backend("10.0.0.1", 8080), Backend("172.17.0.2", 80, agent="10.0.0.1"), Backend("192.0.2.1", 1)))
+    table = DesiredTable()
+    table.replace(
+        [*(Claim(web, node=str(node)) for node in claimants), Claim(VIP(API, (Backend("172.17.0.2", 80, agent="10.0.0.2"),)))]
+    )
+    return read_reports(Store(*said, value=value), table, lambda node: ADDRESSES.get(node, ()))
 
 
 def test_the_host_of_a_backend_is_believed() -> None:
-    assert read((ONE, report_key(HERE)), (ONE, report_key(SIX))) == ({(None, HERE), (None, SIX)}, ())
+    assert read((ONE, report_key(HERE)), (ONE, report_key(SIX))) == ({(None, HERE): None, (None, SIX): None}, ())
 
 
 def test_health_reports_from_other_hosts_are_faults() -> None:
-    nobody = NodeId(b"3" * 16)
-    for owner in (TWO, nobody):
-        assert read((owner, report_key(HERE))) == (set(), ((owner, report_key(HERE), "it is not on a host of that node"),))
-    found = read((TWO, "unhealthy/192.0.2.1:1"))
-    assert (found.unhealthy, len(found.faults)) == (set(), 1)
+    for owner in (TWO, THREE):
+        assert read((owner, report_key(HERE))) == ({}, ((owner, report_key(HERE), "it is not on a host of that node"),))
+    found = read((TWO, report_key(DATABASE)))
+    assert (found.unhealthy, len(found.faults)) == ({}, 1)
 
 
 def test_a_report_on_a_container_applies_only_to_vips_that_place_it_on_that_host() -> None:
-    assert read((ONE, report_key(CONTAINER))) == ({(WEB, CONTAINER)}, ())
-    assert read((TWO, report_key(CONTAINER))) == ({(API, CONTAINER)}, ())
+    assert read((ONE, report_key(CONTAINER))) == ({(WEB, CONTAINER): None}, ())
+    assert read((TWO, report_key(CONTAINER))) == ({(API, CONTAINER): None}, ())
 
 
 def test_a_backend_that_no_vip_has_is_no_fault() -> None:
-    assert read((TWO, "unhealthy/172.17.0.9:80")) == (set(), ())
+    assert read((TWO, "unhealthy/172.17.0.9:80"), (TWO, f"{BAD}nobody")) == ({}, ())
 
 
 @pytest.mark.parametrize(
@@ -47,10 +67,60 @@ def test_a_backend_that_no_vip_has_is_no_fault() -> None:
             "unhealthy/10.0.0.1:08080", "unhealthy/[10.0.0.1]:8080", "unhealthy/x:80", "unhealthy/10.0.0.1:99999999999999999999"]
 )  # fmt: skip
 def test_a_report_key_without_a_backend_is_a_fault(key: str) -> None:
-    assert read((ONE, key)) == (set(), ((ONE, key, "it names no backend"),))
+    assert read((ONE, key)) == ({}, ((ONE, key, "it names no backend"),))
+
+
+@pytest.mark.parametrize(
+    ("claimants", "bad", "good", "is_out"),
+    [
+        ([ONE], [ONE], [], True),
+        ([ONE, TWO], [ONE], [], True),  # the other has yet to find out
+        ([ONE, TWO], [ONE], [TWO], False),
+        ([ONE, TWO], [ONE, TWO], [], True),
+        ([ONE], [TWO], [], False),
+        ([ONE], [ONE], [THREE], True),
+    ],
+)
+def test_one_good_verdict_of_a_claimant_keeps_a_backend(claimants, bad, good, is_out: bool) -> None:
+    said = [*((node, f"{BAD}{DATABASE}") for node in bad), *((node, f"{GOOD}{DATABASE}") for node in good)]
+    assert read(*said, claimants=claimants).unhealthy == ({(WEB, DATABASE): None} if is_out else {})
 
 
 def test_reasons_gives_the_reporting_node_and_text() -> None:
-    said = [(f"unhealthy/{HERE}", ONE, b"refused"), (f"checked/bad/{SIX}", TWO, b"\xff" * 999), ("unhealthy/nobody", ONE, b"")]
-    found = reasons(Entry(*one) for one in said)
-    assert found == {HERE: (ONE, "refused"), SIX: (TWO, "\ufffd" * 200)}
+    store = Store((ONE, f"unhealthy/{HERE}"), (TWO, f"{BAD}{SIX}"), (ONE, "unhealthy/nobody"), value=b"\xff" * 999)
+    assert reasons(store) == {HERE: (ONE, "\ufffd" * 200), SIX: (TWO, "\ufffd" * 200)}
+
+
+def published(health: Health, store=None, *, counts: bool = True, check=None) -> dict[str, bytes]:
+    both = HERE, DATABASE
+    targets = dict.fromkeys(both, Target(check or TCPCheck("10.0.0.1", 1)))
+    failing = both if counts and not health.healthy else ()
+    return verdict_entries(store or Store(), targets, dict.fromkeys(both, health), here={HERE}, failing=failing)
+
+
+def test_verdicts_are_published_by_where_the_backend_is_and_stand_until_the_next() -> None:
+    ill = Health(healthy=False, confirmed=True, since=0.0, reason="no")
+    earlier = Store((ONE, report_key(HERE)), (ONE, f"{GOOD}{DATABASE}"), (TWO, f"{BAD}{DATABASE}"))
+    assert published(ill, earlier) == {report_key(HERE): b"[tcp] no", f"{BAD}{DATABASE}": b"[tcp] no"}
+    assert published(Health(healthy=True, confirmed=True, since=0.0), earlier) == {f"{GOOD}{DATABASE}": b""}
+    assert published(ill, counts=False) == {}
+    undecided = Health(healthy=True, confirmed=False, since=0.0)
+    assert published(undecided, earlier) == {report_key(HERE): b"refused", f"{GOOD}{DATABASE}": b"refused"}
+
+
+@pytest.mark.parametrize(
+    ("check", "repeated"),
+    [
+        (TCPCheck("10.0.0.1", 8080), ""),
+        (HTTPCheck(address="10.0.0.1", port=8080, path="/a?b=[c]"), "/a?b=[c]"),
+        (HTTPCheck(address="10.0.0.1", port=8080, path="/" + "x" * 300), None),
+        (HTTPCheck(address="10.0.0.1", port=8080, host="web"), None),
+        (CommandCheck(("/bin/false",)), None),
+    ],
+)
+def test_a_report_names_its_check_if_other_nodes_can_make_it(check, repeated) -> None:
+    value = published(Health(healthy=False, confirmed=True, since=0.0, reason="[fd00::1]:80: no"), check=check)[
+        report_key(HERE)
+    ]
+    assert read((ONE, report_key(HERE)), value=value).unhealthy == {(None, HERE): repeated}
+    assert reasons(Store((ONE, report_key(HERE)), value=value)) == {HERE: (ONE, "[fd00::1]:80: no")}

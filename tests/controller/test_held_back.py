@@ -153,7 +153,7 @@ def test_known_out_covers_both_endpoints_of_a_backend() -> None:
     table.adjust(Adjustments(unhealthy=frozenset({(None, BackendKey("10.0.1.1", 8080))})))
     out = known_out(desired(table, Reach.DOWN))
     places = {Destination("172.17.0.2", 80).key, Destination("10.0.1.2", 8080).key, Destination("10.0.1.1", 8080).key}
-    assert out(API.key.packed) == ()
+    assert not out(API.key.packed)
     assert places - {Destination("10.0.1.1", 8080).key, Destination("172.17.0.2", 80).key} <= set(out(WEB.key.packed)) <= places
 
 

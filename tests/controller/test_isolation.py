@@ -97,7 +97,7 @@ async def test_nodes_with_different_keys_report_the_mismatch() -> None:
 async def test_isolation_is_reported_once_per_occurrence() -> None:
     events, members = EventLog(), [member(2, MemberStatus.UNHEARD)]
     membership = SimpleNamespace(me=ME, contacts=(), members=lambda: dict(enumerate(members)), metrics=dict)
-    node: Any = SimpleNamespace(membership=membership, events=events, started_at=0.0)
+    node: Any = SimpleNamespace(membership=membership, members=membership.members, events=events, started_at=0.0)
     subject = RunningNode(node=node, cluster="", engine="", zone="", plain=dict, reloading=trio.sleep_forever)  # type: ignore[arg-type]
     async with trio.open_nursery() as nursery:
         nursery.start_soon(subject.watch_isolation)

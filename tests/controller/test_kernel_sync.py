@@ -11,7 +11,7 @@ import pytest
 from pyminuteman.controller.kernel.ledger import Ledger
 from pyminuteman.controller.kernel.sync import KernelSync, SyncResult
 from pyminuteman.controller.options import ReconcilerOptions
-from pyminuteman.ipvs import Destination, IPVSTable, Service, ServiceKey, Timeouts
+from pyminuteman.ipvs import Destination, IPVSTable, Protocol, Service, ServiceKey, Timeouts
 from pyminuteman.ipvs.records import Command
 from pyminuteman.testing.fake_kernel import FakeKernel
 from pyminuteman.vips.claims import Claim
@@ -115,3 +115,31 @@ def test_timeouts_that_are_set_are_kept_and_the_others_are_left_alone() -> None:
     assert side.kernel.timeouts() == Timeouts(60, 120, 500)
     look(3.0, audit=True)
     assert side.kernel.timeouts() == Timeouts(60, 120, 10)
+
+
+@pytest.mark.parametrize(
+    ("protocol", "why", "drains"),
+    [
+        (Protocol.TCP, "withdrawn", True),
+        (Protocol.TCP, "dead", False),
+        (Protocol.SCTP, "withdrawn", True),
+        (Protocol.SCTP, "out", False),
+    ],
+)
+def test_which_backends_drain(protocol: Protocol, why: str, drains: bool) -> None:
+    side, desired = Side(forgets=False), DesiredTable()
+    key, settings = VIPKey(protocol, "11.0.0.1", 80), VIPSettings(drain_seconds=60)
+    first, *others = (Backend(host, 80, 1, host) for host in HOSTS[:3])
+
+    def look(*backends: Backend) -> list[str]:
+        desired.replace([Claim(VIP(key, backends, settings))])
+        side.look(desired.refresh(lambda _: Reach.UP), 1.0, audit=False, confirms=False, held=None)
+        return sorted(row.address for row in side.kernel.read().destinations(ServiceKey(protocol, "11.0.0.1", 80)))
+
+    assert look(first, *others) == HOSTS[:3]
+    side.kernel.connect(ServiceKey(protocol, "11.0.0.1", 80), Destination(first.address, 80), active=1)
+    if why == "dead":
+        desired.set_removed(dead=frozenset({first.key}), dismissed=frozenset())
+    elif why == "out":
+        desired.adjust(Adjustments(unhealthy=frozenset({(None, first.key)})))
+    assert look(*others, *[first] * (why == "out")) == HOSTS[not drains : 3]

@@ -13,7 +13,9 @@ import pytest
 import trio
 import trio.testing
 
-from pyminuteman.addresses import Endpoint
+from pyminuteman.addresses import Endpoint, NodeId
+from pyminuteman.controller import forgotten
+from pyminuteman.controller.backends.prober import Prober
 from pyminuteman.controller.claims.entries import ClaimTable
 from pyminuteman.controller.claims.sources import PublishOptions, SourceRunner, Sources
 from pyminuteman.controller.desired_state import DesiredStateBuilder
@@ -21,6 +23,7 @@ from pyminuteman.controller.event_log import EventLog
 from pyminuteman.controller.kernel.ledger import Ledger
 from pyminuteman.controller.kernel.reconciler import Reconciler
 from pyminuteman.controller.node import Node, NodeParts
+from pyminuteman.controller.node_api import NotNow
 from pyminuteman.controller.options import ReconcilerOptions
 from pyminuteman.health.checks import TCPCheck
 from pyminuteman.health.hysteresis import CheckPolicy
@@ -37,6 +40,13 @@ from pyminuteman.vips.policy import Networks, Policy, Rule
 WEB = VIPKey.tcp("11.0.0.1", 80)
 MANAGED = Scope.networks("11.0.0.0/8")
 POLICY = Policy((Rule(vip_networks=Networks("11.0.0.0/8"), backend_networks=Networks("10.0.0.0/8", "172.16.0.0/12")),))
+
+
+class Answers:
+    """In place of probes: the backends of these tests do not exist."""
+
+    async def run(self) -> None:
+        await trio.lowlevel.checkpoint()
 
 
 class Host:
@@ -76,7 +86,7 @@ async def cluster(
             events, kernel, source = EventLog(), FakeKernel(), PushSource()
             box: list[Node] = []
             runner = SourceRunner("web", source, events=events, changed=lambda box=box: box[0].publish())  # type: ignore[misc]
-            own = frozenset({f"10.0.0.{number}"})
+            table = DesiredTable(own_addresses=[f"10.0.0.{number}"])
             (directory / f"{number}").mkdir(exist_ok=True)
             reconciler = Reconciler(
                 "",
@@ -90,11 +100,11 @@ async def cluster(
                     membership=membership,
                     store=store,
                     sources=Sources(runners=[runner], options={"web": feed_options or PublishOptions()}),
-                    builder=DesiredStateBuilder(ClaimTable(), DesiredTable(own_addresses=own), POLICY),
+                    builder=DesiredStateBuilder(ClaimTable(), table, POLICY),
                     monitor=monitor,
                     reconcilers={"": reconciler},
                     events=events,
-                    own_addresses=own,
+                    prober=Prober(table, make_check=lambda _: Answers()),
                 )
             )
             box.append(node)
@@ -321,7 +331,7 @@ async def test_only_its_own_host_can_report_a_backend_unhealthy(tmp_path: Path) 
         one.source.push([vip(*backends)])
         weights = {"10.0.0.1:8080": 1, "10.0.0.2:8080": 1, "172.17.0.2:80": 0}
         await until(lambda: one.weights() == two.weights() == weights)
-        assert [owner for owner, *_ in one.node.reports.faults] == [two.node.membership.me.id]
+        assert [owner for owner, *_ in one.node.health_reports.faults] == [two.node.membership.me.id]
         await two.node.store.put_own("unhealthy/10.0.0.2:8080", b"refused")
         await until(lambda: one.weights()["10.0.0.2:8080"] == 0 == two.weights()["10.0.0.2:8080"])
         assert one.weights()["10.0.0.1:8080"] == 1
@@ -374,3 +384,29 @@ async def test_another_namespace_gets_the_hosts_desired_state_and_options(tmp_pa
         node.dismiss(other)
         assert node.reconcilers.keys() == {""}
         nursery.cancel_scope.cancel()
+
+
+@pytest.mark.trio
+async def test_only_a_member_that_is_gone_can_be_forgotten_and_then_is_on_all_nodes(tmp_path: Path) -> None:
+    async with cluster(3, tmp_path) as (one, two, three):
+        gone = three.node.membership.me.id
+        await until(lambda: len(one.node.members()) == len(two.node.members()) == 2)
+        await one.node.drain(gone, by="ann", reason="")
+        for node in (gone, one.node.membership.me.id):
+            with pytest.raises(NotNow, match="alive, not down"):
+                await one.node.forget(node, by="ann")
+        three.stop.cancel()
+        await three.node.membership.leave()
+        await until(lambda: one.node.members()[gone].status.value == "left")
+        await one.node.forget(gone, by="ann")
+        await until(lambda: gone not in two.node.members() and not two.node.overrides.drains)
+
+
+@pytest.mark.trio
+async def test_a_node_that_was_forgotten_removes_that_mark_and_old_marks_go(tmp_path: Path) -> None:
+    async with cluster(2, tmp_path) as (one, two):
+        old, new = NodeId(b"o" * 16), NodeId(b"n" * 16)
+        await forgotten.forget(one.node.store, old, at=5.0)
+        for node in (new, two.node.membership.me.id):
+            await forgotten.forget(one.node.store, node, at=1e9)
+        await until(lambda: forgotten.read_forgotten(one.node.store.shared(forgotten.PREFIX)) == {new})

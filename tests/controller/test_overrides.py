@@ -97,9 +97,9 @@ async def test_undo_records_expire_and_active_overrides_stay() -> None:
 def test_overrides_become_adjustments() -> None:
     mark = Override("ann", 1.0)
     found = Overrides({NODE: mark}, {(None, BACKEND): mark}, {(WEB, BACKEND): (3, mark)})
-    adjustments = found.adjustments(lambda node: ["10.0.0.9"] if node == NODE else [], frozenset({(None, BACKEND)}))
+    adjustments = found.adjustments(lambda node: ["10.0.0.9"] if node == NODE else [])
     assert adjustments.drained_agents == {"10.0.0.9"}
-    assert adjustments.drained == adjustments.unhealthy == {(None, BACKEND)}
+    assert adjustments.drained == {(None, BACKEND)}
     assert adjustments.weights == {(WEB, BACKEND): 3}
 
 
@@ -162,7 +162,7 @@ def test_arbitrary_override_fields_never_raise(name: str) -> None:
         ]
         assert len(laid) + found.malformed == 1, plain
         assert all(rfc3339(mark.at) for mark in laid), plain
-        assert found.adjustments(lambda _node: (), frozenset()), plain
+        assert found.adjustments(lambda _node: ()), plain
 
 
 def test_the_latest_rfc3339_time_is_accepted() -> None:

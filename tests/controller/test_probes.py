@@ -1,126 +1,398 @@
-"""Backends whose hosts nobody hears: who is asked, and what follows."""
+"""When backends and hosts are probed, and what their weights are meanwhile."""
 
 from __future__ import annotations
 
-from math import inf
+from dataclasses import replace
+from itertools import pairwise
 
 import pytest
 
-from pyminuteman.controller.backends.probes import REMOVE_AFTER_SECONDS, Probes, policy
-from pyminuteman.health.checks import TCPCheck
+from pyminuteman.controller.backends.probes import FLAP_SECONDS
+from pyminuteman.controller.backends.rule import Gossip
+from pyminuteman.health.hysteresis import CheckPolicy
 from pyminuteman.health.monitor import Health
-from pyminuteman.ipvs import ForwardingMethod, Protocol, ServiceKey
-from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey, VIPName, VIPSettings
-from pyminuteman.vips.resolution import Reach
+from pyminuteman.ipvs import ForwardingMethod, Protocol
+from pyminuteman.verdict import Verdict
+from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey
+from pyminuteman.vips.resolution import Adjustments, Reason
+from tests.controller.backends import DAEMON_PORT, FAILED, HERE, PASSED, REFUSED, SILENT, WEB, Host, backend, key, web
 
-HOST = "10.0.0.2"
-WEB = Backend(HOST, 8080, agent=HOST)
-KEY = VIPKey.tcp("11.0.0.1", 80)
-VIP_OF_WEB = VIP(KEY, (WEB,))
-SERVICE = ServiceKey.tcp("11.0.0.1", 80)
+ROUTED = {"forward": ForwardingMethod.ROUTE}
 
 
-class Setting:
-    """One host with one backend."""
-
-    def __init__(self, *vips: VIP) -> None:
-        self.vips = vips or (VIP_OF_WEB,)
-        self.probes = Probes(policy())
-        self.answers: dict[BackendKey, Health] = {}
-
-    def placed(self, _host: str) -> list[tuple[VIP, Backend]]:
-        return [(vip, backend) for vip in self.vips for backend in vip.backends]
-
-    def heard(self, reach: Reach) -> None:
-        assert self.probes.look({}, {HOST: reach}, self.placed, self.answers.get, 0.0) == {}
-        assert self.probes.targets == {}
-
-    def unheard(self, now: float = 1.0, port: int | None = 61420) -> Reach:
-        found = self.probes.look({HOST: port}, {}, self.placed, self.answers.get, now)
-        return found.get(WEB.key, Reach.UP)
-
-    def answer(self, healthy: bool, since: float, *, confirmed: bool = True) -> None:
-        self.answers[WEB.key] = Health(healthy, confirmed, since)
+def good(since: float = 0.0) -> Health:
+    return Health(healthy=True, confirmed=True, since=since, has_passed=True)
 
 
-@pytest.mark.parametrize("before", Reach)
-def test_a_backend_keeps_its_state_until_a_probe_result(before: Reach) -> None:
-    setting = Setting()
-    setting.heard(before)
-    assert setting.unheard() is setting.unheard() is before
-    setting.answer(True, 1.0, confirmed=False)
-    assert setting.unheard() is before
-    setting.answer(True, 1.0)
-    assert setting.unheard() is Reach.UP
+def bad(failure, *, has_passed: bool = False) -> Health:
+    return Health(healthy=False, confirmed=True, since=100.0, failure=failure, has_passed=has_passed)
 
 
-def test_a_silent_backend_gets_weight_0_and_is_later_removed() -> None:
-    setting = Setting()
-    setting.heard(Reach.UP)
-    setting.answer(False, 2.0)
-    assert setting.unheard(2.0) is Reach.SUSPECT
-    assert setting.probes.again_at == 2.0 + REMOVE_AFTER_SECONDS
-    assert setting.unheard(2.0 + REMOVE_AFTER_SECONDS) is Reach.DOWN
-    assert setting.probes.again_at == inf
-    setting.answer(True, 9.0)
-    assert setting.unheard(9.0) is Reach.UP
-    setting.heard(Reach.DOWN)
-    setting.answer(False, 10.0)
-    assert setting.unheard(10.0) is Reach.DOWN, "what is away does not come back to drain"
+# Clients' connections
 
 
-@pytest.mark.parametrize(
-    ("kernel", "reach"),
-    [
-        ({}, Reach.UP),
-        ({SERVICE: {}}, Reach.DOWN),
-        ({SERVICE: {WEB.key: 0}}, Reach.SUSPECT),
-        ({SERVICE: {WEB.key: 3}}, Reach.UP),
-    ],
-)
-def test_a_starting_node_inherits_backend_states_from_the_kernel(
-    kernel: dict[ServiceKey, dict[BackendKey, int]], reach: Reach
-) -> None:
-    setting = Setting()
-    setting.probes.begin(kernel, setting.placed(HOST))
-    assert setting.unheard() is setting.unheard() is reach
-    assert setting.probes.has_inherited
-    assert setting.probes.is_inherited(WEB.key)
-    assert setting.probes.was_out(WEB.key) == (reach is not Reach.UP)
-    setting.answer(True, 1.0)
-    assert setting.unheard() is Reach.UP
-    assert not setting.probes.has_inherited
+def test_nothing_is_probed_without_a_reason() -> None:
+    host = Host(web())
+    host.hears(Gossip.ALIVE, 1, 2, 3, 4)
+    host.run(600)
+    assert (host.probed, host.out()) == ([], {})
 
 
-def test_named_vips_inherit_nothing_and_the_worse_of_two_states_wins() -> None:
-    named = VIP(VIPKey.tcp(VIPName("/web", "file"), 80), (WEB,))
-    for vips in ((named, VIP_OF_WEB), (VIP_OF_WEB, named)):
-        setting = Setting(*vips)
-        setting.probes.begin({SERVICE: {}}, setting.placed(HOST))
-        assert setting.unheard() is Reach.DOWN
+@pytest.mark.parametrize("failure", [REFUSED, SILENT])
+def test_a_flood_of_false_reports_ejects_nothing_and_causes_few_probes(failure) -> None:
+    host = Host(web())
+    for _ in range(1000):
+        host.reports(failure, 1)
+        host.run(0.01)
+        assert host.out() == {}
+    assert len(host.probed) <= (101 if failure is REFUSED else 11)
+    host.run(2 * FLAP_SECONDS)
+    host.decide()
+    assert host.states.probes.backends == {}
 
 
-@pytest.mark.parametrize(
-    "vip",
-    [
-        VIP(VIPKey(Protocol.UDP, "11.0.0.1", 53), (WEB,)),
-        VIP(KEY, (WEB,), VIPSettings(forward=ForwardingMethod.ROUTE)),
-        VIP(KEY, (WEB,), VIPSettings(forward=ForwardingMethod.TUNNEL)),
-    ],
-)
-def test_the_host_is_probed_when_the_backend_cannot_be(vip: VIP) -> None:
-    setting = Setting(vip)
-    setting.unheard()
-    assert {target.check for target in setting.probes.targets.values()} == {TCPCheck(HOST, 61420, refusal_passes=True)}
-    setting.unheard(port=None)
-    assert setting.probes.targets == {}
-    both = Setting(vip, VIP(VIPKey.tcp("11.0.0.2", 80), (WEB,)))
-    for vips in (both.vips, both.vips[::-1]):
-        both.vips = vips
-        both.unheard()
-        assert both.probes.targets[WEB.key].check == TCPCheck(HOST, 8080)
+@pytest.mark.parametrize(("failure", "seconds"), [(REFUSED, 0.01), (SILENT, 0.41)])
+def test_a_failing_backend_is_ejected_probed_with_back_off_and_returns(failure, seconds) -> None:
+    host = Host(web())
+    host.fails(failure, 1)
+    host.run(seconds)
+    assert (host.out(), host.weights()[1]) == ({1: "ejected"}, 0)
+    host.run(40)
+    timeout = 1 if failure is SILENT else 0
+    pauses = [later - earlier - timeout for earlier, later in pairwise(host.times(key(1))[-8:])]
+    assert pauses[-3:] == pytest.approx([8, 8, 8], rel=0.11)
+    assert pauses[0] < 2.1
+    host.answers.clear()
+    host.run(9.1)
+    assert host.out() == {}
+    assert (host.states.ejections, host.states.ejections_total) == ({(WEB, key(1)): 1}, 1)
+    host.states.retried[key(1)] = 5
+    host.claim(replace(web(), backends=(backend(2),)))
+    assert (host.states.ejections, host.states.retried, host.states.ejections_total) == ({}, {}, 1)
 
 
-def test_between_sites_an_answer_may_take_longer() -> None:
-    assert policy().timeout_seconds == policy(0.04).timeout_seconds == 0.2
-    assert policy(0.3).timeout_seconds == pytest.approx(0.9)
+def test_one_lost_probe_ejects_nothing() -> None:
+    host = Host(web())
+    host.fails(SILENT, 1)
+    host.run(0.1)
+    host.answers.clear()
+    host.run(5)
+    assert host.states.ejections_total == 0
+
+
+def test_a_void_probe_is_made_again() -> None:
+    host = Host(web())
+    host.answers[key(1)] = None
+    host.reports(REFUSED, 1)
+    host.run(1)
+    assert (len(host.probed) > 2, host.out()) == (True, {})
+
+
+def test_the_result_of_a_backend_that_has_gone_is_ignored() -> None:
+    host = Host(web())
+    host.fails(SILENT, 4)
+    host.run(0.1)
+    host.claim(web(3))
+    host.run(5)
+    assert len(host.probed) == 1
+
+
+def seconds_out(host: Host) -> float:
+    began = host.now
+    host.fails(REFUSED, 1)
+    host.run(0.2)
+    host.answers.clear()
+    while host.out():
+        host.run(0.1)
+    return host.now - began
+
+
+def test_a_flapping_backend_stays_out_longer_each_time_until_it_has_been_steady() -> None:
+    host = Host(web())
+    assert [seconds_out(host) for _ in range(8)] == pytest.approx([1, 3, 5, 9, 17, 33, 61, 61], abs=0.6)
+    host.run(FLAP_SECONDS)
+    assert seconds_out(host) < 1.3
+
+
+def test_a_flapping_backend_that_answers_is_used_when_nothing_else_works() -> None:
+    host = Host(web(2))
+    for _ in range(3):
+        seconds_out(host)
+    host.fails(REFUSED, 1)
+    host.run(0.2)
+    host.answers.clear()
+    host.run(2)
+    assert host.out() == {1: "waiting"}
+    host.fails(REFUSED, 2)
+    host.run(0.01)
+    assert host.out() == {2: "ejected"}
+    host.fails(REFUSED, 1)
+    host.run(0.2)
+    assert [one.reason for one in host.state.failed_open] == [Reason.EJECTED]
+
+
+def test_silence_ejects_at_most_half_and_keeps_its_choice() -> None:
+    host = Host(web())
+    host.fails(SILENT, 3)
+    host.run(1)
+    host.fails(SILENT, 1, 2)
+    host.run(1)
+    out = host.out()
+    assert (len(out), out[3]) == (2, "ejected")
+    for _ in range(300):
+        host.run(1)
+        host.decide()
+        assert host.out() == out
+
+
+def test_hosts_that_this_one_cannot_reach_at_all_do_not_count_towards_that_half() -> None:
+    host = Host(web())
+    host.hears(Gossip.ALIVE, 1, 2, 3, 4)
+    host.fails(SILENT, 1, 2, 3)
+    host.run(2)
+    assert len(host.out()) == 2, "their hosts answer, so it may be overload"
+    host.answers |= {f"10.0.0.{number}": SILENT for number in (1, 2, 3)}
+    host.run(2)
+    assert host.out() == dict.fromkeys((1, 2, 3), "ejected")
+
+
+@pytest.mark.parametrize("count", [1, 4])
+def test_silence_of_all_takes_nothing_out_and_is_reported(count: int) -> None:
+    host = Host(web(count))
+    host.answers = {key(number): SILENT for number in range(1, 5)}
+    host.reports(SILENT, 1)
+    for _ in range(100):
+        host.run(0.1)
+        assert host.out() == {}
+    assert [one.reason for one in host.state.failed_open] == [Reason.EJECTED]
+
+
+def test_a_drained_sibling_is_no_alternative() -> None:
+    host = Host(web(2))
+    host.knows(operator=Adjustments(drained=frozenset({(None, key(2))})))
+    host.fails(SILENT, 1)
+    host.run(3)
+    assert (host.weights(), host.times(key(2))) == ({1: 1, 2: 0}, [])
+
+
+def test_a_container_of_this_host_is_probed_where_the_kernel_reaches_it() -> None:
+    inside = BackendKey("172.17.0.2", 80)
+    host = Host(VIP(WEB, (backend(1), Backend(HERE, 8080, agent=HERE, local=inside))))
+    host.answers[inside] = REFUSED
+    ((vip, found),) = host.states.placed_at(inside)
+    host.states.suspect(vip, [found], REFUSED, host.now)
+    host.run(0.1)
+    assert host.out() == {100: "ejected"}
+
+
+# Hosts
+
+
+def test_a_host_whose_daemon_has_died_keeps_serving_after_one_probe() -> None:
+    host = Host(VIP(WEB, (backend(2), *(backend(1, port) for port in range(1, 50)))))
+    host.answers[key(1, DAEMON_PORT)] = REFUSED
+    host.hears(Gossip.SUSPECTED, 1)
+    assert host.out() == {1: "suspect"}
+    host.run(0.01)
+    assert host.out() == {}
+    host.run(50)
+    assert {probe.place for _, probe in host.probed} == {key(1, DAEMON_PORT)}
+    assert host.states.unattended == set()
+    host.run(15)
+    assert host.states.unattended == {"10.0.0.1"}
+
+
+def test_a_host_whose_gossip_is_blocked_is_found_by_one_of_its_backends() -> None:
+    host = Host(VIP(WEB, (backend(2), backend(1, 80), backend(1, 81))))
+    host.answers |= {key(1, DAEMON_PORT): SILENT, key(1, 80): SILENT}
+    host.hears(Gossip.SUSPECTED, 1)
+    host.run(2)
+    assert host.states.reach == {}
+
+
+@pytest.mark.parametrize("gossip", [Gossip.SUSPECTED, Gossip.UNHEARD])
+def test_a_silent_host_loses_its_weight_then_its_rows_and_each_backend_returns_by_a_probe(gossip) -> None:
+    host = Host(VIP(WEB, (backend(2), backend(1, 80), backend(1, 81))))
+    host.answers["10.0.0.1"] = SILENT
+    host.hears(gossip, 1)
+    assert host.weights()[1] == (gossip is Gossip.UNHEARD)
+    host.run(0.41)
+    assert host.weights()[1] == 0
+    host.run(9.9)
+    assert (host.weights()[1], host.states.dead) == (0, set())
+    host.run(1.5)
+    assert (host.weights(), host.states.dead) == ({2: 1}, {key(1, 80), key(1, 81)})
+    host.answers = {key(1, 81): REFUSED}
+    host.hears(Gossip.ALIVE, 1)
+    assert [one.reason for one in host.state.exclusions] == [Reason.WAITING] * 2
+    host.run(0.01)
+    assert [(one.backend.port, one.reason) for one in host.state.exclusions] == [(81, Reason.EJECTED)]
+    assert (host.states.dead, host.states.probes.hosts, host.states.ejections_total) == (set(), {}, 0)
+
+
+def test_a_pause_of_this_process_makes_no_host_dead() -> None:
+    host = Host(web())
+    host.answers["10.0.0.1"] = SILENT
+    host.hears(Gossip.SUSPECTED, 1)
+    host.run(0.5)
+    host.now += 60
+    host.run(2)
+    assert host.weights()[1] == 0
+
+
+def test_backends_that_a_source_has_dropped_meanwhile_are_dead_with_their_host() -> None:
+    host = Host(web())
+    host.answers["10.0.0.4"] = SILENT
+    host.hears(Gossip.SUSPECTED, 4)
+    host.run(3)
+    host.claim(web(3))
+    host.run(9)
+    assert host.states.dead == {key(4)}
+    host.run(30)
+    assert (host.states.dead, host.states.probes.hosts) == (set(), {})
+
+
+def test_a_host_that_has_left_is_out_and_not_probed() -> None:
+    host = Host(web())
+    host.hears(Gossip.LEFT, 1)
+    host.run(20)
+    assert (host.out(), host.probed, host.states.dead) == ({1: "down"}, [], set())
+
+
+@pytest.mark.parametrize(("protocol", "held"), [(Protocol.UDP, {2: 1}), (Protocol.SCTP, {1: 0, 2: 1})])
+def test_flows_stay_with_a_suspected_host_and_those_of_udp_leave_a_silent_one(protocol, held) -> None:
+    at = VIPKey(protocol, "11.0.0.1", 80)
+    host = Host(web(2, at))
+    host.answers["10.0.0.1"] = SILENT
+    host.hears(Gossip.SUSPECTED, 1)
+    assert host.weights(at) == {1: 0, 2: 1}
+    host.run(1)
+    assert host.weights(at) == held
+    host.hears(Gossip.ALIVE, 1)
+    assert host.weights(at) == {1: 1, 2: 1}
+
+
+def test_after_a_reboot_the_sources_http_check_must_pass_until_the_daemon_there_has_had_its_say() -> None:
+    host = Host(web())
+    host.knows(path_of=lambda _: "/health")
+    host.answers = {"10.0.0.1": SILENT}
+    host.hears(Gossip.SUSPECTED, 1)
+    host.run(2)
+    host.answers = {"/health": FAILED}
+    host.run(40)
+    assert host.out() == {1: "unhealthy"}
+    host.hears(Gossip.ALIVE, 1)
+    host.run(14)
+    assert host.out() == {1: "unhealthy"}
+    host.run(10)
+    assert host.out() == {}, "its own host reports nothing, so that path may be closed to other hosts"
+
+
+# Checks and reports
+
+
+@pytest.mark.parametrize("failure", [REFUSED, FAILED])
+def test_a_refusal_or_a_bad_status_counts_without_an_earlier_answer(failure) -> None:
+    host = Host(web())
+    host.knows(checks={key(1): bad(failure), key(9): bad(failure)})
+    assert (host.out(), host.states.failing) == ({1: "unhealthy"}, {key(1), key(9)})
+
+
+def test_a_check_that_has_always_been_silent_counts_once_a_sibling_answers() -> None:
+    host = Host(web(2))
+    host.knows(checks={key(1): bad(SILENT), key(2): bad(SILENT)})
+    assert host.states.failing == set()
+    host.knows(checks={key(1): bad(SILENT), key(2): good()})
+    assert host.states.failing == {key(1)}
+    host.knows(checks={key(1): bad(SILENT)})
+    host.run(0.1)
+    assert (host.states.failing, len(host.times(key(2)))) == ({key(1)}, 1)
+
+
+def test_a_routed_backend_may_listen_on_the_vip_alone() -> None:
+    host = Host(web(**ROUTED))
+    host.answers = {key(1): REFUSED, key(2): REFUSED}
+    host.knows(checks={key(2): bad(REFUSED)})
+    host.run(20)
+    assert host.out() == {}
+    host.knows(has_verdict=lambda _: True)
+    assert host.out() == {2: "unhealthy"}
+
+
+@pytest.mark.parametrize("second_chance", [True, False])
+def test_routed_backends_are_probed_regularly(second_chance: bool) -> None:
+    host = Host(web(**ROUTED, second_chance=second_chance))
+    host.run(3)
+    host.answers[key(1)] = REFUSED
+    host.run(2.1)
+    assert host.out() == ({1: "ejected"} if second_chance else {})
+
+
+@pytest.mark.parametrize("check", ["", "/health"])
+def test_a_report_takes_a_backend_out_until_the_same_check_has_passed_from_here(check: str) -> None:
+    host = Host(web())
+    host.states.probes.policy = CheckPolicy(rise=4)
+    host.knows(reports={(None, key(1)): check})
+    host.run(1.3)
+    assert host.out() == {1: "unhealthy"}
+    host.run(0.8)
+    assert (host.out(), {probe.path for _, probe in host.probed}) == ({}, {check})
+    host.answers[key(1)] = FAILED if check else REFUSED
+    host.run(2.1)
+    assert host.out() == {1: "unhealthy"}
+    host.run(30)
+    host.answers.clear()
+    host.knows(reports={})
+    host.run(0.01)
+    assert host.out() == {}, "the reporter has seen it return, so the back-off ends"
+
+
+def test_the_report_of_a_command_stands_and_also_concerns_udp_at_that_port() -> None:
+    dns, other = VIPKey.udp("11.0.0.1", 80), VIPKey.tcp("11.0.0.2", 80)
+    host = Host(web(), web(at=dns), web(at=other))
+    host.knows(reports={(None, key(1)): None, (other, key(2)): None})
+    host.reports(REFUSED, 1)
+    host.run(30)
+    assert (host.out(), host.out(other), host.weights(dns)) == (
+        {1: "unhealthy"},
+        {1: "unhealthy", 2: "unhealthy"},
+        {2: 1, 3: 1, 4: 1},
+    )
+
+
+def test_our_own_check_overrules_a_report_and_ends_a_back_off() -> None:
+    host = Host(web())
+    host.knows(reports={(WEB, key(1)): ""}, checks={key(1): good()})
+    assert host.out() == {}
+    host.fails(REFUSED, 1)
+    host.run(20)
+    host.answers[key(1)] = PASSED
+    host.knows(checks={key(1): good(host.now)})
+    host.run(0.01)
+    assert host.out() == {}
+
+
+# Whether a claim answers
+
+
+def test_one_answering_backend_is_looked_for_among_a_few() -> None:
+    vip = web(50)
+    host = Host(vip)
+    assert host.states.answers(vip, host.now) is Verdict.UNKNOWN
+    host.run(0.1)
+    assert (host.states.answers(vip, host.now), len(host.probed)) == (Verdict.GOOD, 2)
+    host.answers = {one.key: REFUSED for one in vip.backends}
+    host.run(10)
+    while (verdict := host.states.answers(vip, host.now)) is Verdict.UNKNOWN:
+        host.run(0.01)
+    assert (verdict, len(host.probed)) == (Verdict.BAD, 10)
+
+
+def test_a_claim_that_cannot_be_probed_answers_while_its_host_is_not_dead() -> None:
+    vip = web(1, VIPKey.udp("11.0.0.1", 53))
+    host = Host(vip)
+    assert [host.states.answers(one, host.now) for one in (vip, web())] == [Verdict.GOOD, Verdict.BAD]
+    host.answers["10.0.0.1"] = SILENT
+    host.hears(Gossip.SUSPECTED, 1)
+    host.run(13)
+    assert host.states.answers(vip, host.now) is Verdict.BAD

@@ -11,6 +11,7 @@ import trio
 
 from pyminuteman.addresses import Endpoint
 from pyminuteman.api.views import status_view
+from pyminuteman.controller.backends.prober import Prober
 from pyminuteman.controller.kernel.status import KernelStatus
 from pyminuteman.controller.node_api import NoSuchThing, NotNow
 from pyminuteman.controller.running_node import RunningNode
@@ -21,7 +22,7 @@ from pyminuteman.kv import open_store
 from pyminuteman.membership import open_membership
 from pyminuteman.sources.base import SourceState
 from pyminuteman.sources.push import PushSource
-from pyminuteman.vips.desired import DesiredState
+from pyminuteman.vips.desired import DesiredState, DesiredTable
 from pyminuteman.vips.policy import Judgement
 from tests.api.double import ONE, OTHER, WALL, Double, Log, observation, unix_api
 
@@ -29,7 +30,7 @@ from tests.api.double import ONE, OTHER, WALL, Double, Log, observation, unix_ap
 class Reconciler:
     def __init__(self, name: str) -> None:
         self.status = KernelStatus(namespace=name)
-        self.asked = 0
+        self.asked, self.second_chance = 0, None
 
     async def statistics(self) -> Any:
         self.asked += 1
@@ -59,6 +60,9 @@ async def test_observe_reads_real_components() -> None:
         node: Any = SimpleNamespace(
             started_at=WALL,
             membership=one,
+            members=one.members,
+            orphans=(),
+            prober=Prober(DesiredTable()),
             store=store,
             runners=[SimpleNamespace(name="pushed", source=source, state=None, stale=False, age_seconds=None)],
             state=DesiredState(),
@@ -101,6 +105,9 @@ async def test_a_node_is_served(tmp_path: Path) -> None:
         node: Any = SimpleNamespace(
             started_at=WALL,
             membership=one,
+            members=one.members,
+            orphans=(),
+            prober=Prober(DesiredTable()),
             store=store,
             runners=[
                 SimpleNamespace(name="pushed", source=source, state=None, stale=False, age_seconds=None),

@@ -140,3 +140,10 @@ def test_an_out_of_range_policy_value_is_refused_with_the_range(wrong: dict[str,
 
 def test_whole_numbers_do_for_seconds() -> None:
     assert CheckPolicy(interval_seconds=3).interval_seconds == 3
+
+
+@pytest.mark.parametrize(("is_silent", "failures"), [(False, 1), (True, 3)])
+def test_the_first_failure_decides_only_if_it_is_an_answer_and_nothing_is_decided(is_silent: bool, failures: int) -> None:
+    state = Hysteresis(CheckPolicy(trusts_first_failure=True), Random(1), 0.0)
+    assert [state.record(False, 0.0, is_silent=is_silent) for _ in range(failures)][-1]
+    assert [state.record(passed, 0.0) for passed in (True, True, False, False, False)] == [False, True, False, False, True]

@@ -11,9 +11,10 @@ from typing import Any
 import pytest
 
 from pyminuteman.addresses import NodeId
-from pyminuteman.controller.backends import claimant_checks
-from pyminuteman.controller.backends.probes import Probes
+from pyminuteman.controller.backends import probes, rule
+from pyminuteman.controller.backends.states import BackendStates
 from pyminuteman.controller.claims.entries import ClaimTable
+from pyminuteman.controller.claims.orphans import Orphans
 from pyminuteman.controller.controller import Controller
 from pyminuteman.controller.kernel import held_back
 from pyminuteman.ipvs.shrinkage import Shrinkage
@@ -22,6 +23,7 @@ from pyminuteman.sources.mesos import marathon_state
 from pyminuteman.testing.simulation.balancers import BalancerCore
 from pyminuteman.testing.simulation.balancing import run_seed
 from pyminuteman.testing.simulation.runner import seed_pool
+from pyminuteman.verdict import Verdict
 from pyminuteman.vips.claims import Claim
 
 SEEDS = 120
@@ -35,8 +37,8 @@ def test_live_backends_are_kept_and_dead_ones_removed() -> None:
     failed = [outcome for outcome in outcomes if outcome.findings]
     told = "\n".join("\n".join((f"== seed {one.seed}", *one.story[-30:], *one.findings[:5])) for one in failed[:3])
     assert not failed, f"{told}\n{len(failed)} of {SEEDS} seeds failed: {[one.seed for one in failed]}"
-    for judged in ("working destination lost", "dead destination kept"):
-        assert sum(bool(one.judged[judged]) for one in outcomes) > SEEDS / 3
+    for judged in outcomes[0].judged:
+        assert sum(bool(one.judged[judged]) for one in outcomes) > SEEDS / (10 if "removed" in judged else 3)
 
 
 def _forget_health(task: Any, checks: int) -> bool:
@@ -49,18 +51,32 @@ def _only_of_unread_sources(claims: ClaimTable, node: NodeId, source: str, state
     return claims.claims_by(node, source) if state is None else []
 
 
+def _by_gossip_alone(gossip: rule.Gossip, probe: object, *, has_lasted: bool, right: Any = rule.host_reach) -> object:
+    return right(gossip, Verdict.BAD if gossip is rule.Gossip.SUSPECTED else probe, has_lasted=has_lasted)
+
+
+def _reports_are_verdicts(evidence: rule.Evidence, right: Any = rule.backend_state) -> object:
+    return right(evidence._replace(is_refuted=False))
+
+
 SPEECH = sys.modules["pyminuteman.controller.claims.own"]
 FAULTS: dict[str, tuple[object, str, object, int]] = {
     # Where it was, what was wrong there, and the first seed that finds it: tried first, for it saves a minute.
     "a Marathon without results has no healthy tasks": (marathon_state, "_healthy", _forget_health, 31),
     "a VIP that cannot be understood is wanted by nobody": (SPEECH, "_retained", _only_of_unread_sources, 0),
     "a source that cannot be read wants nothing": (SPEECH, "_retained", lambda *_: [], 0),
-    "who hears nobody holds all for alive": (Controller, "_unheard", lambda *_: {}, 5),
-    "a daemon that begins forgets who was out": (Probes, "begin", lambda *_: None, 12),
+    "a daemon that begins forgets who was out": (Controller, "_inherit", lambda *_: None, 0),
+    "the daemon's death is the host's": (rule, "host_reach", _by_gossip_alone, 0),
+    "a dead host is drained for ever": (probes, "DEAD_SECONDS", 1e9, 0),
+    "a pause cuts connections": (probes, "DEAD_SECONDS", 1.0, 0),
+    "a backend returns with its host": (BackendStates, "doubt", lambda *_: None, 0),
+    "failing connections are ignored": (BackendStates, "suspect", lambda *_: None, 0),
+    "another node's report is a verdict": (rule, "backend_state", _reports_are_verdicts, 0),
+    "a VIP dies with its claimant": (Orphans, "adopt", lambda *_: None, 0),
     "a loss is never held back": (Shrinkage, "exceeds", lambda *_: False, 52),
     "what was held back goes when half of it returns": (held_back, "QUIET_SECONDS", 0.0, 52),
     "a daemon that is restarted leaves": (BalancerCore, "announce_restart", BalancerCore.leave, 1),
-    "backends without a daemon are checked by nobody": (claimant_checks, "failing", lambda *_: frozenset(), 6),
+    "backends without a daemon are checked by nobody": (Controller, "has_daemon", lambda *_: True, 0),
 }
 SEEDS_FOR_A_FAULT = 60
 

@@ -305,7 +305,7 @@ def test_the_words_are_those_of_desired_tables() -> None:
     from pyminuteman.cli.desired import KEYS as TABLE_KEYS  # noqa: PLC0415 - only here: no source needs the command line
 
     table, vip = TABLE_KEYS["service"], module.KEYS["vip"]
-    assert vip - {"listen", "name", "framework", "forward", "drain", "backend"} <= table
+    assert vip - {"listen", "name", "framework", "forward", "drain", "second_chance", "backend"} <= table
     assert module.KEYS["backend"] - {"agent", "local"} <= TABLE_KEYS["destination"]
     assert TABLE_KEYS["persistence"] == ipvs_words.PERSISTENCE_KEYS
 
@@ -375,3 +375,12 @@ def test_read_json_falls_back_to_previous_vips() -> None:
 )
 def test_every_spelling_of_one_meaning_is_one_vip(row: dict[str, object], same: dict[str, object]) -> None:
     assert parse_vip(row, "x") == parse_vip(same, "x")
+
+
+def test_the_second_chance_can_be_switched_off_and_only_by_a_switch() -> None:
+    vip = parse_vip({"listen": "tcp://11.0.0.1:80", "second_chance": "false"}, "")
+    assert (vip.settings.second_chance, plain_vip(vip)["second_chance"]) == (False, False)
+    with pytest.raises(SourceError, match="second_chance 'perhaps' is not true or false"):
+        parse_vip({"listen": "tcp://11.0.0.1:80", "second_chance": "perhaps"}, "")
+    with pytest.raises(ValueError, match="is not True or False"):
+        VIPSettings(second_chance="no")

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from pyminuteman.addresses import IPV4, IPV6
 from pyminuteman.ipvs import Destination, Service
 from pyminuteman.ipvs.destination import ForwardingMethod
-from pyminuteman.ipvs.service import Persistence, ServiceKey
+from pyminuteman.ipvs.service import Persistence, Protocol, ServiceKey
 from pyminuteman.vips.address_book import AddressBook
 from pyminuteman.vips.allocation import AddressRange
 from pyminuteman.vips.model import VIP, Backend, BackendKey, InvalidVIPError, VIPKey, VIPName, VIPSettings
@@ -331,3 +331,29 @@ def test_every_backend_is_served_or_accounted_for_and_no_service_loses_all(
             and adjustments.weigh(key, backend)[0]
         ]
         assert any(row.weight for row in destinations) == bool(wanted)
+
+
+# -- what this host has seen for itself ---------------------------------------------------------------------------------
+
+
+def test_an_ejected_or_waiting_backend_keeps_its_connections() -> None:
+    resolution = resolved(
+        A, B, C, adjustments=Adjustments(ejected=frozenset({(WEB, A.key)}), waiting=frozenset({(WEB, B.key)}))
+    )
+    assert list(weights(resolution).values()) == [0, 0, 1]
+    assert list(reasons(resolution).values()) == [Reason.EJECTED, Reason.WAITING]
+
+
+def test_without_a_good_backend_the_least_bad_are_used() -> None:
+    ejected = frozenset({(WEB, A.key), (WEB, B.key)})
+    resolution = resolved(A, B, C, adjustments=Adjustments(ejected=ejected, unhealthy=frozenset({(None, C.key)})))
+    assert list(weights(resolution).values()) == [0, 0, 1]
+    resolution = resolved(A, B, adjustments=Adjustments(ejected=ejected))
+    assert (list(weights(resolution).values()), [one.reason for one in resolution.failed_open]) == ([1, 1], [Reason.EJECTED])
+
+
+@pytest.mark.parametrize("protocol", [Protocol.UDP, Protocol.SCTP])
+def test_a_backend_without_tcp_is_removed_when_it_is_out_but_not_while_its_host_is_only_suspected(protocol: Protocol) -> None:
+    drained = Adjustments(drained=frozenset({(None, A.key)}))
+    resolution = resolved(A, B, C, key=VIPKey(protocol, "11.0.0.1", 53), adjustments=drained, reach={B.agent: Reach.SUSPECT})
+    assert weights(resolution) == {"10.0.0.2:8080": 0, "10.0.0.3:8080": 1}

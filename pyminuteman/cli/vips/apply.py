@@ -135,7 +135,7 @@ def apply_command(
 
 def _policy(interval_seconds: float | None) -> CheckPolicy:
     """The default policy with this interval; undecided backends are checked at least as often."""
-    default = CheckPolicy()
+    default = CheckPolicy(trusts_first_failure=True)
     if interval_seconds is None:
         return default
     undecided = min(interval_seconds, default.undecided_interval_seconds)
@@ -167,7 +167,13 @@ def _once(
         kept = [key for key in undesired if state.may_want(key)]
         gone = [key for key in undesired if not state.may_want(key)]
         loss = shrinkage(snapshot, Snapshot.of(services), scope - Scope.services(kept))
-        table = IPVSTable(scope=confirmed_scope(services, gone), backend=backend, drain=policy, clock=application.clock)
+        table = IPVSTable(
+            scope=confirmed_scope(services, gone),
+            backend=backend,
+            drain=policy,
+            clock=application.clock,
+            shuffle=application.shuffle,
+        )
         plan = table.plan(services)
         err([*outside, f"scope: {given or 'just the services that the sources name: no other can be removed'}"])
         if kept:

@@ -87,6 +87,8 @@ def _settings(vip: VIP) -> str:
     words.append(settings.forward.name.lower())
     if settings.drain_seconds:
         words.append(f"drain {settings.drain_seconds:g} s")
+    if not settings.second_chance:
+        words.append("no second chance")
     return " ".join(words)
 
 

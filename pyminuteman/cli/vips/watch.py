@@ -10,7 +10,6 @@ import os
 import signal
 from collections.abc import AsyncIterator, Iterable
 from dataclasses import dataclass, field
-from math import inf
 from random import Random
 
 import trio
@@ -21,18 +20,22 @@ from pyminuteman.cli.bare_errors import bare_errors
 from pyminuteman.cli.terminal import clean, err, out
 from pyminuteman.cli.vips.sources import SourceSet, everywhere_up
 from pyminuteman.cli.vips.views import held_back, in_scope, remarks
+from pyminuteman.controller.backends.prober import Prober
+from pyminuteman.controller.backends.states import Knowledge
 from pyminuteman.controller.kernel.ledger import Ledger
 from pyminuteman.controller.kernel.reconciler import Reconciler
 from pyminuteman.controller.kernel.sync import SyncResult
 from pyminuteman.controller.options import ReconcilerOptions
+from pyminuteman.controller.second_chance import SecondChance
 from pyminuteman.errors import MinutemanError
-from pyminuteman.health.backends import MakeCheck, failing, targets
+from pyminuteman.health.backends import MakeCheck, targets
 from pyminuteman.health.hysteresis import CheckPolicy
 from pyminuteman.health.monitor import Monitor, open_monitor
 from pyminuteman.ipvs import (
     ApplyError,
     ApplyReport,
     IPVSTable,
+    NetlinkBackend,
     NotConverged,
     Scope,
     TableBackend,
@@ -41,7 +44,6 @@ from pyminuteman.sources.backoff import Backoff
 from pyminuteman.strings import counted
 from pyminuteman.vips.desired import DesiredState, DesiredTable
 from pyminuteman.vips.model import BackendKey
-from pyminuteman.vips.resolution import Adjustments
 
 
 @dataclass
@@ -79,21 +81,37 @@ class WatchCommand:
             sources = ", ".join(source.name for source in self.source_set.sources)
             err(f"scope: {self.scope or 'the services that the sources name'}; waiting for {sources}")
             await trio.to_thread.run_sync(backend.read)  # fail early without permission
-            reconciler = self._reconciler(backend)
+            prober = Prober(self.desired)
+            prober.states.probes.policy = self.check_policy
+            prober.listeners.append(self.source_set.wake)
+            reconciler = self._reconciler(backend, prober)
             monitor: Monitor[BackendKey]
             async with open_monitor(dice=self.rng) as monitor, trio.open_nursery() as nursery:
                 nursery.start_soon(self._handle_signals, signals, reconciler, nursery.cancel_scope)
                 nursery.start_soon(self.source_set.run)
                 nursery.start_soon(self._watch_health, monitor)
                 nursery.start_soon(reconciler.run)
-                await self._follow(monitor, reconciler)
+                if self._is_own_kernel(backend):
+                    nursery.start_soon(prober.run)
+                await self._follow(monitor, reconciler, prober)
         err("ended; the kernel's table stays as it is")
         return exit_codes.OK
 
-    def _reconciler(self, backend: TableBackend) -> Reconciler:
+    def _is_own_kernel(self, backend: TableBackend) -> bool:
+        """Whether this process's connections take the same paths as those that the table balances."""
+        return isinstance(backend, NetlinkBackend) and self.application.netns is None
+
+    def _reconciler(self, backend: TableBackend, prober: Prober) -> Reconciler:
+        application = self.application
+        if application.netns is not None:
+            err("no second chance: backends cannot be probed from here; run this command in the namespace, by ip netns exec")
+        second_chance = SecondChance(prober, engine="auto", emit=lambda _kind, text, _data: err(text))
         return Reconciler(
             "",
-            open_table=lambda scope, drain: IPVSTable(scope=scope, backend=backend, drain=drain, clock=self.application.clock),
+            open_table=lambda scope, drain: IPVSTable(
+                scope=scope, backend=backend, drain=drain, clock=application.clock, shuffle=application.shuffle
+            ),
+            second_chance=second_chance if self._is_own_kernel(backend) else None,
             ledger=Ledger(None),
             options=ReconcilerOptions(
                 scope=self.scope or Scope.everything(),
@@ -134,25 +152,29 @@ class WatchCommand:
                     if not health.healthy:
                         unhealthy.add(key)
                         err(f"{key} is unhealthy: {health.reason}")
-                        self.source_set.wake()
                     elif key in unhealthy:
                         unhealthy.discard(key)
                         err(f"{key} is healthy again")
-                        self.source_set.wake()
+                self.source_set.wake()
 
-    async def _follow(self, monitor: Monitor[BackendKey], reconciler: Reconciler) -> None:
-        """Update the desired state whenever sources or checks change."""
+    async def _follow(self, monitor: Monitor[BackendKey], reconciler: Reconciler, prober: Prober) -> None:
+        """Update the desired state whenever sources, checks or probes change."""
+        states, out = prober.states, set[BackendKey]()
         while True:
-            await self.source_set.wait_for_change(inf)
+            await self.source_set.wait_for_change(states.again_at - trio.current_time())
             if not self.source_set.is_complete:
                 continue
             claims = self.source_set.claims()
             self.desired.replace(claims)
             if self.check is not None:
-                vips = [claim.vip for claim in claims]
-                monitor.watch(targets(vips, self.check, self.check_policy))
-                self.desired.adjust(Adjustments(unhealthy=failing(vips, monitor)))
+                monitor.watch(targets((claim.vip for claim in claims), self.check, self.check_policy))
+            adjustments = states.decide(Knowledge(checks=monitor.known()), trio.current_time())
+            prober.wake()
+            self.desired.adjust(adjustments)
             reconciler.want(self.desired.refresh(everywhere_up))
+            before, out = out, {key for _, key in adjustments.ejected | adjustments.waiting}
+            err([f"{key} is ejected: {states.probes.backends[key].reason}" for key in sorted(out - before)])
+            err([f"{key} answers again" for key in sorted(before - out) if self.desired.vips_with(key)])
 
     def _report(self, state: DesiredState, outcome: SyncResult | MinutemanError) -> None:
         if not isinstance(outcome, SyncResult):

@@ -60,6 +60,11 @@ class CheckTargets:
         others = (backend for backend in here if not any(wanted.has(backend.key) for wanted in self._wanted.values()))
         return {backend.key: target for backend in others if (target := make_target(backend)) is not None}
 
+    def listed(self, backend: Backend) -> Target | None:
+        """The target that this node's sources give a backend, wherever it is."""
+        targets = (wanted.target(backend) for wanted in self._wanted.values() if wanted.has(backend.key))
+        return next(filter(None, targets), None)
+
     def _targets(self, backends_of: Callable[[_SourceBackends], Iterable[Backend]]) -> dict[BackendKey, Target]:
         targets: dict[BackendKey, Target] = {}
         for wanted in self._wanted.values():

@@ -1,7 +1,8 @@
 """Encodes claims as store entries so small that a change of one backend moves tens of bytes. Pure.
 
 A claim is a head, ``vip/ID``, and an entry for each backend, ``vip/ID/ADDRESS/PORT``. ID is 16 hexadecimal digits of a hash of
-the VIP, source and principal, so it is the same on every node. A backend being stopped also has ``halted/ID/ADDRESS/PORT``.
+the VIP, source and principal, so it is the same on every node. A backend being stopped also has ``halted/ID/ADDRESS/PORT``,
+and a VIP without a second chance has ``no-retry/ID``.
 
 1. Entries may arrive in any order: a backend is part of a claim only while its head is present.
 2. No entry raises: malformed ones are skipped, counted and reported with their owner. Extra trailing fields come from a later
@@ -29,8 +30,9 @@ from pyminuteman.vips.policy import place_of
 
 PREFIX: Final = "vip/"
 HALTED: Final = "halted/"
-"""A separate entry, because nodes of the first release drop a backend that has an extra field."""
-PREFIXES: Final = (PREFIX, HALTED)
+NO_RETRY: Final = "no-retry/"
+"""These two are separate entries, because nodes of the first release drop a head or a backend that has an extra field."""
+PREFIXES: Final = (PREFIX, HALTED, NO_RETRY)
 FAULTS_KEPT: Final = 100
 """Malformed entries reported individually; further ones are only counted."""
 ENTRY_MAX_BYTES: Final = 4096
@@ -84,6 +86,8 @@ def encode(claims: Iterable[Claim]) -> dict[str, bytes]:
         entries[head] = packb(
             [*plain_key(vip.key), _plain_settings(vip.settings), vip.principal, claim.source, min(claim.order, _ORDER_MAX)]
         )
+        if not vip.settings.second_chance:
+            entries[NO_RETRY + head.removeprefix(PREFIX)] = packb(True)
         for backend in vip.backends:
             local = None if backend.local is None else [backend.local.address, backend.local.port]
             vouched = backend_addresses(backend) <= claim.vouched
@@ -220,8 +224,9 @@ class ClaimTable:
     def __init__(self) -> None:
         self._heads: dict[_ClaimId, _Head] = {}
         self._rows: dict[_ClaimId, dict[str, _Row]] = {}
-        self._halted: dict[_ClaimId, set[str]] = {}
-        """The keys in ``_rows`` of backends that are being stopped."""
+        self._flags: dict[_ClaimId, set[str]] = {}
+        """The keys of each claim's entries under :data:`HALTED` and :data:`NO_RETRY`."""
+        self._orphans: dict[_ClaimId, Claim] = {}
         self._by_place: dict[str, set[_ClaimId]] = {}
         self._at: dict[str, tuple[Claim, ...]] = {}
         self._by_owner: dict[NodeId, set[_ClaimId]] = {}
@@ -246,8 +251,8 @@ class ClaimTable:
 
     def update(self, owner: NodeId, key: str, value: bytes | None) -> None:
         """Set an owner's entry, or delete it with None. Keys outside the claim prefixes are ignored."""
-        if key.startswith(HALTED):
-            self._put_halted(owner, key.removeprefix(HALTED), is_halted=value is not None)
+        if key.startswith((HALTED, NO_RETRY)):
+            self._put_flag(owner, key, is_set=value is not None)
         if not key.startswith(PREFIX):
             return
         identity, slash, _ = key.removeprefix(PREFIX).partition("/")
@@ -277,6 +282,16 @@ class ClaimTable:
             else:
                 self._put_head(claim_id, None)
 
+    def put_orphan(self, owner: NodeId, head: str, claim: Claim | None) -> None:
+        """Set a claim that outlives its owner's entries, or delete it with None. ``head`` is from :func:`head_of`."""
+        claim_id = (owner, head)  # the id of an entry has no slash, so the two never collide
+        if claim is None:
+            del self._orphans[claim_id]
+            self._put_head(claim_id, None)
+        else:
+            self._orphans[claim_id] = replace(claim, is_orphan=True)
+            self._put_head(claim_id, _Head(claim.vip.key, claim.vip.settings, claim.vip.principal, claim.source, claim.order))
+
     def take_touched(self) -> set[str]:
         """The places (:func:`pyminuteman.vips.policy.place_of`) that changed since the last call."""
         touched, self._touched = self._touched, set()
@@ -298,9 +313,9 @@ class ClaimTable:
         return [self._claim(claim_id) for claim_id in sorted(self._heads)]
 
     def claims_by(self, owner: NodeId, source: str | None = None) -> list[Claim]:
-        """One node's claims from one source, or with None from all."""
+        """One node's claims from one source, or with None from all. Orphans are left out."""
         places = [place for place in self._by_owner.get(owner, ()) if source in {None, self._heads[place].source}]
-        return [self._claim(claim_id) for claim_id in sorted(places)]
+        return [self._claim(claim_id) for claim_id in sorted(places) if claim_id not in self._orphans]
 
     def _put_head(self, claim_id: _ClaimId, head: _Head | None) -> None:
         before = self._heads.pop(claim_id, None)
@@ -328,12 +343,12 @@ class ClaimTable:
         if head is not None:
             self._touch(claim_id, place_of(head.key))
 
-    def _put_halted(self, owner: NodeId, backend: str, *, is_halted: bool) -> None:
-        claim_id = (owner, backend.partition("/")[0])
-        halted = self._halted.setdefault(claim_id, set())
-        (halted.add if is_halted else halted.discard)(PREFIX + backend)
-        if not halted:
-            del self._halted[claim_id]
+    def _put_flag(self, owner: NodeId, key: str, *, is_set: bool) -> None:
+        claim_id = (owner, key.split("/", 2)[1])
+        flags = self._flags.setdefault(claim_id, set())
+        (flags.add if is_set else flags.discard)(key)
+        if not flags:
+            del self._flags[claim_id]
         if head := self._heads.get(claim_id):
             self._touch(claim_id, place_of(head.key))
 
@@ -343,12 +358,16 @@ class ClaimTable:
         self._touched.add(place)
 
     def _claim(self, claim_id: _ClaimId) -> Claim:
-        claim = self._claims.get(claim_id)
+        claim = self._claims.get(claim_id) or self._orphans.get(claim_id)
         if claim is None:
-            head, by_key, halted = self._heads[claim_id], self._rows.get(claim_id, {}), self._halted.get(claim_id, ())
+            head, by_key, flags = self._heads[claim_id], self._rows.get(claim_id, {}), self._flags.get(claim_id, ())
             rows = by_key.values()
-            backends = [replace(row.backend, is_halted=True) if key in halted else row.backend for key, row in by_key.items()]
-            vip = VIP(head.key, tuple(backends), head.settings, head.principal)
+            backends = [
+                replace(row.backend, is_halted=True) if flags and HALTED + key.removeprefix(PREFIX) in flags else row.backend
+                for key, row in by_key.items()
+            ]
+            settings = replace(head.settings, second_chance=False) if NO_RETRY + claim_id[1] in flags else head.settings
+            vip = VIP(head.key, tuple(backends), settings, head.principal)
             vouched = frozenset(address for row in rows if row.vouched for address in backend_addresses(row.backend))
             claim = self._claims[claim_id] = Claim(vip, head.source, str(claim_id[0]), head.order, vouched)
         return claim

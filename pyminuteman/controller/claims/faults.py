@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
-from pyminuteman.controller.backends.health_reports import HealthReports
+from pyminuteman.controller.backends.reports import HealthReports
 from pyminuteman.controller.claims.entries import FAULTS_KEPT, ClaimTable
 from pyminuteman.controller.overrides import Overrides
 from pyminuteman.controller.status import EntryFault, Faults

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Protocol
 
 from pyminuteman.addresses import NodeId
@@ -34,10 +34,17 @@ class StoreReader(Protocol):
 
 
 class ClaimReader:
-    """Keeps a claim table in step with the store."""
+    """Keeps a claim table in step with the store.
 
-    def __init__(self, store: StoreReader, claims: ClaimTable) -> None:
-        self._store, self._claims = store, claims
+    ``losing`` is called with each node that has lost entries, before they are removed from the table.
+    """
+
+    def __init__(
+        self, store: StoreReader, claims: ClaimTable, losing: Callable[[NodeId], object] = lambda _owner: None
+    ) -> None:
+        self.ignored: frozenset[NodeId] = frozenset()
+        """The nodes whose entries count as absent. After changing it, update everything."""
+        self._store, self._claims, self._losing = store, claims, losing
         self._stored: dict[str, tuple[tuple[NodeId, bytes], ...]] = {}
         """The table's entries that came from the store. Most keys have one owner, for which a dict would be twice as large."""
         self._local: dict[str, bytes] = {}
@@ -63,6 +70,8 @@ class ClaimReader:
             if self._apply_new(key):
                 gone.append(key)
             yield
+        for owner in {owner for key in gone if key.count("/") == 1 for owner in self._lost(key)}:  # the heads are enough
+            self._losing(owner)
         for key in gone:
             self._apply_removed(key)
             yield
@@ -74,7 +83,7 @@ class ClaimReader:
 
     def _apply_new(self, key: str) -> bool:
         """Apply the new values of a key; return whether it needs :meth:`_apply_removed` too."""
-        values, stored = self._store.get_all(key), dict(self._stored.get(key, ()))
+        values, stored = self._values(key), dict(self._stored.get(key, ()))
         if values == stored:
             return False
         for owner, value in values.items():
@@ -86,10 +95,17 @@ class ClaimReader:
 
     def _apply_removed(self, key: str) -> None:
         stored = dict(self._stored.get(key, ()))
-        for owner in stored.keys() - self._store.get_all(key).keys():
+        for owner in self._lost(key):
             del stored[owner]
             self._claims.update(owner, key, None)
         self._remember(key, stored.items())
+
+    def _values(self, key: str) -> dict[NodeId, bytes]:
+        values = self._store.get_all(key)
+        return {owner: value for owner, value in values.items() if owner not in self.ignored} if self.ignored else values
+
+    def _lost(self, key: str) -> set[NodeId]:
+        return {owner for owner, _ in self._stored.get(key, ())} - self._values(key).keys()
 
     def _remember(self, key: str, values: Iterable[tuple[NodeId, bytes]]) -> None:
         if pairs := tuple(values):

@@ -18,6 +18,7 @@ import trio
 from pyminuteman.controller.claims.own import SourceSnapshot, Vouch
 from pyminuteman.controller.event_log import EventLog
 from pyminuteman.controller.options import SILENCE_SECONDS, Publish
+from pyminuteman.health.hysteresis import CheckPolicy
 from pyminuteman.health.monitor import Target
 from pyminuteman.sources.base import Source, SourceState
 from pyminuteman.sources.document import keep_last_good
@@ -180,6 +181,8 @@ class Sources:
     target: Callable[[str, Backend], Target | None] = no_source_check
     target_here: Callable[[Backend], Target | None] = no_check
     """The same for a backend on this host that only other nodes' sources list."""
+    policy: CheckPolicy = field(default_factory=CheckPolicy)
+    """That of the checks which no source sets."""
 
     def snapshots(self) -> list[SourceSnapshot]:
         options = self.options

@@ -6,7 +6,8 @@
 3. Losses within :data:`QUIET_SECONDS` add up: a loss in steps is one loss.
 4. A hold ends when it is confirmed, when the destinations are wanted again, or when the request has not changed for
    :data:`QUIET_SECONDS` and is by itself within the share.
-5. Backends taken out by operators, health checks or membership, or reported as stopped or paused, never count as a loss.
+5. Backends taken out by operators, health checks, probes or membership, or reported as stopped or paused, never count as a
+   loss. Nor do those of a forgotten member, or of a dead member's VIP that no longer answers.
 """
 
 from __future__ import annotations
@@ -28,7 +29,18 @@ QUIET_SECONDS: Final = 60.0
 """Long enough for a registry that lost its entries to get them back, which takes seconds or one lease. The price: an unchecked
 backend that is really gone gets connections for this much longer.
 """
-_KNOWN_OUT: Final = frozenset({Reason.HALTED, Reason.OPERATOR, Reason.DRAINED, Reason.UNHEALTHY, Reason.SUSPECT, Reason.DOWN})
+_KNOWN_OUT: Final = frozenset(
+    {
+        Reason.HALTED,
+        Reason.OPERATOR,
+        Reason.DRAINED,
+        Reason.UNHEALTHY,
+        Reason.EJECTED,
+        Reason.WAITING,
+        Reason.SUSPECT,
+        Reason.DOWN,
+    }
+)
 
 
 class Unsettled:
@@ -136,23 +148,25 @@ def describe_loss(loss: Shrinkage, max_percent: float) -> str:
 def known_out(state: DesiredState) -> KnownOut:
     """A look-up of the destinations that are out of service for a known reason (rule 5)."""
     concerned: dict[bytes, Resolution] = {}
+    dismissed: set[bytes] = set()
     is_read = False
 
     def of_service(packed: bytes) -> Collection[bytes]:
         nonlocal is_read
         if not is_read:  # lazy: needed only when there is a loss
             is_read = True
+            dismissed.update(map(_packed, state.dismissed))
             for resolution in state.resolutions.values():
                 if resolution.exclusions:
                     concerned.update((service.key.packed, resolution) for service, _ in resolution.services)
-        return _places(concerned[packed]) if packed in concerned else ()
+        return dismissed | packed_places(concerned[packed], _KNOWN_OUT) if packed in concerned else dismissed
 
     return of_service
 
 
-def _places(resolution: Resolution) -> frozenset[bytes]:
-    """The packed endpoints of backends known to be out, including their host-local ones."""
-    out = {exclusion.backend for exclusion in resolution.exclusions if exclusion.reason in _KNOWN_OUT}
+def packed_places(resolution: Resolution, reasons: Container[Reason]) -> frozenset[bytes]:
+    """The packed endpoints of the backends that are out for one of these reasons, including their host-local ones."""
+    out = {exclusion.backend for exclusion in resolution.exclusions if exclusion.reason in reasons}
     places = [
         place
         for backend in resolution.vip.backends

@@ -14,11 +14,11 @@ import logging
 import math
 import time
 from collections import deque
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from functools import partial
 from random import Random
-from typing import Any, Final
+from typing import Any, Final, Protocol
 
 import trio
 
@@ -29,6 +29,7 @@ from pyminuteman.controller.kernel.reporter import StatusReporter
 from pyminuteman.controller.kernel.status import KernelStatus
 from pyminuteman.controller.kernel.sync import KernelSync, SyncResult
 from pyminuteman.controller.options import ReconcilerOptions
+from pyminuteman.host.findings import StepStatus
 from pyminuteman.ipvs import DrainPolicy, IPVSError, IPVSTable, Scope, ServiceKey, ServiceStatistics
 from pyminuteman.ipvs.shrinkage import Shrinkage
 from pyminuteman.sources.backoff import Backoff
@@ -47,6 +48,22 @@ _HOST_SECONDS: Final = 2.0
 _log = logging.getLogger("pyminuteman.daemon")
 
 
+class Follower(Protocol):
+    """The part of :class:`pyminuteman.controller.second_chance.SecondChance` that is used here."""
+
+    def follow(self, state: DesiredState, served: frozenset[ServiceKey], *, audit: bool) -> None:
+        """Note a state that the kernel and the host have."""
+
+    async def run(self) -> None:
+        """Run for as long as the reconciler does."""
+
+    def status(self) -> Sequence[StepStatus]:
+        """What does not work."""
+
+    def metrics(self) -> Mapping[str, float]:
+        """Its counters."""
+
+
 class Reconciler:
     """The control loop of one network namespace. ``name`` is empty for the host's own.
 
@@ -63,6 +80,7 @@ class Reconciler:
         options: ReconcilerOptions,
         emit: Callable[[str, str, Mapping[str, Any]], object],
         host: HostChanges | None = None,
+        second_chance: Follower | None = None,
         synced: Callable[[DesiredState], object] | None = None,
         on_result: Callable[[DesiredState, SyncResult | IPVSError | LedgerError], object] = lambda _state, _outcome: None,
         retry: Backoff = _RETRY,
@@ -71,6 +89,7 @@ class Reconciler:
         rng: Random | None = None,
     ) -> None:
         self.name = name
+        self.second_chance = second_chance
         self.settled = trio.Event()
         """Set once the first desired state was applied, was held back, or failed."""
         self._kernel = KernelSync(ledger, options)
@@ -205,6 +224,8 @@ class Reconciler:
             async with trio.open_nursery() as nursery:
                 if self._host is not None:
                     nursery.start_soon(self._host.run)
+                if self.second_chance is not None:
+                    nursery.start_soon(self.second_chance.run)
                 await self._sync_loop(table)
         finally:
             with trio.CancelScope(shield=True, deadline=trio.current_time() + _EXIT_SECONDS):
@@ -284,12 +305,14 @@ class Reconciler:
             self._record_audit(now, is_repair=changed)
         self._as_desired = state if done.failure is None and not done.leaving else None
         if self._host is None:
-            self._follow(done, state)
+            self._follow(done, state, audited=audited)
         else:
-            self._host.follow(done.served, audit=audited, then=partial(self._follow, done, state))
+            self._host.follow(done.served, audit=audited, then=partial(self._follow, done, state, audited=audited))
 
-    def _follow(self, done: SyncResult, state: DesiredState) -> None:
-        """Publish names, now that the host has caught up with a sync."""
+    def _follow(self, done: SyncResult, state: DesiredState, *, audited: bool) -> None:
+        """Look after connections and publish names, now that the host has caught up with a sync."""
+        if self.second_chance is not None:
+            self.second_chance.follow(state, done.served, audit=audited)
         if done.leaving:
             self._wake.set()  # withdrawn services can be removed now
         self._published = with_names_of(self._published, state, done.kept)

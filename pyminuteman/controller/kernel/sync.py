@@ -19,15 +19,17 @@ from functools import partial
 from itertools import chain
 from typing import Any, NamedTuple
 
-from pyminuteman.controller.kernel.held_back import Losses, Unsettled, known_out
+from pyminuteman.controller.kernel.held_back import Losses, Unsettled, known_out, packed_places
 from pyminuteman.controller.kernel.ledger import Ledger, LedgerError
 from pyminuteman.controller.options import ReconcilerOptions
 from pyminuteman.ipvs import (
     ApplyError,
     ApplyReport,
+    Destination,
     DrainPolicy,
     IPVSError,
     IPVSTable,
+    Protocol,
     Scope,
     Service,
     ServiceKey,
@@ -38,8 +40,8 @@ from pyminuteman.ipvs.plan import AddService, Plan
 from pyminuteman.ipvs.shrinkage import Shrinkage, working
 from pyminuteman.ipvs.snapshot import pack_service
 from pyminuteman.vips.desired import DesiredState
-from pyminuteman.vips.model import VIPKey
-from pyminuteman.vips.resolution import Resolution
+from pyminuteman.vips.model import BackendKey, VIPKey
+from pyminuteman.vips.resolution import Reason, Resolution
 from pyminuteman.vips.sorted_map import differing
 
 Services = Mapping[Service, tuple[Any, ...]]
@@ -113,6 +115,9 @@ class KernelSync:
         self._ledger = ledger
         self._fresh: frozenset[ServiceKey] = frozenset()
         self._drains: dict[ServiceKey, float] = {}
+        self._dead: frozenset[BackendKey] = frozenset()
+        self._out_of_sctp: dict[ServiceKey, frozenset[bytes]] = {}
+        """The packed destinations that are out. They lose their associations, like the flows of UDP, which never drains."""
         self._unsettled = Unsettled()
         self._losses = Losses()
         self._served: frozenset[ServiceKey] = frozenset()
@@ -132,7 +137,7 @@ class KernelSync:
 
     @property
     def drain_policy(self) -> DrainPolicy:
-        return DrainPolicy(timeout_of=self._drain_seconds)
+        return DrainPolicy(timeout_of=self._drain_seconds, skips=self._skips_drain)
 
     @property
     def ledger_problem(self) -> str:
@@ -147,13 +152,23 @@ class KernelSync:
         unnamed = self.options.unnamed_drain_seconds
         return self._drains.get(key, self.options.drain_seconds if unnamed is None else unnamed)
 
+    def _skips_drain(self, key: ServiceKey, row: Destination) -> bool:
+        return BackendKey(row.address, row.port) in self._dead or row.key in self._out_of_sctp.get(key, ())
+
     def expect(self, state: DesiredState) -> None:
         """Record the drain times of the state's services, for when they are removed."""
         self._unsettled = Unsettled(state, self._drains)
         default, (was_default, known) = self.options.drain_seconds, self._expected
-        _, changed = differing(known if default == was_default else {}, state.resolutions)
+        self._dead = state.dead
+        before, changed = differing(known if default == was_default else {}, state.resolutions)
         self._expected = default, state.resolutions
+        for resolution in before.values() if self._out_of_sctp else ():
+            for service, _ in resolution.services:
+                self._out_of_sctp.pop(service.key, None)
         for resolution in changed.values():
+            if resolution.vip.key.protocol is Protocol.SCTP:
+                out = packed_places(resolution, frozenset(Reason))
+                self._out_of_sctp.update((service.key, out) for service, _ in resolution.services)
             drain = resolution.vip.settings.drain_seconds or default
             self._drains.update((service.key, drain) for service, _ in resolution.services)
 

@@ -1,6 +1,6 @@
 """A complete simulated node: the store, the controller, and an IPVS table that outlives the daemon.
 
-``Controller``, ``KernelSync`` and the hysteresis of health checks are the production code. The clock, the kernel
+``Controller``, ``KernelSync`` the schedule of probes and the hysteresis of health checks are the production code. The clock, the kernel
 (:class:`~pyminuteman.testing.fake_kernel.FakeKernel`) and the servers (:class:`Machines`) are simulated.
 """
 
@@ -9,13 +9,15 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
+from functools import partial
 from random import Random
 from typing import Final
 
 from pyminuteman.addresses import NodeId
-from pyminuteman.controller.backends import claimant_checks
-from pyminuteman.controller.backends import health_reports as health_words
-from pyminuteman.controller.backends.probes import Probes, policy
+from pyminuteman.controller.backends import reports
+from pyminuteman.controller.backends.probes import Probe, Probes
+from pyminuteman.controller.backends.states import BackendStates
+from pyminuteman.controller.claims import orphans
 from pyminuteman.controller.claims.entries import PREFIX, ClaimTable, changes
 from pyminuteman.controller.claims.own import SourceSnapshot
 from pyminuteman.controller.controller import RESTARTING, Controller
@@ -26,6 +28,7 @@ from pyminuteman.controller.options import ReconcilerOptions
 from pyminuteman.health.checks import TCPCheck
 from pyminuteman.health.hysteresis import CheckPolicy, Hysteresis
 from pyminuteman.health.monitor import Health, Target
+from pyminuteman.health.results import Result
 from pyminuteman.ipvs import IPVSTable, Protocol
 from pyminuteman.ipvs.records import DESTINATION
 from pyminuteman.kv.operations import SharedKey, SharedValue
@@ -41,7 +44,7 @@ from pyminuteman.testing.fake_kernel import FakeKernel
 from pyminuteman.testing.simulation.stores import StoreCore, StoreCores
 from pyminuteman.testing.simulation.vip_sources import VIPSource
 from pyminuteman.vips.desired import DesiredTable
-from pyminuteman.vips.model import Backend, BackendKey
+from pyminuteman.vips.model import BackendKey
 from pyminuteman.vips.policy import Networks, Policy, Rule
 
 OPTIONS: Final = ReconcilerOptions(managed=("11.0.0.0/8",), drain_seconds=0)
@@ -50,8 +53,9 @@ _WEIGHT: Final = 3
 """The weight's index in a destination record."""
 _JOIN_SECONDS: Final = 5.0
 _SETTLE_SECONDS: Final = 10.0
-_CHECK: Final = CheckPolicy()
-_PREFIXES: Final = (PREFIX, health_words.PREFIX, claimant_checks.PREFIX)
+_PROBES_AT_ONCE: Final = 256
+_CHECK: Final = CheckPolicy(trusts_first_failure=True)
+_PREFIXES: Final = (PREFIX, *reports.PREFIXES, orphans.PREFIX)
 
 
 @dataclass(slots=True, eq=False)
@@ -64,11 +68,11 @@ class Machine:
     sources: list[VIPSource] = field(default_factory=list)
     is_on: bool = True
 
-    def weight(self, service: bytes, destination: bytes) -> int:
-        """A destination's weight in the kernel; 0 if it is missing."""
+    def weight(self, service: bytes, destination: bytes) -> int | None:
+        """A destination's weight in the kernel; None if it is missing."""
         entry = self.kernel.services.get(service)
         row = None if entry is None else entry.destinations.get(destination)
-        return 0 if row is None else int(DESTINATION.unpack(row)[_WEIGHT])
+        return None if row is None else int(DESTINATION.unpack(row)[_WEIGHT])
 
 
 class Machines:
@@ -77,12 +81,14 @@ class Machines:
     Attributes:
         by_address: The machines that run daemons.
         servers: The servers that accept connections, on any machine.
+        blocked: The servers that one machine cannot connect to although others can, with what it gets instead.
         version: Goes up with each change.
     """
 
     def __init__(self) -> None:
         self.by_address: dict[str, Machine] = {}
         self.servers: set[BackendKey] = set()
+        self.blocked: dict[tuple[str, BackendKey], Result] = {}
         self.version = 0
 
     def add(self, address: str, sources: list[VIPSource]) -> None:
@@ -105,20 +111,54 @@ class Machines:
         machine = self.by_address.get(address)
         return machine is None or machine.is_on
 
-    def answer(self, backend: BackendKey, *, refusal_passes: bool = False) -> bool | None:
-        """True if a connection is accepted, False if refused, None if it times out."""
+    def block(self, client: str, backend: BackendKey, result: Result | None) -> None:
+        """Let a firewall refuse or drop one machine's connections to a server; None ends that."""
+        self.blocked.pop((client, backend), None)
+        if result is not None:
+            self.blocked[client, backend] = result
+        self.version += 1
+
+    def connect(self, client: str, backend: BackendKey) -> Result:
+        """What becomes of a connection from the machine at this address."""
         if not self.is_there(backend.address):
-            return None
-        return backend in self.servers or refusal_passes
+            return Result.SILENT
+        return self.blocked.get((client, backend), Result.PASSED if backend in self.servers else Result.REFUSED)
+
+
+class _Prober:
+    """A stand-in for :class:`~pyminuteman.controller.backends.prober.Prober` in simulated time."""
+
+    def __init__(self, probes: Probes, connect: Callable[[BackendKey], Result]) -> None:
+        self._probes, self._connect = probes, connect
+        self._running: list[tuple[float, Probe, Result]] = []
+
+    @property
+    def due(self) -> float:
+        return min((self._probes.due, *(at for at, _, _ in self._running)))
+
+    def run(self, now: float) -> bool:
+        """Begin and end the probes that are due; return whether a result is news."""
+        ended = [one for one in self._running if one[0] <= now]
+        self._running = [one for one in self._running if one[0] > now]
+        news = [self._probes.record(probe, result, result, now) for _, probe, result in ended]
+        for probe in self._probes.take(now, _PROBES_AT_ONCE):
+            result = self._connect(probe.place)
+            result = Result.PASSED if probe.refusal_passes and result is Result.REFUSED else result
+            self._running.append((now + _duration(result, probe.timeout_seconds), probe, result))
+        return any(news)
+
+
+def _duration(result: Result, timeout_seconds: float) -> float:
+    return timeout_seconds if result is Result.SILENT else 0.001
 
 
 class _Checks:
     """A stand-in for :class:`~pyminuteman.health.monitor.Monitor` in simulated time."""
 
-    def __init__(self, rng: Random, ask: Callable[[Target], bool | None]) -> None:
-        self._rng, self._ask = rng, ask
+    def __init__(self, rng: Random, connect: Callable[[BackendKey], Result]) -> None:
+        self._rng, self._connect = rng, connect
         self._watched: dict[BackendKey, tuple[Target, Hysteresis, Health]] = {}
-        self._answers: dict[BackendKey, tuple[float, bool]] = {}
+        self._answers: dict[BackendKey, tuple[float, Result]] = {}
 
     @property
     def due(self) -> float:
@@ -140,24 +180,27 @@ class _Checks:
         changed = False
         for key, (target, state, health) in list(self._watched.items()):
             if key in self._answers:
-                at, passed = self._answers[key]
+                at, result = self._answers[key]
                 if at <= now:
                     del self._answers[key]
-                    since = now if state.record(passed, now) else health.since
-                    updated = Health(state.healthy, state.confirmed, since)
-                    changed |= updated != health
+                    passed = result is Result.PASSED
+                    since = now if state.record(passed, now, is_silent=result is Result.SILENT) else health.since
+                    updated = Health(
+                        state.healthy,
+                        state.confirmed,
+                        since,
+                        failure=health.failure if passed else result,
+                        has_passed=passed or health.has_passed,
+                    )
+                    changed |= updated.verdict is not health.verdict
                     self._watched[key] = target, state, updated
             elif state.due <= now:
-                answer = self._ask(target)
-                self._answers[key] = now + (target.policy.timeout_seconds if answer is None else 0.001), bool(answer)
+                result = self._connect(key)
+                self._answers[key] = now + _duration(result, target.policy.timeout_seconds), result
         return changed
 
     def known(self) -> dict[BackendKey, Health]:
         return {key: health for key, (_, _, health) in self._watched.items()}
-
-    def health(self, key: BackendKey) -> Health | None:
-        watched = self._watched.get(key)
-        return None if watched is None else watched[2]
 
 
 class ReplicaReader:
@@ -199,16 +242,13 @@ class BalancerCore(StoreCore):
         address = me.endpoint.address
         self.machines = cores.machines
         self.machine = cores.machines.by_address[address]
-        own = frozenset({address})
-        self.controller = Controller(
-            ReplicaReader(self.replica),
-            DesiredStateBuilder(ClaimTable(), DesiredTable(own_addresses=own), _POLICY),
-            own,
-            Probes(policy()),
-        )
+        builder = DesiredStateBuilder(ClaimTable(), DesiredTable(own_addresses=[address]), _POLICY)
+        self._reader, self._backends = ReplicaReader(self.replica), BackendStates(builder.table, Probes(rng))
+        self.controller = Controller(self._reader, builder, self._backends, self.members)
         self.begun_at = math.inf
         """The time of its first kernel update."""
-        self._checks, self._probes = _Checks(rng, self._ask), _Checks(rng, self._ask)
+        connect = partial(cores.machines.connect, address)
+        self._checks, self._probes = _Checks(rng, connect), _Prober(self._backends.probes, connect)
         self._kernel = KernelSync(self.machine.ledger, cores.options)
         self._table = IPVSTable(scope=self._kernel.scope, drain=self._kernel.drain_policy, backend=self.machine.kernel)
         self._started_at = math.inf
@@ -224,7 +264,7 @@ class BalancerCore(StoreCore):
             return mine
         if self.begun_at == math.inf:
             return min(mine, self._started_at + _JOIN_SECONDS + (_SETTLE_SECONDS if self._is_join_over else 0.0))
-        return min(mine, self._checks.due, self._probes.due, self.controller.probes.again_at, self._losses_due)
+        return min(mine, self._checks.due, self._probes.due, self.controller.again_at, self._losses_due)
 
     def start(self, now: float, **known: Iterable[object]) -> list[Effect]:
         self._started_at = now
@@ -250,11 +290,11 @@ class BalancerCore(StoreCore):
         """Publish the restart marker, as a daemon does before it restarts."""
         return self._drive_replica([], self.replica.change_own({RESTARTING: b""}), now)
 
-    def _ask(self, target: Target) -> bool | None:
-        check = target.check
-        assert isinstance(check, TCPCheck)  # no other is asked for here
-        backend = BackendKey(check.address, check.port)
-        return self.machines.answer(backend, refusal_passes=check.refusal_passes)
+    def report(self, backend: BackendKey, failure: Result, now: float) -> list[Effect]:
+        """Note that a client's connection fails, as the packet filter reports it."""
+        for vip, found in self._backends.placed_at(backend):
+            self._backends.suspect(vip, [found], failure, now)
+        return []
 
     # The daemon's control loop
 
@@ -271,14 +311,13 @@ class BalancerCore(StoreCore):
         has_changes = bool(self._changed_keys) or any(isinstance(effect, Notify) for effect in effects)
         if due:
             has_changes |= self._checks.run(now) | self._probes.run(now)
-            has_changes |= now >= min(self.controller.probes.again_at, self._losses_due)
+            has_changes |= now >= min(self.controller.again_at, self._losses_due)
         return effects + self._decide(now) if has_changes else effects
 
     def _begin(self, now: float) -> list[Effect]:
         self.begun_at = now
         self._states = [source.read(now) for source in self.machine.sources]
         effects = self._drive_replica([], self._change_own({RESTARTING: None}), now)
-        members = self.members()
         at_once(self.controller.update(Changes(everything=True)))
         kernel = {
             service.key: {
@@ -287,7 +326,7 @@ class BalancerCore(StoreCore):
             for service in self._table.snapshot(audit=True)
             if self._kernel.is_ours(service.key)
         }
-        at_once(self.controller.begin(kernel, members))
+        at_once(self.controller.begin(kernel, now))
         return effects + self._decide(now)
 
     def _decide(self, now: float) -> list[Effect]:
@@ -296,13 +335,10 @@ class BalancerCore(StoreCore):
             SourceSnapshot(source.name, state) for source, state in zip(self.machine.sources, self._states, strict=True)
         ]
         self._apply_store_changes()
-        own_claims = at_once(self.controller.own_claims(snapshots, self.members()))
-        entries = {**own_claims.published.entries, **self._health_entries(now)}
-        before = {key: value for key, value in self.replica.own().items() if key.startswith(_PREFIXES)}
-        effects = self._drive_replica([], self._change_own(changes(before, entries)), now)
-        self._apply_store_changes()
-        state = at_once(self.controller.look(self.members(), [self.machine.address], snapshots, self._probes.health, now))
-        self._probes.watch(self.controller.probes.targets, now)
+        own_claims = at_once(self.controller.own_claims(snapshots))
+        effects = self._publish(own_claims.published.entries, now)
+        state = at_once(self.controller.look(snapshots, self._checks.known(), now))
+        effects += self._publish(own_claims.published.entries, now)  # verdicts and orphans come from the look
         self._kernel.expect(state)
         done = self._kernel.carry_out(self._table, state, audit=not self._is_audited, now=now)
         self._is_audited = True
@@ -312,28 +348,21 @@ class BalancerCore(StoreCore):
     def _change_own(self, different: Mapping[str, bytes | None]) -> list[Output]:
         return self.replica.change_own(different) if different else []
 
-    def _health_entries(self, now: float) -> dict[str, bytes]:
-        own: dict[BackendKey, Target] = {}
-        elsewhere: dict[BackendKey, Target] = {}
-        for state in self._states:
-            for vip in () if state is None else state.vips:
-                for backend in vip.backends if vip.key.protocol is Protocol.TCP else ():
-                    self._add_target(backend, own, elsewhere)
-        backends = self.controller.backends_here()
-        here = {
-            backend.key: Target(TCPCheck(backend.address, backend.port), _CHECK)
-            for backend in backends
-            if backend.key not in own
-        }
-        self._checks.watch(own | elsewhere | here, now)
-        return self.controller.health_entries(self._checks.known(), own.keys(), here.keys())
+    def _publish(self, claims: Mapping[str, bytes], now: float) -> list[Effect]:
+        entries = {**claims, **self._health_entries(now), **self.controller.orphans.entries}
+        before = {key: value for key, value in self.replica.own().items() if key.startswith(_PREFIXES)}
+        effects = self._drive_replica([], self._change_own(changes(before, entries)), now)
+        self._apply_store_changes()
+        return effects
 
-    def _add_target(self, backend: Backend, own: dict[BackendKey, Target], elsewhere: dict[BackendKey, Target]) -> None:
-        target = Target(TCPCheck(backend.address, backend.port), _CHECK)
-        if backend.address == self.machine.address:
-            own[backend.key] = target
-        elif self.controller.runs_no_daemon(backend):
-            elsewhere[backend.key] = target
+    def _health_entries(self, now: float) -> dict[str, bytes]:
+        vips = [vip for state in self._states if state is not None for vip in state.vips if vip.key.protocol is Protocol.TCP]
+        listed = [backend for vip in vips for backend in vip.backends]
+        here = {one.key for one in (*listed, *self.controller.backends_here()) if one.address == self.machine.address}
+        elsewhere = {one.key for one in listed if not self.controller.has_daemon(one.agent or one.address)}
+        targets = {key: Target(TCPCheck(key.address, key.port), _CHECK) for key in sorted(here | elsewhere)}
+        self._checks.watch(targets, now)
+        return reports.verdict_entries(self._reader, targets, self._checks.known(), here=here, failing=self._backends.failing)
 
     def _apply_store_changes(self) -> None:
         if self._changed_keys:

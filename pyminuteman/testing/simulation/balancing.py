@@ -1,4 +1,4 @@
-"""Seeded load-balancing scenarios: sources fail, and nodes die, restart or are partitioned.
+"""Seeded load-balancing scenarios: sources fail, paths break, and nodes die, restart or are partitioned.
 
 Two to five machines run a daemon and servers; two more run only a server. Each act injects a fault, waits for the cluster
 to react, and repairs it. :class:`~pyminuteman.testing.checkers.balancing.Balance` checks the kernels throughout.
@@ -8,8 +8,11 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import Final
 
+from pyminuteman.health.results import Result
+from pyminuteman.membership.effects import Effect
 from pyminuteman.testing.checkers.balancing import Balance
 from pyminuteman.testing.simulation.balancers import BalancerCore, Balancers
 from pyminuteman.testing.simulation.process import Host
@@ -25,6 +28,7 @@ _CHECK_SECONDS: Final = 0.1
 _SETTLED_SECONDS: Final = 8.0
 """The time for health checks to decide and propagate after a start or repair."""
 _FAULT_SECONDS: Final = 10.0
+_LATE_SHARE, _REAL_SHARE = 0.3, 0.7
 _QUIET_SECONDS: Final = 70.0
 """After this time without a fault, whatever was held back or leased is settled too."""
 
@@ -65,7 +69,10 @@ class _World:
                     if isinstance(source, Documents):
                         source.faults.remove("emptied")
         machines.servers = {backend for backends in vips.values() for backend in backends}
+        self.vips = vips
         self.balance = Balance(self.world, machines, vips)
+        self.failing: list[tuple[Host, BackendKey, Result]] = []
+        """The connections that clients keep reporting."""
 
     def log(self, what: str) -> None:
         self.world.tell(WORLD, what)
@@ -74,6 +81,8 @@ class _World:
         """Advance time, checking the kernels throughout."""
         end = self.world.now + seconds
         while self.world.now < end:
+            for host, backend, failure in self.failing:
+                self.world.ask(host, partial(_report, backend, failure))
             self.world.run(seconds=_CHECK_SECONDS)
             self.balance.look()
 
@@ -138,11 +147,55 @@ class _World:
             self.run(self.rng.uniform(0.5, 6.0))
             self.restart(self.rng.choice([host for host in self.world.hosts if host not in victims]))
 
+        self.run(self.rng.choice((0.0, _FAULT_SECONDS / 2)))  # sometimes for long enough to be removed
+
         def mend() -> None:
+            machines = self.cores.machines
+            addresses = {host.endpoint.address for host in victims}
+            late = [one for one in sorted(machines.servers) if one.address in addresses and self.rng.random() < _LATE_SHARE]
+            for server in late:
+                machines.serve(server, on=False)
             for host in victims:
                 self.log(f"{host.name} has power again")
-                self.cores.machines.switch(host.endpoint.address, on=True)
+                machines.switch(host.endpoint.address, on=True)
                 self.world.start(host)
+            self.run(_FAULT_SECONDS if late else 0.0)
+            for server in late:
+                self.log(f"the server at {server} starts late")
+                machines.serve(server, on=True)
+
+        return mend
+
+    def daemons_crash(self) -> Callable[[], None]:
+        """Kill some daemons while their servers work, sometimes for longer than their claims' lease."""
+        victims = self.rng.sample(self.world.hosts, self.rng.randint(1, self.nodes - 1))
+        for host in victims:
+            self.log(f"{host.name}'s daemon crashes")
+            self.world.kill(host)
+        if self.rng.random() < 0.5:  # noqa: PLR2004 - a coin
+            self.run(_QUIET_SECONDS)
+            if self.nodes - len(victims) > 1:
+                self.restart(self.rng.choice([host for host in self.world.hosts if host not in victims]))
+
+        def mend() -> None:
+            for host in victims:
+                self.world.start(host)
+
+        return mend
+
+    def connections_fail(self) -> Callable[[], None]:
+        """One machine's clients report a server: because a firewall is in their way, or for no good reason."""
+        host, vip = self.rng.choice(self.world.hosts), self.rng.choice(list(self.vips))
+        backend, failure = self.rng.choice(self.vips[vip]), self.rng.choice((Result.REFUSED, Result.SILENT))
+        is_real = self.rng.random() < _REAL_SHARE
+        self.log(f"{host.name}'s connections to {backend} {'are' if is_real else 'only seem'} {failure}")
+        self.cores.machines.block(host.endpoint.address, backend, failure if is_real else None)
+        self.failing.append((host, backend, failure))
+
+        def mend() -> None:
+            self.log(f"{host.name}'s connections to {backend} work")
+            self.cores.machines.block(host.endpoint.address, backend, None)
+            self.failing.clear()
 
         return mend
 
@@ -176,6 +229,10 @@ class _World:
         self.world.ask(host, lambda core, now: core.read_sources(now) if isinstance(core, BalancerCore) else [])
 
 
+def _report(backend: BackendKey, failure: Result, core: object, now: float) -> list[Effect]:
+    return core.report(backend, failure, now) if isinstance(core, BalancerCore) else []
+
+
 def _nothing() -> None:
     pass
 
@@ -192,6 +249,9 @@ def run_seed(seed: int) -> Outcome:
         world.machines_die,
         world.gossip_is_cut,
         world.server_dies,
+        world.daemons_crash,
+        world.connections_fail,
+        world.connections_fail,
     )
     try:
         world.run(_SETTLED_SECONDS)

@@ -128,6 +128,7 @@ def test_every_member_backend_and_event_is_there() -> None:
             assert row[1:] == [
                 backend["node"], backend["state"], day_and_time(backend["since"]), backend["reason"], f"passed {day_and_time(check['at'])}" if check else "",
                 weight if backend["state"] == "in" else f"0 of {weight}", str(backend["connections"]["active"]),
+                str(backend["ejections"]), str(backend["retried"]),
             ]  # fmt: skip
     for member in cluster.members()["members"]:
         row = read.row(member["name"] + (" this node" if member["me"] else ""))
@@ -170,7 +171,7 @@ def test_the_page_explains_why_a_backend_is_out() -> None:
         "10.0.0.8:8080": "refused",
         "[fd01::5]:8080": "",
     }
-    assert read.row("10.0.0.7:8080")[-1] == "-"
+    assert read.row("10.0.0.7:8080")[-3] == "-"
     checks = [read.row(place)[5] for place in ("10.0.0.5:8080", "10.0.0.8:8080", "[fd01::5]:8080")]
     assert checks == ["failed 09:30:00", "failed on node-2", "passed 11-25 09:30:00"]
 

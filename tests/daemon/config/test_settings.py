@@ -95,7 +95,7 @@ def test_every_field_has_a_key_but_for_tables_and_what_is_for_programs_only():
     for section, kind in SECTIONS.items():
         if left := {field.name for field in fields(kind)} - KEYS[section].keys():
             without[section] = left
-    policy = {"undecided_interval_seconds", "jitter", "starts_healthy"}
+    policy = {"undecided_interval_seconds", "jitter", "starts_healthy", "trusts_first_failure"}
     assert without == {
         "store": {"etcd", "limits"},
         "store.limits": {"lease_seconds"},

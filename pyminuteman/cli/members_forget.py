@@ -1,0 +1,42 @@
+"""``minuteman members forget``: removes a dead member from the cluster."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+import click
+
+from pyminuteman.api.client import DaemonClient
+from pyminuteman.cli import completion, exit_codes
+from pyminuteman.cli.application import Application, pass_application
+from pyminuteman.cli.daemon_api import ask, socket_option
+from pyminuteman.cli.options import examples
+from pyminuteman.cli.options import yes as yes_option
+from pyminuteman.cli.terminal import err
+
+
+@click.command("forget", epilog=examples("minuteman members forget web2"))
+@click.argument("node", shell_complete=completion.node)
+@yes_option
+@socket_option
+@pass_application
+def forget_command(application: Application, *, node: str, yes: bool, path: Path) -> int:
+    """Forget a member that is down or has left, by name or id, on all nodes.
+
+    What only it claimed is removed, and its addresses are free for other machines. If it comes back, it is a member again.
+    """
+
+    def name_of(answer: Any) -> str:
+        return next((str(member["name"]) for member in answer["members"] if member["id"] == node.lower()), node)
+
+    def only_its(answer: Any) -> list[str]:
+        return [vip["vip"] for vip in answer["vips"] if vip["claimed_by"] == [name]]
+
+    with DaemonClient(path) as client:
+        _, name = ask(client, "/v1/members", name_of)
+        _, vips = ask(client, "/v1/backends", only_its)
+        application.confirm(vips, f"forget {name}, and remove the VIPs that only it claims", yes=yes)
+        client.post("/v1/forget", {"node": node})
+    err(f"{name} is forgotten")
+    return exit_codes.OK

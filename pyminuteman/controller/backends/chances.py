@@ -1,0 +1,179 @@
+"""Decides which refusals reach their clients, and which are dropped so that the client tries again. Pure.
+
+1. A report only makes this host probe the backend (:mod:`~pyminuteman.controller.backends.rule`).
+2. A refusal is dropped once a backend of the VIP has answered a probe just now. If none does, or that is not clear within
+   :data:`HOLD_SECONDS`, it passes: a client is never kept waiting for a backend that may not exist.
+3. A connection gets :data:`CHANCES_MAX` further chances.
+
+A report names the backend, but not the VIP. If several VIPs use that backend, an alternative behind any of them is enough. At
+worst, a client of another one is then refused a second later.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Mapping
+from math import inf
+from typing import Final, NamedTuple
+
+from pyminuteman.controller.backends.states import BackendStates
+from pyminuteman.health.results import Result
+from pyminuteman.host.nfnetlink import Place
+from pyminuteman.host.second_chance.packets import Attempt
+from pyminuteman.ipvs import ForwardingMethod, Protocol
+from pyminuteman.verdict import Verdict
+from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey
+from pyminuteman.vips.resolution import Resolution
+
+HOLD_SECONDS: Final = 0.7
+"""Less than the second after which a client repeats its SYN."""
+CHANCES_MAX: Final = 3
+_REMEMBER_SECONDS: Final = 20.0
+"""Longer than a client takes to use up its chances: it repeats its SYN after 1, 3 and 7 s."""
+_REMEMBERED_MAX: Final = 32768
+COUNTERS: Final = ("refusals", "repeated_syns", "retried", "passed")
+
+Decision = tuple[bytes, bool]
+"""A queued packet, and whether it passes."""
+
+
+class _Held(NamedTuple):
+    packet: bytes
+    attempt: Attempt
+    at: float
+
+
+class _Tried(NamedTuple):
+    servers: tuple[Place, ...]
+    at: float
+
+
+class Chances:
+    """The refusals of one network namespace. The kernel's queue limits how many are held.
+
+    Attributes:
+        services: The VIPs whose failures are reported, by address and port. The caller keeps it up to date.
+        resolutions: Those that the kernel has; likewise.
+        counts: See :data:`COUNTERS`.
+        untold: The connections to each backend that were retried since the caller last emptied this.
+    """
+
+    def __init__(self, states: BackendStates) -> None:
+        self.services: dict[Place, VIPKey] = {}
+        self.resolutions: Mapping[VIPKey, Resolution] = {}
+        self.counts = dict.fromkeys(COUNTERS, 0)
+        self.untold: Counter[BackendKey] = Counter()
+        self._states = states
+        self._held: dict[tuple[Place, tuple[VIPKey, ...]], list[_Held]] = {}
+        self._tried: dict[Place, _Tried] = {}
+        """By client, the oldest first."""
+
+    @property
+    def due(self) -> float:
+        """When to call :meth:`settle` if no probe ends before."""
+        return min((held[0].at + HOLD_SECONDS for held in self._held.values()), default=inf)
+
+    def unanswered(self, attempt: Attempt, now: float) -> None:
+        """Note a repeated SYN."""
+        vip, own = self._vip_at(attempt.server), self._states.table.own_addresses
+        if vip is None:
+            self.counts["repeated_syns"] += 1
+            placed = self._placed(attempt.server)
+        else:  # IPVS has yet to see it. It is reported again on its way out, unless its backend is this host itself.
+            placed = [(vip, backend) for backend in vip.backends if backend.address in own or backend.agent in own]
+        for vip, backend in placed:
+            self._states.suspect(vip, [backend], Result.SILENT, now)
+
+    def refused(self, attempt: Attempt, packet: bytes, now: float) -> bool:
+        """Note a refusal. Return whether it is held for :meth:`settle`; otherwise it should pass now."""
+        self.counts["refusals"] += 1
+        if (vip := self._vip_at(attempt.server)) is not None:  # IPVS has found no route to the backend that it chose
+            self._states.suspect(vip, vip.backends, Result.SILENT, now)
+            vips = [vip.key]
+        else:
+            placed = self._placed(attempt.server)
+            for vip, backend in placed[:1]:
+                self._states.suspect(vip, [backend], Result.REFUSED, now)
+            vips = [vip.key for vip, backend in placed if self._is_in_use(vip, backend)] or [vip.key for vip, _ in placed]
+        if not vips or len(self._earlier(attempt, now)) >= CHANCES_MAX:
+            self.counts["passed"] += 1
+            return False
+        self._held.setdefault((attempt.server, tuple(vips)), []).append(_Held(packet, attempt, now))
+        return True
+
+    def settle(self, now: float) -> list[Decision]:
+        """Decide on the held refusals, as far as that is possible."""
+        decisions: list[Decision] = []
+        for (server, keys), waiting in list(self._held.items()):
+            verdict = self._has_alternative(server, keys, waiting[0].at, now)
+            while waiting and (verdict is not Verdict.UNKNOWN or now >= waiting[0].at + HOLD_SECONDS):
+                packet, attempt, _ = waiting.pop(0)
+                decisions.append((packet, verdict is not Verdict.GOOD))
+                if verdict is Verdict.GOOD:
+                    self._retry(attempt, now)
+                else:
+                    self.counts["passed"] += 1
+            if not waiting:
+                del self._held[server, keys]
+        return decisions
+
+    def release(self) -> list[bytes]:
+        """Give up all held refusals."""
+        held, self._held = self._held, {}
+        return [one.packet for waiting in held.values() for one in waiting]
+
+    def moved(self, attempt: Attempt, now: float) -> None:
+        """Count a connection that was waiting for a backend when that was taken out."""
+        if attempt.server not in self._earlier(attempt, now):  # one that an ICMP error has refused is counted already
+            self._retry(attempt, now)
+
+    def _has_alternative(self, server: Place, keys: tuple[VIPKey, ...], since: float, now: float) -> Verdict:
+        states, refuser, verdict = self._states, BackendKey(*server), Verdict.BAD
+
+        def is_doubtful(backend: Backend) -> bool:
+            """The backend that has refused is no alternative, unless it has answered a probe since."""
+            probes = states.probes.backends.get(backend.key)
+            return probes is not None and probes.place == refuser and probes.checked_at < since
+
+        for vip in filter(None, map(states.table.vips.get, keys)):
+            usable = [backend for backend in states.usable(vip, refuser.address) if not is_doubtful(backend)]
+            if (found := states.find_answering(vip, usable, since, now)) is Verdict.GOOD:
+                return found
+            verdict = Verdict.UNKNOWN if found is Verdict.UNKNOWN else verdict
+        return verdict
+
+    def _vip_at(self, place: Place) -> VIP | None:
+        key = self.services.get(place)
+        return None if key is None else self._states.table.vips.get(key)
+
+    def _placed(self, server: Place) -> list[tuple[VIP, Backend]]:
+        return [(vip, backend) for vip, backend in self._states.placed_at(BackendKey(*server)) if has_second_chance(vip)]
+
+    def _is_in_use(self, vip: VIP, backend: Backend) -> bool:
+        resolution = self.resolutions.get(vip.key)
+        return resolution is not None and all(exclusion.backend != backend.key for exclusion in resolution.exclusions)
+
+    def _earlier(self, attempt: Attempt, now: float) -> tuple[Place, ...]:
+        """The backends that this connection has been taken away from."""
+        while self._tried:
+            oldest = next(iter(self._tried))
+            if now - self._tried[oldest].at < _REMEMBER_SECONDS and len(self._tried) < _REMEMBERED_MAX:
+                break
+            del self._tried[oldest]
+        tried = self._tried.get(attempt.client)
+        return () if tried is None else tried.servers
+
+    def _retry(self, attempt: Attempt, now: float) -> None:
+        servers = (*self._earlier(attempt, now), attempt.server)[-CHANCES_MAX:]
+        self._tried.pop(attempt.client, None)
+        self._tried[attempt.client] = _Tried(servers, now)
+        self.counts["retried"] += 1
+        for _, backend in self._placed(attempt.server)[:1]:
+            self._states.retried[backend.key] += 1
+            self.untold[backend.key] += 1
+
+
+def has_second_chance(vip: VIP) -> bool:
+    """Whether the VIP's failing connections are reported and retried."""
+    settings = vip.settings
+    return vip.key.protocol is Protocol.TCP and settings.forward is ForwardingMethod.MASQUERADE and settings.second_chance

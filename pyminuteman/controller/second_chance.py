@@ -1,0 +1,225 @@
+"""Gives the failing connections of one network namespace another backend: the tasks and I/O.
+
+The packet filter reports them (:mod:`pyminuteman.host.second_chance.rules`), :mod:`~pyminuteman.controller.backends.chances`
+decides, and conntrack entries that stand in the way are deleted (:mod:`~pyminuteman.controller.kernel.stale_flows`). Whatever
+fails here is reported and retried; IPVS does not depend on it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from functools import partial
+from math import inf
+from random import Random
+from typing import Final, NoReturn
+
+import trio
+
+from pyminuteman.controller.backends.chances import Chances, has_second_chance
+from pyminuteman.controller.backends.prober import Prober
+from pyminuteman.controller.event_log import Emit
+from pyminuteman.controller.kernel.stale_flows import FlowChanges
+from pyminuteman.host.conntrack import delete_flows
+from pyminuteman.host.errors import HostSetupError
+from pyminuteman.host.findings import StepStatus
+from pyminuteman.host.nfnetlink import Place
+from pyminuteman.host.options import EngineName
+from pyminuteman.host.second_chance.filter import RetryFilter
+from pyminuteman.host.second_chance.listener import Failure, Listener
+from pyminuteman.host.second_chance.packets import Attempt
+from pyminuteman.host.second_chance.rules import STEP
+from pyminuteman.ipvs import Protocol, ServiceKey
+from pyminuteman.sources.backoff import Backoff
+from pyminuteman.strings import counted
+from pyminuteman.vips.desired import DesiredState
+from pyminuteman.vips.model import VIPKey
+from pyminuteman.vips.resolution import Resolution
+from pyminuteman.vips.sorted_map import differing
+
+_RETRY: Final = Backoff(first_seconds=0.5, most_seconds=60.0)
+_READ_PAUSE_SECONDS: Final = 0.005
+"""Reports that arrive together are handled together, so that a flood takes a bounded share of the loop."""
+_TELL_SECONDS: Final = 2.0
+_TOLD_MAX: Final = 10
+
+
+class SecondChance:
+    """Follows a reconciler. ``engine`` is None where no rules may be added; stale flows are deleted all the same.
+
+    For use in one trio loop. ``name`` is that of the namespace, and empty for the host's own.
+    """
+
+    def __init__(
+        self,
+        prober: Prober,
+        *,
+        engine: EngineName | None,
+        emit: Emit,
+        name: str = "",
+        netns: str | None = None,
+        limiter: trio.CapacityLimiter | None = None,
+    ) -> None:
+        self._prober, self._engine, self._emit, self._name, self._netns = prober, engine, emit, name, netns
+        self._limiter = limiter
+        self._chances = Chances(prober.states)
+        self._flows = FlowChanges()
+        self._served: frozenset[ServiceKey] = frozenset()
+        self._listener: Listener | None = None
+        self._filter: RetryFilter | None = None
+        self._problems: dict[str, str] = {}
+        self._rules_changed, self._flows_changed, self._retried = trio.Event(), trio.Event(), trio.Event()
+        self._must_audit = False
+
+    def status(self) -> list[StepStatus]:
+        """What does not work, with its cause and its fix."""
+        where = f"namespace {self._name}: " if self._name else ""
+        return [StepStatus(step, ok=False, reason=where + reason) for step, reason in self._problems.items()]
+
+    def metrics(self) -> dict[str, float]:
+        counts = self._chances.counts | {"overflows": 0 if self._listener is None else self._listener.overflows}
+        return {f"{name}_total": count for name, count in counts.items()}
+
+    def follow(self, state: DesiredState, served: frozenset[ServiceKey], *, audit: bool) -> None:
+        """Note a state that the kernel and the host have. ``audit`` also restores rules that another program has removed."""
+        self._flows.follow(state, served)
+        if self._flows.stale:
+            self._flows_changed.set()
+        chances = self._chances
+        before, after = map(_with_second_chance, differing(chances.resolutions, state.resolutions))
+        if audit or before != after or served is not self._served:
+            for place in before:
+                del chances.services[place]
+            chances.services |= after
+            self._must_audit |= audit
+            self._rules_changed.set()
+        chances.resolutions, self._served = state.resolutions, served
+
+    async def run(self) -> None:
+        """Run until cancelled, then remove the rules."""
+        self._prober.listeners.append(self._settle)
+        try:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._delete_stale_flows)
+                nursery.start_soon(self._tell)
+                if self._engine is not None:
+                    await self._keep_rules(self._engine, nursery)
+        finally:
+            self._prober.listeners.remove(self._settle)
+            with trio.CancelScope(shield=True):  # the tools have a time limit
+                await self._stop()
+
+    async def _stop(self) -> None:
+        listener, rules, self._listener, self._filter = self._listener, self._filter, None, None
+        if listener is not None and rules is not None:
+            for packet in self._chances.release():
+                listener.decide(packet, passes=True)
+            listener.close()
+            with suppress(HostSetupError):  # without a listener they have no effect
+                await self._in_thread(partial(rules.set_to, frozenset()))
+
+    # The rules
+
+    async def _keep_rules(self, engine: EngineName, nursery: trio.Nursery) -> NoReturn:
+        failures, rng = 0, Random()  # noqa: S311 - jitter, no secret
+        while True:
+            with trio.move_on_after(_RETRY.wait_seconds(failures, rng) if failures else inf):
+                await self._rules_changed.wait()
+            self._rules_changed = trio.Event()
+            served = ((key.address, key.port) for key in self._served if key.protocol is Protocol.TCP)
+            services = frozenset(self._chances.services.keys() & served)
+            try:
+                if services and self._listener is None:
+                    self._listener = await trio.to_thread.run_sync(Listener, self._netns, limiter=self._limiter)
+                    self._filter = RetryFilter(engine, self._listener.slot, self._netns)
+                    nursery.start_soon(self._listen, self._listener)
+                await self._write_rules(services)
+            except HostSetupError as error:
+                failures += 1
+                self._report(STEP, error)
+            else:
+                failures = 0
+                self._problems.pop(STEP, None)
+
+    async def _write_rules(self, services: frozenset[Place]) -> None:
+        is_audit, self._must_audit = self._must_audit, False
+        if self._filter is not None:
+            if is_audit:
+                await self._in_thread(self._filter.audit)
+            await self._in_thread(partial(self._filter.set_to, services))
+
+    # The reports
+
+    async def _listen(self, listener: Listener) -> NoReturn:
+        while True:
+            with trio.move_on_at(self._chances.due):
+                await trio.lowlevel.wait_readable(listener)
+            for failure in listener.receive():
+                if not self._hold(failure) and failure.packet is not None:
+                    listener.decide(failure.packet, passes=True)
+            self._settle()
+            await trio.sleep(_READ_PAUSE_SECONDS)
+
+    def _hold(self, failure: Failure) -> bool:
+        """Pass a report on; return whether its packet waits for a decision."""
+        attempt, packet = failure
+        if attempt is not None and packet is None:
+            self._chances.unanswered(attempt, trio.current_time())
+        return attempt is not None and packet is not None and self._chances.refused(attempt, packet, trio.current_time())
+
+    def _settle(self) -> None:
+        if self._listener is not None:
+            for packet, passes in self._chances.settle(trio.current_time()):
+                self._listener.decide(packet, passes=passes)
+            self._prober.wake()
+        if self._chances.untold:
+            self._retried.set()
+
+    async def _tell(self) -> NoReturn:
+        """Emit an event for each backend whose connections were retried, a few at a time. The counters have them all."""
+        while True:
+            await self._retried.wait()
+            await trio.sleep(_TELL_SECONDS)
+            self._retried = trio.Event()
+            for backend, count in self._chances.untold.most_common(_TOLD_MAX):
+                text = f"{counted(count, 'connection')} to {backend} got a second chance"
+                self._emit("second_chance", text, {"backend": str(backend), "connections": count})
+            self._chances.untold.clear()
+
+    # Conntrack
+
+    async def _delete_stale_flows(self) -> NoReturn:
+        while True:
+            await self._flows_changed.wait()
+            self._flows_changed = trio.Event()
+            work, self._flows.stale = self._flows.stale, {}
+            for (family, protocol), stale in work.items():
+                is_tcp = protocol is Protocol.TCP
+                delete = partial(delete_flows, family, protocol, stale.__contains__, unanswered=is_tcp, netns=self._netns)
+                try:
+                    deleted = await trio.to_thread.run_sync(delete, limiter=self._limiter)
+                except HostSetupError as error:
+                    self._report("conntrack", error)
+                    continue
+                self._problems.pop("conntrack", None)
+                for flow in deleted if is_tcp else ():
+                    self._chances.moved(Attempt(flow.client, flow.server), trio.current_time())
+            self._settle()
+
+    async def _in_thread(self, work: Callable[[], object]) -> None:
+        await trio.to_thread.run_sync(work, limiter=self._limiter)
+
+    def _report(self, step: str, error: HostSetupError) -> None:
+        reason = "; ".join(filter(None, (error.reason, error.hint)))
+        if self._problems.get(step) != reason:
+            self._problems[step] = reason
+            self._emit("host", ": ".join(filter(None, (self._name, step, reason))), {"namespace": self._name})
+
+
+def _with_second_chance(resolutions: Mapping[VIPKey, Resolution]) -> dict[Place, VIPKey]:
+    return {
+        (service.key.address, service.key.port): key
+        for key, resolution in resolutions.items()
+        if has_second_chance(resolution.vip)
+        for service, _ in resolution.services
+    }

@@ -1,0 +1,132 @@
+"""Messages of netfilter's netlink family: conntrack entries, queued packets and logged packets. Pure.
+
+The layouts and numbers are those of ``include/uapi/linux/netfilter/nfnetlink{,_conntrack,_queue,_log}.h``. Headers are in the
+host's byte order, and values in network order.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from struct import Struct
+from typing import Final, NamedTuple
+
+from pyminuteman.addresses import IPV4, IPV6, format_address
+
+CONNTRACK: Final = 1 << 8
+QUEUE: Final = 3 << 8
+LOG: Final = 4 << 8
+"""The subsystems, as the high byte of a message's type."""
+ERROR: Final = 2
+DONE: Final = 3
+ACKNOWLEDGE: Final = 0x4
+DUMP: Final = 0x300
+NESTED: Final = 0x8000
+_REQUEST: Final = 0x1
+_HEADER: Final = Struct("=IHHII")
+_SUBHEADER: Final = Struct(">BBH")
+_ATTRIBUTE: Final = Struct("=HH")
+_ERRNO: Final = Struct("=i")
+
+_CT_GET, _CT_DELETE = 1, 2
+_ORIGINAL, _REPLY, _STATUS, _ID, _ZONE, _FILTER, _STATUS_MASK = 1, 2, 3, 12, 18, 25, 26
+_TUPLE_IP, _TUPLE_PROTOCOL = 1, 2
+_SEEN_REPLY: Final = 1 << 1
+_FILTER_BY_PROTOCOL: Final = Struct("=I").pack(1 << 3)
+"""CTA_FILTER_F_CTA_PROTO_NUM of ``net/netfilter/nf_internals.h``, which is in the host's byte order."""
+
+Place = tuple[str, int]
+"""An address and a port."""
+
+
+class Flow(NamedTuple):
+    """A conntrack entry.
+
+    Attributes:
+        target: Where the client sends to.
+        server: Where replies come from: the backend, once IPVS has chosen one, and otherwise ``target``.
+        identity: The attributes that name exactly this entry to the kernel.
+    """
+
+    protocol: int
+    client: Place
+    target: Place
+    server: Place
+    has_reply: bool = False
+    identity: bytes = b""
+
+
+def attribute(kind: int, value: bytes) -> bytes:
+    """Encode one attribute, padded to four bytes."""
+    return _ATTRIBUTE.pack(_ATTRIBUTE.size + len(value), kind) + value + bytes(-len(value) % 4)
+
+
+def request(kind: int, body: bytes, *, flags: int = 0, family: int = 0, number: int = 0) -> bytes:
+    """Encode a request. ``number`` is that of the queue or the log group."""
+    size = _HEADER.size + _SUBHEADER.size + len(body)
+    return _HEADER.pack(size, kind, _REQUEST | flags, 0, 0) + _SUBHEADER.pack(family, 0, number) + body
+
+
+def messages(datagram: bytes) -> Iterator[tuple[int, bytes]]:
+    """The type and payload of each message in a datagram."""
+    at = 0
+    while at + _HEADER.size <= len(datagram):
+        size, kind, *_ = _HEADER.unpack_from(datagram, at)
+        yield kind, datagram[at + _HEADER.size : at + size]
+        at += max(_HEADER.size, size + -size % 4)
+
+
+def errno_of(payload: bytes) -> int:
+    """The error number in a message of type :data:`ERROR` or :data:`DONE`; 0 for success."""
+    return -int(_ERRNO.unpack_from(payload)[0])
+
+
+def attributes(data: bytes, at: int = 0) -> dict[int, bytes]:
+    """Decode attributes by their type."""
+    found: dict[int, bytes] = {}
+    while at + _ATTRIBUTE.size <= len(data):
+        size, kind = _ATTRIBUTE.unpack_from(data, at)
+        found[kind & 0x3FFF] = data[at + _ATTRIBUTE.size : at + size]
+        at += max(_ATTRIBUTE.size, size + -size % 4)
+    return found
+
+
+def attributes_of_message(payload: bytes) -> dict[int, bytes]:
+    """Decode the attributes that follow a message's ``nfgenmsg``."""
+    return attributes(payload, _SUBHEADER.size)
+
+
+def flow_of(entry: dict[int, bytes]) -> Flow | None:
+    """Decode a conntrack entry; None if it is incomplete, or its protocol has no ports."""
+    try:
+        (protocol, client, target), (_, server, _) = _tuple(entry[_ORIGINAL]), _tuple(entry[_REPLY])
+    except KeyError:
+        return None
+    status = int.from_bytes(entry.get(_STATUS, b""))
+    identity = attribute(_ORIGINAL | NESTED, entry[_ORIGINAL])
+    identity += b"".join(attribute(kind, entry[kind]) for kind in (_ID, _ZONE) if kind in entry)
+    return Flow(protocol, client, target, server, bool(status & _SEEN_REPLY), identity)
+
+
+def _tuple(data: bytes) -> tuple[int, Place, Place]:
+    parts = attributes(data)
+    ip, ports = attributes(parts[_TUPLE_IP]), attributes(parts[_TUPLE_PROTOCOL])
+    first = 1 if 1 in ip else 3  # the source address of IPv4, or of IPv6
+    source, destination = ((format_address(ip[first + end]), int.from_bytes(ports[2 + end])) for end in (0, 1))
+    return ports[1][0], source, destination
+
+
+def list_flows(family: int, protocol: int, *, unanswered: bool) -> bytes:
+    """Encode a request for the entries of a protocol. Kernels before 5.15 ignore some of the filter, and list more."""
+    body = attribute(_ORIGINAL | NESTED, attribute(_TUPLE_PROTOCOL | NESTED, attribute(1, bytes((protocol,)))))
+    body += attribute(_FILTER | NESTED, attribute(1, _FILTER_BY_PROTOCOL))
+    if unanswered:
+        body += attribute(_STATUS, bytes(4)) + attribute(_STATUS_MASK, _SEEN_REPLY.to_bytes(4))
+    return request(CONNTRACK | _CT_GET, body, flags=DUMP, family=family)
+
+
+def delete_flow(flow: Flow) -> bytes:
+    """Encode a request to delete an entry that :func:`flow_of` has decoded."""
+    if not flow.identity:  # ctnetlink_del_conntrack takes a request without a tuple for one to flush the table
+        raise ValueError("this flow does not come from the kernel")
+    family = IPV6 if ":" in flow.target[0] else IPV4
+    return request(CONNTRACK | _CT_DELETE, flow.identity, flags=ACKNOWLEDGE, family=family)

@@ -1,0 +1,223 @@
+"""The rules that report failing TCP connections to VIPs, as text for nft(8) and iptables-restore(8). Pure.
+
+They are at the priority of ``mangle``, after conntrack and before IPVS sees a reply. A packet of an established connection
+(``assured``) leaves at the first rule, so its resets always pass. Of the rest, these are reported:
+
+- **A refusal**: a reset or an ICMP error in the direction of replies. It is queued, with ``bypass``, so it passes if nobody
+  listens. Only the first refusal of a connection by a backend is queued. If the listener is frozen, the client's repeated SYN
+  goes to the same backend, and the second refusal passes.
+- **A repeated SYN** without a reply: its conntrack entry is already confirmed.
+- **A SYN that this host drops itself.** Its entry is never confirmed (nf_confirm is the last hook), so SYNs are noted when IPVS
+  sends them, and forgotten when they reach postrouting.
+
+The rules belong to the process that listens, and are apart from those of host set-up: a kernel that lacks one of their modules
+loses nothing else. Several processes on one host each have a *slot*, which is part of all names and numbers.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from typing import Any, Final
+
+from pyminuteman.addresses import GOSSIP_PORT
+from pyminuteman.host.filtering import family_of
+from pyminuteman.host.iptables_rules import COMMENT, SavedRules
+from pyminuteman.host.nfnetlink import Place
+
+STEP: Final = "second chance"
+SLOTS: Final = range(8)
+NFT_MODULES: Final = ("nft_ct", "nft_limit", "nft_log", "nft_queue")
+IPTABLES_MODULES: Final = (
+    *("iptable_mangle", "xt_conntrack", "xt_ipvs", "xt_limit", "xt_hashlimit", "xt_recent", "xt_connlabel"),
+    *("xt_NFLOG", "xt_NFQUEUE"),
+)
+_REFUSALS_PER_SECOND: Final = 1000
+_SYNS_PER_SECOND: Final = 100
+_REMEMBER_SECONDS: Final = 6
+"""Longer than any client waits before it repeats its SYN for the first time: 1 s by RFC 6298, and 3 s before it."""
+_REMEMBERED_MAX: Final = 16384
+"""More than the rate limit lets in. That matters to hashlimit, which drops the packet when its table is full."""
+_LABEL: Final = 113
+"""One of conntrack's 128 label bits. It is set only on connections that an ICMP error has refused."""
+_HOOKS: Final = ("input", "forward", "output")
+
+
+def queue_number(slot: int) -> int:
+    """The number of a slot's queue and log group. It is far from 0, where other programs begin."""
+    return GOSSIP_PORT + slot
+
+
+def of_version(services: Collection[Place], version: int) -> list[Place]:
+    """The services of one IP version, sorted."""
+    return sorted(service for service in services if family_of(service[0]) == version)
+
+
+# nftables
+
+
+def nft_table(slot: int) -> str:
+    """The name of a slot's table, which is in the family ``inet``."""
+    return f"minuteman_retry{slot or ''}"
+
+
+def nft_remove(slot: int) -> str:
+    """Input that deletes the table; adding it first makes that idempotent."""
+    return f"add table inet {nft_table(slot)}\ndelete table inet {nft_table(slot)}\n"
+
+
+def nft_install(slot: int, services: Collection[Place]) -> str:
+    """Input that creates or updates the table. It removes no hook, because that would drop all queued packets of the host."""
+    table = f"inet {nft_table(slot)}"
+    lines = [f"add table {table}"]
+    brief = f"flags dynamic,timeout; timeout {_REMEMBER_SECONDS}s; size {_REMEMBERED_MAX};"
+    for version in (4, 6):
+        place = f"ipv{version}_addr . inet_service"
+        lines += [
+            f"add set {table} services{version} {{ type {place}; }}",
+            f"add set {table} refused{version} {{ type {place} . {place}; {brief} }}",
+            f"add set {table} unsent{version} {{ type {place}; {brief} }}",
+            f"flush set {table} services{version}",
+        ]
+        if elements := [f"{address} . {port}" for address, port in of_version(services, version)]:
+            lines.append(f"add element {table} services{version} {{ {', '.join(elements)} }}")
+    for name, rules in _nft_chains(slot).items():
+        hook = f" {{ type filter hook {name} priority -150; }}" if name in {*_HOOKS, "postrouting"} else ""
+        lines += [f"add chain {table} {name}{hook}", f"flush chain {table} {name}"]
+        lines += [f"add rule {table} {name} {rule}" for rule in rules]
+    return "".join(f"{line}\n" for line in lines)
+
+
+def _nft_chains(slot: int) -> dict[str, list[str]]:
+    """The rules by chain; each chain comes before those that lead to it."""
+    number, syn = queue_number(slot), "tcp flags & (syn | ack | rst) == syn"
+    limit = f"limit rate {_REFUSALS_PER_SECOND}/second burst {_REFUSALS_PER_SECOND} packets"
+    log = f"limit rate {_SYNS_PER_SECOND}/second burst {_SYNS_PER_SECOND} packets log group {number}"
+    refusals, repeats, sending, sent = [], [], [], []
+    for version, ip, icmp, unreachable in (
+        (4, "ip", "icmp", "icmp type destination-unreachable icmp code != frag-needed"),
+        (6, "ip6", "ipv6-icmp", "icmpv6 type destination-unreachable"),
+    ):
+        ours = f"ct original {ip} daddr . ct original proto-dst @services{version}"
+        attempt = f"ct original {ip} saddr . ct original proto-src . ct reply {ip} saddr . ct reply proto-src"
+        queue = f"{attempt} != @refused{version} {limit} add @refused{version} {{ {attempt} }} queue num {number} bypass"
+        refusals += [
+            f"tcp flags & (rst | ack) == rst | ack {ours} {queue}",
+            f"meta l4proto {icmp} {unreachable} ct protocol tcp {ours} {queue}",
+        ]
+        repeats.append(f"meta l4proto tcp {ours} {log}")
+        # A local client's SYN passes the output hook twice. The second time, IPVS has addressed it to the backend.
+        client, chosen = f"{ip} saddr . tcp sport", f"{ours} {ip} daddr . tcp dport != @services{version}"
+        sending += [
+            f"meta l4proto tcp {client} @unsent{version} {chosen} {log}",
+            f"meta l4proto tcp {chosen} add @unsent{version} {{ {client} }}",
+        ]
+        sent.append(f"{syn} {client} @unsent{version} delete @unsent{version} {{ {client} }}")
+    opening = ["ct status & assured == 0 jump opening"]
+    return {
+        "refusals": refusals,
+        "repeats": repeats,
+        "sending": sending,
+        "opening": [
+            # What comes in over lo has been seen in the output hook.
+            'iif "lo" return',
+            f"{syn} ct status & (confirmed | seen-reply) == confirmed goto repeats",
+            "ct direction reply goto refusals",
+        ],
+        "input": opening,
+        "forward": opening,
+        "output": ["ct status & assured == assured accept", f"{syn} ct status & confirmed == 0 goto sending", "goto opening"],
+        "postrouting": sent,
+    }
+
+
+def nft_is_whole(slot: int, services: Collection[Place], listing: Mapping[str, Any]) -> bool:
+    """Whether a listing of the table (``nft -j list table``) has as many rules and services as it should."""
+    items = listing.get("nftables", ())
+    sets = [item["set"] for item in items if item.get("set", {}).get("name", "").startswith("services")]
+    counts = sum("rule" in item for item in items), sum(len(one.get("elem", ())) for one in sets)
+    return counts == (sum(map(len, _nft_chains(slot).values())), len(services))
+
+
+# iptables
+
+
+def _chain(slot: int) -> str:
+    return f"MINUTEMAN-RETRY{slot or ''}"
+
+
+def _iptables_chains(slot: int, version: int, services: Collection[Place]) -> dict[str, list[str]]:
+    chain, number, name = _chain(slot), queue_number(slot), f"minuteman{slot or ''}"
+    if version == 4:  # noqa: PLR2004 - IPv4
+        icmp, unreachable = "-p icmp", "-m icmp --icmp-type destination-unreachable -m icmp ! --icmp-type fragmentation-needed"
+    else:
+        icmp, unreachable = "-p ipv6-icmp", "-m icmp6 --icmpv6-type destination-unreachable"
+    syn, confirmed = "-p tcp --tcp-flags SYN,ACK,RST SYN", "-m conntrack --ctstatus CONFIRMED"
+    limit = f"-m limit --limit {_REFUSALS_PER_SECOND}/second --limit-burst {_REFUSALS_PER_SECOND}"
+    once = (
+        f"-m hashlimit --hashlimit-name {name} --hashlimit-mode srcip,srcport,dstip,dstport --hashlimit-burst 1 "
+        f"--hashlimit-upto {60 // _REMEMBER_SECONDS}/minute --hashlimit-htable-expire {_REMEMBER_SECONDS * 1000} "
+        f"--hashlimit-htable-size 2048 --hashlimit-htable-max {_REMEMBERED_MAX}"
+    )
+    queue, unsent = f"-j NFQUEUE --queue-num {number} --queue-bypass", f"-m recent --name {name} --rdest"
+    return {
+        chain: [
+            "-i lo -j RETURN",  # it has been seen in OUTPUT
+            f"{syn} {confirmed} -m conntrack ! --ctstatus SEEN_REPLY -g {chain}-VIPS",
+            # SYNs are noted by the backend's address only, and two may be on their way on different processors.
+            f"{syn} -m ipvs --ipvs {unsent} --set {unsent} --rcheck --hitcount 3 -g {chain}-VIPS",
+            f"-p tcp --tcp-flags ACK,RST ACK,RST -m conntrack --ctdir REPLY -g {chain}-VIPS",
+            f"{icmp} {unreachable} -m conntrack --ctdir REPLY -g {chain}-VIPS",
+        ],
+        f"{chain}-VIPS": [
+            f"-m conntrack --ctproto tcp --ctorigdst {address} --ctorigdstport {port} -g {chain}-REPORT"
+            for address, port in of_version(services, version)
+        ],
+        f"{chain}-REPORT": [
+            f"{syn} -m limit --limit {_SYNS_PER_SECOND}/second --limit-burst {_SYNS_PER_SECOND} -j NFLOG --nflog-group {number}",
+            f"{syn} -j RETURN",
+            # An ICMP error has no ports to tell connections apart. But unlike a reset it leaves the conntrack entry alive.
+            f"{icmp} -m connlabel --label {_LABEL} -j RETURN",
+            f"{icmp} {confirmed} {limit} -m connlabel --label {_LABEL} --set {queue}",
+            f"{limit} {once} {queue}",
+        ],
+        f"{chain}-SENT": [f"-m ipvs --ipvs {unsent} --remove"],
+    }
+
+
+def _jumps(slot: int) -> dict[str, str]:
+    remark = f"-m comment --comment {COMMENT}"
+    jumps = {hook.upper(): f"-m conntrack ! --ctstatus ASSURED {remark} -j {_chain(slot)}" for hook in _HOOKS}
+    return jumps | {"POSTROUTING": f"-p tcp --tcp-flags SYN,ACK,RST SYN {remark} -j {_chain(slot)}-SENT"}
+
+
+def _jumps_there(slot: int, saved: SavedRules) -> list[tuple[str, str]]:
+    ends = (f"-j {_chain(slot)}", f"-j {_chain(slot)}-SENT")
+    return [(hook, rule) for hook in _jumps(slot) for rule in saved.get("mangle", {}).get(hook, ()) if rule.endswith(ends)]
+
+
+def _mangle(lines: list[str]) -> str:
+    return "".join(f"{line}\n" for line in ("*mangle", *lines, "COMMIT")) if lines else ""
+
+
+def iptables_install(slot: int, version: int, services: Collection[Place], saved: SavedRules) -> str:
+    """Input that creates or replaces our chains. The jumps come last, since a queued packet skips the rest of its chain."""
+    chains = _iptables_chains(slot, version, services)
+    lines = [f":{chain} - [0:0]" for chain in chains]
+    lines += [f"-D {hook} {rule}" for hook, rule in _jumps_there(slot, saved)]
+    lines += [f"-A {chain} {rule}" for chain, rules in chains.items() for rule in rules]
+    return _mangle(lines + [f"-A {hook} {rule}" for hook, rule in _jumps(slot).items()])
+
+
+def iptables_remove(slot: int, saved: SavedRules) -> str:
+    """Input that removes our chains and jumps; empty if there are none."""
+    chains = [chain for chain in _iptables_chains(slot, 4, ()) if chain in saved.get("mangle", {})]
+    lines = [f"-D {hook} {rule}" for hook, rule in _jumps_there(slot, saved)]
+    return _mangle(lines + [f"-{verb} {chain}" for verb in "FX" for chain in chains])
+
+
+def iptables_is_whole(slot: int, version: int, services: Collection[Place], saved: SavedRules) -> bool:
+    """Whether all jumps are there, and each chain has as many rules as it should."""
+    there, chains = saved.get("mangle", {}), _iptables_chains(slot, version, services)
+    return len(_jumps_there(slot, saved)) == len(_jumps(slot)) and all(
+        len(there.get(chain, ())) == len(rules) for chain, rules in chains.items()
+    )

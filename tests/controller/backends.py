@@ -1,0 +1,104 @@
+"""One host's decisions about backends, in a time that the test moves, on a network that the test describes."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from random import Random
+
+from pyminuteman.controller.backends.probes import Probes
+from pyminuteman.controller.backends.reachability import HostNews
+from pyminuteman.controller.backends.rule import Gossip
+from pyminuteman.controller.backends.states import BackendStates, Knowledge
+from pyminuteman.health.results import Result
+from pyminuteman.vips.claims import Claim
+from pyminuteman.vips.desired import DesiredTable
+from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey, VIPSettings
+from pyminuteman.vips.resolution import Reach
+
+HERE, DAEMON_PORT = "10.0.0.100", 61420
+WEB = VIPKey.tcp("11.0.0.1", 80)
+PASSED, FAILED, REFUSED, SILENT = Result.PASSED, Result.FAILED, Result.REFUSED, Result.SILENT
+
+
+def backend(number: int, port: int = 80) -> Backend:
+    return Backend(f"10.0.0.{number}", port, agent=f"10.0.0.{number}")
+
+
+def key(number: int, port: int = 80) -> BackendKey:
+    return backend(number, port).key
+
+
+def web(count: int = 4, at: VIPKey = WEB, **settings) -> VIP:
+    return VIP(at, tuple(backend(number) for number in range(1, count + 1)), VIPSettings(**settings))
+
+
+class Network:
+    """Runs probes. Every place answers, unless ``answers`` has it, its address, or its path."""
+
+    def __init__(self, probes: Probes) -> None:
+        self.now, self.answers, self.probed = 100.0, {}, []
+        self._probes, self._running = probes, []
+
+    def step(self, until: float) -> bool:
+        """Go to the next event; return whether a result is news."""
+        self.now = max(self.now, min(until, self._probes.due, *(at for at, _, _ in self._running)))
+        ended = [one for one in self._running if one[0] <= self.now]
+        self._running = [one for one in self._running if one[0] > self.now]
+        news = [self._probes.record(probe, result, str(result), self.now) for _, probe, result in ended]
+        for probe in self._probes.take(self.now, 256):
+            result = self.answers.get(probe.place, self.answers.get(probe.place.address, self.answers.get(probe.path, PASSED)))
+            result = PASSED if probe.refusal_passes and result is REFUSED else result
+            self.probed.append((self.now, probe))
+            self._running.append((self.now + (probe.timeout_seconds if result is SILENT else 0.001), probe, result))
+        return any(news)
+
+    def times(self, place: BackendKey) -> list[float]:
+        return [at for at, probe in self.probed if probe.place == place]
+
+
+class Host(Network):
+    def __init__(self, *vips: VIP) -> None:
+        self.table = DesiredTable(own_addresses=[HERE])
+        self.states = BackendStates(self.table, Probes(Random(1)))  # noqa: S311 - seeded
+        super().__init__(self.states.probes)
+        self.known = Knowledge()
+        self.claim(*vips)
+
+    def claim(self, *vips: VIP) -> None:
+        self.table.replace(map(Claim, vips))
+        self.decide()
+
+    def decide(self) -> None:
+        self.table.adjust(self.states.decide(self.known, self.now))
+        self.state = self.table.refresh(lambda agent: self.states.reach.get(agent, Reach.UP))
+
+    def knows(self, **knowledge) -> None:
+        self.known = replace(self.known, **knowledge)
+        self.decide()
+
+    def hears(self, gossip: Gossip, *numbers: int) -> None:
+        self.knows(hosts={**self.known.hosts, **{f"10.0.0.{number}": HostNews(gossip, DAEMON_PORT) for number in numbers}})
+
+    def fails(self, result: Result, *numbers: int) -> None:
+        """These backends go bad, and clients meet them."""
+        self.answers |= {key(number): result for number in numbers}
+        self.reports(result, *numbers)
+
+    def reports(self, result: Result, *numbers: int) -> None:
+        for number in numbers:
+            for vip, found in self.states.placed_at(key(number)):
+                self.states.suspect(vip, [found], result, self.now)
+
+    def run(self, seconds: float) -> None:
+        until = self.now + seconds
+        while self.now < until:
+            if self.step(min(until, self.states.again_at)) or self.now >= self.states.again_at:
+                self.decide()
+
+    def weights(self, at: VIPKey = WEB) -> dict[int, int]:
+        rows = [row for _, rows in self.state.resolutions[at].services for row in rows]
+        return {int(row.address.rpartition(".")[2]): row.weight for row in rows}
+
+    def out(self, at: VIPKey = WEB) -> dict[int, str]:
+        exclusions = self.state.resolutions[at].exclusions
+        return {int(one.backend.address.rpartition(".")[2]): one.reason.name.lower() for one in exclusions}

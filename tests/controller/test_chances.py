@@ -1,0 +1,109 @@
+"""Which refusals are dropped, and which reach their clients."""
+
+from __future__ import annotations
+
+from math import inf
+
+from pyminuteman.controller.backends.chances import CHANCES_MAX, HOLD_SECONDS, Chances
+from pyminuteman.host.second_chance.packets import Attempt
+from pyminuteman.vips.model import VIP, Backend, VIPKey
+from tests.controller.backends import HERE, REFUSED, SILENT, WEB, Host, backend, key, web
+
+VIP_PLACE = ("11.0.0.1", 80)
+
+
+class Kernel(Host):
+    def __init__(self, *vips: VIP) -> None:
+        super().__init__(*vips)
+        self.chances = Chances(self.states)
+        self.chances.services = {(vip.key.host, vip.key.port): vip.key for vip in vips}
+
+    def refuses(self, server, port: int = 1000) -> tuple[str, float]:
+        """What becomes of a refusal, and after how long."""
+        began, self.chances.resolutions = self.now, self.state.resolutions
+        place = (f"10.0.0.{server}", 80) if isinstance(server, int) else server
+        if not self.chances.refused(Attempt(("10.9.9.9", port), place), b"id", self.now):
+            return "passes", 0.0
+        while not (decisions := self.chances.settle(self.now)):
+            self.run(min(0.01, self.chances.due - self.now))
+        ((packet, passes),) = decisions
+        assert (packet, self.chances.due) == (b"id", inf)
+        return "passes" if passes else "dropped", round(self.now - began, 2)
+
+
+def test_a_refusal_is_dropped_once_another_backend_has_answered() -> None:
+    kernel = Kernel(web())
+    kernel.answers[key(1)] = REFUSED
+    assert kernel.refuses(1) == ("dropped", 0.01)
+    assert kernel.out() == {1: "ejected"}
+    assert kernel.refuses(1, port=1001) == ("dropped", 0.0), "it was on its way"
+    assert kernel.chances.untold == kernel.states.retried == {key(1): 2}
+    assert kernel.chances.counts == {"refusals": 2, "repeated_syns": 0, "retried": 2, "passed": 0}
+
+
+def test_a_refusal_passes_when_all_refuse_and_the_first_to_return_is_found() -> None:
+    kernel = Kernel(web())
+    kernel.answers = {key(number): REFUSED for number in (1, 2, 3, 4)}
+    assert kernel.refuses(1) == ("passes", 0.02)
+    assert kernel.refuses(2) == ("passes", 0.0)
+    kernel.run(100)
+    del kernel.answers[key(3)]
+    assert kernel.refuses(1)[0] == "dropped"
+    assert kernel.weights() == {1: 0, 2: 0, 3: 1, 4: 0}
+
+
+def test_a_refusal_is_not_held_for_backends_that_are_silent() -> None:
+    kernel = Kernel(web(2))
+    kernel.answers = {key(1): REFUSED, key(2): SILENT}
+    assert kernel.refuses(1) == ("passes", HOLD_SECONDS)
+
+
+def test_the_only_backend_gets_a_second_chance_only_if_it_answers_again() -> None:
+    kernel = Kernel(web(1))
+    kernel.reports(REFUSED, 1)
+    kernel.run(0.5)
+    kernel.answers[key(1)] = REFUSED
+    assert kernel.refuses(1) == ("passes", 0.0)
+
+
+def test_a_connection_has_a_bounded_number_of_chances() -> None:
+    kernel = Kernel(web(9))
+    assert [kernel.refuses(number)[0] for number in range(1, CHANCES_MAX + 2)] == ["dropped"] * CHANCES_MAX + ["passes"]
+    kernel.run(30)
+    assert kernel.refuses(1)[0] == "dropped", "another connection from that port"
+
+
+def test_refusals_of_what_is_not_ours_pass() -> None:
+    kernel = Kernel(web(2, second_chance=False))
+    assert [kernel.refuses(1), kernel.refuses(7), kernel.probed] == [("passes", 0.0), ("passes", 0.0), []]
+
+
+def test_a_shared_backend_is_judged_by_the_vips_that_still_use_it() -> None:
+    kernel = Kernel(web(), web(1, VIPKey.tcp("11.0.0.2", 80)))
+    kernel.answers[key(1)] = REFUSED
+    assert kernel.refuses(1)[0] == "dropped"
+    assert kernel.refuses(1, port=1001)[0] == "passes"
+
+
+def test_without_a_route_the_kernel_names_no_backend_so_all_are_probed() -> None:
+    kernel = Kernel(web())
+    kernel.answers[key(3)] = REFUSED
+    assert (kernel.refuses(VIP_PLACE)[0], kernel.out()) == ("dropped", {3: "ejected"})
+
+
+def test_a_repeated_syn_has_its_backend_probed() -> None:
+    kernel = Kernel(VIP(WEB, (backend(1), backend(2), Backend(HERE, 80))))
+    kernel.chances.unanswered(Attempt(("10.9.9.9", 1), ("10.0.0.1", 80)), kernel.now)
+    kernel.chances.unanswered(Attempt(("10.9.9.9", 1), VIP_PLACE), kernel.now)
+    kernel.run(1)
+    assert {probe.place.address for _, probe in kernel.probed} == {"10.0.0.1", HERE}
+
+
+def test_a_connection_is_counted_once_and_held_refusals_can_be_released() -> None:
+    kernel = Kernel(web())
+    kernel.refuses(1)
+    for port in (1000, 1001):
+        kernel.chances.moved(Attempt(("10.9.9.9", port), ("10.0.0.1", 80)), kernel.now)
+    assert kernel.chances.counts["retried"] == 2
+    assert kernel.chances.refused(Attempt(("10.9.9.9", 5), ("10.0.0.2", 80)), b"id", kernel.now)
+    assert (kernel.chances.release(), kernel.chances.settle(kernel.now)) == ([b"id"], [])

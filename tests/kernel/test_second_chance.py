@@ -1,0 +1,285 @@
+"""What clients see when a backend goes bad, with each packet filter. nftables has IPVS beside it only under `make test-qemu`."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import re
+import signal
+import socket
+import subprocess
+import sys
+import threading
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from pyminuteman.api.client import DaemonClient
+from pyminuteman.host import firewall
+from pyminuteman.host.second_chance.filter import remove_leftovers
+from pyminuteman.host.setup import HostSettings, HostSetup
+from pyminuteman.ipvs import ServiceKey
+from pyminuteman.testing.daemon_cluster import DaemonCluster
+from tests.support.balanced_host import CONTAINER, FIRST, HOST, OUTSIDE, REFUSED, SECOND, SIZE, VIPS, BalancedHost, Server
+from tests.support.waiting import until
+
+pytestmark = pytest.mark.kernel(timeout=240)
+
+BOTH, RESCUED = ["n1", "n2"], ["n2", "n2"]
+CLIENTS = {"host": HOST, "container": CONTAINER, "outside": OUTSIDE}
+versions = pytest.mark.parametrize("version", [4, 6], ids=["ipv4", "ipv6"])
+
+
+class Site(BalancedHost):
+    engine = variant = ""
+
+    def rules(self) -> str:
+        if self.engine == "nft":
+            return self.run(HOST, "nft", "list", "ruleset")
+        return self.run(HOST, f"iptables{self.variant}-save") + self.run(HOST, f"ip6tables{self.variant}-save")
+
+    def is_reported(self, port: int) -> bool:
+        """Whether the rules of the second chance have this port."""
+        if self.engine == "nft":
+            return f" . {port}" in self.rules().partition("table inet minuteman_retry")[2].partition("\n}")[0]
+        return f"--ctorigdstport {port} -g MINUTEMAN-RETRY" in self.rules()
+
+    def vip(self, version: int, nodes: tuple[int, ...] = (FIRST, SECOND)) -> tuple[int, list[Server]]:
+        """A new VIP that works, and its servers."""
+        port = self.new_port()
+        servers = [self.serve(node, version, port) for node in nodes]
+        self.claim(version, port, nodes)
+        until(lambda: self.is_reported(port), lambda: self.cluster.log(HOST)[-3000:])
+        return port, servers
+
+    def backend(self, port: int, node: int = FIRST) -> dict[str, Any]:
+        rows = [row for vip in self.cluster.ask(HOST, "/v1/backends")["vips"] for row in vip["backends"]]
+        ours = {self.address(node, 4), self.address(node, 6)}
+        return next((row for row in rows if row["port"] == port and row["address"] in ours), {})
+
+    def counters(self) -> dict[str, str]:
+        with DaemonClient(self.cluster.socket(HOST)) as client:
+            text = client.text("/metrics")
+        return dict(re.findall(r"(?m)^minuteman_(second_chance_\w+|probes_total) (\S+)", text))
+
+
+@contextlib.contextmanager
+def new_site(engine: str, directory: Path) -> Iterator[Site]:
+    # Without checks, nothing but the second chance can keep a client away from a bad backend.
+    settings = {"host.masquerade": engine, "health.check": "", "ipvs.managed": "11.0.0.0/8,fd01::/16"}
+    with DaemonCluster(SIZE, directory, settings=settings, ipv6=True) as cluster, contextlib.ExitStack() as stack:
+        with cluster.namespaces.inside(HOST):
+            no_nft = firewall.NftEngine().probe(HostSettings().parts)
+        if engine == "nft" and no_nft:
+            pytest.skip(f"this kernel has no nftables: {no_nft}")
+        site = Site(cluster, stack)
+        site.engine, site.variant = engine, "-legacy" if no_nft else ""
+        yield site
+
+
+@pytest.fixture(scope="module", params=["nft", "iptables"])
+def site(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
+    with new_site(request.param, tmp_path_factory.mktemp("site")) as made:
+        made.cluster.start([HOST])
+        made.cluster.wait_until(lambda: made.cluster.ask(HOST, "/v1/status"), "the daemon answers", 120)
+        yield made
+
+
+@pytest.fixture(params=["nft", "iptables"])
+def idle_site(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Site]:
+    """One for a single test, in which nothing runs yet."""
+    with new_site(request.param, tmp_path) as made:
+        yield made
+
+
+@versions
+@pytest.mark.parametrize("client", CLIENTS)
+@pytest.mark.parametrize("fault", ["closed", "REJECT", "DROP"])
+def test_a_connection_that_meets_a_bad_backend_gets_another(site: Site, version: int, client: str, fault: str) -> None:
+    port, (first, _) = site.vip(version)
+    twice = (CLIENTS[client],) * 2
+    assert site.who(version, port, twice) == BOTH
+    with contextlib.ExitStack() as stack:
+        if fault == "closed":
+            first.close()
+        else:
+            stack.enter_context(site.firewall(FIRST, version, f"INPUT -p tcp --dport {port} -j {fault}"))
+        assert site.who(version, port, twice) == RESCUED
+        row = site.backend(port)
+        assert (row["cause"], row["ejections"], row["retried"]) == ("ejected", 1, 1)
+    if fault == "closed":
+        site.serve(FIRST, version, port)
+    if client == "host":  # its return is the same for all
+        until(lambda: site.who(version, port) == BOTH, "it is back")
+
+
+@versions
+@pytest.mark.parametrize("client", ["host", "container"])
+def test_a_backend_on_this_host_is_replaced_too(site: Site, version: int, client: str) -> None:
+    port, (own, _) = site.vip(version, (HOST, SECOND))
+    own.close()
+    assert site.who(version, port, (CLIENTS[client],) * 2) == RESCUED
+
+
+@versions
+def test_a_path_that_this_host_blocks_is_avoided(site: Site, version: int) -> None:
+    port, _ = site.vip(version)
+    with site.firewall(HOST, version, f"OUTPUT -d {site.address(FIRST, version)} -p tcp --dport {port} -j DROP"):
+        assert site.who(version, port) == RESCUED
+
+
+@versions
+@pytest.mark.parametrize("nodes", [(FIRST,), (FIRST, SECOND)], ids=["one", "two"])
+def test_a_client_is_refused_when_all_backends_refuse(site: Site, version: int, nodes: tuple[int, ...]) -> None:
+    port, servers = site.vip(version, nodes)
+    for server in servers:
+        server.close()
+    before = site.counters()["second_chance_retried_total"]
+    for _ in range(2):  # before and after the backends are known to be bad
+        assert site.who(version, port, tuple(CLIENTS.values())) == [REFUSED] * 3
+    assert site.counters()["second_chance_retried_total"] == before  # so no client had to repeat its SYN
+    site.serve(FIRST, version, port)
+    until(lambda: site.who(version, port) == ["n1", "n1"], "the one that is back gets all")
+
+
+@versions
+def test_good_connections_and_their_resets_are_not_reported(site: Site, version: int) -> None:
+    port, _ = site.vip(version)
+    before = site.counters()
+    for node in CLIENTS.values():
+        assert site.who(version, port, (node, node)) == BOTH
+        with site.socket(node, version) as client:
+            client.connect((VIPS[version], port))
+            client.sendall(b"reset")
+            with pytest.raises(ConnectionResetError):
+                client.recv(99)
+    after = site.counters()
+    del before["probes_total"], after["probes_total"]  # other tests have left backends that are out
+    assert after == before
+
+
+def test_a_client_that_repeats_its_syn_gets_no_backend_ejected(site: Site) -> None:
+    port, _ = site.vip(4)
+    before = site.counters()["second_chance_repeated_syns_total"]
+    with site.firewall(OUTSIDE, 4, f"INPUT -p tcp --sport {port} -j DROP"), contextlib.ExitStack() as stack:
+        clients = [stack.enter_context(site.socket(OUTSIDE, 4)) for _ in range(20)]
+        for client in clients:
+            client.setblocking(False)
+            client.connect_ex((VIPS[4], port))
+        clients[0].settimeout(3.5)
+        with pytest.raises(TimeoutError):
+            clients[0].recv(1)
+    assert [site.backend(port, node)["ejections"] for node in (FIRST, SECOND)] == [0, 0]
+    assert site.counters()["second_chance_repeated_syns_total"] == before  # the backends have answered these
+    assert site.who(4, port) == BOTH
+
+
+def test_it_can_be_switched_off_for_a_vip(site: Site) -> None:
+    port = site.new_port()
+    site.serve(SECOND, 4, port)
+    site.claim(4, port, (FIRST, SECOND), "second_chance = false")
+    site.vip(4)  # a later one is in the rules by now
+    assert site.who(4, port) == [REFUSED, "n2"]
+
+
+@versions
+def test_a_frozen_daemon_does_not_make_clients_hang(site: Site, version: int) -> None:
+    port, (first, _) = site.vip(version)
+    first.close()
+    site.cluster.signal(HOST, signal.SIGSTOP)
+    try:
+        until(lambda: "T (stopped)" in Path(f"/proc/{site.cluster.pid(HOST)}/status").read_text())
+        for node in CLIENTS.values():
+            assert set(site.who(version, port, (node, node))) <= {REFUSED, "n2"}
+        with site.firewall(FIRST, version, f"INPUT -p tcp --dport {port} -j REJECT"):
+            assert set(site.who(version, port)) <= {REFUSED, "n2"}
+    finally:
+        site.cluster.signal(HOST, signal.SIGCONT)
+    until(lambda: site.who(version, port) == RESCUED, "it works again")
+
+
+class Echo(threading.Thread):
+    """Answers each datagram with its node's name."""
+
+    def __init__(self, site: Site, node: int, version: int, port: int) -> None:
+        super().__init__(name=f"n{node}", daemon=True)
+        self.socket = site.socket(node, version, socket.SOCK_DGRAM)
+        self.socket.bind((site.address(node, version), port))
+        self.socket.settimeout(0.2)
+        self.start()
+
+    def run(self) -> None:
+        while self.socket.fileno() >= 0:
+            with contextlib.suppress(OSError):
+                self.socket.sendto(self.name.encode(), self.socket.recvfrom(99)[1])
+
+
+@versions
+def test_a_udp_flow_that_is_older_than_its_vip_is_served_and_leaves_a_backend_that_is_out(site: Site, version: int) -> None:
+    port = site.new_port()
+    site.vip(version)  # so the address is the host's already
+    with contextlib.ExitStack() as stack:
+        for node in (FIRST, SECOND):
+            stack.enter_context(Echo(site, node, version, port).socket)
+        client = stack.enter_context(site.socket(CONTAINER, version, socket.SOCK_DGRAM))
+        client.settimeout(0.5)
+
+        def who() -> str:
+            client.sendto(b"who", (VIPS[version], port))
+            with contextlib.suppress(TimeoutError):
+                return client.recv(99).decode()
+            return ""
+
+        assert not who()
+        site.claim(version, port, (FIRST, SECOND), protocol="udp")
+        until(who, "the flow is served", 20)
+        node = int(who()[1])
+        address = site.address(node, version)
+        site.cluster.post(HOST, "/v1/drain", {"backend": f"{address}:{port}" if version == 4 else f"[{address}]:{port}"})
+        until(lambda: who() == f"n{FIRST + SECOND - node}", "the flow has moved", 20)
+
+
+def test_rules_that_another_program_removes_come_back_and_those_of_a_killed_daemon_let_all_pass(idle_site: Site) -> None:
+    site, cluster = idle_site, idle_site.cluster
+    config = cluster.directory(HOST) / "config.toml"
+    config.write_text(config.read_text().replace("[ipvs]\n", "[ipvs]\naudit_seconds = 2\n"))
+    cluster.start([HOST])
+    port, (first, _) = site.vip(4)
+    flush = "nft flush table inet minuteman_retry" if site.engine == "nft" else f"iptables{site.variant} -t mangle -F"
+    site.run(HOST, *flush.split())
+    until(lambda: site.is_reported(port) and "61420" in site.rules(), "the rules are back")
+    cluster.signal(HOST, signal.SIGKILL)
+    cluster.wait_ended(HOST)
+    first.close()
+    assert site.who(4, port) == [REFUSED, "n2"]
+    assert remove_leftovers(cluster.netns(HOST))
+    assert "retry" not in site.rules().lower()
+
+
+def test_vips_apply_watch_gives_second_chances_and_takes_its_rules_with_it(idle_site: Site) -> None:
+    site, cluster = idle_site, idle_site.cluster
+    if site.engine == "iptables" and not site.variant:
+        pytest.skip("this kernel has nftables, which the command prefers")
+    port = site.new_port()
+    first, _ = (site.serve(node, 4, port) for node in (FIRST, SECOND))
+    site.claim(4, port, (FIRST, SECOND))
+    with cluster.namespaces.inside(HOST), HostSetup(HostSettings()) as setup:
+        setup.set_up()
+        setup.before_ipvs([VIPS[4]], [ServiceKey.tcp(VIPS[4], port)])
+        setup.after_ipvs([VIPS[4]], [ServiceKey.tcp(VIPS[4], port)])
+        command = [sys.executable, "-m", "pyminuteman"]
+        with subprocess.Popen(
+            [*command, "vips", "apply", "--watch", "--source", f"file:{cluster.directory(HOST)}/vips.toml"]
+        ) as watch:
+            try:
+                until(lambda: watch.poll() is not None or site.is_reported(port))
+                assert site.who(4, port) == BOTH
+                first.close()
+                assert site.who(4, port) == RESCUED
+                report = subprocess.run([*command, "doctor", "-o", "json"], capture_output=True, check=False).stdout
+            finally:
+                watch.terminate()
+        assert "retry" not in site.rules().lower()
+    assert {one["id"]: one["severity"] for one in json.loads(report)["findings"]}["host.second_chance"] == "ok"
