@@ -14,8 +14,8 @@ from demo.processes import Channel, now
 from pyminuteman.host.namespaces import enter
 
 VIP: Final = ("11.0.0.1", 80)
-DEADLINE_SECONDS: Final = 2.5
-"""TCP sends its first segment again after a second, and then after two more: this gives it one more chance."""
+DEADLINE_SECONDS: Final = 5.0
+"""TCP repeats its SYN after a second, and then after two more."""
 REPORT_SECONDS: Final = 0.1
 _STALL_SECONDS: Final = 0.25
 _LINE: Final = b"GET / HTTP/1.1\r\nHost: web.example\r\nConnection: close\r\n\r\n"
@@ -34,8 +34,8 @@ class Client:
 
     def __init__(self, rate: float, target: tuple[str, int] = VIP) -> None:
         """``rate`` requests a second."""
-        self.finished: list[tuple[float, float, str, str]] = []
-        """Start, seconds taken, backend (empty if none answered), what went wrong (empty if nothing)."""
+        self.finished: list[tuple[float, float, str, str, bool]] = []
+        """The fields of :class:`demo.record.Request`."""
         self.selector: Final = selectors.DefaultSelector()
         self.stopping = False
         self.started = 0
@@ -113,7 +113,7 @@ class Client:
         self.selector.unregister(connection)
         connection.close()
         del self._running[connection]
-        self.finished.append((round(request.started, 6), round(now() - request.started, 6), backend, error))
+        self.finished.append((round(request.started, 6), round(now() - request.started, 6), backend, error, request.sent))
 
 
 def generate(channel: Channel, rate: float) -> None:

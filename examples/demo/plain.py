@@ -84,15 +84,16 @@ def summary_lines(summary: Event) -> list[str]:
 
 
 def total_line(summary: Event) -> str:
-    """All requests in one line, with what the panic did to them."""
+    """All requests in one line, with what the deaths did to them."""
     if summary["harm"] is None or summary["failed"] != summary["harm"]["failed"]:
         return f"{summary['requests']} requests, {summary['failed']} failed"
     return f"{summary['requests']} requests: {harm_of(summary['harm'])}"
 
 
 def harm_of(harm: Event) -> str:
-    """What a panic did to requests, in words."""
+    """What a death did to requests, in words."""
+    cut = f"; a dying task had accepted {harm['cut']} and did not answer" if harm["cut"] else ""
     if not harm["failed"] + harm["late"]:
-        return "none failed, none was late"
+        return f"none failed, none was late{cut}"
     late = f"{harm['late']} late" + (f" (answered after {harm['longest_seconds']:.1f} s at most)" if harm["late"] else "")
-    return f"{harm['failed']} failed, {late}, all begun within {harm['begun_within_seconds']:.2f} s of the panic"
+    return f"{harm['failed']} failed, {late}, all begun within {harm['begun_within_seconds']:.2f} s of a death{cut}"

@@ -22,6 +22,17 @@ class Request(NamedTuple):
     """Who answered; empty if nobody did."""
     error: str
     """What went wrong; empty if nothing did."""
+    connected: bool = False
+
+    @property
+    def failed(self) -> bool:
+        """Whether the attempt to connect failed."""
+        return bool(self.error) and not self.connected
+
+    @property
+    def cut(self) -> bool:
+        """Whether a server accepted it, and then did not answer."""
+        return bool(self.error) and self.connected
 
     @property
     def late(self) -> bool:
@@ -35,6 +46,7 @@ class Record:
 
     requests: list[Request] = field(default_factory=list)
     failures: list[Request] = field(default_factory=list)
+    cut: list[Request] = field(default_factory=list)
     late: int = 0
     answered: Counter[str] = field(default_factory=Counter)
     """By backend."""
@@ -47,7 +59,7 @@ class Record:
             self.requests.append(request)
             self.recent.append(request)
             if request.error:
-                self.failures.append(request)
+                (self.cut if request.cut else self.failures).append(request)
             else:
                 self.answered[request.backend] += 1
                 self.late += request.late

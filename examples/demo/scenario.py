@@ -19,13 +19,13 @@ TOLERANCE: Final = 0.05
 """How far a share may be from an equal one: five percentage points."""
 CONVERGED_BOUND_SECONDS: Final = 20.0
 ZERO_BOUND_SECONDS: Final = 8.0
-GONE_BOUND_SECONDS: Final = 15.0
+GONE_BOUND_SECONDS: Final = 30.0
 RETURN_BOUND_SECONDS: Final = 60.0
 _VERB_BOUND_SECONDS: Final = 60.0
 _SETTLE_SECONDS: Final = 0.3
 """For a table's change to reach connections: those that began before it may end after it."""
 _WINDOWS: Final = 4
-_DRAINED, _ASKED, _LOST = 2, 1, 3
+_DRAINED, _ASKED, _KILLED, _LOST = 2, 1, 1, 3
 
 
 class Scenario:
@@ -51,6 +51,7 @@ class Scenario:
             ("three tasks appear", self._appear),
             ("two more", self._more),
             (f"an operator drains {drained}", self._drain),
+            (f"the task of {NAMES[_KILLED]} is killed", self._kill),
             (f"{lost} panics", self._panic),
             (f"{lost} returns", self._return),
         ]
@@ -87,13 +88,34 @@ class Scenario:
         stage.no_failures()
         stage.claim(True, "the drain lost no request")
 
+    def _kill(self) -> None:
+        stage, name = self.stage, NAMES[_KILLED]
+        stage.note(
+            f"kill -9 of the task's process on {name}: its host and its daemon live on, and its port refuses connections"
+        )
+        began = now()
+        stage.tasks.kill(name)
+        self._lost.add(_KILLED)
+        stage.desired[name] = 0
+        zero = stage.wait(
+            f"{NAMES[CLIENT]} has ejected it", lambda: stage.rows(CLIENT)[name] == 0, ZERO_BOUND_SECONDS, since=began
+        )
+        stage.repairs.append(Repair(began, zero))
+        stage.step.seen.append(f"ejected on {NAMES[CLIENT]} after {zero:.2f} s")
+        self._converged("its health check has told all kernels", since=began)
+        self._count_harm()
+        stage.note(f"the task of {name} is started again")
+        stage.tasks.start(name, stage.cluster.netns(_KILLED), stage.cluster.address(_KILLED))
+        stage.desired[name] = 1
+        self._converged(f"{name} is back in all kernels")
+
     def _panic(self) -> None:
         lost = NAMES[_LOST]
         self.stage.note(f"{lost} panics: its link is down, its daemon and its task are killed")
         self._lose([_LOST], lost)
 
     def _alone(self) -> None:
-        """The last node hears nobody, so that nobody can tell it who has died: it asks the tasks of the others itself."""
+        """The last node hears nobody, so that nobody can tell it who has died: it probes the other hosts itself."""
         lost = [node for node in self.stage.alive if node != CLIENT]
         self.stage.note(f"{', '.join(NAMES[node] for node in lost)} panic together: {NAMES[CLIENT]} hears nobody any more")
         self._lose(lost, "what they ran")
@@ -105,7 +127,7 @@ class Scenario:
         self._lost.update(lost)
         names = [NAMES[node] for node in lost]
         for name in names:
-            stage.tasks.end(name)
+            stage.tasks.kill(name)
             del stage.desired[name]
         zero = stage.wait(
             f"{what} has weight 0 in all kernels",
@@ -114,14 +136,17 @@ class Scenario:
             since=began,
         )
         gone = stage.wait(f"{what} is gone from all kernels", self._are_desired, GONE_BOUND_SECONDS, since=began)
-        repair = Repair(began, zero, gone)
-        stage.repairs.append(repair)
+        stage.repairs.append(Repair(began, zero, gone))
         stage.step.seen.append(f"repaired: weight 0 in all kernels after {zero:.2f} s, gone after {gone:.2f} s")
+        self._count_harm()
+
+    def _count_harm(self) -> None:
+        stage, repair = self.stage, self.stage.repairs[-1]
         self._watch_shares()
         stage.play(repair.over - now())  # by then it is known what became of every request that it touched
         stage.no_failures()
         text = f"requests: {harm_of(stage.harm(repair))}"
-        stage.claim(True, f"{text}; none that began later")
+        stage.claim(True, text)
         stage.step.seen.append(text)
 
     def _return(self) -> None:

@@ -49,19 +49,19 @@ class Step:
 
 @dataclass(frozen=True)
 class Repair:
-    """A panic, in the time of :func:`now`, and how many seconds later all other kernels had done what."""
+    """The death of a task or a node, in the time of :func:`now`, and how many seconds later all other kernels had done what."""
 
     began: float
     zero_seconds: float
-    gone_seconds: float
+    gone_seconds: float | None = None
 
     @property
     def over(self) -> float:
-        """When the client has told of the last request that is excused."""
+        """When the client has told of the last request that it may have touched."""
         return self.began + self.zero_seconds + DEADLINE_SECONDS + 2 * REPORT_SECONDS
 
-    def excuses(self, request: Request) -> bool:
-        """Whether it was sent, or under way, when a kernel might still choose the node that had died."""
+    def touches(self, request: Request) -> bool:
+        """Whether it was sent, or under way, when a kernel might still choose the task that had died."""
         return request.started <= self.began + self.zero_seconds and request.started + request.seconds >= self.began
 
 
@@ -144,11 +144,11 @@ class Stage:
         self._emit("claim", text=text)
 
     def no_failures(self) -> None:
-        """Assert that no request failed so far but for those of the repair."""
-        bad = [one for one in self.record.failures if not any(repair.excuses(one) for repair in self.repairs)]
+        """Assert that every attempt to connect has succeeded, and that only dying tasks have left requests unanswered."""
+        bad = self.record.failures + [one for one in self.record.cut if not any(repair.touches(one) for repair in self.repairs)]
         first = "; ".join(f"{one.error} after {one.seconds:.2f} s, {one.started - self.step.began:+.2f} s" for one in bad[:3])
         if bad:
-            self.claim(False, "no request fails outside the repair", f"{len(bad)} did (from the step's beginning: {first})")
+            self.claim(False, "no request fails", f"{len(bad)} did (from the step's beginning: {first})")
 
     # What there is
 
@@ -261,7 +261,7 @@ class Stage:
             "title": step.title,
             "seconds": round((step.ended or now()) - step.began, 2),
             "requests": len(requests),
-            "failed": sum(bool(request.error) for request in requests),
+            "failed": sum(request.failed for request in requests),
             "seen": step.seen,
             "claims": step.claims,
         }
@@ -269,31 +269,33 @@ class Stage:
     def summary(self) -> dict[str, Any]:
         """Everything, for people and for ``--json``."""
         latencies = [request.seconds * 1000 for request in self.record.requests if not request.error]
-        repair = self.repairs[0] if self.repairs else None
+        repair = next((repair for repair in self.repairs if repair.gone_seconds is not None), None)
         return {
             "seconds": round(now() - self._began, 1),
             "requests": len(self.record.requests),
             "failed": len(self.record.failures),
             "harm": self.harm(*self.repairs) if self.repairs else None,
             "weight_zero_seconds": None if repair is None else round(repair.zero_seconds, 2),
-            "gone_seconds": None if repair is None else round(repair.gone_seconds, 2),
+            "gone_seconds": None if repair is None else round(repair.gone_seconds or 0, 2),
             "p50_ms": round(percentile(latencies, 50), 2),
             "p99_ms": round(percentile(latencies, 99), 2),
             "steps": [self.describe(step) for step in self.steps],
         }
 
     def harm(self, *repairs: Repair) -> dict[str, float]:
-        """What panics did to requests, as the client saw it.
+        """What deaths did to requests, as the client saw it.
 
-        Of those that a kernel might still send to a node that had died: how many failed; how many were late, for TCP had to try
-        again; the longest of these; and how long after its panic the last of both began.
+        Of those that a kernel might still send to a task that had died: how many could not connect; how many the task had
+        accepted and did not answer; how many were late, since TCP had to try again; the longest of these; and how long after the
+        death the last of them all began.
         """
         bad = [one for one in self.record.requests if one.error or one.late]
-        hit = [one for one in bad if any(repair.excuses(one) for repair in repairs)]
+        hit = [one for one in bad if any(repair.touches(one) for repair in repairs)]
         late = [one.seconds for one in hit if not one.error]
-        last = max((one.started - repair.began for repair in repairs for one in bad if repair.excuses(one)), default=0.0)
+        last = max((one.started - repair.began for repair in repairs for one in bad if repair.touches(one)), default=0.0)
         return {
-            "failed": len(hit) - len(late),
+            "failed": sum(one.failed for one in hit),
+            "cut": sum(one.cut for one in hit),
             "late": len(late),
             "longest_seconds": round(max(late, default=0.0), 2),
             "begun_within_seconds": round(max(last, 0.0), 2),

@@ -1,4 +1,4 @@
-"""The tasks that answer: sockets in the nodes' namespaces, all in one process (:mod:`pyminuteman.testing.answerers`).
+"""The tasks that answer: a process each, with a socket in its node's namespace (:mod:`pyminuteman.testing.answerers`).
 
 Those of one node are containers, where there is a Docker for it.
 """
@@ -46,39 +46,50 @@ class Tasks:
     """None runs yet. Leaving the context ends them all."""
 
     def __init__(self, containers: Containers | None = None) -> None:
-        """Start the process. ``containers`` are in place of that node's sockets."""
+        """``containers`` are in place of that node's process."""
         self.containers: Final = containers
-        command = [sys.executable, "-m", "pyminuteman.testing.answerers"]
-        self._process: Final = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
-        self._orders, self._answers = cast("IO[bytes]", self._process.stdin), cast("IO[bytes]", self._process.stdout)
+        self._processes: Final[dict[str, subprocess.Popen[bytes]]] = {}
 
     def __enter__(self) -> Self:
         """Nothing more to do."""
         return self
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
-        """Its input ends, and so does it."""
-        self._orders.close()
-        self._process.wait(10)
-        self._answers.close()
+        """Kill the processes."""
+        for name in list(self._processes):
+            self.kill(name)
 
     def start(self, name: str, netns: str, address: str) -> None:
         """One more, that answers each request with its name."""
         if self.containers and self.containers.name == name:
             self.containers.start()
             return
-        self._ask(listen=name, netns=netns, at=[[address, PORT]])
+        command = [sys.executable, "-m", "pyminuteman.testing.answerers"]
+        self._processes[name] = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+        self._ask(name, listen=name, netns=netns, at=[[address, PORT]])
+
+    def kill(self, name: str) -> None:
+        """End it with SIGKILL."""
+        if self.containers and self.containers.name == name:
+            self.containers.end()
+            return
+        with self._processes.pop(name) as process:
+            process.kill()
 
     def end(self, name: str) -> int:
-        """Kill it; how many requests it has answered, in all its lives."""
+        """End it; return how many requests it has answered."""
         if self.containers and self.containers.name == name:
             return self.containers.end()
-        return int(self._ask(close=name)["answered"])
+        answered = int(self._ask(name, close=name)["answered"])
+        self.kill(name)
+        return answered
 
-    def _ask(self, **order: Any) -> dict[str, Any]:
-        self._orders.write(json.dumps(order).encode() + b"\n")
-        self._orders.flush()
-        answer = self._answers.readline()
+    def _ask(self, name: str, **order: Any) -> dict[str, Any]:
+        process = self._processes[name]
+        orders, answers = cast("IO[bytes]", process.stdin), cast("IO[bytes]", process.stdout)
+        orders.write(json.dumps(order).encode() + b"\n")
+        orders.flush()
+        answer = answers.readline()
         if not answer:
-            raise EOFError("the process of the tasks has ended")
+            raise EOFError(f"the task of {name} has ended")
         return cast("dict[str, Any]", json.loads(answer))

@@ -28,7 +28,7 @@ from demo.relay import Relay
 from demo.streams import Frames, frame
 from rich.console import Console
 
-HARM = {"failed": 2, "late": 3, "longest_seconds": 1.05, "begun_within_seconds": 0.31}
+HARM = {"failed": 2, "cut": 0, "late": 3, "longest_seconds": 1.05, "begun_within_seconds": 0.31}
 STEP = {
     "number": 1,
     "title": "tasks",
@@ -85,6 +85,8 @@ def test_record_keeps_failures_apart() -> None:
     record.add([request("n1"), request("n2", started=1.0, seconds=1.1), request("", started=2.0, seconds=2.0, error="reset")])
     assert [one.error for one in record.failures] == ["reset"]
     assert record.late == 1
+    record.add([[-1.0, 0.1, "", "half an answer", True]])
+    assert (len(record.failures), [one.error for one in record.cut]) == (1, ["half an answer"])
     assert record.answered == {"n1": 1, "n2": 1}
     assert [one.backend for one in record.since(1.0)] == ["n2", ""]
     assert [one.backend for one in record.since(0.0, 1.0)] == ["n1"]
@@ -106,7 +108,7 @@ def test_deviation_counts_missing_and_unexpected_backends() -> None:
 
 
 @pytest.mark.parametrize(
-    ("started", "seconds", "excused"),
+    ("started", "seconds", "touched"),
     [
         (9.999, 2.0, True),  # under way when the node died
         (10.3, 2.0, True),
@@ -114,9 +116,9 @@ def test_deviation_counts_missing_and_unexpected_backends() -> None:
         (7.9, 2.0, False),  # over before
     ],
 )
-def test_failures_excused_by_a_panic(started: float, seconds: float, excused: bool) -> None:
+def test_requests_that_a_death_touches(started: float, seconds: float, touched: bool) -> None:
     repair = stage.Repair(began=10.0, zero_seconds=0.31, gone_seconds=1.0)
-    assert repair.excuses(Request(started, seconds, "", "no answer in time")) == excused
+    assert repair.touches(Request(started, seconds, "", "no answer in time")) == touched
 
 
 @pytest.mark.parametrize(("percent", "value"), [(0, 1), (50, 2), (75, 3), (99, 4), (100, 4)])
@@ -127,9 +129,8 @@ def test_percentile(percent: float, value: float) -> None:
 def test_formatting_of_figures() -> None:
     assert (sparkline([0, 5, 10, 20], 10), sparkline([0, 0], 0)) == ("▁▅██", "▁▁")
     assert percentages({"n1": 1 / 3, "n2": 2 / 3}) == "n1 33 %, n2 67 %"
-    assert (
-        harm_of({"failed": 0, "late": 0, "longest_seconds": 0.0, "begun_within_seconds": 0.0}) == "none failed, none was late"
-    )
+    assert harm_of({"failed": 0, "cut": 0, "late": 0}) == "none failed, none was late"
+    assert harm_of(HARM | {"cut": 1}).endswith("; a dying task had accepted 1 and did not answer")
 
 
 def test_plain_lines_are_ascii_without_escapes() -> None:
@@ -143,7 +144,7 @@ def test_plain_lines_are_ascii_without_escapes() -> None:
 
 def test_summary_ends_with_the_count() -> None:
     lines = summary_lines(SUMMARY)
-    assert lines[-1] == ("540 requests: 2 failed, 3 late (answered after 1.1 s at most), all begun within 0.31 s of the panic")
+    assert lines[-1] == ("540 requests: 2 failed, 3 late (answered after 1.1 s at most), all begun within 0.31 s of a death")
     assert lines[1].split() == ["1", "tasks", "4.5", "540", "0"]
     assert "    back after 1.2 s" in lines
     assert summary_lines({**SUMMARY, "failed": 0, "harm": None})[-1] == "540 requests, 0 failed"
@@ -283,7 +284,7 @@ def test_client_reports_the_outcome_of_a_request(serve: Callable[..., int], answ
     while not client.idle:
         client.turn()
     client.selector.close()
-    assert [row[2:] for row in client.finished] == [(backend, error)]
+    assert [row[2:] for row in client.finished] == [(backend, error, True)]
 
 
 def test_client_gives_up(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -299,7 +300,7 @@ def test_client_gives_up(monkeypatch: pytest.MonkeyPatch) -> None:
                 client.turn()
                 client.give_up()
             client.selector.close()
-            assert [row[2:] for row in client.finished] == [("", error)]
+            assert [row[2:] for row in client.finished] == [("", error, port != free)]
 
 
 def test_client_blames_no_request_for_its_own_stall(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -310,7 +311,7 @@ def test_client_blames_no_request_for_its_own_stall(monkeypatch: pytest.MonkeyPa
         client = load.Client(50, silent.getsockname()[:2])
         client.stopping = True
         client.start()
-        for _ in range(24):  # 2.4 s in short turns count, and 30 s at once do not
+        for _ in range(49):  # 4.9 s in short turns count, and 30 s at once do not
             client.turn()
             at[0] += 0.1
         client.turn()

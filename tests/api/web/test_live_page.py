@@ -69,6 +69,8 @@ def test_the_page_shows_what_the_cluster_does() -> None:
             page.until("rates", lambda: float(page.text(".top .rate").removesuffix("/s")) > 10, SECONDS)
         with demo.paused():  # n2 is drained
             shows(page, ROWS, "10.61.0.3:8000", "0 of 1", "held", "new disk")
+        with demo.paused():  # the task of n1 is dead
+            shows(page, ROWS, "10.61.0.2:8000", "0 of 1", "held", "it fails its health check")
         with demo.paused():  # n3 is dead
             shows(page, ROWS, "10.61.0.4:8000", "0 of 1", "out", "its host is out of reach")
             shows(page, LABELS, "n3, down")
