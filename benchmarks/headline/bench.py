@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import random
 import signal
 import subprocess
@@ -16,6 +17,7 @@ from typing import Any
 from benchmarks.headline import costs
 from benchmarks.headline.costs import Processor
 from benchmarks.headline.experiment import FIRST_TASK_PORT, PORT, VIP, Experiment
+from benchmarks.headline.guest import Program
 from benchmarks.headline.kernels import Casualties, booted
 from benchmarks.headline.logs import Line, Tail, carried_out, what_was_told
 from pyminuteman.host.announcements import DEVICE
@@ -50,6 +52,13 @@ class Bench:
         for node in range(self.cluster.size):
             with Links(self.cluster.netns(node)) as links:  # where daemons would make a dummy, which not every machine has
                 links.add(DEVICE, "bridge")
+        # Health checks and probes are made here, so the tasks have to listen here too.
+        tasks = Program(stack, subprocess.Popen, "pyminuteman.testing.answerers")
+        ports = [*experiment.ports, *range(EXTRA_PORT, EXTRA_PORT + experiment.changes)]
+        for node in range(experiment.nodes):
+            at = [[self.cluster.address(node), port] for port in ports]
+            tasks.tell(json.dumps({"listen": f"n{node}", "netns": self.cluster.netns(node), "at": at}))
+            tasks.hear()
         self.kernels = stack.enter_context(booted(self.cluster.namespaces, "benchmarks.headline.guest", experiment.as_data()))
         self.everybody = range(experiment.nodes + 1)
         self.alone: subprocess.Popen[Any] | None = None

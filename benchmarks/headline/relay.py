@@ -15,50 +15,55 @@ import socket
 import struct
 import sys
 from collections.abc import Mapping
-from functools import partialmethod
+from functools import partial, partialmethod
 from typing import Any, NoReturn
 
+from pyminuteman.host import conntrack
 from pyminuteman.host.namespaces import in_namespace
+from pyminuteman.host.second_chance import listener  # noqa: F401 - it binds the real open_netfilter before main replaces that
 from pyminuteman.ipvs import NetlinkBackend
 
 GUEST = "10.61.255.254"
 """On the Ethernet segment of the daemons, beyond the last of them."""
 PORT = 61400
+CONNTRACK_PORT = 61401
 DATAGRAM_BYTES = 1 << 16
 BUFFER_BYTES = 1 << 20
 """As much as a daemon allows for the answers of a kernel of its own."""
 SO_RCVBUFFORCE = 33  # asm-generic/socket.h
 TIMEOUT_MS = 5000
-NETLINK_GENERIC = 16
+NETLINK_GENERIC, NETLINK_NETFILTER = 16, 12
 GET_FAMILY = struct.pack("=IHHIIBBHHH8s", 32, 16, 1, 0, 0, 3, 1, 0, 9, 2, b"IPVS")
 """CTRL_CMD_GETFAMILY of linux/genetlink.h, by name; the answer has CTRL_ATTR_FAMILY_ID."""
 FAMILY_ID = 1
 
 
-def serve(namespaces: Mapping[str, str]) -> NoReturn:
+def serve(namespaces: Mapping[str, str], port: int = PORT) -> NoReturn:
     """In the guest: hand what comes to the kernel, and back what it says.
 
     IPVS has carried a datagram out, and answered it, when send() returns; the rest of a dump is made while its beginning is received.
 
     Args:
         namespaces: Their paths, by the address of the daemon each is for.
+        port: Whether it is for IPVS or for conntrack.
     """
+    open_kernel = partial(_kernel, NETLINK_GENERIC if port == PORT else NETLINK_NETFILTER)
     kernels: dict[tuple[str, int], socket.socket] = {}
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as daemons:
         daemons.setsockopt(socket.SOL_SOCKET, SO_RCVBUFFORCE, BUFFER_BYTES)
-        daemons.bind((GUEST, PORT))
+        daemons.bind((GUEST, port))
         while True:
             request, daemon = daemons.recvfrom(DATAGRAM_BYTES)
             if daemon not in kernels:
-                kernels[daemon] = in_namespace(namespaces[daemon[0]], _kernel)
+                kernels[daemon] = in_namespace(namespaces[daemon[0]], open_kernel)
             kernels[daemon].send(request)
             with contextlib.suppress(BlockingIOError):
                 while True:
                     daemons.sendto(kernels[daemon].recv(DATAGRAM_BYTES, socket.MSG_DONTWAIT), daemon)
 
 
-def _kernel() -> socket.socket:
-    kernel = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, NETLINK_GENERIC)
+def _kernel(family: int) -> socket.socket:
+    kernel = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, family)
     kernel.setsockopt(socket.SOL_SOCKET, SO_RCVBUFFORCE, BUFFER_BYTES)
     return kernel
 
@@ -74,6 +79,14 @@ def open_in_guest(_ffi: Any, lib: Any, out: Any) -> int:
     return int(lib.pmm_attach(out, relayed.detach(), family, TIMEOUT_MS))
 
 
+def open_conntrack_in_guest(_netns: str | None) -> socket.socket:
+    """In place of :func:`pyminuteman.host.conntrack.open_netfilter`."""
+    relayed = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
+    relayed.connect((GUEST, CONNTRACK_PORT))
+    relayed.settimeout(TIMEOUT_MS / 1000)
+    return relayed
+
+
 def _family(answer: bytes) -> int:
     """The number by which the guest's kernel knows IPVS."""
     at = 20  # behind both headers
@@ -87,6 +100,7 @@ def _family(answer: bytes) -> int:
 def main(module: str, *words: str) -> None:
     # Daemons open their tables in several places, and the product has no setting for this.
     NetlinkBackend.__init__ = partialmethod(NetlinkBackend.__init__, opener=open_in_guest)  # type: ignore[method-assign]
+    conntrack.open_netfilter = open_conntrack_in_guest  # type: ignore[assignment]
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C is for whoever started this, who then ends it
     sys.argv[1:] = words
     runpy.run_module(module, run_name="__main__", alter_sys=True)

@@ -41,7 +41,7 @@ QUICK = {
     "rest_seconds": 3.0,
     "changes": 1,
     "panic_seconds": 3.0,
-    "seconds": 10.0,
+    "seconds": 17.0,
     "patience_seconds": 3.0,
 }
 QUICK_NODES = 6

@@ -145,7 +145,8 @@ def namespaces(size: int) -> dict[str, str]:
 def main(size: int) -> None:
     by_daemon = namespaces(size)
     paths = list(by_daemon.values())
-    threading.Thread(target=relay.serve, args=(by_daemon,), daemon=True).start()
+    for port in (relay.PORT, relay.CONNTRACK_PORT):
+        threading.Thread(target=relay.serve, args=(by_daemon, port), daemon=True).start()
     with ExitStack() as stack:
         for path in paths:
             stack.enter_context(set_up_tester(path))

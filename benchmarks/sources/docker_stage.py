@@ -22,8 +22,6 @@ from pyminuteman.testing.docker_engine import Dockerd, open_dockerd
 
 LABELS: Final = {"minuteman.vip": f"tcp://{VIP}:{PORT}", "minuteman.scheduler": "wlc"}
 _SECONDS: Final = 120.0
-SETTINGS: Final = {"ipvs.max_loss_percent": "50", "health.check": "tcp"}
-"""As by default, which a cluster for tests has not."""
 _SOURCE: Final = """
 [[source]]
 name = "docker"
@@ -93,7 +91,7 @@ def open_stage(size: int = 5, engines: int = 1) -> Iterator[DockerStage]:
     with ExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="minuteman-", dir=MEMORY)))
         starter = (*RELAYED, "pyminuteman.testing.warm_starter")
-        cluster = stack.enter_context(DaemonCluster(size, directory, settings=SETTINGS, starter=starter))
+        cluster = stack.enter_context(DaemonCluster(size, directory, starter=starter))
         running = [stack.enter_context(open_dockerd(cluster.netns(node))) for node in range(engines)]
         for node in range(size):
             with Links(cluster.netns(node)) as links:  # where daemons would make a dummy, which not every machine has

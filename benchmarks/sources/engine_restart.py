@@ -22,7 +22,7 @@ from typing import Any, Final
 from unittest.mock import patch
 
 from benchmarks.sources.docker_guest import Load
-from benchmarks.sources.docker_stage import LABELS, SETTINGS, have_read
+from benchmarks.sources.docker_stage import LABELS, have_read
 from pyminuteman.api.client import DaemonClient
 from pyminuteman.testing.daemon_cluster import DaemonCluster
 from pyminuteman.testing.docker_engine import Dockerd, open_dockerd
@@ -31,8 +31,6 @@ RATE: Final = 40
 """Requests a second."""
 _FIRST_PORT: Final = 8000
 _SECONDS: Final = 600.0
-_DEFAULT_DRAIN: Final = {"ipvs.drain_seconds": "60"}
-"""A cluster for tests has none, and would cut the requests that are under way when Docker has its ports back."""
 
 
 @contextmanager
@@ -50,7 +48,7 @@ def two_hosts(directory: Path) -> Iterator[tuple[DaemonCluster, Dockerd]]:
         stack.callback(subprocess.run, ["umount", "/sys/fs/cgroup"], check=True)
         path = f"{programs}:{Path(sys.executable).parent}:{os.environ['PATH']}"
         stack.enter_context(patch.dict(os.environ, PATH=path))
-        cluster = stack.enter_context(DaemonCluster(2, directory, settings=SETTINGS | _DEFAULT_DRAIN))
+        cluster = stack.enter_context(DaemonCluster(2, directory))
         engine = stack.enter_context(open_dockerd(cluster.netns(0)))
         have_read(cluster, [engine])
         yield cluster, engine

@@ -50,7 +50,8 @@ class DaemonCluster:
     Args:
         size: Number of nodes.
         directory: An existing directory for the nodes' files.
-        settings: Values for every node by `section.key`, as `minuteman run --set` takes them. They override `_config`.
+        settings: Values for every node by `section.key`, as `minuteman run --set` takes them. All else has its default, except that
+            daemons have no real-time priority and no key.
         ipv6: Whether nodes have IPv6 addresses.
         starter: Python's arguments for the process that starts the daemons.
 
@@ -250,10 +251,6 @@ name = "files"
 place = "file:{self.directory(node) / "vips.toml"}"
 [ipvs]
 managed = ["11.0.0.0/8"]
-max_loss_percent = 100
-drain_seconds = 0
-[health]
-check = ""
 [api]
 socket = "{self.socket(node)}"
 group = ""

@@ -28,6 +28,7 @@ SETTINGS: Final = {
     "store.lease_seconds": f"{LEASE_SECONDS:g}",
     "ipvs.audit_seconds": str(AUDIT_SECONDS),
     "ipvs.drain_seconds": "2",
+    "ipvs.max_loss_percent": "100",
 }
 _DISK: Final = "8m"
 _FILLER: Final = "filler"
