@@ -30,10 +30,10 @@ MODULES = (
     *("xt_addrtype", "xt_nat", "xt_tcpudp", "xt_set", "ip6table_filter", "ipt_REJECT", "ip6t_REJECT", "br_netfilter"),
 )
 _PROGRAM = "qemu-system-x86_64"
-_MACHINE = (
-    *("-machine", "q35", "-accel", "tcg,thread=multi", "-cpu", "max", "-nodefaults", "-no-user-config"),
-    *("-display", "none", "-no-reboot"),
-)
+_MACHINE = ("-machine", "q35", "-nodefaults", "-no-user-config", "-display", "none", "-no-reboot")
+_PROCESSOR = ("-accel", "tcg,thread=multi", "-cpu", "max")
+# Each repetition of a string instruction counts as one. Without ERMS and FSRM, Linux copies eight bytes in each, not one.
+_COUNTING_PROCESSOR = ("-accel", "tcg,thread=single", "-cpu", "max,-erms,-fsrm", "-icount", "shift=0")
 # A panic ends QEMU at once (-no-reboot). Tests need no clock checks, speculation mitigations or disk probes.
 _BOOT_OPTIONS = (
     "console=ttyS0 quiet loglevel=4 panic=-1 mitigations=off tsc=reliable no_timer_check nokaslr audit=0 raid=noautodetect"
@@ -59,21 +59,28 @@ def available() -> str | None:
 class Guest(AnyGuest):
     """A command on Debian's kernel in QEMU: see `AnyGuest`. Its kernel is as `qemu_kernel` made it."""
 
-    def __init__(self, command: Sequence[str], *, cpus: int = 2, **options: Unpack[Options]) -> None:
+    def __init__(
+        self, command: Sequence[str], *, cpus: int = 2, count_instructions: bool = False, **options: Unpack[Options]
+    ) -> None:
         """Plan a guest.
 
         Args:
             command: The program and its arguments; run as root, input from /dev/null.
             cpus: The number of CPUs, from 1 to 8; each is a thread of QEMU.
+            count_instructions: For benchmarks: the guest's clocks advance by a nanosecond for each instruction, and with
+                real time while it is idle. Needs `cpus=1`.
             options: Those of `AnyGuest`, and its errors.
 
         Raises:
-            ValueError: `cpus` is out of range.
+            ValueError: `cpus` is out of range, or not 1 with `count_instructions`.
         """
         if not 1 <= cpus <= 8:  # noqa: PLR2004 (said above)
             raise ValueError(f"cpus={cpus}: want 1 to 8")
+        if count_instructions and cpus != 1:
+            raise ValueError(f"cpus={cpus}: instructions can be counted on one CPU only")
         super().__init__(command, **({"modules": MODULES} | options))
         self._cpus = cpus
+        self._processor = _COUNTING_PROCESSOR if count_instructions else _PROCESSOR
         self._tags = {directory: f"rw{n}" for n, (directory, writable) in enumerate(self._binds.items()) if writable}
 
     def why_unavailable(self) -> str | None:
@@ -96,7 +103,7 @@ class Guest(AnyGuest):
         console, out, err, channel = (each.detach() for each in ours)
         given = [each.detach() for each in theirs]
         kernel = qemu_kernel.directory()
-        command = [_PROGRAM, *_MACHINE, "-smp", str(self._cpus), "-m", self._mem]
+        command = [_PROGRAM, *_MACHINE, *self._processor, "-smp", str(self._cpus), "-m", self._mem]
         command += ["-kernel", str(kernel / "vmlinux"), "-initrd", str(kernel / "initrd")]
         command += ["-append", f"{guest_processes.qemu_mark(run_dir)} {_BOOT_OPTIONS}"]
         for name, descriptor in zip(("console", "out", "err", "channel"), given, strict=True):

@@ -142,3 +142,8 @@ def test_a_missing_dependency_is_reported_with_its_fix(tmp_path: pathlib.Path, m
     with pytest.raises(ValueError, match="cpus=0"):
         Guest(["true"], cpus=0)
     assert "PATH" in os.environ
+
+
+def test_instructions_are_counted_on_one_cpu_only() -> None:
+    with pytest.raises(ValueError, match="one CPU only"):
+        Guest(["true"], cpus=2, count_instructions=True)
