@@ -20,7 +20,7 @@ ON_QEMU := $(addprefix tests/,contracts/test_table_backend.py contracts/test_sta
         kernel/test_packet_filters.py kernel/test_host_setup.py kernel/test_traffic.py kernel/test_namespaces_and_rights.py \
         kernel/test_second_chance.py host/test_packet_filter.py testing/test_qemu_guest.py)
 
-.PHONY: help install demo quick test test-qemu test-install test-kubernetes simulate headline soak bench bench-membership bench-store bench-sources bench-kubernetes screenshots deb dist lint lowest clean
+.PHONY: help install demo quick test test-qemu test-install test-kubernetes simulate headline soak bench bench-membership bench-store bench-sources bench-kubernetes bench-failures bench-datapath screenshots deb dist lint lowest clean
 
 help: ## this list
 	@sed -n 's/^\([a-z-]*\):.*## /  make \1|/p' Makefile | column -t -s '|'
@@ -94,6 +94,16 @@ bench-kubernetes: ## how soon the kernel has what a Kubernetes API says, beside 
 	@tools/install.sh bench
 	@tools/fetch_kubernetes.sh
 	@$(VENV)/python benchmarks/kubernetes/run.py $(ARGS)
+
+bench-failures: ## how many requests fail when a backend goes bad, beside HAProxy and keepalived
+	@tools/install.sh bench
+	@tools/fetch_guest_kernel.sh
+	@$(VENV)/python benchmarks/failures/run.py $(ARGS)
+
+bench-datapath: ## what a connection and a megabyte cost the processor: direct, through a VIP, through HAProxy
+	@tools/install.sh bench
+	@tools/install.sh qemu
+	@$(VENV)/python benchmarks/datapath/run.py $(ARGS)
 
 screenshots: ## the pictures of the web page in docs/screenshots, by a real browser
 	@tools/install.sh dev

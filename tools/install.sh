@@ -47,7 +47,7 @@ dev)
     packages="$packages $containers"
     packages="$packages systemd haproxy keepalived man-db bsdextrautils mandoc zsh fish" # the unit, the examples, manual and completion
     ;;
-bench) packages="$packages $on_a_kernel valgrind libc6-dbg serf nftables etcd-server ipset $containers" ;; # ipset for kube-proxy
+bench) packages="$packages $on_a_kernel valgrind libc6-dbg serf nftables etcd-server ipset haproxy keepalived $containers" ;; # ipset for kube-proxy
 qemu) packages="$packages $on_a_kernel qemu-system-x86 nftables" extra=dev ;;
 *) die "what is '$purpose'? build, dist, install, demo, dev, bench or qemu" ;;
 esac

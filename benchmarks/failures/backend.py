@@ -1,0 +1,76 @@
+"""A backend: one process that listens on the port of every lane.
+
+It answers REQUEST after the time of its work and closes. It answers PING at once and keeps the connection.
+Two signals make it misbehave.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import sched
+import selectors
+import signal
+import socket
+import struct
+from collections.abc import Iterable
+
+from benchmarks.failures.layout import WORK_SECONDS
+
+REQUEST, PING, ANSWER = b"r", b"p", b"a"
+RESET_ALL = signal.SIGUSR1
+"""From now on it resets each connection that sends a request."""
+ACCEPT_SLOWLY = signal.SIGUSR2
+"""From now on it accepts two connections a second on each port, with a short queue."""
+_BACKLOG, _SHORT_BACKLOG = 128, 4
+_ACCEPT_PAUSE_SECONDS = 0.5
+
+
+class Backend:
+    def __init__(self, ports: Iterable[int]) -> None:
+        self._selector = selectors.DefaultSelector()
+        self._timers = sched.scheduler(delayfunc=lambda _: None)
+        self._faults: set[int] = set()
+        for number in (RESET_ALL, ACCEPT_SLOWLY):
+            signal.signal(number, lambda number, _: self._faults.add(number))
+        for port in ports:
+            self._listen(socket.create_server(("", port), backlog=_BACKLOG))
+
+    def run(self) -> None:
+        while True:
+            for key, _ in self._selector.select(self._timers.run(blocking=False)):
+                key.data(key.fileobj)
+
+    def _listen(self, listener: socket.socket) -> None:
+        self._selector.register(listener, selectors.EVENT_READ, self._accept)
+
+    def _accept(self, listener: socket.socket) -> None:
+        self._selector.register(listener.accept()[0], selectors.EVENT_READ, self._read)
+        if ACCEPT_SLOWLY in self._faults:
+            listener.listen(_SHORT_BACKLOG)
+            self._selector.unregister(listener)
+            self._timers.enter(_ACCEPT_PAUSE_SECONDS, 0, self._listen, (listener,))
+
+    def _read(self, connection: socket.socket) -> None:
+        asked = b""
+        with contextlib.suppress(OSError):
+            asked = connection.recv(1)
+            if asked == PING:
+                connection.send(ANSWER)
+                return
+        self._selector.unregister(connection)
+        if asked != REQUEST:  # a health check, or a client that gave up
+            connection.close()
+        elif RESET_ALL in self._faults:
+            connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+            connection.close()
+        else:
+            self._timers.enter(WORK_SECONDS, 0, _answer, (connection,))
+
+
+def _answer(connection: socket.socket) -> None:
+    with connection, contextlib.suppress(OSError):
+        connection.send(ANSWER)
+
+
+def serve(ports: Iterable[int]) -> None:
+    Backend(ports).run()

@@ -1,0 +1,133 @@
+"""One scenario in a guest: `python -m benchmarks.failures.inside SCENARIO LANE...` prints its figures as JSON."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import multiprocessing
+import platform
+import sys
+import tempfile
+from collections.abc import Sequence
+from pathlib import Path
+from time import perf_counter, sleep
+from typing import Any
+
+from benchmarks.failures import client, peers
+from benchmarks.failures.layout import BACKENDS, DAEMONS, HOSTS, LANES, OURS, PATIENCE_SECONDS
+from benchmarks.failures.scenarios import SCENARIOS, Scenario
+from benchmarks.failures.stage import Stage
+from benchmarks.failures.tally import tally
+from benchmarks.hosts import VIP_PORT, configure, run_on, second_chance_filter, serving, version_of, vip_document
+from pyminuteman.testing.daemon_cluster import DaemonCluster
+
+_WARM_UP_SECONDS = 3.0  # longer than the time between two checks, so that each backend has had one
+_RULES_SECONDS = 5.0
+
+
+def start_daemons(cluster: DaemonCluster, scenario: Scenario, backends: Sequence[str]) -> list[int]:
+    used = "".join(vip_document(LANES[one].address, backends, LANES[one].backend_port, f'scheduler = "{one}"') for one in OURS)
+    unused = "".join(
+        vip_document(f"11.0.1.{at + 1}", backends, LANES["keepalived"].backend_port) for at in range(scenario.other_vips)
+    )
+    hosts = sorted({*DAEMONS, *scenario.claimants})
+    for host in hosts:
+        configure(cluster, host, BACKENDS[:3], *([] if scenario.checked else ['health.check = ""']))
+        if document := (used if host in scenario.claimants else "") + unused:
+            cluster.say(host, document)
+    cluster.start(hosts, at_a_time=len(hosts))
+    return hosts
+
+
+def start_haproxy(cluster: DaemonCluster, configuration: str) -> None:
+    host = LANES["haproxy"].host
+    path = cluster.directory(host) / "haproxy.cfg"
+    path.write_text(configuration)
+    with (cluster.directory(host) / "log").open("w") as log:
+        cluster.namespaces.start(host, ["haproxy", "-db", "-f", str(path)], stdout=log, stderr=log)
+
+
+def start_keepalived(cluster: DaemonCluster, configuration: str) -> None:
+    """With the host's set-up that a client on the balancer itself needs, and that the daemon does on its own hosts."""
+    lane = LANES["keepalived"]
+    path = cluster.directory(lane.host) / "keepalived.conf"
+    path.write_text(configuration)
+    run_on(cluster, lane.host, ["ip", "address", "add", f"{lane.address}/32", "dev", "lo"])
+    run_on(cluster, lane.host, f"iptables-legacy --wait -t nat -A POSTROUTING -o eth0 -s {lane.address} -j MASQUERADE".split())
+    with cluster.namespaces.inside(lane.host):
+        for name in ("conntrack", "expire_nodest_conn"):
+            Path("/proc/sys/net/ipv4/vs", name).write_text("1")
+    cluster.namespaces.start(lane.host, ["keepalived", "--dont-fork", "--check", f"--use-file={path}"])
+
+
+def prepare(stage: Stage, scenario: Scenario, lanes: Sequence[str]) -> bool:
+    """Start all but the clients, and wait until it is ready. Returns whether our hosts have the rules of the second chance."""
+    cluster = stage.cluster
+    backends = [cluster.address(host) for host in BACKENDS]
+    for host in scenario.running:
+        stage.start_backend(host)
+    if "haproxy" in lanes:
+        start_haproxy(cluster, peers.haproxy(backends, checked=scenario.checked))
+    if "keepalived" in lanes:
+        start_keepalived(cluster, peers.keepalived(backends, checked=scenario.checked))
+    daemons = start_daemons(cluster, scenario, backends)
+    tables = [(host, LANES[name].address) for host in daemons for name in OURS]
+    if "keepalived" in lanes:
+        tables.append((LANES["keepalived"].host, LANES["keepalived"].address))
+    cluster.wait_until(
+        lambda: all(serving(cluster, host, address) == len(scenario.running) for host, address in tables),
+        "every kernel has the backends that run",
+    )
+    for lane in map(LANES.get, OURS):
+        cluster.wait_until(lambda lane=lane: lane.address in run_on(cluster, lane.host, ["ip", "address"]), "the VIP is local")
+    with contextlib.suppress(TimeoutError):
+        cluster.wait_until(lambda: all(second_chance_filter(cluster, LANES[one].host) for one in OURS), "rules", _RULES_SECONDS)
+        return True
+    return False
+
+
+def play(stage: Stage, scenario: Scenario, lanes: Sequence[str]) -> dict[str, Any]:
+    """The figures of each lane."""
+    controls = {}
+    for name in lanes:
+        controls[name], theirs = multiprocessing.Pipe()
+        stage.fork(LANES[name].host, client.ask, (LANES[name].address, VIP_PORT), scenario.held, theirs)
+        theirs.close()
+    sleep(_WARM_UP_SECONDS)
+    fault = perf_counter()
+    scenario.harm(stage)
+    sleep(max(0.0, fault + scenario.seconds - perf_counter()))
+    end = perf_counter()
+    for control in controls.values():
+        control.send("stop")
+    figures = {}
+    for name, control in controls.items():
+        if not control.poll(3 * PATIENCE_SECONDS):
+            raise TimeoutError(f"the client of {name} does not end")
+        seen: client.Seen = control.recv()
+        if name == "haproxy":
+            reached = peers.reached_a_backend(stage.cluster.log(LANES[name].host))
+            for request in seen.requests:
+                request.accepted = request.port in reached
+        more = {"held_cut": seen.held_cut, "late_seconds": round(seen.late_seconds, 2)}
+        figures[name] = tally(seen.requests, fault, end) | more
+    _ = stage.cluster.running  # raises if a daemon has ended that no scenario ended
+    return figures
+
+
+def main(name: str, *lanes: str) -> None:
+    scenario = SCENARIOS[name]
+    versions = {"Linux": platform.release()} | {LANES[one].title: version_of(one) for one in lanes if one not in OURS}
+    stage = Stage(DaemonCluster(HOSTS, Path(tempfile.mkdtemp())))  # never closed: the end of the guest is quicker
+    second_chance = prepare(stage, scenario, lanes)
+    figures = play(stage, scenario, lanes)
+    about = {"title": scenario.title, "seconds": scenario.seconds, "held": scenario.held}
+    print(json.dumps(about | {"versions": versions, "second_chance": second_chance, "lanes": figures}))
+
+
+if __name__ == "__main__":
+    try:
+        main(*sys.argv[1:])
+    finally:
+        for child in multiprocessing.active_children():
+            child.kill()  # Python would wait for ever for one that is frozen

@@ -1,0 +1,40 @@
+"""Who is where: the hosts, the lanes, and the load that every scenario has."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+BACKENDS = (0, 1, 2, 3)
+VICTIM = 3
+"""The backend's host that a fault hits."""
+REGISTRAR = 8
+"""A host without backend or client. It runs a daemon only where a scenario makes it a claimant."""
+HOSTS = 9
+
+REQUESTS_PER_SECOND = 40
+WORK_SECONDS = 0.1
+SLOW_SECONDS = 1.0
+PATIENCE_SECONDS = 5.0
+
+
+@dataclass(frozen=True)
+class Lane:
+    """A balancer and its client, on a host of their own."""
+
+    title: str
+    host: int
+    address: str
+    """What the client connects to."""
+    backend_port: int
+    """Its own, so that no lane fills the accept queue of another, or learns from another's failures."""
+
+
+LANES = {
+    "wlc": Lane("ours, `wlc`", 4, "11.0.0.1", 8001),
+    "rr": Lane("ours, `rr`", 5, "11.0.0.2", 8002),
+    "keepalived": Lane("keepalived", 6, "11.0.0.3", 8003),
+    "haproxy": Lane("HAProxy", 7, "127.0.0.1", 8004),
+}
+OURS = ("wlc", "rr")
+"""These lanes are named after their schedulers."""
+DAEMONS = (*BACKENDS, *(LANES[name].host for name in OURS))

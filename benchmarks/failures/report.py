@@ -1,0 +1,127 @@
+"""The figures as markdown: all of them in results/failures.md, and five rows between markers in the project's README.
+
+``python -m benchmarks.failures.report --save`` writes them again from ``results/failures.json``.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterable, Mapping
+from pathlib import Path
+from typing import Any
+
+HERE = Path(__file__).resolve().parent
+ROOT = HERE.parents[1]
+sys.path.insert(0, str(ROOT))  # an uninstalled tree will do
+
+from benchmarks.failures.layout import LANES, PATIENCE_SECONDS, REQUESTS_PER_SECOND, SLOW_SECONDS  # noqa: E402
+from benchmarks.failures.tally import LAST_SECONDS  # noqa: E402
+from benchmarks.machine import measured_on  # noqa: E402
+from benchmarks.tables import fill, number, report, table  # noqa: E402
+
+RESULTS = HERE / "results" / "failures.json"
+MARKS = ("<!-- failures figures -->", "<!-- /failures figures -->")
+IN_README = ("killed", "killed-unchecked", "port-refused", "port-dropped", "reboot")
+_LATE_SECONDS = 0.5  # half of what makes a request slow
+
+Row = Mapping[str, Any]
+
+
+def merged(earlier: Mapping[str, Any], later: Mapping[str, Any], order: Iterable[str]) -> dict[str, Any]:
+    """Later rows replace earlier ones. Rows of scenarios that no longer exist are dropped."""
+    rows = {**earlier.get("scenarios", {}), **later["scenarios"]}
+    return {"scenarios": {name: rows[name] for name in order if name in rows}}
+
+
+def cell(figures: Row | None) -> str:
+    if figures is None:
+        return "-"
+    text = f"{figures['failed_attempts'] + figures['failed_accepted']:,} ({figures['slow']:,})"
+    return f"{text}, to the end" if figures["to_the_end"] else text
+
+
+def overview(rows: Iterable[Row]) -> str:
+    heading = ["failed (slow) requests", "of", *(lane.title for lane in LANES.values())]
+    return table(
+        heading,
+        (
+            [row["title"], f"{round(row['seconds'] * REQUESTS_PER_SECOND):,}", *map(cell, map(row["lanes"].get, LANES))]
+            for row in rows
+        ),
+    )
+
+
+def details(rows: Mapping[str, Row]) -> str:
+    heading = ["scenario", "lane", "requests", "failed connection attempts", "failed after the backend had accepted", "slow"]
+    heading += ["last failure began, s after the fault", "held connections cut", "errors"]
+    lines = [
+        [
+            f"`{name}`",
+            LANES[lane].title,
+            *(f"{figures[key]:,}" for key in ("requests", "failed_attempts", "failed_accepted", "slow")),
+            number(figures["last_failure_seconds"]),
+            f"{figures['held_cut']} of {row['held']}" if row["held"] else "-",
+            ", ".join(f"{count:,} {error}" for error, count in sorted(figures["errors"].items())) or "-",
+        ]
+        for name, row in rows.items()
+        for lane, figures in row["lanes"].items()
+    ]
+    return table(heading, lines)
+
+
+def doubts(rows: Mapping[str, Row]) -> list[str]:
+    """What a reader must know before believing a row."""
+    found = []
+    if without := [f"`{name}`" for name, row in rows.items() if not row["second_chance"]]:
+        found.append(f"Our hosts did not have the rules of the second chance in {', '.join(without)}.")
+    for name, row in rows.items():
+        if (late := max(figures["late_seconds"] for figures in row["lanes"].values())) > _LATE_SECONDS:
+            found.append(f"The guest was overloaded in `{name}`: a client ran {late:g} s late.")
+        found += [
+            f"In `{name}`, {figures['failed_before']} requests of {LANES[lane].title} failed before the fault."
+            for lane, figures in row["lanes"].items()
+            if figures["failed_before"]
+        ]
+    return found
+
+
+def origins(rows: Mapping[str, Row]) -> list[str]:
+    """A sentence for each day and machine that the rows are from."""
+    groups: dict[str, dict[str, Row]] = {}
+    for name, row in rows.items():
+        groups.setdefault(measured_on(row["machine"]), {})[name] = row
+    sentences = []
+    for where, group in groups.items():
+        versions = dict.fromkeys(f"{what} {version}" for row in group.values() for what, version in row["versions"].items())
+        which = f" ({', '.join(f'`{name}`' for name in group)})" if len(groups) > 1 else ""
+        sentences.append(f"{where}; in a user-mode-linux guest with one processor: {', '.join(versions)}{which}.")
+    return sentences
+
+
+def markdown(data: Mapping[str, Any]) -> str:
+    rows = data["scenarios"]
+    legend = (
+        f"Each lane opens {REQUESTS_PER_SECOND} connections a second. A request fails on an error or after {PATIENCE_SECONDS:g} s, and is slow "
+        f'if it succeeds after more than {SLOW_SECONDS:g} s. "To the end" means that requests still failed in the last {LAST_SECONDS:g} s. '
+        "A dash marks a lane that did not take part. Each row is one run."
+    )
+    parts = [overview(rows.values()), legend, *(f"**{doubt}**" for doubt in doubts(rows)), details(rows), *origins(rows)]
+    return "\n\n".join(parts) + "\n"
+
+
+def short(data: Mapping[str, Any]) -> str:
+    rows = {name: data["scenarios"][name] for name in IN_README if name in data["scenarios"]}
+    return "\n\n".join([overview(rows.values()), *(f"**{doubt}**" for doubt in doubts(rows))]) + "\n"
+
+
+def save(data: Mapping[str, Any], results: Path = RESULTS, readme: Path = ROOT / "README.md") -> None:
+    """Raises ValueError if the README lacks the markers; the page of results is written first."""
+    top = (
+        "# Failed and slow requests\n\nWritten by `make bench-failures`. [The method](../README.md) has a page of its own.\n\n"
+    )
+    results.with_suffix(".md").write_text(top + markdown(data))
+    fill(readme, *MARKS, short(data))
+
+
+if __name__ == "__main__":
+    sys.exit(report(RESULTS, markdown, save))

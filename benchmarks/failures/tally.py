@@ -1,0 +1,41 @@
+"""From the requests of one lane to its figures. No clock and no socket."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Any
+
+from benchmarks.failures.layout import SLOW_SECONDS
+
+LAST_SECONDS = 3.0
+"""Failures went on to the end if a request failed that began within this time of it."""
+
+
+@dataclass
+class Request:
+    port: int
+    """The client's, which no other request of the run has."""
+    began: float
+    ended: float = 0.0
+    accepted: bool = False
+    """Whether a backend's kernel completed the handshake."""
+    error: str | None = None
+
+
+def tally(requests: Sequence[Request], fault: float, end: float) -> dict[str, Any]:
+    """Counts the requests that were open at the fault, or began between it and the end."""
+    counted = [request for request in requests if request.ended >= fault and request.began <= end]
+    failed = [request for request in counted if request.error]
+    last = max((request.began for request in failed), default=None)
+    return {
+        "requests": len(counted),
+        "failed_attempts": sum(not request.accepted for request in failed),
+        "failed_accepted": sum(request.accepted for request in failed),
+        "slow": sum(not request.error and request.ended - request.began > SLOW_SECONDS for request in counted),
+        "errors": dict(Counter(request.error for request in failed)),
+        "last_failure_seconds": None if last is None else round(max(0.0, last - fault), 1),
+        "to_the_end": last is not None and last > max(fault, end - LAST_SECONDS),
+        "failed_before": sum(bool(request.error) and request.ended < fault for request in requests),
+    }

@@ -1,0 +1,75 @@
+"""Hosts of a `DaemonCluster` as the benchmarks with traffic need them: daemons with default settings, and a look at their kernels."""
+
+from __future__ import annotations
+
+import json
+import re
+import subprocess
+from collections.abc import Iterable, Sequence
+from pathlib import Path
+
+from pyminuteman.testing.daemon_cluster import DaemonCluster
+
+VIP_PORT = 80
+
+
+def configure(cluster: DaemonCluster, node: int, contacts: Iterable[int], *settings: str) -> None:
+    """Replace the fixture's configuration by one that names only places, and `settings` as `section.key = value`."""
+    directory = cluster.directory(node)
+    lines = [
+        f'node.name = "n{node}"',
+        f'node.state_directory = "{directory}"',
+        f'node.bind = "{cluster.address(node)}"',
+        f"cluster.contacts = {json.dumps([cluster.address(contact) for contact in contacts])}",
+        "cluster.insecure = true",
+        f'api.socket = "{cluster.socket(node)}"',
+        'api.group = ""',
+        f'source = [{{ name = "files", place = "file:{directory}/vips.toml" }}]',
+        *settings,
+    ]
+    (directory / "config.toml").write_text("\n".join(lines) + "\n")
+
+
+def vip_document(address: str, backends: Iterable[str], port: int, *settings: str) -> str:
+    lines = ["[[vip]]", f'listen = "tcp://{address}:{VIP_PORT}"', *settings]
+    for backend in backends:
+        lines += ["[[vip.backend]]", f'address = "{backend}"', f"port = {port}"]
+    return "\n".join(lines) + "\n"
+
+
+def run_on(cluster: DaemonCluster, node: int, words: Sequence[str], *, check: bool = True) -> str:
+    """A program's output.
+
+    Raises:
+        RuntimeError: It failed, and `check` is set.
+    """
+    with cluster.namespaces.inside(node):
+        done = subprocess.run(words, capture_output=True, text=True, check=False)
+    if check and done.returncode:
+        raise RuntimeError(f"{' '.join(words)} ended with {done.returncode} on n{node}: {done.stderr.strip()}")
+    return done.stdout
+
+
+def serving(cluster: DaemonCluster, node: int, address: str) -> int:
+    """How many backends of a VIP have a weight in a host's kernel."""
+    with cluster.namespaces.inside(node):
+        listing = Path("/proc/thread-self/net/ip_vs").read_text()
+    service = bytes(map(int, address.split("."))).hex().upper()
+    found = re.search(rf"(?m)^TCP +{service}:{VIP_PORT:04X} .*\n((?: +->.*\n)*)", listing)
+    return sum(int(row.split()[3]) > 0 for row in found[1].splitlines()) if found else 0
+
+
+def second_chance_filter(cluster: DaemonCluster, node: int) -> str | None:
+    """The packet filter that has the rules of the second chance on a host; None if it has no such rules."""
+    for program in ("iptables-legacy", "iptables-nft"):
+        # Without a table's name: asking for mangle would create it, and every packet would then pass through it.
+        if "-A MINUTEMAN-RETRY" in run_on(cluster, node, [f"{program}-save"], check=False):
+            return program
+    return "nft" if "table inet minuteman_retry" in run_on(cluster, node, ["nft", "list", "tables"], check=False) else None
+
+
+def version_of(program: str) -> str:
+    """Of HAProxy or keepalived, which both answer to -v."""
+    done = subprocess.run([program, "-v"], capture_output=True, text=True, check=False)
+    found = re.search(r"\d+\.\d+\.\d+", done.stdout + done.stderr)
+    return found[0] if found else "of unknown version"

@@ -1,0 +1,99 @@
+"""The figures of the failures benchmark: what is counted, and how it is shown and kept."""
+
+from __future__ import annotations
+
+import sys
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.conftest import ROOT
+
+sys.path.insert(0, str(ROOT))  # benchmarks are no part of what is installed
+
+from benchmarks.failures import peers, report, run
+from benchmarks.failures.scenarios import SCENARIOS
+from benchmarks.failures.tally import Request, tally
+
+MACHINE = {"date": "2026-01-01", "cpu": "a processor", "cpus": 2, "release": "6.1", "python": "3.11"}
+FAULT, END = 10.0, 20.0
+
+
+def figures(*requests: Request, late_seconds: float = 0.0) -> dict[str, Any]:
+    return tally(requests, FAULT, END) | {"held_cut": 0, "late_seconds": late_seconds}
+
+
+def refused(began: float) -> Request:
+    return Request(1, began, began, error="ECONNREFUSED")
+
+
+def row(title: str = "a fault", **changes: Any) -> dict[str, Any]:
+    about = {"title": title, "seconds": 10, "held": 0, "second_chance": True, "machine": MACHINE, "versions": {"Linux": "6.12"}}
+    return about | {"lanes": {"wlc": figures()}} | changes
+
+
+def test_requests_count_if_they_were_open_at_the_fault_or_began_before_the_end() -> None:
+    found = figures(refused(9.0), Request(2, 9.9, 10.1, accepted=True, error="closed"), refused(11.0), refused(20.5))
+    assert (found["requests"], found["failed_attempts"], found["failed_accepted"], found["failed_before"]) == (2, 1, 1, 1)
+    assert found["last_failure_seconds"] == 1.0
+
+
+def test_a_failed_request_is_not_slow_as_well() -> None:
+    found = figures(
+        Request(1, 11, 16, error="timeout"), Request(2, 11, 12.1, accepted=True), Request(3, 11, 11.9, accepted=True)
+    )
+    assert report.cell(found) == "1 (1)"
+
+
+@pytest.mark.parametrize(("began", "shown"), [(16.0, "1 (0)"), (18.0, "1 (0), to the end")])
+def test_failures_go_on_to_the_end_by_when_they_began(began: float, shown: str) -> None:
+    assert report.cell(figures(Request(1, began, began + 5, error="timeout"))) == shown
+
+
+def test_haproxy_tells_which_clients_reached_a_backend() -> None:
+    assert peers.reached_a_backend("10000 0\n10001 -1\nServer lane/b3 is DOWN\n10002 1003\n") == {10000, 10002}
+
+
+def test_a_lane_that_did_not_take_part_has_a_dash() -> None:
+    assert "| a fault | 400 | 0 (0) | - | - | - |" in report.markdown({"scenarios": {"killed": row()}})
+
+
+def test_a_run_of_some_scenarios_replaces_only_their_rows() -> None:
+    earlier = {"scenarios": {"b": row("old b"), "c": row("old c"), "gone": row()}}
+    later = {"scenarios": {"c": row("new c", machine=MACHINE | {"date": "2026-02-02"}), "a": row("new a")}}
+    data = report.merged(earlier, later, "abc")
+    assert [one["title"] for one in data["scenarios"].values()] == ["new a", "old b", "new c"]
+    first, second = report.origins(data["scenarios"])
+    assert first.endswith("(`a`, `b`).")
+    assert second.startswith("Measured 2026-02-02")
+
+
+@pytest.mark.parametrize(
+    ("changes", "said"),
+    [
+        ({"second_chance": False}, "did not have the rules"),
+        ({"lanes": {"rr": figures(late_seconds=0.8)}}, "0.8 s late"),
+        ({"lanes": {"rr": figures(refused(9.0))}}, "before the fault"),
+    ],
+)
+def test_a_doubtful_run_says_so_in_both_places(changes: dict[str, Any], said: str) -> None:
+    data = {"scenarios": {"killed": row(**changes)}}
+    assert said in report.markdown(data)
+    assert said in report.short(data)
+
+
+def test_the_readme_gets_five_rows_and_the_results_get_all(tmp_path: Path) -> None:
+    readme = tmp_path / "README.md"
+    readme.write_text("before\n{}\nold\n{}\nafter\n".format(*report.MARKS))
+    report.save({"scenarios": {name: row(one.title) for name, one in SCENARIOS.items()}}, tmp_path / "failures.json", readme)
+    assert readme.read_text().count("| 400 |") == 5
+    assert (tmp_path / "failures.md").read_text().count("| 400 |") == len(SCENARIOS)
+
+
+def test_only_a_whole_run_is_saved_unasked_and_never_one_of_some_lanes() -> None:
+    assert run.arguments([]).save
+    assert not run.arguments(["--scenarios", "killed"]).save
+    assert run.arguments(["--scenarios", "killed", "--save"]).save
+    with pytest.raises(SystemExit):
+        run.arguments(["--lanes", "wlc", "--save"])
