@@ -6,8 +6,7 @@ import sys
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass, field
-from random import Random
+from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 import click
@@ -35,8 +34,6 @@ class Application:
     """Opens the table of a network namespace (None: this one)."""
     sleep: Callable[[float], object] = time.sleep
     clock: Callable[[], float] = time.monotonic  # noqa: TID251 - this is the driver
-    shuffle: Random | None = field(default_factory=Random)
-    """Chooses the order in which the backends of VIPs are added."""
     interactive: bool | None = None
     """Whether questions can be asked; None: when standard input and error are terminals."""
     netns: str | None = None

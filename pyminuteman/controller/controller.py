@@ -21,9 +21,9 @@ from typing import Final
 
 from pyminuteman.addresses import GOSSIP_PORT, NodeId
 from pyminuteman.controller import forgotten
-from pyminuteman.controller.backends.reachability import HostNews, addresses_of, hosts_of_members
+from pyminuteman.controller.backends.reachability import addresses_of, hosts_of_members
 from pyminuteman.controller.backends.reports import HealthReports, own_verdicts, read_reports
-from pyminuteman.controller.backends.rule import Gossip
+from pyminuteman.controller.backends.rule import Gossip, HostNews
 from pyminuteman.controller.backends.states import BackendStates, Knowledge
 from pyminuteman.controller.claims.orphans import REVIEW_SECONDS, Orphans
 from pyminuteman.controller.claims.own import ClaimCache, OwnClaims, SourceSnapshot, own_claims
@@ -48,6 +48,9 @@ from pyminuteman.vips.resolution import Target, place_of_backend
 
 RESTARTING: Final = "restarting/daemon"
 """The key by which a node announces that its daemon is restarting."""
+
+_LEAVING_SECONDS: Final = 30.0
+"""A node that leaves withdraws its claims first, for up to 10 s, and then says goodbye."""
 
 KernelTable = Mapping[ServiceKey, Mapping[BackendKey, int]]
 """Weights by service and destination."""
@@ -96,6 +99,8 @@ class Controller:
         self._out_at_start: dict[str, set[Target]] = {}
         """By the address of such a host, until it is a member."""
         self._dismissed: dict[BackendKey, float] = {}
+        self._withdrawing: dict[NodeId, tuple[float | None, list[Claim]]] = {}
+        """What members claimed before they began to withdraw claims, and until when that may turn out to be a leave."""
         self._looked_at = 0.0
 
     def members(self) -> dict[NodeId, Member]:
@@ -109,7 +114,7 @@ class Controller:
     @property
     def again_at(self) -> float:
         """When to :meth:`look` again without any news."""
-        is_timed = self.orphans.kept or self._dismissed
+        is_timed = self.orphans.kept or self._dismissed or self._withdrawing
         return min(self.states.again_at, self._looked_at + REVIEW_SECONDS) if is_timed else self.states.again_at
 
     # Publishing
@@ -180,6 +185,8 @@ class Controller:
     def _losing(self, owner: NodeId) -> None:
         if (member := self.members().get(owner)) is not None:
             self.orphans.adopt(member)
+            if owner not in self._withdrawing:
+                self._withdrawing[owner] = None, self._builder.claims.claims_by(owner)
 
     # The desired state
 
@@ -257,9 +264,18 @@ class Controller:
             self._reader.ignored = ignored
             yield from self._reader.update(Changes(everything=True))
         ended += self.orphans.review(members, ignored, partial(self.states.answers, now=now), now)
-        self._dismiss(ended, now)
+        self._dismiss([*ended, *self._left_behind(members, now)], now)
         yield from self._builder.judge_changes()
         return members
+
+    def _left_behind(self, members: Mapping[NodeId, Member], now: float) -> Iterator[Claim]:
+        """The claims of members that have just left. An operator has asked for that, so their removal is not held back."""
+        withdrawing, self._withdrawing = self._withdrawing, {}
+        for owner, (until, claims) in withdrawing.items():
+            if owner in members and members[owner].status is MemberStatus.LEFT:
+                yield from claims
+            elif until is None or now < until:
+                self._withdrawing[owner] = until or now + _LEAVING_SECONDS, claims
 
     def _dismiss(self, claims: Iterable[Claim], now: float) -> None:
         self._dismissed = {key: until for key, until in self._dismissed.items() if until > now}

@@ -29,6 +29,7 @@ from pyminuteman.host.second_chance.filter import RetryFilter
 from pyminuteman.host.second_chance.listener import Failure, Listener
 from pyminuteman.host.second_chance.packets import Attempt
 from pyminuteman.host.second_chance.rules import STEP
+from pyminuteman.host.sysctls import read_sysctl
 from pyminuteman.ipvs import Protocol, ServiceKey
 from pyminuteman.sources.backoff import Backoff
 from pyminuteman.strings import counted
@@ -42,6 +43,12 @@ _READ_PAUSE_SECONDS: Final = 0.005
 """Reports that arrive together are handled together, so that a flood takes a bounded share of the loop."""
 _TELL_SECONDS: Final = 2.0
 _TOLD_MAX: Final = 10
+_CONNTRACK: Final = "net.ipv4.vs.conntrack"
+"""While it is 0, IPVS hides its connections from conntrack (ip_vs_notrack), and so from the rules."""
+_UNTRACKED: Final = (
+    f"off, because {_CONNTRACK} is 0. To switch it on, make sure that conntrack's table can hold all connections of this host, "
+    f"and type: sysctl -w {_CONNTRACK}=1"
+)
 
 
 class SecondChance:
@@ -69,12 +76,14 @@ class SecondChance:
         self._filter: RetryFilter | None = None
         self._problems: dict[str, str] = {}
         self._rules_changed, self._flows_changed, self._retried = trio.Event(), trio.Event(), trio.Event()
-        self._must_audit = False
+        self._must_audit = self._is_untracked = False
 
     def status(self) -> list[StepStatus]:
         """What does not work, with its cause and its fix."""
         where = f"namespace {self._name}: " if self._name else ""
-        return [StepStatus(step, ok=False, reason=where + reason) for step, reason in self._problems.items()]
+        # Not a fault: set-up reports the setting where it needs it, and a director may have left it off on purpose.
+        off = [StepStatus(STEP, ok=True, reason=where + _UNTRACKED)] if self._is_untracked else []
+        return off + [StepStatus(step, ok=False, reason=where + reason) for step, reason in self._problems.items()]
 
     def metrics(self) -> dict[str, float]:
         counts = self._chances.counts | {"overflows": 0 if self._listener is None else self._listener.overflows}
@@ -129,6 +138,7 @@ class SecondChance:
             served = ((key.address, key.port) for key in self._served if key.protocol is Protocol.TCP)
             services = frozenset(self._chances.services.keys() & served)
             try:
+                services = await self._tracked(services)
                 if services and self._listener is None:
                     self._listener = await trio.to_thread.run_sync(Listener, self._netns, limiter=self._limiter)
                     self._filter = RetryFilter(engine, self._listener.slot, self._netns)
@@ -140,6 +150,14 @@ class SecondChance:
             else:
                 failures = 0
                 self._problems.pop(STEP, None)
+
+    async def _tracked(self, services: frozenset[Place]) -> frozenset[Place]:
+        """The services, or none if rules could not see their connections."""
+        was_untracked, read = self._is_untracked, partial(read_sysctl, _CONNTRACK, self._netns)
+        self._is_untracked = bool(services) and await trio.to_thread.run_sync(read, limiter=self._limiter) == "0"
+        if self._is_untracked and not was_untracked:
+            self._announce(STEP, _UNTRACKED)
+        return frozenset() if self._is_untracked else services
 
     async def _write_rules(self, services: frozenset[Place]) -> None:
         is_audit, self._must_audit = self._must_audit, False
@@ -213,7 +231,10 @@ class SecondChance:
         reason = "; ".join(filter(None, (error.reason, error.hint)))
         if self._problems.get(step) != reason:
             self._problems[step] = reason
-            self._emit("host", ": ".join(filter(None, (self._name, step, reason))), {"namespace": self._name})
+            self._announce(step, reason)
+
+    def _announce(self, step: str, text: str) -> None:
+        self._emit("host", ": ".join(filter(None, (self._name, step, text))), {"namespace": self._name})
 
 
 def _with_second_chance(resolutions: Mapping[VIPKey, Resolution]) -> dict[Place, VIPKey]:

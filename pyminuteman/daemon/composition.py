@@ -35,7 +35,7 @@ from pyminuteman.health.options import SourceHealthConfig
 from pyminuteman.host.firewall import takes_raw_sockets
 from pyminuteman.host.rights import first_free_port
 from pyminuteman.host.setup import HostSettings, HostSetup
-from pyminuteman.ipvs import IPVSTable, Scope
+from pyminuteman.ipvs import DrainPolicy, IPVSTable, Scope
 from pyminuteman.kv import GossipStore, Store, open_store
 from pyminuteman.membership import Keyring, Membership, load_key_file, open_membership
 from pyminuteman.sources.base import Source
@@ -50,6 +50,8 @@ _OPERATOR_KINDS: Final = frozenset({"file", "ipvsadm", "push", "http", "https", 
 """Kinds of sources in which operators themselves write VIPs and backends."""
 _ORCHESTRATOR_KINDS: Final = frozenset({"mesos", "marathon", "docker"})
 """Kinds that take task and host addresses from their own records, not from the tasks."""
+
+OpenTable = Callable[[Scope, DrainPolicy | None], IPVSTable]
 
 
 def membership_of(config: DaemonConfig) -> AbstractAsyncContextManager[Membership]:
@@ -267,20 +269,21 @@ def reconciler(
     name: str = "",
     host: Any = None,
     synced: Callable[[DesiredState], object] | None = None,
+    open_table: OpenTable | None = None,
     prober: Prober | None = None,
     netns: str | None = None,
     ledger: Path | None = None,
     limiter: trio.CapacityLimiter | None = None,
 ) -> Reconciler:
     """Build the reconciler of a namespace, by default the host's own. With ``prober``, its connections get a second chance."""
-    masquerade = config.host.wanted.masquerade
-    engine = None if masquerade == "none" else masquerade
+    masquerade = config.host.masquerade
+    engine = None if not config.host.setup else "auto" if masquerade == "none" else masquerade
     retrying = (
         None if prober is None else SecondChance(prober, engine=engine, emit=emit, name=name, netns=netns, limiter=limiter)
     )
     return Reconciler(
         name,
-        open_table=lambda scope, drain: IPVSTable(scope=scope, drain=drain, netns=netns, shuffle=Random()),  # noqa: S311 - no secret
+        open_table=open_table or (lambda scope, drain: IPVSTable(scope=scope, drain=drain, netns=netns, shuffle=Random())),  # noqa: S311 - no secret
         second_chance=retrying,
         ledger=Ledger(ledger or config.node.state_directory / "ledger.json"),
         options=config.ipvs,

@@ -6,9 +6,9 @@ from collections.abc import Callable, Iterable
 
 from pyminuteman.health.checks import Check, CommandCheck, HTTPCheck, TCPCheck
 from pyminuteman.health.hysteresis import CheckPolicy, InvalidCheckError
-from pyminuteman.health.monitor import Target
+from pyminuteman.health.monitor import Monitor, Target
 from pyminuteman.ipvs import Protocol
-from pyminuteman.vips.model import VIP, Backend, BackendKey
+from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey
 
 MakeCheck = Callable[[Backend], Check]
 
@@ -40,3 +40,14 @@ def targets(vips: Iterable[VIP], make: MakeCheck, policy: CheckPolicy) -> dict[B
     """One check target per backend of a TCP VIP. UDP has no reply that all servers give."""
     backends = {backend.key: backend for vip in vips if vip.key.protocol == Protocol.TCP for backend in vip.backends}
     return {key: Target(make(backend), policy) for key, backend in backends.items()}
+
+
+def failing(vips: Iterable[VIP], monitor: Monitor[BackendKey]) -> frozenset[tuple[VIPKey, BackendKey]]:
+    """The backends of TCP VIPs that are unhealthy."""
+    return frozenset(
+        (vip.key, backend.key)
+        for vip in vips
+        if vip.key.protocol == Protocol.TCP
+        for backend in vip.backends
+        if (health := monitor.health(backend.key)) is not None and not health.healthy
+    )

@@ -61,4 +61,4 @@ class StepStatus:
     step: str
     ok: bool
     reason: str = ""
-    """Empty when all is well."""
+    """Why it is not ok, or why it is switched off."""

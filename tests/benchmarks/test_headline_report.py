@@ -81,7 +81,7 @@ def test_met_aims_are_reported_as_met() -> None:
     [
         ({"weightless_seconds": {"0": 0.2, "1": 0.6}}, "weight 0"),  # the median
         ({"weightless_seconds": {"0": 0.3}}, "weight 0"),  # one kernel never was
-        ({"gone_seconds": {"0": 1.0, "1": 1.6}}, "gone"),
+        ({"gone_seconds": {"0": 1.0, "1": 12.6}}, "gone"),
         ({"gone_seconds": {}}, "gone"),
         ({"changes": {"task": [0.3, None], "vip": [0.4]}}, "a new task"),
         ({"changes": {"task": [0.3], "vip": [0.51]}}, "a new VIP"),
@@ -240,7 +240,7 @@ def test_a_small_run_comes_to_its_end(request: pytest.FixtureRequest) -> None:
         rest_seconds=1.0,
         changes=1,
         panic_seconds=1.0,
-        seconds=8.0,
+        seconds=18.0,
         pace=2.0,
         patience_seconds=3.0,
     )
@@ -252,7 +252,7 @@ def test_a_small_run_comes_to_its_end(request: pytest.FixtureRequest) -> None:
 
     found = in_own_thread(run_apart)
     assert len(said) == 5
-    assert (len(found["dead"]), found["survivors"], len(found["requests"])) == (1, 4, 160)
+    assert (len(found["dead"]), found["survivors"], len(found["requests"])) == (1, 4, 360)
     assert len(found["weightless_seconds"]) == len(found["gone_seconds"]) == 4
     answers = figures.of_requests(found)
     assert answers["failed_before_panic"] == answers["answered_by_dead"] == 0

@@ -6,8 +6,7 @@ from dataclasses import replace
 from random import Random
 
 from pyminuteman.controller.backends.probes import Probes
-from pyminuteman.controller.backends.reachability import HostNews
-from pyminuteman.controller.backends.rule import Gossip
+from pyminuteman.controller.backends.rule import Gossip, HostNews
 from pyminuteman.controller.backends.states import BackendStates, Knowledge
 from pyminuteman.health.results import Result
 from pyminuteman.vips.claims import Claim

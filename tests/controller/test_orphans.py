@@ -76,6 +76,17 @@ def test_a_node_that_withdraws_its_claims_or_leaves_has_no_orphans(status: Membe
     assert bereft(on(HERE), status=status).weights() == {}
 
 
+@pytest.mark.parametrize(("seconds", "dismissed"), [(1, {on(HERE).key}), (40, set())])
+def test_what_a_node_withdraws_just_before_it_leaves_is_not_held_back(seconds: float, dismissed) -> None:
+    node = bereft(on(HERE), status=ALIVE)
+    assert node.look().dismissed == set()
+    write(node, OTHER, claimed(on(OUTSIDE), key=API))
+    write(node, OTHER, {})
+    node.weights(after=seconds)
+    node.members = members((record(2, THERE), LEFT))
+    assert node.look().dismissed == dismissed
+
+
 @pytest.mark.parametrize("known", [members((record(2, THERE), DOWN)), {}])
 def test_a_withdrawal_that_arrives_after_the_death_counts(known) -> None:
     node = Node(others=claimed(on(HERE)) | claimed(on(OUTSIDE), key=API))

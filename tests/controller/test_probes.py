@@ -298,6 +298,14 @@ def test_a_refusal_or_a_bad_status_counts_without_an_earlier_answer(failure) -> 
     assert (host.out(), host.states.failing) == ({1: "unhealthy"}, {key(1), key(9)})
 
 
+def test_a_backend_that_refuses_our_check_is_no_better_than_one_that_refuses_our_probe() -> None:
+    host = Host(web(2))
+    host.knows(checks={key(1): bad(REFUSED)})
+    host.fails(REFUSED, 2)
+    host.run(1)
+    assert (host.weights(), host.states.ejections_total) == ({1: 1, 2: 1}, 1)
+
+
 def test_a_check_that_has_always_been_silent_counts_once_a_sibling_answers() -> None:
     host = Host(web(2))
     host.knows(checks={key(1): bad(SILENT), key(2): bad(SILENT)})

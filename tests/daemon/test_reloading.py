@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 import trio
 
+from pyminuteman.controller.backends.prober import Prober
 from pyminuteman.controller.event_log import EventLog
 from pyminuteman.controller.node import Node, NodeParts
 from pyminuteman.controller.node_api import Reloaded
@@ -123,7 +124,7 @@ async def bench(files: Files) -> AsyncIterator[Bench]:
                 monitor=await stack.enter_async_context(open_monitor()),
                 reconcilers={"": reconciler},
                 events=events,
-                own_addresses=own,
+                prober=Prober(view.table),
             )
         )
         reloading = Reloader(config=config, load=files.load, node=node, set_policy=view.set_policy)

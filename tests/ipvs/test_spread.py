@@ -24,3 +24,8 @@ def test_hosts_begin_with_different_backends_unless_the_scheduler_hashes(schedul
         assert not table.plan(desired)
         last.add(added[-1].destination)
     assert len(last) == orders
+
+
+def test_a_single_addition_is_left_as_it_is() -> None:
+    table = IPVSTable(scope=Scope.everything(), backend=FakeKernel(), shuffle=Random(0))  # noqa: S311 - seeded
+    assert len(table.converge({Service.tcp("11.0.0.1", 80): ROWS[:1]}).applied) == 2

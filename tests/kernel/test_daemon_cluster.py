@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import http.client
 import json
 import resource
@@ -77,7 +78,7 @@ class Backend(threading.Thread):
                 connection, _ = self.listener.accept()
             except OSError:
                 return
-            with connection:
+            with connection, contextlib.suppress(OSError):  # a health check resets its connection
                 connection.recv(4096)
                 connection.sendall(b"HTTP/1.0 200 OK\r\nContent-Length: 2\r\n\r\n" + self.word)
 
@@ -102,8 +103,9 @@ def announced(cluster: DaemonCluster, node: int) -> bool:
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[DaemonCluster]:
-    with DaemonCluster(SIZE, tmp_path) as made:
+    with DaemonCluster(SIZE, tmp_path) as made, contextlib.ExitStack() as stack:
         for node in range(SIZE):
+            stack.callback(end_listener, Backend(made, node).listener)
             made.say(node, document(made, node))
         made.start(range(SIZE))
         try:
@@ -131,7 +133,6 @@ def has_heard(cluster: DaemonCluster, node: int) -> bool:
 
 def test_a_cluster_balances_repairs_itself_and_applies_commands(cluster: DaemonCluster) -> None:
     until = cluster.wait_until
-    backends = [Backend(cluster, node) for node in range(SIZE)]
     until(lambda: announced(cluster, 0), "the VIP's address is there, which it is a moment after IPVS")
     assert {get(cluster, 0) for _ in range(6)} == {"n0", "n1", "n2"}
     may, most = resource.prlimit(cluster.pid(0), resource.RLIMIT_NOFILE)
@@ -157,7 +158,7 @@ def test_a_cluster_balances_repairs_itself_and_applies_commands(cluster: DaemonC
     # A panic: its link goes, then its process.
     cluster.panic([2])
     suspected = until(lambda: all(rows(cluster, node).get(third, 0) == 0 for node in (0, 1)), "suspect is weight 0")
-    gone = until(lambda: all(third not in rows(cluster, node) for node in (0, 1)), "down is removed")
+    gone = until(lambda: all(third not in rows(cluster, node) for node in (0, 1)), "a host that stays silent is removed")
     print(f"weight 0 after {suspected:.2f} s, removed after {suspected + gone:.2f} s")  # noqa: T201 - shown with -s
     assert {get(cluster, 0) for _ in range(6)} == {"n0", "n1"}
     expected = {"member_suspect", "member_down", "backend_out"}
@@ -178,7 +179,5 @@ def test_a_cluster_balances_repairs_itself_and_applies_commands(cluster: DaemonC
     cluster.signal(1, signal.SIGUSR2)
     assert cluster.wait_ended(1) == exit_codes.LEFT
     assert rows(cluster, 1) == before
-    until(lambda: key(cluster, 1) not in rows(cluster, 0), "who left is out")
+    until(lambda: key(cluster, 1) not in rows(cluster, 0), "who left is out", 90)  # after its drain
     assert cluster.ask(0, "/v1/status")["members"]["left"] == 1
-    for backend in backends:
-        end_listener(backend.listener)

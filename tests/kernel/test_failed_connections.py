@@ -78,9 +78,9 @@ def test_connections_lost_with_a_host_are_counted_as_clients_saw_them(tmp_path: 
     with DaemonCluster(SIZE, tmp_path) as cluster:
         for node in range(SIZE):
             cluster.say(node, document(cluster, node))
+        backends = [Backend(cluster, node) for node in range(SIZE)]
         cluster.start(range(SIZE))
         cluster.wait_until(lambda: rows(cluster, 0) == everybody(cluster) and announced(cluster, 0), "n0 has all backends")
-        backends = [Backend(cluster, node) for node in range(SIZE)]
         clients = Clients(cluster)
         clients.start()
         time.sleep(2)
@@ -101,12 +101,12 @@ def test_idle_connections_that_a_host_takes_with_it_are_counted(tmp_path: Path) 
     with DaemonCluster(SIZE, tmp_path) as cluster:
         for node in range(SIZE):
             cluster.say(node, document(cluster, node))
-        cluster.start(range(SIZE))
-        cluster.wait_until(lambda: rows(cluster, 0) == everybody(cluster) and announced(cluster, 0), "n0 has all backends")
         listeners = []
         for node in range(SIZE):
             with cluster.namespaces.inside(node):
                 listeners.append(socket.create_server((cluster.address(node), 8000 + node)))
+        cluster.start(range(SIZE))
+        cluster.wait_until(lambda: rows(cluster, 0) == everybody(cluster) and announced(cluster, 0), "n0 has all backends")
         clients = Clients(cluster)
         idle = [clients.open() for _ in range(IDLE)]
         for client in idle:

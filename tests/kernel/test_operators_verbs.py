@@ -9,13 +9,15 @@ import subprocess
 import sys
 import tarfile
 import threading
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 from pyminuteman.testing.daemon_cluster import DaemonCluster
+from tests.support.balanced_host import Server
 from tests.support.tools import tool
 
 pytestmark = pytest.mark.kernel(timeout=180)
@@ -69,8 +71,10 @@ def asked(cluster: DaemonCluster, node: int, *words: str) -> Any:
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[DaemonCluster]:
     """Two nodes with a backend each behind one VIP; a change that takes away more than two fifths of them is held back."""
     settings = {"ipvs.max_loss_percent": "40"}
-    with DaemonCluster(2, tmp_path_factory.mktemp("verbs"), settings=settings) as made:
+    with DaemonCluster(2, tmp_path_factory.mktemp("verbs"), settings=settings) as made, ExitStack() as stack:
         for node in range(2):
+            with made.namespaces.inside(node):
+                stack.callback(Server(socket.create_server((made.address(node), PORT)), f"n{node}").close)
             made.say(node, vips(made, node, VIP))
             with (made.directory(node) / "config.toml").open("a") as file:
                 file.write(
@@ -210,18 +214,6 @@ def contents(path: Path) -> tuple[dict[str, str], dict[str, dict[str, Any]]]:
     return files, {one["name"]: one for one in json.loads(files["MANIFEST.json"])["parts"]}
 
 
-@pytest.fixture
-def backends(cluster: DaemonCluster) -> Iterator[Sequence[socket.socket]]:
-    listeners = []
-    for node in range(2):
-        with cluster.namespaces.inside(node):
-            listeners.append(socket.create_server((cluster.address(node), PORT)))
-    yield listeners
-    for listener in listeners:
-        listener.close()
-
-
-@pytest.mark.usefixtures("backends")
 def test_the_archive_has_what_a_diagnosis_needs(cluster: DaemonCluster, tmp_path: Path) -> None:
     target = tmp_path / "dump.tar.gz"
     words = ["dump", "--output", str(target), "--log", str(cluster.directory(0) / "log"), "--timeout", "60"]

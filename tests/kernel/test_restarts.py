@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import signal
+import socket
 import subprocess
 import sys
 import time
@@ -14,6 +15,7 @@ import pytest
 
 from pyminuteman.cli import exit_codes
 from pyminuteman.testing.daemon_cluster import DaemonCluster
+from tests.support.balanced_host import Server
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.kernel(timeout=180)
@@ -42,6 +44,8 @@ def rows(cluster: DaemonCluster, node: int) -> dict[str, int]:
 def cluster(tmp_path: Path) -> Iterator[DaemonCluster]:
     """Only n0 says the VIP; its backend is on n2."""
     with DaemonCluster(SIZE, tmp_path) as made:
+        with made.namespaces.inside(2):
+            server = Server(socket.create_server((made.address(2), 8000)), "n2")
         made.say(0, f'[[vip]]\nlisten = "tcp://11.0.0.1:80"\n[[vip.backend]]\naddress = "{made.address(2)}"\nport = 8000\n')
         made.start(range(SIZE))
         try:
@@ -52,6 +56,8 @@ def cluster(tmp_path: Path) -> Iterator[DaemonCluster]:
             for node in range(SIZE):
                 sys.stderr.write(f"--- n{node}\n{made.log(node)[-3000:]}")
             raise
+        finally:
+            server.close()
 
 
 def watched(cluster: DaemonCluster, node: int, until: Callable[[], object]) -> list[dict[str, int]]:

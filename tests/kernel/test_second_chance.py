@@ -20,6 +20,7 @@ from pyminuteman.api.client import DaemonClient
 from pyminuteman.host import firewall
 from pyminuteman.host.second_chance.filter import remove_leftovers
 from pyminuteman.host.setup import HostSettings, HostSetup
+from pyminuteman.host.sysctls import write_sysctl
 from pyminuteman.ipvs import ServiceKey
 from pyminuteman.testing.daemon_cluster import DaemonCluster
 from tests.support.balanced_host import CONTAINER, FIRST, HOST, OUTSIDE, REFUSED, SECOND, SIZE, VIPS, BalancedHost, Server
@@ -243,8 +244,7 @@ def test_a_udp_flow_that_is_older_than_its_vip_is_served_and_leaves_a_backend_th
 
 def test_rules_that_another_program_removes_come_back_and_those_of_a_killed_daemon_let_all_pass(idle_site: Site) -> None:
     site, cluster = idle_site, idle_site.cluster
-    config = cluster.directory(HOST) / "config.toml"
-    config.write_text(config.read_text().replace("[ipvs]\n", "[ipvs]\naudit_seconds = 2\n"))
+    cluster._settings["ipvs.audit_seconds"] = "2"
     cluster.start([HOST])
     port, (first, _) = site.vip(4)
     flush = "nft flush table inet minuteman_retry" if site.engine == "nft" else f"iptables{site.variant} -t mangle -F"
@@ -256,6 +256,27 @@ def test_rules_that_another_program_removes_come_back_and_those_of_a_killed_daem
     assert site.who(4, port) == [REFUSED, "n2"]
     assert remove_leftovers(cluster.netns(HOST))
     assert "retry" not in site.rules().lower()
+
+
+def test_a_director_that_does_not_masquerade_is_told_what_it_needs(idle_site: Site) -> None:
+    site, cluster = idle_site, idle_site.cluster
+    if site.engine == "iptables" and not site.variant:
+        pytest.skip("this kernel has nftables, which the daemon prefers")
+    cluster._settings |= {"host.masquerade": "none", "ipvs.audit_seconds": "2"}
+    cluster.start([HOST])
+    port = site.new_port()
+    first, _ = (site.serve(node, 4, port) for node in (FIRST, SECOND))
+    for node in (FIRST, SECOND):
+        site.run(node, "ip", "route", "add", "default", "via", site.address(HOST, 4))
+    site.claim(4, port, (FIRST, SECOND))
+    cluster.wait_until(
+        lambda: "sysctl -w net.ipv4.vs.conntrack=1" in str(cluster.ask(HOST, "/v1/status")["host"]), "it says so"
+    )
+    with cluster.namespaces.inside(HOST):
+        write_sysctl("net.ipv4.vs.conntrack", "1")
+    until(lambda: site.is_reported(port))
+    first.close()
+    assert site.who(4, port, (CONTAINER, CONTAINER)) == RESCUED
 
 
 def test_vips_apply_watch_gives_second_chances_and_takes_its_rules_with_it(idle_site: Site) -> None:

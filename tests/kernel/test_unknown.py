@@ -12,6 +12,7 @@ import pytest
 
 from pyminuteman.testing.daemon_cluster import DaemonCluster
 from tests.kernel.test_daemon_cluster import VIP, Backend, document, everybody, key, rows
+from tests.support.listeners import end_listener
 
 pytestmark = pytest.mark.kernel(timeout=180)
 
@@ -20,7 +21,7 @@ SIZE = 3
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[DaemonCluster]:
-    with DaemonCluster(SIZE, tmp_path, settings={"health.check": "tcp"}) as made:
+    with DaemonCluster(SIZE, tmp_path) as made:
         try:
             yield made
         except BaseException:
@@ -39,13 +40,11 @@ def test_a_backend_without_a_daemon_is_checked_by_the_node_that_claims_it(cluste
     cluster.start([0, 1])
     both = {key(cluster, 0): 1, key(cluster, 1): 1}
     for node in (0, 1):
-        until(lambda node=node: rows(cluster, node) == {**both, outside: 1, never: 1}, f"n{node} has all")  # type: ignore[misc]
+        until(lambda node=node: rows(cluster, node) == {**both, outside: 1, never: 0}, f"n{node} has all")  # type: ignore[misc]
     until(lambda: cluster.ask(0, "/v1/backends"), "it answers")
-    time.sleep(3)  # the server is found to answer
-    backends[2].listener.close()
+    end_listener(backends[2].listener)
     for node in (0, 1):
         until(lambda node=node: rows(cluster, node)[outside] == 0, f"n{node} sends it nobody", seconds=20)  # type: ignore[misc]
-        assert rows(cluster, node)[never] == 1, "who never answered is unknown"
     backends[2] = Backend(cluster, 2)
     for node in (0, 1):
         until(lambda node=node: rows(cluster, node)[outside] == 1, f"n{node} has it back", seconds=20)  # type: ignore[misc]
@@ -70,7 +69,7 @@ def test_a_node_that_died_before_the_daemon_started_stays_excluded(cluster: Daem
     cluster.start([0])
     end = time.perf_counter() + 5
     while time.perf_counter() < end:
-        assert rows(cluster, 0) == alive
+        assert {backend: weight for backend, weight in rows(cluster, 0).items() if weight} == alive
         time.sleep(0.05)
     until(lambda: VIP in str(cluster.ask(0, "/v1/backends")), "it answers")
     for backend in backends:

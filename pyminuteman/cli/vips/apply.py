@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import replace
+from functools import partial
+from random import Random
 from typing import Final
 
 import click
@@ -167,14 +169,11 @@ def _once(
         kept = [key for key in undesired if state.may_want(key)]
         gone = [key for key in undesired if not state.may_want(key)]
         loss = shrinkage(snapshot, Snapshot.of(services), scope - Scope.services(kept))
-        table = IPVSTable(
-            scope=confirmed_scope(services, gone),
-            backend=backend,
-            drain=policy,
-            clock=application.clock,
-            shuffle=application.shuffle,
+        open_table = partial(
+            IPVSTable, scope=confirmed_scope(services, gone), backend=backend, drain=policy, clock=application.clock
         )
-        plan = table.plan(services)
+        plan = open_table().plan(services)  # sorted, so that what is printed is the same every time
+        table = open_table(shuffle=Random())  # noqa: S311 - no secret
         err([*outside, f"scope: {given or 'just the services that the sources name: no other can be removed'}"])
         if kept:
             err(f"kept, since a source may still want it: {abbreviate(kept, _KEPT_SHOWN)}")

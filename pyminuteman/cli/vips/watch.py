@@ -109,7 +109,7 @@ class WatchCommand:
         return Reconciler(
             "",
             open_table=lambda scope, drain: IPVSTable(
-                scope=scope, backend=backend, drain=drain, clock=application.clock, shuffle=application.shuffle
+                scope=scope, backend=backend, drain=drain, clock=application.clock, shuffle=self.rng
             ),
             second_chance=second_chance if self._is_own_kernel(backend) else None,
             ledger=Ledger(None),
@@ -172,7 +172,8 @@ class WatchCommand:
             prober.wake()
             self.desired.adjust(adjustments)
             reconciler.want(self.desired.refresh(everywhere_up))
-            before, out = out, {key for _, key in adjustments.ejected | adjustments.waiting}
+            probed = states.probes.backends.keys()  # the others are out by their checks, which _watch_health reports
+            before, out = out, {key for _, key in adjustments.ejected | adjustments.waiting} & probed
             err([f"{key} is ejected: {states.probes.backends[key].reason}" for key in sorted(out - before)])
             err([f"{key} answers again" for key in sorted(before - out) if self.desired.vips_with(key)])
 

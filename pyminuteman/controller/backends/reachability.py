@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
-from typing import Final, NamedTuple
+from typing import Final
 
 from pyminuteman.addresses import NodeId
-from pyminuteman.controller.backends.rule import Gossip
+from pyminuteman.controller.backends.rule import Gossip, HostNews
 from pyminuteman.membership.effects import MemberStatus
 from pyminuteman.membership.members import Member
 from pyminuteman.membership.records import Record
@@ -18,13 +18,6 @@ _GOSSIP: Final = {
     MemberStatus.DOWN: Gossip.SUSPECTED,
     MemberStatus.LEFT: Gossip.LEFT,
 }
-
-
-class HostNews(NamedTuple):
-    """What is said of a host, and the port of its daemon."""
-
-    gossip: Gossip
-    port: int
 
 
 def addresses_of(record: Record) -> tuple[str, ...]:

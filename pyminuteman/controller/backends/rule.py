@@ -52,6 +52,13 @@ class Gossip(IntEnum):
     ALIVE = 3
 
 
+class HostNews(NamedTuple):
+    """What is said of a host, and the port of its daemon."""
+
+    gossip: Gossip
+    port: int
+
+
 def host_reach(gossip: Gossip, probe: Verdict, *, has_lasted: bool) -> Reach:
     """Decide on a host. ``has_lasted``: whether a bad probe has been so for :data:`DEAD_SECONDS`."""
     if gossip is Gossip.LEFT:

@@ -16,8 +16,7 @@ from typing import Final
 
 from pyminuteman.controller.backends import rule
 from pyminuteman.controller.backends.probes import BackendProbes, Probes
-from pyminuteman.controller.backends.reachability import HostNews
-from pyminuteman.controller.backends.rule import Evidence, Gossip, State
+from pyminuteman.controller.backends.rule import Evidence, Gossip, HostNews, State
 from pyminuteman.health.monitor import Health
 from pyminuteman.health.results import Result
 from pyminuteman.ipvs import ForwardingMethod, Protocol
@@ -115,7 +114,7 @@ class BackendStates:
         for address in self.probes.hosts.keys() - self._probed_hosts:
             del self.probes.hosts[address]
         ejected, unhealthy, waiting = (frozenset(targets) for targets in out.values())
-        self._count(ejected - self._last.ejected - self._last.unhealthy - self._last.waiting)
+        self._count(ejected - unhealthy - self._last.ejected - self._last.unhealthy - self._last.waiting)
         self._last = replace(known.operator, ejected=ejected, unhealthy=unhealthy, waiting=waiting)
         return self._last
 
@@ -212,7 +211,7 @@ class BackendStates:
         for key in keys:
             backend, health = _backend(vip, key), self._known.checks.get(key)
             is_good = health is not None and health.verdict is Verdict.GOOD
-            check = Verdict.BAD if key in self.failing else Verdict.GOOD if is_good else Verdict.UNKNOWN
+            check = Verdict.BAD if is_tcp and key in self.failing else Verdict.GOOD if is_good else Verdict.UNKNOWN
             seen = Evidence(check, is_reported=(vip.key, key) in reports)
             if (probes := self.probes.backends.get(key)) is not None:
                 seen = seen._replace(is_refuted=probes.reported is not None and not probes.fails and probes.streak >= rise)
@@ -220,6 +219,9 @@ class BackendStates:
                     seen = self._with_probes(seen, backend, probes, now, is_routed=is_routed)
                 if seen.probe is Result.SILENT and not (seen.must_prove or rule.backend_state(seen) & State.UNHEALTHY):
                     silent.setdefault(":" in key.address, []).append(backend)
+            if health is not None and check is Verdict.BAD:
+                # Else it would rank above backends that fail our probes in the same way, and get all clients if all are bad.
+                seen = seen._replace(probe=seen.probe or health.failure)
             evidence[key] = seen
         for backends in silent.values():
             for key in self._spared(vip, backends, now):

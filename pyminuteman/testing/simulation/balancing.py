@@ -191,6 +191,9 @@ class _World:
         self.log(f"{host.name}'s connections to {backend} {'are' if is_real else 'only seem'} {failure}")
         self.cores.machines.block(host.endpoint.address, backend, failure if is_real else None)
         self.failing.append((host, backend, failure))
+        if self.rng.random() < 0.5:  # noqa: PLR2004 - a coin
+            self.run(self.rng.uniform(2.0, 6.0))
+            self.restart(host)
 
         def mend() -> None:
             self.log(f"{host.name}'s connections to {backend} work")
