@@ -59,7 +59,8 @@ UNMEASURED = (*SLOW, "contracts", "etcd/test_client", "kv/test_etcd.", "sources/
 """Tests that do not count for coverage: tracing doubles their time, and pure modules have quick tests of their own."""
 LONGEST = (
     "api/web/test_browser", "csrc/test_sanitizers", "daemon/test_reloading", "docs/test_how_to", "docs/test_migration",
-    "docs/test_one_host", "examples/test_docker_example.", "kernel/test_docker_cluster", "kernel/test_doctor", "packaging/test_deb",
+    "docs/test_one_host", "examples/test_docker_example.", "kernel/test_docker_cluster", "kernel/test_doctor", "kernel/test_second_chance",
+    "packaging/test_deb",
     "simulation/test_balancing", "simulation/test_scenarios", "simulation/test_thousand",
 )  # fmt: skip
 """Files that take a minute or more in a parallel run."""

@@ -36,16 +36,16 @@ versions = pytest.mark.parametrize("version", [4, 6], ids=["ipv4", "ipv6"])
 class Site(BalancedHost):
     engine = variant = ""
 
-    def rules(self) -> str:
+    def rules(self, node: int = HOST) -> str:
         if self.engine == "nft":
-            return self.run(HOST, "nft", "list", "ruleset")
-        return self.run(HOST, f"iptables{self.variant}-save") + self.run(HOST, f"ip6tables{self.variant}-save")
+            return self.run(node, "nft", "list", "ruleset")
+        return self.run(node, f"iptables{self.variant}-save") + self.run(node, f"ip6tables{self.variant}-save")
 
-    def is_reported(self, port: int) -> bool:
+    def is_reported(self, port: int, node: int = HOST) -> bool:
         """Whether the rules of the second chance have this port."""
         if self.engine == "nft":
-            return f" . {port}" in self.rules().partition("table inet minuteman_retry")[2].partition("\n}")[0]
-        return f"--ctorigdstport {port} -g MINUTEMAN-RETRY" in self.rules()
+            return f" . {port}" in self.rules(node).partition("table inet minuteman_retry")[2].partition("\n}")[0]
+        return f"--ctorigdstport {port} -g MINUTEMAN-RETRY" in self.rules(node)
 
     def vip(self, version: int, nodes: tuple[int, ...] = (FIRST, SECOND)) -> tuple[int, list[Server]]:
         """A new VIP that works, and its servers."""
@@ -124,6 +124,19 @@ def test_a_backend_on_this_host_is_replaced_too(site: Site, version: int, client
     assert site.who(version, port, (CLIENTS[client],) * 2) == RESCUED
 
 
+@pytest.mark.parametrize(
+    "setting", ['scheduler = "mh"', 'scheduler = "sh"', 'scheduler = "dh"', "persistence = { timeout = 300 }"]
+)
+def test_a_client_that_is_tied_to_a_backend_gets_another(site: Site, setting: str) -> None:
+    port = site.new_port()
+    servers = {server.name: server for server in (site.serve(node, 4, port) for node in (FIRST, SECOND))}
+    site.claim(4, port, (FIRST, SECOND), setting)
+    until(lambda: site.is_reported(port))
+    (name,) = site.who(4, port, (HOST,))
+    servers.pop(name).close()
+    assert site.who(4, port, (HOST,)) == list(servers)
+
+
 @versions
 def test_a_path_that_this_host_blocks_is_avoided(site: Site, version: int) -> None:
     port, _ = site.vip(version)
@@ -180,7 +193,7 @@ def test_a_client_that_repeats_its_syn_gets_no_backend_ejected(site: Site) -> No
 def test_it_can_be_switched_off_for_a_vip(site: Site) -> None:
     port = site.new_port()
     site.serve(SECOND, 4, port)
-    site.claim(4, port, (FIRST, SECOND), "second_chance = false")
+    site.claim(4, port, (FIRST, SECOND), 'scheduler = "rr"\nsecond_chance = false')
     site.vip(4)  # a later one is in the rules by now
     assert site.who(4, port) == [REFUSED, "n2"]
 
@@ -277,6 +290,20 @@ def test_a_director_that_does_not_masquerade_is_told_what_it_needs(idle_site: Si
     until(lambda: site.is_reported(port))
     first.close()
     assert site.who(4, port, (CONTAINER, CONTAINER)) == RESCUED
+
+
+def test_a_namespace_with_a_table_of_its_own_gets_second_chances(idle_site: Site, tmp_path: Path) -> None:
+    site, cluster, entries = idle_site, idle_site.cluster, tmp_path / "namespaces"
+    entries.mkdir(mode=0o755)
+    (entries / "one").write_text(cluster.netns(OUTSIDE))
+    cluster._settings["namespaces.directory"] = str(entries)
+    cluster.start([HOST])
+    port, (first, _) = site.vip(4)
+    until(lambda: site.is_reported(port, OUTSIDE))
+    site.run(OUTSIDE, "ip", "route", "del", VIPS[4], "via", site.address(HOST, 4))
+    assert site.who(4, port, (OUTSIDE, OUTSIDE)) == BOTH
+    first.close()
+    assert site.who(4, port, (OUTSIDE, OUTSIDE)) == RESCUED
 
 
 def test_vips_apply_watch_gives_second_chances_and_takes_its_rules_with_it(idle_site: Site) -> None:

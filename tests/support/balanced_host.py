@@ -82,11 +82,13 @@ class BalancedHost:
         self._stack.callback(server.close)
         return server
 
-    def claim(self, version: int, port: int, nodes: tuple[int, ...], more: str = "", protocol: str = "tcp") -> None:
-        """Add a VIP with round robin, so that of two connections one goes to each of two backends."""
+    def claim(
+        self, version: int, port: int, nodes: tuple[int, ...], more: str = 'scheduler = "rr"', protocol: str = "tcp"
+    ) -> None:
+        """Add a VIP. With round robin, of two connections one goes to each of two backends."""
         vip = VIPS[version] if version == 4 else f"[{VIPS[version]}]"
         rows = ", ".join(f'{{ address = "{self.address(node, version)}", port = {port} }}' for node in nodes)
-        self._document += f'[[vip]]\nlisten = "{protocol}://{vip}:{port}"\nscheduler = "rr"\nbackend = [{rows}]\n{more}\n'
+        self._document += f'[[vip]]\nlisten = "{protocol}://{vip}:{port}"\nbackend = [{rows}]\n{more}\n'
         self.cluster.say(HOST, self._document)
 
     def run(self, node: int, *command: str) -> str:
