@@ -3,8 +3,8 @@
 1. Every backend becomes a destination with its intended weight, or has an :class:`Exclusion` with the reason.
 2. A service *fails open*: if no backend is known to work, it keeps using those most likely to. Weight 0 from a source or an
    operator stays 0.
-3. Weight 0 would not move a flow of UDP or SCTP, so a backend of theirs that is out is removed. The exception is a suspected
-   host, which may be back in a moment.
+3. Weight 0 would not move a flow of UDP or SCTP, so a backend of theirs that is out is removed. It stays if its flows have
+   nowhere else to go, or if its host is only suspected and may be back in a moment.
 4. The same VIP under the same conditions gives the same destinations, in the same order.
 """
 
@@ -255,7 +255,7 @@ def _destinations(
     destinations: list[Destination] = []
     protocol = vip.key.protocol
     for backend, destination, reach, fails, trouble, zero_reason in candidates:
-        held, detail = protocol is Protocol.TCP, ""
+        held, detail = protocol is Protocol.TCP or not eligible, ""
         if reach < best:
             # Moving a UDP flow loses little, so that happens as soon as this host has seen the silence for itself.
             keeps_flows = destination.weight > 0 and (protocol is Protocol.SCTP or not trouble)

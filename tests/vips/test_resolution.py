@@ -357,3 +357,8 @@ def test_a_backend_without_tcp_is_removed_when_it_is_out_but_not_while_its_host_
     drained = Adjustments(drained=frozenset({(None, A.key)}))
     resolution = resolved(A, B, C, key=VIPKey(protocol, "11.0.0.1", 53), adjustments=drained, reach={B.agent: Reach.SUSPECT})
     assert weights(resolution) == {"10.0.0.2:8080": 0, "10.0.0.3:8080": 1}
+
+
+def test_a_udp_backend_keeps_its_flows_if_they_have_nowhere_else_to_go() -> None:
+    drained = Adjustments(drained=frozenset({(None, A.key)}))
+    assert weights(resolved(A, key=VIPKey.udp("11.0.0.1", 53), adjustments=drained)) == {"10.0.0.1:8080": 0}
