@@ -19,6 +19,8 @@ PURE = $(shell grep -rlw --include='*.py' --exclude-dir=cli --exclude-dir=testin
 ON_QEMU := $(addprefix tests/,contracts/test_table_backend.py contracts/test_statistics_and_control.py kernel/test_ipvsadm_parity.py \
         kernel/test_packet_filters.py kernel/test_host_setup.py kernel/test_traffic.py kernel/test_namespaces_and_rights.py \
         kernel/test_second_chance.py host/test_packet_filter.py testing/test_qemu_guest.py)
+# iptables has all its tests of the second chance on the first kernel. Here a few show that its nftables variant takes the rules too.
+SECOND_CHANCE_ON_QEMU := not (test_second_chance.py and iptables) or (host-ipv4 and not DROP)
 
 .PHONY: help install demo quick test test-qemu test-install test-kubernetes simulate headline soak bench bench-membership bench-store bench-sources bench-kubernetes bench-failures bench-datapath screenshots deb dist lint lowest clean
 
@@ -49,7 +51,7 @@ test-qemu: ## the tests that matter most on a second kernel: Debian's own, of se
 	@tools/install.sh qemu
 	@echo "QEMU emulates a machine: it takes half a minute to boot and to find the tests, before the first one ends" >&2
 	@$(VENV)/python -m pytest --kernel=qemu --kernel-required $(ON_QEMU) \
-		-k "not fake and not puppet and not (test_packet_filter.py and iptables)" $(ARGS)
+		-k "not fake and not puppet and not (test_packet_filter.py and iptables) and ($(SECOND_CHANCE_ON_QEMU))" $(ARGS)
 
 test-install: ## the release of `make dist` on a fresh Debian 12 and 13, upgraded and removed; some minutes, as root
 	@tools/install.sh dev
