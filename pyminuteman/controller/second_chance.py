@@ -156,7 +156,7 @@ class SecondChance:
         was_untracked, read = self._is_untracked, partial(read_sysctl, _CONNTRACK, self._netns)
         self._is_untracked = bool(services) and await trio.to_thread.run_sync(read, limiter=self._limiter) == "0"
         if self._is_untracked and not was_untracked:
-            self._announce(STEP, _UNTRACKED)
+            self._announce("second_chance", STEP, _UNTRACKED)
         return frozenset() if self._is_untracked else services
 
     async def _write_rules(self, services: frozenset[Place]) -> None:
@@ -231,10 +231,10 @@ class SecondChance:
         reason = "; ".join(filter(None, (error.reason, error.hint)))
         if self._problems.get(step) != reason:
             self._problems[step] = reason
-            self._announce(step, reason)
+            self._announce("host", step, reason)
 
-    def _announce(self, step: str, text: str) -> None:
-        self._emit("host", ": ".join(filter(None, (self._name, step, text))), {"namespace": self._name})
+    def _announce(self, kind: str, step: str, text: str) -> None:
+        self._emit(kind, ": ".join(filter(None, (self._name, step, text))), {"namespace": self._name})
 
 
 def _with_second_chance(resolutions: Mapping[VIPKey, Resolution]) -> dict[Place, VIPKey]:
