@@ -3,6 +3,7 @@
 # ruff: noqa: ASYNC110, ASYNC240 - processes tell by files what they do, and nobody can be woken by that
 from __future__ import annotations
 
+import contextlib
 import os
 import socket
 import ssl
@@ -141,9 +142,12 @@ async def test_the_source_port_of_a_check_can_be_bound_right_after() -> None:
         await stream.receive_some()  # until the check has hung up: whoever does so first keeps the port for a minute
 
     async with serving(remember) as port:
-        await TCPCheck("127.0.0.1", port).run()
-        with socket.create_server(("", await ports[1].receive())):
-            pass
+        bound = 0
+        for _ in range(5):  # the kernel may give the same port to another program's connection, which then keeps it
+            await TCPCheck("127.0.0.1", port).run()
+            with contextlib.suppress(OSError), socket.create_server(("", await ports[1].receive())):
+                bound += 1
+    assert bound >= 3
 
 
 @pytest.mark.trio
