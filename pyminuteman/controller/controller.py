@@ -44,7 +44,7 @@ from pyminuteman.verdict import Verdict
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.desired import DesiredState
 from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey
-from pyminuteman.vips.resolution import Target, place_of_backend
+from pyminuteman.vips.resolution import Reach, Target, place_of_backend
 
 RESTARTING: Final = "restarting/daemon"
 """The key by which a node announces that its daemon is restarting."""
@@ -98,6 +98,8 @@ class Controller:
         """Hosts of backends that were no members at startup, and have not answered since."""
         self._out_at_start: dict[str, set[Target]] = {}
         """By the address of such a host, until it is a member."""
+        self._removed_at_start: dict[BackendKey, str] = {}
+        """Backends that the kernel lacked, with their hosts, until those are reachable. They have no connections to keep."""
         self._dismissed: dict[BackendKey, float] = {}
         self._withdrawing: dict[NodeId, tuple[float | None, list[Claim]]] = {}
         """What members claimed before they began to withdraw claims, and until when that may turn out to be a leave."""
@@ -215,6 +217,8 @@ class Controller:
             is_out = bool(tables) and not any(rows.get(place) for rows in tables)
             if is_out and backend.weight:
                 self.states.doubt([(vip, backend)], now)
+            if is_out and not any(place in rows for rows in tables):
+                self._removed_at_start[backend.key] = backend.agent
             if backend.agent in self._strangers:
                 if is_out:
                     self._out_at_start.setdefault(backend.agent, set()).add((vip.key, backend.key))
@@ -236,6 +240,9 @@ class Controller:
             operator=self.overrides.adjustments(lambda node: agents.get(node, ())),
         )
         adjustments = states.decide(known, now)
+        self._removed_at_start = {key: host for key, host in self._removed_at_start.items() if host in states.reach}
+        if self._removed_at_start:
+            adjustments = replace(adjustments, silent=dict.fromkeys(self._removed_at_start, Reach.DOWN))
         # The address of a drained node not heard from since startup is unknown, so a probe must not put backends back.
         if self._out_at_start and self.overrides.node_drains.keys() - agents.keys():
             adjustments = replace(adjustments, drained=adjustments.drained.union(*self._out_at_start.values()))

@@ -162,7 +162,7 @@ def test_a_node_that_starts_alone_probes_previously_known_hosts() -> None:
     node = Node(others=claimed(on(HERE), on(THERE)))
     node.network.answers[THERE] = SILENT
     node.begin({SERVICE: {BackendKey(HERE, 8080): 1}})
-    assert node.weights() == node.weights(after=5) == {HERE: 1, THERE: 0}, "it was out, and is until it answers"
+    assert node.weights() == node.weights(after=5) == {HERE: 1}, "it was removed, and is until it answers"
     node.network.answers.clear()
     assert node.weights(after=5) == {HERE: 1, THERE: 1}
     assert node.probed() == {THERE}, "nobody else would tell"
