@@ -30,7 +30,7 @@ def aims(runs: Iterable[Run]) -> Iterator[Aim]:
     runs = list(runs)
     found = repair(runs)
     yield Aim("backends of the dead have weight 0 in the last kernel", "s", 0.7, found.weightless, median_most=0.35)
-    yield Aim("they are gone from the last kernel", "s", 12.5, found.gone)  # a host must be silent for 10 s
+    yield Aim("they are gone from the last kernel", "s", 1.5, found.gone)
     yield Aim("the last request that failed began after the panic", "s", 0.7, tuple(map(_last_failed, runs)))
     yield Aim("a new task is in the last kernel", "s", 0.3, tuple(changes(runs, "task")))
     yield Aim("a new VIP is in the last kernel", "s", 0.5, tuple(changes(runs, "vip")))

@@ -19,7 +19,7 @@ TOLERANCE: Final = 0.05
 """How far a share may be from an equal one: five percentage points."""
 CONVERGED_BOUND_SECONDS: Final = 20.0
 ZERO_BOUND_SECONDS: Final = 8.0
-GONE_BOUND_SECONDS: Final = 30.0
+GONE_BOUND_SECONDS: Final = 15.0
 RETURN_BOUND_SECONDS: Final = 60.0
 _VERB_BOUND_SECONDS: Final = 60.0
 _SETTLE_SECONDS: Final = 0.3

@@ -81,7 +81,7 @@ def test_met_aims_are_reported_as_met() -> None:
     [
         ({"weightless_seconds": {"0": 0.2, "1": 0.6}}, "weight 0"),  # the median
         ({"weightless_seconds": {"0": 0.3}}, "weight 0"),  # one kernel never was
-        ({"gone_seconds": {"0": 1.0, "1": 12.6}}, "gone"),
+        ({"gone_seconds": {"0": 1.0, "1": 1.6}}, "gone"),
         ({"gone_seconds": {}}, "gone"),
         ({"changes": {"task": [0.3, None], "vip": [0.4]}}, "a new task"),
         ({"changes": {"task": [0.3], "vip": [0.51]}}, "a new VIP"),

@@ -3,14 +3,13 @@
 # ruff: noqa: ASYNC110, ASYNC240 - processes tell by files what they do, and nobody can be woken by that
 from __future__ import annotations
 
-import contextlib
 import os
 import socket
 import ssl
 import subprocess
 import sys
 import threading
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import asynccontextmanager
 from datetime import UTC, datetime, timedelta
 from errno import EAGAIN
@@ -37,6 +36,7 @@ from pyminuteman.health.checks import (
 )
 from pyminuteman.health.hysteresis import InvalidCheckError
 from tests.support.descriptors import nothing_left_open
+from tests.support.host_namespaces import own_namespace
 
 OK = b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n"
 
@@ -133,7 +133,15 @@ async def test_a_listener_whose_queue_is_full_holds_the_check_until_its_deadline
             filler.close()
 
 
+@pytest.fixture
+def own_ports() -> Iterator[None]:
+    """In a shared namespace, the kernel may give the same source port to a connection of another test."""
+    with own_namespace():
+        yield
+
+
 @pytest.mark.trio
+@pytest.mark.usefixtures("own_ports")
 async def test_the_source_port_of_a_check_can_be_bound_right_after() -> None:
     ports = trio.open_memory_channel[int](1)
 
@@ -142,12 +150,9 @@ async def test_the_source_port_of_a_check_can_be_bound_right_after() -> None:
         await stream.receive_some()  # until the check has hung up: whoever does so first keeps the port for a minute
 
     async with serving(remember) as port:
-        bound = 0
-        for _ in range(5):  # the kernel may give the same port to another program's connection, which then keeps it
-            await TCPCheck("127.0.0.1", port).run()
-            with contextlib.suppress(OSError), socket.create_server(("", await ports[1].receive())):
-                bound += 1
-    assert bound >= 3
+        await TCPCheck("127.0.0.1", port).run()
+        with socket.create_server(("", await ports[1].receive())):
+            pass
 
 
 @pytest.mark.trio
