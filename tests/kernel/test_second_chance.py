@@ -18,7 +18,10 @@ import pytest
 
 from pyminuteman.api.client import DaemonClient
 from pyminuteman.host import firewall
-from pyminuteman.host.second_chance.filter import remove_leftovers
+from pyminuteman.host.findings import Severity
+from pyminuteman.host.second_chance.filter import check_second_chance, remove_leftovers
+from pyminuteman.host.second_chance.listener import Listener
+from pyminuteman.host.second_chance.rules import SLOTS
 from pyminuteman.host.setup import HostSettings, HostSetup
 from pyminuteman.host.sysctls import write_sysctl
 from pyminuteman.ipvs import ServiceKey
@@ -190,6 +193,77 @@ def test_a_client_that_repeats_its_syn_gets_no_backend_ejected(site: Site) -> No
     assert site.who(4, port) == BOTH
 
 
+def test_refusals_that_only_one_client_meets_get_no_backend_ejected_and_end_in_an_error(site: Site) -> None:
+    port, _ = site.vip(4)
+    before = int(float(site.counters()["second_chance_refusals_total"]))
+    with contextlib.ExitStack() as stack:
+        for node in (FIRST, SECOND):  # masquerade keeps the client's port, and probes come from higher ones
+            stack.enter_context(site.firewall(node, 4, "INPUT -p tcp --sport 2000:2099 -j REJECT --reject-with tcp-reset"))
+        clients = [stack.enter_context(site.socket(OUTSIDE, 4)) for _ in range(20)]
+        for source_port, client in enumerate(clients, 2000):
+            client.bind(("", source_port))
+            client.setblocking(False)
+            client.connect_ex((VIPS[4], port))
+        for client in clients:
+            client.settimeout(20)
+            with pytest.raises(ConnectionRefusedError):
+                client.recv(1)
+    assert float(site.counters()["second_chance_refusals_total"]) >= before + len(clients)
+    assert [site.backend(port, node)["ejections"] for node in (FIRST, SECOND)] == [0, 0]
+    assert site.who(4, port) == BOTH
+
+
+def test_a_routed_backend_is_ejected_by_probes_alone(site: Site) -> None:
+    port = site.new_port()
+    with contextlib.ExitStack() as stack:
+        for node in (FIRST, SECOND):
+            site.run(node, "ip", "address", "add", f"{VIPS[4]}/32", "dev", "lo")
+            stack.callback(site.run, node, "ip", "address", "del", f"{VIPS[4]}/32", "dev", "lo")
+        first, _ = (site.serve(node, 4, port, "0.0.0.0") for node in (FIRST, SECOND))  # noqa: S104 - its own address and the VIP
+        site.claim(4, port, (FIRST, SECOND), 'scheduler = "rr"\nforward = "route"')
+        until(lambda: site.who(4, port, (OUTSIDE, OUTSIDE)) == BOTH, "both serve")
+        clients = first.accepted
+        until(lambda: first.accepted > clients + 1, "it has answered probes")
+        first.close()
+        until(lambda: site.backend(port)["cause"] == "ejected", "no client has met it, and it is ejected")
+        until(lambda: site.who(4, port, (OUTSIDE, OUTSIDE)) == RESCUED, "the kernel has that", 5)
+
+
+def test_an_sctp_association_ends_when_its_backend_is_out(site: Site) -> None:
+    port = site.new_port()
+
+    def sctp(node: int) -> socket.socket:
+        with site.cluster.namespaces.inside(node):
+            return socket.socket(socket.AF_INET, socket.SOCK_STREAM, socket.IPPROTO_SCTP)
+
+    def who(client: socket.socket) -> str:
+        try:
+            client.sendall(b"who")
+            return client.recv(99).decode()
+        except OSError:
+            return ""
+
+    def connect() -> socket.socket:
+        client = stack.enter_context(sctp(CONTAINER))
+        client.settimeout(3)
+        client.connect((VIPS[4], port))
+        return client
+
+    with contextlib.ExitStack() as stack:
+        for node in (FIRST, SECOND):
+            listener = sctp(node)
+            listener.bind((site.address(node, 4), port))
+            listener.listen()
+            stack.callback(Server(listener, f"n{node}").close)
+        site.claim(4, port, (FIRST, SECOND), protocol="sctp")
+        site.vip(4)  # a later one is in the rules by now
+        old = connect()
+        node = int(who(old)[1])
+        site.cluster.post(HOST, "/v1/drain", {"backend": f"{site.address(node, 4)}:{port}"})
+        until(lambda: not who(old), "the association no longer reaches it", 20)
+        assert who(connect()) == f"n{FIRST + SECOND - node}"
+
+
 def test_it_can_be_switched_off_for_a_vip(site: Site) -> None:
     port = site.new_port()
     site.serve(SECOND, 4, port)
@@ -290,6 +364,23 @@ def test_a_director_that_does_not_masquerade_is_told_what_it_needs(idle_site: Si
     until(lambda: site.is_reported(port))
     first.close()
     assert site.who(4, port, (CONTAINER, CONTAINER)) == RESCUED
+
+
+def test_vips_work_when_the_kernel_gives_no_queue_and_status_and_doctor_say_so(idle_site: Site) -> None:
+    site, cluster = idle_site, idle_site.cluster
+    with contextlib.ExitStack() as stack:
+        for slot in SLOTS:
+            stack.callback(Listener(cluster.netns(HOST), [slot]).close)
+        cluster.start([HOST])
+        port = site.new_port()
+        for node in (FIRST, SECOND):
+            site.serve(node, 4, port)
+        site.claim(4, port, (FIRST, SECOND))
+        cluster.wait_until(lambda: "netfilter queues" in str(cluster.ask(HOST, "/v1/status")["problems"]), "it says so", 120)
+        assert site.who(4, port) == BOTH
+        finding = check_second_chance("auto", cluster.netns(HOST))
+    assert (finding.severity, "netfilter queues" in finding.what) == (Severity.WARNING, True)
+    until(lambda: site.is_reported(port), "it begins by itself once there is a queue")
 
 
 def test_a_namespace_with_a_table_of_its_own_gets_second_chances(idle_site: Site, tmp_path: Path) -> None:

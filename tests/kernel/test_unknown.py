@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from pyminuteman.testing.daemon_cluster import DaemonCluster
-from tests.kernel.test_daemon_cluster import VIP, Backend, document, everybody, key, rows
+from tests.kernel.test_daemon_cluster import VIP, Backend, announced, document, everybody, get, key, minuteman, rows
 from tests.support.listeners import end_listener
 
 pytestmark = pytest.mark.kernel(timeout=180)
@@ -69,8 +69,22 @@ def test_a_node_that_died_before_the_daemon_started_stays_excluded(cluster: Daem
     cluster.start([0])
     end = time.perf_counter() + 5
     while time.perf_counter() < end:
-        assert {backend: weight for backend, weight in rows(cluster, 0).items() if weight} == alive
+        assert rows(cluster, 0) == alive
         time.sleep(0.05)
     until(lambda: VIP in str(cluster.ask(0, "/v1/backends")), "it answers")
     for backend in backends:
         backend.listener.close()
+
+
+def test_a_dead_claimants_vip_serves_clients_until_it_is_forgotten(tmp_path: Path) -> None:
+    with DaemonCluster(SIZE, tmp_path, settings={"store.lease_seconds": "2"}) as cluster:
+        backend = Backend(cluster, 1)
+        cluster.say(2, document(cluster, 1))
+        cluster.start(range(SIZE))
+        cluster.wait_until(lambda: rows(cluster, 0) and announced(cluster, 0), "n0 has the VIP")
+        cluster.panic([2])
+        cluster.wait_until(lambda: "members forget n2" in str(cluster.ask(0, "/v1/status")["problems"]), "the lease has ended")
+        assert get(cluster, 0) == "n1"
+        minuteman(cluster, 1, "members", "forget", "n2", "--yes")
+        cluster.wait_until(lambda: not any(rows(cluster, 0).values()), "it takes no connection on another node either", 20)
+        end_listener(backend.listener)

@@ -28,13 +28,14 @@ class Server(threading.Thread):
 
     def __init__(self, listener: socket.socket, name: str) -> None:
         super().__init__(name=name, daemon=True)
-        self.listener = listener
+        self.listener, self.accepted = listener, 0
         self.start()
 
     def run(self) -> None:
         with contextlib.suppress(OSError):
             while True:
                 threading.Thread(target=self._answer, args=(self.listener.accept()[0],), daemon=True).start()
+                self.accepted += 1
 
     def _answer(self, connection: socket.socket) -> None:
         with connection, contextlib.suppress(OSError):
@@ -76,9 +77,11 @@ class BalancedHost:
     def new_port(self) -> int:
         return next(self._ports)
 
-    def serve(self, node: int, version: int, port: int) -> Server:
+    def serve(self, node: int, version: int, port: int, address: str = "") -> Server:
         with self.cluster.namespaces.inside(node):
-            server = Server(socket.create_server((self.address(node, version), port), family=FAMILIES[version]), f"n{node}")
+            server = Server(
+                socket.create_server((address or self.address(node, version), port), family=FAMILIES[version]), f"n{node}"
+            )
         self._stack.callback(server.close)
         return server
 
