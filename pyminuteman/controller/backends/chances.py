@@ -85,7 +85,7 @@ class Chances:
             self._states.suspect(vip, [backend], Result.SILENT, now)
 
     def refused(self, attempt: Attempt, packet: bytes, now: float) -> bool:
-        """Note a refusal. Return whether it is held for :meth:`settle`; otherwise it should pass now."""
+        """Record a refusal. Return True if :meth:`settle` will decide on it. Return False if the caller must let it pass now."""
         self.counts["refusals"] += 1
         if (vip := self._vip_at(attempt.server)) is not None:  # IPVS has found no route to the backend that it chose
             self._states.suspect(vip, vip.backends, Result.SILENT, now)

@@ -48,7 +48,7 @@ _HOST_SECONDS: Final = 2.0
 _log = logging.getLogger("pyminuteman.daemon")
 
 
-class Follower(Protocol):
+class SecondChanceTask(Protocol):
     """The part of :class:`pyminuteman.controller.second_chance.SecondChance` that is used here."""
 
     def follow(self, state: DesiredState, served: frozenset[ServiceKey], *, audit: bool) -> None:
@@ -80,7 +80,7 @@ class Reconciler:
         options: ReconcilerOptions,
         emit: Callable[[str, str, Mapping[str, Any]], object],
         host: HostChanges | None = None,
-        second_chance: Follower | None = None,
+        second_chance: SecondChanceTask | None = None,
         synced: Callable[[DesiredState], object] | None = None,
         on_result: Callable[[DesiredState, SyncResult | IPVSError | LedgerError], object] = lambda _state, _outcome: None,
         retry: Backoff = _RETRY,

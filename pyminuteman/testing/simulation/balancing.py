@@ -184,7 +184,7 @@ class _World:
         return mend
 
     def connections_fail(self) -> Callable[[], None]:
-        """One machine's clients report a server: because a firewall is in their way, or for no good reason."""
+        """Report failing connections from one machine to a server. Either a firewall blocks them, or the reports are false."""
         host, vip = self.rng.choice(self.world.hosts), self.rng.choice(list(self.vips))
         backend, failure = self.rng.choice(self.vips[vip]), self.rng.choice((Result.REFUSED, Result.SILENT))
         is_real = self.rng.random() < _REAL_SHARE
