@@ -26,7 +26,7 @@ class _Request:
     started: float
     deadline: float
     answer: bytes = b""
-    sent: bool = False
+    connected: bool = False
 
 
 class Client:
@@ -92,15 +92,17 @@ class Client:
     def _proceed(self, connection: socket.socket) -> None:
         request = self._running[connection]
         try:
-            if not request.sent:
+            if not request.connected:
                 connection.sendall(_LINE)
-                request.sent = True
+                request.connected = True
                 self.selector.modify(connection, selectors.EVENT_READ)
                 return
             data = connection.recv(4096)
         except BlockingIOError:
             return
         except OSError as error:
+            # A reset before the handshake is complete gives ECONNREFUSED. These two come only after it (tcp_reset in Linux).
+            request.connected |= isinstance(error, ConnectionResetError | BrokenPipeError)
             self._end(connection, request, error.strerror or type(error).__name__)
             return
         request.answer += data
@@ -113,7 +115,7 @@ class Client:
         self.selector.unregister(connection)
         connection.close()
         del self._running[connection]
-        self.finished.append((round(request.started, 6), round(now() - request.started, 6), backend, error, request.sent))
+        self.finished.append((round(request.started, 6), round(now() - request.started, 6), backend, error, request.connected))
 
 
 def generate(channel: Channel, rate: float) -> None:

@@ -6,6 +6,7 @@ import io
 import json
 import os
 import pathlib
+import select
 import signal
 import socket
 import sys
@@ -285,6 +286,23 @@ def test_client_reports_the_outcome_of_a_request(serve: Callable[..., int], answ
         client.turn()
     client.selector.close()
     assert [row[2:] for row in client.finished] == [(backend, error, True)]
+
+
+@pytest.mark.parametrize("accepts", [True, False])
+def test_client_tells_a_reset_after_the_handshake_from_a_refusal(accepts: bool) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        client = load.Client(50, server.getsockname())
+        if accepts:
+            client.start()
+            assert select.select([server], [], [], 30)[0]
+    if not accepts:
+        client.start()
+    client.stopping = True
+    while not client.idle:  # the server has closed, and has reset what waited in its queue, before the request is sent
+        client.turn()
+    client.selector.close()
+    (request,) = (Request(*row) for row in client.finished)
+    assert (request.cut, request.failed) == (accepts, not accepts)
 
 
 def test_client_gives_up(monkeypatch: pytest.MonkeyPatch) -> None:
