@@ -3,7 +3,8 @@
  * way, has more fields or comes with other messages is left to codec.py, which reads everything. */
 #include "pmm_pulse_internal.h"
 
-enum { VERSION = 1, IDENTITY = 0 }; /* PROTOCOL_VERSIONS and the pseudo-message of codec.py */
+enum { VERSION = 1, IDENTITY = 0 };    /* PROTOCOL_VERSIONS and the pseudo-message of codec.py */
+enum { MULTICAST = 48, UNICAST = 51 }; /* the first and the last type that serve a program's packets */
 
 struct reader {
 	const uint8_t *at, *end;
@@ -96,6 +97,7 @@ void pmm_message_read(const uint8_t *payload, size_t size, struct pmm_message *m
 	fields = r.at[0];
 	kind = r.at[1];
 	r.at += 2;
+	message->is_packet = kind >= MULTICAST && kind <= UNICAST;
 	if (kind == PMM_HEARTBEAT && fields == 0x95) {
 		for (i = 0; i < 4; i++)
 			numbers[i] = take_integer(&r);

@@ -4,15 +4,18 @@
  * 1. It never takes the GIL. Shared state is behind a mutex that is held for microseconds.
  * 2. Heartbeats vouch for the whole process: if the loop stops responding, the thread stops sending and detecting failures.
  * 3. The loop is woken only for decisions: a silent neighbour, a table that stays different, a message not meant for the
- * detector. */
+ * detector.
+ * 4. A program's packets never fill a queue that the protocol needs: neither the socket's send buffer nor the loop's input. */
 #include "pmm_pulse_internal.h"
 
+#include <linux/sockios.h>
 #include <math.h>
 #include <netinet/in.h>
 #include <poll.h>
 #include <sched.h>
 #include <stdint.h>
 #include <sys/eventfd.h>
+#include <sys/ioctl.h>
 #include <sys/random.h>
 #include <sys/socket.h>
 #include <time.h>
@@ -24,6 +27,8 @@ enum {
 	DATAGRAMS_PER_TURN = 64, /* received between checks of the timers, so that a flood cannot stop our heartbeats */
 	UNREAD_MAX = 8192,       /* payloads and bytes queued for the loop, which stalls for seconds at most */
 	UNREAD_BYTES_MAX = 4 << 20,
+	UNREAD_RESERVED = 1024, /* the part of each that a program's packets cannot take */
+	UNREAD_BYTES_RESERVED = 1 << 20,
 	PAYLOAD_MAX = 9000, /* as codec.py reads it */
 	STACK_SIZE = 256 << 10
 };
@@ -58,6 +63,7 @@ struct pmm_pulse {
 	pthread_mutex_t lock;
 	pthread_t thread;
 	int socket, wake, event_fd;
+	int send_buffer; /* SO_SNDBUF */
 	bool v6, mapped; /* IPv6; and IPv4 through it */
 	bool stop, notified, report_senders;
 	bool has_urgent; /* among the records that wait to be sent */
@@ -134,6 +140,12 @@ static socklen_t address(const struct pmm_pulse *p, const struct pmm_endpoint *t
 	return sizeof(*v6);
 }
 
+static int count_unsent(struct pmm_pulse *p, int error)
+{
+	p->counters.unsent[(size_t)error < sizeof(p->counters.unsent) / 8 ? error : 0]++;
+	return -error;
+}
+
 /* Call with the lock held; only the counters need it. */
 static int send_payload(struct pmm_pulse *p, const uint8_t *plain, size_t size, const struct pmm_endpoint *to)
 {
@@ -150,13 +162,22 @@ static int send_payload(struct pmm_pulse *p, const uint8_t *plain, size_t size, 
 	else if (sendto(p->socket, datagram, (size_t)sealed, MSG_DONTWAIT | MSG_NOSIGNAL, (struct sockaddr *)&target,
 			target_size) < 0)
 		error = errno;
-	if (error) {
-		p->counters.unsent[(size_t)error < sizeof(p->counters.unsent) / 8 ? error : 0]++;
-		return -error;
-	}
+	if (error)
+		return count_unsent(p, error);
 	p->counters.sent++;
 	p->counters.bytes_sent += (uint64_t)sealed;
 	return 0;
+}
+
+/* Linux charges a datagram to its socket until it has left the host, and refuses to send once the charge (sk_wmem_alloc, which
+ * SIOCOUTQ reports: udp(7)) reaches SO_SNDBUF. Datagrams wait on a slow link, and for seconds where ARP gets no answer: up to
+ * unres_qlen_bytes for each address, by default a whole buffer. So packets get half of the buffer and no more.
+ * A second socket would need another source port, or SO_REUSEPORT, which lets a second node bind the same one. */
+static bool has_room_for_packet(const struct pmm_pulse *p)
+{
+	int queued;
+
+	return ioctl(p->socket, SIOCOUTQ, &queued) < 0 || queued < p->send_buffer / 2;
 }
 
 static void send_message(struct pmm_pulse *p, const struct pmm_output *output)
@@ -224,6 +245,16 @@ static struct unread *keep_for_loop(struct pmm_pulse *p, const struct pmm_opened
 	queue(p, unread);
 	notify_loop(p);
 	return unread;
+}
+
+/* The loop answers some probes, relays others and makes links, so there is always room for those. */
+static void keep_packet(struct pmm_pulse *p, const struct pmm_opened *opened, const uint8_t *plain, size_t size,
+			size_t datagram)
+{
+	if (p->unread >= UNREAD_MAX - UNREAD_RESERVED || p->unread_bytes + size > UNREAD_BYTES_MAX - UNREAD_BYTES_RESERVED)
+		p->counters.unread++;
+	else
+		keep_for_loop(p, opened, plain, size, datagram);
 }
 
 static void keep_news(struct pmm_pulse *p, struct link *link, const struct pmm_opened *opened, const uint8_t *plain,
@@ -319,6 +350,10 @@ static void take_payload(struct pmm_pulse *p, const struct pmm_opened *opened, c
 	}
 	if (known)
 		pmm_detector_heard(p->detector, link->node, now);
+	if (message.is_packet) {
+		keep_packet(p, opened, plain, size, datagram);
+		return;
+	}
 	if (known && !message.kind && !message.identity && size > 1) {
 		int heard = pmm_gossip_receive(p->gossip, link->node, plain + 1, size - 1, now);
 
@@ -543,6 +578,9 @@ int pmm_pulse_start(struct pmm_pulse **out, int socket, struct pmm_ring *ring, c
 		p->v6 = true;
 		p->mapped = !getsockopt(socket, IPPROTO_IPV6, IPV6_V6ONLY, &only6, &size) && !only6;
 	}
+	size = sizeof(p->send_buffer);
+	if (!error && getsockopt(socket, SOL_SOCKET, SO_SNDBUF, &p->send_buffer, &size))
+		error = -errno;
 	if (!error && getrandom(&seed, sizeof(seed), 0) < 0)
 		error = -errno;
 	if (!error)
@@ -750,10 +788,12 @@ void pmm_pulse_forget(struct pmm_pulse *p, const uint8_t *node)
 
 int pmm_pulse_send(struct pmm_pulse *p, const uint8_t *plain, size_t size, const struct pmm_endpoint *to)
 {
+	struct pmm_message message;
 	int result;
 
+	pmm_message_read(plain, size, &message);
 	pthread_mutex_lock(&p->lock);
-	result = send_payload(p, plain, size, to);
+	result = message.is_packet && !has_room_for_packet(p) ? count_unsent(p, ENOBUFS) : send_payload(p, plain, size, to);
 	pthread_mutex_unlock(&p->lock);
 	return result;
 }

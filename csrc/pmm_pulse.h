@@ -208,7 +208,7 @@ int pmm_pulse_own(struct pmm_pulse *p, const uint8_t *element, size_t size, int 
 void pmm_pulse_mark_known(struct pmm_pulse *p, const uint8_t *node, uint64_t epoch, uint64_t version, const uint8_t *neighbour);
 void pmm_pulse_forget(struct pmm_pulse *p, const uint8_t *node);
 
-/* Seal and send: 0 or a negative errno. */
+/* Seal and send: 0 or a negative errno. -ENOBUFS: it is a program's packet, and their share of the socket is full. */
 int pmm_pulse_send(struct pmm_pulse *p, const uint8_t *plain, size_t size, const struct pmm_endpoint *to);
 /* Dequeue an event and reset the watchdog. Returns the size of its payload, written to `out`, or -EAGAIN if there is none. */
 int64_t pmm_pulse_take(struct pmm_pulse *p, struct pmm_event *event, uint8_t *out, size_t room);

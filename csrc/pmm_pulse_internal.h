@@ -53,7 +53,8 @@ struct pmm_message {
 	const uint8_t *identity; /* NULL if the payload has none */
 	size_t identity_size;
 	struct pmm_endpoint from;
-	uint8_t kind; /* the type of the only message; 0 for others, or several */
+	bool is_packet; /* it begins with a program's own traffic: a unicast, a multicast, or the repair of one */
+	uint8_t kind;   /* the type of the only message; 0 for others, or several */
 	uint64_t number;
 	uint16_t echo, held;
 	uint32_t hash;

@@ -70,6 +70,7 @@ MEMBERSHIP: Final = Part(
         "multicast_expired_total": "Packets no longer kept for neighbours.",
         "multicast_unawaited_total": "Announcements skipped, because too many packets were awaited.",
         "multicast_unread_total": "Packets not read in time.",
+        "unicast_dropped_total": "Packets not sent, because the member was unknown, was down or had left.",
         "notifications_waiting": "Unread notifications.",
         "internal_faults_total": "Internal errors; see the log.",
         "messages_unknown_total": "Messages of an unknown kind.",

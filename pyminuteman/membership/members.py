@@ -85,6 +85,13 @@ class Members:
         state = self._states.get(node)
         return None if state is None or not state.announced else (state.status, state.since)
 
+    def is_gone(self, node: NodeId) -> bool:
+        """Whether a member was seen alive, and has since left, or been marked down with no sign of a return."""
+        state = self._states.get(node)
+        if state is None or not state.announced:
+            return False
+        return state.status is MemberStatus.LEFT or (state.status is MemberStatus.DOWN and not state.reachable)
+
     @property
     def unreachable(self) -> list[NodeId]:
         """Unreachable members that have not left, and should be retried."""

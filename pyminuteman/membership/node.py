@@ -229,14 +229,18 @@ class MembershipNode:
         return self._run(self._overlay.send(topic, payload, now, record_route=record_route), now)
 
     def unicast(self, to: NodeId, topic: str, payload: bytes) -> list[Effect]:
-        """Send ``payload`` to one member, once. Does nothing if the member is unknown.
+        """Send ``payload`` to one member, once. If the member is unknown, down or has left, it is only counted.
 
         Raises:
             LocalProtocolError: As with :meth:`multicast`.
         """
         self._must_be_sendable(topic, payload)
         record = self._census.table.record(to)
-        return [] if record is None else [Send(record.endpoint, (Unicast(topic, payload),))]
+        # Datagrams to a dead host wait for ARP in the send buffer, where they take the room of packets to live members.
+        if record is None or self._census.members.is_gone(to):
+            self._counters["unicast_dropped"] += 1
+            return []
+        return [Send(record.endpoint, (Unicast(topic, payload),))]
 
     def _must_be_sendable(self, topic: str, payload: bytes) -> None:
         if self._left:

@@ -30,6 +30,9 @@ DEFAULT_PORT: Final = GOSSIP_PORT
 _RECEIVE_BUFFER_BYTES: Final = 1 << 20
 """SO_RCVBUF, which the kernel may cap. In a cluster of 1,000 a node gets some 60 datagrams a second, and the kernel counts
 about 800 bytes for each, so this outlasts a freeze of ten seconds."""
+_SEND_BUFFER_BYTES: Final = 212_992
+"""SO_SNDBUF: the usual ``net.core.wmem_max``. Linux doubles it (socket(7)), and the pulse lets a program's packets use one half.
+A larger buffer would only lengthen the queue in front of a heartbeat on a slow link."""
 _DATAGRAM_MAX_BYTES: Final = 65536
 """Size of the receive buffer: no datagram is larger, so none is truncated."""
 _PORT_TRIES: Final = 32
@@ -257,6 +260,7 @@ class NetworkTransport:
                 # Connections of a previous run may linger in TIME_WAIT for a minute.
                 listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
                 datagrams.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, _RECEIVE_BUFFER_BYTES)
+                datagrams.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, _SEND_BUFFER_BYTES)
                 try:
                     datagrams.bind((bind.address, bind.port))
                     listener.bind((bind.address, datagrams.getsockname()[1]))

@@ -199,6 +199,9 @@ class Membership:
     async def multicast(self, topic: str, payload: bytes, *, record_route: bool = False) -> None:
         """Send a packet to every member. It has been sent when this returns; delivery is likely, but not guaranteed.
 
+        If packets come faster than the network takes them, some are dropped so that heartbeats still get through.
+        ``datagrams_unsent_enobufs_total`` counts them.
+
         Args:
             topic: 1 to 64 bytes of UTF-8; those who subscribed to it get the packet.
             payload: Up to ``payload_max_bytes`` of the config.
@@ -215,8 +218,8 @@ class Membership:
     async def unicast(self, to: NodeId, topic: str, payload: bytes) -> None:
         """Send a packet to one member's subscribers of ``topic``, once and without acknowledgement.
 
-        The limits are those of :meth:`multicast`. A payload too large for a datagram goes over TCP. Nothing is sent to an
-        unknown member.
+        The limits are those of :meth:`multicast`. A payload too large for a datagram goes over TCP. Nothing is sent to a
+        member that is unknown, is down or has left; ``unicast_dropped_total`` counts those packets.
 
         Raises:
             LocalProtocolError: Too large, or this node has left. Nothing was sent.

@@ -580,6 +580,31 @@ def test_a_payload_for_one_is_delivered_as_its_senders_and_passed_on_to_nobody()
         setting.node.unicast(node_id(2), "topic", bytes(2_000_000))
 
 
+def test_a_payload_for_a_member_that_is_gone_is_counted_and_not_sent() -> None:
+    setting = Setting(1, 2, 3)
+
+    def is_sent(number: int) -> bool:
+        return bool(setting.node.unicast(node_id(number), "topic", b"payload"))
+
+    setting.hear(
+        3, Records((make_record(3, version=2, state=MemberState.LEFT).encode(),)), Disconnect(DisconnectReason.LEAVING)
+    )
+    while setting.node.members()[node_id(2)].status is not MemberStatus.DOWN:
+        assert is_sent(2), "a suspect may well be alive"
+        setting.run(0.1, 1)
+    assert [is_sent(number) for number in (1, 2, 3, 77)] == [True, False, False, False]
+    assert setting.metric("unicast_dropped_total") == 3
+    setting.link(2, epoch=EPOCH + 1)
+    assert is_sent(2)
+
+
+def test_a_payload_goes_to_a_node_whose_record_came_before_its_links() -> None:
+    setting = Setting(1)
+    setting.hear(1, Records((make_record(9).encode(),)))
+    assert node_id(9) not in setting.node.members()
+    assert setting.node.unicast(node_id(9), "topic", b"payload")
+
+
 # -- healing and forgetting --------------------------------------------------------------------------------------------
 
 

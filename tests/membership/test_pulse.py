@@ -11,11 +11,9 @@ import subprocess
 import sys
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import ExitStack, suppress
-from dataclasses import replace
 from itertools import pairwise
-from typing import TypeVar
 
 import pytest
 import trio
@@ -23,14 +21,12 @@ import trio
 from pyminuteman.addresses import Endpoint, NodeId
 from pyminuteman.membership import pulse as pulse_module
 from pyminuteman.membership.codec import pack, unpack
-from pyminuteman.membership.config import MembershipConfig
 from pyminuteman.membership.errors import KeyringError
 from pyminuteman.membership.messages import (
     DisconnectReason,
     Heartbeat,
     IndirectProbe,
     IndirectReply,
-    Message,
     Peer,
     Probe,
     ProbeReply,
@@ -42,102 +38,9 @@ from pyminuteman.membership.security.keyring import Key, Keyring, PlainRing, Rin
 from pyminuteman.membership.security.sealing import COUNTER_MAX
 from pyminuteman.membership.transport import NetworkTransport
 from pyminuteman.membership.wire import Differs, Event, Payload, Silent
-from tests.membership.support import make_node, make_record
+from tests.membership.pulses import CONFIG, KEY, LOOPBACK, Neighbour, Setting
+from tests.membership.support import make_record
 from tests.support.messages import node_id
-
-CONFIG = replace(MembershipConfig(), heartbeat_interval_seconds=0.05, timeout_min_seconds=0.15, timeout_max_seconds=0.3)
-LOOPBACK = Endpoint("127.0.0.1", 0)
-KEY = Key(bytes(range(32)))
-_T = TypeVar("_T")
-
-
-class Neighbour:
-    """One end of a link that says what the test wants."""
-
-    def __init__(self, number: int, ring: Ring, to: Endpoint) -> None:
-        self.ring = ring
-        self.socket = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
-        self.socket.bind(("127.0.0.1", 0))
-        self.socket.settimeout(5)
-        self.me = Peer(node_id(number), 7, Endpoint(*self.socket.getsockname()))
-        self._to = to
-
-    def say(self, *messages: Message, named: bool = True) -> None:
-        (payload,), _ = pack(messages, self.me if named else None, limit=1100)
-        self.throw(self.ring.seal(payload))
-
-    def has_been_heard(self) -> None:
-        """Return when the pulse has taken all that was sent before: it takes datagrams in their order, and answers this one."""
-        self.say(Probe(1 << 20))
-        while self.hear_next(ProbeReply).number != 1 << 20:
-            pass
-
-    def throw(self, datagram: bytes) -> None:
-        self.socket.sendto(datagram, (self._to.address, self._to.port))
-
-    def hear(self) -> tuple[Peer | None, Message]:
-        """The next message that arrives, and who says that he speaks."""
-        while True:
-            opened = self.ring.open(self.socket.recv(10_000))
-            if opened is not None:
-                sender, (message,), _ = unpack(opened.plain)
-                return sender, message
-
-    def hear_next(self, kind: type[_T]) -> _T:
-        """The next of that kind; others are passed over."""
-        return self.hear_next_of(kind)[1]
-
-    def hear_next_of(self, kind: type[_T]) -> tuple[Peer | None, _T]:
-        """Likewise, and who says that he speaks."""
-        for _ in range(1000):
-            sender, message = self.hear()
-            if isinstance(message, kind):
-                return sender, message
-        raise AssertionError(f"no {kind.__name__}")
-
-
-class Setting:
-    """A pulse that serves node 0, and what belongs to it."""
-
-    def __init__(self, stack: ExitStack, make_ring: Callable[[], Ring]) -> None:
-        self._make_ring = make_ring
-        self.transport = NetworkTransport(LOOPBACK)
-        stack.callback(self.transport.close)
-        self.ring = make_ring()
-        self.node = make_node(0)
-        self.pulse = Pulse(self.transport, self.ring, CONFIG, self.node.me.id)
-        stack.callback(self.pulse.close)
-        self._stack = stack
-        self.pulse.follow(self.node, 0.0)
-
-    def neighbour(self, number: int = 1, *, watched: bool = True) -> Neighbour:
-        made = Neighbour(number, self._make_ring(), self.transport.bound)
-        self._stack.callback(made.socket.close)
-        if watched:
-            self.pulse.detector.watch(made.me, made.ring.boot, CONFIG.heartbeat_interval_seconds, 0)
-        return made
-
-    def event(self, kind: type[_T], seconds: float = 5) -> _T:
-        """The next event of that kind; others are passed over."""
-        end = time.perf_counter() + seconds
-        while time.perf_counter() < end:
-            event = self.pulse.take()
-            if isinstance(event, kind):
-                return event
-            if event is None:
-                time.sleep(0.002)
-        raise AssertionError(f"no {kind.__name__}")
-
-    def events(self, seconds: float) -> list[Event]:
-        """What comes in that time."""
-        end = time.perf_counter() + seconds
-        found = []
-        while time.perf_counter() < end:
-            if event := self.pulse.take():
-                found.append(event)
-            else:
-                time.sleep(0.002)
-        return found
 
 
 @pytest.fixture(params=["sealed", "plain"])
