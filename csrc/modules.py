@@ -70,6 +70,6 @@ host = module(
 membership = module(
     "membership",
     "pmm_pulse",
-    "detector gossip message pulse replay ring",
+    "detector gossip message priority pulse replay ring",
     [*library_flags("libcrypto", "/usr/include/openssl/evp.h", "-lcrypto"), "-lpthread", "-lm"],
 )

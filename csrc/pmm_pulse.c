@@ -5,7 +5,8 @@
  * 2. Heartbeats vouch for the whole process: if the loop stops responding, the thread stops sending and detecting failures.
  * 3. The loop is woken only for decisions: a silent neighbour, a table that stays different, a message not meant for the
  * detector.
- * 4. A program's packets never fill a queue that the protocol needs: neither the socket's send buffer nor the loop's input. */
+ * 4. A program's packets never fill a queue that the protocol needs: neither the socket's send buffer nor the loop's input.
+ * 5. It gives up real-time priority while it is flooded (pmm_priority.c). */
 #include "pmm_pulse_internal.h"
 
 #include <linux/sockios.h>
@@ -475,9 +476,11 @@ static void *run(void *argument)
 {
 	struct pmm_pulse *p = argument;
 	double now, due = INFINITY, accounted = 0;
+	struct pmm_priority priority;
 	bool more;
 
 	pthread_setname_np(pthread_self(), "pulse");
+	pmm_priority_begin(&priority, clock_now());
 	pthread_mutex_lock(&p->lock);
 	while (!p->stop) {
 		now = clock_now();
@@ -496,6 +499,7 @@ static void *run(void *argument)
 				p->has_urgent = false;
 			}
 		}
+		pmm_priority_limit(&priority, now, more, &p->counters);
 		due = p->planned = more ? now : next_wake(p, now);
 		pthread_mutex_unlock(&p->lock);
 		wait_for_more(p, due - now);

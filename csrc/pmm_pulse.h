@@ -159,8 +159,9 @@ struct pmm_pulse_counters {
 	uint64_t sent, bytes_sent, received, bytes_received;
 	uint64_t unread; /* payloads and records dropped because the loop did not take them */
 	uint64_t stalls, confirmations, false_alarms;
-	uint64_t known;    /* received records that were already known */
-	uint64_t silences; /* times the watchdog stopped all sending */
+	uint64_t known;     /* received records that were already known */
+	uint64_t silences;  /* times the watchdog stopped all sending */
+	uint64_t demotions; /* times the thread gave up real-time priority because it was too busy */
 	uint32_t health;
 	int32_t realtime;     /* 0, or the negative errno that refused real-time priority */
 	uint64_t unsent[136]; /* by errno; larger values count at 0 */

@@ -8,6 +8,7 @@
 #endif
 #include <errno.h>
 #include <pthread.h>
+#include <sched.h>
 #include <stdbool.h>
 #include <stdlib.h>
 #include <string.h>
@@ -47,6 +48,20 @@ int pmm_detector_doubts(struct pmm_detector *d, const uint8_t *node);           
 bool pmm_detector_endpoint(struct pmm_detector *d, const uint8_t *node, struct pmm_endpoint *at); /* of a neighbour */
 void pmm_gossip_count(const struct pmm_gossip *g, struct pmm_pulse_counters *out);                /* adds to `unread` */
 void pmm_detector_count(const struct pmm_detector *d, double now, struct pmm_pulse_counters *out);
+
+/* pmm_priority.c: both functions act on the calling thread */
+struct pmm_priority {
+	bool is_limited; /* it is a real-time thread */
+	bool is_lowered;
+	int policy; /* what it returns to */
+	struct sched_param parameters;
+	double at, used; /* the clock and the thread's processor time at the last call */
+	double debt;     /* processor time beyond its share */
+};
+
+void pmm_priority_begin(struct pmm_priority *priority, double now);
+/* Call after each turn of work. Updates `demotions` and `realtime`. */
+void pmm_priority_limit(struct pmm_priority *priority, double now, bool has_backlog, struct pmm_pulse_counters *counters);
 
 /* pmm_message.c: the few messages that the pulse reads and writes itself; codec.py handles all */
 struct pmm_message {

@@ -60,6 +60,7 @@ MEMBERSHIP: Final = Part(
         "stalls_total": "Stalls of the daemon's loop.",
         "pulse_stalls_total": "Late heartbeats: the process did not run.",
         "pulse_silences_total": "Stalls so long that this node fell silent.",
+        "pulse_demotions_total": "Floods during which the thread of heartbeats gave up real-time priority.",
         "payloads_unread_total": "Messages that the loop did not read in time.",
         "joins_denied_total": "Newcomers sent to other members.",
         "reach_rebuilds_total": "Full computations of who is reachable.",

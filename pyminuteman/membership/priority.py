@@ -11,10 +11,14 @@ import os
 import resource
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from pathlib import Path
 from typing import Final, NamedTuple
 
 REALTIME_PRIORITY: Final = 10
 """On the scale of 1 to 99: above every ordinary process, below the kernel's interrupt threads (50)."""
+_CAP_SYS_NICE: Final = 23  # linux/capability.h
+_ALL_USERS: Final = ["0", "0", "4294967295"]
+"""The ``uid_map`` of the initial user namespace (user_namespaces(7))."""
 
 
 class Priority(NamedTuple):
@@ -24,11 +28,30 @@ class Priority(NamedTuple):
     reason: str = ""
 
 
-def reason_of(number: int) -> str:
-    """Explain a refusal, given its errno."""
-    if number == errno.EPERM:
+def reason_of(number: int, priority: int = REALTIME_PRIORITY) -> str:
+    """Explain why ``priority`` was refused, given the errno."""
+    if number != errno.EPERM:
+        return f"the system refuses it: {os.strerror(number)}"
+    limit, _ = resource.getrlimit(resource.RLIMIT_RTPRIO)
+    if limit != resource.RLIM_INFINITY and limit < priority and not _has_sys_nice():
         return "not permitted: it takes CAP_SYS_NICE, or a limit on real-time priority (rtprio)"
-    return f"the system refuses it: {os.strerror(number)}"
+    # Linux also answers EPERM, even to root, in a cgroup whose real-time budget is zero (sched-rt-group in its documentation).
+    return (
+        "not permitted, although the process has CAP_SYS_NICE or a sufficient rtprio limit. On a kernel with "
+        "CONFIG_RT_GROUP_SCHED, run it in the root cgroup or in one whose cpu.rt_runtime_us is above 0. "
+        "Otherwise look for a seccomp filter, such as systemd's RestrictRealtime"
+    )
+
+
+def _has_sys_nice() -> bool:
+    """Whether this thread has the capability in the initial user namespace, the only one where the scheduler accepts it."""
+    try:
+        status = Path("/proc/thread-self/status").read_bytes()
+        users = Path("/proc/self/uid_map")  # a kernel without user namespaces has no such file
+        is_initial = not users.exists() or users.read_text(encoding="ascii").split() == _ALL_USERS
+        return is_initial and bool(int(status.partition(b"\nCapEff:")[2].split()[0], 16) >> _CAP_SYS_NICE & 1)
+    except (OSError, IndexError):
+        return False
 
 
 def take_realtime_priority(priority: int = REALTIME_PRIORITY, *, hand_on: bool = False) -> Priority:
@@ -47,7 +70,7 @@ def take_realtime_priority(priority: int = REALTIME_PRIORITY, *, hand_on: bool =
     try:
         os.sched_setscheduler(0, policy, os.sched_param(priority))
     except OSError as error:
-        return Priority(granted=False, reason=reason_of(error.errno or 0))
+        return Priority(granted=False, reason=reason_of(error.errno or 0, priority))
     return Priority(granted=True)
 
 

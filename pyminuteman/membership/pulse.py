@@ -7,7 +7,8 @@ The thread serves the transport's socket and handles heartbeats and probes. It w
 a second as a watchdog. If the loop does not respond for :data:`SILENCE_SECONDS`, the thread stops sending and the node is
 marked down. A loop that blocks for two seconds therefore causes no suspicion in either direction.
 
-Real-time priority is asked for that thread alone. It is late by a millisecond at most then, however busy the machine.
+Real-time priority is asked for that thread alone. It is late by a millisecond at most then, however busy the machine. Under a
+flood it drops to normal priority, so that it cannot starve the host (``csrc/pmm_priority.c``).
 """
 
 from __future__ import annotations
@@ -237,6 +238,7 @@ class Pulse:
         self.hurry = self._readiness.hurry
         self.detector = _Detector(self._pulse)
         self.gossip = _Gossip(config, self._pulse)
+        self._realtime = realtime
         self._counters = transport.counters
         self._event = ffi.new("struct pmm_event *")
         self._payload = ffi.new(f"uint8_t[{SEALED_MAX_BYTES}]")
@@ -264,6 +266,8 @@ class Pulse:
 
     @property
     def priority(self) -> Priority:
+        if not self._realtime:
+            return Priority(granted=False, reason="not requested: realtime is false")
         refused = -self._count().realtime
         return Priority(granted=not refused, reason=reason_of(refused) if refused else "")
 
@@ -274,6 +278,7 @@ class Pulse:
             "payloads_unread_total": now.unread,
             "pulse_stalls_total": now.stalls,
             "pulse_silences_total": now.silences,
+            "pulse_demotions_total": now.demotions,
         }
 
     def _count(self) -> Any:

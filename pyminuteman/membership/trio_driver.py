@@ -117,7 +117,10 @@ class Membership:
 
     @property
     def priority(self) -> Priority:
-        """Whether the failure detector's thread has real-time priority, and if not, why."""
+        """Whether the failure detector's thread was granted real-time priority, and if not, why.
+
+        It stays granted while the thread runs at normal priority during a flood; ``pulse_demotions_total`` counts those times.
+        """
         return (
             self._pulse.priority
             if self._pulse

@@ -34,7 +34,7 @@ SUITES = [
     "tests/membership/test_pulse.py",
     "tests/membership/test_keyring.py",
 ]
-PULSE = ("detector", "gossip", "message", "pulse", "replay", "ring")
+PULSE = ("detector", "gossip", "message", "priority", "pulse", "replay", "ring")
 
 
 def preload(name: str) -> str:
