@@ -67,7 +67,8 @@ struct pmm_pulse {
 	int send_buffer; /* SO_SNDBUF */
 	bool v6, mapped; /* IPv6; and IPv4 through it */
 	bool stop, notified, report_senders;
-	bool has_urgent; /* among the records that wait to be sent */
+	bool fault_pending; /* an event for the loop */
+	bool has_urgent;    /* among the records that wait to be sent */
 	struct pmm_ring *ring;
 	struct pmm_detector *detector;
 	struct pmm_gossip *gossip;
@@ -109,6 +110,15 @@ static void wake(struct pmm_pulse *p)
 	ssize_t ignored = write(p->wake, &one, sizeof(one)); /* full: it is woken anyway */
 
 	(void)ignored;
+}
+
+/* The loop logs the first fault only: there may be one with every datagram. */
+static void count_fault(struct pmm_pulse *p)
+{
+	if (p->counters.faults++)
+		return;
+	p->fault_pending = true;
+	notify_loop(p);
 }
 
 /* -- sending ---------------------------------------------------------------------------------------------------------- */
@@ -156,8 +166,10 @@ static int send_payload(struct pmm_pulse *p, const uint8_t *plain, size_t size, 
 	int64_t sealed = pmm_ring_seal(p->ring, plain, size, datagram, sizeof(datagram));
 	int error = 0;
 
+	if (sealed == -EIO)
+		count_fault(p);
 	if (sealed < 0)
-		return (int)sealed;
+		return count_unsent(p, (int)-sealed);
 	if (!target_size)
 		error = EAFNOSUPPORT;
 	else if (sendto(p->socket, datagram, (size_t)sealed, MSG_DONTWAIT | MSG_NOSIGNAL, (struct sockaddr *)&target,
@@ -392,6 +404,8 @@ static bool receive(struct pmm_pulse *p, double now)
 		opened_size = pmm_ring_open(p->ring, datagram, (size_t)size, plain, sizeof(plain), &opened);
 		if (opened_size >= 0)
 			take_payload(p, &opened, plain, (size_t)opened_size, (size_t)size, now);
+		else if (opened_size == -PMM_FAILED)
+			count_fault(p);
 	}
 	return true;
 }
@@ -879,6 +893,11 @@ static int64_t take(struct pmm_pulse *p, struct pmm_event *event, uint8_t *out, 
 		int64_t size;
 
 		memset(event, 0, sizeof(*event));
+		if (p->fault_pending) {
+			p->fault_pending = false;
+			event->kind = PMM_FAULT;
+			return 0;
+		}
 		for (i = 0; i < p->link_count; i++) {
 			if (take_link_event(p, &p->links[i], event)) {
 				memcpy(event->node, p->links[i].node, PMM_NODE_SIZE);

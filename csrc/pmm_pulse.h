@@ -39,7 +39,8 @@ enum pmm_refusal {
 	PMM_REPLAYED = 7,
 	PMM_STALE = 8,
 	PMM_FORGED = 9,
-	PMM_FORGOTTEN = 10 /* evicted replay windows; not an error */
+	PMM_FORGOTTEN = 10, /* evicted replay windows; not an error */
+	PMM_FAILED = 11     /* our own fault, not the datagram's: the caller counts it */
 };
 
 /* `cluster` is the cluster's name if `sealed`, else its 8-byte id. `next` is the first counter to seal with. */
@@ -48,12 +49,15 @@ int pmm_ring_new(struct pmm_ring **out, int sealed, const uint8_t *boot, uint64_
 void pmm_ring_free(struct pmm_ring *ring);
 /* Replace all keys; the first one seals. */
 int pmm_ring_keys(struct pmm_ring *ring, const struct pmm_key *keys, uint32_t count);
-/* Returns the bytes written to `out`, or -EOVERFLOW when the counter is exhausted. Thread-safe, as is opening. */
+/* Returns the bytes written to `out`, -EOVERFLOW when the counter is exhausted, or -EIO if libcrypto fails. Thread-safe, as is
+ * opening. */
 int64_t pmm_ring_seal(struct pmm_ring *ring, const uint8_t *plain, size_t size, uint8_t *out, size_t room);
 /* The size of the payload, written to `out`, or a refusal, negated. */
 int64_t pmm_ring_open(struct pmm_ring *ring, const uint8_t *sealed, size_t size, uint8_t *out, size_t room,
 		      struct pmm_opened *opened);
 void pmm_ring_counters(struct pmm_ring *ring, uint64_t *counters); /* writes PMM_FORGOTTEN + 1 values */
+/* Write the cause of the last -EIO or PMM_FAILED, as a text that ends in a zero. */
+void pmm_ring_failure(struct pmm_ring *ring, char *out, size_t room);
 
 /* -- the detector: a port of failure_detector.py; one suite tests both ------------------------------------------------ */
 
@@ -82,7 +86,8 @@ enum pmm_kind {
 	PMM_INDIRECT_REPLY = 5, /* likewise */
 	PMM_SILENT = 6,         /* nothing to send: node is dead (number 0), or only our path to it is bad (1) */
 	PMM_DIFFERS = 7,        /* nothing to send: node's table has differed for repair_after; its hash is `number` now */
-	PMM_PAYLOAD = 8         /* nothing to send: a payload for the loop */
+	PMM_PAYLOAD = 8,        /* nothing to send: a payload for the loop */
+	PMM_FAULT = 9           /* nothing to send: the ring has failed for the first time */
 };
 
 struct pmm_output {
@@ -162,13 +167,14 @@ struct pmm_pulse_counters {
 	uint64_t known;     /* received records that were already known */
 	uint64_t silences;  /* times the watchdog stopped all sending */
 	uint64_t demotions; /* times the thread gave up real-time priority because it was too busy */
+	uint64_t faults;    /* datagrams that the ring failed to seal or open */
 	uint32_t health;
 	int32_t realtime;     /* 0, or the negative errno that refused real-time priority */
 	uint64_t unsent[136]; /* by errno; larger values count at 0 */
 };
 
 struct pmm_event {
-	uint32_t kind; /* PMM_SILENT, PMM_DIFFERS or PMM_PAYLOAD */
+	uint32_t kind; /* PMM_SILENT, PMM_DIFFERS, PMM_PAYLOAD or PMM_FAULT */
 	uint8_t node[16];
 	uint8_t boot[12];
 	uint64_t number;

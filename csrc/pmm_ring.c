@@ -6,8 +6,10 @@
  * bytes that name it, so its counter alone makes a nonce unique. That counter is here and nowhere else. */
 #include "pmm_pulse_internal.h"
 
+#include <openssl/err.h>
 #include <openssl/evp.h>
 #include <openssl/hmac.h>
+#include <stdio.h>
 
 enum {
 	SEALED = 0xa1, /* first byte of a datagram */
@@ -44,6 +46,7 @@ struct pmm_ring {
 	uint64_t uses;
 	struct pmm_windows *windows;
 	uint64_t counters[PMM_FORGOTTEN + 1];
+	char failure[256]; /* the size that ERR_error_string(3) asks for */
 };
 
 int pmm_ring_new(struct pmm_ring **out, int sealed, const uint8_t *boot, uint64_t next, uint32_t senders_max,
@@ -105,6 +108,20 @@ int pmm_ring_keys(struct pmm_ring *ring, const struct pmm_key *keys, uint32_t co
 	forget_ciphers(ring); /* keys change once in months */
 	pthread_mutex_unlock(&ring->lock);
 	return 0;
+}
+
+/* Keep the cause of libcrypto's failure, and return `result`. The error queue belongs to the thread, and SSL_get_error(3) needs
+ * it empty, so it is cleared for the sake of the program's TLS connections. */
+static int fail(struct pmm_ring *ring, int result)
+{
+	unsigned long error = ERR_peek_error();
+
+	if (error)
+		ERR_error_string_n(error, ring->failure, sizeof(ring->failure));
+	else
+		snprintf(ring->failure, sizeof(ring->failure), "it gives no reason");
+	ERR_clear_error();
+	return result;
 }
 
 /* HKDF-SHA256 (RFC 5869) of one block, which is all that a key takes. */
@@ -187,11 +204,11 @@ static int64_t seal(struct pmm_ring *ring, const uint8_t *plain, size_t size, ui
 	if (!ring->key_count)
 		return -ENOKEY;
 	if (!ring->own.context && !derive(ring, &ring->keys[0], ring->boot, &ring->own))
-		return -ENOMEM;
+		return fail(ring, -EIO);
 	if (!prepare(ring, &ring->own, out, 1) || !EVP_CipherUpdate(ring->own.context, at, &written, plain, (int)size) ||
 	    !EVP_CipherFinal_ex(ring->own.context, at + written, &more) ||
-	    !EVP_CIPHER_CTX_ctrl(ring->own.context, EVP_CTRL_AEAD_GET_TAG, TAG, at + size))
-		return -EIO;
+	    EVP_CIPHER_CTX_ctrl(ring->own.context, EVP_CTRL_AEAD_GET_TAG, TAG, at + size) <= 0)
+		return fail(ring, -EIO);
 	return (int64_t)(header + size + TAG);
 }
 
@@ -233,14 +250,19 @@ static struct cipher *keep_cipher(struct pmm_ring *ring, const struct cipher *fr
 	return oldest;
 }
 
-static bool decrypt(struct pmm_ring *ring, struct cipher *cipher, const uint8_t *sealed, size_t size, uint8_t *out)
+/* Returns 0 or a negated pmm_refusal. Only the last step checks the tag (EVP_EncryptInit(3), "AEAD interface"). */
+static int decrypt(struct pmm_ring *ring, struct cipher *cipher, const uint8_t *sealed, size_t size, uint8_t *out)
 {
 	int written, more;
 
-	return prepare(ring, cipher, sealed, 0) &&
-	       EVP_CipherUpdate(cipher->context, out, &written, sealed + SEALED_HEADER, (int)size) &&
-	       EVP_CIPHER_CTX_ctrl(cipher->context, EVP_CTRL_AEAD_SET_TAG, TAG, (void *)(sealed + SEALED_HEADER + size)) &&
-	       EVP_CipherFinal_ex(cipher->context, out + written, &more) > 0;
+	if (!prepare(ring, cipher, sealed, 0) ||
+	    !EVP_CipherUpdate(cipher->context, out, &written, sealed + SEALED_HEADER, (int)size) ||
+	    EVP_CIPHER_CTX_ctrl(cipher->context, EVP_CTRL_AEAD_SET_TAG, TAG, (void *)(sealed + SEALED_HEADER + size)) <= 0)
+		return fail(ring, -PMM_FAILED);
+	if (EVP_CipherFinal_ex(cipher->context, out + written, &more) > 0)
+		return 0;
+	ERR_clear_error(); /* a provider may report the wrong tag, which must not pass for the cause of a later failure */
+	return -PMM_FORGED;
 }
 
 static int refusal(struct pmm_ring *ring, const uint8_t *boot, uint64_t counter)
@@ -274,11 +296,12 @@ static int64_t open_sealed(struct pmm_ring *ring, const uint8_t *sealed, size_t 
 	size -= SEALED_HEADER + TAG;
 	cipher = find_cipher(ring, key, opened->boot);
 	if (!cipher && !derive(ring, key, opened->boot, &fresh))
-		return -PMM_FORGED;
-	if (!decrypt(ring, cipher ? cipher : &fresh, sealed, size, out)) {
+		return fail(ring, -PMM_FAILED);
+	reason = decrypt(ring, cipher ? cipher : &fresh, sealed, size, out);
+	if (reason) {
 		if (!cipher)
 			EVP_CIPHER_CTX_free(fresh.context);
-		return -PMM_FORGED;
+		return reason;
 	}
 	if (!cipher) /* only after authentication, so that forgeries cannot evict entries */
 		cipher = keep_cipher(ring, &fresh);
@@ -320,9 +343,17 @@ int64_t pmm_ring_open(struct pmm_ring *ring, const uint8_t *sealed, size_t size,
 				    : open_plain(ring, sealed, size, out, opened);
 	if (done >= 0 && pmm_windows_add(ring->windows, opened->boot, opened->counter))
 		done = -PMM_REPLAYED; /* without a window, a replay would go undetected */
-	ring->counters[done < 0 ? -done : PMM_OPENED]++;
+	if (done != -PMM_FAILED)
+		ring->counters[done < 0 ? -done : PMM_OPENED]++;
 	pthread_mutex_unlock(&ring->lock);
 	return done;
+}
+
+void pmm_ring_failure(struct pmm_ring *ring, char *out, size_t room)
+{
+	pthread_mutex_lock(&ring->lock);
+	snprintf(out, room, "%s", ring->failure);
+	pthread_mutex_unlock(&ring->lock);
 }
 
 void pmm_ring_counters(struct pmm_ring *ring, uint64_t *counters)

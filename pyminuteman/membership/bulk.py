@@ -17,6 +17,7 @@ import trio
 from pyminuteman.addresses import Endpoint, parse_address
 from pyminuteman.membership.errors import MembershipError
 from pyminuteman.membership.security.keyring import Ring
+from pyminuteman.membership.security.sealing import CIPHER_ERRORS
 from pyminuteman.membership.stream_session import StreamSession
 from pyminuteman.membership.transport import Transport
 
@@ -76,9 +77,19 @@ class _Outbox:
 
 
 class BulkExchange:
-    """A node's TCP streams. ``take`` is called with the sender's boot id and each payload received."""
+    """A node's TCP streams. ``take`` is called with the sender's boot id and each payload received.
 
-    def __init__(self, transport: Transport, ring: Ring, take: Callable[[bytes, bytes], object]) -> None:
+    ``fault`` is told when libcrypto fails, which ends only that stream.
+    """
+
+    def __init__(
+        self,
+        transport: Transport,
+        ring: Ring,
+        take: Callable[[bytes, bytes], object],
+        fault: Callable[[Exception], object] = lambda _: None,
+    ) -> None:
+        self._fault = fault
         self._transport = transport
         self._ring = ring
         self._take = take
@@ -139,6 +150,8 @@ class BulkExchange:
                 await self._connect_and_deliver(to, outbox)
         except (OSError, trio.BrokenResourceError, trio.TooSlowError, MembershipError):
             self._counts["failed"] += 1
+        except CIPHER_ERRORS as error:
+            self._fault(error)
         finally:
             self._counts["dropped"] += len(outbox.payloads)
             self._queued_bytes -= sum(map(len, outbox.payloads))
@@ -195,6 +208,8 @@ class BulkExchange:
                     self._take(session.peer_boot, payload)
         except (OSError, trio.BrokenResourceError, trio.TooSlowError, MembershipError):
             self._counts["failed" if session.ready else "unauthenticated"] += 1
+        except CIPHER_ERRORS as error:
+            self._fault(error)
         finally:
             self._incoming -= 1
             await trio.aclose_forcefully(stream)

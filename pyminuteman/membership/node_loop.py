@@ -19,7 +19,9 @@ from pyminuteman.membership.errors import LocalProtocolError, RemoteProtocolErro
 from pyminuteman.membership.messages import Peer
 from pyminuteman.membership.node import MembershipNode
 from pyminuteman.membership.records import Record
+from pyminuteman.membership.security.cipher_check import check_cipher
 from pyminuteman.membership.security.keyring import REASONS, Ring
+from pyminuteman.membership.security.sealing import cipher_failure
 from pyminuteman.membership.transport import Transport
 from pyminuteman.membership.wire import Differs, Payload, Refused, SealedTransport, Silent, Wire
 
@@ -42,6 +44,9 @@ class NodeLoop:
 
     Datagrams go through ``pulse`` if there is one, otherwise through ``transport``. ``datagram_max_bytes`` includes the
     overhead of sealing. ``notify`` receives the core's notifications.
+
+    Raises:
+        MembershipError: libcrypto cannot seal or open a datagram.
     """
 
     def __init__(
@@ -54,13 +59,14 @@ class NodeLoop:
         notify: Callable[[Notification], object],
         pulse: Pulse | None = None,
     ) -> None:
+        check_cipher(ring, native=False)
         self.node = node
         self._pulse = pulse
-        self._wire: Wire = pulse or SealedTransport(transport, ring)
+        self._wire: Wire = pulse or SealedTransport(transport, ring, self._report_cipher_fault)
         self._ring = ring
         self._limit = datagram_max_bytes - ring.overhead
         self._notify = notify
-        self._bulk = BulkExchange(transport, ring, self._take_bulk)
+        self._bulk = BulkExchange(transport, ring, self._take_bulk, self._report_cipher_fault)
         self._due = node.next_wake
         self._me = node.me
         self._self_peer = Peer(node.me.id, node.me.epoch, node.me.endpoint)
@@ -169,6 +175,11 @@ class NodeLoop:
         self._faults += 1
         if self._faults <= _FAULTS_LOGGED:
             _log.exception("a fault in pyminuteman, please report it; this was dropped: %.1000r", dropped)
+
+    def _report_cipher_fault(self, error: Exception) -> None:
+        self._faults += 1
+        if self._faults <= _FAULTS_LOGGED:
+            _log.error("%s", cipher_failure(str(error)))
 
     def _perform(self, effects: Iterable[Effect]) -> None:
         for effect in effects:

@@ -14,6 +14,7 @@ flood it drops to normal priority, so that it cannot starve the host (``csrc/pmm
 from __future__ import annotations
 
 import errno
+import logging
 import os
 from collections.abc import Iterable, Sequence
 from math import inf
@@ -30,6 +31,7 @@ from pyminuteman.membership.messages import DisconnectReason, Heartbeat, Indirec
 from pyminuteman.membership.node import MembershipNode
 from pyminuteman.membership.priority import REALTIME_PRIORITY, Priority, reason_of
 from pyminuteman.membership.records import EncodedRecord, Record
+from pyminuteman.membership.security.cipher_check import check_cipher
 from pyminuteman.membership.security.keyring import Ring
 from pyminuteman.membership.security.native_lane import ffi, lib
 from pyminuteman.membership.security.sealing import EXHAUSTED, SEALED_MAX_BYTES
@@ -38,6 +40,7 @@ from pyminuteman.membership.transport import NetworkTransport, Readiness, Transp
 from pyminuteman.membership.wire import Differs, Event, Payload, Silent
 from pyminuteman.packing import packb
 
+_log = logging.getLogger("pyminuteman.membership")
 SILENCE_SECONDS: Final = 5.0
 """Watchdog timeout of the event loop. Above the longest stall that a loop has been seen to recover from."""
 _TICK_SECONDS: Final = 1.0
@@ -211,12 +214,14 @@ class Pulse:
     ``transport`` provides the socket and must outlive the pulse. From now on ``ring`` seals and opens in C, for all its users.
 
     Raises:
+        MembershipError: libcrypto cannot seal or open a datagram.
         OSError: No thread or descriptor is available.
     """
 
     def __init__(
         self, transport: NetworkTransport, ring: Ring, config: MembershipConfig, me: NodeId, *, realtime: bool = True
     ) -> None:
+        check_cipher(ring, native=True)
         self._lane = ring.native()  # must outlive the thread
         out = ffi.new("struct pmm_pulse **")
         status = lib.pmm_pulse_start(
@@ -279,6 +284,7 @@ class Pulse:
             "pulse_stalls_total": now.stalls,
             "pulse_silences_total": now.silences,
             "pulse_demotions_total": now.demotions,
+            "internal_faults_total": now.faults,
         }
 
     def _count(self) -> Any:
@@ -293,6 +299,9 @@ class Pulse:
             return None
         if event.kind == lib.PMM_PAYLOAD:
             return Payload(bytes(ffi.buffer(event.boot)), bytes(ffi.buffer(self._payload, size)), event.datagram)
+        if event.kind == lib.PMM_FAULT:
+            _log.error("%s. Further failures are only counted", self._lane.failure())
+            return self.take()
         node = NodeId(bytes(ffi.buffer(event.node)))
         if event.kind == lib.PMM_SILENT:
             return Silent(node, DisconnectReason.PATH if event.number else DisconnectReason.FAILED)

@@ -5,12 +5,14 @@ Implemented by :class:`SealedTransport` for custom transports, and by :mod:`pymi
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Protocol, TypeAlias
 
 from pyminuteman.addresses import Endpoint, NodeId
 from pyminuteman.membership.messages import DisconnectReason
 from pyminuteman.membership.security.keyring import Ring
+from pyminuteman.membership.security.sealing import CIPHER_ERRORS
 from pyminuteman.membership.transport import Transport, TransportCounters
 
 
@@ -25,7 +27,7 @@ class Payload:
 
 @dataclass(frozen=True, slots=True)
 class Refused:
-    """A rejected datagram; the ring has counted the reason."""
+    """A rejected datagram; the reason has been counted."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,9 +71,10 @@ class Wire(Protocol):
 
 
 class SealedTransport:
-    """A :class:`Wire` made of a transport and a keyring. It owns neither."""
+    """A :class:`Wire` made of a transport and a keyring. It owns neither. ``fault`` is told when libcrypto fails."""
 
-    def __init__(self, transport: Transport, ring: Ring) -> None:
+    def __init__(self, transport: Transport, ring: Ring, fault: Callable[[Exception], object] = lambda _: None) -> None:
+        self._fault = fault
         self._transport = transport
         self._ring = ring
         self.wait = transport.wait
@@ -85,8 +88,16 @@ class SealedTransport:
         datagram = self._transport.receive()
         if datagram is None:
             return None
-        opened = self._ring.open(datagram)
+        try:
+            opened = self._ring.open(datagram)
+        except CIPHER_ERRORS as error:
+            self._fault(error)
+            return _REFUSED
         return _REFUSED if opened is None else Payload(opened.boot, opened.plain, len(datagram))
 
     def send(self, plain: bytes, to: Endpoint) -> None:
-        self._transport.send(self._ring.seal(plain), to)
+        try:
+            self._transport.send(self._ring.seal(plain), to)
+        except CIPHER_ERRORS as error:
+            self.counters.refuse("EIO")  # as the pulse counts it
+            self._fault(error)

@@ -6,14 +6,15 @@ and the replay windows.
 
 from __future__ import annotations
 
+import errno
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
 from pyminuteman.membership._native import ffi as ffi
 from pyminuteman.membership._native import lib as lib
-from pyminuteman.membership.errors import KeyringError
+from pyminuteman.membership.errors import KeyringError, MembershipError
 from pyminuteman.membership.security.keys import Key
-from pyminuteman.membership.security.sealing import EXHAUSTED, SEALED_MAX_BYTES, Buffer, Lane, Opened
+from pyminuteman.membership.security.sealing import EXHAUSTED, SEALED_MAX_BYTES, Buffer, Lane, Opened, cipher_failure
 
 _KEY_BYTES: Final = 36
 
@@ -43,6 +44,8 @@ class NativeLane:
 
     def seal(self, key: Key | None, plain: bytes) -> bytes:  # noqa: ARG002 - it holds the keys
         size = lib.pmm_ring_seal(self.ring, plain, len(plain), self._out, SEALED_MAX_BYTES)
+        if size == -errno.EIO:
+            raise MembershipError(self.failure())
         if size < 0:
             raise KeyringError(EXHAUSTED)
         return bytes(ffi.buffer(self._out, size))
@@ -50,12 +53,20 @@ class NativeLane:
     def open(self, keys: Mapping[bytes, Key], sealed: Buffer) -> Opened | None:  # noqa: ARG002 - it holds the keys
         size = lib.pmm_ring_open(self.ring, ffi.from_buffer(sealed), len(sealed), self._out, SEALED_MAX_BYTES, self._opened)
         self.count()
+        if size == -lib.PMM_FAILED:
+            raise MembershipError(self.failure())
         if size < 0:
             return None
         opened = self._opened
         return Opened(
             bytes(ffi.buffer(opened.boot)), opened.counter, bytes(ffi.buffer(self._out, size)), bytes(ffi.buffer(opened.key))
         )
+
+    def failure(self) -> str:
+        """The message for libcrypto's last failure."""
+        cause = ffi.new("char[256]")
+        lib.pmm_ring_failure(self.ring, cause, len(cause))
+        return cipher_failure(ffi.string(cause).decode(errors="replace"))
 
     def forget(self, key_id: bytes) -> None:
         """No-op: :meth:`hold` has already dropped the subkeys."""

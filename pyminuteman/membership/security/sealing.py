@@ -16,7 +16,7 @@ from hashlib import blake2b
 from struct import Struct
 from typing import ClassVar, Final, NamedTuple, TypeAlias
 
-from cryptography.exceptions import InvalidTag
+from cryptography.exceptions import InternalError, InvalidTag, UnsupportedAlgorithm
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from pyminuteman.membership.errors import KeyringError
@@ -30,6 +30,8 @@ TAG_BYTES: Final = 16
 COUNTER_MAX: Final = 1 << 48
 """Highest counter, within the limits of every cipher used: nine years at a million a second. After it a process must restart."""
 EXHAUSTED: Final = f"this process has sealed {COUNTER_MAX} messages, the maximum: restart it"
+CIPHER_ERRORS: Final = (InternalError, UnsupportedAlgorithm)
+"""What ``cryptography`` raises when its libcrypto fails. A forgery raises ``InvalidTag`` instead."""
 PLAIN_KEY_ID: Final = bytes(4)
 """The key id of unsealed messages."""
 SEALED_MAX_BYTES: Final = 9216
@@ -43,6 +45,14 @@ _CIPHERS_MAX: Final = 64
 neighbours send constantly."""
 
 Buffer: TypeAlias = bytes | bytearray | memoryview
+
+
+def cipher_failure(cause: str) -> str:
+    """The message for a failure of libcrypto."""
+    return (
+        f"libcrypto cannot seal or open datagrams ({cause}). Check that OpenSSL's configuration (openssl.cnf, or OPENSSL_CONF) "
+        "loads a provider with AES-256-GCM and HMAC-SHA256; `openssl list -providers` shows those that are loaded"
+    )
 
 
 class Opened(NamedTuple):
