@@ -52,7 +52,7 @@ from pyminuteman.controller.desired_state import DesiredStateBuilder
 from pyminuteman.controller.event_log import EventLog
 from pyminuteman.controller.kernel.ledger import Ledger
 from pyminuteman.controller.kernel.reconciler import Reconciler
-from pyminuteman.controller.node import Node, NodeParts
+from pyminuteman.controller.node import NodeParts, NodeRunner
 from pyminuteman.controller.options import ReconcilerOptions
 from pyminuteman.daemon.heap import collect_daily
 from pyminuteman.health.hysteresis import CheckPolicy
@@ -201,14 +201,14 @@ class Cluster:
         return self.known
 
     @asynccontextmanager
-    async def node(self) -> AsyncIterator[Node]:
+    async def node(self) -> AsyncIterator[NodeRunner]:
         """The node at work, once its kernel has everything."""
         records = [
             Record(id=node, epoch=1, version=1, name=host, endpoint=Endpoint(host, 61420))
             for node, host in zip(self.ids, self.hosts, strict=True)
         ]
         self.known = {record.id: Member(record, MemberStatus.ALIVE, 0.0) for record in records[1:]}
-        events, nodes = EventLog(), list[Node]()
+        events, nodes = EventLog(), list[NodeRunner]()
         runner = SourceRunner("web", self.source, events=events, changed=lambda: nodes[0].publish())  # noqa: PLW0108 - there is none yet
         own = frozenset(self.hosts[:1])
         async with open_monitor() as monitor:
@@ -234,7 +234,7 @@ class Cluster:
                     target_here=lambda backend: Target(PassingCheck(backend.key), CHECKS),
                 ),
             )
-            nodes.append(Node(parts))
+            nodes.append(NodeRunner(parts))
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(collect_daily)
                 nursery.start_soon(nodes[0].run)

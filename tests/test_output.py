@@ -18,7 +18,7 @@ from pyminuteman.output import QueuedOutput
 PROGRAM = """
 import logging, signal, sys, threading, warnings
 import trio
-from pyminuteman.daemon.config.settings import LogConfig
+from pyminuteman.config.settings import LogConfig
 from pyminuteman.daemon.logs import start_log
 from pyminuteman.output import lines_dropped
 

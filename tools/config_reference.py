@@ -17,10 +17,10 @@ from dataclasses import fields, is_dataclass
 from pathlib import Path
 from typing import Any, Final
 
-from pyminuteman.daemon.config import settings
-from pyminuteman.daemon.config.changes import takes_restart
-from pyminuteman.daemon.config.description import describe
-from pyminuteman.daemon.config.settings import SECTIONS
+from pyminuteman.config import settings
+from pyminuteman.config.changes import takes_restart
+from pyminuteman.config.description import describe
+from pyminuteman.config.settings import SECTIONS
 from pyminuteman.plain.readers import Reader
 
 ROOT: Final = Path(__file__).resolve().parents[1]
@@ -212,7 +212,7 @@ def intro(section: str) -> str:
 
 def defaults() -> dict[str, Any]:
     """What counts when a key is left out; those that have no default are not there."""
-    plain = describe(settings.DaemonConfig())
+    plain = describe(settings.Configuration())
     found: dict[str, Any] = {}
     for section, keys in KEYS.items():
         if section in {"source", "source.health"}:

@@ -14,7 +14,7 @@ from typing import Any
 from benchmarks.failures.backend import ACCEPT_SLOWLY, RESET_ALL
 from benchmarks.failures.layout import BACKENDS, DAEMONS, HOSTS, LANES, OURS, REGISTRAR, VICTIM
 from benchmarks.failures.stage import DATA_PORTS, Stage
-from pyminuteman.daemon.config.settings import GOSSIP_PORT
+from pyminuteman.config.settings import GOSSIP_PORT
 
 Harm = Callable[[Stage], None]
 _HELD = 20

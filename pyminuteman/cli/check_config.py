@@ -11,8 +11,8 @@ from pyminuteman.cli import exit_codes
 from pyminuteman.cli.config_options import config_file, load, settings
 from pyminuteman.cli.options import examples, output
 from pyminuteman.cli.terminal import clean, err, out
-from pyminuteman.daemon.config.description import describe
-from pyminuteman.daemon.config.load import all_remarks
+from pyminuteman.config.description import describe
+from pyminuteman.config.load import all_remarks
 
 
 @click.command("check-config", epilog=examples("minuteman check-config --config new.toml"))

@@ -12,7 +12,7 @@ from pyminuteman.cli.options import PATH, Verb
 from pyminuteman.errors import ConfigurationError
 
 if TYPE_CHECKING:
-    from pyminuteman.daemon.config.settings import DaemonConfig
+    from pyminuteman.config.settings import Configuration
 
 CONFIG: Final = Path("/etc/minuteman/config.toml")
 
@@ -48,7 +48,7 @@ def _pairs(_context: click.Context, _parameter: click.Parameter, texts: tuple[st
 
 
 def settings(verb: Verb) -> Verb:
-    """Add ``--set``, passed as ``overrides`` for :func:`pyminuteman.daemon.config.load.load_config`."""
+    """Add ``--set``, passed as ``overrides`` for :func:`pyminuteman.config.load.load_config`."""
     option = click.option(
         "--set",
         "overrides",
@@ -60,13 +60,13 @@ def settings(verb: Verb) -> Verb:
     return option(verb)
 
 
-def load(path: Path, overrides: dict[str, str]) -> DaemonConfig:
+def load(path: Path, overrides: dict[str, str]) -> Configuration:
     """The daemon's configuration.
 
     Raises:
         ConfigurationError: It is invalid. For a missing file, the message shows a minimal example.
     """
-    from pyminuteman.daemon.config.load import load_config  # noqa: PLC0415 - not for --help
+    from pyminuteman.config.load import load_config  # noqa: PLC0415 - not for --help
 
     try:
         return load_config(path, environment=os.environ, overrides=overrides)

@@ -26,7 +26,7 @@ from pyminuteman.cli.doctor_config import (
 )
 from pyminuteman.cli.options import PATH, Number, Seconds, examples, netns, output
 from pyminuteman.cli.terminal import clean, err, out, out_json, wants_color
-from pyminuteman.daemon.config.settings import DaemonConfig
+from pyminuteman.config.settings import Configuration
 from pyminuteman.errors import ConfigurationError
 from pyminuteman.host.announcements import DEVICE
 from pyminuteman.host.diagnosis import examine, fix, undo
@@ -101,7 +101,7 @@ def doctor_command(application: Application, /, **options: Any) -> int:
     path, configuration = _configuration(options)
     if isinstance(configuration, ConfigurationError) and (options["fixing"] or options["undoing"]):
         raise configuration
-    check_options = host_check_options(_merged(options, configuration if isinstance(configuration, DaemonConfig) else None))
+    check_options = host_check_options(_merged(options, configuration if isinstance(configuration, Configuration) else None))
     if options["undoing"]:
         undone = undo(check_options)
         err([f"undone: {name}" for name in undone] or "there was nothing to undo")
@@ -131,7 +131,7 @@ def _is_other_user(directory: Path | None) -> bool:
         return False
 
 
-def _configuration(options: dict[str, Any]) -> tuple[Path | None, DaemonConfig | ConfigurationError | None]:
+def _configuration(options: dict[str, Any]) -> tuple[Path | None, Configuration | ConfigurationError | None]:
     """The configuration's path and the result of reading it. A missing default file is ignored."""
     is_default = click.get_current_context().get_parameter_source("path") is ParameterSource.DEFAULT
     path: Path | None = options["path"]
@@ -144,7 +144,7 @@ def _configuration(options: dict[str, Any]) -> tuple[Path | None, DaemonConfig |
     return path, read(path, options["overrides"])
 
 
-def _merged(options: dict[str, Any], config: DaemonConfig | None) -> dict[str, Any]:
+def _merged(options: dict[str, Any], config: Configuration | None) -> dict[str, Any]:
     """Merge options: the command line wins over the configuration, which wins over defaults."""
     merged = {"api_tcp": None, "dns_bind": None, "namespaces": None} | options
     if config is not None:

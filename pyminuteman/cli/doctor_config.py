@@ -9,8 +9,8 @@ from pathlib import Path
 from typing import Any, Final
 
 from pyminuteman.addresses import HostPort
-from pyminuteman.daemon.config.load import all_remarks, load_config
-from pyminuteman.daemon.config.settings import DaemonConfig
+from pyminuteman.config.load import all_remarks, load_config
+from pyminuteman.config.settings import Configuration
 from pyminuteman.errors import ConfigurationError
 from pyminuteman.host.diagnosis import HostCheckOptions
 from pyminuteman.host.findings import Finding, Severity
@@ -30,7 +30,7 @@ def unless_missing(path: Path) -> Path | None:
     return path if os.path.lexists(path) else None
 
 
-def read(path: Path | None, overrides: dict[str, str]) -> DaemonConfig | ConfigurationError | None:
+def read(path: Path | None, overrides: dict[str, str]) -> Configuration | ConfigurationError | None:
     """The configuration or its error; None without a path or overrides."""
     if path is None and not overrides:
         return None
@@ -40,7 +40,7 @@ def read(path: Path | None, overrides: dict[str, str]) -> DaemonConfig | Configu
         return error
 
 
-def options_of(config: DaemonConfig) -> dict[str, Any]:
+def options_of(config: Configuration) -> dict[str, Any]:
     """The doctor options that a configuration implies. Host set-up that is turned off is not checked."""
     host = {name: getattr(config.host.wanted, name) for name in _HOST_FIELDS}
     return {
@@ -71,7 +71,7 @@ def host_check_options(options: Mapping[str, Any]) -> HostCheckOptions:
     return HostCheckOptions(host=settings, **{name: options[name] for name in _CHECK_FIELDS & options.keys()})
 
 
-def check_configuration(path: Path | None, config: DaemonConfig | ConfigurationError | None) -> Iterator[Finding]:
+def check_configuration(path: Path | None, config: Configuration | ConfigurationError | None) -> Iterator[Finding]:
     """Findings on the configuration's validity, and its warnings."""
     identity = "config"
     match config:
@@ -81,15 +81,15 @@ def check_configuration(path: Path | None, config: DaemonConfig | ConfigurationE
         case ConfigurationError():
             what = f"the configuration is invalid, so the defaults are checked: {config}"
             yield Finding(identity, Severity.ERROR, what, _WHY, "see minuteman check-config")
-        case DaemonConfig():
+        case Configuration():
             yield Finding(identity, Severity.OK, f"{path or 'the configuration from --set'} is valid", _WHY)
             for remark in all_remarks(config):
                 yield Finding("config.remark", Severity.WARNING, str(remark), _WHY)
 
 
-def suggest_sources(config: DaemonConfig | ConfigurationError | None) -> Iterator[Finding]:
+def suggest_sources(config: Configuration | ConfigurationError | None) -> Iterator[Finding]:
     """Suggest a source for a local container engine, if no source reads it."""
-    sources = config.sources if isinstance(config, DaemonConfig) else ()
+    sources = config.sources if isinstance(config, Configuration) else ()
     engine = next(filter(Path.is_socket, _ENGINES), None)
     if engine is None or any(source.kind == "docker" for source in sources):
         return

@@ -25,7 +25,7 @@ from pyminuteman.cli.dump_collector import Part, PartResult, collect
 from pyminuteman.cli.dump_parts import API_GATE, api_parts, findings, host_parts
 from pyminuteman.cli.options import PATH, Number, Seconds
 from pyminuteman.cli.terminal import err, out
-from pyminuteman.daemon.config.settings import DaemonConfig
+from pyminuteman.config.settings import Configuration
 from pyminuteman.errors import ConfigurationError
 from pyminuteman.host.announcements import DEVICE
 
@@ -99,7 +99,7 @@ def dump_command(
     config_path = unless_missing(configured) if _is_default("configured") else configured
     config = read(config_path, {})
     options: dict[str, Any] = {"device": device, "api_socket": path, "state_directory": _STATE}
-    if isinstance(config, DaemonConfig):
+    if isinstance(config, Configuration):
         given = {name for name, parameter in _OVERRIDES.items() if not _is_default(parameter)}
         options |= {name: value for name, value in options_of(config).items() if name not in given}
     doctor = partial(findings, config_path, config, host_check_options(options))

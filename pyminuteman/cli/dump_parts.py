@@ -17,7 +17,7 @@ from pyminuteman.cli import version_text
 from pyminuteman.cli.application import Application
 from pyminuteman.cli.doctor_config import check_configuration
 from pyminuteman.cli.dump_collector import Absent, Part, limited
-from pyminuteman.daemon.config.settings import DaemonConfig
+from pyminuteman.config.settings import Configuration
 from pyminuteman.errors import ConfigurationError, MinutemanError
 from pyminuteman.host import diagnosis
 from pyminuteman.host.diagnosis import HostCheckOptions
@@ -179,7 +179,7 @@ def _statistics(application: Application) -> str:
     return json.dumps({"version": 1, "kernel": kernel, "service": list(plain_listing(statistics.values()))}, indent=1) + "\n"
 
 
-def findings(path: Path | None, config: DaemonConfig | ConfigurationError | None, options: HostCheckOptions) -> str:
+def findings(path: Path | None, config: Configuration | ConfigurationError | None, options: HostCheckOptions) -> str:
     """Doctor's findings on the configuration and the host, as JSON."""
     results = [*check_configuration(path, config), *diagnosis.examine(options)]
     return json.dumps({"version": 1, "findings": [finding.plain() for finding in results]}, indent=2) + "\n"

@@ -18,7 +18,7 @@ from pyminuteman.cli.options import examples
 from pyminuteman.errors import MinutemanError
 
 if TYPE_CHECKING:
-    from pyminuteman.daemon.config.settings import DaemonConfig
+    from pyminuteman.config.settings import Configuration
 
 _PACKAGES: Final = ("starlette", "h11", "jinja2", "msgspec")
 """Packages that only the extra ``daemon`` installs; these are also their import names."""
@@ -42,12 +42,12 @@ def run_command(path: Path, overrides: dict[str, str], user: str | None) -> int:
     'minuteman check-config' checks the configuration, 'minuteman doctor' the host.
     """
     # Slow imports that --help does not need.
-    from pyminuteman.daemon.config.description import describe  # noqa: PLC0415
-    from pyminuteman.daemon.config.load import all_remarks, load_config  # noqa: PLC0415
+    from pyminuteman.config.description import describe  # noqa: PLC0415
+    from pyminuteman.config.load import all_remarks, load_config  # noqa: PLC0415
     from pyminuteman.daemon.heap import keep_heap_dense  # noqa: PLC0415
     from pyminuteman.daemon.logs import log_remarks, start_log  # noqa: PLC0415
 
-    def load_again() -> DaemonConfig:
+    def load_again() -> Configuration:
         return load_config(path, environment=os.environ, overrides=overrides)
 
     config = load(path, overrides)
@@ -68,9 +68,9 @@ def run_command(path: Path, overrides: dict[str, str], user: str | None) -> int:
         # Report all missing packages, not just the first.
         missing = [name for name in _PACKAGES if find_spec(name) is None] or [error.name or ""]
         raise MinutemanError(f"the daemon needs {', '.join(missing)}: pip install {' '.join(missing)}") from error
-    from pyminuteman.daemon.composition import rights_of  # noqa: PLC0415
     from pyminuteman.daemon.privileges import User, drop  # noqa: PLC0415
     from pyminuteman.membership.priority import allow_realtime  # noqa: PLC0415
+    from pyminuteman.node.composition import rights_of  # noqa: PLC0415
 
     if user is not None:
         if config.node.realtime:

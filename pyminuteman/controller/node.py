@@ -1,6 +1,6 @@
 """A running node: the tasks and I/O around :class:`~pyminuteman.controller.controller.Controller`, which decides.
 
-1. A change only wakes :meth:`Node._refresh_loop`, which handles all pending changes together. A burst costs one refresh, and a
+1. A change only wakes :meth:`NodeRunner._refresh_loop`, which handles all pending changes together. A burst costs one refresh, and a
    silent member is acted on in the same turn of the loop.
 2. The first sync waits until the store has been compared with a neighbour (if any), and every source has been read or has
    failed. A failed source's claims from before the restart stay.
@@ -74,7 +74,7 @@ class NodeParts:
     events: EventLog
     prober: Prober
     sources: Sources = field(default_factory=Sources)
-    """The initial sources: see :meth:`Node.set_sources`."""
+    """The initial sources: see :meth:`NodeRunner.set_sources`."""
     host_status: Callable[[], Sequence[StepStatus]] = field(default=tuple)
     namespaces: Namespaces | None = None
     """Further network namespaces to program."""
@@ -82,7 +82,7 @@ class NodeParts:
     clock: Callable[[], float] = time.time  # noqa: TID251 - shown to people
 
 
-class Node:
+class NodeRunner:
     """A cluster node. :meth:`run` does the work; the rest is status and operator commands. For use in one trio loop."""
 
     def __init__(self, parts: NodeParts) -> None:

@@ -12,7 +12,7 @@ import trio
 from pyminuteman.addresses import NodeId
 from pyminuteman.controller.event_log import EventLog
 from pyminuteman.controller.isolation import isolation
-from pyminuteman.controller.node import Node
+from pyminuteman.controller.node import NodeRunner
 from pyminuteman.controller.node_api import NodeOperations, NoSuchThing, Reloaded
 from pyminuteman.controller.outcomes import Outcome
 from pyminuteman.controller.status import Observation, OverrideTarget
@@ -37,7 +37,7 @@ class RunningNode(NodeOperations):
         plain: Returns the configuration without secrets.
     """
 
-    node: Node
+    node: NodeRunner
     cluster: str
     engine: str
     zone: str

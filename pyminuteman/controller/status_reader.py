@@ -12,7 +12,7 @@ import trio
 
 from pyminuteman import __version__
 from pyminuteman.controller.backends.states import BackendStates
-from pyminuteman.controller.node import Node
+from pyminuteman.controller.node import NodeRunner
 from pyminuteman.controller.outcomes import Outcome
 from pyminuteman.controller.status import Moment, Observation, RunnerStatus, StoreSummary
 from pyminuteman.health.monitor import Health
@@ -31,7 +31,7 @@ _SOFTWARE: Final = f"pyminuteman {__version__}"
 
 
 async def observe(
-    node: Node,
+    node: NodeRunner,
     *,
     cluster: str,
     engine: str,
@@ -103,7 +103,7 @@ def _probes(states: BackendStates) -> dict[BackendKey, Health]:
     }
 
 
-def _second_chance_metrics(node: Node) -> dict[str, float]:
+def _second_chance_metrics(node: NodeRunner) -> dict[str, float]:
     """Only the host's own connections are counted: a sum over short-lived containers is not monotonic."""
     own, states = node.reconcilers.get(""), node.prober.states
     counts = {} if own is None or own.second_chance is None else own.second_chance.metrics()

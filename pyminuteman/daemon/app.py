@@ -8,27 +8,29 @@ from typing import Any
 
 import trio
 
+from pyminuteman.config.settings import Configuration
 from pyminuteman.controller.backends.prober import Prober
 from pyminuteman.controller.connection_watch import ConnectionWatch
 from pyminuteman.controller.dns import open_names
 from pyminuteman.controller.event_log import EventLog
-from pyminuteman.controller.node import Node, NodeParts
+from pyminuteman.controller.node import NodeParts, NodeRunner
 from pyminuteman.controller.restart import announce_exit, clear_restart
 from pyminuteman.controller.running_node import RunningNode
-from pyminuteman.daemon import composition as make
-from pyminuteman.daemon.config.settings import DaemonConfig
 from pyminuteman.daemon.heap import collect_daily, trim_heap
 from pyminuteman.daemon.notify import Notifier
 from pyminuteman.daemon.reloading import Reloader
 from pyminuteman.daemon.signals import SIGNALS, SignalHandler
-from pyminuteman.daemon.sole_daemon import be_sole_daemon
 from pyminuteman.daemon.starting import enter, join, serving, set_up
-from pyminuteman.daemon.traffic_watch import watch_traffic
 from pyminuteman.health.monitor import open_monitor
 from pyminuteman.ipvs import NetlinkBackend
+from pyminuteman.node import composition as make
+from pyminuteman.node.sole_node import be_sole_node
+from pyminuteman.node.traffic_watch import watch_traffic
 
 
-async def run(config: DaemonConfig, load: Callable[[], DaemonConfig], plain: Callable[[DaemonConfig], dict[str, Any]]) -> bool:
+async def run(
+    config: Configuration, load: Callable[[], Configuration], plain: Callable[[Configuration], dict[str, Any]]
+) -> bool:
     """Run a node until a signal stops it. Return True if it has left the cluster for good.
 
     ``load`` rereads the configuration, for reloads; ``plain`` renders it without secrets, for the API.
@@ -45,7 +47,7 @@ async def run(config: DaemonConfig, load: Callable[[], DaemonConfig], plain: Cal
             outer.start_soon(collect_daily)
             async with AsyncExitStack() as stack:
                 reader, traffic_reader = (stack.enter_context(closing(NetlinkBackend())) for _ in range(2))
-                await outer.start(be_sole_daemon, reader)
+                await outer.start(be_sole_node, reader)
                 membership = await enter(stack, lambda: make.membership_of(config), notifier)
                 await join(config, membership)
                 own, watch = make.own_addresses(config, membership), ConnectionWatch(reader)
@@ -57,7 +59,7 @@ async def run(config: DaemonConfig, load: Callable[[], DaemonConfig], plain: Cal
                 prober = Prober(builder.table, min_timeout_seconds=config.membership.timeout_min_seconds)
                 synced = names.publish if names else None
                 reconciler = make.reconciler(config, emit=events.emit, host=setup, synced=synced, prober=prober)
-                node = Node(
+                node = NodeRunner(
                     NodeParts(
                         membership=membership,
                         store=store,

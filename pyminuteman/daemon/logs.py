@@ -10,8 +10,8 @@ import time
 from collections.abc import Iterable
 from typing import Final, Literal
 
-from pyminuteman.daemon.config.checks import Remark
-from pyminuteman.daemon.config.settings import LogConfig
+from pyminuteman.config.checks import Remark
+from pyminuteman.config.settings import LogConfig
 from pyminuteman.output import queue_output
 
 _log = logging.getLogger("pyminuteman.daemon")

@@ -14,17 +14,17 @@ from typing import Final, Protocol
 import trio
 
 from pyminuteman.api.options import ApiOptions
+from pyminuteman.config.changes import describe_changes, in_force
+from pyminuteman.config.checks import Remark
+from pyminuteman.config.load import all_remarks
+from pyminuteman.config.settings import Configuration
 from pyminuteman.controller.claims.sources import SourceRunner
-from pyminuteman.controller.node import Node
+from pyminuteman.controller.node import NodeRunner
 from pyminuteman.controller.node_api import Reloaded
-from pyminuteman.daemon import composition as make
-from pyminuteman.daemon.config.changes import describe_changes, in_force
-from pyminuteman.daemon.config.checks import Remark
-from pyminuteman.daemon.config.load import all_remarks
-from pyminuteman.daemon.config.settings import DaemonConfig
 from pyminuteman.daemon.logs import log_remarks, start_log
 from pyminuteman.errors import MinutemanError
 from pyminuteman.membership import Key, load_key_file
+from pyminuteman.node import composition as make
 from pyminuteman.sources.base import Source
 from pyminuteman.vips.policy import Policy
 
@@ -41,8 +41,8 @@ class _Renewable(Protocol):
 class _PendingReload:
     """A validated reload. ``loaded`` is the configuration as read; ``config`` is the part that can take effect."""
 
-    config: DaemonConfig
-    loaded: DaemonConfig
+    config: Configuration
+    loaded: Configuration
     remarks: tuple[Remark, ...]
     readers: dict[str, Source]
     keys: tuple[Key, ...]
@@ -59,9 +59,9 @@ class Reloader:
         api: The API, once it is open.
     """
 
-    config: DaemonConfig
-    load: Callable[[], DaemonConfig]
-    node: Node
+    config: Configuration
+    load: Callable[[], Configuration]
+    node: NodeRunner
     set_policy: Callable[[Policy], object]
     api: _Renewable | None = None
     _lock: trio.Lock = field(default_factory=trio.Lock)

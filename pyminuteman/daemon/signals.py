@@ -11,7 +11,7 @@ from typing import Final
 
 import trio
 
-from pyminuteman.controller.node import Node
+from pyminuteman.controller.node import NodeRunner
 from pyminuteman.daemon.notify import Notifier
 from pyminuteman.daemon.reloading import Reloader
 from pyminuteman.errors import MinutemanError
@@ -67,7 +67,7 @@ class SignalHandler:
             self._notifier.ready()
 
 
-def _log_state(node: Node) -> None:
+def _log_state(node: NodeRunner) -> None:
     kernels = {name: reconciler.status for name, reconciler in node.reconcilers.items()}
     state = {name or "host": [status.services, status.destinations, status.error] for name, status in kernels.items()}
     _log.warning("state: %s", json.dumps({"vips": len(node.state.resolutions), "kernel": state}))

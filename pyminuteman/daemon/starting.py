@@ -15,16 +15,16 @@ import trio
 
 from pyminuteman.api import ApiOptions, open_api
 from pyminuteman.api.page import WebPage
+from pyminuteman.config.settings import Configuration
 from pyminuteman.controller.event_log import EventLog
 from pyminuteman.controller.running_node import RunningNode
-from pyminuteman.daemon.composition import host_settings
-from pyminuteman.daemon.config.settings import DaemonConfig
 from pyminuteman.daemon.notify import Notifier
 from pyminuteman.daemon.reloading import Reloader
 from pyminuteman.host.errors import HostSetupError
 from pyminuteman.host.journal import Journal
 from pyminuteman.host.setup import HostSetup
 from pyminuteman.membership import HostNotReady, Membership
+from pyminuteman.node.composition import host_settings
 
 T = TypeVar("T")
 _PAUSES_SECONDS: Final = (0.25, 4.0)
@@ -52,7 +52,7 @@ async def enter(stack: AsyncExitStack, open_part: Callable[[], AbstractAsyncCont
         pause = min(2 * pause, max_pause)
 
 
-async def join(config: DaemonConfig, membership: Membership) -> None:
+async def join(config: Configuration, membership: Membership) -> None:
     """Log if real-time priority was refused, and wait briefly to join if there are contacts."""
     if config.node.realtime and not membership.priority.granted:  # not an error: the unit decides
         _log.info("ordinary priority, because real-time priority is %s", membership.priority.reason)
@@ -61,7 +61,7 @@ async def join(config: DaemonConfig, membership: Membership) -> None:
             await membership.wait_joined()
 
 
-async def set_up(config: DaemonConfig, events: EventLog) -> HostSetup | None:
+async def set_up(config: Configuration, events: EventLog) -> HostSetup | None:
     """Set the host up, if configured. Failures are only reported: IPVS does not depend on it, and audits retry."""
     if not config.host.setup:
         return None

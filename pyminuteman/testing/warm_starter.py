@@ -38,8 +38,8 @@ def _import_all() -> None:
     import pyminuteman.cli.root  # noqa: PLC0415 - preloaded before the first fork
     import pyminuteman.cli.run  # noqa: PLC0415
     import pyminuteman.cli.vips.sources  # noqa: PLC0415
+    import pyminuteman.config.load  # noqa: PLC0415
     import pyminuteman.daemon.app  # noqa: PLC0415
-    import pyminuteman.daemon.config.load  # noqa: PLC0415
     import pyminuteman.daemon.heap  # noqa: PLC0415
     import pyminuteman.daemon.logs  # noqa: PLC0415
     import pyminuteman.daemon.privileges  # noqa: PLC0415

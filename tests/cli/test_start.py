@@ -57,7 +57,7 @@ BEING = {
         (
             "check-config --config CONFIG",
             0,
-            "pyminuteman.daemon.config.settings",
+            "pyminuteman.config.settings",
             {"trio", "rich", "ssl", "cryptography", "sqlite3"},
         ),
         ("doctor --help", 0, "pyminuteman.host.diagnosis", {"trio", "sqlite3"}),
@@ -65,7 +65,7 @@ BEING = {
             "members run --bind fe80::1",
             78,
             "pyminuteman.membership.trio_driver",
-            BEING | {"asyncio", "http.client", "sqlite3", "pyminuteman.ipvs.plan", "pyminuteman.daemon.config.settings"},
+            BEING | {"asyncio", "http.client", "sqlite3", "pyminuteman.ipvs.plan", "pyminuteman.config.settings"},
         ),
         ("run --config CONFIG --user nobody:of:that:name", 78, "pyminuteman.daemon.app", BEING),
     ],

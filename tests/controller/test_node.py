@@ -22,7 +22,7 @@ from pyminuteman.controller.desired_state import DesiredStateBuilder
 from pyminuteman.controller.event_log import EventLog
 from pyminuteman.controller.kernel.ledger import Ledger
 from pyminuteman.controller.kernel.reconciler import Reconciler
-from pyminuteman.controller.node import Node, NodeParts
+from pyminuteman.controller.node import NodeParts, NodeRunner
 from pyminuteman.controller.node_api import NotNow
 from pyminuteman.controller.options import ReconcilerOptions
 from pyminuteman.health.checks import TCPCheck
@@ -52,7 +52,7 @@ class Answers:
 class Host:
     """One node, with its kernel and the source that the test pushes to."""
 
-    def __init__(self, name: str, node: Node, kernel: FakeKernel, source: PushSource, stop: trio.CancelScope) -> None:
+    def __init__(self, name: str, node: NodeRunner, kernel: FakeKernel, source: PushSource, stop: trio.CancelScope) -> None:
         self.name, self.node, self.kernel, self.source, self.stop = name, node, kernel, source, stop
 
     def weights(self) -> dict[str, int]:
@@ -84,7 +84,7 @@ async def cluster(
             store = await stack.enter_async_context(open_store(membership, limits=limits, alone_seconds=0.1))
             monitor = await stack.enter_async_context(open_monitor())
             events, kernel, source = EventLog(), FakeKernel(), PushSource()
-            box: list[Node] = []
+            box: list[NodeRunner] = []
             runner = SourceRunner("web", source, events=events, changed=lambda box=box: box[0].publish())  # type: ignore[misc]
             table = DesiredTable(own_addresses=[f"10.0.0.{number}"])
             (directory / f"{number}").mkdir(exist_ok=True)
@@ -95,7 +95,7 @@ async def cluster(
                 options=ReconcilerOptions(**{"scope": MANAGED, "drain_seconds": 0} | options),
                 emit=events.emit,
             )
-            node = Node(
+            node = NodeRunner(
                 NodeParts(
                     membership=membership,
                     store=store,
@@ -110,7 +110,7 @@ async def cluster(
             box.append(node)
             stop = trio.CancelScope()
 
-            async def work(node: Node = node, stop: trio.CancelScope = stop) -> None:
+            async def work(node: NodeRunner = node, stop: trio.CancelScope = stop) -> None:
                 with stop:
                     await node.run()
 
@@ -215,7 +215,7 @@ async def test_a_drain_is_not_judged_by_counters_from_before_it(tmp_path: Path) 
         assert host.node.drain_progress()[target].connected == {host.node.membership.me.id}
 
 
-def told(node: Node) -> list[str]:
+def told(node: NodeRunner) -> list[str]:
     """What a node has told of operators' marks."""
     return [event.text for event in node.events.since(0) if event.kind in {"drained", "undrained", "weight"}]
 
@@ -246,7 +246,7 @@ async def test_a_restarted_node_applies_old_overrides_without_events(tmp_path: P
         backend = (None, BackendKey("10.0.0.7", 8080))
         await one.node.drain(backend, by="ann", reason="disk")
         await until(lambda: len(told(one.node)) == 1)
-        anew = Node(replace(one.node._parts, events=EventLog()))
+        anew = NodeRunner(replace(one.node._parts, events=EventLog()))
         await one.node.set_weight(backend, 9, by="ann", reason="")
         await anew._update(Changes(everything=True))
         assert list(anew.overrides.backend_drains) == [backend] == list(anew.overrides.weights)

@@ -11,18 +11,18 @@ from typing import Any
 import pytest
 import trio
 
+from pyminuteman.config.load import load_config
+from pyminuteman.config.settings import Configuration
 from pyminuteman.controller.backends.prober import Prober
 from pyminuteman.controller.event_log import EventLog
-from pyminuteman.controller.node import Node, NodeParts
+from pyminuteman.controller.node import NodeParts, NodeRunner
 from pyminuteman.controller.node_api import Reloaded
-from pyminuteman.daemon import composition as make
-from pyminuteman.daemon.config.load import load_config
-from pyminuteman.daemon.config.settings import DaemonConfig
 from pyminuteman.daemon.reloading import Reloader
 from pyminuteman.errors import ConfigurationError, MinutemanError
 from pyminuteman.health.monitor import open_monitor
 from pyminuteman.ipvs import IPVSTable
 from pyminuteman.membership import Key, KeyringError, save_key_file
+from pyminuteman.node import composition as make
 from pyminuteman.sources.push import PushSource
 from pyminuteman.testing.fake_kernel import FakeKernel
 from pyminuteman.vips.model import VIP, Backend, VIPKey
@@ -75,7 +75,7 @@ class Files:
         (self.directory / f"{name}.new").write_text(text)
         (self.directory / f"{name}.new").replace(self.directory / f"{name}.toml")
 
-    def load(self) -> DaemonConfig:
+    def load(self) -> Configuration:
         path = self.directory / "config.toml"
         text = "".join(f"[{name}]\n{body}\n" for name, body in self.sections.items())
         path.write_text(text + "".join(f"[[source]]\n{body}\n" for body in self.sources.values()))
@@ -116,7 +116,7 @@ async def bench(files: Files) -> AsyncIterator[Bench]:
         reconciler = make.reconciler(
             config, emit=events.emit, open_table=lambda scope, drain: IPVSTable(scope=scope, drain=drain, backend=kernel)
         )
-        node = Node(
+        node = NodeRunner(
             NodeParts(
                 membership=membership,
                 store=await stack.enter_async_context(make.store_of(config, membership)),

@@ -13,8 +13,8 @@ import click
 import pytest
 
 from pyminuteman.cli.root import root
-from pyminuteman.daemon.config.changes import takes_restart
-from pyminuteman.daemon.config.document import KEYS
+from pyminuteman.config.changes import takes_restart
+from pyminuteman.config.document import KEYS
 from tests.support.tools import tool
 
 ROOT = Path(__file__).parents[2]

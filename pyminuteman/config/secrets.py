@@ -13,8 +13,8 @@ from operator import attrgetter
 from pathlib import Path
 from typing import Final
 
-from pyminuteman.daemon.config.checks import Remark
-from pyminuteman.daemon.config.settings import DaemonConfig
+from pyminuteman.config.checks import Remark
+from pyminuteman.config.settings import Configuration
 from pyminuteman.plain.fields import Invalid, Place, place_text
 
 _OWNER_ONLY: Final = (("cluster", "key_file"), ("api", "token_file"))
@@ -26,7 +26,7 @@ _NOT_FOR_OTHERS: Final = stat.S_IRWXG | stat.S_IRWXO
 _NOT_FOR_ALL: Final = stat.S_IRWXO | stat.S_IWGRP
 
 
-def check_files(config: DaemonConfig) -> None:
+def check_files(config: Configuration) -> None:
     """Check the permissions of secret files.
 
     Raises:
@@ -50,7 +50,7 @@ def check_files(config: DaemonConfig) -> None:
                 raise Invalid(place, f"{place[-1]} {path} can be read or written by others; do: chmod {mode} {path}")
 
 
-def file_remarks(config: DaemonConfig) -> Iterator[Remark]:
+def file_remarks(config: Configuration) -> Iterator[Remark]:
     """Warnings about missing or inaccessible files."""
     for place, path in _named(config, (*_OWNER_ONLY, *_PRIVATE, *_PUBLIC)):
         status = _status(path, follow=True)
@@ -58,7 +58,7 @@ def file_remarks(config: DaemonConfig) -> Iterator[Remark]:
             yield Remark(place_text(place), f"{path} cannot be looked at: {status}")  # released wording, in JSON output
 
 
-def _named(config: DaemonConfig, places: tuple[Place, ...]) -> Iterator[tuple[Place, Path]]:
+def _named(config: Configuration, places: tuple[Place, ...]) -> Iterator[tuple[Place, Path]]:
     for place in places:
         path = attrgetter(".".join(map(str, place)))(config)
         if isinstance(path, Path) and (place[0] != "store" or config.store.engine == "etcd"):

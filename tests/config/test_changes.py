@@ -8,10 +8,10 @@ from typing import Any
 import pytest
 
 from pyminuteman.addresses import Endpoint
+from pyminuteman.config.changes import Change, changed, describe_changes, in_force, restart_needed
+from pyminuteman.config.document import read_config
+from pyminuteman.config.settings import Configuration
 from pyminuteman.controller.options import SourceConfig
-from pyminuteman.daemon.config.changes import Change, changed, describe_changes, in_force, restart_needed
-from pyminuteman.daemon.config.document import read_config
-from pyminuteman.daemon.config.settings import DaemonConfig
 from pyminuteman.errors import ConfigurationError
 from pyminuteman.health.options import SourceHealthConfig
 from pyminuteman.membership import MembershipConfig
@@ -19,7 +19,7 @@ from pyminuteman.vips.policy import Policy
 
 
 def test_only_keys_that_need_a_restart_are_reported_as_such():
-    old = DaemonConfig()
+    old = Configuration()
     assert restart_needed(old, old) == ()
     new = replace(
         old,
@@ -39,7 +39,7 @@ def test_only_keys_that_need_a_restart_are_reported_as_such():
 
 
 def test_changes_are_reported_key_by_key():
-    old = DaemonConfig(
+    old = Configuration(
         sources=(SourceConfig(name="a", place="push:"), SourceConfig(name="b", place="push:")),
         membership=MembershipConfig(members_max=9),
     )
@@ -63,7 +63,7 @@ def test_changes_are_reported_key_by_key():
 # -- what counts then ----------------------------------------------------------------------------------------------------
 
 
-def config(**sections: Any) -> DaemonConfig:
+def config(**sections: Any) -> Configuration:
     return read_config({"cluster": {"insecure": True}, **sections})
 
 

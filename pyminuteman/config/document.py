@@ -7,9 +7,9 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, Final, TypeVar
 
+from pyminuteman.config.checks import check
+from pyminuteman.config.settings import KEYS, SECTIONS, Configuration, EtcdConfig, StoreConfig
 from pyminuteman.controller.options import SourceConfig
-from pyminuteman.daemon.config.checks import check
-from pyminuteman.daemon.config.settings import KEYS, SECTIONS, DaemonConfig, EtcdConfig, StoreConfig
 from pyminuteman.errors import ConfigurationError
 from pyminuteman.health.options import HealthConfig, SourceHealthConfig
 from pyminuteman.kv.store import StoreLimits
@@ -38,7 +38,7 @@ def scalar_keys() -> dict[str, Reader]:
     }
 
 
-def read_config(document: object) -> DaemonConfig:
+def read_config(document: object) -> Configuration:
     """Build and validate a configuration from a parsed document.
 
     Raises:
@@ -47,7 +47,7 @@ def read_config(document: object) -> DaemonConfig:
     top = as_table(document, (), _TOP)
     plain = {name: _section(SECTIONS[name], name, top) for name in _PLAIN}
     profile = partial(replace, MembershipConfig.profile(plain["node"].profile))
-    config = DaemonConfig(
+    config = Configuration(
         **plain,
         membership=_section(profile, "membership", top),
         store=_store(_table(top, ("store",), "store")),
@@ -123,7 +123,7 @@ def _policy(table: Mapping[str, Any]) -> Policy:
     return _build(Policy, "policy", table, ("policy",), **({"rules": rules} if "rule" in table else {}))
 
 
-def managed_of(config: DaemonConfig) -> tuple[str, ...]:
+def managed_of(config: Configuration) -> tuple[str, ...]:
     """The default of ``ipvs.managed``: the ranges of names, and the rules' ``vip_networks``."""
     networks = [network for addresses in config.names.ranges for network in addresses.networks()]
     return tuple(dict.fromkeys([*networks, *(text for rule in config.policy.rules for text in rule.vip_networks.texts)]))

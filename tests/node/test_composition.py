@@ -15,15 +15,15 @@ import trio
 from pyminuteman.addresses import Endpoint, NodeId
 from pyminuteman.api import ApiOptions
 from pyminuteman.capabilities import Capability
+from pyminuteman.config.load import load_config
+from pyminuteman.config.settings import Configuration, NodeConfig
 from pyminuteman.controller.claims.sources import SourceRunner
 from pyminuteman.controller.event_log import EventLog
 from pyminuteman.controller.options import SourceConfig
-from pyminuteman.daemon.composition import policy_of, reader_of, rights_of, sources, store_of
-from pyminuteman.daemon.config.load import load_config
-from pyminuteman.daemon.config.settings import DaemonConfig, NodeConfig
 from pyminuteman.etcd.client import EtcdClient
 from pyminuteman.kv.errors import StoreUnavailable
 from pyminuteman.membership import Membership
+from pyminuteman.node.composition import policy_of, reader_of, rights_of, sources, store_of
 from pyminuteman.sources.docker.source import DockerSource
 from pyminuteman.testing.etcd_server import EtcdMember
 from pyminuteman.vips.policy import GUARDED_PORTS, Networks, Policy, Rule
@@ -32,7 +32,7 @@ from tests.support.etcd import PATIENCE, QUICK, enable_users, needs_etcd, own_et
 __all__ = ["own_etcd"]
 
 
-def configured(path: Path, text: str = "") -> DaemonConfig:
+def configured(path: Path, text: str = "") -> Configuration:
     path.write_text(f"[cluster]\ninsecure = true\n{text}")
     return load_config(path)
 
@@ -53,8 +53,8 @@ def test_the_ports_of_the_daemon_are_guarded_whatever_the_configuration_says(tmp
 
 
 def test_capabilities_follow_the_configuration(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("pyminuteman.daemon.composition.first_free_port", lambda: 1024)
-    monkeypatch.setattr("pyminuteman.daemon.composition.takes_raw_sockets", lambda name: name == "iptables")
+    monkeypatch.setattr("pyminuteman.node.composition.first_free_port", lambda: 1024)
+    monkeypatch.setattr("pyminuteman.node.composition.takes_raw_sockets", lambda name: name == "iptables")
     nft = '[host]\nmasquerade = "nft"\n'
     for text, more in (
         ("", set()),

@@ -13,10 +13,10 @@ from pathlib import Path
 from types import MappingProxyType
 from typing import Any, Final
 
-from pyminuteman.daemon.config.checks import Remark, remarks
-from pyminuteman.daemon.config.document import read_config, scalar_keys
-from pyminuteman.daemon.config.secrets import check_files, file_remarks
-from pyminuteman.daemon.config.settings import KEYS, DaemonConfig
+from pyminuteman.config.checks import Remark, remarks
+from pyminuteman.config.document import read_config, scalar_keys
+from pyminuteman.config.secrets import check_files, file_remarks
+from pyminuteman.config.settings import KEYS, Configuration
 from pyminuteman.errors import ConfigurationError
 from pyminuteman.plain.fields import Invalid, Place, closest, place_text, short
 from pyminuteman.plain.readers import Reader
@@ -118,7 +118,7 @@ def load_config(
     *,
     environment: Mapping[str, str] = _NOTHING,
     overrides: Mapping[str, str] = _NOTHING,
-) -> DaemonConfig:
+) -> Configuration:
     """Load and validate the configuration. Blocks on the disk. For warnings, see :func:`all_remarks`.
 
     Files named ``*.toml`` in ``conf.d`` beside the file are read after it, sorted by name: tables are merged, ``[[source]]``
@@ -152,7 +152,7 @@ def load_config(
     return config
 
 
-def all_remarks(config: DaemonConfig) -> tuple[Remark, ...]:
+def all_remarks(config: Configuration) -> tuple[Remark, ...]:
     """All warnings about a configuration and the files that it names. Blocks on the disk."""
     return (*remarks(config), *file_remarks(config))
 

@@ -30,7 +30,7 @@ class AnotherDaemon(MinutemanError):
     """Another daemon programs IPVS in this network namespace. Nothing was changed."""
 
 
-async def be_sole_daemon(
+async def be_sole_node(
     kernel: object,
     *,
     wait_seconds: float = _WAIT_SECONDS,

@@ -12,11 +12,11 @@ from functools import reduce
 from operator import attrgetter, getitem
 from typing import Any, Final
 
+from pyminuteman.config.checks import check
+from pyminuteman.config.description import describe
+from pyminuteman.config.document import managed_of
+from pyminuteman.config.settings import KEYS, Configuration
 from pyminuteman.controller.options import SourceConfig
-from pyminuteman.daemon.config.checks import check
-from pyminuteman.daemon.config.description import describe
-from pyminuteman.daemon.config.document import managed_of
-from pyminuteman.daemon.config.settings import KEYS, DaemonConfig
 from pyminuteman.errors import ConfigurationError
 from pyminuteman.membership.config import MembershipConfig
 from pyminuteman.plain.fields import Invalid, place_text
@@ -45,7 +45,7 @@ def takes_restart(key: str) -> bool:
     return key in _NOT_RELOADED or (key.partition(".")[0] not in _RELOADED and key not in _RELOADED_KEYS)
 
 
-def changed(old: DaemonConfig, new: DaemonConfig) -> tuple[Change, ...]:
+def changed(old: Configuration, new: Configuration) -> tuple[Change, ...]:
     """The changed settings, in section order. Sources are matched by name, regardless of order."""
     before, after = dict(_settings(old)), dict(_settings(new))
     sections = list(KEYS)
@@ -53,19 +53,19 @@ def changed(old: DaemonConfig, new: DaemonConfig) -> tuple[Change, ...]:
     return tuple(Change(key, takes_restart(key)) for key in keys if before.get(key) != after.get(key))
 
 
-def restart_needed(old: DaemonConfig, new: DaemonConfig) -> tuple[str, ...]:
+def restart_needed(old: Configuration, new: Configuration) -> tuple[str, ...]:
     """The changed keys that need a restart, in section order."""
     return tuple(change.key for change in changed(old, new) if change.restart)
 
 
-def in_force(old: DaemonConfig, new: DaemonConfig) -> DaemonConfig:
+def in_force(old: Configuration, new: Configuration) -> Configuration:
     """The effective configuration after a reload: ``new``, with ``old`` values for keys that need a restart.
 
     Raises:
         ConfigurationError: That combination is invalid.
     """
-    tables = {section.name: _mixed(section.name, old, new) for section in fields(DaemonConfig) if section.name != "sources"}
-    config = DaemonConfig(sources=new.sources, **tables)
+    tables = {section.name: _mixed(section.name, old, new) for section in fields(Configuration) if section.name != "sources"}
+    config = Configuration(sources=new.sources, **tables)
     if new.ipvs.managed == managed_of(new):  # not set: derive it from the effective names and policy
         config = replace(config, ipvs=replace(config.ipvs, managed=managed_of(config) or old.ipvs.managed))
     try:
@@ -78,7 +78,7 @@ def in_force(old: DaemonConfig, new: DaemonConfig) -> DaemonConfig:
     return config
 
 
-def describe_changes(old: DaemonConfig, new: DaemonConfig) -> tuple[list[str], list[str]]:
+def describe_changes(old: Configuration, new: Configuration) -> tuple[list[str], list[str]]:
     """Describe the changes without secrets: lines for those in effect at once, and for those that need a restart."""
     lines: list[str] = []
     restart: list[str] = []
@@ -93,7 +93,7 @@ def describe_changes(old: DaemonConfig, new: DaemonConfig) -> tuple[list[str], l
     return lines, restart
 
 
-def _mixed(name: str, old: DaemonConfig, new: DaemonConfig) -> Any:
+def _mixed(name: str, old: Configuration, new: Configuration) -> Any:
     """A section of ``new``, with ``old`` values for keys that need a restart."""
     before, after = getattr(old, name), getattr(new, name)
     kept = {field.name: getattr(before, field.name) for field in fields(before) if takes_restart(f"{name}.{field.name}")}
@@ -104,7 +104,7 @@ def _source_changes(name: str, old: SourceConfig | None, new: SourceConfig | Non
     if old is None or new is None:
         yield f"source.{name}: {'added' if old is None else 'removed'}"
         return
-    before, after = describe(DaemonConfig(sources=(old, new)))["source"]
+    before, after = describe(Configuration(sources=(old, new)))["source"]
     for field in fields(SourceConfig):
         if getattr(old, field.name) == getattr(new, field.name):
             continue
@@ -129,7 +129,7 @@ def _format_change(old: object, new: object) -> str:
     return f"{before} -> {after}" if before != after and max(len(before), len(after)) <= _SHOWN_MAX else "changed"
 
 
-def _settings(config: DaemonConfig) -> Iterator[tuple[str, Any]]:
+def _settings(config: Configuration) -> Iterator[tuple[str, Any]]:
     """Every setting by dotted key, except membership constants that equal the profile's."""
     yield from ((f"source.{source.name}", source) for source in config.sources)
     yield "policy.rule", config.policy.rules

@@ -143,7 +143,7 @@ class LogConfig:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class DaemonConfig:
+class Configuration:
     """The whole configuration. Defaults match those of the files, except that a loaded ``ipvs.managed`` is never empty."""
 
     node: NodeConfig = field(default_factory=NodeConfig)

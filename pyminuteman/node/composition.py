@@ -15,6 +15,7 @@ import trio
 
 from pyminuteman.addresses import WILDCARDS
 from pyminuteman.capabilities import Capability
+from pyminuteman.config.settings import Configuration, NodeConfig
 from pyminuteman.controller.backends.prober import Prober
 from pyminuteman.controller.claims.entries import ClaimTable
 from pyminuteman.controller.claims.own import Vouch
@@ -27,7 +28,6 @@ from pyminuteman.controller.kernel.own_ports import OwnPorts
 from pyminuteman.controller.kernel.reconciler import Reconciler
 from pyminuteman.controller.options import SourceConfig
 from pyminuteman.controller.second_chance import SecondChance
-from pyminuteman.daemon.config.settings import DaemonConfig, NodeConfig
 from pyminuteman.daemon.privileges import needed
 from pyminuteman.health.backends import parse_check
 from pyminuteman.health.monitor import Target
@@ -54,7 +54,7 @@ _ORCHESTRATOR_KINDS: Final = frozenset({"mesos", "marathon", "docker"})
 OpenTable = Callable[[Scope, DrainPolicy | None], IPVSTable]
 
 
-def membership_of(config: DaemonConfig) -> AbstractAsyncContextManager[Membership]:
+def membership_of(config: Configuration) -> AbstractAsyncContextManager[Membership]:
     """A context manager that opens the membership.
 
     Raises:
@@ -78,7 +78,7 @@ def membership_of(config: DaemonConfig) -> AbstractAsyncContextManager[Membershi
     )
 
 
-def store_of(config: DaemonConfig, membership: Membership) -> AbstractAsyncContextManager[Store]:
+def store_of(config: Configuration, membership: Membership) -> AbstractAsyncContextManager[Store]:
     """A context manager that opens the store; enter it within the membership's."""
     store = config.store
     if store.engine == "gossip":
@@ -104,19 +104,19 @@ def store_of(config: DaemonConfig, membership: Membership) -> AbstractAsyncConte
     )
 
 
-def own_addresses(config: DaemonConfig, membership: Membership) -> frozenset[str]:
+def own_addresses(config: Configuration, membership: Membership) -> frozenset[str]:
     """The addresses of this host, as far as they are known."""
     addresses = {membership.me.endpoint.address, config.node.bind.address, *membership.me.addresses, *config.node.addresses}
     return frozenset(addresses).difference(WILDCARDS)
 
 
-def builder(config: DaemonConfig, own: frozenset[str]) -> DesiredStateBuilder:
+def builder(config: Configuration, own: frozenset[str]) -> DesiredStateBuilder:
     """Make the builder of the desired state."""
     table = DesiredTable(own_addresses=own, book=AddressBook(config.names.ranges))
     return DesiredStateBuilder(ClaimTable(), table, policy_of(config))
 
 
-def policy_of(config: DaemonConfig) -> Policy:
+def policy_of(config: Configuration) -> Policy:
     """The effective policy.
 
     Without configured rules, operator-written sources may claim any managed address; tasks, whose labels are untrusted, only
@@ -154,7 +154,7 @@ def _with_agent(source: SourceConfig, node: NodeConfig) -> str:
 
 
 def sources(
-    config: DaemonConfig,
+    config: Configuration,
     readers: Mapping[str, Source],
     *,
     before: Mapping[str, SourceRunner],
@@ -184,7 +184,7 @@ def sources(
     )
 
 
-def _vouch(config: DaemonConfig, source: SourceConfig) -> Vouch:
+def _vouch(config: Configuration, source: SourceConfig) -> Vouch:
     """The backends that a source vouches for.
 
     An operator-written source may use any address, unless a rule that names it sets ``backend_networks``.
@@ -203,12 +203,12 @@ def _checks_of(health: SourceHealthConfig) -> Callable[[Backend], Target | None]
     return lambda backend: Target(make(backend), health)
 
 
-def host_settings(config: DaemonConfig) -> HostSettings:
+def host_settings(config: Configuration) -> HostSettings:
     """The settings for host set-up. Whether the host routes for others is left to its administrator."""
     return replace(config.host, ipv6=config.ipvs.has_ipv6)
 
 
-def rights_of(config: DaemonConfig) -> frozenset[Capability]:
+def rights_of(config: Configuration) -> frozenset[Capability]:
     """The capabilities that a configuration needs."""
     host, places = config.host.wanted, (config.node.bind, config.api.tcp, config.names.dns_bind)
     return needed(
@@ -218,7 +218,7 @@ def rights_of(config: DaemonConfig) -> frozenset[Capability]:
     )
 
 
-def namespaces(config: DaemonConfig, emit: Emit, prober: Prober) -> Namespaces | None:
+def namespaces(config: Configuration, emit: Emit, prober: Prober) -> Namespaces | None:
     """Build the manager of other network namespaces; None if none are configured."""
     if config.namespaces.directory is None:
         return None
@@ -228,7 +228,7 @@ def namespaces(config: DaemonConfig, emit: Emit, prober: Prober) -> Namespaces |
     )
 
 
-def _manage_namespace(config: DaemonConfig, emit: Emit, prober: Prober, place: Place) -> ManagedNamespace:
+def _manage_namespace(config: Configuration, emit: Emit, prober: Prober, place: Place) -> ManagedNamespace:
     """Build the reconciler and set-up of a namespace.
 
     Its packet filter gets only the rules of the second chance: connections come from the namespace's own address, and it routes
@@ -254,7 +254,7 @@ def _manage_namespace(config: DaemonConfig, emit: Emit, prober: Prober, place: P
     return ManagedNamespace(kept, setup)
 
 
-def own_ports(config: DaemonConfig, emit: Emit) -> OwnPorts:
+def own_ports(config: Configuration, emit: Emit) -> OwnPorts:
     """Build the forwarder that keeps host ports of containers working while their engine is down. It excludes VIP networks."""
     scope = Scope.networks("0.0.0.0/0", "::/0") - config.ipvs.services
     ledger = config.node.state_directory / "own-ports.json"
@@ -263,7 +263,7 @@ def own_ports(config: DaemonConfig, emit: Emit) -> OwnPorts:
 
 
 def reconciler(
-    config: DaemonConfig,
+    config: Configuration,
     *,
     emit: Emit,
     name: str = "",

@@ -7,17 +7,17 @@ from pathlib import Path
 
 import pytest
 
+from pyminuteman.config.load import load_config
+from pyminuteman.config.settings import Configuration
 from pyminuteman.controller.claims.own import claims_of
 from pyminuteman.controller.claims.sources import SourceRunner
 from pyminuteman.controller.event_log import EventLog
-from pyminuteman.daemon.composition import policy_of, reader_of, sources
-from pyminuteman.daemon.config.load import load_config
-from pyminuteman.daemon.config.settings import DaemonConfig
+from pyminuteman.node.composition import policy_of, reader_of, sources
 from pyminuteman.vips.model import VIP, Backend, VIPKey
 from tests.support.kubernetes_clusters import PAGE
 
 
-def configured(directory: Path, text: str) -> DaemonConfig:
+def configured(directory: Path, text: str) -> Configuration:
     """With a kubeconfig that is there."""
     kubeconfig = directory / "kubeconfig"
     kubeconfig.write_text(
@@ -30,7 +30,7 @@ def configured(directory: Path, text: str) -> DaemonConfig:
     return load_config(directory / "c.toml")
 
 
-def refused(config: DaemonConfig, address: str, backend: str) -> list[str]:
+def refused(config: Configuration, address: str, backend: str) -> list[str]:
     """What the policy says of a Service in that cluster."""
     readers = {source.name: reader_of(source) for source in config.sources}
     found = sources(config, readers, before={}, make_runner=partial(SourceRunner, events=EventLog(), changed=lambda: None))

@@ -7,8 +7,8 @@ from pathlib import Path
 from typing import Any, Final
 
 from pyminuteman.addresses import Endpoint, HostPort
+from pyminuteman.config.settings import KEYS, Configuration
 from pyminuteman.controller.options import SourceConfig
-from pyminuteman.daemon.config.settings import KEYS, DaemonConfig
 from pyminuteman.vips.allocation import AddressRange
 from pyminuteman.vips.policy import Networks
 
@@ -16,8 +16,8 @@ _USER: Final = re.compile(r"(?<=//)[^/?#@\s]*@")
 _QUERY: Final = re.compile(r"(?<=\?)[^#]+")
 
 
-def describe(config: DaemonConfig, *, secrets: bool = False) -> dict[str, Any]:
-    """The configuration as plain data: the inverse of :func:`~pyminuteman.daemon.config.document.read_config`.
+def describe(config: Configuration, *, secrets: bool = False) -> dict[str, Any]:
+    """The configuration as plain data: the inverse of :func:`~pyminuteman.config.document.read_config`.
 
     Users, passwords and queries in URLs become asterisks, unless ``secrets`` is true.
     """

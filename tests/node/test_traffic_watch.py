@@ -8,9 +8,9 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from pyminuteman.daemon.traffic_watch import watch_traffic
 from pyminuteman.ipvs import KernelError, Rates, ServiceKey
 from pyminuteman.ipvs.traffic_history import TrafficHistory
+from pyminuteman.node.traffic_watch import watch_traffic
 
 WEB = ServiceKey.tcp("11.0.0.1", 80)
 

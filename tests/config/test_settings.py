@@ -21,12 +21,12 @@ from hypothesis import strategies as st
 
 from pyminuteman.addresses import Endpoint
 from pyminuteman.cli.root import root
-from pyminuteman.daemon.config.changes import changed, takes_restart
-from pyminuteman.daemon.config.checks import remarks
-from pyminuteman.daemon.config.description import describe
-from pyminuteman.daemon.config.document import read_config, scalar_keys
-from pyminuteman.daemon.config.load import all_remarks, load_config, variable_name
-from pyminuteman.daemon.config.settings import KEYS, SECTIONS, DaemonConfig, NodeConfig
+from pyminuteman.config.changes import changed, takes_restart
+from pyminuteman.config.checks import remarks
+from pyminuteman.config.description import describe
+from pyminuteman.config.document import read_config, scalar_keys
+from pyminuteman.config.load import all_remarks, load_config, variable_name
+from pyminuteman.config.settings import KEYS, SECTIONS, Configuration, NodeConfig
 from pyminuteman.errors import ConfigurationError
 from pyminuteman.kv.store import StoreLimits
 from pyminuteman.membership.config import MembershipConfig
@@ -34,7 +34,7 @@ from pyminuteman.plain.fields import Invalid
 from pyminuteman.vips.allocation import AddressRange
 from pyminuteman.vips.policy import Networks
 
-REPOSITORY = Path(__file__).parents[3]
+REPOSITORY = Path(__file__).parents[2]
 EXAMPLES = sorted((REPOSITORY / "examples" / "config").glob("*.toml"))
 KEYED = '[cluster]\nkey_file = "/k"\n'
 
@@ -183,7 +183,7 @@ def test_what_the_schema_refuses_is_refused(document: dict[str, Any]):
 def test_defaults_of_a_file_are_those_of_the_objects(file):
     config = load_config(file(KEYED))
     plain = replace(config, ipvs=replace(config.ipvs, managed=()), cluster=replace(config.cluster, key_file=None))
-    assert plain == DaemonConfig()
+    assert plain == Configuration()
     assert config.ipvs.managed == ("11.0.0.0/8", "fd01:c::/64")
 
 

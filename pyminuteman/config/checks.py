@@ -1,6 +1,6 @@
 """Checks of settings that depend on each other. Pure.
 
-Single settings are checked in :mod:`pyminuteman.daemon.config.document`, files in :mod:`pyminuteman.daemon.config.secrets`.
+Single settings are checked in :mod:`pyminuteman.config.document`, files in :mod:`pyminuteman.config.secrets`.
 """
 
 from __future__ import annotations
@@ -13,8 +13,8 @@ from urllib.parse import urlsplit
 
 from pyminuteman.addresses import WILDCARDS, Endpoint, parse_address
 from pyminuteman.api.options import ApiOptions
+from pyminuteman.config.settings import Configuration
 from pyminuteman.controller.options import SourceConfig
-from pyminuteman.daemon.config.settings import DaemonConfig
 from pyminuteman.errors import ConfigurationError
 from pyminuteman.host.options import HostConfig
 from pyminuteman.membership.own_record import checked_tags
@@ -43,7 +43,7 @@ class Remark(NamedTuple):
         return f"{self.key}: {self.text}"
 
 
-def check(config: DaemonConfig) -> None:
+def check(config: Configuration) -> None:
     """Check that the settings are consistent.
 
     Raises:
@@ -55,7 +55,7 @@ def check(config: DaemonConfig) -> None:
     _check_networks(config)
 
 
-def remarks(config: DaemonConfig) -> tuple[Remark, ...]:
+def remarks(config: Configuration) -> tuple[Remark, ...]:
     """Warnings about valid but suspicious settings, in no particular order."""
     about = (_about_cluster, _about_names, _about_managed, _about_rules, _about_sources, _about_unused)
     return tuple(Remark(key, text) for find in about for key, text in find(config))
@@ -64,7 +64,7 @@ def remarks(config: DaemonConfig) -> tuple[Remark, ...]:
 # Errors
 
 
-def _check_node(config: DaemonConfig) -> None:
+def _check_node(config: Configuration) -> None:
     node, cluster = config.node, config.cluster
     if cluster.insecure and cluster.key_file is not None:
         raise Invalid(("cluster", "insecure"), "insecure does not go with key_file: a cluster has a key, or does without")
@@ -88,7 +88,7 @@ def _check_node(config: DaemonConfig) -> None:
         raise Invalid(("node", "tags"), f"{error.key}: {error.reason}") from None
 
 
-def _check_sources(config: DaemonConfig) -> None:
+def _check_sources(config: Configuration) -> None:
     first: dict[str, int] = {}
     for index, source in enumerate(config.sources):
         if source.name in first:
@@ -115,7 +115,7 @@ def _check_place(source: SourceConfig, place: Place, api: ApiOptions) -> None:
         raise Invalid(place, ": ".join(filter(None, (error.key, error.reason)))) from None
 
 
-def _check_ports(config: DaemonConfig) -> None:
+def _check_ports(config: Configuration) -> None:
     """Check that no two listeners share an endpoint; all of them use TCP."""
     taken: list[tuple[str, Endpoint]] = []
     for key, at in (("node.bind", config.node.bind), ("api.tcp", config.api.tcp), ("names.dns_bind", config.names.dns_bind)):
@@ -127,7 +127,7 @@ def _check_ports(config: DaemonConfig) -> None:
         taken.append((key, at))
 
 
-def _check_networks(config: DaemonConfig) -> None:
+def _check_networks(config: Configuration) -> None:
     ours = tuple(_own_addresses(config))
     for key, addresses in _ranges(config):
         for own in ours:
@@ -146,11 +146,11 @@ def _check_networks(config: DaemonConfig) -> None:
         raise Invalid(("ipvs", "exclude"), "all that is managed is excluded, so no service could be ours")
 
 
-def _ranges(config: DaemonConfig) -> tuple[tuple[str, AddressRange | None], ...]:
+def _ranges(config: Configuration) -> tuple[tuple[str, AddressRange | None], ...]:
     return ("ipv4_range", config.names.ipv4_range), ("ipv6_range", config.names.ipv6_range)
 
 
-def _own_addresses(config: DaemonConfig) -> Iterator[str]:
+def _own_addresses(config: Configuration) -> Iterator[str]:
     """This node's addresses that appear in the configuration."""
     node = config.node
     endpoints = (node.bind, node.advertise, config.api.tcp, config.names.dns_bind)
@@ -164,7 +164,7 @@ def _own_addresses(config: DaemonConfig) -> Iterator[str]:
 # Warnings
 
 
-def _about_cluster(config: DaemonConfig) -> Remarks:
+def _about_cluster(config: Configuration) -> Remarks:
     node, cluster = config.node, config.cluster
     if cluster.insecure:
         yield "cluster.insecure", "anybody who can send a datagram here can act as any member"
@@ -174,7 +174,7 @@ def _about_cluster(config: DaemonConfig) -> Remarks:
         yield "api.socket", "with neither socket nor tcp there is no API"
 
 
-def _about_names(config: DaemonConfig) -> Remarks:
+def _about_names(config: Configuration) -> Remarks:
     managed, excluded = _joined(config.ipvs.managed), _joined(config.ipvs.exclude)
     claimed = [(index, ip_network(text)) for index, rule in enumerate(config.policy.rules) for text in rule.vip_networks.texts]
     for key, addresses in _ranges(config):
@@ -189,7 +189,7 @@ def _about_names(config: DaemonConfig) -> Remarks:
             yield f"policy.rule[{index}].vip_networks", what
 
 
-def _about_managed(config: DaemonConfig) -> Remarks:
+def _about_managed(config: Configuration) -> Remarks:
     managed = _joined(config.ipvs.managed)
     for index, rule in enumerate(config.policy.rules):
         for text in rule.vip_networks.texts:
@@ -202,7 +202,7 @@ def _about_managed(config: DaemonConfig) -> Remarks:
             yield "ipvs.managed", what
 
 
-def _about_rules(config: DaemonConfig) -> Remarks:
+def _about_rules(config: Configuration) -> Remarks:
     names, rules = [source.name for source in config.sources], config.policy.rules
     for index, rule in enumerate(rules):
         before = next((at for at, earlier in enumerate(rules[:index]) if earlier.covers(rule.source, rule.principal)), None)
@@ -212,7 +212,7 @@ def _about_rules(config: DaemonConfig) -> Remarks:
             yield f"policy.rule[{index}].source", f"no source here is named {short(rule.source)}; did you mean {close!r}?"
 
 
-def _about_sources(config: DaemonConfig) -> Remarks:
+def _about_sources(config: Configuration) -> Remarks:
     if not config.sources:
         yield "source", "there is none: this node serves the VIPs of others, and publishes none"
     for index, source in enumerate(config.sources):
@@ -227,7 +227,7 @@ def _about_sources(config: DaemonConfig) -> Remarks:
                 yield key, f"{', '.join(lost)} after ? go to the server: options of this source go after #"
 
 
-def _about_unused(config: DaemonConfig) -> Remarks:
+def _about_unused(config: Configuration) -> Remarks:
     api, host, defaults = config.api, config.host, HostConfig()
     if api.tcp is None and (api.token_file or api.cert or api.client_ca or api.hosts):
         yield "api.tcp", "it is not set, so token_file, cert, client_ca and hosts are ignored"

@@ -1,0 +1,1 @@
+"""A whole node inside a program."""
