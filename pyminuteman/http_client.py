@@ -21,12 +21,14 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Self
 from urllib.parse import unquote, urlsplit, urlunsplit
 
-import anyio
-import httpx2
-
 from pyminuteman.encodings import decode
 from pyminuteman.errors import ConfigurationError, MinutemanError
+from pyminuteman.extras import needs_extra
 from pyminuteman.strings import printable
+
+with needs_extra("sources"):
+    import anyio
+    import httpx2
 
 BODY_MAX_BYTES: Final = 256 << 20
 """Largest body read whole: the state of a Mesos master with 100,000 tasks is a third of it."""

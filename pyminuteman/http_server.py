@@ -26,10 +26,13 @@ from http import HTTPStatus
 from typing import Any, Final, TypeAlias
 from urllib.parse import unquote
 
-import h11
 import trio
 
+from pyminuteman.extras import needs_extra
 from pyminuteman.peers import Peer, peer_of
+
+with needs_extra("sources"):
+    import h11
 
 _log = logging.getLogger(__name__)
 

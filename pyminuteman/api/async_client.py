@@ -10,15 +10,18 @@ from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
 from pathlib import Path
 from typing import Any, Final, Self, TypeVar
 
-import anyio
-import httpx2
-import msgspec
-
-from pyminuteman.api import schema
 from pyminuteman.api.client import DEFAULT_SOCKET
 from pyminuteman.api.client_errors import DaemonError, DaemonUnreachable, no_connection, refusal, request_failed
-from pyminuteman.http_client import HttpClient, HttpError, HttpOptions, HttpResponse
+from pyminuteman.extras import needs_extra
 from pyminuteman.sources.sse import EventDecoder, ServerEvent
+
+with needs_extra("client"):
+    import anyio
+    import httpx2
+    import msgspec
+
+    from pyminuteman.api import schema
+    from pyminuteman.http_client import HttpClient, HttpError, HttpOptions, HttpResponse
 
 _VERSION: Final = 1
 _EVENT_SILENCE_SECONDS: Final = 60.0

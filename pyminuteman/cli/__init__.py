@@ -10,10 +10,10 @@ import gc
 import os
 import sys
 from collections.abc import Sequence
-from importlib.util import find_spec
 from typing import Final
 
 from pyminuteman import __version__
+from pyminuteman.extras import MissingExtra, check_extra
 
 __all__ = ["GROUPS", "main", "version_text"]
 
@@ -61,9 +61,10 @@ def main(arguments: Sequence[str] | None = None) -> int:
     for name, mode in (("stdin", "r"), ("stdout", "w"), ("stderr", "w")):
         if getattr(sys, name) is None:  # closed by the parent; reopening also keeps our sockets off descriptor 1
             setattr(sys, name, open(os.devnull, mode, encoding="utf-8"))  # noqa: SIM115, PTH123 - for the whole process
-    missing = [name for name in ("click", "rich") if find_spec(name) is None]
-    if missing:
-        sys.stderr.write(f"minuteman: the command line needs {' and '.join(missing)}: pip install {' '.join(missing)}\n")
+    try:
+        check_extra("cli")
+    except MissingExtra as error:
+        sys.stderr.write(f"minuteman: {error}\n")
         return 1
     words = list(sys.argv[1:] if arguments is None else arguments)
     if words == ["--version"]:

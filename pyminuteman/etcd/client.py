@@ -51,7 +51,10 @@ from pyminuteman.etcd.messages import (
     watch_request,
 )
 from pyminuteman.event_loop import check_trio
-from pyminuteman.http_client import HttpClient, HttpError, HttpOptions, without_secrets
+from pyminuteman.extras import needs_extra
+
+with needs_extra("etcd"):
+    from pyminuteman.http_client import HttpClient, HttpError, HttpOptions, without_secrets
 
 T = TypeVar("T")
 Attempt: TypeAlias = Callable[[HttpClient, str, dict[str, str]], Awaitable[T]]

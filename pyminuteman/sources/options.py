@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Final
 from urllib.parse import unquote
 
 from pyminuteman.errors import ConfigurationError
+from pyminuteman.extras import MissingExtra, needs_extra
 from pyminuteman.plain import typed
 from pyminuteman.plain.fields import closest, short
 
@@ -42,8 +43,6 @@ KINDS: Final[dict[str, str]] = {
 """The ``MODULE:FACTORY`` of each kind of source."""
 
 _WITH_DEFAULT_PLACE: Final = frozenset({"docker", "kubernetes"})
-_PACKAGES: Final = {"httpx2": "httpx2", "h11": "h11", "yaml": "pyyaml", "dns": "dnspython"}
-"""The pip package for each optional module. This project is not on an index, so messages cannot suggest its extras."""
 _SECONDS_MAX: Final = 86400.0
 
 
@@ -209,14 +208,14 @@ def _options(kind: str, text: str) -> dict[str, str]:
 def _create(spec: SourceSpec) -> Source:
     module, _, name = KINDS[spec.kind].partition(":")
     try:
-        factory: SourceFactory = getattr(import_module(module), name)
-        return factory(spec)
+        with needs_extra("sources"):
+            factory: SourceFactory = getattr(import_module(module), name)
+            return factory(spec)
     except ModuleNotFoundError as error:
         raise ConfigurationError(None, f"source {spec.kind}", _missing(module, error)) from None
 
 
 def _missing(module: str, error: ModuleNotFoundError) -> str:
-    package = _PACKAGES.get((error.name or "").partition(".")[0])
-    if package is None:
-        return f"{error.name} is not installed" if error.name != module else "this version has no such source"
-    return f"it needs {error.name}, which is not installed: pip install {package}"
+    if isinstance(error, MissingExtra):
+        return str(error)
+    return f"{error.name} is not installed" if error.name != module else "this version has no such source"

@@ -22,27 +22,29 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-import dns.exception
-import dns.flags
-import dns.message
-import dns.name
-import dns.opcode
-import dns.rcode
-import dns.rdata
-import dns.rdataclass
-import dns.rdatatype
-import dns.rdtypes.ANY.NS
-import dns.rdtypes.ANY.SOA
-import dns.rdtypes.IN.A
-import dns.rdtypes.IN.AAAA
-import dns.rdtypes.IN.SRV
-import dns.rrset
-
 from pyminuteman.addresses import IPV4, parse_address
 from pyminuteman.errors import ConfigurationError
+from pyminuteman.extras import needs_extra
 from pyminuteman.ipvs.service import Protocol
 from pyminuteman.vips.allocation import DEFAULT_ZONE
 from pyminuteman.vips.desired import NameRecord
+
+with needs_extra("dns"):
+    import dns.exception
+    import dns.flags
+    import dns.message
+    import dns.name
+    import dns.opcode
+    import dns.rcode
+    import dns.rdata
+    import dns.rdataclass
+    import dns.rdatatype
+    import dns.rdtypes.ANY.NS
+    import dns.rdtypes.ANY.SOA
+    import dns.rdtypes.IN.A
+    import dns.rdtypes.IN.AAAA
+    import dns.rdtypes.IN.SRV
+    import dns.rrset
 
 PAYLOAD_MAX_BYTES: Final = 1232
 """Largest datagram sent: fits the minimum MTU of IPv6, so it is not fragmented (the DNS flag day of 2020)."""

@@ -31,9 +31,11 @@ def test_version() -> None:
 
 @pytest.mark.parametrize("missing", ["click", "rich"])
 def test_without_the_extra(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], missing: str) -> None:
-    monkeypatch.setattr("pyminuteman.cli.find_spec", lambda name: None if name == missing else object())
+    monkeypatch.setattr("pyminuteman.extras.find_spec", lambda name: None if name == missing else object())
     assert main(["--version"]) == 1
-    assert capsys.readouterr().err == f"minuteman: the command line needs {missing}: pip install {missing}\n"
+    assert (
+        capsys.readouterr().err == f"minuteman: {missing} is not installed; install it with: pip install 'pyminuteman[cli]'\n"
+    )
 
 
 def test_without_the_extra_as_a_process(tmp_path: Path) -> None:
@@ -45,7 +47,7 @@ def test_without_the_extra_as_a_process(tmp_path: Path) -> None:
         capture_output=True, text=True, check=False, env={**os.environ, "PYTHONPATH": str(tmp_path)},
     )  # fmt: skip
     assert done.returncode == 1
-    assert done.stderr == "minuteman: the command line needs click and rich: pip install click rich\n"
+    assert done.stderr == "minuteman: click is not installed; install it with: pip install 'pyminuteman[cli]'\n"
 
 
 def test_main_returns_the_code(capsys: pytest.CaptureFixture[str]) -> None:

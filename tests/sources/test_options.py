@@ -181,7 +181,9 @@ except ConfigurationError as error:
     print(error)
 """
     out = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True).stdout
-    assert out == ("file:/x ipvsadm:/y\nsource https: it needs httpx2, which is not installed: pip install httpx2\n")
+    assert out == (
+        "file:/x ipvsadm:/y\nsource https: httpx2 is not installed; install it with: pip install 'pyminuteman[sources]'\n"
+    )
 
 
 @pytest.mark.parametrize("kind", ["mesos", "marathon"])

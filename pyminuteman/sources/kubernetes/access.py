@@ -19,6 +19,7 @@ from typing import Any, Final, Protocol
 
 from pyminuteman.addresses import format_endpoint
 from pyminuteman.errors import ConfigurationError
+from pyminuteman.extras import needs_extra
 from pyminuteman.http_client import HttpClient, HttpOptions, without_secrets
 from pyminuteman.plain.fields import short
 from pyminuteman.sources.lenient_json import rows, table, text
@@ -33,6 +34,11 @@ _NOEXEC: Final = 8
 _REFUSED: Final = {
     "cluster": ("proxy-url", "tls-server-name"),
     "user": ("exec", "auth-provider", "username", "as", "as-uid", "as-groups", "as-user-extra"),
+}
+_UNNAMED: Final = {
+    "context": "the file has no current-context, so set one or name a context with the option context",
+    "cluster": "the context names no cluster",
+    "user": "the context names no user",
 }
 _FILES: Final = {"ca_file": "certificate-authority", "certificate_file": "client-certificate", "key_file": "client-key"}
 
@@ -141,7 +147,8 @@ class KubeconfigAccess:
             if name and row.get("name") == name:
                 return _with_paths(table(row.get(kind)), path.parent)
         known = ", ".join(short(text(row.get("name"))) for _, row in listed[:10])
-        raise ConfigurationError(self.path, kind, f"there is no {short(name)}; there are: {known or 'none'}")
+        problem = f"there is no {short(name)}" if name else _UNNAMED[kind]
+        raise ConfigurationError(self.path, kind, f"{problem}; there are: {known or 'none'}")
 
     def _file(self, row: Mapping[str, Any], key: str, files: ExitStack) -> Path | None:
         """The file for a key; embedded ``-data`` takes precedence."""
@@ -153,7 +160,8 @@ class KubeconfigAccess:
 
 
 def _load(path: Path) -> Mapping[str, Any]:
-    import yaml  # noqa: PLC0415 - few sources need it
+    with needs_extra("sources"):
+        import yaml  # noqa: PLC0415 - few sources need it
 
     try:
         with path.open("rb") as file:
@@ -161,8 +169,21 @@ def _load(path: Path) -> Mapping[str, Any]:
         return table(yaml.safe_load(content))
     except OSError as error:
         raise ConfigurationError(path, "", f"cannot be read: {error.strerror}") from None
-    except (yaml.YAMLError, ValueError, RecursionError):
-        raise ConfigurationError(path, "", "is not a kubeconfig: it is not YAML") from None
+    except (yaml.YAMLError, ValueError, RecursionError) as error:
+        # The parser's own message quotes the line, which may hold a token.
+        raise ConfigurationError(path, _line_of(error, content), "is not a kubeconfig: it is not YAML") from None
+
+
+def _line_of(error: Exception, content: bytes) -> str:
+    """``line 3``, or nothing if PyYAML does not say where the error is."""
+    if (mark := getattr(error, "problem_mark", None)) is not None:
+        return f"line {mark.line + 1}"
+    if (position := getattr(error, "position", None)) is None:
+        return ""
+    # A ReaderError counts characters if one is forbidden, and bytes if they cannot be decoded (yaml/reader.py).
+    is_decoded = getattr(error, "encoding", "") == "unicode"
+    before = content.decode(errors="replace")[:position] if is_decoded else content[:position].decode(errors="replace")
+    return "line " + str(before.count("\n") + 1)
 
 
 def _with_paths(row: Mapping[str, Any], directory: Path) -> dict[str, Any]:
