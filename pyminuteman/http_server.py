@@ -7,6 +7,9 @@ Connections are limited in total and per peer. At a limit the longest-idle conne
 others out; if none is idle, the new one is refused. Shutdown closes idle connections at once, and the rest after a grace
 period. Bad requests get the application's error format, never a traceback.
 
+A client must be able to tell that its request was not carried out. So an evicted or refused connection gets a 503, even before
+its request has arrived, and a request that has begun to arrive is never dropped without an answer.
+
 Subclasses of :class:`HttpServer` can override how excess and slow connections are handled.
 
 Needs h11, from the extras ``sources`` and ``daemon``.
@@ -19,7 +22,7 @@ import re
 import ssl
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator, MutableMapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from email.utils import formatdate
 from http import HTTPStatus
@@ -107,6 +110,8 @@ class HttpServer:
         self._peers: Counter[str] = Counter()
         self._idle: dict[trio.CancelScope, str] = {}
         """Idle connections, oldest first, with their peer keys."""
+        self._leaving = 0
+        """Connections that are being turned away. They do not count as open."""
 
     @property
     def open_connections(self) -> int:
@@ -116,10 +121,15 @@ class HttpServer:
         self.counters[event] += 1
 
     async def turn_away(self, connection: HttpConnection) -> None:
-        """Hook: called before a connection over the limit is closed."""
+        """Hook: answer on a connection that is closed although its request was not read."""
+        text = "the server is shutting down" if self.closing.is_set() else "there are too many connections"
+        await connection.send_error(503, "busy", text, "retry in a second", (b"retry-after", b"1"))
 
     async def too_slow(self, connection: HttpConnection) -> None:
         """Hook: called before a connection is closed because its request head timed out."""
+        if connection.has_request_begun:
+            text = f"the headers were not complete within {self.limits.head_seconds:g} s"
+            await connection.send_error(408, "too_slow", text, "send the request without pauses")
 
     async def serve(
         self,
@@ -157,19 +167,38 @@ class HttpServer:
 
     async def _admit(self, stream: trio.SocketStream, context: ssl.SSLContext | None) -> None:
         peer = peer_of(stream.socket)
+        connection = HttpConnection(
+            self, stream if context is None else _secured(stream, context), peer, "http" if context is None else "https"
+        )
         if not self.make_room(peer):
             self.count("refused_connections")
-            if context is None:
-                await self.turn_away(HttpConnection(self, stream, peer, "http"))
+            await self._dismiss(connection)
             return
         self.count("connections")
         self._peers[peer.key] += 1
         try:
-            await self._serve(stream, peer, context)
+            await self._serve(connection)
         finally:
             self._peers[peer.key] -= 1
             if not self._peers[peer.key]:
                 del self._peers[peer.key]
+        if connection.is_dismissed:
+            await self._dismiss(connection)
+
+    async def _dismiss(self, connection: HttpConnection) -> None:
+        """Turn a connection away. Only a limited number may wait for their clients, or a flood would use up our descriptors."""
+        if self._leaving >= self.limits.connections:
+            if connection.scheme == "http":  # TLS would have to wait for a handshake
+                with trio.move_on_after(self.limits.linger_seconds):
+                    await self.turn_away(connection)
+            return
+        self._leaving += 1
+        try:
+            with trio.move_on_after(self.limits.handshake_seconds):
+                await self.turn_away(connection)
+                await connection.discard_input()
+        finally:
+            self._leaving -= 1
 
     def make_room(self, peer: Peer) -> bool:
         """Return whether another connection fits, evicting an idle one if necessary."""
@@ -188,20 +217,18 @@ class HttpServer:
                 return True
         return False
 
-    async def _serve(self, stream: trio.SocketStream, peer: Peer, context: ssl.SSLContext | None) -> None:
-        channel: trio.abc.Stream = stream
-        if context is not None:
-            secured = trio.SSLStream(stream, context, server_side=True, https_compatible=True)
-            with self.idle(peer, self.limits.handshake_seconds) as scope:
-                await secured.do_handshake()
+    async def _serve(self, connection: HttpConnection) -> None:
+        stream = connection.stream
+        if isinstance(stream, trio.SSLStream):
+            with self.idle(connection.peer, self.limits.handshake_seconds) as scope:
+                await stream.do_handshake()
             if scope.cancelled_caught:
                 return
-            peer = peer.with_certificate(secured.getpeercert())
-            channel = secured
-        await HttpConnection(self, channel, peer, "http" if context is None else "https").run()
-        if context is not None:
+            connection.peer = connection.peer.with_certificate(stream.getpeercert())
+        await connection.run()
+        if isinstance(stream, trio.SSLStream) and not connection.is_dismissed:
             with trio.move_on_after(1):
-                await channel.aclose()
+                await stream.aclose()
 
     @contextmanager
     def idle(self, peer: Peer, seconds: float) -> Iterator[trio.CancelScope]:
@@ -214,6 +241,12 @@ class HttpServer:
                 yield scope
             finally:
                 self._idle.pop(scope, None)
+
+
+def _secured(stream: trio.SocketStream, context: ssl.SSLContext) -> trio.SSLStream[trio.SocketStream]:
+    # As in curl, the authority that clients are verified against may be an intermediate one.
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+    return trio.SSLStream(stream, context, server_side=True, https_compatible=True)
 
 
 async def _accept(
@@ -229,26 +262,40 @@ class HttpConnection:
         self.server, self.stream, self.peer, self.scheme = server, stream, peer, scheme
         self.limits = server.limits
         self.http = h11.Connection(h11.SERVER, max_incomplete_event_size=self.limits.head_bytes)
-        self.body_read = self.head_only = False
+        self.body_read = self.head_only = self._has_sent_error = False
+        self.is_dismissed = False
+        """Whether the server stopped waiting for a request, and owes the client an answer that says so."""
         self.early: Any = None
         """The EndOfMessage of a request without a body, read early because the application may never ask for it."""
+
+    @property
+    def has_request_begun(self) -> bool:
+        """Whether bytes of a request wait in our buffer or in the kernel's."""
+        plain = self.stream.transport_stream if isinstance(self.stream, trio.SSLStream) else self.stream
+        return bool(self.http.trailing_data[0]) or (isinstance(plain, trio.SocketStream) and plain.socket.is_readable())
 
     async def run(self) -> None:
         while await self._serve_request():
             self.http.start_next_cycle()
-            self.early = None
+            self.early, self.head_only = None, False
             if not await self._await_next_request():
                 return
-        is_answered = self.http.our_state in {h11.DONE, h11.MUST_CLOSE}
+        is_answered = self._has_sent_error or self.http.our_state in {h11.DONE, h11.MUST_CLOSE}
         if is_answered and self.http.their_state in {h11.IDLE, h11.SEND_BODY, h11.ERROR}:
-            await self._discard_input()
+            await self.discard_input()
 
     async def _await_next_request(self) -> bool:
         """Wait for the first byte of another request, under the longer idle timeout."""
         if not self.http.trailing_data[0]:
-            with self.server.idle(self.peer, self.limits.idle_seconds):
+            with self.server.idle(self.peer, self.limits.idle_seconds) as scope:
                 self.http.receive_data(bytes(await self.stream.receive_some(_PIECE_BYTES)))
+            if scope.cancelled_caught:
+                self._stop_waiting(scope)
         return bool(self.http.trailing_data[0])
+
+    def _stop_waiting(self, scope: trio.CancelScope) -> None:
+        is_evicted = trio.current_time() < scope.deadline and not self.server.closing.is_set()
+        self.is_dismissed = is_evicted or self.has_request_begun
 
     async def _serve_request(self) -> bool:
         """Serve one request; return whether the connection can be reused."""
@@ -258,6 +305,8 @@ class HttpConnection:
                 request = await self._next_event()
             if scope.cancelled_caught and trio.current_time() >= scope.deadline:
                 await self.server.too_slow(self)
+            elif scope.cancelled_caught:
+                self._stop_waiting(scope)
             if not isinstance(request, h11.Request):
                 return False
             self._check_size(request)
@@ -287,7 +336,12 @@ class HttpConnection:
             event, self.early = self.early, None
             return event
         while True:
-            event = self.http.next_event()
+            if self.http.their_state is h11.IDLE:  # read from the bytes, because h11 may reject the request
+                self.head_only = self.http.trailing_data[0].startswith(b"HEAD ")
+            try:
+                event = self.http.next_event()
+            except ValueError:  # h11 0.16 passes a Content-Length of any size to int()
+                raise h11.RemoteProtocolError("bad Content-Length") from None
             if event is not h11.NEED_DATA:
                 return event
             if self.http.they_are_waiting_for_100_continue:
@@ -295,19 +349,21 @@ class HttpConnection:
             self.http.receive_data(bytes(await self.stream.receive_some(_PIECE_BYTES)))
 
     async def _answer(self, request: h11.Request) -> None:
-        self.body_read, self.head_only = False, request.method == b"HEAD"
+        self.body_read = False
+        scope = self._scope(request)
+        shown = scope["raw_path"][:200].decode("ascii")  # the rest of the target may hold a password or a token
         try:
-            await self.server.app(self._scope(request), self._receive, self._send_message)
+            await self.server.app(scope, self._receive, self._send_message)
         except PeerGone:
             return
         except Exception:  # noqa: BLE001 - it is in the log, and the next request may do better
             self.server.count("failures")
-            _log.exception("could not answer %s %s", request.method.decode(), _shown(request.target))
+            _log.exception("could not answer %s %s", request.method.decode(), shown)
             await self.send_error(500, "internal", "internal error; see the log", "report it, with the log")
             return
         await self.send_error(500, "internal", "there was no answer", "report it")
 
-    async def _discard_input(self) -> None:
+    async def discard_input(self) -> None:
         """Discard remaining input, or the client would see a connection reset instead of the response."""
         with trio.move_on_after(self.limits.linger_seconds):
             if isinstance(self.stream, trio.SocketStream):
@@ -388,7 +444,9 @@ class HttpConnection:
                 raise ValueError(f"{other!r} is not an ASGI response message")
 
     async def _send(self, event: h11.Event) -> None:
-        data = self.http.send(event)
+        await self._send_bytes(self.http.send(event))
+
+    async def _send_bytes(self, data: bytes | None) -> None:
         if not data:
             return
         try:
@@ -420,14 +478,8 @@ class HttpConnection:
             (b"connection", b"close"),
             *more,
         ]
-        try:
-            await self._send(h11.Response(status_code=status, headers=headers))
-            if not self.head_only:
-                await self._send(h11.Data(data=body))
-            await self._send(h11.EndOfMessage())
-        except PeerGone:
-            pass
-
-
-def _shown(target: bytes) -> str:
-    return target[:200].decode("ascii", "backslashreplace")
+        # The body bypasses h11, which frames it by the method that it has parsed, and it may have parsed none.
+        head = self.http.send(h11.Response(status_code=status, headers=headers))
+        with suppress(PeerGone):
+            await self._send_bytes(head if self.head_only else head + body)
+            self._has_sent_error = True

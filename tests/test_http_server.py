@@ -125,6 +125,57 @@ async def test_what_is_no_request_is_answered_and_ends_the_connection(
 
 
 @pytest.mark.trio
+@pytest.mark.parametrize("first", ["", "HEAD", "GET"])
+@pytest.mark.parametrize("method", [b"GET", b"HEAD"])
+@pytest.mark.parametrize(
+    ("rest", "status"),
+    [
+        (b"\r\n", 400),
+        (b"Host: x\r\nno header\r\n\r\n", 400),
+        (b"Host: x\r\nX: " + b"a" * 17_000 + b"\r\n\r\n", 431),
+        (b"Host: x\r\nX: " + b"a" * 17_000, 431),
+        (b"Host: x\r\nContent-Length: " + b"7" * 4500 + b"\r\n\r\n", 400),
+    ],
+    ids=["no host", "bad header", "large", "endless", "long number"],
+)
+async def test_a_bad_request_gets_a_whole_answer_whatever_the_methods(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, *, first: str, method: bytes, rest: bytes, status: int
+) -> None:
+    async with opened(tmp_path) as (path, api), await trio.open_unix_socket(str(path)) as stream:
+        if first:
+            await stream.send_all(http(first, "/healthz", Connection="keep-alive"))
+            await read_until(stream, b"\r\n\r\n" if first == "HEAD" else b"ok\n")
+        await stream.send_all(method + b" /healthz HTTP/1.1\r\n" + rest)
+        got, headers, body = await answered(stream)
+        assert (got, len(body)) == (status, 0 if method == b"HEAD" else int(headers["content-length"]))
+    assert (api.metrics()["failures_total"], caplog.text) == (0, "")
+
+
+@pytest.mark.trio
+async def test_an_evicted_connection_answers_the_request_that_comes_too_late(tmp_path: Path) -> None:
+    limits = ServerLimits(connections=1, idle_seconds=3600, linger_seconds=3600, handshake_seconds=3600)
+    async with opened(tmp_path, limits=limits) as (path, api), await trio.open_unix_socket(str(path)) as first:
+        await first.send_all(http("GET", "/healthz", Connection="keep-alive"))
+        await read_until(first, b"ok\n")
+        await wait_all_tasks_blocked()
+        async with await trio.open_unix_socket(str(path)):
+            await until(lambda: api.metrics()["idle_closed_total"] == 1)
+            await first.send_all(http("GET", "/healthz"))
+            assert await code(first) == (503, "busy")
+
+
+@pytest.mark.trio
+async def test_a_request_that_has_begun_is_answered_at_shutdown(tmp_path: Path) -> None:
+    limits = ServerLimits(head_seconds=3600, end_seconds=3600, linger_seconds=0.01)
+    async with AsyncExitStack() as stack:
+        async with opened(tmp_path, limits=limits) as (path, api):
+            stream = await stack.enter_async_context(await trio.open_unix_socket(str(path)))
+            await stream.send_all(b"GET /healthz HT")
+            await until(lambda: api.metrics()["connections_open"] == 1)
+        assert await code(stream) == (503, "busy")
+
+
+@pytest.mark.trio
 async def test_bodies_have_a_limit_however_they_are_sent(tmp_path: Path) -> None:
     double = Double()
     async with opened(tmp_path, double, limits=SOON, guard=GuardLimits(body_bytes=100, pushed_bytes=1000)) as (path, _):
@@ -181,8 +232,7 @@ async def test_connections_have_a_limit(tmp_path: Path) -> None:
             await stream.send_all(http("GET", "/v1/events", Connection="keep-alive"))
             await read_until(stream, b"retry: 2000")
         async with await trio.open_unix_socket(str(path)) as beyond:
-            with trio.fail_after(5):
-                assert await beyond.receive_some() == b""
+            assert await code(beyond) == (503, "busy")
         assert api.metrics()["refused_connections_total"] == 1
         await streams.pop().aclose()
         await until(lambda: api.metrics()["connections_open"] == 2)
@@ -214,8 +264,7 @@ async def test_clients_that_say_nothing_keep_nobody_out(tmp_path: Path, limits: 
         async with await trio.open_tcp_stream(*api.tcp) as stream:
             await stream.send_all(http("GET", "/v1/status", Host=str(api.tcp), Authorization="Bearer " + "t" * 40))
             assert (await answered(stream))[0] == 200
-        with trio.fail_after(5):
-            assert await silent[0].receive_some() == b""
+        assert await code(silent[0]) == (503, "busy")
         metrics = api.metrics()
         assert (metrics["idle_closed_total"], metrics["refused_connections_total"]) == (6, 0)
         for one in silent:
@@ -239,8 +288,7 @@ async def test_the_peer_with_most_idle_connections_loses_one(tmp_path: Path) -> 
             streams.append(await stack.enter_async_context(stream))
             now = number, min(number, 4)
             await until(lambda now=now: opened_and_open(api) == now)
-        with trio.fail_after(5):
-            assert await streams[1].receive_some() == b""
+        assert await code(streams[1]) == (503, "busy")
         for stream in (streams[0], streams[4]):
             await stream.send_all(http("GET", "/healthz", Host=str(api.tcp)))
             assert (await answered(stream))[0] == 200
@@ -286,7 +334,7 @@ async def test_an_error_of_the_application_is_not_the_end_of_the_server(caplog: 
         await nursery.start(lambda *, task_status: server.serve([(listener, lambda: None)], task_status=task_status))
         for path in ("/silent", "/early", "/late"):
             async with await trio.open_tcp_stream("127.0.0.1", port) as stream:
-                await stream.send_all(http("GET", path))
+                await stream.send_all(http("GET", f"http://me:hidden@x{path}?token=hidden"))
                 if path == "/late":
                     assert b"secret" not in await read_until(stream, b"\r\n\r\n")
                 else:
@@ -294,6 +342,8 @@ async def test_an_error_of_the_application_is_not_the_end_of_the_server(caplog: 
         server.closing.set()
     assert server.counters["failures"] == 2
     assert "a secret" in caplog.text
+    assert "could not answer GET /early\n" in caplog.text
+    assert "hidden" not in caplog.text
 
 
 @pytest.mark.trio
@@ -346,8 +396,7 @@ async def test_a_further_request_has_its_own_time(tmp_path: Path) -> None:
         await stream.send_all(http("GET", "/healthz", Connection="keep-alive"))
         await read_until(stream, b"ok\n")
         await stream.send_all(b"GET /healthz HT")
-        with trio.fail_after(5):
-            assert await stream.receive_some() == b""
+        assert await code(stream) == (408, "too_slow")
 
 
 @pytest.mark.trio

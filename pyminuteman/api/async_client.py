@@ -5,13 +5,25 @@ Needs httpx2 and msgspec, from the extra ``client``. The blocking client is :mod
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Iterator
-from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import AsyncExitStack, asynccontextmanager
+from errno import EAGAIN, EINVAL, ENOTCONN
+from itertools import count
 from pathlib import Path
+from random import Random
 from typing import Any, Final, Self, TypeVar
 
 from pyminuteman.api.client import DEFAULT_SOCKET
-from pyminuteman.api.client_errors import DaemonError, DaemonUnreachable, no_connection, refusal, request_failed
+from pyminuteman.api.client_errors import (
+    DaemonError,
+    DaemonUnreachable,
+    is_busy,
+    no_connection,
+    no_turn,
+    pause_seconds,
+    refusal,
+    request_failed,
+)
 from pyminuteman.extras import needs_extra
 from pyminuteman.sources.sse import EventDecoder, ServerEvent
 
@@ -26,6 +38,10 @@ with needs_extra("client"):
 _VERSION: Final = 1
 _EVENT_SILENCE_SECONDS: Final = 60.0
 """The daemon sends a keepalive every 15 s."""
+_CALLS_AT_ONCE: Final = 16
+"""Half of the requests that the daemon handles at once, which leaves room for other clients."""
+_NO_KEEP_ALIVE: Final = {"connection": "close"}
+"""The daemon might close an idle connection just as it is reused."""
 T = TypeVar("T")
 AnswerT = TypeVar("AnswerT", bound=schema.Answer)
 
@@ -33,22 +49,25 @@ AnswerT = TypeVar("AnswerT", bound=schema.Answer)
 class AsyncDaemonClient:
     """A client of one daemon. An async context manager; requests may run concurrently.
 
+    Up to 16 calls are sent at once, and the others wait their turn. Open event streams do not count. While the daemon is busy
+    with other clients, a call is repeated until its time is up.
+
     Any call may raise:
 
     - ``DaemonUnreachable``: no answer, or a timeout. The message notes if a change may have been made.
     - ``DaemonForbidden``: this user lacks read or write permission.
-    - ``DaemonRefused``: the daemon rejected the request; nothing was changed.
+    - ``DaemonRefused``: the daemon rejected the request, or it got no turn (code ``busy``); nothing was changed.
 
     Args:
         path: The daemon's socket.
-        timeout_seconds: Total time limit for each call.
+        timeout_seconds: Total time limit for each call, including the wait for its turn.
     """
 
     def __init__(self, path: Path | str = DEFAULT_SOCKET, *, timeout_seconds: float = 15.0) -> None:
         self._path, self._timeout_seconds = Path(path), timeout_seconds
-        # No keep-alive: the daemon might close an idle connection just as it is reused.
-        options = HttpOptions(unix_socket=self._path, headers={"connection": "close"}, timeout_seconds=timeout_seconds)
-        self._http = HttpClient("http://minuteman", options)
+        self._http = HttpClient("http://minuteman", HttpOptions(unix_socket=self._path, timeout_seconds=timeout_seconds))
+        self._turns = anyio.Semaphore(_CALLS_AT_ONCE)
+        self._random = Random()  # noqa: S311 - for jitter
 
     async def __aenter__(self) -> Self:
         await self._http.__aenter__()
@@ -122,11 +141,16 @@ class AsyncDaemonClient:
         """
         query = {} if since is None else {"since": str(since), **({"life": life} if life else {})}
         async with AsyncExitStack() as stack:
-            with self._deadline_and_errors(is_change=False):
-                stream = self._http.stream("GET", "/v1/events", query=query, timeout_seconds=_EVENT_SILENCE_SECONDS)
+
+            async def begin() -> Events:
+                stream = self._http.stream(
+                    "GET", "/v1/events", query=query, headers=_NO_KEEP_ALIVE, timeout_seconds=_EVENT_SILENCE_SECONDS
+                )
                 events = Events(await stack.enter_async_context(stream), self._path)
                 await events._begin()  # noqa: SLF001 - of this module
-            yield events
+                return events
+
+            yield await self._in_turn(begin, is_change=False)
 
     async def _get(self, route: str, answer: type[AnswerT], **query: str) -> AnswerT:
         return await self._request("GET", route, answer, query=query)
@@ -135,22 +159,31 @@ class AsyncDaemonClient:
         return await self._request("POST", route, answer, body=body | more)
 
     async def _request(self, method: str, route: str, answer: type[AnswerT], **request: Any) -> AnswerT:
-        with self._deadline_and_errors(is_change=method != "GET"):
-            async with self._http.stream(method, route, **request) as response:
-                result = _decode(await response.read(), answer, self._path)
+        async def exchange() -> bytes:
+            async with self._http.stream(method, route, headers=_NO_KEEP_ALIVE, **request) as response:
+                return await response.read()
+
+        result = _decode(await self._in_turn(exchange, is_change=method != "GET"), answer, self._path)
         if result.version != _VERSION:
             raise _version_mismatch(self._path, f"version {result.version} of the API")
         return result
 
-    @contextmanager
-    def _deadline_and_errors(self, *, is_change: bool) -> Iterator[None]:
-        try:
-            with anyio.fail_after(self._timeout_seconds):
-                yield
-        except TimeoutError:
-            raise request_failed(f"no answer within {self._timeout_seconds:g} s", self._path, is_change=is_change) from None
-        except HttpError as error:
-            raise _daemon_error(error, self._path, is_change=is_change) from None
+    async def _in_turn(self, attempt: Callable[[], Awaitable[T]], *, is_change: bool) -> T:
+        """Wait for a turn, then make attempts until the daemon has room, all within the time limit."""
+        seconds = self._timeout_seconds
+        failure = no_turn(seconds)  # always the error to raise if the time is up now
+        with anyio.move_on_after(seconds):
+            async with self._turns:
+                for refusals in count(1):
+                    failure = request_failed(f"no answer within {seconds:g} s", self._path, is_change=is_change)
+                    try:
+                        return await attempt()
+                    except HttpError as error:
+                        failure = _daemon_error(error, self._path, is_change=is_change)
+                    if not is_busy(failure):
+                        break
+                    await anyio.sleep(pause_seconds(refusals, self._random))
+        raise failure
 
 
 class Events:
@@ -226,4 +259,7 @@ def _daemon_error(error: HttpError, path: Path, *, is_change: bool) -> DaemonErr
         cause = cause.__cause__ or cause.__context__
     if is_connecting and cause is not None:
         return no_connection(cause, path)
+    if cause is not None and cause.errno in {EINVAL, ENOTCONN}:
+        # If the socket's queue is full, trio takes connect's EAGAIN for EINPROGRESS, and returns a socket that is not connected.
+        return no_connection(BlockingIOError(EAGAIN, "the queue is full"), path)
     return request_failed(str(error), path, is_change=is_change)

@@ -8,13 +8,26 @@ from __future__ import annotations
 import http.client
 import json
 import socket
+import threading
+import time
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
+from itertools import count
 from pathlib import Path
+from random import Random
 from typing import Any, Final, Self
 from urllib.parse import quote, urlencode
 
-from pyminuteman.api.client_errors import DaemonError, DaemonUnreachable, no_connection, refusal, request_failed
+from pyminuteman.api.client_errors import (
+    DaemonError,
+    DaemonUnreachable,
+    is_busy,
+    no_connection,
+    no_turn,
+    pause_seconds,
+    refusal,
+    request_failed,
+)
 
 DEFAULT_SOCKET: Final = Path("/run/minuteman/api.sock")
 _MAX_BODY_BYTES: Final = 256 << 20
@@ -35,18 +48,130 @@ class _UnixConnection(http.client.HTTPConnection):
         self.sock.connect(str(self._path))
 
 
-class DaemonClient:
-    """A client of one daemon. A context manager; one request at a time.
+class _Channel:
+    """A connection that is opened on demand and carries one request at a time."""
 
-    Args:
-        path: The daemon's socket.
-        timeout_seconds: Time limit for connecting and for each read.
-    """
-
-    def __init__(self, path: Path = DEFAULT_SOCKET, *, timeout_seconds: float = 15.0) -> None:
+    def __init__(self, path: Path, timeout_seconds: float) -> None:
         self._path = path
         self._connection = _UnixConnection(path, timeout_seconds)
         self._response: http.client.HTTPResponse | None = None
+        self._in_use = threading.RLock()
+        """Held while reading: http.client's objects must not be closed under a thread that uses them."""
+
+    def close(self) -> None:
+        if (sock := self._connection.sock) is not None:
+            with suppress(OSError):
+                sock.shutdown(socket.SHUT_RDWR)  # wakes a thread that reads
+        with self._in_use:
+            if self._response is not None:  # it holds the descriptor too
+                self._response.close()
+                self._response = None
+            self._connection.close()
+
+    def send(self, method: str, path: str, body: Mapping[str, Any] | None, deadline: float) -> http.client.HTTPResponse:
+        """Send a request, and repeat it until the deadline while the daemon is busy."""
+        refusals = count(1)
+        while True:
+            try:
+                with self._in_use:
+                    return self._send_once(method, path, body)
+            except DaemonError as error:
+                if not is_busy(error):
+                    raise
+                self.close()  # a waiting client should not hold one of the daemon's connections
+                pause = pause_seconds(next(refusals), Random())  # noqa: S311 - for jitter
+                if _now() + pause >= deadline:
+                    raise
+            time.sleep(pause)
+
+    def read_body(self, response: http.client.HTTPResponse, method: str) -> bytes:
+        if response.length is None or response.length > _MAX_BODY_BYTES:
+            self.close()
+            raise DaemonUnreachable(f"the server at {self._path} is not minuteman: Content-Length is missing or too large")
+        try:
+            with self._in_use:
+                return response.read()
+        except (OSError, http.client.HTTPException) as error:
+            raise self._broken_off(error, method) from None
+
+    def read_lines(self, response: http.client.HTTPResponse) -> Iterator[bytes]:
+        """The lines of an event stream, until the connection ends."""
+        with self._in_use:
+            if self._connection.sock is not None:
+                self._connection.sock.settimeout(_EVENT_SILENCE_SECONDS)
+        while True:
+            try:
+                with self._in_use:
+                    line = response.readline(_MAX_LINE_BYTES)
+            except (OSError, http.client.HTTPException) as error:
+                raise self._broken_off(error, "GET") from None
+            if not line:
+                return
+            yield line
+
+    def _send_once(self, method: str, path: str, body: Mapping[str, Any] | None) -> http.client.HTTPResponse:
+        content = None if body is None else json.dumps(body).encode()
+        headers = {} if content is None else {"content-type": "application/json"}
+        reused = self._connection.sock is not None
+        try:
+            response = self._exchange(method, path, content, headers)
+        except (OSError, http.client.HTTPException) as error:
+            if not reused or method != "GET":
+                raise self._broken_off(error, method) from None
+            # The daemon may have closed the idle connection. Retry reads only, so that no change is made twice.
+            self.close()
+            return self._send_once(method, path, body)
+        if response.status >= http.client.BAD_REQUEST:
+            raise self._refusal(response)
+        return response
+
+    def _exchange(self, method: str, path: str, body: bytes | None, headers: dict[str, str]) -> http.client.HTTPResponse:
+        if self._connection.sock is None:
+            try:
+                self._connection.connect()
+            except OSError as error:
+                self._connection.close()
+                raise no_connection(error, self._path) from None
+        # The daemon may have answered and closed before it read the request (RFC 9112, section 9.5).
+        with suppress(BrokenPipeError, ConnectionResetError):
+            self._connection.request(method, path, body=body, headers=headers)
+        self._response = self._connection.getresponse()
+        return self._response
+
+    def _refusal(self, response: http.client.HTTPResponse) -> DaemonError:
+        body = b""
+        with suppress(OSError, http.client.HTTPException):
+            body = response.read(_MAX_REFUSAL_BYTES)
+        return refusal(response.status, body, self._path)
+
+    def _broken_off(self, error: Exception, method: str) -> DaemonError:
+        """Close the connection, and return the error to raise."""
+        self.close()
+        why = "no answer in time" if isinstance(error, TimeoutError) else str(error) or type(error).__name__
+        return request_failed(why, self._path, is_change=method != "GET")
+
+
+def _now() -> float:
+    return time.monotonic()  # noqa: TID251 - this is the driver
+
+
+class DaemonClient:
+    """A client of one daemon. A context manager.
+
+    Threads may share it: it sends one request at a time, and the other calls wait their turn. Open event streams do not count.
+    While the daemon is busy with other clients, a call is repeated. A call that gets no turn in time raises ``DaemonRefused``
+    with the code ``busy``.
+
+    Args:
+        path: The daemon's socket.
+        timeout_seconds: Time limit for getting a turn, for connecting and for each read.
+    """
+
+    def __init__(self, path: Path = DEFAULT_SOCKET, *, timeout_seconds: float = 15.0) -> None:
+        self._path, self._timeout_seconds = path, timeout_seconds
+        self._channel = _Channel(path, timeout_seconds)
+        self._turn = threading.Lock()
+        self._streams: set[_Channel] = set()
 
     def __enter__(self) -> Self:
         return self
@@ -56,10 +181,8 @@ class DaemonClient:
 
     def close(self) -> None:
         """Close the connection and any event stream."""
-        if self._response is not None:  # it holds the descriptor too
-            self._response.close()
-            self._response = None
-        self._connection.close()
+        for channel in (self._channel, *self._streams.copy()):
+            channel.close()
 
     def get(self, path: str, query: Mapping[str, str] | None = None) -> Any:
         """Fetch a JSON route: ``get("/v1/status")``.
@@ -105,83 +228,37 @@ class DaemonClient:
             DaemonRefused: There are too many streams already.
         """
         query = {} if since is None else {"since": str(since), **({"life": life} if life else {})}
-        response = self._send("GET", "/v1/events" + ("?" + urlencode(query) if query else ""), None)
-        if self._connection.sock is not None:
-            self._connection.sock.settimeout(_EVENT_SILENCE_SECONDS)
-        kind = ""
-        while True:
-            try:
-                line = response.readline(_MAX_LINE_BYTES)
-            except (OSError, http.client.HTTPException) as error:
-                raise self._broken_off(error, "GET") from None
-            if not line:
-                raise DaemonUnreachable("the daemon closed the event stream unexpectedly; see its log")
-            name, _, value = line.decode(errors="replace").rstrip("\r\n").partition(": ")
-            if name == "event":
-                kind = value
-            elif name == "data" and kind == "bye":
-                return
-            elif name == "data":
-                data = self._parse(value.encode())
-                yield {"kind": kind, **data}
+        target = "/v1/events" + ("?" + urlencode(query) if query else "")
+        channel, kind = _Channel(self._path, self._timeout_seconds), ""
+        self._streams.add(channel)
+        try:
+            for line in channel.read_lines(channel.send("GET", target, None, _now() + self._timeout_seconds)):
+                name, _, value = line.decode(errors="replace").rstrip("\r\n").partition(": ")
+                if name == "event":
+                    kind = value
+                elif name == "data" and kind == "bye":
+                    return
+                elif name == "data":
+                    yield {"kind": kind, **self._parse(value.encode())}
+        finally:
+            self._streams.discard(channel)
+            channel.close()
+        raise DaemonUnreachable("the daemon closed the event stream unexpectedly; see its log")
 
     def _json(self, method: str, path: str, body: Mapping[str, Any] | None = None) -> Any:
         return self._parse(self._body(method, path, body))
 
     def _body(self, method: str, path: str, body: Mapping[str, Any] | None = None) -> bytes:
-        response = self._send(method, path, body)
-        if response.length is None or response.length > _MAX_BODY_BYTES:
-            self._connection.close()
-            raise DaemonUnreachable(f"the server at {self._path} is not minuteman: Content-Length is missing or too large")
+        deadline = _now() + self._timeout_seconds
+        if not self._turn.acquire(timeout=self._timeout_seconds):
+            raise no_turn(self._timeout_seconds)
         try:
-            return response.read()
-        except (OSError, http.client.HTTPException) as error:
-            self.close()
-            raise self._broken_off(error, method) from None
-
-    def _send(self, method: str, path: str, body: Mapping[str, Any] | None) -> http.client.HTTPResponse:
-        content = None if body is None else json.dumps(body).encode()
-        headers = {} if content is None else {"content-type": "application/json"}
-        reused = self._connection.sock is not None
-        try:
-            response = self._exchange(method, path, content, headers)
-        except (OSError, http.client.HTTPException) as error:
-            self.close()
-            if not reused or method != "GET":
-                raise self._broken_off(error, method) from None
-            # The daemon may have closed the idle connection. Retry reads only, so that no change is made twice.
-            try:
-                response = self._exchange(method, path, content, headers)
-            except (OSError, http.client.HTTPException) as again:
-                self.close()
-                raise self._broken_off(again, method) from None
-        if response.status >= http.client.BAD_REQUEST:
-            raise self._refusal(response)
-        return response
-
-    def _exchange(self, method: str, path: str, body: bytes | None, headers: dict[str, str]) -> http.client.HTTPResponse:
-        if self._connection.sock is None:
-            try:
-                self._connection.connect()
-            except OSError as error:
-                self._connection.close()
-                raise no_connection(error, self._path) from None
-        self._connection.request(method, path, body=body, headers=headers)
-        self._response = self._connection.getresponse()
-        return self._response
+            return self._channel.read_body(self._channel.send(method, path, body, deadline), method)
+        finally:
+            self._turn.release()
 
     def _parse(self, body: bytes) -> Any:
         try:
             return json.loads(body)
         except (ValueError, RecursionError):
             raise DaemonUnreachable(f"the server at {self._path} is not minuteman: its response is not JSON") from None
-
-    def _refusal(self, response: http.client.HTTPResponse) -> DaemonError:
-        body = b""
-        with suppress(OSError, http.client.HTTPException):
-            body = response.read(_MAX_REFUSAL_BYTES)
-        return refusal(response.status, body, self._path)
-
-    def _broken_off(self, error: Exception, method: str) -> DaemonError:
-        why = "no answer in time" if isinstance(error, TimeoutError) else str(error) or type(error).__name__
-        return request_failed(why, self._path, is_change=method != "GET")

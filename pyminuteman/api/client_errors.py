@@ -1,15 +1,19 @@
-"""Errors of the API clients. Pure."""
+"""Errors of the API clients, and which of them are worth another attempt. Pure."""
 
 from __future__ import annotations
 
 import json
 from pathlib import Path
+from random import Random
 from typing import Any, Final
 
 from pyminuteman.errors import MinutemanError
 
 _FORBIDDEN: Final = frozenset({401, 403})
 _PRINTED_MAX: Final = 300
+_FIRST_PAUSE_SECONDS: Final = 0.05
+_LONGEST_PAUSE_SECONDS: Final = 1.0
+"""The daemon's ``Retry-After``. Most requests take milliseconds, so the first pauses are shorter."""
 
 
 class DaemonError(MinutemanError):
@@ -37,6 +41,26 @@ class DaemonRefused(DaemonError):
         self.status, self.code = status, code
 
 
+class _QueueFull(DaemonUnreachable):
+    """The socket's queue of new connections is full. Nothing was sent."""
+
+
+def is_busy(error: DaemonError) -> bool:
+    """Whether the daemon had no room for the request and did not begin it, so that even a change can be sent again."""
+    return isinstance(error, _QueueFull) or (isinstance(error, DaemonRefused) and error.code == "busy")
+
+
+def pause_seconds(refusals: int, random: Random) -> float:
+    """How long to wait after so many busy answers. It is random, so that clients do not all come back together."""
+    return random.uniform(0.5, 1.0) * min(_FIRST_PAUSE_SECONDS * 2.0 ** min(refusals - 1, 10), _LONGEST_PAUSE_SECONDS)
+
+
+def no_turn(seconds: float) -> DaemonError:
+    """The error for a call that was never sent, because other calls of the same client took all of its time."""
+    hint = "nothing was sent; make fewer calls at once, or raise timeout_seconds"
+    return DaemonRefused(503, "busy", f"the call waited {seconds:g} s for other calls of this client", hint)
+
+
 def no_connection(error: OSError, path: Path) -> DaemonError:
     """The error for a failed connect."""
     if isinstance(error, PermissionError):
@@ -47,6 +71,8 @@ def no_connection(error: OSError, path: Path) -> DaemonError:
         )
     if isinstance(error, ConnectionRefusedError):
         return DaemonUnreachable(f"no daemon listens at {path}: start it (systemctl start minuteman)")
+    if isinstance(error, BlockingIOError):  # connect(2): EAGAIN
+        return _QueueFull(f"the daemon at {path} accepts no connections: nothing was sent; retry, and check its log")
     return DaemonUnreachable(f"{path} cannot be reached: {error}")
 
 
