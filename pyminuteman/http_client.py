@@ -1,7 +1,10 @@
 """An HTTP client, with limits on time, size and redirects.
 
 TLS is verified by default. Redirects go to the caller, because a source needs to know that the leader has moved. Every failure
-is an :class:`HttpError`, whose message never contains a token or the password of a URL.
+is an :class:`HttpError`.
+
+No secret reaches a message or a log, including the logs of httpx2 and httpcore2. The user info and the query of a URL, the
+token and the values of configured headers all count as secrets.
 
 Works on trio and on asyncio. Needs httpx2, from the extras ``client``, ``etcd`` and ``sources``.
 """
@@ -13,13 +16,13 @@ import os
 import socket
 import ssl
 from base64 import b64encode
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Iterable, Mapping
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
 from email.utils import parsedate_to_datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Self
-from urllib.parse import unquote, urlsplit, urlunsplit
+from urllib.parse import unquote, unquote_plus, urlsplit, urlunsplit
 
 from pyminuteman.encodings import decode
 from pyminuteman.errors import ConfigurationError, MinutemanError
@@ -37,6 +40,8 @@ _REFUSAL_MAX_BYTES: Final = 1 << 16
 _TOKEN_MAX_BYTES: Final = 16384
 """More than any server accepts in a header."""
 _RETRY_DIGITS_MAX: Final = 9
+_SECRET_MIN_LENGTH: Final = 4
+"""A shorter value of a query or a header, as in ``page=2``, is no secret, and masking it would garble messages."""
 _KEEPALIVE: Final = (
     (socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1),
     (socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, 15),
@@ -51,7 +56,7 @@ class HttpError(MinutemanError):
 
     Attributes:
         status: The HTTP status, or None when there was no answer.
-        location: Where a redirect leads to; empty without one.
+        location: Where a redirect leads to; empty without one. It may repeat the query, so do not log it.
         retry_after_seconds: The server's ``Retry-After``, or None.
         body: The response body (up to 64 KiB), for APIs that put error details there. Do not log it.
     """
@@ -95,7 +100,7 @@ class HttpOptions:
     insecure: bool = False
     token_file: Path | None = None
     token_scheme: str | None = None
-    headers: Mapping[str, str] = field(default_factory=dict)
+    headers: Mapping[str, str] = field(default_factory=dict, repr=False)
     timeout_seconds: float = 10.0
     unix_socket: Path | None = None
 
@@ -131,6 +136,9 @@ class HttpOptions:
             context = ssl.create_default_context(cafile=cafile)
         except (OSError, ssl.SSLError) as error:
             raise ConfigurationError(self.ca_file, "TLS", f"cannot load the CA certificates: {_strerror(error)}") from None
+        # These are curl's rules (lib/vtls/openssl.c): an intermediate authority may be the trust anchor, and the strict checks of
+        # RFC 5280 are off. Python's defaults for both flags changed in 3.13.
+        context.verify_flags = (context.verify_flags | ssl.VERIFY_X509_PARTIAL_CHAIN) & ~ssl.VERIFY_X509_STRICT
         if self.insecure:
             context.check_hostname = False
             context.verify_mode = ssl.CERT_NONE
@@ -156,6 +164,8 @@ def without_secrets(url: str) -> str:
         host, number = parts.hostname or "", parts.port
     except ValueError:
         return "(no URL)"
+    if not host and "@" in parts.path:  # in user:password@host, urlsplit sees a scheme and a path
+        return printable(parts.path.rpartition("@")[2], "?")
     port = f":{number}" if number is not None else ""
     return printable(urlunsplit((parts.scheme, (f"[{host}]" if ":" in host else host) + port, parts.path, "", "")), "?")
 
@@ -194,7 +204,7 @@ class HttpResponse:
         try:
             return await anext(self._pieces)
         except httpx2.HTTPError as error:
-            raise HttpError(f"{self._url}: {_reason(error)}") from None
+            raise HttpError(f"{self._url}: {_reason(error, self._secrets)}") from None
 
     async def aclose(self) -> None:
         """Close the response; :meth:`HttpClient.stream` does this on exit.
@@ -229,7 +239,7 @@ class HttpClient:
         """All request paths are relative to ``base_url``.
 
         Raises:
-            ConfigurationError: The URL is not http or https, or a TLS file is invalid.
+            ConfigurationError: The URL is not http or https, or a header or a TLS file is invalid.
         """
         self.options = HttpOptions() if options is None else options
         try:
@@ -239,20 +249,25 @@ class HttpClient:
             is_valid = False
         if not is_valid or not base_url.isprintable():
             raise ConfigurationError(None, without_secrets(base_url), "is not a URL such as https://host:1234")
+        for name, value in self.options.headers.items():
+            if not value.isascii():  # the encoder's error would hold the value
+                raise ConfigurationError(None, f"header {name}", "is not ASCII")
         user, password = unquote(parts.username or ""), unquote(parts.password or "")
         basic = b64encode(f"{user}:{password}".encode()).decode()  # as it goes over the wire
-        self._secrets = (password, basic) if password else ()
+        self._basic = {"authorization": f"Basic {basic}"} if user or password else {}
+        self._secrets = (password or user, basic) if self._basic else ()  # a user without a password is a token
         self.base_url = base_url.rstrip("/")
         verify: ssl.SSLContext | bool = self.options.ssl_context() if parts.scheme == "https" else False
         path = self.options.unix_socket
-        self._client = httpx2.AsyncClient(
+        self._transport = httpx2.AsyncHTTPTransport(
+            verify=verify,
+            uds=None if path is None else str(path),
+            socket_options=_KEEPALIVE if path is None else None,
             # Callers limit their own concurrency: the default pool size would stall the 101st blocking query.
-            transport=httpx2.AsyncHTTPTransport(
-                verify=verify,
-                uds=None if path is None else str(path),
-                socket_options=_KEEPALIVE if path is None else None,
-                limits=httpx2.Limits(max_connections=None, max_keepalive_connections=20),
-            ),
+            limits=httpx2.Limits(max_connections=None, max_keepalive_connections=20),
+        )
+        self._client = httpx2.AsyncClient(
+            transport=self._transport,
             timeout=self.options.timeout_seconds,
             # No compression, so no decompression bombs.
             headers={"user-agent": "pyminuteman", "accept-encoding": "identity", **self.options.headers},
@@ -278,8 +293,11 @@ class HttpClient:
         query: Mapping[str, str] | None = None,
         headers: Mapping[str, str] | None = None,
         timeout_seconds: float | None = None,
+        secrets: Iterable[str] = (),
     ) -> AsyncIterator[HttpResponse]:
         """Send a request, with ``body`` as JSON unless it is None, and yield the response once its headers arrive.
+
+        ``secrets`` are further texts to mask in errors, such as a password in the body.
 
         Raises:
             HttpError: The server is unreachable, times out, or returns a status other than 2xx.
@@ -287,7 +305,13 @@ class HttpClient:
         url = self.base_url + path
         shown = without_secrets(url)
         token = self._token()
-        sent = {**(headers or {}), **self._authorization(token)}
+        sent = {**(headers or {}), **self._authorization(token), **self._basic}
+        hidden = (
+            *self._secrets,
+            token,
+            *secrets,
+            *_secrets_in(url, [*self.options.headers.values(), sent.get("authorization", "")]),
+        )
         content = None if body is None else json.dumps(body).encode()
         if content is not None:
             sent.setdefault("content-type", "application/json")
@@ -296,12 +320,12 @@ class HttpClient:
             request = self._client.build_request(
                 method, url, content=content, params=dict(query) if query else None, headers=sent, timeout=wait
             )
-            response = await self._client.send(request, stream=True)
-        except httpx2.HTTPError as error:
-            raise HttpError(f"{shown}: {_reason(error)}") from None
-        except (httpx2.InvalidURL, UnicodeEncodeError):  # the latter comes from headers
+            response = await self._send(request)
+        except (httpx2.InvalidURL, httpx2.LocalProtocolError, UnicodeEncodeError):  # their messages quote what is invalid
             raise HttpError(f"{shown}: the URL or a header is invalid") from None
-        answer = HttpResponse(response, shown, (*self._secrets, *filter(None, [token])))
+        except httpx2.HTTPError as error:
+            raise HttpError(f"{shown}: {_reason(error, hidden)}") from None
+        answer = HttpResponse(response, shown, hidden)
         try:
             if not response.is_success:
                 raise await _refusal(answer)
@@ -328,6 +352,17 @@ class HttpClient:
         except (ValueError, RecursionError) as error:
             raise HttpError(f"{without_secrets(self.base_url + path)}: the answer is not JSON: {error}") from None
 
+    async def _send(self, request: httpx2.Request) -> httpx2.Response:
+        """Send through the transport, because ``AsyncClient.send`` logs each whole URL at level INFO."""
+        if self._client.is_closed:
+            raise RuntimeError("the HTTP client is closed")
+        request.url = request.url.copy_with(userinfo=b"")
+        request.extensions["trace"] = _censor_trace
+        response = await self._transport.handle_async_request(request)
+        response.request = request
+        self._client.cookies.extract_cookies(response)  # a proxy may use them to keep us on one server
+        return response
+
     def _token(self) -> str:
         path = self.options.token_file
         if path is None:
@@ -350,21 +385,46 @@ class HttpClient:
         return {"authorization": f"{scheme}{token}" if not scheme or scheme.endswith("=") else f"{scheme} {token}"}
 
 
-def _reason(error: httpx2.HTTPError) -> str:
+async def _censor_trace(_event: str, details: dict[str, Any]) -> None:
+    """Keep response headers and the texts of errors out of httpcore2's log at level DEBUG.
+
+    Both can hold secrets: a cookie, a redirect that repeats the query, an invalid header. httpcore2 passes the details to the
+    ``trace`` extension before it logs them (``_trace.py``), and makes no other use of these two keys.
+    """
+    details.pop("return_value", None)
+    if "exception" in details:
+        details["exception"] = type(details["exception"]).__name__
+
+
+def _secrets_in(url: str, header_values: Iterable[str]) -> list[str]:
+    """The forms in which a server may repeat the query and the headers: whole, or one value."""
+    query = url.partition("?")[2]
+    values = [query, *(pair.split("=", 1)[-1] for pair in query.split("&"))]
+    values += [*map(unquote_plus, values), *map(unquote, values)]
+    values += [value.strip().split(" ", 1)[-1] for value in header_values]  # without a scheme such as Bearer
+    return [value for value in values if len(value) >= _SECRET_MIN_LENGTH]
+
+
+def _masked(text: str, secrets: Iterable[str]) -> str:
+    for secret in sorted(filter(None, secrets), key=len, reverse=True):  # one may contain another
+        text = text.replace(secret, "***").replace(json.dumps(secret)[1:-1], "***")
+    return text
+
+
+def _reason(error: httpx2.HTTPError, secrets: Iterable[str]) -> str:
     """Return the error's type and the first message in its chain of causes: certificate errors are deeply nested."""
     text, cause = str(error), error.__cause__ or error.__context__
     while not text and cause is not None and not isinstance(error, httpx2.TimeoutException):
         text, cause = str(cause), cause.__cause__ or cause.__context__
     kind = type(error).__name__
-    return printable(f"{kind}: {text}" if text else kind, "?")
+    return printable(f"{kind}: {_masked(text, secrets)}" if text else kind, "?")
 
 
 async def _refusal(answer: HttpResponse) -> HttpError:
     text = ""
     with suppress(HttpError), anyio.move_on_after(1):
         text = (await answer.read(_REFUSAL_MAX_BYTES)).decode(errors="replace").strip()
-    for secret in answer._secrets:  # noqa: SLF001 - of this module
-        text = text.replace(secret, "***")  # servers may echo rejected credentials
+    text = _masked(text, answer._secrets)  # noqa: SLF001 - servers may echo rejected credentials
     shown = printable(" ".join(text.split()), "?")[:_ERROR_TEXT_MAX]
     return HttpError(
         f"{answer._url}: answered {answer.status}{': ' if shown else ''}{shown}",  # noqa: SLF001

@@ -88,7 +88,8 @@ class EtcdCredentials:
         try:
             return self.password_file.read_text().strip()
         except (OSError, UnicodeDecodeError) as error:
-            raise EtcdUnavailable(f"the password in {self.password_file} cannot be read: {error}") from None
+            reason = error if isinstance(error, OSError) else "it is not text"  # the decoder's message quotes a byte of it
+            raise EtcdUnavailable(f"the password in {self.password_file} cannot be read: {reason}") from None
 
 
 class Watch:
@@ -293,7 +294,7 @@ class EtcdClient:
         login = {"name": self._credentials.user, "password": self._credentials.password()}
 
         async def authenticate(client: HttpClient, _name: str, _headers: dict[str, str]) -> str:
-            return read_token(await client.json("POST", "/v3/auth/authenticate", body=login))
+            return read_token(await client.json("POST", "/v3/auth/authenticate", body=login, secrets=[login["password"]]))
 
         self._token = await _with_etcd_errors(authenticate, client, name, {})
         return await _with_etcd_errors(attempt, client, name, self._headers())

@@ -14,7 +14,7 @@ import ssl
 import subprocess
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from errno import EADDRNOTAVAIL, EAGAIN, ECONNREFUSED, EMFILE, ENFILE, ENOBUFS, ENOMEM
 from functools import partial
 from typing import TYPE_CHECKING, Final, Protocol
@@ -112,7 +112,8 @@ class HTTPCheck:
 
     address: str
     port: int
-    path: str = "/"
+    path: str = field(default="/", repr=False)
+    """The path and the query. The query may hold a token, so it is never shown."""
     host: str = ""
     """The name for the ``Host`` header and certificate verification. Default: the address (in the header, with the port)."""
     statuses: frozenset[int] = frozenset(range(200, 300))
@@ -141,7 +142,7 @@ class HTTPCheck:
             ("host", self.host, r"[!-~]{0,255}", "up to 255 characters"),
         ):
             if re.fullmatch(pattern, text) is None:
-                raise InvalidCheckError(f"{what} {text!r} is not {expected} (printable ASCII without blanks)")
+                raise InvalidCheckError(f"{what} {text.partition('?')[0]!r} is not {expected} (printable ASCII without blanks)")
         if not self.statuses or not all(isinstance(status, int) and 100 <= status <= 599 for status in self.statuses):  # noqa: PLR2004 - RFC 9110
             raise InvalidCheckError(f"{sorted(self.statuses)!r} are not statuses (100 to 599, at least one)")
 
@@ -161,7 +162,7 @@ class HTTPCheck:
             except trio.BrokenResourceError as error:
                 raise CheckFailed(f"{place}: {error.__cause__ or 'the connection broke'}") from None
         if status not in self.statuses:
-            raise CheckFailed(f"{place}{self.path}: answered {status}")
+            raise CheckFailed(f"{place}{self.path.partition('?')[0]}: answered {status}")
 
 
 @dataclass(frozen=True, slots=True)
@@ -178,7 +179,8 @@ class CommandCheck:
     command: tuple[str, ...]
     """The absolute path of a program, and its arguments."""
     exit_codes: frozenset[int] = frozenset({0})
-    environment: tuple[tuple[str, str], ...] = ()
+    environment: tuple[tuple[str, str], ...] = field(default=(), repr=False)
+    """Further variables. They are never shown, so pass secrets here and not as arguments."""
 
     if TYPE_CHECKING:  # the constructor accepts more types than the fields hold
 
@@ -340,5 +342,6 @@ async def _status(stream: trio.abc.ReceiveStream) -> int:
             break
     match = _STATUS_LINE.match(head)
     if match is None:
-        raise CheckFailed(f"the reply is not HTTP/1{_shown(head)}")
+        # A server of another protocol may quote our request, with its query.
+        raise CheckFailed(f"the reply is not HTTP/1{_shown(head.partition(b'?')[0])}")
     return int(match[1])

@@ -9,6 +9,7 @@ A factory takes a :class:`SourceSpec` and reads the options it supports. Any opt
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from importlib import import_module
@@ -44,6 +45,14 @@ KINDS: Final[dict[str, str]] = {
 
 _WITH_DEFAULT_PLACE: Final = frozenset({"docker", "kubernetes"})
 _SECONDS_MAX: Final = 86400.0
+_CUT_PASSWORD: Final = re.compile(r"://[^/?#@,:\[]*:(?!\d*(?:[/?#,]|$))[^/?#@]*[/?#].*@")
+"""A password with a character that ends a URL's authority (RFC 3986, section 3.2). Its rest would be taken for a path or option."""
+
+
+def masked(text: str) -> str:
+    """Mask what may be user info or a query, in a text that was meant as a URL but may not parse as one."""
+    text = re.sub(r"(?s)^([\w:+.-]*//)?.*@", r"\1***@", text)
+    return re.sub(r"(?s)\?.+", "?***", text)
 
 
 def register(kind: str, factory: str) -> None:
@@ -74,8 +83,8 @@ class SourceSpec:
     """
 
     kind: str
-    place: str
-    options: Mapping[str, str]
+    place: str = field(repr=False)
+    options: Mapping[str, str] = field(repr=False)
     _taken: dict[str, None] = field(default_factory=dict)
 
     def fail(self, what: str, reason: str) -> ConfigurationError:
@@ -172,14 +181,16 @@ def parse_source(text: str | os.PathLike[str]) -> Source:
     text = f"{kind}:{rest}" if colon else text
     if not colon or kind not in KINDS:
         raise ConfigurationError(None, "source", _unknown(text, kind))
+    if _CUT_PASSWORD.search(text):
+        raise ConfigurationError(None, f"source {kind}: place", "in a password, write / as %2F, ? as %3F and # as %23")
     place, _, options = (text if kind in {"http", "https"} else rest).partition("#" if kind in {"http", "https"} else "?")
     spec = SourceSpec(kind, place, _options(kind, options))
     if not (rest and place) and kind not in _WITH_DEFAULT_PLACE:
         raise spec.fail("place", f"there is nothing after {kind}:")
     if kind not in {"http", "https"} and "=" in place.partition("#")[2]:
-        raise spec.fail("place", f"options go after ?, not after # as in {short(place)}")
+        raise spec.fail("place", f"options go after ?, not after # as in {short(masked(place))}")
     if not place.isprintable():
-        raise spec.fail("place", f"{short(place)} is not printable text")
+        raise spec.fail("place", f"{short(masked(place))} is not printable text")
     source = _create(spec)
     spec.check_all_taken()
     return source
@@ -188,7 +199,7 @@ def parse_source(text: str | os.PathLike[str]) -> Source:
 def _unknown(text: str, kind: str) -> str:
     known = f"a source is KIND:PLACE, and the kinds are {', '.join(sorted(KINDS))}"
     if text.startswith(("/", ".", "~")) or not text.partition(":")[1]:
-        return f"{short(text)} has no kind; {known}. For files: {short('file:' + text)}"
+        return f"{short(masked(text))} has no kind; {known}. For files: {short('file:' + masked(text))}"
     close = closest(kind, KINDS)
     return f"kind {short(kind)} is not known{f' (did you mean {close!r}?)' if close else ''}; {known}"
 

@@ -30,7 +30,7 @@ from pyminuteman.peers import Peer
 from pyminuteman.sources.backoff import Backoff
 from pyminuteman.sources.base import LatestState, SourceError, SourceState, SourceStatus, feeding
 from pyminuteman.sources.document import DOCUMENT_MAX_BYTES, read_json
-from pyminuteman.sources.options import SourceSpec
+from pyminuteman.sources.options import SourceSpec, masked
 from pyminuteman.sources.push_place import is_for_loopback, listening, parse_place
 
 MAX_REPORTED_PROBLEMS: Final = 100
@@ -89,6 +89,8 @@ class PushServer:
         limits: PushLimits | None = None,
         backoff: Backoff | None = None,
     ) -> None:
+        if not place.startswith("unix:"):
+            place = masked(place)  # a valid address is not changed, and errors quote an invalid one
         self.name = f"push:{place}"
         self.limits = limits or PushLimits()
         self.status = SourceStatus(counters=dict.fromkeys(_COUNTERS, 0))

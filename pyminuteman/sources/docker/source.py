@@ -55,7 +55,7 @@ from pyminuteman.sources.docker.own_ports import own_ports
 from pyminuteman.sources.docker.pid_file import PidFile
 from pyminuteman.sources.docker.vips import ContainerVIPs, HostNetwork
 from pyminuteman.sources.lenient_json import address
-from pyminuteman.sources.options import SourceSpec
+from pyminuteman.sources.options import SourceSpec, masked
 from pyminuteman.vips.model import BackendKey
 
 SOCKET: Final = "/var/run/docker.sock"
@@ -95,7 +95,7 @@ class DockerOptions:
         silence_seconds: Reopen the stream and list again after this long without an event.
     """
 
-    url: str = "http://docker"
+    url: str = field(default="http://docker", repr=False)
     http: HttpOptions = field(default_factory=lambda: HttpOptions(unix_socket=Path(SOCKET)))
     hosts: tuple[str, ...] = ()
     only_here: bool = False
@@ -165,7 +165,7 @@ def from_spec(spec: SourceSpec) -> Source:
     if path.startswith("/"):  # or ///, as in URLs
         url, http = "http://docker", replace(http, unix_socket=Path("/" + path.lstrip("/")))
     elif not place.startswith(("http://", "https://")):
-        raise spec.fail("place", f"{place!r:.60} is none of unix:/PATH and https://HOST:PORT")
+        raise spec.fail("place", f"{masked(place)!r:.60} is none of unix:/PATH and https://HOST:PORT")
     here = spec.choice("clients", ("everywhere", "here")) == "here"
     return DockerSource(DockerOptions(url=url, http=http, hosts=tuple(hosts), only_here=here))
 

@@ -66,7 +66,7 @@ async def connected(access: Access) -> AsyncIterator[HttpClient]:
 class ServerAccess:
     """Access to an API server by its URL."""
 
-    url: str
+    url: str = field(repr=False)
     http: HttpOptions = field(default_factory=HttpOptions)
 
     @property

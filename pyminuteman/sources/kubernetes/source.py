@@ -26,7 +26,7 @@ from pyminuteman.sources.kubernetes.access import Access, KubeconfigAccess, Serv
 from pyminuteman.sources.kubernetes.objects import HEADLESS, OTHER_PROXY, Service, Slice, Updates, read_service, read_slice
 from pyminuteman.sources.kubernetes.service_vips import ServiceVIPs
 from pyminuteman.sources.kubernetes.watching import Kind, Watcher
-from pyminuteman.sources.options import SourceSpec
+from pyminuteman.sources.options import SourceSpec, masked
 from pyminuteman.vips.model import InvalidVIPError
 
 BACKOFF: Final = Backoff(1.0, 60.0)
@@ -157,6 +157,8 @@ def from_spec(spec: SourceSpec) -> Source:
     access: Access | None = None
     if spec.place.startswith(("http://", "https://")):
         access = ServerAccess(spec.place, spec.http())
+    elif "://" in spec.place:
+        raise spec.fail("place", f"{masked(spec.place)!r:.60} is none of /PATH and https://HOST:PORT")
     else:
         timeout = spec.seconds("timeout", HttpOptions().timeout_seconds, 0.1, 600)
         context = spec.text("context")

@@ -46,7 +46,7 @@ class TaskSourceOptions:
         ConfigurationError: A time or address is invalid, or withdrawal would come before two polls.
     """
 
-    urls: tuple[str, ...]
+    urls: tuple[str, ...] = field(repr=False)
     http: HttpOptions = field(default_factory=HttpOptions)
     poll_seconds: float = 2.0
     retry_most_seconds: float = 60.0
