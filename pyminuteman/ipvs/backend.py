@@ -1,15 +1,23 @@
-"""The interface between a table and the kernel, or a double of it."""
+"""The interface between a table and the kernel, or a double of it, and how to ask either for a scheduler."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from typing import Protocol
+from errno import ENOENT
+from typing import Final, Protocol
 
+from pyminuteman.ipvs import records
 from pyminuteman.ipvs.control import KernelInformation, SyncDaemon, SyncRole, Timeouts
-from pyminuteman.ipvs.plan import Plan
-from pyminuteman.ipvs.service import ServiceKey
+from pyminuteman.ipvs.errors import kernel_error
+from pyminuteman.ipvs.plan import AddService, Plan
+from pyminuteman.ipvs.service import Service, ServiceKey
 from pyminuteman.ipvs.snapshot import Snapshot
 from pyminuteman.ipvs.statistics import ServiceStatistics
+
+_MAINLINE: Final = ("rr", "wrr", "lc", "wlc", "fo", "ovf", "lblc", "lblcr", "dh", "sh", "mh", "sed", "nq", "twos")
+"""The schedulers of mainline Linux (net/netfilter/ipvs)."""
+_NAMES: Final = slice(records.SERVICE_KEY_SIZE, records.SERVICE_KEY_SIZE + 32)
+"""The scheduler and the persistence engine in a service's record."""
 
 
 class TableBackend(Protocol):
@@ -73,3 +81,31 @@ class TableBackend(Protocol):
     def close(self) -> None:
         """Close the socket. Further calls are an error."""
         ...
+
+
+def check_schedulers(backend: TableBackend, wanted: Snapshot, *, only_misspelled: bool) -> None:
+    """Raise NoSuchScheduler if the kernel lacks a wanted scheduler or persistence engine. The table is not changed.
+
+    No list of names can tell, because a kernel may have schedulers of third parties. But ``ip_vs_add_service``
+    (``net/netfilter/ipvs/ip_vs_ctl.c``) looks up both names, and loads their modules, before it checks an IPv6 service's netmask.
+    So adding a service with the invalid prefix length 0 always fails: with ENOENT if one of them is missing, and with EINVAL
+    if not. A kernel without IPVS for IPv6 refuses earlier, and then the names pass.
+    """
+    for names, record in {record[_NAMES]: record for record, _ in wanted.entries.values()}.items():
+        operation = AddService(service := Service.from_packed(record))
+        if only_misspelled and not _looks_misspelled(service.scheduler):
+            continue
+        key = ServiceKey.tcp("2001:db8::ffff", 1)  # for documentation (RFC 3849), so never a real service
+        probe = Service.from_packed((key.packed + names).ljust(records.SERVICE_SIZE, b"\0"))
+        errno, text = backend.execute(Plan.of([AddService(probe)])).get(0, (0, ""))
+        if errno == ENOENT:
+            missing = [name for name in (service.scheduler, service.persistence_engine) if name]
+            raise kernel_error(errno, operation.command, str(operation), text, names=missing)
+
+
+def _looks_misspelled(scheduler: str) -> bool:
+    if scheduler in _MAINLINE:
+        return False
+    from difflib import get_close_matches  # noqa: PLC0415 - slow to import, and few plans need it
+
+    return bool(get_close_matches(scheduler.lower(), _MAINLINE, 1, 0.75))  # the same likeness as for names in files

@@ -14,7 +14,7 @@ from typing import Final, Self
 
 from pyminuteman.arguments import check_kind
 from pyminuteman.ipvs import ipvsadm, records
-from pyminuteman.ipvs.backend import TableBackend
+from pyminuteman.ipvs.backend import TableBackend, check_schedulers
 from pyminuteman.ipvs.connections import Connection, parse_connections
 from pyminuteman.ipvs.control import KernelInformation, SyncDaemon, SyncRole, Timeouts
 from pyminuteman.ipvs.desired import Packer
@@ -207,18 +207,24 @@ class IPVSTable:
         with self._locked():
             return self._packer.pack(desired)
 
-    def plan(self, desired: Desired, *, only: Collection[ServiceKey | Service] | None = None) -> Plan:
+    def plan(self, desired: Desired, *, only: Collection[ServiceKey | Service] | None = None, strict: bool = False) -> Plan:
         """Read the table and return what :meth:`converge` would do with the same arguments; falsy if nothing.
+
+        A scheduler that looks misspelled, such as ``wrrr``, is refused unless the kernel has it. With ``strict``, the kernel is
+        asked for every scheduler and persistence engine of the plan, which loads their modules.
 
         Raises:
             OutsideScope: A desired service is not in scope.
             InvalidServiceError, InvalidDestinationError: Something is described twice, or needs a tunnel.
             Unsupported: The plan needs a feature that this kernel lacks.
+            NoSuchScheduler: The kernel was asked for a scheduler or persistence engine, and lacks it.
             SnapshotUnstable, KernelError: Reading failed.
         """
         with self._locked() as backend:
             wanted, keys = self._pack(desired, only)
-            return self._plan(backend, self._read(backend), wanted, keys).plan
+            step = self._plan(backend, self._read(backend), wanted, keys)
+            check_schedulers(backend, step.after, only_misspelled=not strict)
+            return step.plan
 
     def apply(
         self, plan: Plan, *, stop_on_error: bool = False, progress: Callable[[int, int], object] | None = None

@@ -16,7 +16,9 @@ from pyminuteman.ipvs import (
     EditService,
     InvalidDestinationError,
     IPVSTable,
+    NoSuchScheduler,
     NoSuchService,
+    Persistence,
     Plan,
     RemoveDestination,
     RemoveService,
@@ -117,3 +119,20 @@ def test_a_removed_service_drains_first(subject: Subject) -> None:
     assert [(key, destination) for key, destination, _ in report.draining] == [(WEB.key, A)]
     assert [destination.weight for destination in table[WEB]] == [0]
     assert table.remove_service(WEB).plan == Plan.of([RemoveService(WEB)])  # no connection was there to wait for
+
+
+@pytest.mark.parametrize(
+    ("service", "module"),
+    [
+        (Service.tcp("11.0.0.1", 80, scheduler="wrrr"), "ip_vs_wrrr"),
+        (Service.tcp("11.0.0.1", 80, scheduler="nonesuch"), "ip_vs_nonesuch"),
+        (Service.udp("11.0.0.1", 80, persistence=Persistence(60), persistence_engine="nonesuch"), "ip_vs_pe_nonesuch"),
+    ],
+)
+def test_a_plan_is_refused_if_the_kernel_lacks_its_scheduler(table: IPVSTable, service: Service, module: str) -> None:
+    before = table.export()
+    good = {Service.tcp("11.0.0.2", 80, scheduler="wrr"): [A]}
+    with pytest.raises(NoSuchScheduler, match=rf"11\.0\.0\.1:80.*{module}"):
+        table.plan({**good, service: [A]}, strict=service.scheduler != "wrrr")
+    assert table.plan(good, strict=True).summary().startswith("add 1 service, add 1 destination")
+    assert table.export() == before
