@@ -1,0 +1,77 @@
+"""Every promised function, method and constructor can be called with promised names alone, or the page says that it cannot."""
+
+from __future__ import annotations
+
+import importlib
+import inspect
+import re
+import sys
+import typing
+from collections.abc import Callable, Iterator
+from typing import Any
+
+from tests.conftest import ROOT
+from tests.test_public_api import promised
+
+PROMISED = {
+    f"{module}.{name}": getattr(importlib.import_module(module), name) for module, names in promised().items() for name in names
+}
+
+
+def is_ours(value: object) -> bool:
+    return str(getattr(value, "__module__", "")).startswith("pyminuteman")
+
+
+def is_promised(value: object) -> bool:
+    return any(value is one for one in PROMISED.values())
+
+
+def callables() -> Iterator[tuple[str, Callable[..., Any]]]:
+    for name, value in PROMISED.items():
+        if inspect.isclass(value):
+            if hasattr(value, "_fields") or hasattr(value, "__struct_fields__"):  # named tuples and structs have no __init__
+                yield f"{name}.__init__", value
+            for method, function in inspect.getmembers(value, inspect.isroutine):
+                if is_ours(function) and (method in {"__init__", "__call__"} or not method.startswith("_")):
+                    yield f"{name}.{method}", function
+        elif inspect.isfunction(value):
+            yield name, value
+
+
+def required(function: Callable[..., Any]) -> Iterator[Any]:
+    """The types of the arguments that have no default."""
+    # Names that are imported only for type checkers are not in the module.
+    fallback = {name.rpartition(".")[2]: value for name, value in PROMISED.items()}
+    scope = fallback | {"trio": sys.modules["trio"]} | vars(sys.modules[function.__module__])
+    for parameter in inspect.signature(function).parameters.values():
+        if parameter.default is parameter.empty and parameter.annotation is not parameter.empty:
+            holder = type("Holder", (), {"__annotations__": {"it": parameter.annotation}})
+            yield typing.get_type_hints(holder, scope)["it"]
+
+
+def classes_in(hint: Any) -> Iterator[type]:
+    origin = typing.get_origin(hint) or hint
+    if inspect.isclass(origin):
+        yield origin
+    for part in hint if isinstance(hint, list) else typing.get_args(hint):
+        yield from classes_in(part)
+
+
+def test_required_arguments_have_promised_types() -> None:
+    found = dict(callables())
+    assert {
+        "pyminuteman.vips.policy.Policy.judge",
+        "pyminuteman.Scope.networks",
+        "pyminuteman.kv.Entry.__init__",
+    } <= found.keys()
+    missing: dict[str, list[str]] = {}
+    for name, function in found.items():
+        for hint in required(function):
+            for needed in classes_in(hint):
+                if is_ours(needed) and not is_promised(needed):
+                    short = re.sub(r"^([a-z_]+\.)+|\.__init__$", "", name)
+                    missing.setdefault(short, []).append(f"{needed.__module__}.{needed.__qualname__}")
+    page = (ROOT / "docs/reference/library.md").read_text()
+    exempt = set(re.findall(r"`([\w.]+)\(\)`", page.partition("## What only the library calls")[2]))
+    assert {name: needed for name, needed in missing.items() if name not in exempt} == {}
+    assert exempt - missing.keys() == set(), "these can be called after all"
