@@ -356,7 +356,6 @@ class HttpClient:
         """Send through the transport, because ``AsyncClient.send`` logs each whole URL at level INFO."""
         if self._client.is_closed:
             raise RuntimeError("the HTTP client is closed")
-        request.url = request.url.copy_with(userinfo=b"")
         request.extensions["trace"] = _censor_trace
         response = await self._transport.handle_async_request(request)
         response.request = request

@@ -31,7 +31,7 @@ def callables() -> Iterator[tuple[str, Callable[..., Any]]]:
         if inspect.isclass(value):
             if hasattr(value, "_fields") or hasattr(value, "__struct_fields__"):  # named tuples and structs have no __init__
                 yield f"{name}.__init__", value
-            for method, function in inspect.getmembers(value, inspect.isroutine):
+            for method, function in inspect.getmembers(value, lambda one: inspect.isfunction(one) or inspect.ismethod(one)):
                 if is_ours(function) and (method in {"__init__", "__call__"} or not method.startswith("_")):
                     yield f"{name}.{method}", function
         elif inspect.isfunction(value):
