@@ -22,7 +22,7 @@ ON_QEMU := $(addprefix tests/,contracts/test_table_backend.py contracts/test_sta
 # iptables has all its tests of the second chance on the first kernel. Here a few show that its nftables variant takes the rules too.
 SECOND_CHANCE_ON_QEMU := not (test_second_chance.py and iptables) or (host-ipv4 and not DROP)
 
-.PHONY: help install demo quick test test-qemu test-install test-kubernetes simulate headline soak bench bench-membership bench-store bench-sources bench-kubernetes bench-failures bench-datapath screenshots deb dist lint lowest clean
+.PHONY: help install demo quick test test-qemu test-install test-kubernetes simulate headline soak bench bench-membership bench-store bench-sources bench-kubernetes bench-failures bench-datapath docs screenshots deb dist lint lowest clean
 
 help: ## this list
 	@sed -n 's/^\([a-z-]*\):.*## /  make \1|/p' Makefile | column -t -s '|'
@@ -106,6 +106,11 @@ bench-datapath: ## what a connection and a megabyte cost the processor: direct, 
 	@tools/install.sh bench
 	@tools/install.sh qemu
 	@$(VENV)/python benchmarks/datapath/run.py $(ARGS)
+
+docs: ## the library's reference, with signatures and docstrings, in build/docs
+	@tools/install.sh dev
+	@$(VENV)/python tools/library_reference.py build/docs
+	@echo "open $(CURDIR)/build/docs/index.html" >&2
 
 screenshots: ## the pictures of the web page in docs/screenshots, by a real browser
 	@tools/install.sh dev

@@ -1,11 +1,11 @@
 """Load balancing without a load balancer.
 
-    from pyminuteman import Destination, IPVSTable, Scope, Service
+    from pyminuteman import VIP, Backend, open_node
 
-    with IPVSTable(scope=Scope.networks("11.0.0.0/8")) as table:
-        table.converge({Service.tcp("11.0.0.1", 80): [Destination("10.0.0.5", 8080)]})
+    with open_node() as node:
+        node.set_vips([VIP.tcp("198.18.0.1", 80, [Backend("10.0.0.5", 8080), Backend("10.0.0.6", 8080)])])
 
-The most common names are exported here. Each layer can be used without those listed after it:
+The most common names are exported here. :mod:`pyminuteman.node` does the whole job, and its parts can be used alone:
 
 - :mod:`pyminuteman.ipvs`: reads the kernel's IPVS table and converges it to a desired state.
 - :mod:`pyminuteman.membership`: cluster membership; :mod:`pyminuteman.kv`: a replicated key-value store.
@@ -40,11 +40,16 @@ if TYPE_CHECKING:
     from pyminuteman.ipvs import Tunnel as Tunnel
     from pyminuteman.ipvs import TunnelFlags as TunnelFlags
     from pyminuteman.ipvs import TunnelType as TunnelType
+    from pyminuteman.node import open_node as open_node
+    from pyminuteman.vips.model import VIP as VIP
+    from pyminuteman.vips.model import Backend as Backend
 else:
     __getattr__, __dir__, __all__ = lazy_exports(
         __name__,
         {
             "errors": "ConfigurationError MinutemanError",
             "ipvs": "Destination DrainPolicy ForwardingMethod IPVSTable Persistence Scope Service ServiceFlags ServiceKey Tunnel TunnelFlags TunnelType",
+            "node": "open_node",
+            "vips.model": "VIP Backend",
         },
     )

@@ -18,7 +18,6 @@ from pyminuteman.health.checks import CommandCheck, HTTPCheck, TCPCheck
 from pyminuteman.health.monitor import open_monitor
 from pyminuteman.kv import open_store
 from pyminuteman.kv.etcd import open_etcd_store
-from pyminuteman.membership import open_membership
 from pyminuteman.sources.consul.source import ConsulSource
 from pyminuteman.sources.etcd import EtcdSource
 from pyminuteman.sources.options import parse_source
@@ -26,7 +25,6 @@ from pyminuteman.sources.push import PushSource
 
 ETCD = ["http://127.0.0.1:2379"]
 OPENED: dict[str, Callable[[], AbstractAsyncContextManager[Any]]] = {
-    "membership": lambda: open_membership(name="web1", bind="127.0.0.1:0"),
     "store": lambda: open_store(None),  # type: ignore[arg-type]
     "etcd store": lambda: open_etcd_store(ETCD, NodeId(bytes(16))),
     "etcd client": lambda: EtcdClient(ETCD),
@@ -52,14 +50,10 @@ async def enter(opened: AbstractAsyncContextManager[object]) -> None:
     "run", [*({name: lambda make=make: enter(make()) for name, make in OPENED.items()} | RUN).values()], ids=[*OPENED, *RUN]
 )
 def test_under_asyncio_the_error_says_what_to_do(run: Callable[[], Any]) -> None:
-    with pytest.raises(NoTrioLoop, match=r"asyncio\.to_thread\(trio\.run, function\).*start_guest_run"):
+    with pytest.raises(NoTrioLoop, match=r"trio\.run\(function\).*pyminuteman\.open_node"):
         asyncio.run(run())
 
 
-def test_without_a_loop_pushing_is_refused_and_changes_nothing() -> None:
-    source = PushSource()
-    with pytest.raises(NoTrioLoop, match=r"trio\.run"):
-        source.push([])
-    assert source.status.counters["pushes"] == 0
+def test_the_error_is_ours_and_of_the_kind_that_trio_raises() -> None:
     assert issubclass(NoTrioLoop, MinutemanError)
     assert issubclass(NoTrioLoop, RuntimeError)  # as trio's own

@@ -23,6 +23,9 @@ from tests.conftest import ROOT
 
 PACKAGE = Path(pyminuteman.__file__).parent
 DAILY = {
+    "Backend",
+    "VIP",
+    "open_node",
     "ConfigurationError",
     "Destination",
     "DrainPolicy",
@@ -72,7 +75,7 @@ def test_the_daily_names_are_these() -> None:
 
 
 def test_the_daily_names_are_those_of_the_layers() -> None:
-    for name in DAILY - {"MinutemanError", "ConfigurationError"}:
+    for name in DAILY - {"MinutemanError", "ConfigurationError", "open_node", "VIP", "Backend"}:
         assert getattr(pyminuteman, name) is getattr(pyminuteman.ipvs, name)
 
 
@@ -141,5 +144,5 @@ def test_the_page_for_programs_lists_what_there_is(name: str, listed: list[str])
 def test_help_has_every_class_of_daily_use() -> None:
     text = pydoc.plain(pydoc.render_doc(pyminuteman))
     for name in promised()["pyminuteman"]:
-        assert re.search(rf"(?m)^    class {name}\(", text), name
+        assert re.search(rf"(?m)^    (class )?{name}\(", text), name
     assert f"VERSION\n    {metadata.version('pyminuteman')}\n" in text

@@ -26,6 +26,7 @@ from pyminuteman.api.routes import Routes
 from pyminuteman.api.sockets import listening_tcp, listening_unix
 from pyminuteman.controller.node_api import NodeAPI
 from pyminuteman.http_server import ASGIApplication, HttpServer, ServerLimits
+from pyminuteman.nurseries import open_background
 
 
 class Api:
@@ -127,17 +128,20 @@ async def open_api(
             application, group=group, owner=os.geteuid(), tokens=tokens, hosts=_host_names(options), limits=guard_limits
         )
         server.app = guard
-        failure: Exception | None = None
         api = Api(server, guard, streams, options=options, tls=tls, own_routes=own_routes, routes=tuple(routes), tcp=tcp)
-        async with trio.open_nursery() as nursery:
-            await nursery.start(lambda *, task_status: server.serve(listeners, task_status=task_status))
+        ended = trio.Event()
+
+        async def serve(*, task_status: trio.TaskStatus[None]) -> None:
+            await server.serve(listeners, task_status=task_status)
+            ended.set()
+
+        async with open_background() as nursery:
+            await nursery.start(serve)
             try:
                 yield api
-            except Exception as error:  # noqa: BLE001 - re-raised below, outside an exception group
-                failure = error
-            api.close()
-        if failure is not None:
-            raise failure
+            finally:
+                api.close()
+                await ended.wait()
 
 
 def _host_names(options: ApiOptions) -> frozenset[str]:

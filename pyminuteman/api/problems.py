@@ -10,12 +10,28 @@ from pyminuteman.controller.kernel.status import KernelStatus
 from pyminuteman.controller.status import Observation, RunnerStatus
 from pyminuteman.kv.store import NO_NEIGHBOUR, NOT_COMPARED
 from pyminuteman.strings import abbreviate
+from pyminuteman.vips.policy import Refusal, RefusalReason
 from pyminuteman.vips.resolution import Reason
 
 KERNEL_STATES: Final = ("waiting", "running", "held", "failing")
 _MAX_PROBLEMS: Final = 100
 _MAX_KERNELS: Final = 10
 """Limit on namespaces listed: containers tend to fail together and would crowd out other problems."""
+_REMEDIES: Final = {
+    RefusalReason.NO_RULE: "Add a [[policy.rule]] for that source",
+    RefusalReason.DENIED_ADDRESS: "Choose another address for the VIP",
+    RefusalReason.ADDRESS: (
+        "Add its network to ipvs.managed on every node. A source of labels, a source that only other nodes have, and any source "
+        "under a policy with its own rules need the network in the vip_networks of a [[policy.rule]]"
+    ),
+    RefusalReason.NAME: "Set names = true in the source's [[policy.rule]]",
+    RefusalReason.NO_NAME: "Choose a name of letters, digits and dashes",
+    RefusalReason.PORT: "Add the port to the ports of the source's [[policy.rule]]",
+    RefusalReason.QUARANTINED: "Remove the VIP from one of the two, or choose another address or name",
+    RefusalReason.DENIED_BACKEND: "Use an address at which other hosts can reach the backend",
+    RefusalReason.GUARDED_PORT: "Use another port, or take this one out of policy.guarded_ports",
+    RefusalReason.BACKEND: "Add its network to the backend_networks of the source's [[policy.rule]]",
+}
 
 
 def source_state(runner: RunnerStatus) -> str:
@@ -76,6 +92,13 @@ def problems(observation: Observation) -> list[schema.Problem]:
     entries += _publishing_problems(observation)
     entries += [("unaddressed", f"{name} has no address: {why}") for name, why in observation.desired.unaddressed.items()]
     return [schema.Problem(kind, text) for kind, text in entries[:_MAX_PROBLEMS]]
+
+
+def explain_refusal(refusal: Refusal) -> str:
+    """What the policy has refused, why, and what allows it."""
+    what = f"{refusal.vip}" if refusal.backend is None else f"backend {refusal.backend} of {refusal.vip}"
+    detail = f" ({refusal.detail})" if refusal.detail else ""
+    return f"{what}, from the source {refusal.claimant[0]}, is refused: {refusal.reason}{detail}. {_REMEDIES[refusal.reason]}"
 
 
 def _ejections(observation: Observation) -> list[tuple[str, str]]:

@@ -2,28 +2,32 @@
 
 from __future__ import annotations
 
-import json
 import re
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 from starlette.requests import Request
 
-from pyminuteman.addresses import NodeId, parse_endpoint
+from pyminuteman.addresses import NodeId
 from pyminuteman.api.answers import ApiError
-from pyminuteman.api.traffic_views import service_text
+from pyminuteman.api.targets import BadTarget, checked_reason, find_backend, find_node
 from pyminuteman.controller.status import Observation, OverrideTarget
 from pyminuteman.errors import ConfigurationError
 from pyminuteman.plain.fields import Invalid, as_table, get, number, place_text
 from pyminuteman.plain.text import parse
-from pyminuteman.vips.model import WEIGHT_MAX, BackendKey, InvalidVIPError, VIPKey
+from pyminuteman.vips.model import WEIGHT_MAX
 from pyminuteman.vips.resolution import Target
 
-_REASON_MAX: Final = 500
-_TEXT_MAX: Final = 500
-_CONTROL_CHARACTERS: Final = re.compile("[\0-\x1f\x7f-\x9f\u2028\u2029\ud800-\udfff]")
-"""Not allowed in reasons, which are printed on terminals."""
+T = TypeVar("T")
+_BAD_TARGETS: Final = {
+    "bad_request": (400, "for example 10.0.0.5:8080 or [fd00::5]:8080"),
+    "ambiguous": (409, "use the node's id"),
+    "no_such_node": (404, "see /v1/members"),
+    "no_such_backend": (404, "see /v1/backends"),
+    "no_such_vip": (404, "see /v1/backends; for example tcp://11.0.0.1:80"),
+}
+"""The status and the hint for each code."""
 _PLAN_ID: Final = re.compile("[0-9a-f]{16}")
 
 
@@ -67,18 +71,22 @@ async def _row(request: Request, keys: Collection[str]) -> Mapping[str, Any]:
         raise _bad(error.reason) from None
 
 
-def _checked(read: Any) -> Any:
+def _checked(read: Callable[[], T]) -> T:
     try:
         return read()
     except Invalid as error:
         raise _bad(error.reason, f"at {place_text(error.place)}" if error.place else "see /v1/openapi.json") from None
+    except BadTarget as error:
+        status, hint = _BAD_TARGETS[error.code]
+        raise ApiError(status, error.code, str(error), hint) from None
 
 
 def _reason(row: Mapping[str, Any]) -> str:
     reason: str = _checked(lambda: get(row, "reason", (), str, ""))
-    if len(reason) > _REASON_MAX or _CONTROL_CHARACTERS.search(reason):
-        raise _bad(f"reason is longer than {_REASON_MAX} characters, or has control characters or line breaks")
-    return reason
+    try:
+        return checked_reason(reason)
+    except ValueError as error:
+        raise _bad(str(error)) from None
 
 
 async def read_mark(request: Request, observation: Observation) -> MarkRequest:
@@ -91,7 +99,7 @@ async def read_mark(request: Request, observation: Observation) -> MarkRequest:
         return MarkRequest(_target(row, observation), _reason(row))
     if row.get("vip") is not None:
         raise _bad("vip goes with backend, not with node")
-    return MarkRequest(find_node(node, observation), _reason(row))
+    return MarkRequest(_node(node, observation), _reason(row))
 
 
 async def read_weight(request: Request, observation: Observation) -> WeightRequest:
@@ -106,7 +114,7 @@ async def read_weight(request: Request, observation: Observation) -> WeightReque
 async def read_forget(request: Request, observation: Observation) -> NodeId:
     """Parse the body of ``/v1/forget``."""
     row = await _row(request, {"node"})
-    return find_node(_checked(lambda: get(row, "node", (), str)), observation)
+    return _node(_checked(lambda: get(row, "node", (), str)), observation)
 
 
 async def read_confirm(request: Request) -> tuple[str, str]:
@@ -126,62 +134,9 @@ async def read_nothing(request: Request) -> None:
         await _row(request, ())
 
 
-def find_node(text: str, observation: Observation) -> NodeId:
-    """Find the single node with this name, label or id."""
-    records = [observation.me, *(member.record for member in observation.members.values())]
-    # Ids win over names, which nodes choose freely. A drain or a claim may outlive the knowledge of its node.
-    unknown = (*observation.node_drains, *(NodeId.parse(claim.node) for claim in observation.orphans))
-    by_id = [node for node in (*(record.id for record in records), *unknown) if text.lower() == str(node)]
-    label = observation.names()
-    by_name = [record.id for record in records if text in {record.name, label(record.id)}]
-    if not by_id and len(by_name) > 1:
-        raise ApiError(409, "ambiguous", f"{len(by_name)} nodes are called {_short(text)}", "use the node's id")
-    matches = by_id or by_name
-    if not matches:
-        raise ApiError(404, "no_such_node", f"there is no node {_short(text)}", "see /v1/members")
-    return matches[0]
+def _node(text: str, observation: Observation) -> NodeId:
+    return _checked(lambda: find_node(text, observation))
 
 
 def _target(row: Mapping[str, Any], observation: Observation) -> Target:
-    text = _checked(lambda: get(row, "backend", (), str))
-    try:
-        address, port = parse_endpoint(text)
-    except ValueError as error:
-        raise _bad(str(error), "for example 10.0.0.5:8080 or [fd00::5]:8080") from None
-    if not port:
-        raise _bad(f"{_short(text)} has no port", "for example 10.0.0.5:8080 or [fd00::5]:8080")
-    backend = BackendKey(address, port)
-    vip_text = _checked(lambda: get(row, "vip", (), str, ""))
-    vip = find_vip(vip_text, observation) if vip_text else None
-    behind = [
-        key
-        for key, resolution in observation.desired.resolutions.items()
-        if any(b.key == backend for b in resolution.vip.backends)
-    ]
-    missing = vip not in behind if vip is not None else not behind
-    # An override can be removed even after its backend has gone.
-    if missing and (vip, backend) not in (observation.backend_drains.keys() | observation.weights.keys()):
-        where = "any VIP" if vip is None else str(vip)
-        raise ApiError(404, "no_such_backend", f"there is no backend {backend} behind {where}", "see /v1/backends")
-    return vip, backend
-
-
-def find_vip(text: str, observation: Observation) -> VIPKey:
-    """Find a VIP by its key, as in ``/v1/backends``, or by address and port."""
-    try:
-        named = VIPKey.parse(text)
-    except InvalidVIPError:
-        named = None
-    if named is not None and (
-        named in observation.desired.resolutions
-        or any(named == key for key, _ in (*observation.backend_drains, *observation.weights))
-    ):
-        return named
-    for key, resolution in observation.desired.resolutions.items():
-        if any(text == service_text(service.key) for service, _ in resolution.services):
-            return key
-    raise ApiError(404, "no_such_vip", f"there is no VIP {_short(text)}", "see /v1/backends; for example tcp://11.0.0.1:80")
-
-
-def _short(text: str) -> str:
-    return json.dumps(text[:_TEXT_MAX])
+    return _checked(lambda: find_backend(get(row, "backend", (), str), get(row, "vip", (), str, ""), observation))

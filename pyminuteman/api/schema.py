@@ -1,4 +1,4 @@
-"""The API's response types, shared by the daemon, the OpenAPI document and the async client. Pure.
+"""The API's response types, shared by the daemon, the OpenAPI document, the async client and nodes inside programs. Pure.
 
 Fields are stable and always present, in this order. A new field needs a default, because older daemons do not send it. Constraints on
 values are documented but not checked, because newer daemons may send new values.
@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Annotated, Any
 
-from msgspec import Meta, Struct, field
+from pyminuteman.api.structs import Meta, Struct, field
 
 
 def described(description: str = "", /, **keywords: object) -> Meta:
@@ -186,8 +186,8 @@ class Summary(Struct):
         ),
     ] = "unknown"
     text: Annotated[str, described("In a sentence.", examples=["All is well: 12 VIPs, 5 nodes"])] = ""
-    findings: Annotated[list[Finding], described("The worst first.")] = []
-    drained: Annotated[list[Finding], described("Drains, which do not count as problems.")] = []
+    findings: Annotated[list[Finding], described("The worst first.")] = field(default_factory=list)
+    drained: Annotated[list[Finding], described("Drains, which do not count as problems.")] = field(default_factory=list)
 
 
 class Status(Answer, kw_only=True):
@@ -421,7 +421,7 @@ class Backends(Answer, kw_only=True):
     conflicts: list[str]
     at: Annotated[str, described("Send it as since to get only what has changed.")] = ""
     since: Annotated[str, described("Only VIPs that have changed since are listed; null: all are.")] | None = None
-    gone: Annotated[list[str], described("VIPs that have gone since.")] = []
+    gone: Annotated[list[str], described("VIPs that have gone since.")] = field(default_factory=list)
 
 
 # Traffic

@@ -86,8 +86,13 @@ def _source(runner: RunnerStatus) -> schema.Source:
     )
 
 
-def _kernel(kernel: KernelStatus) -> schema.Kernel:
+def held_back_view(kernel: KernelStatus) -> schema.HeldBack | None:
+    """The removal that a table holds back, if any."""
     held = kernel.held
+    return None if held is None else schema.HeldBack(held.identity, str(held), [str(key) for key, _ in held.losses])
+
+
+def _kernel(kernel: KernelStatus) -> schema.Kernel:
     return schema.Kernel(
         namespace=kernel.namespace,
         services=kernel.services,
@@ -96,7 +101,7 @@ def _kernel(kernel: KernelStatus) -> schema.Kernel:
         last_sync_seconds=None if kernel.last_sync_seconds is None else round(kernel.last_sync_seconds, 6),
         syncs=kernel.syncs_total,
         draining=kernel.draining,
-        held_back=None if held is None else schema.HeldBack(held.identity, str(held), [str(key) for key, _ in held.losses]),
+        held_back=held_back_view(kernel),
         foreign=[str(key) for key in kernel.foreign],
         error=kernel.error,
     )

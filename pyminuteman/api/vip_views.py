@@ -5,9 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Annotated, NamedTuple
 
-from msgspec import Struct
-
 from pyminuteman.api import schema
+from pyminuteman.api.structs import Struct
 from pyminuteman.api.views import lazy_list, mark_view
 from pyminuteman.api.vip_state import vip_state
 from pyminuteman.controller.outcomes import Outcome

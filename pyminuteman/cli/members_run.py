@@ -22,7 +22,6 @@ import trio
 
 from pyminuteman.addresses import Contact, Endpoint
 from pyminuteman.cli import exit_codes
-from pyminuteman.cli.bare_errors import bare_errors
 from pyminuteman.cli.terminal import clean, err
 from pyminuteman.errors import ConfigurationError, MinutemanError
 from pyminuteman.membership.config import MembershipConfig
@@ -41,8 +40,10 @@ from pyminuteman.membership.effects import (
 from pyminuteman.membership.errors import InsecureError, KeyringError
 from pyminuteman.membership.opening import open_membership
 from pyminuteman.membership.records import Record
+from pyminuteman.membership.security.key_file import load_key_entries, revoked_in
 from pyminuteman.membership.security.keyring import Keyring, load_key_file
 from pyminuteman.membership.trio_driver import Membership
+from pyminuteman.nurseries import bare_errors
 
 _EVENTS: Final[dict[type[Any], str]] = {
     MemberUp: "up",
@@ -199,7 +200,8 @@ class NodeProgram:
             err("minuteman: asked to read the key file again, but the node was started without one")
             return
         try:
-            kept = membership.change_keys(load_key_file(self.key_file))
+            entries = load_key_entries(self.key_file)
+            kept = membership.change_keys([entry.key for entry in entries], revoked=revoked_in(entries))
         except MinutemanError as error:
             err(f"minuteman: {error}; keeping the previous keys")
             return

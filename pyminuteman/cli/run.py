@@ -6,7 +6,6 @@ import gc
 import os
 import resource
 import sys
-from importlib.util import find_spec
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -16,12 +15,11 @@ from pyminuteman.cli import exit_codes
 from pyminuteman.cli.config_options import config_file, load, settings
 from pyminuteman.cli.options import examples
 from pyminuteman.errors import MinutemanError
+from pyminuteman.extras import MissingExtra, check_extra
 
 if TYPE_CHECKING:
     from pyminuteman.config.settings import Configuration
 
-_PACKAGES: Final = ("starlette", "h11", "jinja2", "msgspec")
-"""Packages that only the extra ``daemon`` installs; these are also their import names."""
 _HELP: Final = f"""{examples("minuteman run --config /etc/minuteman/config.toml --set node.name=web1")}
 \b
 Signals:
@@ -58,19 +56,16 @@ def run_command(path: Path, overrides: dict[str, str], user: str | None) -> int:
     # Import the daemon only now, so that configuration errors appear quickly.
     import trio  # noqa: PLC0415
 
-    from pyminuteman.cli.bare_errors import bare_errors  # noqa: PLC0415
+    from pyminuteman.nurseries import bare_errors  # noqa: PLC0415
 
     try:
-        from pyminuteman.daemon.app import run  # noqa: PLC0415
-    except ModuleNotFoundError as error:  # without the extra `daemon`
-        if (error.name or "pyminuteman").startswith("pyminuteman"):
-            raise
-        # Report all missing packages, not just the first.
-        missing = [name for name in _PACKAGES if find_spec(name) is None] or [error.name or ""]
-        raise MinutemanError(f"the daemon needs {', '.join(missing)}: pip install {' '.join(missing)}") from error
+        check_extra("daemon")
+    except MissingExtra as error:
+        raise MinutemanError(str(error)) from error
+    from pyminuteman.daemon.app import run  # noqa: PLC0415
     from pyminuteman.daemon.privileges import User, drop  # noqa: PLC0415
+    from pyminuteman.daemon.rights import rights_of  # noqa: PLC0415
     from pyminuteman.membership.priority import allow_realtime  # noqa: PLC0415
-    from pyminuteman.node.composition import rights_of  # noqa: PLC0415
 
     if user is not None:
         if config.node.realtime:

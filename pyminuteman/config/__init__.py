@@ -1,4 +1,4 @@
-"""The daemon's configuration: settings, loading and validation."""
+"""A node's configuration: settings, loading and validation."""
 
 from __future__ import annotations
 

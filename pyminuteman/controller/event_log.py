@@ -118,7 +118,11 @@ class EventLog:
         skip = max(0, number - self.oldest + 1) if self._events else 0
         return list(islice(self._events, skip, None))
 
-    async def wait_beyond(self, number: int) -> None:
+    def wake_readers(self) -> None:
+        """Have those who wait ask their ``until`` again."""
+        self._waiting.unpark_all()
+
+    async def wait_beyond(self, number: int, until: Callable[[], bool] = lambda: False) -> None:
         await trio.lowlevel.checkpoint()
-        while self._newest <= number:
+        while self._newest <= number and not until():
             await self._waiting.park()

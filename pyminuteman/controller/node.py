@@ -114,6 +114,7 @@ class NodeRunner:
         self._woken_at: float | None = None
         self._publish = trio.Event()
         self._published = trio.Event()
+        self._refreshed = trio.Event()
         self._drains_changed = trio.Event()
         self._drain_reports: dict[str, bytes] = {}
         self._sources = parts.sources
@@ -163,6 +164,10 @@ class NodeRunner:
     def judgement(self) -> Judgement:
         return self._builder.judgement
 
+    def claims_of(self, source: str) -> list[Claim]:
+        """This node's claims from one source, which may be from before its restart."""
+        return self._builder.claims.claims_by(self.store.me, source)
+
     @property
     def orphans(self) -> tuple[Claim, ...]:
         return tuple(self._controller.orphans.kept.values())
@@ -172,11 +177,16 @@ class NodeRunner:
         return gather(self._builder.claims, self.overrides, self.health_reports, self.publisher.unpublished)
 
     @property
+    def set_up(self) -> Sequence[StepStatus]:
+        """The steps without which VIPs do not work on this host."""
+        return self._parts.host_status()
+
+    @property
     def host(self) -> Sequence[StepStatus]:
         namespaces = self._parts.namespaces
         followers = filter(None, (reconciler.second_chance for reconciler in self.reconcilers.values()))
         retrying = {step.step: step for follower in followers for step in follower.status()}  # namespaces tend to fail alike
-        return [*self._parts.host_status(), *(() if namespaces is None else namespaces.status()), *retrying.values()]
+        return [*self.set_up, *(() if namespaces is None else namespaces.status()), *retrying.values()]
 
     # Operator commands
 
@@ -286,6 +296,18 @@ class NodeRunner:
         self.publish()
         await self._published.wait()
 
+    async def wait_applied(self) -> None:
+        """Wait until the present states of the sources have been published, and have reached the host's kernel, or failed to."""
+        before = self.store.own().keys()
+        await self.ready.wait()
+        await self.wait_published()
+        # The watch of the store may not have got to these yet.
+        await self._update(Changes(frozenset(before | self.store.own().keys()), frozenset(self.store.shared())))
+        self.wake()
+        await self._refreshed.wait()
+        for reconciler in self._own_reconcilers:
+            await reconciler.wait_in_effect()
+
     async def run(self) -> None:
         self.prober.listeners.append(self.wake)
         async with trio.open_nursery() as nursery:
@@ -332,11 +354,16 @@ class NodeRunner:
     # Publishing
 
     async def _publish_loop(self) -> None:
+        doubts = None
         while True:
             await self._publish.wait()
             self._publish = trio.Event()
             published, self._published = self._published, trio.Event()  # later waiters need the next round
+            before, doubts = doubts, [None if runner.state is None else runner.state.unknown for runner in self.runners]
             seconds = await self._publish_claims()
+            if doubts != before:  # a source that turns out to be empty changes no claim, but no longer keeps services
+                await self._update(Changes(frozenset(self.store.own())))
+                self.wake()
             published.set()
             if seconds is not None:
                 with trio.move_on_after(seconds):
@@ -439,10 +466,13 @@ class NodeRunner:
                 await self._wake.wait()
             self._wake = trio.Event()
             since, self._woken_at = self._woken_at, None
+            refreshed, self._refreshed = self._refreshed, trio.Event()  # later waiters need the next round
             await self._refresh(since)
-            for reconciler in () if self.ready.is_set() else self._own_reconcilers:
-                await reconciler.settled.wait()
-            self.ready.set()
+            refreshed.set()
+            if not self.ready.is_set():
+                for reconciler in self._own_reconcilers:
+                    await reconciler.settled.wait()
+                self.ready.set()
             await trio.lowlevel.checkpoint()
 
     async def _refresh(self, since: float | None) -> None:

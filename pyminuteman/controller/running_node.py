@@ -13,7 +13,7 @@ from pyminuteman.addresses import NodeId
 from pyminuteman.controller.event_log import EventLog
 from pyminuteman.controller.isolation import isolation
 from pyminuteman.controller.node import NodeRunner
-from pyminuteman.controller.node_api import NodeOperations, NoSuchThing, Reloaded
+from pyminuteman.controller.node_api import NodeOperations, NoSuchThing, NotNow, Reloaded
 from pyminuteman.controller.outcomes import Outcome
 from pyminuteman.controller.status import Observation, OverrideTarget
 from pyminuteman.controller.status_reader import now, observe
@@ -41,8 +41,8 @@ class RunningNode(NodeOperations):
     cluster: str
     engine: str
     zone: str
-    plain: Callable[[], Mapping[str, Any]]
-    reloading: Callable[[], Awaitable[Reloaded]]
+    plain: Callable[[], Mapping[str, Any]] = dict
+    reloading: Callable[[], Awaitable[Reloaded]] | None = None
     outcomes: Callable[[], Mapping[tuple[ServiceKey, BackendKey], Outcome]] | None = None
     traffic: TrafficHistory = field(default_factory=TrafficHistory)
     dns_metrics: Callable[[], Mapping[str, float]] = dict
@@ -116,6 +116,8 @@ class RunningNode(NodeOperations):
         await self.node.forget(node, by=by)
 
     async def reload(self) -> Reloaded:
+        if self.reloading is None:
+            raise NotNow("this node has no configuration file to read again")
         return await self.reloading()
 
     async def confirm(self, namespace: str, identity: str) -> None:

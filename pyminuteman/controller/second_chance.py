@@ -76,6 +76,8 @@ class SecondChance:
         self._filter: RetryFilter | None = None
         self._problems: dict[str, str] = {}
         self._rules_changed, self._flows_changed, self._retried = trio.Event(), trio.Event(), trio.Event()
+        self._rules_written = trio.Event()
+        self._rules_written.set()
         self._must_audit = self._is_untracked = False
 
     def status(self) -> list[StepStatus]:
@@ -102,7 +104,14 @@ class SecondChance:
             chances.services |= after
             self._must_audit |= audit
             self._rules_changed.set()
+            if self._rules_written.is_set():
+                self._rules_written = trio.Event()
         chances.resolutions, self._served = state.resolutions, served
+
+    async def caught_up(self) -> None:
+        """Wait until the rules for the last state have been written, or that has failed."""
+        if self._engine is not None:
+            await self._rules_written.wait()
 
     async def run(self) -> None:
         """Run until cancelled, then remove the rules."""
@@ -150,6 +159,8 @@ class SecondChance:
             else:
                 failures = 0
                 self._problems.pop(STEP, None)
+            if not self._rules_changed.is_set():
+                self._rules_written.set()
 
     async def _tracked(self, services: frozenset[Place]) -> frozenset[Place]:
         """The services, or none if rules could not see their connections."""

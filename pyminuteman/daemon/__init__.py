@@ -1,1 +1,1 @@
-"""The daemon: configuration, startup, reloading, signals and logging around a node."""
+"""The daemon: startup, reloading, signals and logging around a node."""

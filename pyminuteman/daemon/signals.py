@@ -11,7 +11,7 @@ from typing import Final
 
 import trio
 
-from pyminuteman.controller.node import NodeRunner
+from pyminuteman.controller.running_node import RunningNode
 from pyminuteman.daemon.notify import Notifier
 from pyminuteman.daemon.reloading import Reloader
 from pyminuteman.errors import MinutemanError
@@ -59,7 +59,7 @@ class SignalHandler:
         if reloader is None:
             _log.warning("%s changes nothing: the daemon has not started yet", signal.Signals(number).name)
         elif number == signal.SIGUSR1:
-            _log_state(reloader.node)
+            _log_state(reloader.parts.running)
         else:
             self._notifier.reloading()
             with suppress(MinutemanError):  # already reported as an event
@@ -67,7 +67,8 @@ class SignalHandler:
             self._notifier.ready()
 
 
-def _log_state(node: NodeRunner) -> None:
+def _log_state(running: RunningNode) -> None:
+    node = running.node
     kernels = {name: reconciler.status for name, reconciler in node.reconcilers.items()}
     state = {name or "host": [status.services, status.destinations, status.error] for name, status in kernels.items()}
     _log.warning("state: %s", json.dumps({"vips": len(node.state.resolutions), "kernel": state}))

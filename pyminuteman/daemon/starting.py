@@ -1,4 +1,4 @@
-"""Opens the parts of the daemon, retrying until the host is ready: a route, address, port or writable disk may appear later.
+"""Opens the daemon's node and API, retrying until the host is ready: a route, address, port or writable disk may appear later.
 
 An unattended daemon must not give up. Each new reason for waiting goes to the log and to the service manager, which is also
 asked for more time. Configuration errors are raised at once.
@@ -15,22 +15,15 @@ import trio
 
 from pyminuteman.api import ApiOptions, open_api
 from pyminuteman.api.page import WebPage
-from pyminuteman.config.settings import Configuration
-from pyminuteman.controller.event_log import EventLog
 from pyminuteman.controller.running_node import RunningNode
 from pyminuteman.daemon.notify import Notifier
 from pyminuteman.daemon.reloading import Reloader
-from pyminuteman.host.errors import HostSetupError
-from pyminuteman.host.journal import Journal
-from pyminuteman.host.setup import HostSetup
-from pyminuteman.membership import HostNotReady, Membership
-from pyminuteman.node.composition import host_settings
+from pyminuteman.errors import MinutemanError
+from pyminuteman.membership.errors import HostNotReady
 
 T = TypeVar("T")
 _PAUSES_SECONDS: Final = (0.25, 4.0)
 """The first pause between two attempts, and the longest; each is twice the one before."""
-_JOIN_SECONDS: Final = 5.0
-"""How long to wait for a contact before going on alone; joining continues in the background."""
 _API_PAUSE_SECONDS: Final = 2.0
 _log = logging.getLogger("pyminuteman.daemon")
 
@@ -43,6 +36,8 @@ async def enter(stack: AsyncExitStack, open_part: Callable[[], AbstractAsyncCont
         try:
             return await stack.enter_async_context(open_part())
         except (HostNotReady, OSError) as error:
+            if isinstance(error, MinutemanError) and not isinstance(error, HostNotReady):
+                raise  # such as the kernel's refusal, which is an OSError too
             why = f"waiting: {(isinstance(error, OSError) and error.strerror) or error}"
         if why != logged:
             _log.warning("%s", why)
@@ -50,31 +45,6 @@ async def enter(stack: AsyncExitStack, open_part: Callable[[], AbstractAsyncCont
         notifier.waiting(why)
         await trio.sleep(pause)
         pause = min(2 * pause, max_pause)
-
-
-async def join(config: Configuration, membership: Membership) -> None:
-    """Log if real-time priority was refused, and wait briefly to join if there are contacts."""
-    if config.node.realtime and not membership.priority.granted:  # not an error: the unit decides
-        _log.info("ordinary priority, because real-time priority is %s", membership.priority.reason)
-    if config.cluster.contacts:
-        with trio.move_on_after(_JOIN_SECONDS):
-            await membership.wait_joined()
-
-
-async def set_up(config: Configuration, events: EventLog) -> HostSetup | None:
-    """Set the host up, if configured. Failures are only reported: IPVS does not depend on it, and audits retry."""
-    if not config.host.setup:
-        return None
-    setup = HostSetup(host_settings(config), journal=Journal(config.node.state_directory))
-    try:
-        findings = await trio.to_thread.run_sync(setup.set_up)
-    except HostSetupError as error:
-        events.emit("host", str(error))
-        return setup
-    for finding in findings:
-        if not finding.ok:
-            events.emit("host", finding.what)
-    return setup
 
 
 @asynccontextmanager

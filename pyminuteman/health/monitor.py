@@ -21,6 +21,7 @@ from pyminuteman.health.attempts import Attempt, attempt
 from pyminuteman.health.checks import Check
 from pyminuteman.health.hysteresis import CheckPolicy, Hysteresis, InvalidCheckError
 from pyminuteman.health.results import Result
+from pyminuteman.nurseries import open_background
 from pyminuteman.verdict import Verdict
 
 K = TypeVar("K", bound=Hashable)
@@ -245,8 +246,5 @@ async def open_monitor(*, concurrency: int = 64, dice: Random | None = None) -> 
     check_trio("open_monitor")
     if not 1 <= concurrency <= _CONCURRENCY_MAX:
         raise InvalidCheckError(f"concurrency {concurrency!r} is not a number from 1 to {_CONCURRENCY_MAX}")
-    async with trio.open_nursery() as nursery:
-        try:
-            yield Monitor(nursery, Random() if dice is None else dice, concurrency)  # noqa: S311 - jitter, no secret
-        finally:
-            nursery.cancel_scope.cancel()
+    async with open_background() as nursery:
+        yield Monitor(nursery, Random() if dice is None else dice, concurrency)  # noqa: S311 - jitter, no secret

@@ -6,8 +6,8 @@
                 match notification:
                     case MemberUp(record) | MemberSuspect(record): ...
 
-:func:`open_membership` returns a :class:`Membership` driven by trio. Its core, :class:`MembershipNode`, has no I/O and no
-clock, so any event loop can drive it. Other modules of this package may change between releases.
+:func:`open_membership` works under asyncio and trio, and has a blocking form. Its core, :class:`MembershipNode`, has no I/O and
+no clock. Other modules of this package may change between releases.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING
 from pyminuteman.lazy import lazy_exports
 
 if TYPE_CHECKING:
+    from pyminuteman.membership.blocking import BlockingMembership as BlockingMembership
     from pyminuteman.membership.config import MembershipConfig as MembershipConfig
     from pyminuteman.membership.effects import Conflict as Conflict
     from pyminuteman.membership.effects import Delivered as Delivered
@@ -67,6 +68,7 @@ else:
     __getattr__, __dir__, __all__ = lazy_exports(
         __name__,
         {
+            "blocking": "BlockingMembership",
             "config": "MembershipConfig",
             "effects": "Conflict Delivered Effect EpochTaken LocalStall MemberDown MemberLeft MemberStatus MemberSuspect MemberUnheard MemberUp MemberUpdated Notification Notify PartitionSuspected Received Send ViewChanged",
             "errors": "HostNotReady InsecureError KeyringError LocalProtocolError MembershipError NoContactAnswered RemoteProtocolError",

@@ -15,11 +15,12 @@ import trio
 
 from pyminuteman.addresses import Address, Contact, Endpoint, HostPort, NodeId, parse_contact
 from pyminuteman.arguments import check_kind, check_list
+from pyminuteman.bridge.opening import for_any_caller
 from pyminuteman.errors import ConfigurationError
-from pyminuteman.event_loop import check_trio
+from pyminuteman.membership.blocking import BlockingMembership
 from pyminuteman.membership.config import MembershipConfig
 from pyminuteman.membership.contacts import Contacts
-from pyminuteman.membership.errors import InsecureError, MembershipError
+from pyminuteman.membership.errors import InsecureError, LocalProtocolError, MembershipError
 from pyminuteman.membership.messages import Peer
 from pyminuteman.membership.node import MembershipNode
 from pyminuteman.membership.own_record import own_record
@@ -27,12 +28,13 @@ from pyminuteman.membership.security.keyring import Keyring, PlainRing, Ring
 from pyminuteman.membership.state_directory import Identity, StateDirectory
 from pyminuteman.membership.transport import DEFAULT_PORT, NetworkTransport, Transport
 from pyminuteman.membership.trio_driver import Membership
+from pyminuteman.nurseries import open_background
 
 if TYPE_CHECKING:
     from pyminuteman.membership.pulse import Pulse
 
 
-@asynccontextmanager
+@for_any_caller(BlockingMembership, closed=partial(LocalProtocolError, "this node has left the cluster"))
 async def open_membership(
     *,
     name: str,
@@ -52,7 +54,10 @@ async def open_membership(
     leave_at_end: bool = True,
     realtime: bool = True,
 ) -> AsyncIterator[Membership]:
-    """Join a cluster for the duration of the block. The node leaves at the end, unless the block is cancelled.
+    """Join a cluster for the duration of the block. The node leaves at the end, however the block ends.
+
+    Use ``async with`` under asyncio or trio, or ``with`` for a :class:`BlockingMembership`. The block's exception is passed on
+    unchanged.
 
     The block is entered at once, before any contact has answered: see :meth:`Membership.wait_joined`. Endpoints may be
     strings, such as ``10.0.0.1:61420`` or ``[fd00::1]``; the port defaults to
@@ -83,14 +88,12 @@ async def open_membership(
 
     Raises:
         ConfigurationError: An argument is invalid.
-        NoTrioLoop: Not called from trio; the message says how to run it under asyncio.
         HostNotReady: The state directory cannot be used, or there is no route yet to derive ``advertise`` from. It is a
             ``ConfigurationError`` that may go away on retry.
         InsecureError: No keyring, and others can reach us.
-        MembershipError: The C module cannot be loaded; the text says what to install.
+        MembershipError: The C module cannot be loaded, or libcrypto cannot seal a datagram; the text says what to do.
         OSError: The port is taken, or binding it is not permitted.
     """
-    check_trio("open_membership")
     check_kind("name", name, str, "a text")
     check_kind("config", config, MembershipConfig | None, "a MembershipConfig, such as MembershipConfig.wan()")
     check_kind("keyring", keyring, Keyring | None, 'a Keyring, such as Keyring(load_key_file(path), cluster="minuteman")')
@@ -183,20 +186,16 @@ def _start_pulse(transport: NetworkTransport, ring: Ring, config: MembershipConf
 
 @asynccontextmanager
 async def _running(membership: Membership, contacts: Contacts, known: Sequence[Peer]) -> AsyncIterator[None]:
-    """Run the membership during the block. The block's exception propagates unwrapped, not in an ExceptionGroup."""
-    error: Exception | None = None
+    """Run the membership during the block, and say goodbye after it."""
     try:
-        async with trio.open_nursery() as nursery:
+        async with open_background() as nursery:
             membership.start(nursery, contacts, known)
             try:
                 yield
-            except Exception as raised:  # noqa: BLE001 - handed on below
-                error = raised
-            if membership.leave_at_end:
-                await membership.leave()
-            nursery.cancel_scope.cancel()
+            finally:
+                if membership.leave_at_end:
+                    with trio.CancelScope(shield=True):  # it takes a tenth of a second, and needs no other task
+                        await membership.leave()
     finally:
         membership.end()
         await membership.store()
-    if error is not None:
-        raise error

@@ -51,7 +51,7 @@ _LOOK_UP_SECONDS: Final = 30.0
 
 
 class Membership:
-    """A running cluster member, returned by :func:`~pyminuteman.membership.open_membership`. Use it from one trio loop."""
+    """A running cluster member, returned by :func:`~pyminuteman.membership.open_membership`. Use it from one event loop."""
 
     def __init__(
         self,
@@ -255,8 +255,11 @@ class Membership:
         )
         self._loop.perform(effects)
 
-    def change_keys(self, keys: Sequence[Key]) -> tuple[bytes, ...]:
+    def change_keys(self, keys: Sequence[Key], *, revoked: Iterable[bytes] = ()) -> tuple[bytes, ...]:
         """Replace the keys, primary first, and publish their ids. Call it when the key file changes.
+
+        A key that is not among ``keys`` is retained while a live member seals with it, unless its id is in ``revoked``. Revoke a
+        key that was stolen: its thief is a live member.
 
         Returns:
             Ids of the keys retained because live members still seal with them: call again once they have stopped.
@@ -269,7 +272,8 @@ class Membership:
         if not isinstance(self._ring, Keyring):
             raise KeyringError("this node was started without keys, and has none to change")
         alive = (member.record for member in self.members().values() if member.status is MemberStatus.ALIVE)
-        kept = self._ring.replace(keys, used_elsewhere={key for record in alive for key in record.keys[:1]})
+        in_use = {key for record in alive for key in record.keys[:1]}
+        kept = self._ring.replace(keys, used_elsewhere=in_use.difference(revoked))
         self.update(keys=self._ring.key_ids)
         return kept
 

@@ -1,1 +1,35 @@
-"""A whole node inside a program."""
+"""A whole node inside a program: it balances the program's VIPs, and those of its cluster, on this host.
+
+    async with open_node(contacts=["10.0.0.1"], key_file="/etc/app/cluster.key") as node:
+        await node.set_vips([VIP.tcp("198.18.0.1", 80, [Backend("10.0.0.5", 8080)])])
+        async for event in node.events():
+            print(event.text)
+
+The daemon is such a program. Other modules of this package may change between releases.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from pyminuteman.lazy import lazy_exports
+
+if TYPE_CHECKING:
+    from pyminuteman.node.errors import AnotherNode as AnotherNode
+    from pyminuteman.node.errors import NoSuchThing as NoSuchThing
+    from pyminuteman.node.errors import NotBalanced as NotBalanced
+    from pyminuteman.node.errors import NotNow as NotNow
+    from pyminuteman.node.events import EventStream as EventStream
+    from pyminuteman.node.node import BlockingNode as BlockingNode
+    from pyminuteman.node.node import Node as Node
+    from pyminuteman.node.opening import open_node as open_node
+else:
+    __getattr__, __dir__, __all__ = lazy_exports(
+        __name__,
+        {
+            "errors": "AnotherNode NoSuchThing NotBalanced NotNow",
+            "events": "EventStream",
+            "node": "BlockingNode Node",
+            "opening": "open_node",
+        },
+    )

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import socket
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import AbstractAsyncContextManager
 from dataclasses import replace
 from functools import partial
@@ -14,7 +14,6 @@ from typing import Any, Final
 import trio
 
 from pyminuteman.addresses import WILDCARDS
-from pyminuteman.capabilities import Capability
 from pyminuteman.config.settings import Configuration, NodeConfig
 from pyminuteman.controller.backends.prober import Prober
 from pyminuteman.controller.claims.entries import ClaimTable
@@ -28,15 +27,13 @@ from pyminuteman.controller.kernel.own_ports import OwnPorts
 from pyminuteman.controller.kernel.reconciler import Reconciler
 from pyminuteman.controller.options import SourceConfig
 from pyminuteman.controller.second_chance import SecondChance
-from pyminuteman.daemon.privileges import needed
 from pyminuteman.health.backends import parse_check
 from pyminuteman.health.monitor import Target
 from pyminuteman.health.options import SourceHealthConfig
-from pyminuteman.host.firewall import takes_raw_sockets
-from pyminuteman.host.rights import first_free_port
 from pyminuteman.host.setup import HostSettings, HostSetup
-from pyminuteman.ipvs import DrainPolicy, IPVSTable, Scope
+from pyminuteman.ipvs import IPVSTable, Scope, TableBackend
 from pyminuteman.kv import GossipStore, Store, open_store
+from pyminuteman.kv.replica import ALONE_SECONDS
 from pyminuteman.membership import Keyring, Membership, load_key_file, open_membership
 from pyminuteman.sources.base import Source
 from pyminuteman.sources.options import parse_source
@@ -44,14 +41,15 @@ from pyminuteman.sources.push import PushSource
 from pyminuteman.vips.address_book import AddressBook
 from pyminuteman.vips.desired import DesiredState, DesiredTable
 from pyminuteman.vips.model import Backend
-from pyminuteman.vips.policy import Networks, Policy, Rule
+from pyminuteman.vips.policy import ANYBODY, Networks, Policy, Rule
 
 _OPERATOR_KINDS: Final = frozenset({"file", "ipvsadm", "push", "http", "https", "etcd"})
 """Kinds of sources in which operators themselves write VIPs and backends."""
 _ORCHESTRATOR_KINDS: Final = frozenset({"mesos", "marathon", "docker"})
 """Kinds that take task and host addresses from their own records, not from the tasks."""
 
-OpenTable = Callable[[Scope, DrainPolicy | None], IPVSTable]
+PROGRAM: Final = "program"
+"""The name of the source that holds the VIPs of :meth:`pyminuteman.node.Node.set_vips`."""
 
 
 def membership_of(config: Configuration) -> AbstractAsyncContextManager[Membership]:
@@ -75,15 +73,19 @@ def membership_of(config: Configuration) -> AbstractAsyncContextManager[Membersh
         addresses=node.addresses,
         insecure=cluster.insecure,
         realtime=node.realtime,
+        leave_at_end=False,  # a start that fails must not take the VIPs of the previous run away
     )
 
 
-def store_of(config: Configuration, membership: Membership) -> AbstractAsyncContextManager[Store]:
-    """A context manager that opens the store; enter it within the membership's."""
+def store_of(config: Configuration, membership: Membership, *, is_single: bool = False) -> AbstractAsyncContextManager[Store]:
+    """A context manager that opens the store; enter it within the membership's. A single host waits for no neighbour."""
     store = config.store
     if store.engine == "gossip":
         gossip: AbstractAsyncContextManager[GossipStore] = open_store(
-            membership, limits=store.limits, path=config.node.state_directory / "store.db"
+            membership,
+            limits=store.limits,
+            path=config.node.state_directory / "store.db",
+            alone_seconds=0.0 if is_single else ALONE_SECONDS,
         )
         return gossip
     from pyminuteman.etcd.client import EtcdCredentials  # noqa: PLC0415 - slow to import, and few stores are in etcd
@@ -116,11 +118,16 @@ def builder(config: Configuration, own: frozenset[str]) -> DesiredStateBuilder:
     return DesiredStateBuilder(ClaimTable(), table, policy_of(config))
 
 
-def policy_of(config: Configuration) -> Policy:
-    """The effective policy.
+def is_written(source: SourceConfig) -> bool:
+    """Whether operators or their programs write a source's VIPs themselves."""
+    return source.kind in _OPERATOR_KINDS
 
-    Without configured rules, operator-written sources may claim any managed address; tasks, whose labels are untrusted, only
-    names. The daemon's own ports are always guarded: membership (bound and advertised) and the API.
+
+def policy_of(config: Configuration, written_elsewhere: Iterable[str] = ()) -> Policy:
+    """The effective policy. ``written_elsewhere`` names operator-written sources of other nodes.
+
+    Without configured rules, operator-written sources and programs may claim any managed address; tasks, whose labels are
+    untrusted, only names. The node's own ports are always guarded: membership (bound and advertised) and the API.
     """
     places = (config.node.bind, config.node.advertise, config.api.tcp)
     ports = frozenset(place.port for place in places if place is not None and place.port)
@@ -128,7 +135,9 @@ def policy_of(config: Configuration) -> Policy:
     if policy.rules != Policy().rules:
         return policy
     managed = Networks(*config.ipvs.managed)
-    written = [source.name for source in config.sources if source.kind in _OPERATOR_KINDS]
+    written = [source.name for source in config.sources if is_written(source)]
+    # Our own configuration has the last word on what a name stands for.
+    written += [name for name in sorted({PROGRAM, *written_elsewhere} - {ANYBODY}) if config.source(name) is None]
     rules = tuple(Rule(source=name, vip_networks=managed) for name in written)
     return replace(policy, rules=(*rules, Rule()))
 
@@ -189,7 +198,7 @@ def _vouch(config: Configuration, source: SourceConfig) -> Vouch:
 
     An operator-written source may use any address, unless a rule that names it sets ``backend_networks``.
     """
-    if source.kind not in _OPERATOR_KINDS:
+    if not is_written(source):
         return source.kind in _ORCHESTRATOR_KINDS
     bounds = [text for rule in config.policy.rules if rule.source == source.name for text in rule.backend_networks.texts]
     return Networks(*bounds) if bounds else True
@@ -206,16 +215,6 @@ def _checks_of(health: SourceHealthConfig) -> Callable[[Backend], Target | None]
 def host_settings(config: Configuration) -> HostSettings:
     """The settings for host set-up. Whether the host routes for others is left to its administrator."""
     return replace(config.host, ipv6=config.ipvs.has_ipv6)
-
-
-def rights_of(config: Configuration) -> frozenset[Capability]:
-    """The capabilities that a configuration needs."""
-    host, places = config.host.wanted, (config.node.bind, config.api.tcp, config.names.dns_bind)
-    return needed(
-        namespaces=config.namespaces.directory is not None,
-        low_ports=any(place is not None and 0 < place.port < first_free_port() for place in places),
-        legacy_iptables=host.masquerade != "none" and takes_raw_sockets(host.masquerade),
-    )
 
 
 def namespaces(config: Configuration, emit: Emit, prober: Prober) -> Namespaces | None:
@@ -254,12 +253,14 @@ def _manage_namespace(config: Configuration, emit: Emit, prober: Prober, place: 
     return ManagedNamespace(kept, setup)
 
 
-def own_ports(config: Configuration, emit: Emit) -> OwnPorts:
+def own_ports(config: Configuration, emit: Emit, kernel: TableBackend | None = None) -> OwnPorts:
     """Build the forwarder that keeps host ports of containers working while their engine is down. It excludes VIP networks."""
     scope = Scope.networks("0.0.0.0/0", "::/0") - config.ipvs.services
     ledger = config.node.state_directory / "own-ports.json"
     config = replace(config, ipvs=replace(config.ipvs, scope=scope, adopt="no", max_loss_percent=100.0))
-    return OwnPorts(reconciler(config, emit=emit, name="own ports", ledger=ledger), has_leftovers=ledger.exists())
+    return OwnPorts(
+        reconciler(config, emit=emit, name="own ports", ledger=ledger, kernel=kernel), has_leftovers=ledger.exists()
+    )
 
 
 def reconciler(
@@ -269,21 +270,26 @@ def reconciler(
     name: str = "",
     host: Any = None,
     synced: Callable[[DesiredState], object] | None = None,
-    open_table: OpenTable | None = None,
+    kernel: TableBackend | None = None,
     prober: Prober | None = None,
     netns: str | None = None,
     ledger: Path | None = None,
     limiter: trio.CapacityLimiter | None = None,
 ) -> Reconciler:
-    """Build the reconciler of a namespace, by default the host's own. With ``prober``, its connections get a second chance."""
+    """Build the reconciler of a namespace, by default the host's own. With ``prober``, its connections get a second chance.
+
+    ``kernel`` is a double. It has no connections, and the host's own must not be touched in its name.
+    """
     masquerade = config.host.masquerade
     engine = None if not config.host.setup else "auto" if masquerade == "none" else masquerade
     retrying = (
-        None if prober is None else SecondChance(prober, engine=engine, emit=emit, name=name, netns=netns, limiter=limiter)
+        None
+        if prober is None or kernel is not None
+        else SecondChance(prober, engine=engine, emit=emit, name=name, netns=netns, limiter=limiter)
     )
     return Reconciler(
         name,
-        open_table=open_table or (lambda scope, drain: IPVSTable(scope=scope, drain=drain, netns=netns, shuffle=Random())),  # noqa: S311 - no secret
+        open_table=lambda scope, drain: IPVSTable(scope=scope, drain=drain, netns=netns, backend=kernel, shuffle=Random()),  # noqa: S311 - no secret
         second_chance=retrying,
         ledger=Ledger(ledger or config.node.state_directory / "ledger.json"),
         options=config.ipvs,

@@ -1,4 +1,4 @@
-"""Makes sure that only one daemon runs in a network namespace: two would remove each other's addresses.
+"""Makes sure that only one node, of a daemon or of a program, runs in a network namespace: two would remove each other's addresses.
 
 The lock is an abstract unix socket, which like IPVS belongs to one namespace, and is released when its process exits. Anyone
 can bind the name, so a holder that could not program IPVS is ignored.
@@ -15,8 +15,8 @@ from typing import Final, NoReturn
 import trio
 
 from pyminuteman.capabilities import Capability
-from pyminuteman.errors import MinutemanError
 from pyminuteman.ipvs import NetlinkBackend
+from pyminuteman.node.errors import AnotherNode
 from pyminuteman.peers import credentials_of
 
 _NAME: Final = "\0minuteman/ipvs"
@@ -24,10 +24,6 @@ _WAIT_SECONDS: Final = 10.0
 _PAUSE_SECONDS: Final = 0.1
 _BACKLOG: Final = 64
 _log = logging.getLogger("pyminuteman.daemon")
-
-
-class AnotherDaemon(MinutemanError):
-    """Another daemon programs IPVS in this network namespace. Nothing was changed."""
 
 
 async def be_sole_node(
@@ -41,7 +37,7 @@ async def be_sole_node(
     A fake ``kernel`` backend is private to this process, and needs no lock.
 
     Raises:
-        AnotherDaemon: Another daemon did not exit within ``wait_seconds``, which allows for a restart.
+        AnotherNode: Another daemon did not exit within ``wait_seconds``, which allows for a restart.
     """
     if not isinstance(kernel, NetlinkBackend):
         task_status.started()
@@ -63,9 +59,9 @@ async def _acquire(lock: socket.socket, wait_seconds: float) -> bool:
             if holder is None or not _may_program(*holder):
                 _log.warning("the socket name that daemons reserve is taken by another program: %s", holder)
                 return False
-            raise AnotherDaemon(
+            raise AnotherNode(
                 f"another daemon, process {holder[0]}, programs IPVS in this network namespace:"
-                " stop it, or run this one in a namespace of its own"
+                " stop it, or run this one in a namespace of its own. A program's node counts as a daemon"
             )
         if not logged:
             logged = True

@@ -263,6 +263,20 @@ class VIP:
         if self.settings != _DEFAULTS:
             self._check_settings()
 
+    @classmethod
+    def tcp(
+        cls, host: Address | VIPName, port: int, backends: Iterable[Backend] = (), settings: VIPSettings = _DEFAULTS
+    ) -> Self:
+        """A TCP VIP, as in ``VIP.tcp("198.18.0.1", 80, [Backend("10.0.0.5", 8080)])``."""
+        return cls(VIPKey.tcp(host, port), tuple(backends), settings)
+
+    @classmethod
+    def udp(
+        cls, host: Address | VIPName, port: int, backends: Iterable[Backend] = (), settings: VIPSettings = _DEFAULTS
+    ) -> Self:
+        """A UDP VIP."""
+        return cls(VIPKey.udp(host, port), tuple(backends), settings)
+
     def _check_settings(self) -> None:
         """A named VIP's settings must be valid in at least one family; the other is checked at resolution."""
         host, reason = self.key.host, ""

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from pyminuteman.membership.security.key_file import load_key_entries, revoked_in
 from pyminuteman.membership.security.keyring import Key, Keyring, load_key_file, save_key_file
 from tests.cli.conftest import Console
 
@@ -76,6 +77,13 @@ def test_a_rotation_from_one_node_to_another(cli: Console, tmp_path: Path) -> No
         after = Keyring(expected, cluster="test")
         assert after.open(old[0].seal(b"x"))
         assert old[1].open(after.seal(b"x"))
+
+
+def test_a_forced_removal_revokes_a_key_even_after_it_has_left_the_file(cli: Console, path: Path) -> None:
+    gone = Key.generate()
+    before = load_key_file(path)
+    cli("remove", str(path), str(gone), "--force", group="keys")
+    assert (load_key_file(path), revoked_in(load_key_entries(path))) == (before, {gone.id})
 
 
 def test_comments_stay_with_their_keys(cli: Console, path: Path) -> None:

@@ -14,7 +14,7 @@ import pytest
 
 from pyminuteman.cli import exit_codes
 from pyminuteman.membership import MemberStatus
-from pyminuteman.membership.security.key_file import load_key_file, save_key_file
+from pyminuteman.membership.security.key_file import load_key_entries, load_key_file, revoked_in, save_key_file
 from pyminuteman.membership.security.keys import Key
 from tests.api.double import DEAD, ME, OTHER
 from tests.api.test_client import Running
@@ -209,7 +209,9 @@ def test_an_interrupted_rotation_can_be_resumed(keys: Any, cli: Console, cluster
 
     cli.at_sleep = [interrupt]
     again = f"to resume: minuteman keys rotate {cluster.file} --to {NEW}"
-    assert again in keys("rotate", "--to", str(NEW), expect=exit_codes.INTERRUPTED).stderr
+    said = keys("rotate", "--to", str(NEW), "--without", "three", expect=exit_codes.INTERRUPTED).stderr
+    assert f"{again} --via '{sys.executable} " in said
+    assert f"' --socket {cluster.running.path} --without three\n" in said
     keys("rotate", "--to", str(NEW))
     assert cluster.all_hold([NEW])
 
@@ -225,6 +227,7 @@ def test_a_node_that_is_away_is_named_and_may_be_left_out(keys: Any, cluster: Cl
     held = cluster.held()
     assert held["three"] == [OLD]
     assert held["one"] == held["two"] != [OLD]
+    assert [revoked_in(load_key_entries(cluster.path(name))) for name in ("one", "two")] == [{OLD.id}] * 2
 
 
 def test_a_via_with_an_open_quote_is_a_usage_error(cli: Console, cluster: Cluster) -> None:

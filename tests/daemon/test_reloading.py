@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
@@ -13,16 +13,12 @@ import trio
 
 from pyminuteman.config.load import load_config
 from pyminuteman.config.settings import Configuration
-from pyminuteman.controller.backends.prober import Prober
-from pyminuteman.controller.event_log import EventLog
-from pyminuteman.controller.node import NodeParts, NodeRunner
 from pyminuteman.controller.node_api import Reloaded
 from pyminuteman.daemon.reloading import Reloader
 from pyminuteman.errors import ConfigurationError, MinutemanError
-from pyminuteman.health.monitor import open_monitor
-from pyminuteman.ipvs import IPVSTable
 from pyminuteman.membership import Key, KeyringError, save_key_file
-from pyminuteman.node import composition as make
+from pyminuteman.node import open_node
+from pyminuteman.node.node import parts_of
 from pyminuteman.sources.push import PushSource
 from pyminuteman.testing.fake_kernel import FakeKernel
 from pyminuteman.vips.model import VIP, Backend, VIPKey
@@ -86,7 +82,7 @@ class Bench:
     """The node at work."""
 
     def __init__(self, files: Files, reloading: Reloader, kernel: FakeKernel) -> None:
-        self.files, self.reloading, self.kernel, self.node = files, reloading, kernel, reloading.node
+        self.files, self.reloading, self.kernel, self.node = files, reloading, kernel, reloading.parts.running.node
 
     async def reload(self) -> Reloaded:
         return await self.reloading.reload()
@@ -109,31 +105,12 @@ class Bench:
 
 @asynccontextmanager
 async def bench(files: Files) -> AsyncIterator[Bench]:
-    config, events, kernel = files.load(), EventLog(), FakeKernel()
-    async with trio.open_nursery() as nursery, AsyncExitStack() as stack:
-        membership = await stack.enter_async_context(make.membership_of(config))
-        own = make.own_addresses(config, membership)
-        reconciler = make.reconciler(
-            config, emit=events.emit, open_table=lambda scope, drain: IPVSTable(scope=scope, drain=drain, backend=kernel)
-        )
-        node = NodeRunner(
-            NodeParts(
-                membership=membership,
-                store=await stack.enter_async_context(make.store_of(config, membership)),
-                builder=(view := make.builder(config, own)),
-                monitor=await stack.enter_async_context(open_monitor()),
-                reconcilers={"": reconciler},
-                events=events,
-                prober=Prober(view.table),
-            )
-        )
-        reloading = Reloader(config=config, load=files.load, node=node, set_policy=view.set_policy)
-        reloading.begin()
-        nursery.start_soon(node.run)
+    kernel = FakeKernel()
+    async with open_node(settings=files.load(), kernel=kernel) as node:
+        one = Bench(files, Reloader(parts=parts_of(node), load=files.load), kernel)
         with trio.fail_after(30):
-            await node.ready.wait()
-        yield Bench(files, reloading, kernel)
-        nursery.cancel_scope.cancel()
+            await one.node.ready.wait()
+        yield one
 
 
 ALL = {"11.0.0.1:80 8080": 1}
@@ -171,14 +148,14 @@ async def test_reloads_that_change_nothing_write_nothing(files: Files) -> None:
 async def test_an_invalid_reload_changes_nothing(files: Files) -> None:
     async with bench(files) as one:
         await until(lambda: one.weights() == ALL)
-        good = one.reloading.config
+        good = one.reloading.parts.configurator.config
         files.sections["ipvs"] += "\naudit_seconds = 0.1"
         files.source("more")
         with pytest.raises(
             ConfigurationError, match=r"config.toml: line \d+ \(ipvs.audit_seconds\): .* is not a number from 1"
         ):
             await one.reload()
-        assert (one.reloading.config, [runner.name for runner in one.node.runners]) == (good, ["files"])
+        assert (one.reloading.parts.configurator.config, [runner.name for runner in one.node.runners]) == (good, ["files"])
         event = one.node.events.since(0)[-1]
         assert (event.kind, "nothing was changed: " in event.text) == ("reload", True)
         files.sections["ipvs"] = files.sections["ipvs"].replace("audit_seconds = 0.1", "audit_seconds = 7")

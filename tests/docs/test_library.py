@@ -1,39 +1,69 @@
-"""docs/library.md: every block of Python runs as it stands, one after the other, on a real kernel."""
+"""docs/library.md: every block of Python is a program that runs as it stands, on a real kernel."""
 
 from __future__ import annotations
 
 import re
-from typing import Any
+import signal
+import socket
+import subprocess
+import sys
+from pathlib import Path
 
 import pytest
 
+from pyminuteman.testing.owned_namespaces import run_lines
 from tests.conftest import ROOT
+from tests.support.balanced_host import Server
 
 PAGE = ROOT / "docs/library.md"
 
 
-@pytest.mark.kernel(timeout=120)
-def test_every_block_runs_as_pasted(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
-    monkeypatch.chdir(ROOT)
-    page = PAGE.read_text(encoding="utf-8")
-    names: dict[str, Any] = {"__name__": "__main__"}
-    outputs: list[str] = []
-    blocks = list(re.finditer(r"(?ms)^```python\n(.*?)^```$", page))
-    for block in blocks:
-        if "AsyncDaemonClient" in block[1]:
-            continue  # tests/api/test_async_client.py runs it, where there is a daemon to ask
-        line = page.count("\n", 0, block.start(1))
-        before = set(names)
-        exec(compile("\n" * line + block[1], str(PAGE), "exec"), names)  # noqa: S102 - the point of the test
-        for name in names.keys() - before:
-            if name.startswith("test_"):
-                names[name]()
-        outputs.append(capsys.readouterr().out)
+def run(code: str) -> str:
+    code += "".join(f"\n{name}()" for name in re.findall(r"(?m)^def (test_\w+)", code))
+    code = f"import signal; signal.signal(signal.SIGINT, signal.default_int_handler)\n{code}"
+    with subprocess.Popen(
+        [sys.executable, "-c", code, "10.0.0.5"], cwd=ROOT, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True
+    ) as program:
+        try:
+            first = program.stdout.readline()
+            if is_endless := "# until Ctrl-C" in code:
+                program.send_signal(signal.SIGINT)
+            rest, errors = program.stdout.read(), program.stderr.read()
+            assert program.wait(60) == (-signal.SIGINT if is_endless else 0), errors
+            assert errors.endswith("\nKeyboardInterrupt\n") if is_endless else errors == ""
+        finally:
+            program.kill()
+    return first + rest
+
+
+@pytest.mark.kernel(timeout=400)
+def test_every_block_runs_as_pasted(tmp_path: Path, request: pytest.FixtureRequest) -> None:
+    addresses = [f"address add 10.0.0.{number}/24 dev eth0" for number in (5, 6)]
+    run_lines(["link add eth0 type dummy", *addresses, "link set eth0 up", "link set lo up"])
+    request.addfinalizer(Server(socket.create_server(("", 8080)), "HTTP/1.0 200 OK\r\n\r\n").close)
+    page = PAGE.read_text(encoding="utf-8").replace("/etc/app", str(tmp_path)).replace("/var/lib/app", str(tmp_path / "state"))
+    blocks = re.findall(r"(?ms)^```python\n(.*?)^```$", page)
     assert len(blocks) == page.count("```python")
-    first, second, _, follow, guest, thread, source, _ = outputs
-    assert first.startswith("-A -t 11.0.0.1:80 -s wlc\n-a -t 11.0.0.1:80 -r 10.0.0.5:8080 -m -w 2\n")
-    assert re.fullmatch(r"True \((<Destination [^>]+>(, )?){3}\)\n", second)
-    assert "MemberLeft(" in follow
-    assert re.match(r"\w+\(", guest)
-    assert re.match(r"\w+\(", thread)
+    outputs = []
+    for block in blocks:
+        if "AsyncDaemonClient" not in block:  # tests/api/test_async_client.py runs it, where there is a daemon to ask
+            outputs.append(run(block))
+            subprocess.run(["sh", "-c", "ipvsadm -C; rm -rf /run/pyminuteman"], check=True)  # each is a new reader's first
+    single, _, cluster, refused, _, table, membership, store, source = outputs
+    assert single == "All is well: 1 VIP, 1 node\n"
+    assert cluster
+    assert re.match(r"backend 127\.0\.0\.1:8080 of tcp://10\.200\.0\.1:80, .* is refused: ", refused)
+    assert "tcp://10.200.0.1:80 ['10.0.0.5 is in']" in refused
+    assert table.startswith("-A -t 198.19.0.1:80 -s wlc\n-a -t 198.19.0.1:80 -r 10.0.0.5:8080 -m -w 2\n")
+    assert re.search(r"True \((<Destination [^>]+>(, )?){3}\)\n", table)
+    assert (membership.splitlines()[0], store) == ("[]", "[b'1.4']\n")
     assert source.startswith("tcp://11.0.0.1:443 ['10.0.0.5:8443', ")
+
+
+@pytest.mark.slow
+def test_the_reference_has_signatures_and_docstrings(tmp_path: Path) -> None:
+    subprocess.run([sys.executable, ROOT / "tools/library_reference.py", tmp_path], check=True, capture_output=True)
+    text = re.sub(r"<[^>]+>", "", (tmp_path / "pyminuteman/node.html").read_text())
+    assert re.search(r"def\s+set_vips\(\s*self,\s*vips: ", text)
+    assert "Replace this node's VIPs" in text
+    assert "parts_of" not in text

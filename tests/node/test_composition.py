@@ -20,10 +20,11 @@ from pyminuteman.config.settings import Configuration, NodeConfig
 from pyminuteman.controller.claims.sources import SourceRunner
 from pyminuteman.controller.event_log import EventLog
 from pyminuteman.controller.options import SourceConfig
+from pyminuteman.daemon.rights import rights_of
 from pyminuteman.etcd.client import EtcdClient
 from pyminuteman.kv.errors import StoreUnavailable
 from pyminuteman.membership import Membership
-from pyminuteman.node.composition import policy_of, reader_of, rights_of, sources, store_of
+from pyminuteman.node.composition import policy_of, reader_of, sources, store_of
 from pyminuteman.sources.docker.source import DockerSource
 from pyminuteman.testing.etcd_server import EtcdMember
 from pyminuteman.vips.policy import GUARDED_PORTS, Networks, Policy, Rule
@@ -53,8 +54,8 @@ def test_the_ports_of_the_daemon_are_guarded_whatever_the_configuration_says(tmp
 
 
 def test_capabilities_follow_the_configuration(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("pyminuteman.node.composition.first_free_port", lambda: 1024)
-    monkeypatch.setattr("pyminuteman.node.composition.takes_raw_sockets", lambda name: name == "iptables")
+    monkeypatch.setattr("pyminuteman.daemon.rights.first_free_port", lambda: 1024)
+    monkeypatch.setattr("pyminuteman.daemon.rights.takes_raw_sockets", lambda name: name == "iptables")
     nft = '[host]\nmasquerade = "nft"\n'
     for text, more in (
         ("", set()),
@@ -124,7 +125,7 @@ def test_the_kind_of_a_source_counts_however_it_is_written(tmp_path: Path) -> No
     readers = {source.name: reader_of(source) for source in config.sources}
     found = sources(config, readers, before={}, make_runner=partial(SourceRunner, events=EventLog(), changed=lambda: None))
     assert found.options["vips"].vouch is True
-    assert [rule.source for rule in policy_of(config).rules] == ["vips", "*"]
+    assert [rule.source for rule in policy_of(config).rules] == ["vips", "program", "*"]
 
 
 @needs_etcd

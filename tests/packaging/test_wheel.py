@@ -80,7 +80,7 @@ def pip(environment: Path, *words: str) -> None:
 
 
 def test_the_wheel_bundles_its_libraries_and_public_modules(environment: Path) -> None:
-    of_extras = ("pyminuteman.testing.pytest_kernel", "pyminuteman.api.async_client", "pyminuteman.api.schema")
+    of_extras = ("pyminuteman.testing.pytest_kernel", "pyminuteman.api.async_client")
     wanted = [name for name in promised() if name not in of_extras]
     carried, of_the_system = run(environment / "python", "-I", "-c", LOADED, *wanted).splitlines()
     assert carried == "libcrypto libnl"

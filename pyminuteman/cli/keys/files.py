@@ -28,6 +28,7 @@ from pyminuteman.membership.security.key_file import (
     load_key_entries,
     parse_key_file,
     save_key_file,
+    with_revoked,
 )
 from pyminuteman.membership.security.keyring import KEYS_MAX
 from pyminuteman.membership.security.keys import Key, parse_key_id
@@ -126,13 +127,17 @@ def use_command(*, file: str, key_id: bytes, force: bool, dry_run: bool, path: P
 @dry_run
 @socket_option
 def remove_command(*, file: str, key_id: bytes, force: bool, dry_run: bool, path: Path) -> None:
-    """Remove a key from the file. Refuses while a node of the cluster encrypts with it, according to the local daemon."""
+    """Remove a key from the file. Refuses while a node of the cluster encrypts with it, according to the local daemon.
+
+    A running node keeps a removed key while others use it. --force notes the key as revoked, so that a reload drops it anyway.
+    """
     if not force:
         users = [node for node in _others(file, path) if node.uses == key_id.hex()]
         _refuse(
             f"the key {key_id.hex()} is used by", users, "which this node could not read any more: use another one there first"
         )
-    _edit(file, remove_key(key_id), f"remove {key_id.hex()}", f"removed {key_id.hex()} from {file}", dry_run=dry_run)
+    change = revoke_keys([key_id]) if force else remove_key(key_id)
+    _edit(file, change, f"remove {key_id.hex()}", f"removed {key_id.hex()} from {file}", dry_run=dry_run)
 
 
 def _others(file: str, path: Path) -> Sequence[Holder]:
@@ -187,6 +192,18 @@ def remove_key(key_id: bytes) -> Change:
         if chosen is entries[0]:
             raise KeyringError(f"the key {chosen.key} is the primary key: use another one first")
         return [entry for entry in entries if entry is not chosen]
+
+    return change
+
+
+def revoke_keys(key_ids: Sequence[bytes]) -> Change:
+    """A change that removes these keys and notes them as revoked. A node may still hold one that has left the file."""
+
+    def change(entries: list[KeyEntry]) -> list[KeyEntry]:
+        for entry in tuple(entries):
+            if entry.key.id in key_ids:
+                entries = remove_key(entry.key.id)(entries)
+        return with_revoked(entries, key_ids)
 
     return change
 

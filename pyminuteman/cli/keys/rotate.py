@@ -20,12 +20,22 @@ from typing import Final, NamedTuple
 
 import click
 
-from pyminuteman.api.client import DaemonClient
+from pyminuteman.api.client import DEFAULT_SOCKET, DaemonClient
 from pyminuteman.cli import completion, exit_codes
 from pyminuteman.cli.application import Application, pass_application
 from pyminuteman.cli.daemon_api import socket_option
 from pyminuteman.cli.exit_codes import Stopped
-from pyminuteman.cli.keys.files import add_keys, edit, file_argument, find, keep_only, key_file_errors, parse_id, use_key
+from pyminuteman.cli.keys.files import (
+    add_keys,
+    edit,
+    file_argument,
+    find,
+    keep_only,
+    key_file_errors,
+    parse_id,
+    revoke_keys,
+    use_key,
+)
 from pyminuteman.cli.keys.holders import Holder, expected, holders
 from pyminuteman.cli.options import dry_run, examples
 from pyminuteman.cli.terminal import err
@@ -43,6 +53,7 @@ _PROPAGATION_SECONDS: Final = 5.0
 _RETRY_SECONDS: Final = 1.0
 """Pause before retrying a node that failed."""
 _POLL_SECONDS: Final = 0.25
+_VIA: Final = "ssh -o BatchMode=yes {name}"
 _HOST: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]*")
 
 
@@ -71,7 +82,7 @@ _STEPS: Final = (_HOLD, _USE, _REMOVE)
 )
 @click.option(
     "--via",
-    default="ssh -o BatchMode=yes {name}",
+    default=_VIA,
     show_default=True,
     metavar="COMMAND",
     help="The prefix that runs a command on another node; {name} and {address} are the node's.",
@@ -118,7 +129,10 @@ def rotate_command(
             for step in _STEPS:
                 rotation.run_step(step, entry)
         except (MinutemanError, KeyboardInterrupt):
-            err(f"the nodes can still read each other; to resume: minuteman keys rotate {file} --to {entry.key}")
+            words = ["minuteman", "keys", "rotate", file, "--to", str(entry.key)]
+            words += ["--via", via] * (via != _VIA) + ["--socket", str(path)] * (path != DEFAULT_SOCKET)
+            words += [word for node in without for word in ("--without", node)]
+            err(f"the nodes can still read each other; to resume: {shlex.join(words)}")
             raise
         if gone := rotation.left_out():
             err(f"cut off until they have {file} of this node: {', '.join(gone)}")
@@ -201,6 +215,8 @@ class _Rotation:
                 edit(self.file, use_key(entry.key.id))
             elif step is _REMOVE:
                 edit(self.file, keep_only(entry.key.id))
+                if self.without:  # they still use the old key, so the daemon would keep it
+                    edit(self.file, revoke_keys([bytes.fromhex(key) for key in others]))
             self.client.post("/v1/reload")
             return ""
         # Without --force, nodes refuse to cut off those left out. Earlier releases have neither the check nor the option.

@@ -16,7 +16,6 @@ import trio
 
 from pyminuteman.cli import exit_codes
 from pyminuteman.cli.application import Application
-from pyminuteman.cli.bare_errors import bare_errors
 from pyminuteman.cli.terminal import clean, err, out
 from pyminuteman.cli.vips.sources import SourceSet, everywhere_up
 from pyminuteman.cli.vips.views import held_back, in_scope, remarks
@@ -40,6 +39,7 @@ from pyminuteman.ipvs import (
     Scope,
     TableBackend,
 )
+from pyminuteman.nurseries import bare_errors
 from pyminuteman.sources.backoff import Backoff
 from pyminuteman.strings import counted
 from pyminuteman.vips.desired import DesiredState, DesiredTable

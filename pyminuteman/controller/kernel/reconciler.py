@@ -57,6 +57,9 @@ class SecondChanceTask(Protocol):
     async def run(self) -> None:
         """Run for as long as the reconciler does."""
 
+    async def caught_up(self) -> None:
+        """Wait until the rules for the last state have been written, or that has failed."""
+
     def status(self) -> Sequence[StepStatus]:
         """What does not work."""
 
@@ -109,6 +112,8 @@ class Reconciler:
         self._open_table = open_table
         self._wanted: DesiredState | None = None
         self._tried = trio.Event()
+        self._synced_again = trio.Event()
+        self._is_leaving = False
         self._since: float | None = None
         self._wake = trio.Event()
         self._audit_at = -math.inf
@@ -136,8 +141,18 @@ class Reconciler:
         self._wake.set()
 
     async def caught_up(self) -> None:
-        """Wait until a sync of the newest desired state has been attempted."""
+        """Wait until a sync of the newest desired state and confirmation has been attempted."""
         await self._tried.wait()
+
+    async def wait_in_effect(self) -> None:
+        """Like :meth:`caught_up`, and then wait until the host's addresses and packet filter have followed."""
+        await self.caught_up()
+        if self._host is not None:
+            await self._host.caught_up()
+            while self._is_leaving and not self._failures:  # the host has withdrawn them, so the next sync removes them
+                await self._synced_again.wait()
+        if self.second_chance is not None:
+            await self.second_chance.caught_up()
 
     def wake(self, *, audit: bool = False) -> None:
         """Schedule a sync; with ``audit``, one that re-reads the kernel's table."""
@@ -178,6 +193,8 @@ class Reconciler:
         if held is None or held.identity != identity:
             return False
         self._confirmed = held
+        if self._tried.is_set():
+            self._tried = trio.Event()
         self._wake.set()
         return True
 
@@ -240,12 +257,15 @@ class Reconciler:
             self._take_options()
             seconds = math.inf
             if (wanted := self._wanted) is not None:
+                confirmed = self._confirmed
                 seconds = await self._sync(table, wanted)
                 if self._host is not None and not self.settled.is_set():
                     with trio.move_on_after(_HOST_SECONDS):
                         await self._host.caught_up()
                 self.settled.set()
-                if self._wanted is wanted:
+                self._synced_again.set()
+                self._synced_again = trio.Event()
+                if self._wanted is wanted and (self._confirmed is None or self._confirmed is confirmed):
                     self._tried.set()
             with trio.move_on_after(seconds):
                 await self._wake.wait()
@@ -294,7 +314,7 @@ class Reconciler:
 
     def _record_sync(self, done: SyncResult, state: DesiredState, *, took: float, since: float | None, audited: bool) -> None:
         now = trio.current_time()
-        self.served = done.served
+        self.served, self._is_leaving = done.served, done.leaving
         programmed = now - since if since is not None and self._since is since else None
         changed = self._reporter.done(done, at=self._clock(), took=took, programmed=programmed)
         if done.failure is None:

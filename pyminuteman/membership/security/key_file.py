@@ -1,5 +1,8 @@
 """Key files: one base64 key per line, with ``#`` comments. The first key seals.
 
+A comment ``# revoked ID`` above a key has a running node drop the key with that id, even while other members use it. It is a
+comment so that earlier releases can read the file.
+
 Symbolic links and files that other users can read are rejected. Files are replaced atomically.
 """
 
@@ -9,6 +12,7 @@ import contextlib
 import errno
 import fcntl
 import os
+import re
 import stat
 import time
 from collections.abc import Iterable, Iterator, Sequence
@@ -24,6 +28,7 @@ from pyminuteman.whole_file import write_whole
 _SIZE_MAX: Final = 64 * 1024
 _EDIT_TRIES: Final = 250  # five seconds
 _EDIT_PAUSE_SECONDS: Final = 0.02
+_REVOKED: Final = re.compile(r"# revoked ([0-9a-f]{8})")
 _HEADER: Final = (
     "# Keys of a pyminuteman cluster, one a line. The first seals, all of them open. Keep this file secret.",
     "",
@@ -73,6 +78,19 @@ def format_key_file(entries: Iterable[KeyEntry]) -> str:
     for entry in entries:
         lines += [*(entry.comments or (f"# {entry.key}",)), entry.key.text]
     return "\n".join(lines) + "\n"
+
+
+def with_revoked(entries: Sequence[KeyEntry], key_ids: Iterable[bytes]) -> list[KeyEntry]:
+    """Note these keys as revoked, above the primary key: the note goes when that key is replaced in its turn."""
+    first, *others = entries
+    comments = (*(first.comments or (f"# {first.key}",)), *(f"# revoked {key_id.hex()}" for key_id in key_ids))
+    return [KeyEntry(first.key, tuple(dict.fromkeys(comments))), *others]
+
+
+def revoked_in(entries: Iterable[KeyEntry]) -> frozenset[bytes]:
+    """The ids of the keys that are noted as revoked."""
+    found = (_REVOKED.fullmatch(comment) for entry in entries for comment in entry.comments)
+    return frozenset(bytes.fromhex(match[1]) for match in found if match)
 
 
 def load_key_file(path: str | os.PathLike[str]) -> list[Key]:

@@ -1,0 +1,94 @@
+"""Finds the nodes, backends and VIPs that operations name, and checks the reasons that they give. Pure."""
+
+from __future__ import annotations
+
+import json
+import re
+from typing import Final
+
+from pyminuteman.addresses import NodeId, parse_endpoint
+from pyminuteman.api.traffic_views import service_text
+from pyminuteman.controller.node_api import NoSuchThing
+from pyminuteman.controller.status import Observation
+from pyminuteman.vips.model import BackendKey, InvalidVIPError, VIPKey
+from pyminuteman.vips.resolution import Target
+
+_TEXT_MAX: Final = 500
+_REASON_MAX: Final = 500
+_CONTROL_CHARACTERS: Final = re.compile("[\0-\x1f\x7f-\x9f\u2028\u2029\ud800-\udfff]")
+"""Not allowed in reasons, which are printed on terminals."""
+
+
+class BadTarget(NoSuchThing):
+    """A text names no single node, backend or VIP. ``code`` is that of the API's error."""
+
+    def __init__(self, code: str, message: str) -> None:
+        super().__init__(message)
+        self.code = code
+
+
+def find_node(text: str, observation: Observation) -> NodeId:
+    """Find the single node with this name, label or id."""
+    records = [observation.me, *(member.record for member in observation.members.values())]
+    # Ids win over names, which nodes choose freely. A drain or a claim may outlive the knowledge of its node.
+    unknown = (*observation.node_drains, *(NodeId.parse(claim.node) for claim in observation.orphans))
+    by_id = [node for node in (*(record.id for record in records), *unknown) if text.lower() == str(node)]
+    label = observation.names()
+    by_name = [record.id for record in records if text in {record.name, label(record.id)}]
+    if not by_id and len(by_name) > 1:
+        raise BadTarget("ambiguous", f"{len(by_name)} nodes are called {_short(text)}")
+    matches = by_id or by_name
+    if not matches:
+        raise BadTarget("no_such_node", f"there is no node {_short(text)}")
+    return matches[0]
+
+
+def find_backend(text: str, vip_text: str, observation: Observation) -> Target:
+    """Find a backend by address and port, behind one VIP or, if ``vip_text`` is empty, behind all."""
+    try:
+        address, port = parse_endpoint(text)
+    except ValueError as error:
+        raise BadTarget("bad_request", str(error)) from None
+    if not port:
+        raise BadTarget("bad_request", f"{_short(text)} has no port")
+    backend = BackendKey(address, port)
+    vip = find_vip(vip_text, observation) if vip_text else None
+    behind = [
+        key
+        for key, resolution in observation.desired.resolutions.items()
+        if any(b.key == backend for b in resolution.vip.backends)
+    ]
+    missing = vip not in behind if vip is not None else not behind
+    # An override can be removed even after its backend has gone.
+    if missing and (vip, backend) not in (observation.backend_drains.keys() | observation.weights.keys()):
+        where = "any VIP" if vip is None else str(vip)
+        raise BadTarget("no_such_backend", f"there is no backend {backend} behind {where}")
+    return vip, backend
+
+
+def find_vip(text: str, observation: Observation) -> VIPKey:
+    """Find a VIP by its key, as in ``/v1/backends``, or by address and port."""
+    try:
+        named = VIPKey.parse(text)
+    except InvalidVIPError:
+        named = None
+    if named is not None and (
+        named in observation.desired.resolutions
+        or any(named == key for key, _ in (*observation.backend_drains, *observation.weights))
+    ):
+        return named
+    for key, resolution in observation.desired.resolutions.items():
+        if any(text == service_text(service.key) for service, _ in resolution.services):
+            return key
+    raise BadTarget("no_such_vip", f"there is no VIP {_short(text)}")
+
+
+def checked_reason(reason: str) -> str:
+    """Return the reason of a drain or a weight, or raise ValueError."""
+    if len(reason) > _REASON_MAX or _CONTROL_CHARACTERS.search(reason):
+        raise ValueError(f"reason is longer than {_REASON_MAX} characters, or has control characters or line breaks")
+    return reason
+
+
+def _short(text: str) -> str:
+    return json.dumps(text[:_TEXT_MAX])

@@ -1,0 +1,19 @@
+"""The capabilities that a daemon keeps when it gives up root."""
+
+from __future__ import annotations
+
+from pyminuteman.capabilities import Capability
+from pyminuteman.config.settings import Configuration
+from pyminuteman.daemon.privileges import needed
+from pyminuteman.host.firewall import takes_raw_sockets
+from pyminuteman.host.rights import first_free_port
+
+
+def rights_of(config: Configuration) -> frozenset[Capability]:
+    """The capabilities that a configuration needs."""
+    host, places = config.host.wanted, (config.node.bind, config.api.tcp, config.names.dns_bind)
+    return needed(
+        namespaces=config.namespaces.directory is not None,
+        low_ports=any(place is not None and 0 < place.port < first_free_port() for place in places),
+        legacy_iptables=host.masquerade != "none" and takes_raw_sockets(host.masquerade),
+    )

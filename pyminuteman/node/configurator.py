@@ -1,0 +1,151 @@
+"""Applies the settings that can change while a node runs: sources, policy, the kernel's options, and keys.
+
+Everything that can fail or block comes first (:meth:`Configurator.prepare`), and the result is applied in one turn of the loop.
+Only the policy's rules for removed sources outlast that turn, until their claims are withdrawn.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from typing import Final, NoReturn
+
+import trio
+
+from pyminuteman.config.settings import Configuration
+from pyminuteman.controller.claims.sources import SourceRunner
+from pyminuteman.controller.node import NodeRunner
+from pyminuteman.controller.options import SourceConfig
+from pyminuteman.kv import StoreError
+from pyminuteman.membership.security.key_file import KeyEntry, load_key_entries, revoked_in
+from pyminuteman.node import composition as make
+from pyminuteman.node import operator_sources
+from pyminuteman.sources.base import Source
+from pyminuteman.vips.policy import Policy
+
+_WITHDRAW_SECONDS: Final = 2.0
+"""How long a change waits for the store to take the withdrawal of removed sources' claims."""
+_RETRY_SECONDS: Final = 2.0
+
+
+@dataclass(frozen=True, slots=True)
+class Prepared:
+    """A configuration, with the sources that are new in it and the keys of its file."""
+
+    config: Configuration
+    readers: Mapping[str, Source]
+    keys: tuple[KeyEntry, ...]
+
+
+class Configurator:
+    """Configures one node. ``readers`` has the sources that exist already; the others are made from their places.
+
+    Attributes:
+        config: The effective configuration.
+
+    Raises:
+        ConfigurationError: A source is invalid.
+    """
+
+    def __init__(
+        self, config: Configuration, runner: NodeRunner, set_policy: Callable[[Policy], object], readers: Mapping[str, Source]
+    ) -> None:
+        self.config = config
+        self._runner = runner
+        self._set_policy = set_policy
+        self._removed: tuple[SourceConfig, ...] = ()
+        self._of_others: frozenset[str] = frozenset()
+        self._changed = trio.Event()
+        made = {source.name: make.reader_of(source, config.node) for source in config.sources if source.name not in readers}
+        self._set_sources({**made, **readers})
+
+    def prepare(self, config: Configuration) -> Prepared:
+        """Make the new sources, and read the keys. It blocks, changes nothing, and may run in a thread.
+
+        Raises:
+            MinutemanError: A source or the key file is invalid.
+        """
+        places = {source.name: source.place for source in self.config.sources}
+        moved = [source for source in config.sources if places.get(source.name) != source.place]
+        key_file = config.cluster.key_file
+        readers = {source.name: make.reader_of(source, config.node) for source in moved}
+        return Prepared(config, readers, () if key_file is None else tuple(load_key_entries(key_file)))
+
+    def change_keys(self, prepared: Prepared) -> list[str]:
+        """Install the cluster's keys, and describe what changed.
+
+        Raises:
+            MinutemanError: The keys are rejected. Nothing was changed.
+        """
+        if not prepared.keys:
+            return []
+        membership = self._runner.membership
+        before = membership.me.keys
+        kept = membership.change_keys([entry.key for entry in prepared.keys], revoked=revoked_in(prepared.keys))
+        after = membership.me.keys
+        holding = f"cluster.key_file: holding {', '.join(key.hex() for key in after)}; the first seals"
+        return [holding] * (after != before) + [
+            f"cluster.key_file: {key.hex()} is not in it, but is kept while other nodes use it: reload again later, "
+            f"or cut them off with: minuteman keys remove {prepared.config.cluster.key_file} {key.hex()} --force"
+            for key in kept
+        ]
+
+    def apply(self, prepared: Prepared) -> None:
+        """Apply all but the keys. It neither blocks nor fails. Await :meth:`finish` afterwards."""
+        names = {source.name for source in prepared.config.sources}
+        # A removed source stays permitted until its claims are withdrawn: otherwise each would be reported as refused.
+        self._removed = tuple(source for source in self.config.sources if source.name not in names)
+        self.config = prepared.config
+        self._update_policy()
+        self._set_sources(prepared.readers)
+        for reconciler in self._runner.reconcilers.values():
+            reconciler.set_options(self.config.ipvs)
+        self._runner.resync()
+        self._changed.set()
+
+    async def finish(self) -> None:
+        """Wait until the claims of removed sources are withdrawn, and take away their permissions."""
+        if self._removed:
+            with trio.move_on_after(_WITHDRAW_SECONDS) as scope:
+                scope.shield = True  # a client that hangs up must not leave the wider policy in force
+                await self._runner.wait_published()
+            self._removed = ()
+            self._update_policy()
+
+    async def declare_sources(self) -> NoReturn:
+        """Keep the cluster informed of which of our sources operators write."""
+        store = self._runner.store
+        await store.wait_ready()
+        while True:
+            self._changed = trio.Event()
+            with suppress(StoreError):  # the status reports a store that cannot be written
+                sources = [source for source in self.config.sources if source.name != make.PROGRAM]
+                await operator_sources.declare(store, {source.name: make.is_written(source) for source in sources})
+                await self._changed.wait()
+                continue
+            await trio.sleep(_RETRY_SECONDS)
+
+    async def trust_declared_sources(self) -> None:
+        """Let the sources that operators write on other nodes claim addresses, as our own may."""
+
+        def changed(names: frozenset[str]) -> None:
+            if names != self._of_others:
+                self._of_others = names
+                self._update_policy()
+
+        await operator_sources.follow(self._runner.store, changed)
+
+    def _update_policy(self) -> None:
+        permitted = replace(self.config, sources=(*self.config.sources, *self._removed))
+        self._set_policy(make.policy_of(permitted, self._of_others))
+        self._runner.wake()
+
+    def _set_sources(self, readers: Mapping[str, Source]) -> None:
+        runner = self._runner
+
+        def make_runner(name: str, source: Source) -> SourceRunner:
+            return SourceRunner(name, source, events=runner.events, changed=runner.publish)
+
+        before = {source.name: source for source in runner.runners}
+        runner.set_sources(make.sources(self.config, readers, before=before, make_runner=make_runner))

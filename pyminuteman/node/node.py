@@ -1,0 +1,276 @@
+"""The node that a program holds."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Collection, Iterable
+from dataclasses import replace
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+import trio
+
+from pyminuteman.api import schema
+from pyminuteman.api.targets import checked_reason, find_backend, find_node
+from pyminuteman.api.views import drains_view, held_back_view, members_view, status_view
+from pyminuteman.api.vip_views import backends_view
+from pyminuteman.arguments import check_kind
+from pyminuteman.bridge.proxies import Proxy
+from pyminuteman.controller.running_node import RunningNode
+from pyminuteman.controller.status import Observation, OverrideTarget
+from pyminuteman.node.composition import PROGRAM
+from pyminuteman.node.configurator import Configurator
+from pyminuteman.node.errors import NotBalanced, NotNow
+from pyminuteman.node.events import EventStream
+from pyminuteman.node.shortfall import shortfall
+from pyminuteman.nurseries import open_background
+from pyminuteman.peers import user_name
+from pyminuteman.sources.base import SourceState
+from pyminuteman.sources.push import state_of
+from pyminuteman.vips.model import VIP, WEIGHT_MAX
+
+if TYPE_CHECKING:
+    from pyminuteman.bridge.proxies import blocking, streaming
+
+CLOSED: Final = "this node is closed"
+_WAIT_SECONDS: Final = 60.0
+"""At its start, a node may wait 10 s for the store and 10 s for its sources."""
+_POLL_SECONDS: Final = 0.002
+
+
+class Parts(NamedTuple):
+    """What the daemon needs beyond the methods of a :class:`Node`, to serve HTTP and to reload."""
+
+    running: RunningNode
+    configurator: Configurator
+
+
+def parts_of(node: Node) -> Parts:
+    """The parts of a node that was opened on trio."""
+    return node._parts  # noqa: SLF001 - of this module
+
+
+class Node:
+    """A running node, as :func:`~pyminuteman.node.open_node` gives it.
+
+    Its operations are those of the daemon's API, with the same results (:mod:`pyminuteman.api.schema`). After the end of the
+    block they raise :class:`NotNow`.
+
+    Attributes:
+        leave_at_end: Whether the node leaves the cluster for good at the end of the block, which removes its VIPs from the other
+            hosts. If False, it announces a restart, and its VIPs stay. It may be changed until then.
+    """
+
+    def __init__(self, parts: Parts, closed: trio.Event) -> None:
+        self.leave_at_end = False
+        self._parts, self._running, self._runner = parts, parts.running, parts.running.node
+        self._closed = closed
+        self._wanted: SourceState | None = None
+
+    @property
+    def endpoint(self) -> str:
+        """Where other nodes reach this one, as their ``contacts`` take it: ``10.0.0.1:61420``."""
+        return str(self._runner.membership.me.endpoint)
+
+    # VIPs
+
+    async def set_vips(self, vips: Iterable[VIP], *, timeout_seconds: float = _WAIT_SECONDS) -> schema.HeldBack | None:
+        """Replace this node's VIPs, and wait until they work on this host. The other hosts follow within moments.
+
+        When several nodes set one VIP, it has the backends of them all. Until the first call, the VIPs of the program's previous
+        run stay as they are.
+
+        Returns:
+            None, or a removal that this host holds back because it takes away more than half of the working backends. See
+            :meth:`confirm`. Backends that were last set with ``weight=0, is_halted=True`` are never held back.
+
+        Raises:
+            NotBalanced: A VIP or a backend was refused, the kernel or the host failed, or the time ran out. The rest is in
+                effect, and the node keeps trying.
+            SourceError: Two VIPs have the same key. Nothing was changed.
+        """
+        self._must_be_open()
+        self._wanted = state_of(vips, "set_vips")
+        self._running.push(PROGRAM, self._wanted)
+        return await self._wait({PROGRAM}, timeout_seconds)
+
+    async def wait_balanced(self, *, timeout_seconds: float = _WAIT_SECONDS) -> schema.HeldBack | None:
+        """Wait until every source has been read and its VIPs work on this host, with those of the cluster as far as they are known.
+
+        The result and the errors are those of :meth:`set_vips`. A source that cannot be read is a problem, too.
+        """
+        self._must_be_open()
+        names = {runner.name for runner in self._runner.runners}
+        return await self._wait(names - {PROGRAM} if self._wanted is None else names, timeout_seconds)
+
+    async def _wait(self, sources: Collection[str], seconds: float) -> schema.HeldBack | None:
+        is_in_time = await self._applied(sources, seconds)
+        reconciler = self._runner.reconcilers[""]
+        is_doubtful = bool(reconciler.status.error) or not self._runner.store.is_complete
+        statistics = await reconciler.statistics(fresh=True) if is_doubtful else {}
+        observation = replace(await self._observe(), statistics=statistics)
+        problems = shortfall(observation, sources, reconciler.options.services, self._runner.set_up, is_read=is_doubtful)
+        if not is_in_time:
+            problems.append(schema.Problem("timeout", f"the VIPs have not reached the kernel within {seconds:g} s"))
+        if problems:
+            raise NotBalanced(problems)
+        return held_back_view(reconciler.status)
+
+    def _are_read(self, sources: Collection[str]) -> bool:
+        return all(
+            runner.last == self._wanted if runner.name == PROGRAM else runner.last is not None or runner.source.status.failures
+            for runner in self._runner.runners
+            if runner.name in sources
+        )
+
+    # Status
+
+    async def status(self) -> schema.Status:
+        """The node's state, problems, sources, kernel tables and held-back changes."""
+        return status_view(await self._observe())
+
+    async def members(self) -> list[schema.Member]:
+        """All members of the cluster, this node first."""
+        observation = await self._observe()
+        return await trio.to_thread.run_sync(lambda: list(members_view(observation).members))
+
+    async def backends(self) -> schema.Backends:
+        """The VIPs of the whole cluster with their backends, including why a backend is out; and the refused claims."""
+        return await trio.to_thread.run_sync(_backends, await self._observe(statistics=True))
+
+    async def vips(self) -> list[schema.VIP]:
+        """The ``vips`` of :meth:`backends`."""
+        return (await self.backends()).vips
+
+    async def drains(self) -> list[schema.Drain]:
+        """Current drains, with the nodes that still have connections to each target."""
+        return drains_view(await self._observe()).drains
+
+    def events(self, since: int | None = None) -> EventStream:
+        """Events from now on, or those after the id ``since``. With 0, they begin at the node's start."""
+        log = self._running.events
+        return EventStream(log, log.newest if since is None else min(since, log.newest), self._closed.is_set)
+
+    # Operations
+
+    async def drain(self, *, node: str = "", backend: str = "", vip: str | None = None, reason: str = "") -> None:
+        """Take a node, or a backend, out of service on all hosts. Its open connections continue.
+
+        Args:
+            node: Name, label or id.
+            backend: Instead of a node, an address and port: ``10.0.0.5:8080``.
+            vip: Only behind this VIP: ``tcp://198.18.0.1:80``; None for all.
+            reason: Shown with the drain on all nodes.
+
+        Raises:
+            NoSuchThing: There is no such node, backend or VIP.
+            NotNow: The store cannot be written.
+        """
+        await self._running.drain(await self._target(node, backend, vip), by=await _user(), reason=checked_reason(reason))
+        await self._applied()
+
+    async def undrain(self, *, node: str = "", backend: str = "", vip: str | None = None, reason: str = "") -> None:
+        """Undo a drain. Name the target as in :meth:`drain`."""
+        await self._running.undrain(await self._target(node, backend, vip), by=await _user(), reason=checked_reason(reason))
+        await self._applied()
+
+    async def set_weight(self, backend: str, weight: int | None, *, vip: str | None = None, reason: str = "") -> None:
+        """Override a backend's weight (0 to 65535) on all hosts. None restores the source's weight."""
+        if weight is not None and (type(weight) is not int or not 0 <= weight <= WEIGHT_MAX):
+            raise ValueError(f"weight: expected a whole number from 0 to {WEIGHT_MAX}, or None, not {weight!r}")
+        target = find_backend(str(backend), str(vip or ""), await self._observe())
+        if weight is None:
+            await self._running.clear_weight(target, by=await _user(), reason=checked_reason(reason))
+        else:
+            await self._running.set_weight(target, weight, by=await _user(), reason=checked_reason(reason))
+        await self._applied()
+
+    async def forget(self, node: str) -> None:
+        """Forget a dead member, by name, label or id, on all nodes. What only it claimed is removed."""
+        await self._running.forget(find_node(str(node), await self._observe()), by=await _user())
+        await self._applied()
+
+    async def confirm(self, held_back: schema.HeldBack, *, namespace: str = "") -> None:
+        """Apply a removal that this host holds back. Every host decides that for itself.
+
+        Raises:
+            NotNow: Nothing is held back, or the removal has changed since.
+        """
+        self._must_be_open()
+        check_kind("held_back", held_back, schema.HeldBack, "the result of set_vips, or kernel[0].held_back of the status")
+        await self._running.confirm(namespace, held_back.id)
+        await self._applied()
+
+    async def reload_keys(self) -> list[str]:
+        """Read the key file again, for a step of a key rotation. Return a line for each change.
+
+        Raises:
+            KeyringError: The file is invalid. Nothing was changed.
+        """
+        self._must_be_open()
+        configurator = self._parts.configurator
+        return configurator.change_keys(await trio.to_thread.run_sync(configurator.prepare, configurator.config))
+
+    def _must_be_open(self) -> None:
+        if self._closed.is_set():
+            raise NotNow(CLOSED)
+
+    async def _observe(self, *, statistics: bool = False) -> Observation:
+        self._must_be_open()
+        return await self._running.observe(statistics=statistics)
+
+    async def _target(self, node: str, backend: str, vip: str | None) -> OverrideTarget:
+        if bool(node) == bool(backend) or (node and vip):
+            raise ValueError("name either a node, or a backend with or without its vip")
+        observation = await self._observe()
+        return find_node(str(node), observation) if node else find_backend(str(backend), str(vip or ""), observation)
+
+    async def _applied(self, sources: Collection[str] = (), seconds: float = _WAIT_SECONDS) -> bool:
+        """Wait until these sources are read, and until this host's kernel has caught up. Return False if the time ran out."""
+
+        async def fail_at_end() -> None:
+            await self._closed.wait()
+            raise NotNow(CLOSED)
+
+        with trio.move_on_after(seconds) as deadline:
+            async with open_background() as nursery:
+                nursery.start_soon(fail_at_end)
+                while not self._are_read(sources):  # noqa: ASYNC110 - sources do not signal failures
+                    await trio.sleep(_POLL_SECONDS)
+                await self._runner.wait_applied()
+        return not deadline.cancelled_caught
+
+
+class BlockingNode(Proxy):
+    """What ``with open_node(...)`` gives: a :class:`Node` whose methods block. Any thread may call them."""
+
+    if TYPE_CHECKING:
+        endpoint: str
+        leave_at_end: bool
+        set_vips = blocking(Node.set_vips)
+        wait_balanced = blocking(Node.wait_balanced)
+        status = blocking(Node.status)
+        members = blocking(Node.members)
+        backends = blocking(Node.backends)
+        vips = blocking(Node.vips)
+        drains = blocking(Node.drains)
+        events = streaming(Node.events)
+        drain = blocking(Node.drain)
+        undrain = blocking(Node.undrain)
+        set_weight = blocking(Node.set_weight)
+        forget = blocking(Node.forget)
+        confirm = blocking(Node.confirm)
+        reload_keys = blocking(Node.reload_keys)
+
+
+async def _user() -> str:
+    name: str = await trio.to_thread.run_sync(user_name, os.geteuid(), abandon_on_cancel=True)
+    return name
+
+
+def _backends(observation: Observation) -> schema.Backends:
+    """The view with real lists in place of the generators that HTTP encodes piece by piece."""
+    view = backends_view(observation)
+    view.vips, view.refused = list(view.vips), list(view.refused)
+    for vip in view.vips:
+        vip.backends = list(vip.backends)
+    return view

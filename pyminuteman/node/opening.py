@@ -1,0 +1,208 @@
+"""Opens the parts of a node in order, runs it, and closes them in reverse."""
+
+from __future__ import annotations
+
+import logging
+import os
+import tempfile
+from collections.abc import AsyncIterator, Mapping, Sequence
+from contextlib import AsyncExitStack, ExitStack, closing
+from functools import partial
+from pathlib import Path
+from typing import Any, Final
+
+import trio
+
+from pyminuteman.addresses import Address, Contact, Endpoint, Network
+from pyminuteman.arguments import check_list
+from pyminuteman.bridge.opening import for_any_caller
+from pyminuteman.config.checks import remarks
+from pyminuteman.config.settings import Configuration
+from pyminuteman.controller.backends.prober import Prober
+from pyminuteman.controller.connection_watch import ConnectionWatch
+from pyminuteman.controller.dns import open_names
+from pyminuteman.controller.event_log import EventLog
+from pyminuteman.controller.node import NodeParts, NodeRunner
+from pyminuteman.controller.restart import announce_exit, clear_restart
+from pyminuteman.controller.running_node import RunningNode
+from pyminuteman.health.monitor import open_monitor
+from pyminuteman.host.errors import HostSetupError
+from pyminuteman.host.journal import Journal
+from pyminuteman.host.setup import HostSetup
+from pyminuteman.ipvs import NetlinkBackend, TableBackend
+from pyminuteman.membership import Membership
+from pyminuteman.node import composition as make
+from pyminuteman.node.arguments import Request, read_arguments
+from pyminuteman.node.configurator import Configurator
+from pyminuteman.node.errors import NotNow
+from pyminuteman.node.node import CLOSED, BlockingNode, Node, Parts
+from pyminuteman.node.shared_kernel import SharedKernel
+from pyminuteman.node.sole_node import be_sole_node
+from pyminuteman.node.traffic_watch import watch_traffic
+from pyminuteman.nurseries import open_background
+from pyminuteman.sources.base import Source, SourceState
+
+_JOIN_SECONDS: Final = 5.0
+"""How long to wait for a contact before going on alone; joining continues in the background."""
+_log = logging.getLogger("pyminuteman.daemon")
+
+
+@for_any_caller(BlockingNode, closed=partial(NotNow, CLOSED))
+async def open_node(
+    *,
+    contacts: Sequence[Contact | Address] | None = None,
+    key_file: str | os.PathLike[str] | None = None,
+    name: str | None = None,
+    bind: Endpoint | Address | None = None,
+    state_directory: str | os.PathLike[str] | None = None,
+    networks: Sequence[Network] = (),
+    sources: Mapping[str, Source | str | os.PathLike[str]] | None = None,
+    settings: Mapping[str, Any] | Configuration | None = None,
+    kernel: TableBackend | None = None,
+    leave_at_end: bool = False,
+) -> AsyncIterator[Node]:
+    """Run a node for the duration of the block: it sets the host up, and balances the VIPs of its cluster there.
+
+    Use ``async with`` under asyncio or trio, or ``with`` for a :class:`BlockingNode`. Without ``contacts``, ``key_file`` and
+    ``bind`` the node is a single host. It needs root, or ``CAP_NET_ADMIN`` and a state directory that it may write.
+
+    However the block ends, the node says goodbye to its cluster, and the block's exception is passed on unchanged. The kernel
+    keeps balancing, so a restart of the program disturbs no connection.
+
+    Args:
+        contacts: Members to join through, by address or DNS name. This host may be among them.
+        key_file: The cluster's keys, as ``minuteman keys generate`` or :func:`~pyminuteman.membership.save_key_file` writes them.
+        name: A label for people, unique in the cluster. The default is the host's name.
+        bind: Where to listen for other nodes. The default is port 61420 of every address.
+        state_directory: Where the node keeps its identity, its VIPs, and which of the kernel's services are its own. The default
+            is ``/var/lib/pyminuteman``, or ``/run/pyminuteman`` for a single host.
+        networks: Where VIPs may be, besides 198.18.0.0/15 and 11.0.0.0/8. Use the same on all nodes.
+        sources: Further sources of VIPs by name: a :class:`~pyminuteman.sources.base.Source`, a place such as
+            ``"docker:"``, or the path of files. They run on the node's trio loop.
+        settings: Any other setting of the daemon's configuration but ``api`` and ``log``, in the shape of the file:
+            ``{"health": {"check": "http:/health"}}``.
+        kernel: A :class:`~pyminuteman.testing.fake_kernel.FakeKernel`, for tests without root. The host is then left alone, the
+            state directory is a temporary one, and backends are not checked unless ``settings`` names a check.
+        leave_at_end: The first value of :attr:`Node.leave_at_end`.
+
+    Raises:
+        ConfigurationError: An argument or a setting is invalid.
+        HostNotReady: The state directory cannot be used, or there is no route to the contacts yet. A later attempt may succeed.
+        KeyringError: The key file is invalid, or other users can read it.
+        IPVSUnavailableError: The kernel has no IPVS; the message says what to do.
+        AnotherNode: A daemon or another node balances in this network namespace, and has not ended within 10 s.
+        OSError: The port is taken.
+    """
+    check_list("contacts", str(contacts) if isinstance(contacts, Endpoint) else contacts, "10.0.0.1")
+    check_list("networks", networks, "10.200.0.0/16")
+    given = {"contacts": contacts, "key_file": key_file, "name": name, "bind": bind, "state_directory": state_directory}
+    with ExitStack() as stack:
+        if isinstance(settings, Configuration):  # the daemon's, which it has read from files and validated
+            assert not any((*given.values(), networks, sources)), "a whole configuration leaves no argument to add"
+            request = Request(settings, {}, is_single=False, is_program=False)
+        else:
+            private = None if kernel is None else Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="pyminuteman-")))
+            request = read_arguments(
+                given, networks=networks, sources=sources or {}, settings=settings or {}, private_state=private
+            )
+            for remark in remarks(request.config):
+                _log.warning("settings: %s", remark)
+        async with AsyncExitStack() as parts:
+            node = await _open_parts(request, kernel, parts)
+            node.leave_at_end = leave_at_end
+            yield node
+
+
+async def _open_parts(request: Request, kernel: TableBackend | None, stack: AsyncExitStack) -> Node:
+    config, events = request.config, EventLog()
+    double: Any = None if kernel is None else SharedKernel(kernel)
+    reader, traffic_reader = (double or stack.enter_context(closing(NetlinkBackend())) for _ in range(2))
+    await (await stack.enter_async_context(open_background())).start(be_sole_node, reader)
+    membership = await stack.enter_async_context(make.membership_of(config))
+    await _join(config, membership)
+    store = await stack.enter_async_context(make.store_of(config, membership, is_single=request.is_single))
+    opened: list[Node] = []
+    await stack.enter_async_context(announce_exit(membership, store, lambda: any(node.leave_at_end for node in opened)))
+    setup = None
+    if config.host.setup and kernel is None:
+        setup = stack.enter_context(HostSetup(make.host_settings(config), journal=Journal(config.node.state_directory)))
+        await _set_up(setup, events)  # meanwhile the store catches up with the cluster
+    names = await stack.enter_async_context(open_names(config.names.dns_bind, config.names.zone, events.emit))
+    builder = make.builder(config, make.own_addresses(config, membership))
+    prober = Prober(builder.table, min_timeout_seconds=config.membership.timeout_min_seconds)
+    synced = names.publish if names else None
+    reconciler = make.reconciler(config, emit=events.emit, host=setup, synced=synced, prober=prober, kernel=double)
+    runner = NodeRunner(
+        NodeParts(
+            membership=membership,
+            store=store,
+            builder=builder,
+            monitor=await stack.enter_async_context(open_monitor(concurrency=config.health.concurrency)),
+            reconcilers={"": reconciler},
+            events=events,
+            prober=prober,
+            host_status=setup.status if setup is not None else tuple,
+            namespaces=make.namespaces(config, events.emit, prober),
+            own_ports=make.own_ports(config, events.emit, double),
+        )
+    )
+    configurator, watch = Configurator(config, runner, builder.set_policy, request.readers), ConnectionWatch(reader)
+    running = RunningNode(
+        node=runner,
+        cluster=config.cluster.name,
+        engine=config.store.engine,
+        zone=config.names.zone,
+        outcomes=lambda: watch.reading.backends,
+        dns_metrics=names.metrics if names else dict,
+    )
+    nursery = await stack.enter_async_context(open_background())
+    nursery.start_soon(configurator.declare_sources)
+    if request.is_program:
+        nursery.start_soon(configurator.trust_declared_sources)
+        nursery.start_soon(_begin_without_vips, running)
+    nursery.start_soon(runner.run)
+    nursery.start_soon(watch.run)
+    nursery.start_soon(watch.follow, events)
+    nursery.start_soon(watch_traffic, traffic_reader, running.traffic, reconciler)
+    nursery.start_soon(running.watch_isolation)
+    nursery.start_soon(clear_restart, store, runner.ready)
+    closed = trio.Event()
+    stack.callback(events.wake_readers)
+    stack.callback(closed.set)
+    opened.append(Node(Parts(running, configurator), closed))
+    return opened[0]
+
+
+async def _join(config: Configuration, membership: Membership) -> None:
+    """Log if real-time priority was refused, and wait briefly to join if there are contacts."""
+    if config.node.realtime and not membership.priority.granted:  # not an error: the unit decides
+        _log.info("ordinary priority, because real-time priority is %s", membership.priority.reason)
+    if config.cluster.contacts:
+        with trio.move_on_after(_JOIN_SECONDS):
+            await membership.wait_joined()
+
+
+async def _set_up(setup: HostSetup, events: EventLog) -> None:
+    """Set the host up. Failures are only reported: IPVS does not depend on it, and audits retry."""
+    try:
+        findings = await trio.to_thread.run_sync(setup.set_up)
+    except HostSetupError as error:
+        events.emit("host", str(error))
+        return
+    for finding in findings:
+        if not finding.ok:
+            events.emit("host", finding.what)
+
+
+async def _begin_without_vips(running: RunningNode) -> None:
+    """If the program's previous run set no VIPs, this one has none until it sets some.
+
+    A source that was never read may want anything. It would keep services in the kernel that the cluster has dropped while this
+    node was away, for as long as a program runs that only follows the others.
+    """
+    runner = running.node
+    await runner.store.wait_ready()
+    await runner.wait_applied()
+    (source,) = (source for source in runner.runners if source.name == make.PROGRAM)
+    if source.source.status.last_good_at is None and not runner.claims_of(make.PROGRAM):
+        running.push(make.PROGRAM, SourceState())

@@ -1,0 +1,260 @@
+"""Programs that embed a node, judged by their clients' connections on a real kernel."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import re
+import signal
+import socket
+import subprocess
+import sys
+import threading
+from collections import Counter
+from pathlib import Path
+
+import pytest
+
+from pyminuteman import IPVSTable, Scope
+from pyminuteman.membership import Key, save_key_file
+from pyminuteman.testing.cluster_namespaces import ClusterNamespaces
+from pyminuteman.testing.daemon_cluster import DaemonCluster
+from tests.conftest import ROOT
+from tests.support.balanced_host import Server
+from tests.support.waiting import until
+
+pytestmark = pytest.mark.kernel(timeout=400)
+
+VIP = ("198.18.0.1", 80)
+SECONDS = 120
+CORE_ONLY = """
+import runpy, signal, sys
+signal.signal(signal.SIGINT, signal.default_int_handler)
+for name in "msgspec anyio httpx2 h11 starlette jinja2 click rich yaml dns".split():
+    sys.modules[name] = None
+del sys.argv[0]
+runpy.run_path(sys.argv[0], run_name="__main__")
+"""
+
+
+class Hosts:
+    def __init__(self, spaces: ClusterNamespaces, directory: Path, stack: contextlib.ExitStack) -> None:
+        self.spaces, self.directory, self.stack = spaces, directory, stack
+        self.key_file = directory / "cluster.key"
+        save_key_file(self.key_file, [Key.generate()])
+
+    def address(self, host):
+        return str(self.spaces.address(host))
+
+    def serve(self, host):
+        with self.spaces.inside(host):
+            server = Server(socket.create_server((self.address(host), 8080)), f"n{host}")
+        self.stack.callback(server.close)
+
+    def start(self, host, program, *words):
+        """Run a program with the core dependencies only."""
+        with (self.directory / f"log{host}").open("w") as log:
+            command = [sys.executable, "-c", CORE_ONLY, str(program), *map(str, words)]
+            return self.spaces.start(host, command, stdout=log, stderr=subprocess.STDOUT)
+
+    def log(self, host):
+        return (self.directory / f"log{host}").read_text()
+
+    def until(self, true):
+        def logs():
+            return "\n".join([str(self.weights(0)), *(path.read_text() for path in sorted(self.directory.glob("log*")))])
+
+        until(true, logs, SECONDS)
+
+    def weights(self, host):
+        with self.spaces.inside(host), IPVSTable(scope=Scope.everything()) as table:
+            return {f"{row.address}:{row.port}": row.weight for service in table for row in table[service]}
+
+    def connect(self, host, vip=VIP):
+        with self.spaces.inside(host):
+            client = socket.socket()
+        client.settimeout(30)
+        try:
+            client.connect(vip)
+        except OSError:
+            client.close()
+            raise
+        return client
+
+    def who(self, host, vip=VIP):
+        try:
+            with self.connect(host, vip) as client:
+                return ask(client)
+        except OSError as error:
+            return repr(error)
+
+
+def ask(client):
+    client.sendall(b"?")
+    return client.recv(99).decode()
+
+
+class Load(threading.Thread):
+    """Opens connections to the VIP, one after the other, and counts how the attempts end."""
+
+    def __init__(self, hosts, host):
+        super().__init__(daemon=True)
+        self.hosts, self.host, self.attempts, self.stopping = hosts, host, Counter(), threading.Event()
+
+    def run(self):
+        while not self.stopping.wait(0.05):
+            try:
+                self.hosts.connect(self.host).close()
+            except (ConnectionResetError, BrokenPipeError):  # which come only after the handshake
+                self.attempts["connected"] += 1
+            except OSError as error:
+                self.attempts[repr(error)] += 1
+            else:
+                self.attempts["connected"] += 1
+
+    def more(self):
+        target = self.attempts.total() + 20
+        until(lambda: self.attempts.total() >= target, seconds=SECONDS)
+
+    def __enter__(self):
+        self.start()
+        self.more()
+        return self
+
+    def __exit__(self, kind, *_):
+        if kind is None:
+            self.more()
+        self.stopping.set()
+        self.join()
+        assert list(self.attempts) == ["connected"], self.attempts
+
+
+@pytest.fixture
+def hosts(tmp_path):
+    with ClusterNamespaces(3) as spaces, contextlib.ExitStack() as stack:
+        yield Hosts(spaces, tmp_path, stack)
+
+
+def program_of_the_page(hosts, host):
+    page = (ROOT / "docs/library.md").read_text()
+    (code,) = (block for block in re.findall(r"(?ms)^```python\n(.*?)^```$", page) if "async def main(address)" in block)
+    assert len([line for line in code.splitlines() if line]) <= 15
+    for theirs, ours in {
+        "10.0.0.5": hosts.address(0),
+        "10.0.0.6": hosts.address(1),
+        "/etc/app/cluster.key": hosts.key_file,
+        "/var/lib/app": hosts.directory / f"state{host}",
+    }.items():
+        code = code.replace(theirs, str(ours))
+    (path := hosts.directory / f"program{host}.py").write_text(code)
+    return hosts.start(host, path, hosts.address(host))
+
+
+def test_three_hosts_lose_no_connection_when_programs_restart_or_a_host_dies(hosts):
+    everything = {f"{hosts.address(host)}:8080": 1 for host in range(3)}
+    for host in range(3):
+        hosts.serve(host)
+    programs = [program_of_the_page(hosts, host) for host in range(3)]
+    hosts.until(lambda: all(hosts.log(host) and hosts.weights(host) == everything for host in range(3)))
+    with Load(hosts, 0) as load, contextlib.ExitStack() as stack:
+        held = [stack.enter_context(hosts.connect(0)) for _ in range(6)]
+        names = [ask(client) for client in held]
+        for host, number in [(0, signal.SIGINT), (1, signal.SIGINT), (0, signal.SIGKILL), (1, signal.SIGKILL)]:
+            programs[host].send_signal(number)
+            assert programs[host].wait(SECONDS) == -number
+            load.more()
+            programs[host] = program_of_the_page(hosts, host)
+            hosts.until(lambda host=host: hosts.log(host) and all(hosts.weights(one) == everything for one in range(3)))
+            assert "Traceback" not in hosts.log(host)
+        assert [ask(client) for client in held] == names
+        hosts.spaces.take_down([2])
+        programs[2].kill()
+        hosts.until(lambda: f"{hosts.address(2)}:8080" not in hosts.weights(0))
+    assert {hosts.who(1) for _ in range(10)} <= {"n0", "n1"}
+
+
+def test_the_readme_example_reaches_a_backend_on_its_own_host_and_after_its_end(hosts):
+    code = (
+        (ROOT / "examples/balance.py").read_text().replace("10.0.0.5", hosts.address(0)).replace("10.0.0.6", hosts.address(1))
+    )
+    (path := hosts.directory / "balance.py").write_text(code)
+    hosts.serve(0)
+    hosts.serve(1)
+    hosts.stack.callback(subprocess.run, ["rm", "-rf", "/run/pyminuteman"], check=True)
+    for _ in range(2):
+        assert (hosts.start(0, path).wait(SECONDS), hosts.log(0)) == (0, "All is well: 1 VIP, 1 node\n")
+        with hosts.connect(0, ("11.0.0.1", 80)) as first, hosts.connect(0, ("11.0.0.1", 80)) as second:
+            assert {ask(first), ask(second)} == {"n0", "n1"}
+
+
+FAILING_SET_UP = """
+import sys
+from pyminuteman import VIP, Backend, open_node
+from pyminuteman.node import NotBalanced
+with open_node(state_directory=sys.argv[1], settings={"host": {"device": "all"}}) as node:  # a name that Linux refuses
+    try:
+        node.set_vips([VIP.tcp("198.18.0.1", 80, [Backend("10.0.0.5", 8080)])])
+    except NotBalanced as error:
+        print(error.problems[0].kind, error)
+"""
+
+
+def test_a_host_that_cannot_be_set_up_is_an_error(hosts):
+    (path := hosts.directory / "program.py").write_text(FAILING_SET_UP)
+    assert hosts.start(0, path, hosts.directory / "state").wait(SECONDS) == 0, hosts.log(0)
+    assert re.search(r"host the host is not set up for VIPs: .*all", hosts.log(0))
+
+
+def test_the_thin_daemon_and_the_real_one_form_a_cluster(tmp_path):
+    assert len((ROOT / "examples/thin_daemon.py").read_text().splitlines()) < 60
+    with DaemonCluster(2, tmp_path) as cluster, contextlib.ExitStack() as stack:
+        hosts = Hosts(cluster.namespaces, tmp_path, stack)
+        for host in range(2):
+            hosts.serve(host)
+            backend = f'backend = [{{ address = "{hosts.address(host)}", port = 8080 }}]'
+            cluster.say(host, f'[[vip]]\nlisten = "tcp://11.0.0.1:80"\n{backend}\n')
+        config = cluster.directory(1) / "config.toml"
+        config.write_text(config.read_text().partition("[api]")[0])
+        cluster.start([0])
+        thin = hosts.start(1, ROOT / "examples/thin_daemon.py", config)
+        for host in range(2):
+            hosts.until(lambda host=host: list(hosts.weights(host).values()) == [1, 1])
+            hosts.until(lambda host=host: hosts.who(host, ("11.0.0.1", 80)) == f"n{1 - host}")
+        thin.send_signal(signal.SIGHUP)
+        hosts.until(lambda: "the keys have not changed" in hosts.log(1))
+        thin.send_signal(signal.SIGUSR2)
+        assert thin.wait(SECONDS) == 0
+        hosts.until(lambda: not hosts.weights(0).get(f"{hosts.address(1)}:8080"))
+
+
+SERVER = """
+import socket, sys
+with socket.create_server(("", int(sys.argv[1]))) as server:
+    while True:
+        try:
+            with server.accept()[0] as client:
+                client.recv(99) and client.sendall(sys.argv[1].encode())
+        except OSError:
+            pass
+"""
+
+
+def test_the_orchestrator_replaces_a_killed_process_and_stops_without_a_failed_connection(hosts):
+    def orchestrator(host):
+        cluster = ["--contact", hosts.address(0), "--key-file", hosts.key_file]
+        words = ["--address", hosts.address(host), "--state-directory", hosts.directory / f"state{host}", *cluster]
+        return hosts.start(host, ROOT / "examples/orchestrator.py", *words, "--", sys.executable, "-S", "-c", SERVER, "{port}")
+
+    def started():
+        return re.findall(r"port 8001: process (\d+) has started", hosts.log(1))
+
+    programs = [orchestrator(0), orchestrator(1)]
+    hosts.until(lambda: list(hosts.weights(0).values()) == [1] * 4 and started() and hosts.who(0).isdigit())
+    with Load(hosts, 0):
+        os.kill(int(started()[0]), signal.SIGKILL)
+        hosts.until(lambda: len(started()) == 2 and list(hosts.weights(0).values()) == [1] * 4)
+        programs[1].terminate()
+        assert programs[1].wait(SECONDS) == 0, hosts.log(1)
+        hosts.until(lambda: sum(hosts.weights(0).values()) == 2)
+    programs[0].terminate()
+    assert programs[0].wait(SECONDS) == 0, hosts.log(0)
