@@ -189,7 +189,7 @@ class HttpServer:
         """Turn a connection away. Only a limited number may wait for their clients, or a flood would use up our descriptors."""
         if self._leaving >= self.limits.connections:
             if connection.scheme == "http":  # TLS would have to wait for a handshake
-                with trio.move_on_after(self.limits.linger_seconds):
+                with trio.move_on_after(self.limits.handshake_seconds):  # the write does not wait, but this process may stall
                     await self.turn_away(connection)
             return
         self._leaving += 1

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import socket
 from contextlib import suppress
 from typing import Final
@@ -36,3 +37,13 @@ def address_towards(address: str) -> str | None:
 def outward_addresses() -> tuple[str, ...]:
     """This host's source addresses for outbound traffic, at most one per family."""
     return tuple(local for address in REMOTE_ADDRESSES.values() if (local := address_towards(address)) is not None)
+
+
+def is_own(address: str) -> bool:
+    """Whether this host has an address. Linux refuses to bind to any other, unless ``ip_nonlocal_bind`` is set."""
+    try:
+        with socket.socket(IPV6 if ":" in address else IPV4, socket.SOCK_DGRAM) as probe:
+            probe.bind((address, 0))
+    except OSError as error:
+        return error.errno != errno.EADDRNOTAVAIL
+    return True

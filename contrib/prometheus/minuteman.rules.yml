@@ -154,6 +154,16 @@ groups:
 
   - name: minuteman.members
     rules:
+      - alert: MinutemanProblem
+        # The kinds that are left out have alerts of their own.
+        expr: >-
+          sum by (instance, kind) (minuteman_problems{kind!~"held_back|sync_failed|foreign|failed_open|isolated|source_.*|host|internal|refused|unreadable|untold|ejected|member"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has a problem of the kind {{ $labels.kind }}"
+          description: "Something that was asked for does not work. 'minuteman status' there names the cause and the fix."
+          runbook: docs/operations.md#minutemanproblem
       - alert: MinutemanMembersDown
         expr: max by (instance) (minuteman_members{state="down"}) > 0
         for: 5m

@@ -1,4 +1,4 @@
-"""The status summary: what is wrong, since when, and what is affected. Pure.
+"""The status summary: the problems in a few words each, with their age and what they affect. Pure.
 
 Drains and backends of weight 0 are not problems, but a VIP left without a usable backend is, even on purpose. An isolated or starting
 node reports ``unknown``.
@@ -10,7 +10,9 @@ from collections.abc import Sequence
 from typing import Final
 
 from pyminuteman.api import schema
-from pyminuteman.api.vip_state import INTENDED_REASONS, vip_state
+from pyminuteman.api.problems.cluster import troubled_members
+from pyminuteman.api.problems.vips import troubled_vips
+from pyminuteman.api.vip_state import INTENDED_REASONS
 from pyminuteman.controller.status import Observation, rfc3339
 from pyminuteman.membership import MemberStatus
 from pyminuteman.vips.model import VIPKey
@@ -19,7 +21,8 @@ from pyminuteman.vips.resolution import Reason, Resolution
 
 _MAX_FINDINGS: Final = 5
 """Findings listed per kind; the rest are counted."""
-_TROUBLED: Final = (MemberStatus.DOWN, MemberStatus.SUSPECT, MemberStatus.UNHEARD)
+_SHORTENED: Final = frozenset({"member", "backends", "failed_open"})
+"""Kinds of problems that get a few words and a link here, in place of their whole text."""
 _FAILED_OPEN_TEXTS: Final = {
     Reason.UNHEALTHY: "all backends fail their health checks, and are kept in use",
     Reason.EJECTED: "connections from this host to all backends fail, and they are kept in use",
@@ -31,9 +34,7 @@ _FAILED_OPEN_TEXTS: Final = {
 def summary_view(observation: Observation, state: str, problems: Sequence[schema.Problem]) -> schema.Summary:
     """Summarise a node, given the state and problems from its status."""
     vips, is_out = _vips(observation)
-    others = [
-        _problem(observation, problem) for problem in problems if problem.kind != "failed_open"
-    ]  # those are reported with the VIPs
+    others = [_problem(observation, problem) for problem in problems if problem.kind not in _SHORTENED]
     findings = [*_truncate(_nodes(observation), "node"), *vips, *_truncate(others, "problem")]
     if is_out or any(problem.kind == "sync_failed" for problem in problems):
         verdict = "bad"
@@ -70,13 +71,7 @@ def _problem(observation: Observation, problem: schema.Problem) -> schema.Findin
 
 
 def _nodes(observation: Observation) -> list[schema.Finding]:
-    """Findings for nodes that are not alive. Isolation is reported once, not for each unheard member."""
-    troubled = [
-        member
-        for member in observation.members.values()
-        if member.status in _TROUBLED and not (observation.isolation and member.status is MemberStatus.UNHEARD)
-    ]
-    troubled.sort(key=lambda member: (_TROUBLED.index(member.status), member.since))
+    """Findings for nodes that are not alive."""
     names = observation.names()
     return [
         schema.Finding(
@@ -86,20 +81,15 @@ def _nodes(observation: Observation) -> list[schema.Finding]:
             name,
             None,
         )
-        for member in troubled
+        for member in troubled_members(observation)
     ]
 
 
 def _vips(observation: Observation) -> tuple[list[schema.Finding], bool]:
     """Findings for VIPs that lack backends, and whether any VIP has none."""
-    by_state: dict[str, list[tuple[VIPKey, Resolution]]] = {"out": [], "degraded": []}
-    for key, resolution in observation.desired.resolutions.items():
-        if (resolution.exclusions or resolution.failed_open) and (state := vip_state(resolution)) in by_state:
-            by_state[state].append((key, resolution))
-    listed = [(state, *row) for state, rows in by_state.items() for row in rows[:_MAX_FINDINGS]]
-    return _truncate(
-        [_vip(observation, *row) for row in listed[:_MAX_FINDINGS]], "VIP", sum(map(len, by_state.values()))
-    ), bool(by_state["out"])
+    troubled = troubled_vips(observation)
+    findings = [_vip(observation, *row) for row in troubled[:_MAX_FINDINGS]]
+    return _truncate(findings, "VIP", len(troubled)), any(state == "out" for state, _, _ in troubled[:1])
 
 
 def _vip(observation: Observation, state: str, key: VIPKey, resolution: Resolution) -> schema.Finding:

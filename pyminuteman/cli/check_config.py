@@ -9,10 +9,12 @@ import click
 
 from pyminuteman.cli import exit_codes
 from pyminuteman.cli.config_options import config_file, load, settings
+from pyminuteman.cli.foresight import host_remarks
 from pyminuteman.cli.options import examples, output
 from pyminuteman.cli.terminal import clean, err, out
 from pyminuteman.config.description import describe
 from pyminuteman.config.load import all_remarks
+from pyminuteman.strings import counted
 
 
 @click.command("check-config", epilog=examples("minuteman check-config --config new.toml"))
@@ -22,17 +24,19 @@ from pyminuteman.config.load import all_remarks
 def check_config_command(path: Path, overrides: dict[str, str], form: str) -> int:
     """Check the daemon's configuration; -o json shows all of it with its defaults, without secrets.
 
-    Nothing that it refers to is opened. Files with secrets must not be readable by others.
+    It also warns of what would not work on this host now, such as VIPs in files that the policy refuses. No server is asked.
+    Files with secrets must not be readable by others.
     """
     config = load(path, overrides)
-    remarks = all_remarks(config)
+    remarks = (*all_remarks(config), *host_remarks(config))
     if form == "json":
         plain = {"version": 1, "config": describe(config), "remarks": [remark._asdict() for remark in remarks]}
         out(json.dumps(plain, indent=2))
         return exit_codes.OK
     err(f"{path}: {remark}" for remark in remarks)
     sources = ", ".join(source.name for source in config.sources) or "none"
+    verdict = f"valid, with {counted(len(remarks), 'warning')}" if remarks else "all is well"
     out(
-        f"{clean(str(path))}: all is well (node {clean(config.node.name) or 'named as the host'} at {config.node.bind}; sources: {sources})"
+        f"{clean(str(path))}: {verdict} (node {clean(config.node.name) or 'named as the host'} at {config.node.bind}; sources: {sources})"
     )
     return exit_codes.OK

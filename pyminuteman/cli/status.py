@@ -29,7 +29,7 @@ from pyminuteman.strings import counted
 def status_command(*, path: Path, form: str) -> None:
     """Show the daemon's state and problems, sources, members, kernel tables, and what is held back.
 
-    States: waiting, running, degraded (there are problems), held (until 'minuteman confirm').
+    States: waiting, running, degraded (something that was asked for does not work), held (until 'minuteman confirm').
     """
     with DaemonClient(path) as client:
         answer, lines = ask(client, "/v1/status", lambda status: status_lines(status, datetime.now(UTC)))

@@ -113,6 +113,11 @@ class Controller:
                 del members[node]
         return members
 
+    def set_own_addresses(self, addresses: frozenset[str]) -> None:
+        """Follow a change of this host's addresses."""
+        self._table.set_own_addresses(addresses)
+        self._own, self._known, self._claim_cache = addresses, None, ClaimCache()
+
     @property
     def again_at(self) -> float:
         """When to :meth:`look` again without any news."""

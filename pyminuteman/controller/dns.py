@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Iterator, Mapping
 from contextlib import asynccontextmanager, suppress
 from typing import Final
 
@@ -12,6 +12,7 @@ from pyminuteman.addresses import Endpoint
 from pyminuteman.controller.event_log import Emit
 from pyminuteman.errors import ConfigurationError
 from pyminuteman.nurseries import open_background
+from pyminuteman.strings import abbreviate
 from pyminuteman.vips.allocation import DEFAULT_ZONE
 from pyminuteman.vips.desired import DesiredState, NameRecord
 
@@ -37,6 +38,7 @@ class NameServer:
         self._server = DNSServer(self._responder, [bind])
         self._zone, self._emit = zone, emit
         self._too_long: set[str] = set()
+        self._not_listening = ""
         self._published: Mapping[str, NameRecord] | None = None
 
     def publish(self, state: DesiredState) -> None:
@@ -49,6 +51,12 @@ class NameServer:
             self._emit("refused", text, {"name": name, "reason": "too long"})
         self._too_long = now
 
+    def problems(self) -> Iterator[tuple[str, str]]:
+        if self._not_listening:
+            yield "dns", f"names are not answered: {self._not_listening}"
+        if self._too_long:
+            yield "dns", f"{abbreviate(sorted(self._too_long))} is too long for DNS. Shorten the name, or names.zone"
+
     def metrics(self) -> dict[str, float]:
         queries = self._responder.counters
         counted = {f"queries_{outcome}": count for outcome, count in queries.items() if outcome != "truncated"}
@@ -60,13 +68,16 @@ class NameServer:
         try:
             await self._server.run(task_status=task_status)
         except ConfigurationError as error:
-            reason = f"names.dns_bind: {error.reason}"  # the server does not know the daemon's name for the setting
+            # The server does not know the daemon's name for the setting.
+            reason = self._not_listening = f"names.dns_bind: {error.reason}"
             self._emit("host", f"names are not answered yet: {reason}", {"reason": reason})
         task_status.started(())
-        while True:
-            await trio.sleep(_RETRY_SECONDS)
-            with suppress(ConfigurationError):
-                await self._server.run()
+        async with trio.open_nursery() as nursery:
+            while self._not_listening:
+                await trio.sleep(_RETRY_SECONDS)
+                with suppress(ConfigurationError):
+                    await nursery.start(self._server.run)
+                    self._not_listening = ""
 
 
 @asynccontextmanager

@@ -6,6 +6,7 @@ Peers are expected if contacts are configured or members were known; not on a cl
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping
+from math import inf
 from typing import Final
 
 from pyminuteman.addresses import Contact
@@ -16,7 +17,9 @@ GRACE_SECONDS: Final = 5.0
 """Shorter isolation is not reported: joining at startup, or again after a partition, takes a second or two."""
 _HEARD: Final = frozenset({MemberStatus.ALIVE, MemberStatus.SUSPECT})
 _MAX_NAMES: Final = 5
+_DAY_SECONDS: Final = 86_400
 _CLUES: Final = (
+    ("datagrams_epoch_ahead_total", "were from more than a day in the future: compare the clocks of the hosts"),
     ("refused_unknown_key_total", "were sealed with a key that this node lacks: compare cluster.key_file"),
     ("refused_cluster_total", "were of another cluster: compare cluster.name"),
     ("refused_forged_total", "could not be opened: compare cluster.key_file and cluster.name"),
@@ -32,10 +35,12 @@ def isolation(
     *,
     started_at: float,
     now: float,
+    wall: float = inf,
 ) -> str:
     """The likely reason for this node's isolation; empty if it is not isolated, or only briefly.
 
-    ``members`` excludes this node, and ``metrics`` are the membership's. Times are on the clock of :attr:`Member.since`.
+    ``members`` excludes this node, and ``metrics`` are the membership's. Times are on the clock of :attr:`Member.since`,
+    except for ``wall``, which is in seconds of the epoch.
     """
     if any(member.status in _HEARD for member in members):
         return ""
@@ -50,6 +55,19 @@ def isolation(
     if tried:
         parts.append(f"contacts that were tried: {abbreviate(tried, _MAX_NAMES)}")
     clues = [f"{metrics[name]:.0f} datagrams came that {text}" for name, text in _CLUES if metrics.get(name)]
+    if me.epoch > wall + _DAY_SECONDS:
+        clues.append(
+            "this node once ran with a clock that was more than a day ahead of today's, and the others ignore such a node. "
+            "If the clock is right now, stop the node, remove identity.json from node.state_directory, and start it again"
+        )
     return "; ".join(
-        [*parts, *(clues or ["nothing came from other clusters or with other keys: look at addresses, ports and firewalls"])]
+        [
+            *parts,
+            *(
+                clues
+                or [
+                    "nothing came from other clusters or with other keys: look at addresses, ports and firewalls, and at this host's clock"
+                ]
+            ),
+        ]
     )

@@ -31,6 +31,8 @@ from pyminuteman.controller.claims.faults import gather
 from pyminuteman.controller.claims.orphans import PREFIX as ORPHANS
 from pyminuteman.controller.claims.publisher import Publisher
 from pyminuteman.controller.claims.sources import SourceRunner, Sources
+from pyminuteman.controller.clocks import Clocks
+from pyminuteman.controller.clones import Clones
 from pyminuteman.controller.controller import Controller, KernelTable
 from pyminuteman.controller.desired_state import DesiredStateBuilder
 from pyminuteman.controller.event_log import EventLog
@@ -43,9 +45,10 @@ from pyminuteman.controller.overrides import Overrides
 from pyminuteman.controller.status import DrainProgress, Faults, Names, OverrideTarget
 from pyminuteman.health.monitor import Monitor, Target
 from pyminuteman.host.findings import StepStatus
+from pyminuteman.ipvs import Scope
 from pyminuteman.kv.errors import StoreError
 from pyminuteman.kv.store import Changes, Store
-from pyminuteman.membership import Member, Membership, MemberStatus, MemberUp, MemberUpdated
+from pyminuteman.membership import EpochTaken, Member, Membership, MemberStatus, MemberUp, MemberUpdated
 from pyminuteman.time_slice import in_slices
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.desired import DesiredState
@@ -79,6 +82,8 @@ class NodeParts:
     namespaces: Namespaces | None = None
     """Further network namespaces to program."""
     own_ports: OwnPorts | None = None
+    own_addresses: Callable[[], frozenset[str] | None] = lambda: None
+    """Returns this host's addresses as they are now; None if they never change."""
     clock: Callable[[], float] = time.time  # noqa: TID251 - shown to people
 
 
@@ -97,6 +102,7 @@ class NodeRunner:
         """Set after the first attempt to sync the kernel."""
         self._builder = parts.builder
         self.prober = parts.prober
+        self.clones, self.clocks = Clones(), Clocks(parts.membership)
         self._controller = Controller(parts.store, parts.builder, parts.prober.states, parts.membership.members)
         self._controller.path_of = lambda backend: reports.path_of(self._targets.listed(backend))
         self._here: dict[BackendKey, Target] = {}
@@ -175,6 +181,15 @@ class NodeRunner:
     @property
     def faults(self) -> Faults:
         return gather(self._builder.claims, self.overrides, self.health_reports, self.publisher.unpublished)
+
+    def unmanaged(self) -> tuple[str, ...]:
+        """The desired services that the host's table may not have, unless they are excluded on purpose."""
+        own, state = self.reconcilers.get(""), self.state
+        if own is None or own.status.services >= len(state.services):  # as nearly always, which saves the search
+            return ()
+        excluded = Scope.networks(*own.options.exclude) if own.options.exclude else ()
+        keys = (service.key for service in state.services)
+        return tuple(str(key) for key in keys if key not in own.options.services and key not in excluded)
 
     @property
     def set_up(self) -> Sequence[StepStatus]:
@@ -312,6 +327,7 @@ class NodeRunner:
         self.prober.listeners.append(self.wake)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._watch_members)
+            nursery.start_soon(self.clocks.run)
             self._source_nursery = nursery
             for runner in self.runners:
                 nursery.start_soon(runner.run)
@@ -453,10 +469,23 @@ class NodeRunner:
             async for notification in notifications:
                 if (event := member_event(notification)) is not None:
                     self.events.emit(*event)
+                self.clones.note(notification, trio.current_time())
+                if isinstance(notification, EpochTaken):
+                    self._follow_address()
                 if is_about_member(notification):
                     self.wake()
                 if isinstance(notification, MemberUp | MemberUpdated):
                     self.publish()  # backends at its addresses can now be assigned to its host
+
+    def _follow_address(self) -> None:
+        """Let the backends at this host's new address be its own, if it has one."""
+        own = self._parts.own_addresses()
+        if own is not None and own != self._builder.table.own_addresses:
+            self._controller.set_own_addresses(own)
+            self._targets = CheckTargets(own)
+            self.events.emit("host", f"this node's address is now {self.membership.me.endpoint}")
+            self.publish()
+            self.wake()
 
     # Refreshing the desired state
 

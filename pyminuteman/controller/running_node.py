@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from math import floor
 from typing import Any, Final, NoReturn
@@ -35,6 +35,7 @@ class RunningNode(NodeOperations):
         engine: The store's engine, ``gossip`` or ``etcd``.
         zone: The DNS zone of named VIPs.
         plain: Returns the configuration without secrets.
+        reporters: Each returns the present problems of a part, as kind and text.
     """
 
     node: NodeRunner
@@ -46,6 +47,7 @@ class RunningNode(NodeOperations):
     outcomes: Callable[[], Mapping[tuple[ServiceKey, BackendKey], Outcome]] | None = None
     traffic: TrafficHistory = field(default_factory=TrafficHistory)
     dns_metrics: Callable[[], Mapping[str, float]] = dict
+    reporters: list[Callable[[], Iterable[tuple[str, str]]]] = field(default_factory=list)
 
     @property
     def events(self) -> EventLog:
@@ -64,6 +66,7 @@ class RunningNode(NodeOperations):
             statistics=statistics,
             outcomes=self.outcomes,
             isolation=self.isolation(),
+            notices=tuple(notice for report in self.reporters for notice in report()),
             traffic=self.traffic.samples,
             dns_metrics=self.dns_metrics(),
         )
@@ -78,6 +81,7 @@ class RunningNode(NodeOperations):
             membership.metrics(),
             started_at=moment.clock - (moment.wall - self.node.started_at),
             now=moment.clock,
+            wall=moment.wall,
         )
 
     async def watch_isolation(self) -> NoReturn:

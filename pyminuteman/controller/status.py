@@ -14,6 +14,7 @@ from functools import cached_property
 from typing import NamedTuple, TypeAlias
 
 from pyminuteman.addresses import NodeId
+from pyminuteman.controller.clones import Clone
 from pyminuteman.controller.kernel.status import KernelStatus
 from pyminuteman.controller.outcomes import Outcome
 from pyminuteman.health.monitor import Health
@@ -161,6 +162,13 @@ class Observation:
     neighbours: tuple[NodeId, ...] = ()
     isolation: str = ""
     """Why this node is isolated; empty if it is not."""
+    clones: tuple[Clone, ...] = ()
+    skews: Mapping[NodeId, float] = field(default_factory=dict)
+    """For each neighbour whose clock differs much from ours, the seconds by which it is ahead."""
+    notices: tuple[tuple[str, str], ...] = ()
+    """Kind and text of the problems that the node's other parts report, such as its DNS server."""
+    unmanaged: tuple[str, ...] = ()
+    """Desired services that are outside the managed networks, and are not excluded on purpose."""
     store: StoreSummary
     runners: tuple[RunnerStatus, ...] = ()
     desired: DesiredState = field(default_factory=DesiredState)

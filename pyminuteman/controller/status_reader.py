@@ -39,6 +39,7 @@ async def observe(
     statistics: bool = False,
     outcomes: Callable[[], Mapping[tuple[ServiceKey, BackendKey], Outcome]] | None = None,
     isolation: str = "",
+    notices: tuple[tuple[str, str], ...] = (),
     traffic: tuple[TrafficSample, ...] = (),
     dns_metrics: Mapping[str, float] = MappingProxyType({}),
 ) -> Observation:
@@ -92,6 +93,10 @@ async def observe(
         event_counts=dict(node.events.counts),
         zone=zone,
         isolation=isolation,
+        clones=node.clones.current(trio.current_time()),
+        skews=dict(node.clocks.skews),
+        notices=notices,
+        unmanaged=node.unmanaged(),
     )
 
 

@@ -40,6 +40,7 @@ async def run(
                 node = await enter(stack, lambda: open_node(settings=config), notifier)
                 parts = parts_of(node)
                 reloader = Reloader(parts=parts, load=load)
+                parts.running.reporters.append(reloader.problems)
                 api = replace(parts.running, plain=lambda: plain(parts.configurator.config), reloading=reloader.reload)
                 async with serving(api, config.api, reloader):
                     with trio.CancelScope() as running:

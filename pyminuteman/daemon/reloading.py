@@ -6,7 +6,7 @@ A reload that changes nothing writes nothing to the kernel or the store.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from typing import Protocol
 
@@ -22,6 +22,7 @@ from pyminuteman.daemon.logs import log_remarks, start_log
 from pyminuteman.errors import MinutemanError
 from pyminuteman.node.configurator import Prepared
 from pyminuteman.node.node import Parts
+from pyminuteman.strings import abbreviate
 
 
 class _Renewable(Protocol):
@@ -52,6 +53,15 @@ class Reloader:
     load: Callable[[], Configuration]
     api: _Renewable | None = None
     _lock: trio.Lock = field(default_factory=trio.Lock)
+    _failure: str = ""
+    _pending: tuple[str, ...] = ()
+
+    def problems(self) -> Iterator[tuple[str, str]]:
+        """What the configuration asks for, and is not in effect."""
+        if self._failure:
+            yield "reload", f"the last reload changed nothing: {self._failure}. Correct that, and type: minuteman reload"
+        if self._pending:
+            yield "restart", f"{abbreviate(self._pending, separator='; ')}: that takes effect with: systemctl restart minuteman"
 
     async def reload(self) -> Reloaded:
         """Read and apply the configuration and the files that it names.
@@ -65,6 +75,7 @@ class Reloader:
                 pending = await trio.to_thread.run_sync(self._read)
                 keys = configurator.change_keys(pending.prepared)
             except MinutemanError as error:
+                self._failure = str(error)
                 self.parts.running.events.emit("reload", f"nothing was changed: {error}", {"error": str(error)})
                 raise
             reloaded = self._apply(pending, keys)
@@ -89,6 +100,7 @@ class Reloader:
         # is reported on every reload.
         lines, restart = describe_changes(configurator.config, pending.loaded)
         lines += keys
+        self._failure, self._pending = "", tuple(restart)
         start_log(pending.prepared.config.log)
         log_remarks(pending.remarks)
         pending.apply_api()

@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 import trio
 
 from pyminuteman.health.checks import Check, CheckFailed
-from pyminuteman.health.results import Result
+from pyminuteman.health.results import NOT_MADE, Result
 
 _STALL_FRACTION: Final = 0.5
 """If a timeout fires late by more than this fraction of its length, this process is blamed, not the backend."""
@@ -32,7 +32,7 @@ async def attempt(check: Check, timeout_seconds: float) -> Attempt:
         except CheckFailed as error:
             result, reason = error.result, str(error)
         except Exception as error:  # noqa: BLE001 - not the backend's fault; the next check may work
-            result, reason = None, f"the check could not be made: {type(error).__name__}: {error}"
+            result, reason = None, f"{NOT_MADE}: {type(error).__name__}: {error}"
     took = trio.current_time() - began
     if not scope.cancelled_caught:
         return Attempt(result, reason, took)

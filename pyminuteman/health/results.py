@@ -3,6 +3,10 @@
 from __future__ import annotations
 
 from enum import StrEnum
+from typing import Final
+
+NOT_MADE: Final = "the check could not be made"
+"""How the reason begins when the fault is this host's, not the backend's."""
 
 
 class Result(StrEnum):

@@ -135,7 +135,7 @@ class OwnerTable:
         log = Log(owner, epoch, base=1)
         log.begin(entries)
         held = self._owners.setdefault(owner, _Owner())
-        assert held.shown is None or held.shown.epoch < epoch, "epochs only increase"
+        assert held.shown is None or held.shown.epoch != epoch, "an epoch has one log"
         held.pending = None
         self._show(owner, held, log)
         self._rehash(owner, held)

@@ -63,7 +63,7 @@ class Replica:
         self.me = me
         self.limits = limits
         self._rng = rng
-        self._wall_offset = wall_offset
+        self.wall_offset = wall_offset
         self._alone_seconds = alone_seconds
         self.counters: Counter[str] = Counter()
         self.owners = OwnerTable(keys_max=limits.own_keys_max, entries_max=limits.entries_max)
@@ -164,7 +164,7 @@ class Replica:
         self.owners.forget(keep)
 
     def handle(self, message: Message, sender: NodeId, now: float) -> list[Output]:
-        outputs = self._replication.handle(message, sender, now, now + self._wall_offset)
+        outputs = self._replication.handle(message, sender, now, now + self.wall_offset)
         if self._replication.needs_repair:
             self._replication.needs_repair = False
             self._compare_soon(now)
@@ -176,7 +176,7 @@ class Replica:
             self._tick_at = min(floor(now) + _TICK_SECONDS, self._alone_at if now < self._alone_at else inf)
             self._replication.refill(now)
             self._lapse(now)
-            self.shared.collect(now + self._wall_offset)
+            self.shared.collect(now + self.wall_offset)
             if now >= self._alone_at and not self._neighbours:
                 self._is_ready = True
         if now < self._compare_at:
@@ -210,7 +210,7 @@ class Replica:
         check_key(key.name)
         for operation in operations:
             check_operation(key.kind, operation)
-        delta = self.shared.update(key, operations, now + self._wall_offset)
+        delta = self.shared.update(key, operations, now + self.wall_offset)
         return [] if delta is None else [Broadcast(States((delta,)))]
 
     def read(self, key: SharedKey) -> SharedValue | None:

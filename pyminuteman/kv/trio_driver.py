@@ -16,7 +16,6 @@ import logging
 import math
 import os
 import random
-import time
 from collections.abc import AsyncIterator, Iterable, Mapping
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -45,6 +44,7 @@ from pyminuteman.membership import (
     MemberStatus,
 )
 from pyminuteman.nurseries import open_background
+from pyminuteman.wall_clock import WallOffset
 
 TOPIC: Final = "kv"
 _PACKETS_KEPT: Final = 4096
@@ -74,6 +74,7 @@ class GossipStore:
     def __init__(self, membership: Membership, replica: Replica, database: StoreDatabase | None) -> None:
         self._membership = membership
         self._replica = replica
+        self._clock = WallOffset()
         self._database = database
         self._watches = Watches(replica.limits.watch_keys_max)
         self._inbox = membership.subscribe(TOPIC, size=_PACKETS_KEPT)
@@ -166,6 +167,7 @@ class GossipStore:
     async def update(self, key: SharedKey, *operations: Operation) -> SharedValue | None:
         check_kind("key", key, SharedKey, 'a SharedKey, such as SharedKey(Kind.COUNTER, "hits")')
         self._must_be_open()
+        self._replica.wall_offset = self._clock.read()
         outputs = self._replica.update(key, operations, trio.current_time())
         value = self._replica.read(key)
         await self._perform(outputs)
@@ -260,6 +262,7 @@ class GossipStore:
             self._wake_at = self._replica.next_wake
             with trio.move_on_at(self._wake_at):
                 await self._sooner.wait()
+            self._replica.wall_offset = self._clock.read()
             await self._perform(self._replica.wake(trio.current_time()))
 
     async def _run_forgetting(self) -> None:
@@ -330,12 +333,11 @@ async def open_store(
     """
     check_trio("open_store")
     me = membership.me
-    wall_offset = time.time() - trio.current_time()  # noqa: TID251 - what the replica is handed
     replica = Replica(
         Actor(me.id, me.epoch),
         limits=limits or StoreLimits(),
         rng=rng or random.Random(),  # noqa: S311 - when to compare, and with whom
-        wall_offset=wall_offset,
+        wall_offset=WallOffset().read(),
         alone_seconds=alone_seconds,
     )
     database = None

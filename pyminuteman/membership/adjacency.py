@@ -146,7 +146,9 @@ class AdjacencyTable:
 
     def _put(self, record: Record, encoded: EncodedRecord) -> None:
         previous = self._entries.get(record.id)
-        assert previous is None or encoded[1:3] > previous.encoded[1:3], "the newest wins, by epoch and version"
+        assert previous is None or record.id == self.me or encoded[1:3] > previous.encoded[1:3], (
+            "the newest wins, by epoch and version"
+        )
         assert record.id == encoded.id, "a record is stored under its owner's id"
         entry = Entry(record, encoded, frozenset(record.neighbours), encoded.hash)
         self._entries[record.id] = entry

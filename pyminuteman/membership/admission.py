@@ -30,14 +30,12 @@ class Admission:
         *,
         config: MembershipConfig,
         counters: Counter[str],
-        wall_offset: float,
     ) -> None:
         self._views = views
         self._census = census
         self._detector = detector
         self._config = config
         self._counters = counters
-        self._wall_offset = wall_offset
         self._neighbours: dict[bytes, NodeId] = {}
         self._former: OrderedDict[bytes, Peer] = OrderedDict()
 
@@ -63,7 +61,7 @@ class Admission:
         if sender.id == self._census.me.id:
             self._counters["datagrams_under_our_id"] += 1
             return False, []
-        if sender.epoch > now + self._wall_offset + self._config.clock_skew_max_seconds:
+        if sender.epoch > now + self._census.wall_offset + self._config.clock_skew_max_seconds:
             self._counters["datagrams_epoch_ahead"] += 1
             return False, []
         record = self._census.table.record(sender.id)

@@ -66,7 +66,7 @@ class Census:
         self._rng = rng
         self._active = active
         self._counters = counters
-        self._wall_offset = wall_offset
+        self.wall_offset = wall_offset
         self.table = AdjacencyTable(me, config)
         self.table.include(me.id)
         self.reach = Reachability(self.table)
@@ -139,7 +139,7 @@ class Census:
         return steps
 
     def _on_record(self, encoded: EncodedRecord, sender: Peer, now: float) -> list[Step]:
-        wall = now + self._wall_offset
+        wall = now + self.wall_offset
         if encoded.id == self.table.me:
             if not self.table.supersedes_own(encoded):
                 return []
@@ -299,13 +299,13 @@ class Census:
         if now < self._epoch_taken_at + _EPOCH_PAUSE_SECONDS:
             return []
         self._epoch_taken_at = now
-        epoch = encoded.epoch + 1
-        return [
-            Notify(Conflict(me, other, "another process uses our id, or our state was lost")),
-            Notify(EpochTaken(epoch)),
-            EpochChanged(Peer(me.id, epoch, me.endpoint)),
-            *self.publish(now, replace(me, epoch=epoch, version=0)),
-        ]
+        conflict = Conflict(me, other, "another process uses our id, or our state was lost")
+        return [Notify(conflict), *self.take_epoch(encoded.epoch + 1, me.endpoint, now)]
+
+    def take_epoch(self, epoch: int, endpoint: Endpoint, now: float) -> list[Step]:
+        """Go on under another epoch, as if this node had been restarted at that endpoint."""
+        me = replace(self.me, epoch=epoch, endpoint=endpoint, version=0)
+        return [Notify(EpochTaken(epoch)), EpochChanged(Peer(me.id, epoch, endpoint)), *self.publish(now, me)]
 
     # -- applying a record ---------------------------------------------------------------------------------------------
 

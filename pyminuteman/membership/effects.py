@@ -141,7 +141,10 @@ class LocalStall:
 
 @dataclass(frozen=True, slots=True)
 class EpochTaken:
-    """Another process used our id with a later epoch, so we took a higher one. The driver persists ``epoch``."""
+    """This node has taken a new epoch, which the driver persists.
+
+    Another process has used our id, our address has changed, or the clock was set before we had joined.
+    """
 
     epoch: int
 

@@ -18,7 +18,7 @@ from pyminuteman.membership.admission import Admission
 from pyminuteman.membership.census import REFRESH_BATCH_SECONDS, Census
 from pyminuteman.membership.config import MembershipConfig
 from pyminuteman.membership.detector import Detector
-from pyminuteman.membership.effects import Delivered, Effect, LocalStall, Notify, Received, Send, ViewChanged
+from pyminuteman.membership.effects import Delivered, Effect, LocalStall, MemberUp, Notify, Received, Send, ViewChanged
 from pyminuteman.membership.errors import LocalProtocolError
 from pyminuteman.membership.failure_detector import FailureDetector
 from pyminuteman.membership.gossip import Gossip
@@ -147,9 +147,8 @@ class MembershipNode:
             is_unsure=self._detector.is_unsure,
         )
         self._healing = Healing(self._views, self._census, config=config, rng=rng)
-        self._admission = Admission(
-            self._views, self._census, self._detector, config=config, counters=self._counters, wall_offset=wall_offset
-        )
+        self._admission = Admission(self._views, self._census, self._detector, config=config, counters=self._counters)
+        self._has_joined = False
         self._relays = Relays()
         self._timers = TimerHeap()
         self._now = 0.0
@@ -280,6 +279,28 @@ class MembershipNode:
         if me == self.me:
             return []
         return self._run(self._census.publish(now, me), now)
+
+    def move(self, endpoint: Endpoint, now: float) -> list[Effect]:
+        """Go on at another endpoint."""
+        return [] if self._left or endpoint == self.me.endpoint else self._begin_anew(self.me.epoch + 1, endpoint, now)
+
+    def set_wall_offset(self, wall_offset: float, now: float) -> list[Effect]:
+        """Follow the wall clock, which may have been set since the start."""
+        step = wall_offset - self._census.wall_offset
+        if self._left or (step < 0 and self._has_joined):  # a clock that goes wrong must not make us refuse our members
+            return []
+        self._census.wall_offset = wall_offset
+        if self._has_joined or abs(step) <= self._config.clock_skew_max_seconds:
+            return []
+        # Our epoch came from the wrong clock. If it is ahead, every member ignores us; none has accepted it yet.
+        return self._begin_anew(int(now + wall_offset), self.me.endpoint, now)
+
+    def _begin_anew(self, epoch: int, endpoint: Endpoint, now: float) -> list[Effect]:
+        """Take another epoch. The links are made again, because the neighbours watch the old endpoint."""
+        effects: list[Effect] = []
+        for peer in self.active_view:
+            effects += self._run(self._views.drop(peer.id, DisconnectReason.REPLACED, now), now)
+        return effects + self._run(self._census.take_epoch(epoch, endpoint, now), now)
 
     def leave(self, now: float) -> list[Effect]:
         """Announce that this node leaves, and stop. A second call repeats the announcement, in case it was lost."""
@@ -456,6 +477,7 @@ class MembershipNode:
                     else:
                         effects.append(step)
                 case Notify():
+                    self._has_joined |= type(step.notification) is MemberUp
                     effects.append(step)
                 case SetTimer():
                     self._timers.set(step.timer, step.due)

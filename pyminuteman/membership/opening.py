@@ -66,8 +66,8 @@ async def open_membership(
     Args:
         name: A label for people, up to 64 bytes. No two nodes should share one.
         bind: Where to listen, for UDP and TCP. Port 0 takes a free one.
-        advertise: Where others reach this node, if not at ``bind``; see
-            :class:`~pyminuteman.membership.transport.NetworkTransport`.
+        advertise: Where others reach this node, if not at ``bind``. With a wildcard ``bind``, the default is the source address
+            of the route to the contacts, and it follows that route while the node runs.
         dual_stack: With a bind address of ``[::]``: IPv4 as well.
         contacts: Members to join through; none for the first node of a cluster. Our own endpoint among them does no harm.
             A :class:`~pyminuteman.addresses.HostPort` is resolved periodically, and all its addresses are contacts.

@@ -155,6 +155,7 @@ class NetworkTransport:
         self._dual = dual_stack and bind.address == "::"
         if dual_stack and not self._dual:
             raise ConfigurationError(None, "dual_stack", f"requires a bind address of [::], not {bind.address}")
+        self._follows_routes = advertise is None and bind.address in WILDCARDS
         if advertise is None:
             address = bind.address
             if address in WILDCARDS:
@@ -175,6 +176,12 @@ class NetworkTransport:
     @property
     def advertised(self) -> Endpoint:
         return self._advertised
+
+    def follow_routes(self, contacts: Sequence[Endpoint]) -> None:
+        """Derive :attr:`advertised` again, if it was derived at the start. Without a route it stays as it is."""
+        if self._follows_routes:
+            with contextlib.suppress(HostNotReady):
+                self._advertised = Endpoint(address_towards(contacts, self._family, dual=self._dual), self._advertised.port)
 
     @property
     def is_private(self) -> bool:

@@ -37,7 +37,8 @@ from pyminuteman.membership.records import Record
 from pyminuteman.membership.security.keyring import Key, Keyring, Ring
 from pyminuteman.membership.state_directory import Identity, StateDirectory
 from pyminuteman.membership.subscriptions import PACKETS_KEPT, Inbox, NotificationInbox, PacketInbox
-from pyminuteman.membership.transport import Transport
+from pyminuteman.membership.transport import NetworkTransport, Transport
+from pyminuteman.wall_clock import WallOffset
 
 if TYPE_CHECKING:
     from pyminuteman.membership.pulse import Pulse
@@ -67,6 +68,7 @@ class Membership:
         self._config = config
         self._state = state
         self._ring = ring
+        self._transport = transport
         self._pulse = pulse
         self._loop = NodeLoop(
             node,
@@ -297,10 +299,27 @@ class Membership:
         self._contacts = contacts
         self._loop.perform(self._node.start(trio.current_time(), contacts=contacts.endpoints, known=known))
         nursery.start_soon(self._loop.run)
+        if isinstance(self._transport, NetworkTransport):
+            nursery.start_soon(self._follow_host, self._transport)
         if contacts.names:
             nursery.start_soon(self._look_up, contacts)
         if self._state is not None:
             nursery.start_soon(self._keep_state)
+
+    async def _follow_host(self, transport: NetworkTransport) -> None:
+        """Follow the host's clock and routes: NTP may set the one, and a VPN may come up, after the start."""
+        clock = WallOffset()
+        while True:
+            # On the full second, when the store's timer wakes the process anyway.
+            await trio.sleep_until(math.floor(trio.current_time()) + 1)
+            now, contacts = trio.current_time(), self._contacts.endpoints
+            effects = self._node.set_wall_offset(clock.read(), now)
+            if contacts or not self.active_view:  # a new default route is no reason to leave an address that works
+                transport.follow_routes(contacts)
+            if transport.advertised != self.me.endpoint:
+                effects += self._node.move(transport.advertised, now)
+            if effects:
+                self._loop.perform([*effects, *self._node.meet(contacts, now)])
 
     async def _look_up(self, contacts: Contacts) -> None:
         while True:

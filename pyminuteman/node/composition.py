@@ -182,7 +182,7 @@ def sources(
             runner.reopen(reader)
         runner.set_silence(source.silence_seconds, withdraws=source.on_silence == "withdraw")
         runners.append(runner)
-    options = {source.name: PublishOptions(source.publish, vouch=_vouch(config, source)) for source in config.sources}
+    options = {source.name: PublishOptions(source.publish, vouch=vouch_of(config, source)) for source in config.sources}
     checks = {source.name: _checks_of(config.health_of(source.name)) for source in config.sources}
     return Sources(
         runners=runners,
@@ -193,7 +193,7 @@ def sources(
     )
 
 
-def _vouch(config: Configuration, source: SourceConfig) -> Vouch:
+def vouch_of(config: Configuration, source: SourceConfig) -> Vouch:
     """The backends that a source vouches for.
 
     An operator-written source may use any address, unless a rule that names it sets ``backend_networks``.

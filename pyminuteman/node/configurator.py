@@ -43,6 +43,7 @@ class Configurator:
 
     Attributes:
         config: The effective configuration.
+        kept_keys: A warning about keys that have left the file and are still accepted; empty if there are none.
 
     Raises:
         ConfigurationError: A source is invalid.
@@ -52,6 +53,7 @@ class Configurator:
         self, config: Configuration, runner: NodeRunner, set_policy: Callable[[Policy], object], readers: Mapping[str, Source]
     ) -> None:
         self.config = config
+        self.kept_keys = ""
         self._runner = runner
         self._set_policy = set_policy
         self._removed: tuple[SourceConfig, ...] = ()
@@ -85,11 +87,13 @@ class Configurator:
         kept = membership.change_keys([entry.key for entry in prepared.keys], revoked=revoked_in(prepared.keys))
         after = membership.me.keys
         holding = f"cluster.key_file: holding {', '.join(key.hex() for key in after)}; the first seals"
-        return [holding] * (after != before) + [
+        warnings = [
             f"cluster.key_file: {key.hex()} is not in it, but is kept while other nodes use it: reload again later, "
             f"or cut them off with: minuteman keys remove {prepared.config.cluster.key_file} {key.hex()} --force"
             for key in kept
         ]
+        self.kept_keys = "; ".join(warnings)
+        return [holding] * (after != before) + warnings
 
     def apply(self, prepared: Prepared) -> None:
         """Apply all but the keys. It neither blocks nor fails. Await :meth:`finish` afterwards."""

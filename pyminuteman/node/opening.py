@@ -36,6 +36,7 @@ from pyminuteman.node.arguments import Request, read_arguments
 from pyminuteman.node.configurator import Configurator
 from pyminuteman.node.errors import NotNow
 from pyminuteman.node.node import CLOSED, BlockingNode, Node, Parts
+from pyminuteman.node.notices import Notices
 from pyminuteman.node.shared_kernel import SharedKernel
 from pyminuteman.node.sole_node import be_sole_node
 from pyminuteman.node.traffic_watch import watch_traffic
@@ -123,9 +124,10 @@ async def _open_parts(request: Request, kernel: TableBackend | None, stack: Asyn
     store = await stack.enter_async_context(make.store_of(config, membership, is_single=request.is_single))
     opened: list[Node] = []
     await stack.enter_async_context(announce_exit(membership, store, lambda: any(node.leave_at_end for node in opened)))
-    setup = None
+    setup = journal = None
     if config.host.setup and kernel is None:
-        setup = stack.enter_context(HostSetup(make.host_settings(config), journal=Journal(config.node.state_directory)))
+        journal = Journal(config.node.state_directory)
+        setup = stack.enter_context(HostSetup(make.host_settings(config), journal=journal))
         await _set_up(setup, events)  # meanwhile the store catches up with the cluster
     names = await stack.enter_async_context(open_names(config.names.dns_bind, config.names.zone, events.emit))
     builder = make.builder(config, make.own_addresses(config, membership))
@@ -144,9 +146,11 @@ async def _open_parts(request: Request, kernel: TableBackend | None, stack: Asyn
             host_status=setup.status if setup is not None else tuple,
             namespaces=make.namespaces(config, events.emit, prober),
             own_ports=make.own_ports(config, events.emit, double),
+            own_addresses=partial(make.own_addresses, config, membership),
         )
     )
     configurator, watch = Configurator(config, runner, builder.set_policy, request.readers), ConnectionWatch(reader)
+    notices = Notices(membership, configurator, journal)
     running = RunningNode(
         node=runner,
         cluster=config.cluster.name,
@@ -154,6 +158,7 @@ async def _open_parts(request: Request, kernel: TableBackend | None, stack: Asyn
         zone=config.names.zone,
         outcomes=lambda: watch.reading.backends,
         dns_metrics=names.metrics if names else dict,
+        reporters=[notices.problems, names.problems if names else tuple],
     )
     nursery = await stack.enter_async_context(open_background())
     nursery.start_soon(configurator.declare_sources)
@@ -161,6 +166,7 @@ async def _open_parts(request: Request, kernel: TableBackend | None, stack: Asyn
         nursery.start_soon(configurator.trust_declared_sources)
         nursery.start_soon(_begin_without_vips, running)
     nursery.start_soon(runner.run)
+    nursery.start_soon(notices.run)
     nursery.start_soon(watch.run)
     nursery.start_soon(watch.follow, events)
     nursery.start_soon(watch_traffic, traffic_reader, running.traffic, reconciler)

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator
 
-from pyminuteman.api.problems import explain_refusal, source_state
+from pyminuteman.api.problems import source_state
+from pyminuteman.api.problems.vips import explain_refusal
 from pyminuteman.api.schema import Problem
 from pyminuteman.controller.status import Observation
 from pyminuteman.host.findings import StepStatus

@@ -204,6 +204,11 @@ class DesiredTable:
         for agent in before.drained_agents ^ adjustments.drained_agents:
             self._dirty |= self._by_agent.get(agent, set())
 
+    def set_own_addresses(self, addresses: frozenset[str]) -> None:
+        for agent in self.own_addresses ^ addresses:
+            self._dirty |= self._by_agent.get(agent, set())
+        self.own_addresses = addresses
+
     def set_unknown(self, keys: Iterable[VIPKey | None]) -> None:
         """Set :attr:`DesiredState.unknown`. A named VIP may be at any address."""
         self._unknown = frozenset(_service_key(key) for key in keys)

@@ -17,6 +17,7 @@ from pyminuteman.membership import Member, MemberStatus
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.desired import DesiredState, DesiredTable
 from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey, VIPName
+from pyminuteman.vips.policy import Judgement
 from pyminuteman.vips.resolution import Adjustments, Reach, Target
 from pyminuteman.vips.state_times import VIPTimes
 from tests.api.double import CLOCK, DEAD, OTHER, WALL, observation, record
@@ -47,6 +48,7 @@ def seen(members: Mapping[str, MemberStatus] = UP, **changes: Any) -> Observatio
     }
     plain: dict[str, Any] = {
         "members": made,
+        "judgement": Judgement(),
         "desired": desired(),
         "runners": (),
         "kernels": (KernelStatus(last_sync_at=WALL),),

@@ -21,8 +21,11 @@ from pyminuteman.api.views import (
     topology_view,
 )
 from pyminuteman.api.vip_views import backends_view, legacy_vips_view
+from pyminuteman.controller.clones import Clone
 from pyminuteman.controller.kernel.status import KernelStatus
 from pyminuteman.controller.status import EntryFault, Faults, Moment, Names, Observation, Override, StoreSummary, rfc3339
+from pyminuteman.health.monitor import Health
+from pyminuteman.health.results import NOT_MADE
 from pyminuteman.host.findings import StepStatus
 from pyminuteman.ipvs import Rates, ServiceKey
 from pyminuteman.ipvs.shrinkage import Shrinkage
@@ -30,9 +33,10 @@ from pyminuteman.ipvs.traffic_history import TrafficHistory
 from pyminuteman.membership import Member, MemberStatus
 from pyminuteman.sources.base import SourceState, SourceStatus
 from pyminuteman.vips.claims import Claim
-from pyminuteman.vips.desired import DesiredTable
+from pyminuteman.vips.desired import DesiredState, DesiredTable
 from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey, VIPName
 from pyminuteman.vips.names import vip_name
+from pyminuteman.vips.policy import Judgement
 from pyminuteman.vips.resolution import Reach
 from pyminuteman.vips.state_times import VIPTimes
 from tests.api.double import CLOCK, DEAD, ME, NAMED, ONE, OTHER, THREE, TWO, WALL, WEB, Event, observation, record
@@ -109,6 +113,42 @@ def test_status_view() -> None:
     assert found["host"][0] == {"step": "dummy", "ok": True, "reason": ""}
 
 
+def untroubled(**changes: Any) -> Observation:
+    """The example without its dead member, its refusal and its foreign service."""
+    calm = {"members": {}, "desired": DesiredState(), "judgement": Judgement(), "kernels": (KernelStatus(last_sync_at=1.0),)}
+    return observation(**calm | changes)
+
+
+def test_everything_that_does_not_work_is_in_the_one_list() -> None:
+    assert [one.kind for one in problems(observation(runners=()))] == ["foreign", "refused", "backends", "member"]
+
+
+@pytest.mark.parametrize(
+    ("changes", "kind", "words"),
+    [
+        (
+            {"clones": (Clone("two", ("10.0.0.2:1", "10.0.0.9:1")),)},
+            "clone",
+            "10.0.0.2:1 and 10.0.0.9:1, have the identity of two",
+        ),
+        ({"skews": {OTHER: 45.0}}, "clock", "45 seconds behind that of"),
+        ({"skews": {OTHER: -3 * 3600.0, DEAD: 50.0}}, "clock", "3 hours ahead of that of"),
+        ({"notices": (("dns", "no port"),)}, "dns", "no port"),
+        ({"unmanaged": ("tcp 10.200.0.1:80",)}, "unmanaged", "ipvs.managed"),
+        ({"store_metrics": {"store_internal_faults_total": 2}}, "internal", "2 messages met a fault"),
+        (
+            {"health": {BackendKey("10.0.0.1", 1): Health(True, False, 0.0, f"{NOT_MADE}: no descriptor")}},
+            "check",
+            "no descriptor",
+        ),
+    ],
+)
+def test_a_problem_names_its_cause(changes: dict[str, Any], kind: str, words: str) -> None:
+    (problem,) = problems(untroubled(runners=(), **changes))
+    assert problem.kind == kind
+    assert words in problem.text
+
+
 HELD = Shrinkage(((ServiceKey.tcp("11.0.0.1", 80), 7),), lost=7, present=10)
 
 
@@ -126,7 +166,7 @@ HELD = Shrinkage(((ServiceKey.tcp("11.0.0.1", 80), 7),), lost=7, present=10)
     ],
 )
 def test_the_state_of_a_node(changes: dict[str, Any], state: str, kinds: set[str]) -> None:
-    seen = observation(**changes)
+    seen = untroubled(**changes)
     assert node_state(seen) == state
     assert {one.kind for one in problems(seen)} == kinds
     assert status(seen)["state"] == state
@@ -148,7 +188,10 @@ def test_status_reports_held_back_plans() -> None:
         "text": "7 of 10 destinations (70 %)",
         "services": ["tcp 11.0.0.1:80"],
     }
-    assert problems(seen)[0].text == "namespace ns: held back: the plan would remove 7 of 10 destinations (70 %)"
+    assert (
+        problems(seen)[0].text
+        == "namespace ns: held back: the plan would remove 7 of 10 destinations (70 %). If that is meant, type: minuteman confirm --namespace ns"
+    )
 
 
 def test_status_reports_unreadable_entries_and_unpublished_vips() -> None:
@@ -171,9 +214,9 @@ def test_status_reports_unreadable_entries_and_unpublished_vips() -> None:
     assert (len(told["untold"]), told["untold"][0]) == (100, {"vip": "tcp://11.0.0.0:80", "reason": "no room"})
     found = [one.text for one in problems(seen) if one.kind in {"unreadable", "untold"}]
     assert found == [
-        "7 claims cannot be read, such as vip/1 of two: no VIP",
-        "1 marks cannot be read, such as drain/x: no mark",
-        "120 VIPs are not published completely, such as tcp://11.0.0.0:80: no room",
+        "7 claims cannot be read, such as vip/1 of two: no VIP. Bring all nodes to one release",
+        "1 marks cannot be read, such as drain/x: no mark. Bring all nodes to one release",
+        "120 VIPs are not published completely, such as tcp://11.0.0.0:80: no room. See store.limits",
     ]
     assert problems(observation(faults=Faults({"health": 2}, faults.shown[2:]))) == problems(observation())
 
@@ -197,7 +240,7 @@ def test_the_state_of_a_source(changes: dict[str, Any], state: str) -> None:
 
 def test_a_source_that_has_fallen_silent_without_a_reason() -> None:
     runner = replace(observation().runners[0], stale=True, state=SourceState())
-    assert problems(observation(runners=(runner,))) == [Problem(kind="source_stale", text="source web: it does not answer")]
+    assert problems(untroubled(runners=(runner,))) == [Problem(kind="source_stale", text="source web: it does not answer")]
 
 
 def test_what_fails_open_or_has_no_address_is_a_problem() -> None:
@@ -205,7 +248,7 @@ def test_what_fails_open_or_has_no_address_is_a_problem() -> None:
     names = [VIPKey.tcp(VIPName("/", "marathon"), 80)]
     table.replace([Claim(VIP(WEB, (Backend("10.0.0.3", 80, agent="10.0.0.3"),)))])
     table.put(names[0], [Claim(VIP(names[0], (Backend("10.0.0.3", 80),)))])
-    seen = observation(runners=(), desired=table.refresh(lambda _: Reach.DOWN))
+    seen = untroubled(runners=(), desired=table.refresh(lambda _: Reach.DOWN))
     assert [one.kind for one in problems(seen)] == ["failed_open", "unaddressed"]
     found = backends(seen)
     assert found["vips"][0]["failed_open"] == ["its host is out of reach"]

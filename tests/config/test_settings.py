@@ -665,7 +665,7 @@ def test_check_config_reports_success_or_errors(file):
     path = REPOSITORY / "examples/config/full.toml"
     result = CliRunner().invoke(root, ["check-config", "--config", str(path)], env={"MINUTEMAN_NODE_NAME": "other"})
     assert result.exit_code == 0, result.output
-    assert "all is well" in result.stdout
+    assert ": valid, with " in result.stdout, "the example is for another host"
     assert "node other" in result.stdout
     result = CliRunner().invoke(root, ["check-config", "--config", str(path), "-o", "json"])
     shown = json.loads(result.stdout)

@@ -306,3 +306,14 @@ def test_the_incremental_desired_state_equals_a_fresh_one() -> None:
         at_once(fresh.update(EVERYTHING))
         assert node.look(source) == at_once(fresh.look([source], {}, node.network.now))
         assert node.builder.judgement == view.judgement
+
+
+def test_backends_at_a_new_address_of_this_host_become_its_own() -> None:
+    node, vip = Node(), VIP.tcp("11.0.0.1", 80, [Backend("10.9.9.9", 80)])
+    source = SourceSnapshot("files", SourceState((vip,)), vouch=True)
+    node.begin()
+    for own, here in [((), []), (("10.9.9.9",), ["10.9.9.9"])]:
+        node.controller.set_own_addresses(frozenset(own))
+        node.say(source)
+        node.look(source)
+        assert [backend.address for backend in node.controller.backends_here()] == here

@@ -158,6 +158,7 @@ async def test_an_invalid_reload_changes_nothing(files: Files) -> None:
         assert (one.reloading.parts.configurator.config, [runner.name for runner in one.node.runners]) == (good, ["files"])
         event = one.node.events.since(0)[-1]
         assert (event.kind, "nothing was changed: " in event.text) == ("reload", True)
+        assert "ipvs.audit_seconds" in dict(one.reloading.problems())["reload"]
         files.sections["ipvs"] = files.sections["ipvs"].replace("audit_seconds = 0.1", "audit_seconds = 7")
         assert (await one.reload()).changes == ("source.more: added", "ipvs.audit_seconds: 60.0 -> 7.0")
         assert [runner.name for runner in one.node.runners] == ["files", "more"]
@@ -170,11 +171,13 @@ async def test_a_pending_restart_is_reported_until_the_key_is_reverted(files: Fi
         files.sections["log"] = 'level = "error"'
         first = await one.reload()
         assert first.restart == ('node.name: "" -> "web1"',)
+        assert "systemctl restart" in dict(one.reloading.problems())["restart"]
         assert first.changes == ('log.level: "info" -> "error"',)
         assert await one.reload() == Reloaded((), first.restart, first.remarks)
         files.sections["node"] = files.sections["node"].replace('\nname = "web1"', "")
         files.sections["log"] = ""
         assert await one.reload() == Reloaded(('log.level: "error" -> "info"',), (), first.remarks)
+        assert list(one.reloading.problems()) == []
 
 
 # -- sources ---------------------------------------------------------------------------------------------------------------

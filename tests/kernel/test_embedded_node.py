@@ -62,7 +62,9 @@ class Hosts:
 
     def until(self, true):
         def logs():
-            return "\n".join([str(self.weights(0)), *(path.read_text() for path in sorted(self.directory.glob("log*")))])
+            return "\n".join(
+                [str(self.weights(0)), *(path.read_text()[-3000:] for path in sorted(self.directory.glob("log*")))]
+            )
 
         until(true, logs, SECONDS)
 

@@ -204,6 +204,7 @@ async def test_a_crash_without_the_disk_drops_the_old_entries(tmp_path: Path) ->
                 third = await cluster.add(onto=life, state=tmp_path)
                 await third.put_own("k", b"3")
                 await cluster.everywhere(Entry("k", third.me, b"3"))
+                third._membership.leave_at_end = False  # a crash says no goodbye
                 crash.cancel()
                 await trio.sleep_forever()
         del cluster.stores[2]

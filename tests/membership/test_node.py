@@ -21,6 +21,7 @@ from pyminuteman.membership.effects import (
     MemberSuspect,
     MemberUp,
     MemberUpdated,
+    Notify,
     PartitionSuspected,
     Received,
     Send,
@@ -60,6 +61,7 @@ from tests.membership.support import (
     CONFIG,
     EPOCH,
     START,
+    WALL_OFFSET,
     Cluster,
     ids,
     make_boot,
@@ -837,3 +839,36 @@ def test_a_node_that_left_suspects_no_member() -> None:
     node.start(START)
     node.leave(START)
     assert node.silent(node_id(1), DisconnectReason.FAILED, START + 1) == []
+
+
+# -- the host changes --------------------------------------------------------------------------------------------------
+
+DAYS = 3 * 86_400
+
+
+def test_a_node_that_moves_ends_its_links_and_takes_a_new_epoch() -> None:
+    setting = Setting(1, 2)
+    assert setting.node.move(make_endpoint(0), START) == []
+    effects = setting.node.move(make_endpoint(7), START)
+    assert (setting.node.me.endpoint, setting.node.me.epoch, setting.node.active_view) == (make_endpoint(7), EPOCH + 1, ())
+    assert reached(effects, Disconnect) == {make_endpoint(1), make_endpoint(2)}
+    assert Notify(EpochTaken(EPOCH + 1)) in effects
+
+
+@pytest.mark.parametrize("step", [DAYS, -DAYS])
+def test_a_node_that_has_not_joined_takes_its_epoch_from_the_corrected_clock(step: int) -> None:
+    node = Setting().node
+    assert node.set_wall_offset(WALL_OFFSET + 5, START) == []
+    node.set_wall_offset(WALL_OFFSET + step, START)
+    assert node.me.epoch == int(START + WALL_OFFSET + step)
+
+
+def test_a_member_follows_its_clock_forwards_only_and_keeps_its_epoch() -> None:
+    setting = Setting(1)
+    assert setting.node.set_wall_offset(WALL_OFFSET - DAYS, START) == []
+    setting.link(2)
+    setting.link(3, epoch=EPOCH + DAYS)
+    assert len(setting.node.active_view) == 2
+    assert setting.node.set_wall_offset(WALL_OFFSET + DAYS, START) == []
+    setting.link(3, epoch=EPOCH + DAYS)
+    assert (len(setting.node.active_view), setting.node.me.epoch) == (3, EPOCH)

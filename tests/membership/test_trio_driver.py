@@ -190,11 +190,24 @@ async def test_leave_at_end_false_does_not_leave() -> None:
 
 
 @in_jumping_time
-async def test_a_cancelled_block_does_not_leave() -> None:
+async def test_a_cancelled_block_leaves() -> None:
+    async with a_cluster(3) as cluster:
+        with cluster.nodes[0].notifications() as notifications:
+            with trio.CancelScope() as scope:
+                async with open_membership(**cluster.arguments(9)):
+                    await read(notifications, MemberUp)
+                    scope.cancel()
+                    await trio.sleep_forever()
+            assert scope.cancelled_caught
+            assert isinstance(await read(notifications, (MemberLeft, MemberSuspect)), MemberLeft)
+
+
+@in_jumping_time
+async def test_a_cancelled_block_that_is_not_to_leave_ends_at_once() -> None:
     async with a_cluster(3) as cluster:
         first = cluster.nodes[0]
         with first.notifications() as notifications, trio.CancelScope() as scope:
-            async with open_membership(**cluster.arguments(9)):
+            async with open_membership(**cluster.arguments(9), leave_at_end=False):
                 await read(notifications, MemberUp)
                 before = trio.current_time()
                 scope.cancel()
@@ -529,7 +542,7 @@ async def test_members_are_stored_while_it_runs_and_after_a_cancellation(tmp_pat
                 await until(lambda: len(guest.reachable) == 3)
                 await trio.sleep(40)
                 await really(lambda: '"address": "127.0.0.1:2"' in (tmp_path / "members.json").read_text())
-                async with open_membership(**cluster.arguments(3)):
+                async with open_membership(**cluster.arguments(3), leave_at_end=False):
                     await until(lambda: len(guest.reachable) == 4)
                     scope.cancel()
                     await trio.lowlevel.checkpoint()

@@ -124,10 +124,9 @@ async def test_feeding_may_finish_and_propagates_its_errors() -> None:
     with trio.fail_after(5):
         async with feeding(done) as states:
             assert [seen async for seen in states] == [state(1)]
-        with pytest.raises(ExceptionGroup) as caught:
+        with pytest.raises(ZeroDivisionError):
             async with feeding(wrong) as states:
                 await anext(states)
-    assert caught.group_contains(ZeroDivisionError)
 
 
 class Fetches:
@@ -219,6 +218,5 @@ async def test_poll_honours_retry_after_up_to_a_limit(
 
 @pytest.mark.trio
 async def test_poll_propagates_unexpected_exceptions() -> None:
-    with trio.fail_after(5), pytest.raises(ExceptionGroup) as caught:
+    with trio.fail_after(5), pytest.raises(ZeroDivisionError):
         await Fetches(ZeroDivisionError()).poll(4)
-    assert caught.group_contains(ZeroDivisionError)

@@ -1,0 +1,44 @@
+"""The one list of a node's problems, which feeds the API, the command line, the page and the alerts. Pure.
+
+A problem is something that the user has asked for and that does not work. Its text names what is affected, the cause, and the key
+or command that fixes it. Drains and weights of 0 are wanted, and are no problems.
+"""
+
+from __future__ import annotations
+
+from itertools import chain, islice
+from typing import Final
+
+from pyminuteman.api import schema
+from pyminuteman.api.problems import cluster, node, vips
+from pyminuteman.api.problems.node import KERNEL_STATES as KERNEL_STATES
+from pyminuteman.api.problems.node import kernel_state as kernel_state
+from pyminuteman.api.problems.node import source_state as source_state
+from pyminuteman.controller.status import Observation
+
+_MAX_PROBLEMS: Final = 100
+
+
+def problems(observation: Observation) -> list[schema.Problem]:
+    """The node's problems, worst first."""
+    finders = (
+        node.of_kernels,
+        vips.failed_open,
+        cluster.of_this_member,
+        node.of_parts,
+        vips.of_claims,
+        vips.of_backends,
+        cluster.of_members,
+    )
+    found = chain.from_iterable(find(observation) for find in finders)
+    return [schema.Problem(kind, text) for kind, text in islice(found, _MAX_PROBLEMS)]
+
+
+def node_state(observation: Observation) -> str:
+    """The node's state: ``held``, ``waiting`` for the first sync of the host's own table, ``degraded`` or ``running``."""
+    if any(kernel.held for kernel in observation.kernels):
+        return "held"
+    own = [kernel for kernel in observation.kernels if not kernel.namespace]
+    if not observation.kernels or any(kernel_state(kernel) == "waiting" for kernel in own):
+        return "waiting"
+    return "degraded" if problems(observation) else "running"

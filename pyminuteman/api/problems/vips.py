@@ -1,0 +1,142 @@
+"""Problems of VIPs: refused claims, and backends that do not work. Pure."""
+
+from __future__ import annotations
+
+import shlex
+from typing import Final
+
+from pyminuteman.api.problems.wording import LISTED_MAX, Found, rest
+from pyminuteman.api.vip_state import INTENDED_REASONS, vip_state
+from pyminuteman.controller.status import Observation
+from pyminuteman.health.results import NOT_MADE
+from pyminuteman.strings import abbreviate, counted
+from pyminuteman.vips.model import VIPKey
+from pyminuteman.vips.names import vip_name
+from pyminuteman.vips.policy import Refusal, RefusalReason
+from pyminuteman.vips.resolution import Exclusion, Reason, Resolution
+
+_REMEDIES: Final = {
+    RefusalReason.NO_RULE: "Add a [[policy.rule]] for that source",
+    RefusalReason.DENIED_ADDRESS: "Choose another address for the VIP",
+    RefusalReason.ADDRESS: (
+        "Add its network to ipvs.managed on every node. A source of labels, a source that only other nodes have, and any source "
+        "under a policy with its own rules need the network in the vip_networks of a [[policy.rule]]"
+    ),
+    RefusalReason.NAME: "Set names = true in the source's [[policy.rule]]",
+    RefusalReason.NO_NAME: "Choose a name of letters, digits and dashes",
+    RefusalReason.PORT: "Add the port to the ports of the source's [[policy.rule]]",
+    RefusalReason.QUARANTINED: "Remove the VIP from one of the two, or choose another address or name",
+    RefusalReason.DENIED_BACKEND: "Use an address at which other hosts can reach the backend",
+    RefusalReason.GUARDED_PORT: "Use another port, or take this one out of policy.guarded_ports",
+    RefusalReason.BACKEND: "Add its network to the backend_networks of the source's [[policy.rule]]",
+}
+
+
+def explain_refusal(refusal: Refusal) -> str:
+    """What the policy has refused, why, and what allows it."""
+    what = f"{refusal.vip}" if refusal.backend is None else f"backend {refusal.backend} of {refusal.vip}"
+    detail = f" ({refusal.detail})" if refusal.detail else ""
+    return f"{what}, from the source {refusal.claimant[0]}, is refused: {refusal.reason}{detail}. {_REMEDIES[refusal.reason]}"
+
+
+def troubled_vips(observation: Observation) -> list[tuple[str, VIPKey, Resolution]]:
+    """The VIPs that lack backends, each with its state: first those that are ``out``, then the ``degraded`` ones."""
+    by_state: dict[str, list[tuple[str, VIPKey, Resolution]]] = {"out": [], "degraded": []}
+    for key, resolution in observation.desired.resolutions.items():
+        if (resolution.exclusions or resolution.failed_open) and (state := vip_state(resolution)) in by_state:
+            by_state[state].append((state, key, resolution))
+    return by_state["out"] + by_state["degraded"]
+
+
+def failed_open(observation: Observation) -> Found:
+    """Services whose backends all fail."""
+    services = list(observation.desired.failed_open)
+    for service in services[:LISTED_MAX]:
+        yield "failed_open", f"{service}. 'minuteman trace' shows where its connections are lost"
+    yield from rest("failed_open", len(services), "services have no working backend; see 'minuteman backends'")
+
+
+def of_claims(observation: Observation) -> Found:
+    """What sources ask for, and this node does not serve as they ask."""
+    alike: dict[tuple[RefusalReason, str], list[Refusal]] = {}
+    for refusal in observation.judgement.refusals:
+        alike.setdefault((refusal.reason, refusal.claimant[0]), []).append(refusal)
+    for first, *others in list(alike.values())[:LISTED_MAX]:
+        more = f". 'minuteman backends' lists {len(others):,} more like it" if others else ""
+        yield "refused", explain_refusal(first) + more
+    yield from rest("refused", len(alike), "kinds of claims are refused; see 'minuteman backends'")
+    if unmanaged := observation.unmanaged:
+        text = f"the policy allows {abbreviate(unmanaged)}, but this host does not serve that. Add its network to ipvs.managed"
+        yield "unmanaged", text
+    if conflicts := observation.desired.conflicts:
+        more = f", and there are {len(conflicts) - 1:,} more conflicts" if len(conflicts) > 1 else ""
+        yield "conflict", f"{conflicts[0]}{more}. Describe the VIP alike on all nodes"
+    for name, why in list(observation.desired.unaddressed.items())[:LISTED_MAX]:
+        yield "unaddressed", f"{name} has no address: {why}. See names.ipv4_range and names.ipv6_range"
+    yield from _orphans(observation)
+    yield from _publishing(observation)
+
+
+def of_backends(observation: Observation) -> Found:
+    """Backends that take no connections although they should, and checks that cannot be run."""
+    yield from _ejections(observation)
+    troubled = [row for row in troubled_vips(observation) if row[2].services and not row[2].failed_open]
+    for _, key, resolution in troubled[:LISTED_MAX]:
+        total = len(resolution.vip.backends)
+        failing = [one for one in resolution.exclusions if one.reason not in INTENDED_REASONS] or resolution.exclusions
+        text = (
+            f"{vip_name(key) or key}: {total - len(resolution.exclusions) or 'none'} of {counted(total, 'backend')} in use. "
+            f"{failing[0].backend}: {_why(observation, failing[0])}. See 'minuteman backends --out'"
+        )
+        yield "backends", text
+    yield from rest("backends", len(troubled), "VIPs lack backends; see 'minuteman backends --out'")
+    if unchecked := [(key, health.reason) for key, health in observation.health.items() if health.reason.startswith(NOT_MADE)]:
+        yield "check", f"{counted(len(unchecked), 'backend')} cannot be checked, such as {unchecked[0][0]}: {unchecked[0][1]}"
+
+
+def _why(observation: Observation, exclusion: Exclusion) -> str:
+    """The reason, with the error of the check or probe if this node knows it."""
+    results = {Reason.UNHEALTHY: observation.health, Reason.EJECTED: observation.probes}.get(exclusion.reason, {})
+    detail = results[exclusion.backend].reason if exclusion.backend in results else exclusion.detail
+    return f"{exclusion.reason} ({detail})" if detail else str(exclusion.reason)
+
+
+def _ejections(observation: Observation) -> Found:
+    """The backends that only this host's connections show to be bad, so that no check will point anybody to them."""
+    if all(probe.healthy for probe in observation.probes.values()):
+        return
+    if ejected := sorted({one.backend for one in observation.desired.exclusions if one.reason is Reason.EJECTED}):
+        text = (
+            f"this host cannot connect to {abbreviate(ejected)}, and no health check reports that. Look at the server, and at firewalls "
+            "and routes on the way; 'minuteman backends --out' has the errors"
+        )
+        yield "ejected", text
+
+
+def _orphans(observation: Observation) -> Found:
+    """One problem for each dead node whose claims are kept."""
+    by_node: dict[str, set[str]] = {}
+    for claim in observation.orphans:
+        by_node.setdefault(claim.node, set()).add(str(claim.vip.key))
+    names = observation.names()
+    for node, vips in sorted(by_node.items()):
+        text = (
+            f"{names(node)} is down, and no other node claims what it claimed of {abbreviate(sorted(vips))}. That is kept for as long "
+            f"as its backends answer. Claim it on another node, or remove it with: minuteman members forget {shlex.quote(names(node))}"
+        )
+        yield "orphaned", text
+
+
+def _publishing(observation: Observation) -> Found:
+    """Unreadable entries and unpublished VIPs. Health faults are omitted: they are transient while a host is new."""
+    names, faults = observation.names(), observation.faults
+    for kind in ("claim", "mark"):
+        first = next((fault for fault in faults.shown if fault.kind == kind), None)
+        if first is not None:
+            whose = f" of {names(first.node)}" if first.node else ""
+            text = f"{faults.counts[kind]} {kind}s cannot be read, such as {first.key}{whose}: {first.reason}"
+            yield "unreadable", f"{text}. Bring all nodes to one release"
+    if faults.unpublished:
+        vip, reason = next(iter(faults.unpublished.items()))
+        text = f"{len(faults.unpublished)} VIPs are not published completely, such as {vip}: {reason}"
+        yield "untold", f"{text}. See store.limits"

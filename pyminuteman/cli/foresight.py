@@ -1,0 +1,33 @@
+"""What ``check-config`` can learn from this host before the start. It reads local files and routes, and sends nothing."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from pyminuteman.addresses import WILDCARDS, Endpoint
+from pyminuteman.config.checks import Remark
+from pyminuteman.config.settings import Configuration
+from pyminuteman.extras import MissingExtra, check_extra
+from pyminuteman.routes import address_towards, is_own
+
+_LOCAL_KINDS: Final = frozenset({"file", "ipvsadm"})
+
+
+def host_remarks(config: Configuration) -> Iterator[Remark]:
+    """Warnings that hold for this host. The configuration may be meant for another one, so none is an error."""
+    listeners = {"node.bind": config.node.bind, "api.tcp": config.api.tcp, "names.dns_bind": config.names.dns_bind}
+    for key, endpoint in listeners.items():
+        if endpoint is not None and endpoint.address not in WILDCARDS and not is_own(endpoint.address):
+            yield Remark(key, f"this host does not have {endpoint.address} now; the daemon waits for that address")
+    contacts = [contact.address for contact in config.cluster.contacts if isinstance(contact, Endpoint)]
+    if contacts and not any(map(address_towards, contacts)):
+        yield Remark("cluster.contacts", "this host has no route to any of them now")
+    try:
+        check_extra("daemon")
+    except MissingExtra as error:
+        yield Remark("minuteman run", str(error))
+    if any(source.kind in _LOCAL_KINDS for source in config.sources):
+        from pyminuteman.node.rehearsal import rehearse  # noqa: PLC0415 - slow to import
+
+        yield from rehearse(config, _LOCAL_KINDS)

@@ -1,0 +1,54 @@
+"""Reads sources once and applies the policy to their VIPs, without starting a node."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import Final
+
+import trio
+
+from pyminuteman.api.problems.vips import explain_refusal
+from pyminuteman.api.problems.wording import LISTED_MAX
+from pyminuteman.config.checks import Remark
+from pyminuteman.config.settings import Configuration
+from pyminuteman.controller.claims.own import claims_of
+from pyminuteman.node import composition as make
+from pyminuteman.sources.base import Source, SourceState
+
+_READ_SECONDS: Final = 10.0
+_POLL_SECONDS: Final = 0.02
+
+
+def rehearse(config: Configuration, kinds: Collection[str]) -> list[Remark]:
+    """Warnings about what a node would not serve of its sources of these kinds. It blocks."""
+    policy, hosts = make.policy_of(config), {config.node.bind.address, *config.node.addresses}
+    remarks: list[Remark] = []
+    for index, source in enumerate(config.sources):
+        if source.kind not in kinds:
+            continue
+        reader = make.reader_of(source)
+        state = trio.run(_first_state, reader)
+        if state is None:
+            texts = [f"it cannot be read: {reader.status.reason or 'no answer in time'}"]
+        else:
+            vouch = make.vouch_of(config, source)
+            claims = claims_of(
+                source.name, state.vips, node="", own_addresses=(), publish="all", vouch=vouch, standing=lambda _: ()
+            )
+            texts = [*map(str, state.problems), *map(explain_refusal, policy.judge(claims, hosts).refusals)]
+        if len(texts) > LISTED_MAX:
+            texts[LISTED_MAX:] = [f"{len(texts) - LISTED_MAX:,} more VIPs or backends would be left out"]
+        remarks += [Remark(f"source[{index}]", text) for text in texts]
+    return remarks
+
+
+async def _first_state(source: Source) -> SourceState | None:
+    with trio.move_on_after(_READ_SECONDS):
+        async with source.states() as states:
+            while True:
+                has_failed = bool(source.status.failures)  # a source that fails in part has a state too
+                with trio.move_on_after(_POLL_SECONDS):
+                    return await anext(states)
+                if has_failed:
+                    break
+    return None

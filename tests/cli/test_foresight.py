@@ -1,0 +1,44 @@
+"""``check-config`` warns of what would not work on this host."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+
+import pytest
+
+VIP = '[[vip]]\nlisten = "tcp://{}:80"\nbackend = [{{ address = "{}", port = 80 }}]\n'
+
+
+def check(tmp_path, vips, bind="127.0.0.1"):
+    if vips is not None:
+        (tmp_path / "vips.toml").write_text(vips)
+    key = "" if bind == "127.0.0.1" else "cluster.insecure = true\n"
+    (tmp_path / "c.toml").write_text(
+        f'node.bind = "{bind}"\n{key}[[source]]\nname = "files"\nplace = "file:{tmp_path}/vips.toml"\n'
+    )
+    command = [sys.executable, "-m", "pyminuteman", "check-config", "--config", tmp_path / "c.toml"]
+    return subprocess.run(command, capture_output=True, text=True, check=True)
+
+
+def test_all_is_well_only_without_a_warning(tmp_path):
+    done = check(tmp_path, VIP.format("11.0.0.1", "10.0.0.5"))
+    assert (done.stderr, ": all is well (" in done.stdout) == ("", True)
+
+
+@pytest.mark.parametrize(
+    ("vips", "bind", "words"),
+    [
+        (VIP.format("10.200.0.1", "10.0.0.5"), "127.0.0.1", "Add its network to ipvs.managed"),
+        (VIP.format("11.0.0.1", "127.0.0.1"), "127.0.0.1", "backend 127.0.0.1:80 of tcp://11.0.0.1:80"),
+        (VIP.format("11.0.0.1", "10.0.0.5") + VIP.format("nonsense..", "10.0.0.5"), "127.0.0.1", "vips.toml"),
+        ("".join(VIP.format(f"10.200.0.{n}", "10.0.0.5") for n in range(1, 14)), "127.0.0.1", "3 more VIPs or backends"),
+        (None, "127.0.0.1", "source[0]: it cannot be read"),
+        (VIP.format("11.0.0.1", "10.0.0.5"), "192.0.2.77", "node.bind: this host does not have 192.0.2.77"),
+    ],
+    ids=["outside", "backend", "invalid", "many", "missing", "address"],
+)
+def test_what_can_be_known_before_the_start_is_a_warning(tmp_path, vips, bind, words):
+    done = check(tmp_path, vips, bind)
+    assert words in done.stderr
+    assert ": valid, with " in done.stdout
