@@ -20,14 +20,6 @@ from pyminuteman.vips.model import WEIGHT_MAX
 from pyminuteman.vips.resolution import Target
 
 T = TypeVar("T")
-_BAD_TARGETS: Final = {
-    "bad_request": (400, "for example 10.0.0.5:8080 or [fd00::5]:8080"),
-    "ambiguous": (409, "use the node's id"),
-    "no_such_node": (404, "see /v1/members"),
-    "no_such_backend": (404, "see /v1/backends"),
-    "no_such_vip": (404, "see /v1/backends; for example tcp://11.0.0.1:80"),
-}
-"""The status and the hint for each code."""
 _PLAN_ID: Final = re.compile("[0-9a-f]{16}")
 
 
@@ -77,8 +69,7 @@ def _checked(read: Callable[[], T]) -> T:
     except Invalid as error:
         raise _bad(error.reason, f"at {place_text(error.place)}" if error.place else "see /v1/openapi.json") from None
     except BadTarget as error:
-        status, hint = _BAD_TARGETS[error.code]
-        raise ApiError(status, error.code, str(error), hint) from None
+        raise ApiError(error.status, error.code, str(error), error.hint) from None
 
 
 def _reason(row: Mapping[str, Any]) -> str:

@@ -15,16 +15,17 @@ from pyminuteman.vips.resolution import Target
 
 _TEXT_MAX: Final = 500
 _REASON_MAX: Final = 500
+_BACKEND_HINT: Final = "for example 10.0.0.5:8080 or [fd00::5]:8080"
 _CONTROL_CHARACTERS: Final = re.compile("[\0-\x1f\x7f-\x9f\u2028\u2029\ud800-\udfff]")
 """Not allowed in reasons, which are printed on terminals."""
 
 
 class BadTarget(NoSuchThing):
-    """A text names no single node, backend or VIP. ``code`` is that of the API's error."""
+    """A text names no single node, backend or VIP. The other attributes are those of the API's error."""
 
-    def __init__(self, code: str, message: str) -> None:
+    def __init__(self, status: int, code: str, message: str, hint: str) -> None:
         super().__init__(message)
-        self.code = code
+        self.status, self.code, self.hint = status, code, hint
 
 
 def find_node(text: str, observation: Observation) -> NodeId:
@@ -36,10 +37,10 @@ def find_node(text: str, observation: Observation) -> NodeId:
     label = observation.names()
     by_name = [record.id for record in records if text in {record.name, label(record.id)}]
     if not by_id and len(by_name) > 1:
-        raise BadTarget("ambiguous", f"{len(by_name)} nodes are called {_short(text)}")
+        raise BadTarget(409, "ambiguous", f"{len(by_name)} nodes are called {_short(text)}", "use the node's id")
     matches = by_id or by_name
     if not matches:
-        raise BadTarget("no_such_node", f"there is no node {_short(text)}")
+        raise BadTarget(404, "no_such_node", f"there is no node {_short(text)}", "see /v1/members")
     return matches[0]
 
 
@@ -48,9 +49,9 @@ def find_backend(text: str, vip_text: str, observation: Observation) -> Target:
     try:
         address, port = parse_endpoint(text)
     except ValueError as error:
-        raise BadTarget("bad_request", str(error)) from None
+        raise BadTarget(400, "bad_request", str(error), _BACKEND_HINT) from None
     if not port:
-        raise BadTarget("bad_request", f"{_short(text)} has no port")
+        raise BadTarget(400, "bad_request", f"{_short(text)} has no port", _BACKEND_HINT)
     backend = BackendKey(address, port)
     vip = find_vip(vip_text, observation) if vip_text else None
     behind = [
@@ -62,7 +63,7 @@ def find_backend(text: str, vip_text: str, observation: Observation) -> Target:
     # An override can be removed even after its backend has gone.
     if missing and (vip, backend) not in (observation.backend_drains.keys() | observation.weights.keys()):
         where = "any VIP" if vip is None else str(vip)
-        raise BadTarget("no_such_backend", f"there is no backend {backend} behind {where}")
+        raise BadTarget(404, "no_such_backend", f"there is no backend {backend} behind {where}", "see /v1/backends")
     return vip, backend
 
 
@@ -80,7 +81,7 @@ def find_vip(text: str, observation: Observation) -> VIPKey:
     for key, resolution in observation.desired.resolutions.items():
         if any(text == service_text(service.key) for service, _ in resolution.services):
             return key
-    raise BadTarget("no_such_vip", f"there is no VIP {_short(text)}")
+    raise BadTarget(404, "no_such_vip", f"there is no VIP {_short(text)}", "see /v1/backends; for example tcp://11.0.0.1:80")
 
 
 def checked_reason(reason: str) -> str:
