@@ -39,7 +39,7 @@ import trio
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
-from pyminuteman.controller.backends.health_reports import report_key
+from pyminuteman.controller.backends.reports import report_key
 
 from benchmarks.aims import Aim, aims_table
 from benchmarks.machine import machine, measured_on
