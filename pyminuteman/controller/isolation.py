@@ -60,14 +60,8 @@ def isolation(
             "this node once ran with a clock that was more than a day ahead of today's, and the others ignore such a node. "
             "If the clock is right now, stop the node, remove identity.json from node.state_directory, and start it again"
         )
-    return "; ".join(
-        [
-            *parts,
-            *(
-                clues
-                or [
-                    "nothing came from other clusters or with other keys: look at addresses, ports and firewalls, and at this host's clock"
-                ]
-            ),
-        ]
+    silence = (
+        "nothing came from other clusters or with other keys: look at addresses, ports and firewalls "
+        f"(UDP and TCP port {me.endpoint.port} must be open here), and at this host's clock"
     )
+    return "; ".join([*parts, *(clues or [silence])])
