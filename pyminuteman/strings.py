@@ -33,3 +33,8 @@ def counted(count: int, singular: str, plural: str = "") -> str:
 def printable(text: str, replacement: str = " ") -> str:
     """Replace control characters, line breaks included."""
     return "".join(char if char.isprintable() else replacement for char in text)
+
+
+def trim_url(text: str) -> str:
+    """Remove the blanks around ``tcp://HOST:PORT``, and the slash at its end that people are used to from URLs."""
+    return text.strip().removesuffix("/")

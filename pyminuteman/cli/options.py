@@ -56,7 +56,7 @@ class Number(click.IntRange):
 
 
 class Seconds(click.FloatRange):
-    """A time: ``5``, ``5s``, ``500ms``, ``5m``, or ``inf`` where there is no limit."""
+    """A time: ``5``, ``5s``, ``500ms``, ``1m30s``, or ``inf`` where there is no limit."""
 
     name = "SECONDS"
 
@@ -65,6 +65,13 @@ class Seconds(click.FloatRange):
         if seconds is None:
             self.fail(f"{value!r:.40} is not a time in seconds, such as 5, 5s or 5m", param, ctx)
         return float(super().convert(seconds, param, ctx))
+
+
+class WholeSeconds(Number):
+    """A time without a fraction of a second: ``90`` or ``1m30s``."""
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> int:
+        return super().convert(typed.whole_seconds(value) or value, param, ctx)
 
 
 def output(*choices: str) -> Callable[[Verb], Verb]:

@@ -61,6 +61,11 @@ def _name(place: Place) -> str:
     return next((part for part in reversed(place) if isinstance(part, str)), "it")
 
 
+def _is_time(place: Place) -> bool:
+    """Whether the key takes a time such as ``1m30s`` besides a number."""
+    return _name(place).endswith("_seconds")
+
+
 def _invalid(place: Place, value: object, accepted: str) -> Invalid:
     return Invalid(place, f"{_name(place)} {short(value)} is not {accepted}")
 
@@ -113,7 +118,7 @@ def whole(low: int, high: int) -> Reader:
     """A whole number."""
 
     def read(value: Any, place: Place) -> int:
-        number = typed.whole(value)
+        number = typed.whole_seconds(value) if _is_time(place) else typed.whole(value)
         if number is None or not low <= number <= high:
             raise _invalid(place, value, f"a whole number from {low} to {high}")
         return number
@@ -125,7 +130,7 @@ def decimal(low: float, high: float) -> Reader:
     """A number, whole or not."""
 
     def read(value: Any, place: Place) -> float:
-        number = typed.seconds(value) if _name(place).endswith("_seconds") else typed.decimal(value)
+        number = typed.seconds(value) if _is_time(place) else typed.decimal(value)
         if number is None or not low <= number <= high:
             raise _invalid(place, value, f"a number from {low:g} to {high:.15g}")
         return number

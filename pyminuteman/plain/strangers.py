@@ -19,13 +19,25 @@ _FORMAT_HINTS: Final = (
         "this looks like YAML, which is not read here: write TOML or JSON",
     ),
 )
+_VALUE: Final = r"(?:^|[=:,\[])\s*"
+"""What comes before a value: its key, the start of a list, or the element before it."""
 _LINE_HINTS: Final = (
     (re.compile("[\u2018\u2019\u201a\u201c\u201d\u201e\u00ab\u00bb]"), "there are typographic quotes in it: write \" or '"),
     (re.compile("\u00a0"), "there is a no-break space in it, as web pages have: write a plain one"),
     (re.compile(r"[=:]\s*(True|False|None)\b"), "write true and false in small letters, and leave out what has no value"),
+    (re.compile(r"\r."), "its lines end in a carriage return alone: save it with Unix or Windows line ends"),
+    (re.compile(r"^\s*```"), "the backticks of a Markdown page were copied too: remove that line"),
     (re.compile(r"^\s*(//|/\*)"), "JSON has no comments; TOML has them behind #"),
-    (re.compile(r"=\s*(?!(true|false|inf|nan)\b)[A-Za-z/][^\"'=]*$"), 'text goes in quotes, as in name = "web"'),
+    (
+        re.compile(_VALUE + r"(\d+\.\d+\.\d+\.\d|[0-9a-f:]{0,39}::|([0-9a-f]{1,4}:){4}|[a-z]{1,9}://)", re.IGNORECASE),
+        'an address goes in quotes, as in "10.0.0.5" or "tcp://11.0.0.1:80"',
+    ),
+    (re.compile(_VALUE + r"\d[\d.]* ?[smhd]"), 'a time with a unit goes in quotes, as in "1m30s"'),
+    (re.compile(r"=[\s\[]*(?!(true|false|inf|nan)\b)[A-Za-z/]"), 'text goes in quotes, as in name = "web"'),
 )
+_STRING_OR_COMMENT: Final = re.compile(r"""#.*|"(?:[^"\\]|\\.)*"|'[^']*'""")
+_LINE_MAX: Final = 2000
+"""How much of a line is searched for hints. JSON may be one line of megabytes."""
 _LAST_COMMA: Final = re.compile(r",\s*[\]}]")
 _LAST_COMMA_OF_TOML: Final = re.compile(r",\s*}")  # TOML allows a comma before ]
 
@@ -39,8 +51,10 @@ def recognised(text: str, line: int) -> str:
             if pattern.search(text):
                 return hint
     before, here, after = ["", *lines, ""][line - 1 : line + 2] if 0 < line <= len(lines) else ("", "", "")
+    # A string that ends in a typographic quote is not closed, so its text stays.
+    unquoted = _STRING_OR_COMMENT.sub('""', here[:_LINE_MAX])
     for pattern, hint in _LINE_HINTS:
-        if pattern.search(here):
+        if pattern.search(unquoted):
             return hint
     # Depending on its version, Python reports the line of the comma or of the bracket.
     around = before.rstrip()[-1:] + here + after.lstrip()[:1]

@@ -15,9 +15,9 @@ from typing import Final
 from pyminuteman.addresses import IPV6, format_address, parse_address
 
 _SWITCHES: Final = {"true": True, "yes": True, "on": True, "1": True, "false": False, "no": False, "off": False, "0": False}
-_TIME: Final = re.compile(r"((?:\d+\.?\d*|\.\d+)(?:e[+-]?\d+)?)\s*([a-z]*)", re.ASCII | re.IGNORECASE)
+_NUMBER: Final = re.compile(r"(?:\d+(?:\.\d*)?|\.\d+)(?:e[+-]?\d+)?", re.ASCII | re.IGNORECASE)
+_TIME_PART: Final = re.compile(rf"({_NUMBER.pattern})\s*([a-z]+)\s*", re.ASCII)
 _UNITS: Final = {
-    "": 1,
     "ms": 0.001,
     **dict.fromkeys(("s", "sec", "secs", "second", "seconds"), 1),
     **dict.fromkeys(("m", "min", "mins", "minute", "minutes"), 60),
@@ -60,19 +60,26 @@ def whole(value: object) -> int | None:
 def decimal(value: object) -> float | None:
     """A number, whole or not."""
     if isinstance(value, str):
-        match = _TIME.fullmatch(value.strip())
-        return float(match[1]) if match and not match[2] else None
+        return float(value) if _NUMBER.fullmatch(value := value.strip()) else None
     if isinstance(value, bool) or not isinstance(value, int | float):
         return None
     return float(value) if abs(value) < 1e300 and not math.isnan(value) else None  # noqa: PLR2004 - what a float holds
 
 
 def seconds(value: object) -> float | None:
-    """A time: 30, ``"30"``, ``"30s"``, ``"500ms"``, ``"5m"``, ``"1h"``."""
-    if not isinstance(value, str):
-        return decimal(value)
-    match = _TIME.fullmatch(word(value))
-    return float(match[1]) * _UNITS[match[2]] if match and match[2] in _UNITS else None
+    """A time: 30, ``"30"``, ``"500ms"``, ``"5m"``, ``"1m30s"``. Of several parts each needs its unit: ``1h30`` is unclear."""
+    number = decimal(value)
+    if number is not None or not isinstance(value, str):
+        return number
+    text, at, total = word(value), 0, 0.0
+    while (part := _TIME_PART.match(text, at)) and part[2] in _UNITS:
+        at, total = part.end(), total + float(part[1]) * _UNITS[part[2]]
+    return round(total, 9) if text and at == len(text) else None  # in floats, 1.1 * 3600 is not quite 3960
+
+
+def whole_seconds(value: object) -> int | None:
+    """A time without a fraction of a second, as the kernel's timeouts are."""
+    return whole(seconds(value))
 
 
 def switch(value: object) -> bool | None:

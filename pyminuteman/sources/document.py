@@ -35,8 +35,9 @@ from pyminuteman.plain.ipvs_words import (
 )
 from pyminuteman.plain.text import decode, parse
 from pyminuteman.sources.base import SourceError, SourceProblem, SourceState
+from pyminuteman.strings import trim_url
 from pyminuteman.vips.model import VIP, WEIGHT_MAX, Backend, BackendKey, InvalidVIPError, VIPKey, VIPName, VIPSettings
-from pyminuteman.vips.names import dns_name
+from pyminuteman.vips.names import read_name
 
 FRAMEWORK_DEFAULT: Final = "minuteman"
 DOCUMENT_MAX_BYTES: Final = 64 << 20
@@ -236,15 +237,13 @@ def _key_by_name(row: Mapping[str, Any], place: Place) -> VIPKey:
     if name and digits.isdigit():
         raise Invalid((*place, "name"), f"name {short(label)} has a port; that goes into port, and the name is {short(name)}")
     try:
-        named = VIPName(label, framework)
-        dns_name(named)  # a VIP without a valid DNS name could not be looked up
-        return VIPKey(protocol, named, port)
+        return VIPKey(protocol, read_name(label, framework), port)
     except InvalidVIPError as error:
         raise Invalid((*place, "name"), str(error)) from None
 
 
 def _key_by_address(listen: str) -> VIPKey:
-    scheme, _, rest = listen.partition("://")
+    scheme, _, rest = trim_url(listen).partition("://")
     protocol = PROTOCOLS.get(typed.word(scheme))
     if protocol is None or not rest:
         raise ValueError(f"is not written as {_LISTEN}")

@@ -17,6 +17,7 @@ from pyminuteman.errors import ConfigurationError
 from pyminuteman.listening import BACKLOG, listening_tcp, listening_unix
 from pyminuteman.listening import SOCKET_MODE as SOCKET_MODE  # its old place
 from pyminuteman.sources.base import SourceError
+from pyminuteman.strings import trim_url
 
 _PATH_MAX_BYTES: Final = 107
 """Size of ``sun_path``, without the terminating NUL."""
@@ -30,7 +31,7 @@ def parse_place(place: str, name: str) -> Path | tuple[str, int]:
             raise ConfigurationError(None, name, f"the path of a socket has 1 to {_PATH_MAX_BYTES} bytes")
         return Path(path)
     try:
-        address, port = parse_endpoint(place)
+        address, port = parse_endpoint(trim_url(place))
     except ValueError as error:
         raise ConfigurationError(None, name, f"{error}; expected unix:/PATH, or as in 127.0.0.1:61422") from None
     if not port:

@@ -12,6 +12,7 @@ from typing import Final
 from pyminuteman.addresses import parse_endpoint
 from pyminuteman.sources.base import SourceError
 from pyminuteman.sources.document import parse_vip
+from pyminuteman.strings import trim_url
 from pyminuteman.vips.model import VIPKey
 
 TAG_PREFIX: Final = "minuteman."
@@ -53,7 +54,7 @@ def claimed_key(tag: str) -> VIPKey:
 
 def vip_document(text: str, framework: str = FRAMEWORK) -> dict[str, object]:
     """Convert ``tcp://11.0.0.1:80`` or ``udp://NAME:53`` to a VIP document without backends."""
-    scheme, _, rest = text.partition("://")
+    scheme, _, rest = trim_url(text).partition("://")
     host, _, port = rest.rpartition(":")
     if not host or _ADDRESS_SIGNS.issuperset(host) or _is_endpoint(rest):
         return {"listen": text}

@@ -20,9 +20,9 @@ from typing import Final, TypeVar
 from pyminuteman.addresses import PORT_MAX, format_address, parse_address
 from pyminuteman.errors import MinutemanError
 from pyminuteman.ipvs.service import Protocol
-from pyminuteman.strings import parse_digits
-from pyminuteman.vips.model import InvalidVIPError, VIPKey, VIPName
-from pyminuteman.vips.names import dns_name
+from pyminuteman.strings import parse_digits, trim_url
+from pyminuteman.vips.model import InvalidVIPError, VIPKey
+from pyminuteman.vips.names import read_name
 
 _INDEX_MAX: Final = 65535
 """A task cannot have more ports than this."""
@@ -71,9 +71,7 @@ class LabelVIP:
         """
         if not self.named:
             return VIPKey(protocol, self.host, self.port)
-        name = VIPName(self.host, framework)
-        dns_name(name)  # raises when there is none
-        return VIPKey(protocol, name, self.port)
+        return VIPKey(protocol, read_name(self.host, framework), self.port)
 
 
 LostVIPs = tuple[tuple[Protocol, LabelVIP] | None, ...]
@@ -168,7 +166,7 @@ def parse_task_value(value: str, *, legacy: bool = False) -> tuple[Protocol, Lab
     Raises:
         InvalidLabelError: The text has another form.
     """
-    scheme, divider, rest = value.partition("://")
+    scheme, divider, rest = trim_url(value).partition("://")
     if not divider or scheme.lower() not in _PROTOCOLS:
         raise InvalidLabelError(f"{_shown(value)} is not tcp://HOST:PORT or udp://HOST:PORT")
     vip = _parse(rest, legacy=legacy)

@@ -16,7 +16,7 @@ from pyminuteman.errors import MinutemanError
 from pyminuteman.ipvs.destination import ForwardingMethod
 from pyminuteman.ipvs.errors import InvalidServiceError
 from pyminuteman.ipvs.service import Persistence, Protocol, Service, ServiceFlags, ServiceKey
-from pyminuteman.strings import parse_digits
+from pyminuteman.strings import parse_digits, trim_url
 
 WEIGHT_MAX: Final = 65535
 """Largest weight of a backend. The kernel accepts larger ones, but no scheduler makes use of them."""
@@ -105,6 +105,7 @@ class VIPKey:
             InvalidVIPError: The text is not a VIP key.
         """
         scheme, separator, place = text.partition("://")
+        place = trim_url(place)
         protocol = Protocol.__members__.get(scheme.upper()) if scheme.islower() else None
         if protocol is None or not separator or len(text) > _KEY_TEXT_MAX:
             msg = f"{text!r:.80} is not a VIP: expected tcp://11.0.0.1:80, tcp://[fd00::1]:80 or tcp:///foo@marathon:80"
@@ -168,7 +169,7 @@ class Backend:
     because they do not pass the port mapping a second time.
     """
     is_halted: bool = False
-    """Whether its source knows that it is stopping or paused. Weight 0 for this reason is never held back."""
+    """Whether its source knows that it is stopping, paused or not ready. Its weight 0, or its removal, is never held back."""
     key: BackendKey = field(init=False, repr=False, compare=False)
 
     if TYPE_CHECKING:  # the constructor accepts more types than the fields hold

@@ -8,6 +8,7 @@ from __future__ import annotations
 import re
 from hashlib import sha1
 from typing import Final
+from unicodedata import normalize
 
 from pyminuteman.vips.model import InvalidVIPError, VIPKey, VIPName
 
@@ -43,6 +44,26 @@ def dns_name(name: VIPName) -> str:
             raise InvalidVIPError(f"{name} has no DNS name: each part of {text!r} needs a letter or a digit")
         labels += parts
     return ".".join(labels)
+
+
+def read_name(label: str, framework: str) -> VIPName:
+    """The name that a source means, in whichever Unicode form it spells it.
+
+    A DNS label drops a composed ``é``, but keeps the ``e`` of a decomposed one. Keyboards give the composed form (NFC), so that
+    one counts, unless nothing of it is left. Names from other nodes never come here: a node of an earlier version hashes a name
+    as it was claimed, and all must agree with it.
+
+    Raises:
+        InvalidVIPError: The name is invalid, or has no DNS name.
+    """
+    name = VIPName(_one_form(label), _one_form(framework))
+    dns_name(name)
+    return name
+
+
+def _one_form(text: str) -> str:
+    parts = normalize("NFC", text).split(".")
+    return ".".join(part if dns_label(part) else normalize("NFD", part) for part in parts)
 
 
 def vip_name(key: VIPKey) -> str:

@@ -11,11 +11,11 @@ import click
 from pyminuteman.cli.application import Application, pass_application
 from pyminuteman.cli.groups import VerbGroup
 from pyminuteman.cli.ipvs.options import with_service
-from pyminuteman.cli.options import Number, dry_run, examples, output
+from pyminuteman.cli.options import Number, WholeSeconds, dry_run, examples, output
 from pyminuteman.cli.terminal import clean, err, out
 from pyminuteman.ipvs import ServiceKey, SyncDaemon, SyncRole, Timeouts
 
-_SECONDS = Number(1, 2147483)
+_SECONDS = WholeSeconds(1, 2147483)
 
 
 @click.command("zero")
