@@ -14,10 +14,12 @@ from pyminuteman.cli.files import Source
 from pyminuteman.cli.terminal import clean, err, is_terminal, out, out_json, progress_bar
 from pyminuteman.errors import ConfigurationError
 from pyminuteman.ipvs import (
+    AddService,
     ApplyError,
     ApplyReport,
     Desired,
     Destination,
+    EditService,
     KernelError,
     NotConverged,
     NotPermitted,
@@ -26,7 +28,9 @@ from pyminuteman.ipvs import (
     Scope,
     ServiceKey,
     Snapshot,
+    TableBackend,
 )
+from pyminuteman.ipvs.backend import missing_schedulers
 from pyminuteman.plain.fields import Invalid
 from pyminuteman.plain.ipvs_words import check_port
 from pyminuteman.strings import counted
@@ -64,6 +68,12 @@ def refuse_unreachable(source: Source, snapshot: Callable[[], Snapshot]) -> None
                     continue
                 line = source.line(key, row)
                 raise ConfigurationError(source.path, f"line {line}" if line else str(key), error.reason) from None
+
+
+def warn_of_missing_schedulers(backend: TableBackend, plan: Plan) -> None:
+    """Say which services of a plan that is only shown would fail. To answer, the kernel loads the modules that it has."""
+    services = (operation.service.packed for operation in plan if isinstance(operation, AddService | EditService))
+    err([f"warning: this would fail: {error}" for error in missing_schedulers(backend, services, only_misspelled=False)])
 
 
 def undesired_services(snapshot: Snapshot, desired: Desired, scope: Scope) -> list[ServiceKey]:

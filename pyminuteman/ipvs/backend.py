@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from errno import ENOENT
 from typing import Final, Protocol
 
 from pyminuteman.ipvs import records
 from pyminuteman.ipvs.control import KernelInformation, SyncDaemon, SyncRole, Timeouts
-from pyminuteman.ipvs.errors import kernel_error
+from pyminuteman.ipvs.errors import KernelError, kernel_error
 from pyminuteman.ipvs.plan import AddService, Plan
 from pyminuteman.ipvs.service import Service, ServiceKey
 from pyminuteman.ipvs.snapshot import Snapshot
@@ -83,15 +83,15 @@ class TableBackend(Protocol):
         ...
 
 
-def check_schedulers(backend: TableBackend, wanted: Snapshot, *, only_misspelled: bool) -> None:
-    """Raise NoSuchScheduler if the kernel lacks a wanted scheduler or persistence engine. The table is not changed.
+def missing_schedulers(backend: TableBackend, services: Iterable[bytes], *, only_misspelled: bool) -> Iterator[KernelError]:
+    """Yield a NoSuchScheduler for each scheduler or engine of these packed services that the kernel lacks. No table changes.
 
     No list of names can tell, because a kernel may have schedulers of third parties. But ``ip_vs_add_service``
     (``net/netfilter/ipvs/ip_vs_ctl.c``) looks up both names, and loads their modules, before it checks an IPv6 service's netmask.
     So adding a service with the invalid prefix length 0 always fails: with ENOENT if one of them is missing, and with EINVAL
     if not. A kernel without IPVS for IPv6 refuses earlier, and then the names pass.
     """
-    for names, record in {record[_NAMES]: record for record, _ in wanted.entries.values()}.items():
+    for names, record in {record[_NAMES]: record for record in services}.items():
         operation = AddService(service := Service.from_packed(record))
         if only_misspelled and not _looks_misspelled(service.scheduler):
             continue
@@ -100,7 +100,7 @@ def check_schedulers(backend: TableBackend, wanted: Snapshot, *, only_misspelled
         errno, text = backend.execute(Plan.of([AddService(probe)])).get(0, (0, ""))
         if errno == ENOENT:
             missing = [name for name in (service.scheduler, service.persistence_engine) if name]
-            raise kernel_error(errno, operation.command, str(operation), text, names=missing)
+            yield kernel_error(errno, operation.command, str(operation), text, names=missing)
 
 
 def _looks_misspelled(scheduler: str) -> bool:

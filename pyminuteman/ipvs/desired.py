@@ -13,7 +13,6 @@ from pyminuteman.ipvs.plan import check_scope
 from pyminuteman.ipvs.scope import Scope
 from pyminuteman.ipvs.service import Service
 from pyminuteman.ipvs.snapshot import Desired, Snapshot
-from pyminuteman.ipvs.weight_zero import HASHING, table_to_hold
 
 
 class Packer:
@@ -73,7 +72,7 @@ class Packer:
         """Pack some services, bypassing the cache. Raises as :meth:`pack`."""
         if isinstance(desired, Snapshot):
             check_scope(desired.entries, self._scope)
-            return table_to_hold(desired)
+            return desired
         _check_mapping(desired)
         return self._pack_new(list(desired), list(desired.values()))
 
@@ -91,7 +90,7 @@ class Packer:
     def _pack_new(self, services: list[Service], rows: list[Collection[Destination]]) -> Snapshot:
         table = self._pack(services, rows)
         check_scope([service.key.packed for service in services], self._scope)
-        return table if HASHING.isdisjoint([service.scheduler for service in services]) else table_to_hold(table)
+        return table
 
 
 def _check_mapping(desired: object) -> None:

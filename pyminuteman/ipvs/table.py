@@ -14,7 +14,7 @@ from typing import Final, Self
 
 from pyminuteman.arguments import check_kind
 from pyminuteman.ipvs import ipvsadm, records
-from pyminuteman.ipvs.backend import TableBackend, check_schedulers
+from pyminuteman.ipvs.backend import TableBackend, missing_schedulers
 from pyminuteman.ipvs.connections import Connection, parse_connections
 from pyminuteman.ipvs.control import KernelInformation, SyncDaemon, SyncRole, Timeouts
 from pyminuteman.ipvs.desired import Packer
@@ -223,7 +223,9 @@ class IPVSTable:
         with self._locked() as backend:
             wanted, keys = self._pack(desired, only)
             step = self._plan(backend, self._read(backend), wanted, keys)
-            check_schedulers(backend, step.after, only_misspelled=not strict)
+            services = (record for record, _ in step.after.entries.values())
+            for error in missing_schedulers(backend, services, only_misspelled=not strict):
+                raise error
             return step.plan
 
     def apply(
@@ -259,6 +261,9 @@ class IPVSTable:
         progress: Callable[[int, int], object] | None = None,
     ) -> ApplyReport:
         """Make the table equal to ``desired`` within scope. Reads and plans again after a race with another writer.
+
+        Weights and flags are written as given. ``mh``, ``sh`` and ``dh`` refuse the clients of a destination of weight 0, so
+        give the first two their fallback flag. Only a drain sets it by itself, for as long as it lasts.
 
         Args:
             desired: Services to their destinations. Keep unchanged tuples of destinations from call to call: the cost then

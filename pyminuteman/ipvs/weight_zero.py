@@ -1,7 +1,8 @@
 """Weight 0 under the hashing schedulers. Pure.
 
 Weight 0 should send new connections elsewhere. But ``mh``, ``sh`` and ``dh`` still choose such a destination, and then refuse
-the client (``ip_vs_mh_get``, ``ip_vs_sh_get`` and ``ip_vs_dh_schedule`` in net/netfilter/ipvs). So the table is adjusted:
+the client (``ip_vs_mh_get``, ``ip_vs_sh_get`` and ``ip_vs_dh_schedule`` in net/netfilter/ipvs). So where we take a
+backend out, in a drain or behind a VIP, its service is adjusted. A table that the user states is never adjusted.
 
 1. ``mh`` and ``sh`` get the fallback flag while any destination of the service has weight 0. The kernel reads it at each
    choice, and it does not affect clients whose own destination takes connections. ``sh`` then searches all its buckets. ``mh``
@@ -52,13 +53,6 @@ def service_to_hold(entry: Entry) -> Entry:
         return service, b"".join(row for row in destination_rows(destinations) if row[WEIGHT] != WEIGHT_0) or destinations
     key, scheduler, engine, flags, timeout, netmask = SERVICE.unpack(service)
     return SERVICE.pack(key, scheduler, engine, flags | ServiceFlags.SH_FALLBACK, timeout, netmask), destinations
-
-
-def table_to_hold(target: Snapshot) -> Snapshot:
-    """Apply :func:`service_to_hold` to a whole table."""
-    entries = target.entries
-    hashing = {key: service_to_hold(entry) for key, entry in entries.items() if entry[0][_SCHEDULER] in _HASHING}
-    return Snapshot({**entries, **hashing}, target.features) if hashing else target
 
 
 def in_safe_order(plan: Plan, current: Snapshot, target: Snapshot) -> Plan:

@@ -5,13 +5,15 @@
    operator stays 0.
 3. Weight 0 would not move a flow of UDP or SCTP, so a backend of theirs that is out is removed. It stays if its flows have
    nowhere else to go, or if its host is only suspected and may be back in a moment.
-4. The same VIP under the same conditions gives the same destinations, in the same order.
+4. The hashing schedulers would refuse the clients of a backend of weight 0 (:mod:`pyminuteman.ipvs.weight_zero`). So ``mh``
+   and ``sh`` get their fallback flag, and under ``dh`` the backend is removed if another takes connections.
+5. The same VIP under the same conditions gives the same destinations, in the same order.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from enum import IntEnum, StrEnum
 from functools import lru_cache
 from typing import Final, NamedTuple
@@ -19,7 +21,7 @@ from typing import Final, NamedTuple
 from pyminuteman.addresses import IPV4, IPV6
 from pyminuteman.ipvs.destination import Destination, ForwardingMethod
 from pyminuteman.ipvs.errors import InvalidDestinationError, InvalidServiceError
-from pyminuteman.ipvs.service import Protocol, Service, ServiceKey
+from pyminuteman.ipvs.service import Protocol, Service, ServiceFlags, ServiceKey
 from pyminuteman.vips.address_book import AddressBook
 from pyminuteman.vips.model import VIP, WEIGHT_MAX, Backend, BackendKey, InvalidVIPError, VIPKey
 
@@ -43,7 +45,7 @@ class Reason(StrEnum):
     """Why a backend is left out, or takes no new connections."""
 
     SOURCE = "its source gives it weight 0"
-    HALTED = "it is stopped or paused"
+    HALTED = "it is stopped, paused or not ready"
     OPERATOR = "an operator gives it weight 0"
     DRAINED = "an operator drains it"
     UNHEALTHY = "it fails its health check"
@@ -231,6 +233,8 @@ def resolve(vip: VIP, book: AddressBook, conditions: Conditions) -> Resolution:
             exclusions += _all_out(vip, backends, Reason.SETTINGS, str(error))
             continue
         destinations, failed = _destinations(vip, backends, conditions, exclusions)
+        if service.scheduler in {"mh", "sh"} and not all(row.weight for row in destinations):
+            service = replace(vip.settings, flags=service.flags | ServiceFlags.SH_FALLBACK).service(service.key)
         services.append((service, destinations))
         failures += [FailedOpen(vip.key, service.key, why) for why in failed]
     exclusions.sort(key=lambda exclusion: exclusion.backend)
@@ -268,6 +272,7 @@ def _destinations(
         else:
             destinations.append(destination)
             continue
+        held = held and not (eligible and vip.settings.scheduler == "dh")
         exclusions.append(Exclusion(vip.key, backend.key, held, reason, detail))
         if held:
             destinations.append(_row(destination.address, destination.port, 0, destination.forward))

@@ -338,3 +338,27 @@ def test_a_new_routed_destination_with_another_port_is_refused(cli: Any) -> None
     IPVSTable(scope=Scope.everything(), backend=cli.fake).converge({Service(key, "rr"): (row,)})
     cli("apply", cli.file("heavy.toml", table.replace('"route"', '"route", weight = 5')))
     cli("plan", path, expect=3)
+
+
+@pytest.mark.parametrize("verb", [("import",), ("import", "--replace"), ("apply",), ("apply", "--drain", "1m30s")])
+@pytest.mark.parametrize("scheduler", ["sh", "mh -b mh-port", "dh"])
+def test_a_saved_table_is_restored_exactly(cli: Any, verb: tuple[str, ...], scheduler: str) -> None:
+    saved = [f"-A -t 11.0.0.1:80 -s {scheduler}", *(f"-a -t 11.0.0.1:80 -r 10.0.0.{n + 5}:80 -m -w {n}" for n in range(2))]
+    path = cli.file("saved.rules", "\n".join(saved))
+    cli(*verb, path)
+    assert cli.rules == saved
+    cli("plan", path)
+
+
+@pytest.mark.parametrize(("verb", "code"), [(("plan",), 3), (("apply", "--dry-run"), 0), (("import", "--dry-run"), 0)])
+def test_a_plan_warns_of_each_scheduler_that_the_kernel_lacks(cli: Any, verb: tuple[str, ...], code: int) -> None:
+    cli.fake.schedulers = {b"rr", b"homemade"}
+    rules = "".join(f"-A -t 11.0.0.1:{port} -s {name}\n" for port, name in enumerate(("rr", "fastest", "mh", "homemade"), 1))
+    said = cli(*verb, cli.file("new.rules", rules), expect=code).stderr
+    assert [line.split()[-1] for line in said.splitlines() if line.startswith("warning")] == ["ip_vs_fastest", "ip_vs_mh"]
+    assert cli.rules == []
+
+
+def test_the_kernels_timeouts_take_units(cli: Any) -> None:
+    assert cli("timeouts", "--tcp", "1h30m", "--tcp-fin", "45", "--udp", "2000ms").stdout.endswith("5400 45 2\n")
+    assert "'1500ms' is not a number from 1" in cli("timeouts", "--udp", "1500ms", expect=2).stderr

@@ -68,6 +68,12 @@ def test_show_lists_vips_with_their_backends(vips: Vips) -> None:
     assert shown.stderr == ""
 
 
+@pytest.mark.parametrize("form", ["table", "json", "ipvsadm"])
+def test_show_warns_of_an_unknown_scheduler(vips: Vips, form: str) -> None:
+    shown = vips("show", "-o", form, web='[[vip]]\nlisten = "tcp://11.0.0.1:80"\nscheduler = "fastest"\n')
+    assert shown.stderr.startswith("warning: tcp://11.0.0.1:80: the scheduler 'fastest' is unknown")
+
+
 def test_show_as_ipvsadm_lines_is_what_the_kernel_would_have(vips: Vips) -> None:
     assert vips("show", "-o", "ipvsadm", web=WEB).stdout.splitlines() == WEB_RULES
     assert vips.cli.rules == []

@@ -174,3 +174,11 @@ def test_a_dns_name_stays_while_its_service_is_kept() -> None:
         assert with_names_of(before, state, {WEB.key}).names == {"one": one}
     state = DesiredState(names={"one": two})
     assert with_names_of(before, state, {WEB.key, ServiceKey.tcp("11.0.0.9", 1)}) is state
+
+
+def test_what_is_spared_under_dh_stands_beside_no_weight_0() -> None:
+    """Without a working backend the rows of weight 0 are desired, and dh would refuse their clients."""
+    service = Service.tcp("11.0.0.1", 80, scheduler="dh")
+    current, wanted = Snapshot.of({service: rows(1)}), Snapshot.of({service: rows(1, 2, weight=0)})
+    losses = Losses().judge(current, wanted, Scope.everything(), now=0, max_percent=50, known_out=lambda _service: ())
+    assert Snapshot(losses.spared) == current

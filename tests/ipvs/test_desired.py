@@ -13,14 +13,12 @@ from pyminuteman.ipvs import (
     OutsideScope,
     Scope,
     Service,
-    ServiceFlags,
     ServiceKey,
     Snapshot,
 )
 from pyminuteman.ipvs.desired import Packer
 from pyminuteman.ipvs.plan import differing
 from pyminuteman.ipvs.snapshot import pack_table
-from pyminuteman.ipvs.weight_zero import table_to_hold
 from tests.support.strategies import tables
 
 WEB, DNS = Service.tcp("11.0.0.1", 80), Service.udp("11.0.0.1", 53)
@@ -46,7 +44,7 @@ def test_incremental_packing_equals_full_packing(states: list[dict], data: st.Da
         desired = {service.key: (service, rows) for service, rows in desired.items()}
         desired = dict(desired.values())
         wanted = packer.pack(desired)
-        assert wanted == table_to_hold(Snapshot.of(desired))
+        assert wanted == Snapshot.of(desired)
         cached = packer.cached_changes(current, wanted)
         if cached is not None:
             for known, seen in zip(cached, differing(current, wanted, EVERYTHING), strict=True):
@@ -106,11 +104,3 @@ def test_invalid_input_is_refused_on_every_call(wrong: dict, error: type[Excepti
         packer.pack({WEB: [A]})
         with pytest.raises(error):
             packer.pack(wrong)
-
-
-def test_weight_0_under_a_scheduler_that_hashes_gets_its_fallback(packer: Packer) -> None:
-    mark = Service.fwmark(7, scheduler="mh")
-    held = packer.pack({WEB: (A,), mark: (A, Destination("10.0.0.3", 80, 0))})
-    found = held.service(mark.key)
-    assert found is not None
-    assert found.flags == ServiceFlags.MH_FALLBACK

@@ -9,6 +9,7 @@ from hypothesis import strategies as st
 from pyminuteman.ipvs import Destination, DrainPolicy, IPVSTable, Scope, Service, ServiceFlags, Snapshot
 from pyminuteman.testing.fake_kernel import SCHEDULERS, FakeKernel
 from tests.support.strategies import tables
+from tests.support.vip_tables import as_vip
 
 A, B, C = (Destination(f"10.0.0.{n}", 80) for n in (1, 2, 3))
 A0, B0 = (Destination(row.address, row.port, 0) for row in (A, B))
@@ -47,11 +48,11 @@ def table(kernel: Watched) -> IPVSTable:
 def test_the_fallback_flag_is_there_as_long_as_a_row_has_weight_0(table: IPVSTable, kernel: Watched, scheduler: str) -> None:
     service = web(scheduler)
     fallen = web(scheduler, PORT | FALLBACK)
-    table.converge({service: (A, B)})
+    table.converge(as_vip(service, (A, B)))
     assert kernel.read() == Snapshot.of({service: (A, B)})
-    table.converge({service: (A0, B)})
+    table.converge(as_vip(service, (A0, B)))
     assert kernel.read() == Snapshot.of({fallen: (A0, B)})
-    table.converge({service: (A, B)})
+    table.converge(as_vip(service, (A, B)))
     assert kernel.read() == Snapshot.of({service: (A, B)})
     assert not kernel.refused
 
@@ -59,28 +60,35 @@ def test_the_fallback_flag_is_there_as_long_as_a_row_has_weight_0(table: IPVSTab
 def test_a_flag_that_is_desired_stays(table: IPVSTable, kernel: Watched) -> None:
     service = web("sh", FALLBACK)
     for rows in [(A, B), (A0, B), (A, B)]:
-        table.converge({service: rows})
+        table.converge(as_vip(service, rows))
         assert kernel.read() == Snapshot.of({service: rows})
 
 
 def test_dh_has_no_row_of_weight_0_beside_one_that_takes_connections(table: IPVSTable, kernel: Watched) -> None:
     service = web("dh", ServiceFlags.NONE)
     for rows, held in [((A, B), (A, B)), ((A0, B), (B,)), ((A0, B0), (A0, B0)), ((A, B0), (A,)), ((A, B), (A, B))]:
-        table.converge({service: rows})
+        table.converge(as_vip(service, rows))
         assert kernel.read() == Snapshot.of({service: held})
-        assert not table.plan({service: rows})
+        assert not table.plan(as_vip(service, rows))
 
 
 @pytest.mark.parametrize("scheduler", [*sorted(SCHEDULERS - {"mh", "sh", "dh"}), "mine"])
 def test_other_schedulers_get_what_is_desired(scheduler: str) -> None:
     kernel = Watched(schedulers=[scheduler])
-    IPVSTable(scope=Scope.everything(), backend=kernel).converge({web(scheduler): (A0, B)})
+    IPVSTable(scope=Scope.everything(), backend=kernel).converge(as_vip(web(scheduler), (A0, B)))
     assert kernel.read() == Snapshot.of({web(scheduler): (A0, B)})
 
 
-def test_weight_0_rules_apply_to_snapshots(table: IPVSTable, kernel: Watched) -> None:
-    table.converge(Snapshot.of({web(): (A0, B)}))
-    assert kernel.read() == Snapshot.of({web("mh", PORT | FALLBACK): (A0, B)})
+@pytest.mark.parametrize("drain", [None, DrainPolicy(60)])
+@pytest.mark.parametrize("scheduler", ["mh", "sh", "dh"])
+def test_a_stated_table_is_written_exactly(scheduler: str, drain: DrainPolicy | None) -> None:
+    stated = {web(scheduler): (A0, B)}
+    for desired in (stated, Snapshot.of(stated)):
+        kernel = FakeKernel()
+        table = IPVSTable(scope=Scope.everything(), backend=kernel, drain=drain)
+        table.converge(desired)
+        assert kernel.read() == Snapshot.of(stated)
+        assert not table.set_service(web(scheduler), (A0, B)).plan
 
 
 @pytest.mark.parametrize("scheduler", ["mh", "sh"])
@@ -111,9 +119,9 @@ def test_dh_drains_only_where_nobody_else_takes_connections(kernel: Watched) -> 
 def test_a_new_reader_of_an_unchanged_table_writes_nothing(kernel: Watched) -> None:
     for scheduler in ("mh", "sh", "dh"):
         for drain in (None, DrainPolicy(60)):
-            IPVSTable(scope=Scope.everything(), backend=kernel, drain=drain).converge({web(scheduler): (A0, B, C)})
+            IPVSTable(scope=Scope.everything(), backend=kernel, drain=drain).converge(as_vip(web(scheduler), (A0, B, C)))
             before = kernel.operations
-            IPVSTable(scope=Scope.everything(), backend=kernel, drain=drain).converge({web(scheduler): (A0, B, C)})
+            IPVSTable(scope=Scope.everything(), backend=kernel, drain=drain).converge(as_vip(web(scheduler), (A0, B, C)))
             assert kernel.operations == before
 
 
@@ -131,19 +139,10 @@ def test_no_client_is_refused_midway_through_a_plan(steps: list, drains: bool) -
     for service, wanted in steps:
         served, before = any(row.weight for row in wanted), served
         kernel.refused = False
-        table.converge({service: wanted})
+        table.converge(as_vip(service, wanted))
         assert not (kernel.refused and served and before)
 
 
 @given(desired=tables())
-def test_all_that_differs_from_the_desired_is_the_flag_and_rows_of_weight_0(desired: dict) -> None:
-    table = IPVSTable(scope=Scope.everything(), backend=FakeKernel())
-    held = table.pack(desired)
-    for service, wanted in desired.items():
-        found = held.service(service.key)
-        assert found is not None
-        assert found.flags | FALLBACK == service.flags | FALLBACK
-        left_out = set(wanted) - set(held.destinations(service.key))
-        assert not left_out or (service.scheduler == "dh" and not any(row.weight for row in left_out))
-        if service.scheduler not in {"mh", "sh", "dh"} or all(row.weight for row in wanted):
-            assert held.restricted([service.key.packed]) == Snapshot.of({service: wanted})
+def test_packing_changes_nothing(desired: dict) -> None:
+    assert IPVSTable(scope=Scope.everything(), backend=FakeKernel()).pack(desired) == Snapshot.of(desired)

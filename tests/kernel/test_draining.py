@@ -25,6 +25,7 @@ from pyminuteman.testing import owned_namespaces
 from pyminuteman.testing.fake_kernel import SCHEDULERS
 from pyminuteman.testing.owned_namespaces import run_lines, thread_inside
 from tests.support.kernel import ip
+from tests.support.vip_tables import as_vip
 
 pytestmark = pytest.mark.kernel
 
@@ -91,9 +92,9 @@ def test_no_client_is_refused_while_backends_have_weight_0(
 
         off = tuple(Destination(row.address, 80, 0) for row in BACKENDS[:3])
         for wanted in ((*off, BACKENDS[3]), (BACKENDS[0], *off[1:], BACKENDS[3]), BACKENDS):
-            table.converge({service: wanted})
+            table.converge(as_vip(service, wanted))
             assert refused() == 0
-            assert not table.plan({service: wanted})
+            assert not table.plan(as_vip(service, wanted))
 
 
 def first_accepted(servers: dict[str, socket.socket]) -> tuple[str, socket.socket]:

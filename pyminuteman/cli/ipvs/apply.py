@@ -18,6 +18,7 @@ from pyminuteman.cli.changes import (
     refuse_unreachable,
     show_plan,
     undesired_services,
+    warn_of_missing_schedulers,
 )
 from pyminuteman.cli.connections import wait_until_drained
 from pyminuteman.cli.files import read_source
@@ -49,6 +50,7 @@ def plan_command(
         table = IPVSTable(scope=scope, backend=backend)
         plan = table.plan(source.table.services)
         refuse_unreachable(source, cache(table.snapshot))
+        warn_of_missing_schedulers(backend, plan)
     err(f"scope: {why}")
     show_plan(plan, form, everything=True)
     err(plan.summary())
@@ -110,6 +112,7 @@ def apply_command(
         err(f"scope: {why}")
         preview_plan(plan, form, dry_run=dry_run)
         if dry_run:
+            warn_of_missing_schedulers(backend, plan)
             return exit_codes.OK
         application.confirm(describe_removals(gone, snapshot), f"remove {counted(len(gone), 'service')}", yes=yes)
 

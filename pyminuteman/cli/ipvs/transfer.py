@@ -15,6 +15,7 @@ from pyminuteman.cli.changes import (
     refuse_empty,
     show_plan,
     undesired_services,
+    warn_of_missing_schedulers,
 )
 from pyminuteman.cli.desired import to_plain
 from pyminuteman.cli.files import read_source
@@ -78,6 +79,7 @@ def import_command(
         err(plan.summary())
         if dry_run:
             show_plan(plan, form, everything=True)
+            warn_of_missing_schedulers(backend, plan)
             return exit_codes.OK
         application.confirm(describe_removals(gone, snapshot), "remove the services that the file does not have", yes=yes)
         code, _ = apply_and_report(

@@ -12,7 +12,7 @@ from pyminuteman.cli import exit_codes, options
 from pyminuteman.cli.terminal import clean, err, out
 from pyminuteman.cli.vips import options as vips_options
 from pyminuteman.cli.vips.sources import SourceSet, everywhere_up, first_states
-from pyminuteman.cli.vips.views import format_vips, plain_state, remarks
+from pyminuteman.cli.vips.views import format_vips, plain_state, remarks, scheduler_warnings
 from pyminuteman.ipvs import format_table
 from pyminuteman.sources.base import Source
 from pyminuteman.vips.desired import DesiredTable
@@ -41,6 +41,7 @@ def show_command(*, factories: tuple[Callable[[], Source], ...], timeout: float,
             if latest is not None
         }
         out(json.dumps(plain_state(state, problems), indent=2))
+        err(scheduler_warnings(state))
         return code
     if form == "ipvsadm":
         out(format_table(state.services))

@@ -11,10 +11,12 @@ from pyminuteman.controller.kernel.held_back import describe_loss
 from pyminuteman.ipvs import Destination, Scope, Service
 from pyminuteman.ipvs.shrinkage import Shrinkage
 from pyminuteman.plain.ipvs_words import flag_names
+from pyminuteman.plain.typed import SCHEDULERS
 from pyminuteman.sources.base import SourceProblem
 from pyminuteman.sources.document import plain_vip
+from pyminuteman.strings import abbreviate
 from pyminuteman.vips.desired import DesiredState
-from pyminuteman.vips.model import VIP, VIPName
+from pyminuteman.vips.model import VIP, VIPKey, VIPName
 from pyminuteman.vips.policy import forbidden_kind
 from pyminuteman.vips.resolution import Reason, Resolution
 
@@ -23,9 +25,22 @@ def remarks(state: DesiredState) -> list[str]:
     """Warnings about the desired state, a line each. Exclusions that a source requested are omitted."""
     lines = [str(conflict) for conflict in state.conflicts]
     lines += [f"{name} has no address: {reason}" for name, reason in state.unaddressed.items()]
-    lines += [str(exclusion) for exclusion in state.exclusions if exclusion.reason is not Reason.SOURCE]
+    lines += [str(exclusion) for exclusion in state.exclusions if exclusion.reason not in {Reason.SOURCE, Reason.HALTED}]
     lines += [str(failure) for failure in state.failed_open]
-    return lines + list(_local_only_warnings(state))
+    return [*lines, *_local_only_warnings(state), *scheduler_warnings(state)]
+
+
+def scheduler_warnings(state: DesiredState) -> list[str]:
+    """A line for each scheduler that Linux does not have. It is no error, because a host may have a module of that name."""
+    users: dict[str, list[VIPKey]] = {}
+    for key, resolution in state.resolutions.items():
+        if resolution.vip.settings.scheduler not in SCHEDULERS:
+            users.setdefault(resolution.vip.settings.scheduler, []).append(key)
+    return [
+        f"warning: {abbreviate(keys)}: the scheduler {name!r} is unknown, and works only on hosts with a module ip_vs_{name}; "
+        f"Linux has {', '.join(SCHEDULERS)}"
+        for name, keys in users.items()
+    ]
 
 
 def _local_only_warnings(state: DesiredState) -> Iterator[str]:

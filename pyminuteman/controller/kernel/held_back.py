@@ -6,8 +6,8 @@
 3. Losses within :data:`QUIET_SECONDS` add up: a loss in steps is one loss.
 4. A hold ends when it is confirmed, when the destinations are wanted again, or when the request has not changed for
    :data:`QUIET_SECONDS` and is by itself within the share.
-5. Backends taken out by operators, health checks, probes or membership, or reported as stopped or paused, never count as a
-   loss. Nor do those of a forgotten member, or of a dead member's VIP that no longer answers.
+5. Backends taken out by operators, health checks, probes or membership, or reported as stopped, paused or not ready, never
+   count as a loss. Nor do those of a forgotten member, or of a dead member's VIP that no longer answers.
 """
 
 from __future__ import annotations
@@ -21,6 +21,7 @@ from pyminuteman.addresses import parse_address
 from pyminuteman.ipvs import Scope, ServiceKey, Snapshot
 from pyminuteman.ipvs.records import Entry
 from pyminuteman.ipvs.shrinkage import KnownOut, Shrinkage, shrinkage, sparing, working
+from pyminuteman.ipvs.weight_zero import service_to_hold
 from pyminuteman.vips.desired import DesiredState
 from pyminuteman.vips.model import BackendKey
 from pyminuteman.vips.resolution import Reason, Resolution
@@ -119,7 +120,8 @@ class Losses:
         is_known = self.held is not None and self.max_percent == max_percent
         again_at = self.again_at if is_known and self.asked == asked else now + QUIET_SECONDS
         if loss.exceeds(max_percent) or (is_known and now < again_at):
-            return Losses(loss, sparing(loss, current, wanted, known_out), asked, again_at, max_percent, recent)
+            spared = {packed: service_to_hold(entry) for packed, entry in sparing(loss, current, wanted, known_out).items()}
+            return Losses(loss, spared, asked, again_at, max_percent, recent)
         had = {key.packed: (working(current.entries[key.packed]), now + QUIET_SECONDS) for key, _ in loss.losses}
         return Losses(recent=had | recent)
 
