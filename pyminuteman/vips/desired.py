@@ -1,6 +1,6 @@
 """The desired table: computes this host's IPVS services from claims, addresses and reachability. Pure.
 
-1. The result depends on the current inputs, not on their order of arrival.
+1. The result depends on the current inputs, not on their order of arrival. Only :attr:`DesiredState.dismissed` has a memory.
 2. :meth:`DesiredTable.refresh` resolves only VIPs affected by a change. The others keep their tuple objects, which
    :meth:`pyminuteman.ipvs.IPVSTable.converge` recognises as already packed.
 3. No claim makes it raise: anything that the kernel cannot hold is left out, with a reason.
@@ -100,7 +100,8 @@ class DesiredState:
     dead: frozenset[BackendKey] = frozenset()
     """Backends on dead hosts, claimed or not. They are removed without a drain, so that their clients get an error."""
     dismissed: frozenset[BackendKey] = frozenset()
-    """Backends whose claims have recently been dropped on purpose. Removing them is not held back."""
+    """Backends whose claims have recently been dropped on purpose, or that served as a last resort while they were stopping.
+    Removing them is not held back."""
 
     def may_want(self, key: ServiceKey) -> bool:
         """Whether a service that is not desired may still be wanted, and so must stay."""
@@ -148,6 +149,8 @@ class DesiredTable:
         self._unaddressed = SortedMap[VIPName, str](_order_of_name)
         self._unknown: frozenset[ServiceKey | None] = frozenset()
         self._removed: tuple[frozenset[BackendKey], frozenset[BackendKey]] = frozenset(), frozenset()
+        self._stopped: dict[VIPKey, frozenset[BackendKey]] = {}
+        """The halted backends that had a weight until they left, for as long as their VIP has no sound backend."""
         self._state = DesiredState(_Services(self._resolutions), self._resolutions, self._names, (), self._unaddressed)
         self._composed_conflicts = self._conflicts
         self.resolved = 0
@@ -179,6 +182,7 @@ class DesiredTable:
             self._link(key, vip.backends)
         else:
             self._relink(before, vip)
+            self._note_stopped(before, vip)
         self._vips[key] = vip
         (self.routed.discard if vip.settings.forward is ForwardingMethod.MASQUERADE else self.routed.add)(key)
         self._dirty.add(key)
@@ -304,9 +308,11 @@ class DesiredTable:
             conflicts = tuple(chain.from_iterable(self._conflicts.values()))
         parts = services, self._resolutions, self._names, conflicts, self._unaddressed
         known = before.services, before.resolutions, before.names, before.conflicts, before.unaddressed
-        if all(map(is_, parts, known)) and self._unknown == before.unknown and self._removed == (before.dead, before.dismissed):
+        dead, dismissed = self._removed
+        removed = dead, dismissed.union(*self._stopped.values()) if self._stopped else dismissed
+        if all(map(is_, parts, known)) and self._unknown == before.unknown and removed == (before.dead, before.dismissed):
             return before
-        return DesiredState(*parts, self._unknown, *self._removed)
+        return DesiredState(*parts, self._unknown, *removed)
 
     def _update_names(self, names: Iterable[VIPName]) -> None:
         """Update the DNS records, removals first, since a DNS name may pass from one VIP name to another."""
@@ -338,6 +344,13 @@ class DesiredTable:
     def _note_conflicts(self, key: VIPKey, conflicts: tuple[Conflict, ...]) -> None:
         self._conflicts = _with_changes(self._conflicts, {key: conflicts or None})
 
+    def _note_stopped(self, before: VIP, after: VIP) -> None:
+        stopped = self._stopped.pop(after.key, frozenset())
+        if not any(backend.weight and not backend.is_halted for backend in after.backends):
+            stopped |= {backend.key for backend in before.backends if backend.weight and backend.is_halted}
+            if stopped := stopped - {backend.key for backend in after.backends}:
+                self._stopped[after.key] = stopped
+
     def _enter(self, key: VIPKey) -> None:
         self._gone.discard(key)
         if isinstance(key.host, VIPName):
@@ -349,6 +362,7 @@ class DesiredTable:
     def _leave(self, key: VIPKey) -> None:
         self._unlink(key, self._vips.pop(key).backends)
         del self._claims[key]
+        self._stopped.pop(key, None)
         self.routed.discard(key)
         self._note_conflicts(key, ())
         if key in self._resolutions:

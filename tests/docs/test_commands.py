@@ -28,7 +28,7 @@ TYPED = {
     "docs/how-to/install-as-a-service.md": "packaging/fresh_debian.py",
     "docs/sources/docker.md": "kernel/test_docker_cluster.py",
     "docs/sources/etcd.md": "sources/test_etcd.py",
-    "docs/sources/kubernetes.md": "docs/test_one_host.py",
+    "docs/sources/kubernetes.md": "docs/test_kubernetes_page.py",
     "docs/sources/push.md": "docs/test_one_host.py",
     "docs/tutorial.md": "packaging/fresh_debian.py",
     "docs/web-page.md": "packaging/pages_as_typed.py",

@@ -39,13 +39,6 @@ listen = "tcp://11.0.0.1:80"
 backend = [{ address = "10.0.0.2", port = 8080 }]
 END
 """
-LEFT_BY_KUBE_PROXY = """
-set -e
-ip link add kube-ipvs0 type dummy
-iptables -t nat -N KUBE-SERVICES
-iptables -t nat -A PREROUTING -j KUBE-SERVICES
-iptables -t nat -A PREROUTING -d 11.9.9.9 -j ACCEPT
-"""
 
 
 def page(name: str) -> Path:
@@ -75,11 +68,6 @@ def one_host(machines: Machines) -> None:
         machines.prepare("web1", f"{look.replace('443', '80')} | grep 11.0.0.1")
 
     pushed(machines)
-    machines.prepare("web1", LEFT_BY_KUBE_PROXY)
-    for command in typed(page("sources/kubernetes")):
-        machines.prepare("web1", command)
-    left = "iptables -t nat -S | grep -c KUBE; iptables -t nat -S | grep -c 11.9.9.9; ip link | grep -c kube-ipvs0"
-    machines.carry_out(Step(0, "", "web1", left, ("0", "1", "0")), codes={1})
     service(machines)
 
 

@@ -14,7 +14,7 @@ from pyminuteman.controller.claims.sources import SourceRunner
 from pyminuteman.controller.event_log import EventLog
 from pyminuteman.node.composition import policy_of, reader_of, sources
 from pyminuteman.vips.model import VIP, Backend, VIPKey
-from tests.support.kubernetes_clusters import PAGE
+from tests.support.kubernetes_clusters import block
 
 
 def configured(directory: Path, text: str) -> Configuration:
@@ -24,9 +24,7 @@ def configured(directory: Path, text: str) -> Configuration:
         '{"current-context": "a", "contexts": [{"name": "a", "context": {"cluster": "a"}}], '
         '"clusters": [{"name": "a", "cluster": {"server": "https://127.0.0.1:1"}}]}'
     )
-    (directory / "c.toml").write_text(
-        f"[cluster]\ninsecure = true\n{text.replace('/etc/minuteman/kubeconfig', str(kubeconfig))}"
-    )
+    (directory / "c.toml").write_text(text.replace("/etc/minuteman/kubeconfig", str(kubeconfig)))
     return load_config(directory / "c.toml")
 
 
@@ -52,14 +50,13 @@ def refused(config: Configuration, address: str, backend: str) -> list[str]:
     ],
 )
 def test_the_rule_of_the_page_allows_cluster_ips(tmp_path: Path, address: str, backend: str, reasons: list[str]) -> None:
-    text = PAGE.read_text().partition("```toml\n")[2].partition("```")[0]
-    config = configured(tmp_path, text)
+    config = configured(tmp_path, block("toml"))
     assert refused(config, address, backend) == reasons
-    assert config.ipvs.adopt == "desired"
+    assert config.ipvs.adopt == "no"
     assert config.health_of("kubernetes").check == ""
     assert "10.96.0.0/12" in config.ipvs.managed
 
 
 def test_without_a_rule_others_who_write_services_get_no_address(tmp_path: Path) -> None:
-    text = '[[source]]\nname = "kubernetes"\nplace = "kubernetes:/etc/minuteman/kubeconfig"\n'
+    text = '[node]\nbind = "127.0.0.1:0"\n[[source]]\nname = "kubernetes"\nplace = "kubernetes:/etc/minuteman/kubeconfig"\n'
     assert refused(configured(tmp_path, text), "10.96.0.1", "10.244.0.5") == ["ADDRESS"]

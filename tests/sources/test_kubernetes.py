@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+import json
 import os
+import shutil
+import subprocess
 import tempfile
+from base64 import b64encode
 from collections import deque
 from collections.abc import AsyncIterator, Iterator
 from dataclasses import replace
@@ -15,6 +19,7 @@ import pytest
 import trio
 
 from pyminuteman.errors import ConfigurationError
+from pyminuteman.plain.ipvs_words import flag_names
 from pyminuteman.sources.backoff import Backoff
 from pyminuteman.sources.base import SourceState
 from pyminuteman.sources.kubernetes import watching
@@ -22,10 +27,11 @@ from pyminuteman.sources.kubernetes.access import ServerAccess
 from pyminuteman.sources.kubernetes.source import KubernetesOptions, KubernetesSource
 from pyminuteman.sources.options import parse_source
 from pyminuteman.testing.http_double import Fault
-from pyminuteman.testing.kubernetes_server import KubernetesServer, why_no_kubernetes
+from pyminuteman.testing.kubernetes_server import ADMIN, KubernetesServer, why_no_kubernetes
 from tests.sources.support import reading, settled, until
+from tests.support.documents import typed
 from tests.support.gate import open_gate
-from tests.support.kubernetes_clusters import Cluster, DoubleCluster, Hand, Json, RealCluster, endpoints, service
+from tests.support.kubernetes_clusters import PAGE, Cluster, DoubleCluster, Hand, Json, RealCluster, block, endpoints, service
 
 KEY = "tcp://10.96.1.1:80"
 
@@ -359,6 +365,7 @@ async def test_an_object_that_cannot_be_understood_costs_no_vip(double: DoubleCl
         ("kubernetes:https://127.0.0.1:1?context=x", "option 'context': there are ca, cert"),
         ("kubernetes:https://127.0.0.1:1?scheduler=a%20b", "source kubernetes: scheduler: "),
         ("kubernetes:https://127.0.0.1:1?scheduler=wrrr", "did you mean 'wrr'"),
+        ("kubernetes:https://127.0.0.1:1?flags=mh-port", "flags: flag 'mh-port' is none of those of scheduler wlc"),
     ],
 )
 def test_invalid_kubernetes_specs_are_rejected(text: str, said: str) -> None:
@@ -371,3 +378,76 @@ def test_a_place_may_have_a_scheduler() -> None:
     source = parse_source("kubernetes:https://me:pw@127.0.0.1:1?scheduler=RR&timeout=3")
     assert isinstance(source, KubernetesSource)
     assert (source.name, source.options.scheduler) == ("kubernetes:https://127.0.0.1:1", "rr")
+
+
+@pytest.mark.parametrize(
+    ("options", "flags"),
+    [
+        ("scheduler=mh", ["mh-port"]),
+        ("scheduler=mh&flags=", []),
+        ("scheduler=sh", []),
+        ("scheduler=sh&flags=sh-port,sh-fallback", ["sh-fallback", "sh-port"]),
+    ],
+)
+@pytest.mark.trio
+async def test_the_schedulers_flags(double: DoubleCluster, tmp_path: Path, options: str, flags: list[str]) -> None:
+    await Hand(double).write(WEB)
+    (tmp_path / "token").write_text(ADMIN)
+    async with reading(parse_source(f"kubernetes:{double.url}?token-file={tmp_path}/token&{options}"), 60) as states:
+        (vip,) = (await anext(states)).vips
+    assert flag_names(vip.settings.scheduler, vip.settings.flags) == flags
+
+
+# -- the page ----------------------------------------------------------------------------------------------------------
+
+
+def issue_token(server: KubernetesServer) -> None:
+    """Fill in Secrets as the token controller does, which this cluster lacks. The API server itself signs the token."""
+    namespace = "/api/v1/namespaces/kube-system"
+    for secret in server.ask("GET", f"{namespace}/secrets?fieldSelector=type=kubernetes.io/service-account-token")["items"]:
+        account = secret["metadata"]["annotations"]["kubernetes.io/service-account.name"]
+        token = server.ask("POST", f"{namespace}/serviceaccounts/{account}/token", {"spec": {}})["status"]["token"]
+        data = {"token": token.encode(), "ca.crt": server.ca_file.read_bytes()}
+        secret["data"] = {key: b64encode(value).decode() for key, value in data.items()}
+        server.ask("PUT", f"{namespace}/secrets/{secret['metadata']['name']}", secret)
+
+
+@pytest.mark.trio
+async def test_the_account_of_the_page_reads_services(server: KubernetesServer, tmp_path: Path) -> None:
+    """Step 1 as typed, with kubectl. tests/docs/test_kubernetes_page.py has the steps on the host."""
+    if not shutil.which("kubectl"):
+        (pytest.fail if "PMM_KUBERNETES" in os.environ else pytest.skip)("there is no kubectl: apt install kubernetes-client")
+    cluster = RealCluster(server, tmp_path)
+    await Hand(cluster).write(WEB, endpoints("web", READY))
+    addresses = [{"type": "Hostname", "address": "one"}, {"type": "InternalIP", "address": "10.0.0.1"}]
+    node = {"metadata": {"name": "one"}, "spec": {"podCIDR": "10.244.0.0/24"}, "status": {"addresses": addresses}}
+    server.ask("POST", "/api/v1/nodes", node)
+    admin = {
+        "current-context": "a",
+        "contexts": [{"name": "a", "context": {"cluster": "a", "user": "a"}}],
+        "clusters": [{"name": "a", "cluster": {"server": server.url, "certificate-authority": str(server.ca_file)}}],
+        "users": [{"name": "a", "user": {"token": ADMIN}}],
+    }
+    (tmp_path / "admin.json").write_text(json.dumps(admin))
+    (tmp_path / "minuteman.yaml").write_text(block("yaml"))
+    environment = {"PATH": os.environ["PATH"], "HOME": str(tmp_path), "KUBECONFIG": str(tmp_path / "admin.json")}
+
+    def run(command: str) -> str:
+        done = subprocess.run(
+            ["sh", "-ec", command], cwd=tmp_path, env=environment, capture_output=True, text=True, timeout=120, check=False
+        )
+        assert done.returncode == 0, f"{command}\n{done.stderr}"
+        return done.stdout
+
+    try:
+        apply, *others = typed(PAGE, "1. Make an account")
+        run(apply)
+        issue_token(server)
+        assert [run(command) for command in others][-1].split()[2:] == ["10.244.0.0/24", "10.0.0.1"]
+        assert (tmp_path / "minuteman.kubeconfig").stat().st_mode & 0o077 == 0
+        async with reading(parse_source(f"kubernetes:{tmp_path}/minuteman.kubeconfig"), 60) as states:
+            await comes(states, {KEY: BACKEND})
+            await Hand(cluster).write(endpoints("web", {"10.244.0.6": "ready"}))
+            await comes(states, {KEY: ["10.244.0.6:8080*1"]})
+    finally:
+        await cluster.clean()

@@ -9,6 +9,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from pyminuteman.controller.kernel.held_back import Losses, known_out
+from pyminuteman.ipvs import Scope, ServiceFlags, Snapshot
 from pyminuteman.sources.base import SourceError, SourceState
 from pyminuteman.sources.kubernetes.objects import (
     Name,
@@ -22,6 +24,9 @@ from pyminuteman.sources.kubernetes.objects import (
     status_message,
 )
 from pyminuteman.sources.kubernetes.service_vips import ServiceVIPs
+from pyminuteman.vips.claims import Claim
+from pyminuteman.vips.desired import DesiredTable
+from pyminuteman.vips.resolution import Reach
 from tests.support.kubernetes_clusters import Json, endpoints, service
 
 READY = {"10.244.0.5": "ready"}
@@ -100,6 +105,46 @@ def test_each_family_has_its_endpoints_and_an_endpoint_counts_once() -> None:
         "tcp://10.96.1.1:80": ["10.244.0.5:8080*1", "10.244.0.6:8080*1"],
         "tcp://[fd00::1]:80": ["[fd00::5]:8080*1"],
     }
+
+
+@pytest.mark.parametrize(
+    ("other", "weights"),
+    [("ready", [0, 1]), ("terminating", [1, 1]), ("unready", [1, 0]), ("stopping", [1, 0]), ("only unready", [1, 0])],
+)
+def test_terminating_endpoints_that_serve_are_the_last_resort(other: str, weights: list[int]) -> None:
+    slices = endpoints("web", {"10.244.0.5": "terminating"}), endpoints("web", {"10.244.0.6": other}, "web-2")
+    (vip,) = of(item(service("web", clusterIP="10.96.1.1")), *map(item, slices)).vips
+    assert [backend.weight for backend in vip.backends] == weights
+
+
+@pytest.mark.parametrize(
+    ("steps", "is_held"),
+    [
+        (["unready"], False),
+        (["unready", "gone"], False),
+        (["terminating", "stopping"], False),
+        (["terminating", "gone"], False),
+        (["gone"], True),
+        (["terminating", "gone", "ready", "gone"], True),
+    ],
+)
+def test_only_ready_endpoints_that_vanish_are_held_back(steps: list[str], is_held: bool) -> None:
+    table, kernel, held = DesiredTable(), Snapshot(), False
+    for how in ["ready", *steps]:
+        pods = {} if how == "gone" else dict.fromkeys(("10.244.0.5", "10.244.0.6"), how)
+        table.replace(map(Claim, of(item(service("web", clusterIP="10.96.1.1")), item(endpoints("web", pods))).vips))
+        state = table.refresh(lambda _agent: Reach.UP)
+        wanted = Snapshot.of(state.services)
+        losses = Losses().judge(kernel, wanted, Scope.everything(), now=0, max_percent=50, known_out=known_out(state))
+        kernel, held = wanted, held or losses.held is not None
+    assert held == is_held
+
+
+def test_one_packet_scheduling_is_for_udp_ports_only() -> None:
+    dns = item(service("dns", ports={"tcp": 53, "udp": 53}, clusterIP="10.96.0.10"))
+    dns["spec"]["ports"][1]["protocol"] = "UDP"
+    tcp, udp = told(ServiceVIPs("rr", ServiceFlags.ONE_PACKET), dns).vips
+    assert (tcp.settings.flags, udp.settings.flags) == (ServiceFlags.NONE, ServiceFlags.ONE_PACKET)
 
 
 def test_affinity_lasts_three_hours_unless_told_otherwise() -> None:

@@ -34,6 +34,8 @@ _CONDITIONS: Final = {
     "ready": {"ready": True, "serving": True, "terminating": False},
     "unready": {"ready": False, "serving": False, "terminating": False},
     "terminating": {"ready": False, "serving": True, "terminating": True},
+    "stopping": {"ready": False, "serving": False, "terminating": True},
+    "only unready": {"ready": False},
 }
 _GONE: Final = 410
 
@@ -196,8 +198,12 @@ class RealCluster:
 
 def objects_of_the_page() -> Iterator[Json]:
     """What our page says to apply."""
-    text = PAGE.read_text().partition("```yaml\n")[2].partition("```")[0]
-    yield from yaml.safe_load_all(text)
+    yield from yaml.safe_load_all(block("yaml"))
+
+
+def block(language: str) -> str:
+    """The file in that language that our page says to save."""
+    return PAGE.read_text().partition(f"```{language}\n")[2].partition("```")[0]
 
 
 class DoubleCluster:

@@ -58,6 +58,15 @@ class Origin(IntEnum):
     """Set by the Service's author, who can choose any address."""
 
 
+class Condition(IntEnum):
+    """How fit an endpoint is for new connections, from worst to best."""
+
+    NOT_READY = 0
+    LAST_RESORT = 1
+    """It is terminating, but still passes its readiness probe."""
+    READY = 2
+
+
 class Listen(NamedTuple):
     """An address and port of a Service. Unless ``is_served``, it gets no VIP but is still reserved for the Service."""
 
@@ -88,12 +97,12 @@ class Slice:
 
     Attributes:
         ports: The target port for each Service port.
-        endpoints: Addresses, and whether new connections may go there.
+        endpoints: Addresses, each with its condition.
     """
 
     service: Name
     ports: Mapping[PortName, int] = field(default_factory=dict)
-    endpoints: tuple[tuple[str, bool], ...] = ()
+    endpoints: tuple[tuple[str, Condition], ...] = ()
 
 
 class Unreadable(NamedTuple):
@@ -169,17 +178,20 @@ def read_slice(name: Name, row: Mapping[str, Any]) -> Slice:
         return Slice(service)
     # Slices of other purposes may have ports without a number.
     ports = {_port_name(entry): _number(entry) for entry in rows(row.get("ports")) if entry.get("port") is not None}
-    endpoints = [(_address((_list(entry, "addresses") or [""])[0]), _is_ready(entry)) for entry in rows(row.get("endpoints"))]
+    endpoints = [(_address((_list(entry, "addresses") or [""])[0]), _condition(entry)) for entry in rows(row.get("endpoints"))]
     return Slice(service, ports, tuple(endpoints))
 
 
-def _is_ready(endpoint: Mapping[str, Any]) -> bool:
-    """Whether new connections go there: "a nil value should be interpreted as true".
+def _condition(endpoint: Mapping[str, Any]) -> Condition:
+    """Read ``EndpointConditions``: a missing ``ready`` or ``serving`` is true, and a missing ``terminating`` is false.
 
-    A terminating endpoint is never ready, so ``serving`` and ``terminating`` can be ignored; it may have connections while it
-    is listed. With ``publishNotReadyAddresses`` all endpoints are ready, as intended.
+    With ``publishNotReadyAddresses`` all endpoints are ready, as intended.
     """
-    return table(endpoint.get("conditions")).get("ready") is not False
+    conditions = table(endpoint.get("conditions"))
+    if conditions.get("ready") is not False:
+        return Condition.READY
+    still_serves = conditions.get("terminating") is True and conditions.get("serving") is not False
+    return Condition.LAST_RESORT if still_serves else Condition.NOT_READY
 
 
 def _port_name(row: Mapping[str, Any]) -> PortName:

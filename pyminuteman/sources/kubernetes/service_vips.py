@@ -1,7 +1,9 @@
 """From Services and EndpointSlices to VIPs. Pure.
 
 1. Updates are incremental, and the result does not depend on their order.
-2. Every listed endpoint is a backend: with weight 1 if ready, otherwise 0 so that its connections continue.
+2. Every listed endpoint is a backend: with weight 1 if ready, otherwise 0 so that its connections continue. That is a verdict
+   on its health, so it is never held back. While a VIP has no ready endpoint, terminating ones that still serve have weight 1
+   (KEP-1669, "Proxy Terminating Endpoints"). They are marked as halted all the same, so that their end is expected.
 3. If Services share an address and port, a ClusterIP wins, then a load balancer address, then the oldest Service. Any author
    can set any external address, and must not be able to hijack another Service's traffic.
 4. An invalid object keeps its last valid value. Without one, no VIP that it may refer to is removed
@@ -17,8 +19,9 @@ from functools import lru_cache
 from itertools import chain
 from typing import Any, Final, Generic, NamedTuple, TypeVar
 
+from pyminuteman.ipvs.service import Protocol, ServiceFlags
 from pyminuteman.sources.base import SourceProblem, SourceState
-from pyminuteman.sources.kubernetes.objects import Listen, Name, Service, Slice, Unreadable, Updates
+from pyminuteman.sources.kubernetes.objects import Condition, Listen, Name, Service, Slice, Unreadable, Updates
 from pyminuteman.vips.model import VIP, Backend, VIPKey, VIPSettings
 
 T = TypeVar("T")
@@ -71,10 +74,13 @@ class _Claim(NamedTuple):
 class ServiceVIPs:
     """The VIPs of a cluster, updated incrementally."""
 
-    def __init__(self, scheduler: str) -> None:
-        """Set the scheduler of all VIPs; raise InvalidVIPError if it is invalid."""
-        self._settings = VIPSettings(scheduler)
-        VIP(VIPKey.tcp("192.0.2.1", 80), settings=self._settings)  # validate early
+    def __init__(self, scheduler: str, flags: ServiceFlags | None = None) -> None:
+        """Set the scheduler and the flags of all VIPs; raise InvalidVIPError if they are invalid."""
+        if flags is None:  # without the port, mh sends all connections of a host to one pod
+            flags = ServiceFlags.MH_PORT if scheduler == "mh" else ServiceFlags.NONE
+        self._udp_settings = VIPSettings(scheduler, flags)
+        self._settings = VIPSettings(scheduler, flags & ~ServiceFlags.ONE_PACKET)  # only UDP can have that flag
+        VIP(VIPKey.udp("192.0.2.1", 80), settings=self._udp_settings)  # validate early
         self._services = _ObjectCache[Service]()
         self._slices = _ObjectCache[Slice]()
         self._kinds: tuple[tuple[str, _ObjectCache[Any]], ...] = (("Service", self._services), ("EndpointSlice", self._slices))
@@ -161,17 +167,22 @@ class ServiceVIPs:
 
     def _vip(self, name: Name, service: Service, listen: Listen) -> VIP:
         is_ipv6 = ":" in str(listen.key.host)
-        weights: dict[tuple[str, int], int] = {}
+        conditions: dict[tuple[str, int], Condition] = {}
         for endpoint_slice in self._slices_of.get(name, {}).values():
             port = endpoint_slice.ports.get(listen.port)
             if port is None:
                 continue
-            for address, is_ready in endpoint_slice.endpoints:
+            for address, condition in endpoint_slice.endpoints:
                 if (":" in address) == is_ipv6:
                     # "Endpoints may be duplicated in different EndpointSlices". Either copy may be stale, so ready wins.
-                    weights[address, port] = max(weights.get((address, port), 0), int(is_ready))
-        backends = tuple(_backend(address, port, weight) for (address, port), weight in weights.items())
-        settings = self._settings if service.persistence is None else replace(self._settings, persistence=service.persistence)
+                    conditions[address, port] = max(conditions.get((address, port), condition), condition)
+        needed = Condition.READY if Condition.READY in conditions.values() else Condition.LAST_RESORT
+        backends = tuple(
+            _backend(address, port, int(condition >= needed), condition) for (address, port), condition in conditions.items()
+        )
+        settings = self._udp_settings if listen.key.protocol is Protocol.UDP else self._settings
+        if service.persistence is not None:
+            settings = replace(settings, persistence=service.persistence)
         return VIP(listen.key, backends, settings, name.namespace)
 
     def _problems(self) -> tuple[SourceProblem, ...]:
@@ -191,6 +202,6 @@ class ServiceVIPs:
 
 
 @lru_cache(maxsize=_BACKENDS_KEPT)
-def _backend(address: str, port: int, weight: int) -> Backend:
+def _backend(address: str, port: int, weight: int, condition: Condition) -> Backend:
     """Share Backend objects: a VIP is rebuilt whenever one endpoint changes, and the unchanged ones dominate the cost."""
-    return Backend(address, port, weight)
+    return Backend(address, port, weight, is_halted=condition is not Condition.READY)

@@ -1,4 +1,4 @@
-"""VIPs from Kubernetes Services: what kube-proxy would program, except node ports and node-local policies.
+"""VIPs from Kubernetes Services, for hosts outside the cluster. Node ports and node-local policies are not served.
 
 Services and EndpointSlices each have a watch, and the first state waits until both are listed. After that a kind that cannot be
 read keeps its last objects. The first change is published at once; changes that arrive meanwhile are batched.
@@ -19,7 +19,10 @@ from typing import Any, Final, NoReturn
 import trio
 
 from pyminuteman.http_client import HttpOptions
+from pyminuteman.ipvs.service import ServiceFlags
 from pyminuteman.plain import typed
+from pyminuteman.plain.fields import Invalid
+from pyminuteman.plain.ipvs_words import read_flags
 from pyminuteman.sources.backoff import Backoff
 from pyminuteman.sources.base import LatestState, Source, SourceState, SourceStatus, feeding
 from pyminuteman.sources.kubernetes.access import Access, KubeconfigAccess, ServerAccess, default_kubeconfigs, pod_access
@@ -27,6 +30,7 @@ from pyminuteman.sources.kubernetes.objects import HEADLESS, OTHER_PROXY, Servic
 from pyminuteman.sources.kubernetes.service_vips import ServiceVIPs
 from pyminuteman.sources.kubernetes.watching import Kind, Watcher
 from pyminuteman.sources.options import SourceSpec, masked
+from pyminuteman.sources.tags import setting
 from pyminuteman.vips.model import InvalidVIPError
 
 BACKOFF: Final = Backoff(1.0, 60.0)
@@ -50,6 +54,8 @@ class KubernetesOptions:
     """Options of the Kubernetes source. A watch lasts at least ``watch_seconds`` before it is renewed."""
 
     scheduler: str = "wlc"
+    flags: ServiceFlags | None = None
+    """None means ``mh-port`` with ``mh``, and no flags with other schedulers."""
     watch_seconds: float = 300.0
 
 
@@ -78,7 +84,7 @@ class KubernetesSource:
         self._backoff = backoff
         names = ("lists", "watches", "events", "bookmarks", "expired", "failures", "states", "services", "slices")
         self.status = SourceStatus(counters=dict.fromkeys(names, 0))
-        self._vips = ServiceVIPs(self.options.scheduler)
+        self._vips = ServiceVIPs(self.options.scheduler, self.options.flags)
 
     def states(self) -> AbstractAsyncContextManager[AsyncIterator[SourceState]]:
         return feeding(self._run)
@@ -149,11 +155,13 @@ def _apply(vips: ServiceVIPs, batch: list[tuple[_Take, Updates[Any], bool]]) -> 
 def from_spec(spec: SourceSpec) -> Source:
     """``kubernetes:`` (in-cluster, or the default kubeconfig), ``kubernetes:/PATH`` or ``kubernetes:https://HOST:6443``.
 
-    All take ``scheduler``. A URL also takes the common HTTP options, and a kubeconfig ``context`` and ``timeout``.
+    All take ``scheduler`` and ``flags``. A URL also takes the common HTTP options, and a kubeconfig ``context`` and
+    ``timeout``.
     """
     scheduler = typed.word(spec.text("scheduler")) or "wlc"
     if refusal := typed.scheduler_refusal(scheduler):
         raise spec.fail("scheduler", refusal)
+    flags = _flags(spec, scheduler)
     access: Access | None = None
     if spec.place.startswith(("http://", "https://")):
         access = ServerAccess(spec.place, spec.http())
@@ -168,6 +176,15 @@ def from_spec(spec: SourceSpec) -> Source:
             first, *more = [Path(spec.place)] if spec.place else default_kubeconfigs()
             access = KubeconfigAccess(first, context, timeout, tuple(more))
     try:
-        return KubernetesSource(access, KubernetesOptions(scheduler=scheduler))
+        return KubernetesSource(access, KubernetesOptions(scheduler=scheduler, flags=flags))
     except InvalidVIPError as error:
         raise spec.fail("scheduler", str(error)) from None
+
+
+def _flags(spec: SourceSpec, scheduler: str) -> ServiceFlags | None:
+    """Read ``flags=mh-port,mh-fallback``. An empty value means no flags, and a missing option gives None."""
+    names = setting("flags", spec.text("flags"))
+    try:
+        return read_flags({"flags": names}, (), scheduler) if "flags" in spec.options else None
+    except Invalid as error:
+        raise spec.fail("flags", error.reason) from None
