@@ -45,7 +45,7 @@ class Reason(StrEnum):
     """Why a backend is left out, or takes no new connections."""
 
     SOURCE = "its source gives it weight 0"
-    HALTED = "it is stopped, paused or not ready"
+    HALTED = "it is stopped or paused"
     OPERATOR = "an operator gives it weight 0"
     DRAINED = "an operator drains it"
     UNHEALTHY = "it fails its health check"
