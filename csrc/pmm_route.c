@@ -99,9 +99,17 @@ static int address_request(const struct pmm_vip *vip, uint32_t index, bool add, 
 		/* Nobody else is asked whether they have it: everybody has it. */
 		if (!error && add && vip->family == AF_INET6)
 			rtnl_addr_set_flags(entry, IFA_F_NODAD);
+		/* It must not become the source of other traffic. IPv6 avoids a deprecated address (RFC 6724, 5, rule 3), and
+		 * IPv4 passes over one whose scope is narrower than the route's (inet_select_addr in net/ipv4/devinet.c). */
+		if (add && vip->family == AF_INET6) {
+			rtnl_addr_set_valid_lifetime(entry, UINT32_MAX);
+			rtnl_addr_set_preferred_lifetime(entry, 0);
+		} else if (add) {
+			rtnl_addr_set_scope(entry, RT_SCOPE_HOST);
+		}
 	}
 	if (!error)
-		error = pmm_from_libnl(add ? rtnl_addr_build_add_request(entry, NLM_F_CREATE | NLM_F_EXCL, out)
+		error = pmm_from_libnl(add ? rtnl_addr_build_add_request(entry, NLM_F_CREATE | NLM_F_REPLACE, out)
 					   : rtnl_addr_build_delete_request(entry, 0, out));
 	nl_addr_put(address);
 	rtnl_addr_put(entry);

@@ -19,6 +19,12 @@ enum pmm_vip_mode {
 		2 /* the same with "src SOURCE", so that who connects has an address that others know; IPv6: on lo alone */
 };
 
+/* What pmm_vips_list can list besides. */
+enum pmm_address_list {
+	PMM_LIST_SOURCES = 3,  /* the virtual addresses on the device that the kernel may choose as a source */
+	PMM_LIST_ELSEWHERE = 4 /* the addresses of all other devices, whatever their prefix */
+};
+
 struct pmm_vip {
 	uint8_t family; /* AF_INET or AF_INET6 */
 	uint8_t reserved[3];
@@ -51,9 +57,10 @@ int pmm_link_delete(struct pmm_route_socket *s, uint32_t index);
 int pmm_vips_list(struct pmm_route_socket *s, int mode, uint32_t index, const struct pmm_vip **out);
 
 /* Add (`add` 1) or remove (0) virtual addresses on device `index`, and tell the outcome of each: 0 or a negative errno.
- * One that is there already, or gone already, is a success. `source` (NULL: none) is the IPv4 one of PMM_VIP_INSIDE; IPv6 needs
- * none, for the kernel chooses an address of a device. Returns how many failed, or a negative errno when the socket failed;
- * outcomes that are then not known are -ENODATA. */
+ * One that is there already, or gone already, is a success; an IPv6 address is then deprecated, but an IPv4 one keeps its
+ * scope. `source` (NULL: none) is the IPv4 one of PMM_VIP_INSIDE; IPv6 needs none, for the kernel chooses an address of a
+ * device. Returns how many failed, or a negative errno when the socket failed; outcomes that are then not known are
+ * -ENODATA. */
 int pmm_vips_change(struct pmm_route_socket *s, int mode, uint32_t index, int add, const struct pmm_vip *source,
 		    const struct pmm_vip *vips, uint32_t count, int32_t *outcomes);
 

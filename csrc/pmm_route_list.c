@@ -34,7 +34,18 @@ static int compare(const void *one, const void *other)
 	return memcmp(one, other, sizeof(struct pmm_vip));
 }
 
-static int list_addresses(struct pmm_route_socket *s, uint32_t index)
+static bool is_listed(struct rtnl_addr *entry, int mode, uint32_t index)
+{
+	if ((uint32_t)rtnl_addr_get_ifindex(entry) != index)
+		return mode == PMM_LIST_ELSEWHERE;
+	if (mode != PMM_LIST_SOURCES)
+		return mode == PMM_VIP_ADDRESS;
+	if (rtnl_addr_get_family(entry) == AF_INET6)
+		return !(rtnl_addr_get_flags(entry) & IFA_F_DEPRECATED);
+	return rtnl_addr_get_scope(entry) != RT_SCOPE_HOST;
+}
+
+static int list_addresses(struct pmm_route_socket *s, int mode, uint32_t index)
 {
 	struct nl_cache *cache;
 	int error = pmm_from_libnl(rtnl_addr_alloc_cache(s->nl, &cache));
@@ -45,9 +56,12 @@ static int list_addresses(struct pmm_route_socket *s, uint32_t index)
 		struct rtnl_addr *entry = (struct rtnl_addr *)at;
 		struct nl_addr *local = rtnl_addr_get_local(entry);
 
-		if ((uint32_t)rtnl_addr_get_ifindex(entry) == index && local &&
-		    (rtnl_addr_get_family(entry) == AF_INET || rtnl_addr_get_family(entry) == AF_INET6))
-			error = keep(&s->vips, &s->vip_count, &s->vip_room, local);
+		if (!local || (rtnl_addr_get_family(entry) != AF_INET && rtnl_addr_get_family(entry) != AF_INET6) ||
+		    !is_listed(entry, mode, index))
+			continue;
+		if (mode == PMM_LIST_ELSEWHERE)
+			nl_addr_set_prefixlen(local, (int)nl_addr_get_len(local) * 8);
+		error = keep(&s->vips, &s->vip_count, &s->vip_room, local);
 	}
 	nl_cache_put(cache);
 	return error;
@@ -147,8 +161,8 @@ static int list_once(struct pmm_route_socket *s, int mode, uint32_t index)
 
 	s->vip_count = 0;
 	s->half_count = 0;
-	if (mode == PMM_VIP_ADDRESS) {
-		error = list_addresses(s, index);
+	if (mode != PMM_VIP_ROUTE && mode != PMM_VIP_INSIDE) {
+		error = list_addresses(s, mode, index);
 	} else {
 		size_t from;
 

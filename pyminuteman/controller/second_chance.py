@@ -54,7 +54,8 @@ _UNTRACKED: Final = (
 class SecondChance:
     """Follows a reconciler. ``engine`` is None where no rules may be added; stale flows are deleted all the same.
 
-    For use in one trio loop. ``name`` is that of the namespace, and empty for the host's own.
+    For use in one trio loop. ``name`` is that of the namespace, and empty for the host's own. ``extras`` reports on the
+    namespace's other rules that VIPs can do without.
     """
 
     def __init__(
@@ -66,9 +67,10 @@ class SecondChance:
         name: str = "",
         netns: str | None = None,
         limiter: trio.CapacityLimiter | None = None,
+        extras: Callable[[], list[StepStatus]] = list,
     ) -> None:
         self._prober, self._engine, self._emit, self._name, self._netns = prober, engine, emit, name, netns
-        self._limiter = limiter
+        self._limiter, self._extras = limiter, extras
         self._chances = Chances(prober.states)
         self._flows = FlowChanges()
         self._served: frozenset[ServiceKey] = frozenset()
@@ -85,7 +87,13 @@ class SecondChance:
         where = f"namespace {self._name}: " if self._name else ""
         # Not a fault: set-up reports the setting where it needs it, and a director may have left it off on purpose.
         off = [StepStatus(STEP, ok=True, reason=where + _UNTRACKED)] if self._is_untracked else []
-        return off + [StepStatus(step, ok=False, reason=where + reason) for step, reason in self._problems.items()]
+        failed = [StepStatus(step, ok=False, reason=where + reason) for step, reason in self._problems.items()]
+        return off + failed + self._extras()
+
+    def restore_rules(self) -> bool:
+        """Put the rules back if another program has changed them; return whether it had. Blocks, and may raise HostSetupError."""
+        rules = self._filter
+        return rules is not None and rules.audit()
 
     def metrics(self) -> dict[str, float]:
         counts = self._chances.counts | {"overflows": 0 if self._listener is None else self._listener.overflows}

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import os
 import threading
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from errno import EACCES, EPERM
 from types import TracebackType
 from typing import Self
@@ -52,11 +52,34 @@ class VIPAddresses:
         Raises:
             HostSetupError: The kernel could not be asked.
         """
+        return self._ask(lambda links, link: frozenset() if link is None else links.addresses(self.mode, link))
+
+    def elsewhere(self) -> frozenset[str]:
+        """The addresses that other devices have. Raises HostSetupError if the kernel could not be asked."""
+        return self._ask(Links.elsewhere)
+
+    def demote(self, vips: frozenset[str]) -> bool:
+        """Correct those of these addresses that can become the source of other traffic; return whether there were any.
+
+        Earlier releases and ``ip address add`` leave them so.
+
+        Raises:
+            HostSetupError: The kernel could not be asked, or refused.
+        """
+        if self.mode is not Announce.ADDRESS:
+            return False
+        wrong = vips & self._ask(lambda links, link: frozenset() if link is None else links.sources(link))
+        for address in wrong:  # one by one, so that each is missing only for a moment
+            if ":" not in address:  # the scope of an IPv4 address cannot be changed (inet_rtm_newaddr)
+                self.withdraw([address])
+            self.announce([address])
+        return bool(wrong)
+
+    def _ask(self, question: Callable[[Links, Link | None], frozenset[str]]) -> frozenset[str]:
         with self._lock:
             try:
                 links = self._open()
-                link = links.get(self.device)
-                return frozenset() if link is None else links.addresses(self.mode, link)
+                return question(links, links.get(self.device))
             except HostSetupError:
                 self._drop()
                 raise

@@ -1,7 +1,7 @@
 """The VIP sets of the packet filter, for nftables and iptables alike. Pure.
 
 Masquerade, guard and bypass use two sets that the daemon maintains: VIP addresses, and VIP services (address, protocol,
-port). Without a daemon, everything that IPVS forwards is masqueraded, except services known to be foreign.
+port). At an address that is not ours alone, only the listed *shared* services are touched. Without a daemon, everything that IPVS forwards is masqueraded, except services known to be foreign.
 """
 
 from __future__ import annotations
@@ -39,14 +39,16 @@ class Parts:
         guard: Reject traffic to a VIP address that matches no service, so that host ports such as ssh are not exposed
             there.
         bypass: Exempt VIP addresses from other software's destination NAT (host ports of Docker and CNI portmap).
+        clamp: Lower the MSS of connections to VIPs to what the route to the backend carries.
     """
 
     masquerade: bool = True
     guard: bool = True
     bypass: bool = True
+    clamp: bool = False
 
     def __bool__(self) -> bool:
-        return self.masquerade or self.guard or self.bypass
+        return self.masquerade or self.guard or self.bypass or self.clamp
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,11 +57,15 @@ class Listed:
 
     Attributes:
         all_but: If None, only VIP addresses are masqueraded. Otherwise (no daemon) all IPVS NAT traffic is, except to these.
+        shared: Our services at addresses that are not ours alone. They are masqueraded, bypassed and clamped one by one.
+        marks: The firewall marks of others' services, which a guard in front of IPVS must let pass.
     """
 
     addresses: frozenset[str] = frozenset()
     ports: frozenset[Port] = frozenset()
     all_but: frozenset[str] | None = None
+    shared: frozenset[Port] = frozenset()
+    marks: frozenset[int] = frozenset()
 
     @classmethod
     def of(cls, addresses: Iterable[str], services: Iterable[ServiceKey] = ()) -> Self:
@@ -67,12 +73,30 @@ class Listed:
         ports = frozenset(port for key in services if (port := Port.of(key)) is not None)
         return cls(frozenset(addresses) | {port.address for port in ports}, ports)
 
+    def masquerades(self, port: Port) -> bool:
+        """Whether masquerade rules with these sets cover a service."""
+        if port in self.shared:
+            return True
+        return port.address in self.addresses if self.all_but is None else port.address not in self.all_but
+
     def __or__(self, other: Listed) -> Listed:
         all_but = None if self.all_but is None or other.all_but is None else self.all_but | other.all_but
-        return Listed(self.addresses | other.addresses, self.ports | other.ports, all_but)
+        return Listed(
+            self.addresses | other.addresses,
+            self.ports | other.ports,
+            all_but,
+            self.shared | other.shared,
+            self.marks | other.marks,
+        )
 
     def __sub__(self, other: Listed) -> Listed:
-        return Listed(self.addresses - other.addresses, self.ports - other.ports)
+        return Listed(
+            self.addresses - other.addresses,
+            self.ports - other.ports,
+            None,
+            self.shared - other.shared,
+            self.marks - other.marks,
+        )
 
     def __bool__(self) -> bool:
         return self != NOTHING

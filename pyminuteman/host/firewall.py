@@ -6,13 +6,15 @@ import json
 import os
 import re
 import threading
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import replace
 from functools import reduce
+from itertools import product
 from operator import or_
 from pathlib import Path
-from typing import Any, Final, Literal, Protocol
+from typing import Any, Final, Literal, Protocol, TypeVar
 
-from pyminuteman.host import iptables_rules, nft_table
+from pyminuteman.host import clamp_rules, iptables_rules, nft_table
 from pyminuteman.host.errors import HostSetupError
 from pyminuteman.host.filtering import NOTHING, Listed, Parts, family_of
 from pyminuteman.host.options import EngineName as EngineName
@@ -22,6 +24,9 @@ STEP: Final = "firewall"
 VARIANTS: Final = ("", "-legacy", "-nft")
 _NFT_PLACE: Final = re.compile(r"internal:0:0(?:-0:)?|/proc/self/fd/0:[-0-9:]+")
 _XTABLES_LOCK: Final = "/run/xtables.lock"
+_ALL_PARTS: Final = tuple(filter(None, (Parts(*choice) for choice in product((True, False), repeat=4))))
+
+T = TypeVar("T")
 
 
 class Engine(Protocol):
@@ -45,6 +50,18 @@ class Engine(Protocol):
 
     def read(self, parts: Parts) -> Listed | None:
         """The sets' contents; None if our rules are incomplete or altered."""
+        ...
+
+    def found(self) -> tuple[Parts, Listed] | None:
+        """The groups of rules that are there, and the sets' contents; None if there are none, or they are altered."""
+        ...
+
+    def stored(self, content: Listed, parts: Parts) -> Listed:
+        """What :meth:`read` returns after ``content`` was installed: a tool stores only what its rules need."""
+        ...
+
+    def clamp_problem(self, *, again: bool = False) -> str:
+        """Why the MSS is not clamped although the other rules work, or "". With ``again`` that is tried anew."""
         ...
 
     def left(self) -> Listed:
@@ -80,6 +97,19 @@ class NftEngine:
     def read(self, parts: Parts) -> Listed | None:
         return self._list_table(lambda listing: nft_table.listed(listing) if nft_table.is_whole(listing, parts) else None)
 
+    def found(self) -> tuple[Parts, Listed] | None:
+        return self._list_table(
+            lambda listing: next(
+                ((parts, nft_table.listed(listing)) for parts in _ALL_PARTS if nft_table.is_whole(listing, parts)), None
+            )
+        )
+
+    def stored(self, content: Listed, parts: Parts) -> Listed:  # noqa: ARG002 - the sets are there whatever the parts
+        return replace(content, marks=frozenset())
+
+    def clamp_problem(self, *, again: bool = False) -> str:  # noqa: ARG002 - its expressions are part of nf_tables itself
+        return ""
+
     def left(self) -> Listed:
         return self._list_table(nft_table.listed) or NOTHING
 
@@ -90,7 +120,7 @@ class NftEngine:
         self._apply(nft_table.remove())
         return True
 
-    def _list_table(self, parse: Callable[[Mapping[str, Any]], Listed | None]) -> Listed | None:
+    def _list_table(self, parse: Callable[[Mapping[str, Any]], T | None]) -> T | None:
         answer = run(["nft", "-j", "-n", "list", "table", nft_table.FAMILY, nft_table.TABLE], netns=self._netns)
         if not answer.ok:
             if "No such file" in answer.error:
@@ -119,6 +149,8 @@ class IPTablesEngine:
         self._netns = netns
         self._variant: str | None = None
         self._versions: tuple[int, ...] = ()
+        self._clamp_errors: dict[int, str] = {}
+        """By IP version, once it has been tried; empty where the clamp works."""
 
     def probe(self, parts: Parts) -> str:
         if self._variant is not None:
@@ -136,32 +168,66 @@ class IPTablesEngine:
     def install(self, content: Listed, parts: Parts) -> None:
         self._check_versions(content, parts)
         for version in self._versions:
-            self._restore(version, iptables_rules.install(version, content, parts, self._saved(version)))
+            saved = self._saved(version, parts)
+            self._restore(version, iptables_rules.install(version, content, parts, saved))
+            if self._clamps(version, parts):
+                self._restore(version, clamp_rules.install(version, content, saved))
 
     def update(self, more: Listed, less: Listed, parts: Parts) -> None:
         self._check_versions(more, parts)
         for version in self._versions:
             self._restore(version, iptables_rules.update(version, more, less, parts))
+            if self._clamps(version, parts):
+                self._restore(version, clamp_rules.update(version, more, less))
 
     def read(self, parts: Parts) -> Listed | None:
         self._require(parts)
+        return self._parse({version: self._saved(version, parts) for version in self._versions}, parts)
+
+    def found(self) -> tuple[Parts, Listed] | None:
+        self._require(Parts(masquerade=False))
+        saved = {version: self._saved(version, Parts(clamp=True)) for version in self._versions}
+        readings = ((parts, self._parse(saved, parts)) for parts in _ALL_PARTS if not _is_clamp_only(parts))
+        return next(((parts, content) for parts, content in readings if content is not None), None)
+
+    def _parse(self, by_version: Mapping[int, iptables_rules.SavedRules], parts: Parts) -> Listed | None:
         current: list[Listed] = []
-        for version in self._versions:
-            saved = self._saved(version)
+        for version, saved in by_version.items():
+            content = Listed(clamp_rules.addresses(saved)) if _is_clamp_only(parts) else iptables_rules.listed(saved)
+            if content.all_but is not None and parts.clamp:  # the catch-all may be the only other rule
+                content = replace(content, addresses=content.addresses | clamp_rules.addresses(saved))
             if not iptables_rules.is_whole(version, saved, parts):
                 return None
-            current.append(iptables_rules.listed(saved))
+            if self._clamps(version, parts) and not clamp_rules.is_whole(version, saved, content):
+                return None
+            current.append(content)
         return reduce(or_, current) if len({content.all_but is None for content in current}) == 1 else None
+
+    def stored(self, content: Listed, parts: Parts) -> Listed:
+        return content if parts.guard else replace(content, ports=frozenset(), marks=frozenset())
+
+    def clamp_problem(self, *, again: bool = False) -> str:
+        if again:
+            for version in [version for version, error in self._clamp_errors.items() if error]:
+                self._clamp_errors[version] = self._try_texts(self._variant or "", version, clamp_rules.probe())
+        errors = [f"IPv{version}: {error}" for version, error in self._clamp_errors.items() if error]
+        return f"iptables refuses its rules ({'; '.join(errors)}); modprobe -a {clamp_rules.MODULES}" if errors else ""
+
+    def _clamps(self, version: int, parts: Parts) -> bool:
+        if parts.clamp and version not in self._clamp_errors:
+            self._clamp_errors[version] = self._try_texts(self._variant or "", version, clamp_rules.probe())
+        return parts.clamp and not self._clamp_errors[version]
 
     def left(self) -> Listed:
         self._require(Parts(masquerade=False))
-        return reduce(or_, [iptables_rules.listed(self._saved(version)) for version in self._versions])
+        return reduce(or_, [iptables_rules.listed(self._saved(version, Parts())) for version in self._versions])
 
     def remove(self) -> bool:
         self._require(Parts(masquerade=False))
         removed = False
         for version in self._versions:
-            if text := iptables_rules.remove(self._saved(version)):
+            saved = self._saved(version, Parts(clamp=True))
+            if text := iptables_rules.remove(saved) + clamp_rules.remove(saved):
                 self._restore(version, text)
                 removed = True
         return removed
@@ -173,7 +239,8 @@ class IPTablesEngine:
 
     def _check_versions(self, content: Listed, parts: Parts) -> None:
         self._require(parts)
-        if 6 not in self._versions and any(family_of(address) == 6 for address in content.addresses):  # noqa: PLR2004 - IPv6
+        addresses = content.addresses | {port.address for port in content.shared}
+        if 6 not in self._versions and any(family_of(address) == 6 for address in addresses):  # noqa: PLR2004 - IPv6
             raise HostSetupError(
                 STEP,
                 f"there are IPv6 VIPs, and ip6tables{self._variant} does not work here",
@@ -181,7 +248,14 @@ class IPTablesEngine:
             )
 
     def _try(self, variant: str, version: int, parts: Parts) -> str:
-        add, remove = iptables_rules.probe(version, parts)
+        if not _is_clamp_only(parts):
+            return self._try_texts(variant, version, iptables_rules.probe(version, parts))
+        if not (error := self._try_texts(variant, version, clamp_rules.probe())):
+            self._clamp_errors[version] = ""
+        return error
+
+    def _try_texts(self, variant: str, version: int, texts: tuple[str, str]) -> str:
+        add, remove = texts
         answer = self._run(variant, version, add)
         self._run(variant, version, remove)
         return "" if answer.ok else answer.error or f"it exited with {answer.code}"
@@ -195,10 +269,14 @@ class IPTablesEngine:
             if not answer.ok:
                 raise _failed(f"iptables refused our rules (IPv{version})", answer.error)
 
-    def _saved(self, version: int) -> iptables_rules.SavedRules:
+    def _saved(self, version: int, parts: Parts) -> iptables_rules.SavedRules:
         name = f"ip{'6' if version == 6 else ''}tables{self._variant}-save"  # noqa: PLR2004 - IPv6
+        if (answer := run([name], netns=self._netns, extra=_lock())).ok:
+            return iptables_rules.parse_saved(answer.output)
+        # Only root may list all tables of iptables-legacy. Naming a table creates it.
         tables: dict[str, dict[str, list[str]]] = {}
-        for table in ("nat", "filter"):
+        names = [] if _is_clamp_only(parts) else ["nat", "filter"]
+        for table in names + (["mangle"] if self._clamps(version, parts) else []):
             answer = run([name, "-t", table], netns=self._netns, extra=_lock())
             if not answer.ok:
                 raise _failed(f"{name} cannot list the table {table}", answer.error)
@@ -237,6 +315,12 @@ class VIPFirewall:
             self._known = current
             return self._converge(self.engine.left() if target is None else target)
 
+    def current(self) -> Listed:
+        """The sets' contents, from the cache if it has them. Raises HostSetupError if the tool refused."""
+        with self._lock:
+            self._fill_cache()
+            return self.engine.left() if self._known is None else self._known
+
     def set_to(self, wanted: Listed) -> bool:
         """Replace the sets' contents; return whether anything was written. The first call reads the kernel's rules.
 
@@ -263,7 +347,7 @@ class VIPFirewall:
             self._known = self.engine.read(self.parts)
 
     def _converge(self, wanted: Listed) -> bool:
-        known = self._known
+        known, wanted = self._known, self.engine.stored(wanted, self.parts)
         if known == wanted:
             return False
         if known is not None and known.all_but is None and wanted.all_but is None:
@@ -279,6 +363,19 @@ class VIPFirewall:
         self.engine.install(wanted, self.parts)
         self._known = wanted
         return True
+
+
+def engines_with_rules(netns: str | None) -> Iterator[EngineName]:
+    """The tools that have some of set-up's rules. Looking for them changes nothing."""
+    if run(["nft", "list", "table", nft_table.FAMILY, nft_table.TABLE], netns=netns).ok:
+        yield "nft"
+    listings = (iptables_rules.parse_saved(run_iptables(variant, 4, "save", netns).output) for variant in VARIANTS)
+    if any(map(iptables_rules.remove, listings)):
+        yield "iptables"
+
+
+def _is_clamp_only(parts: Parts) -> bool:
+    return not replace(parts, clamp=False)
 
 
 def run_nft(text: str, netns: str | None, *options: str) -> str:

@@ -7,17 +7,18 @@ from dataclasses import replace
 from typing import Final
 
 from pyminuteman.host.errors import HostSetupError
-from pyminuteman.host.filtering import NOTHING, Parts
+from pyminuteman.host.filtering import NOTHING, Listed, Parts, Port
 from pyminuteman.host.findings import Finding, Severity
 from pyminuteman.host.firewall import EngineName, VIPFirewall, choose
 from pyminuteman.host.journal import Journal, namespace_id
-from pyminuteman.ipvs import ForwardingMethod, IPVSTable, IPVSUnavailableError, Scope
+from pyminuteman.ipvs import ForwardingMethod, IPVSError, IPVSTable, IPVSUnavailableError, Scope, Snapshot
 from pyminuteman.strings import abbreviate
 
 _WHY: Final = {
     "masquerade": "without masquerade backends answer clients from their own address, and connections time out",
     "guard": "without the guard the ports of this host (ssh, databases) can be reached at VIP addresses",
     "bypass": "without the bypass a host port of Docker or CNI portmap with a VIP's port number captures the VIP's connections on this host",
+    "clamp": "without the MSS clamp large answers hang where a backend has a larger MTU than this host",
 }
 _TOOLS: Final[tuple[EngineName, ...]] = ("nft", "iptables")
 
@@ -43,6 +44,10 @@ class FirewallStep:
             self._firewall = VIPFirewall(choose(self._name, self._netns, self.parts), self.parts)
         return self._firewall
 
+    def clamp_problem(self, *, again: bool = False) -> str:
+        """Why the MSS is not clamped although a tool has been chosen, or "". With ``again`` that is tried anew."""
+        return "" if self._firewall is None else self._firewall.engine.clamp_problem(again=again)
+
     def check(self) -> Finding:
         why = "; ".join(text for part, text in _WHY.items() if getattr(self.parts, part))
         wanted = ", ".join(part for part in _WHY if getattr(self.parts, part))
@@ -59,9 +64,13 @@ class FirewallStep:
             what = f"the rules are not there, or not all of them: {wanted}"
             fix = f"minuteman doctor --fix adds them through {engine.name}, in {engine.place}"
             return Finding("host.firewall", Severity.ERROR, what, why, fix, fixable=True)
-        what = f"{wanted} through {engine.name}: {len(content.addresses)} addresses, {len(content.ports)} ports"
+        what = (
+            f"{wanted} through {engine.name}: {len(content.addresses)} addresses, {len(content.ports | content.shared)} ports"
+        )
         if content.all_but is not None:
             what += "; no daemon lists VIPs, so all IPVS traffic is masqueraded, and guard and bypass cover only VIPs listed earlier"
+        if problem := self.clamp_problem():
+            return Finding("host.firewall", Severity.INFO, f"{what}; but the MSS is not clamped", why, problem)
         return Finding("host.firewall", Severity.OK, what, why)
 
     def apply(self) -> None:
@@ -81,15 +90,13 @@ class FirewallStep:
         An address stops being exempt when a later call has it in ``ours``.
         """
         current = self.firewall.engine.read(self.parts) or NOTHING
-        others = _masqueraded(self._netns) - current.addresses if current.all_but is None else current.all_but
+        others = _unmasqueraded(current, self._netns) if current.all_but is None else current.all_but
         self._remember()
         return self.firewall.audit(replace(current, all_but=others - ours))
 
     def unmasqueraded(self) -> frozenset[str]:
         """Addresses of IPVS NAT services that no rule masquerades: their backends need a route back through this host."""
-        current = self.firewall.engine.read(self.parts) or NOTHING
-        served = _masqueraded(self._netns)
-        return served - current.addresses if current.all_but is None else served & current.all_but
+        return _unmasqueraded(self.firewall.engine.read(self.parts) or NOTHING, self._netns)
 
     def _remember(self) -> None:
         name = self.firewall.engine.name
@@ -109,7 +116,9 @@ class FirewallStep:
         return removed
 
 
-def masquerade_finding(missing: frozenset[str], ours: frozenset[str], device: str) -> Finding:
+def masquerade_finding(
+    missing: frozenset[str], ours: frozenset[str], device: str, *, has_device: bool = True, announces: bool = True
+) -> Finding:
     """The finding for unmasqueraded addresses on a host without a daemon; ``ours`` are on our device."""
     identity = "host.masquerade"
     why = _WHY["masquerade"]
@@ -118,20 +127,35 @@ def masquerade_finding(missing: frozenset[str], ours: frozenset[str], device: st
         return Finding(identity, Severity.ERROR, what, why, "start the daemon, or minuteman doctor --fix", fixable=True)
     if others := sorted(missing):
         what = f"connections to {abbreviate(others)} are not masqueraded: they are not on the device {device}, so they count as foreign"
-        fix = f"if they are VIPs of yours: ip address add ADDRESS dev {device}, then minuteman doctor --fix"
+        make = "" if has_device else f"ip link add {device} type dummy, then "
+        fix = f"if they are VIPs of yours: {make}ip address add ADDRESS dev {device}, then minuteman doctor --fix"
+        if not announces:
+            fix += " with the same options. If another program moves the address, delete it from that device afterwards"
         return Finding(identity, Severity.INFO, what, why, fix)
     return Finding(identity, Severity.OK, "replies of all IPVS NAT services return through this host", why)
 
 
-def _masqueraded(netns: str | None) -> frozenset[str]:
-    """The addresses of services that IPVS masquerades, or that have no backend yet."""
+def read_table(netns: str | None) -> Snapshot:
+    """Everybody's IPVS services; none if this kernel has no IPVS.
+
+    Raises:
+        HostSetupError: They cannot be read.
+    """
     try:
         with IPVSTable(scope=Scope.everything(), netns=netns) as table:
-            rows = table.snapshot().items()
+            return table.snapshot()
     except IPVSUnavailableError:
-        return frozenset()
+        return Snapshot({})
+    except IPVSError as error:
+        raise HostSetupError(FirewallStep.name, f"the IPVS table cannot be read: {error}") from error
+
+
+def _unmasqueraded(content: Listed, netns: str | None) -> frozenset[str]:
+    """The addresses of services that these sets do not cover, and that forward by NAT or have no backend yet."""
     return frozenset(
-        service.key.address
-        for service, backends in rows
-        if service.key.address and (not backends or any(backend.forward is ForwardingMethod.MASQUERADE for backend in backends))
+        port.address
+        for service, backends in read_table(netns).items()
+        if (port := Port.of(service.key))
+        and not content.masquerades(port)
+        and (not backends or any(backend.forward is ForwardingMethod.MASQUERADE for backend in backends))
     )

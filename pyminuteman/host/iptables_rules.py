@@ -11,7 +11,10 @@ catch-all rule is used, after a RETURN for each foreign address. Needs ``net.ipv
 
 **guard**: first in filter's INPUT, which is in LOCAL_IN at priority 0 and so *before* IPVS (98 and 99). A VIP service must
 therefore be listed before IPVS serves it. No table can REJECT after IPVS: security (50) runs before it too, and nat (100) may
-not reject. Rules are searched linearly, but only for new connections to a VIP: this suits a few hundred services.
+not reject. Rules are searched linearly, but only for new connections to a VIP: this suits a few hundred services. The
+services of others at our addresses must be listed too, by their ports or firewall marks.
+
+At an address that is not ours alone, bypass and masquerade match the *shared* services one by one.
 """
 
 from __future__ import annotations
@@ -55,13 +58,19 @@ def _wanted(table: str, parts: Parts) -> list[str]:
     return [chain for chain in _CHAINS[table] if use[chain]]
 
 
-def _address(address: str) -> str:
+def destination_match(address: str) -> str:
+    """The match for packets to an address, as iptables-save prints it."""
     return f"-d {address}/{32 if family_of(address) == 4 else 128}"  # noqa: PLR2004 - IPv4
 
 
-def _port_rule(port: Port) -> str:
+def _port_rule(port: Port, target: str = "RETURN") -> str:
     match = f" -m {port.protocol} --dport {port.port}" if port.port else ""  # port 0: a service on every port
-    return f"{_address(port.address)} -p {port.protocol}{match} -j RETURN"
+    return f"{destination_match(port.address)} -p {port.protocol}{match} -j {target}"
+
+
+def _shared_rule(port: Port) -> str:
+    service = f"--vaddr {port.address}" + (f" --vport {port.port}" if port.port else "")
+    return f"-p {port.protocol} " + _ALL.replace("--vdir", f"{service} --vdir")
 
 
 def _masquerade_rule(address: str) -> str:
@@ -77,17 +86,18 @@ def _masquerade_rules(version: int, content: Listed) -> list[str]:
         sorted(address for address in addresses or () if family_of(address) == version)
         for addresses in (content.addresses, content.all_but)
     )
+    shared = [_shared_rule(port) for port in sorted(content.shared) if family_of(port.address) == version]
     if content.all_but is None:
-        return [_NOT_IPVS, *map(_masquerade_rule, vips)]
-    return [*map(_others_rule, others), _ALL]
+        return [_NOT_IPVS, *map(_masquerade_rule, vips), *shared]
+    return [*shared, *map(_others_rule, others), _ALL]
 
 
 def _address_rules(address: str, parts: Parts) -> list[tuple[str, str, str]]:
     rules = []
     if parts.bypass:
-        rules.append(("nat", _BYPASS, f"{_address(address)} -j ACCEPT"))
+        rules.append(("nat", _BYPASS, f"{destination_match(address)} -j ACCEPT"))
     if parts.guard:
-        rules.append(("filter", _GUARD, f"{_address(address)} -j {_SERVICES}"))
+        rules.append(("filter", _GUARD, f"{destination_match(address)} -j {_SERVICES}"))
     return rules
 
 
@@ -161,6 +171,12 @@ def _changes(version: int, content: Listed, verb: str, parts: Parts) -> dict[str
     if parts.guard:
         ports = sorted(port for port in content.ports if family_of(port.address) == version)
         tables["filter"] += [f"{verb} {_SERVICES} {_port_rule(port)}" for port in ports]
+        tables["filter"] += [f"{verb} {_SERVICES} -m mark --mark {mark:#x} -j RETURN" for mark in sorted(content.marks)]
+    for port in sorted(port for port in content.shared if family_of(port.address) == version):
+        if parts.bypass:
+            tables["nat"].append(f"{verb} {_BYPASS} {_port_rule(port, 'ACCEPT')}")
+        if parts.masquerade:
+            tables["nat"].append(f"{'-A' if verb == '-I' else verb} {_MASQUERADE} {_shared_rule(port)}")
     for address in sorted(content.addresses):
         if family_of(address) == version:
             for table, chain, rule in _address_rules(address, parts):
@@ -214,12 +230,12 @@ def is_whole(version: int, saved: SavedRules, parts: Parts) -> bool:
 
 def _is_masquerade_whole(version: int, saved: SavedRules) -> bool:
     """Whether the masquerade chain matches the listed addresses."""
-    there = [_normalised(rule) for rule in saved["nat"][_MASQUERADE]]
+    there = [without_implied(rule) for rule in saved["nat"][_MASQUERADE]]
     wanted = _masquerade_rules(version, listed(saved))
     return sorted(there) == sorted(wanted) and (there[0] == _NOT_IPVS or there[-1] == _ALL)
 
 
-def _normalised(rule: str) -> str:
+def without_implied(rule: str) -> str:
     """Drop an implied "--ipvs", as iptables-legacy-save does."""
     return rule.replace("--ipvs --v", "--v")
 
@@ -227,23 +243,33 @@ def _normalised(rule: str) -> str:
 def listed(saved: SavedRules) -> Listed:
     """The addresses and ports in our chains, even if they are incomplete."""
     addresses: set[str] = set()
-    ports: set[Port] = set()
-    for chain in (saved.get("nat", {}).get(_BYPASS, []), saved.get("filter", {}).get(_GUARD, [])):
-        addresses |= {_destination(rule) for rule in chain if rule.startswith("-d ")}
-    masquerade = [_normalised(rule) for rule in saved.get("nat", {}).get(_MASQUERADE, [])]
+    shared: set[Port] = set()
+    for rule in (*saved.get("nat", {}).get(_BYPASS, []), *saved.get("filter", {}).get(_GUARD, [])):
+        if rule.startswith("-d ") and " -p " in rule:
+            shared.add(_port(rule, "-d", "--dport"))
+        elif rule.startswith("-d "):
+            addresses.add(_canonical(_value(rule, "-d")))
+    masquerade = [without_implied(rule) for rule in saved.get("nat", {}).get(_MASQUERADE, [])]
     address_by_rule = {rule: _canonical(rule.split()[3]) for rule in masquerade if rule.startswith("-m ipvs --vaddr ")}
     others = frozenset(address for rule, address in address_by_rule.items() if rule.endswith("-j RETURN"))
     addresses |= set(address_by_rule.values()) - others
-    for rule in saved.get("filter", {}).get(_SERVICES, []):
-        if rule.startswith("-d "):
-            words = rule.split()
-            port = int(words[words.index("--dport") + 1]) if "--dport" in words else 0
-            ports.add(Port(_destination(rule), words[words.index("-p") + 1], port))
-    return Listed(frozenset(addresses), frozenset(ports), others if _ALL in masquerade else None)
+    shared |= {_port(rule, "--vaddr", "--vport") for rule in masquerade if rule.startswith("-p ") and " --vaddr " in rule}
+    services = saved.get("filter", {}).get(_SERVICES, [])
+    ports = frozenset(_port(rule, "-d", "--dport") for rule in services if rule.startswith("-d "))
+    marks = frozenset(
+        int(_value(rule, "--mark").partition("/")[0], 0) for rule in services if rule.startswith("-m mark --mark")
+    )
+    return Listed(frozenset(addresses), ports, others if _ALL in masquerade else None, frozenset(shared), marks)
 
 
-def _destination(rule: str) -> str:
-    return _canonical(rule.split()[1])
+def _value(rule: str, option: str) -> str:
+    """The word after an option; empty if the rule lacks it."""
+    return f" {rule}".partition(f" {option} ")[2].partition(" ")[0]
+
+
+def _port(rule: str, address_option: str, port_option: str) -> Port:
+    port = _value(rule, port_option)
+    return Port(_canonical(_value(rule, address_option)), _value(rule, "-p"), int(port) if port.isdigit() else 0)
 
 
 def _canonical(address: str) -> str:

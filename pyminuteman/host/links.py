@@ -131,8 +131,19 @@ class Links:
 
     def addresses(self, how: Announce, link: Link) -> frozenset[str]:
         """The virtual addresses on a device. Of routes, only ours (protocol 77) are listed."""
+        return self._list(int(how), link.index)
+
+    def sources(self, link: Link) -> frozenset[str]:
+        """The virtual addresses on a device that the kernel may choose as the source of other traffic."""
+        return self._list(self._lib.PMM_LIST_SOURCES, link.index)
+
+    def elsewhere(self, link: Link | None) -> frozenset[str]:
+        """The addresses of all other devices."""
+        return self._list(self._lib.PMM_LIST_ELSEWHERE, 0 if link is None else link.index)
+
+    def _list(self, mode: int, index: int) -> frozenset[str]:
         out = self._ffi.new("struct pmm_vip **")
-        count = self._check(self._lib.pmm_vips_list(self._opened(), int(how), link.index, out), "list virtual addresses")
+        count = self._check(self._lib.pmm_vips_list(self._opened(), mode, index, out), "list virtual addresses")
         raw = bytes(self._ffi.buffer(out[0], count * self._ffi.sizeof("struct pmm_vip"))) if count else b""
         return frozenset(_unpack(raw[at : at + 20]) for at in range(0, len(raw), 20))
 

@@ -11,6 +11,13 @@ chains at -100 see it: those of Docker, CNI portmap and all of iptables, legacy 
 original destination. Needs ``net.ipv4.vs.conntrack=1``. A packet still addressed to the VIP is being forwarded by route or
 tunnel and must keep its source address.
 
+**clamp** (filter, postrouting, priority -150). A client on this host reaches a VIP by a local route, so it announces the loopback's
+MSS, and a backend with a larger MTU sends segments that never arrive. The MSS of a SYN is lowered to what fits the route to the
+backend; it is never raised (nft_exthdr_tcp_set_eval). Without masquerading, conntrack is not asked, since that would switch it
+on: then NAT connections are clamped only if they come from this host, whose other SYNs fit their route already.
+
+At an address that is not ours alone, these three match the *shared* services one by one, and the guard matches nothing.
+
 **here** (filter, prerouting and output, priority -150), only without a daemon. A connection that IPVS forwards by NAT has three
 signs: it was sent to a local address, it leaves for a remote one, and it has no DNAT status, because IPVS changes only the
 reply tuple of the conntrack entry (ip_vs_update_conntrack in net/netfilter/ipvs/ip_vs_nfct.c). The first sign can be tested
@@ -52,6 +59,7 @@ def install(content: Listed, parts: Parts) -> list[Command]:
     for version in (4, 6):
         commands.append({"add": {"set": {**_PLACE, "name": f"vip{version}", "type": _PORT_TYPE[version][0]}}})
         commands.append({"add": {"set": {**_PLACE, "name": f"service{version}", "type": _PORT_TYPE[version]}}})
+        commands.append({"add": {"set": {**_PLACE, "name": f"shared{version}", "type": _PORT_TYPE[version]}}})
         if content.all_but is not None:
             kind = _PORT_TYPE[version][0]
             brief = {"flags": ["timeout"], "timeout": _HERE_SECONDS, "size": 65535}
@@ -106,6 +114,7 @@ def listed(listing: Mapping[str, Any]) -> Listed:
     """The contents of the sets in a listing."""
     addresses: set[str] = set()
     ports: set[Port] = set()
+    shared: set[Port] = set()
     others: set[str] | None = None
     for item in listing.get("nftables", ()):
         nft_set = item.get("set")
@@ -119,8 +128,9 @@ def listed(listing: Mapping[str, Any]) -> Listed:
                 addresses.add(canonical_address(element))
             elif isinstance(element, Mapping) and len(concat := element.get("concat", ())) == 3:  # noqa: PLR2004 - as the type says
                 address, protocol, port = concat
-                ports.add(Port(canonical_address(address), _PROTOCOL_NUMBERS.get(protocol, str(protocol)), int(port)))
-    return Listed(frozenset(addresses), frozenset(ports), None if others is None else frozenset(others))
+                into = shared if nft_set["name"].startswith("shared") else ports
+                into.add(Port(canonical_address(address), _PROTOCOL_NUMBERS.get(protocol, str(protocol)), int(port)))
+    return Listed(frozenset(addresses), frozenset(ports), None if others is None else frozenset(others), frozenset(shared))
 
 
 def _renamed(command: Command, name: str) -> Command:
@@ -132,12 +142,14 @@ def _elements(verb: str, content: Listed) -> list[Command]:
     commands: list[Command] = []
     for version in (4, 6):
         addresses = sorted(address for address in content.addresses if family_of(address) == version)
-        ports = sorted(port for port in content.ports if family_of(port.address) == version)
         others = sorted(address for address in content.all_but or () if family_of(address) == version)
         pairs: list[tuple[str, list[Any]]] = [
             (f"others{version}", list(others)),
             (f"vip{version}", list(addresses)),
-            (f"service{version}", [{"concat": [port.address, port.protocol, port.port]} for port in ports]),
+            *(
+                (f"{name}{version}", [{"concat": list(port)} for port in sorted(ports) if family_of(port.address) == version])
+                for name, ports in (("service", content.ports), ("shared", content.shared))
+            ),
         ]
         commands += [{verb: {"element": {**_PLACE, "name": name, "elem": elements}}} for name, elements in pairs if elements]
     return commands
@@ -152,15 +164,16 @@ def _match(left: Any, right: Any, operator: str = "==") -> dict[str, Any]:
 
 
 _L4: Final = {"meta": {"key": "l4proto"}}
+_ORIGINAL_PORT: Final = {"ct": {"key": "proto-dst", "dir": "original"}}
 
 
 def _chains(parts: Parts, *, is_listed: bool) -> Iterable[Chain]:
     chains: list[Chain] = []
     if parts.bypass:
-        rules = [_bypass(version) for version in (4, 6)]
+        rules = [rule for version in (4, 6) for rule in _bypass(version)]
         chains += [(f"bypass_{hook}", _hook("nat", hook, -101), rules) for hook in ("prerouting", "output")]
     if parts.masquerade:
-        rules = [_masquerade(version) for version in (4, 6)]
+        rules = [rule for version in (4, 6) for rule in _masquerade(version)]
         if not is_listed:
             rules += [_masquerade_all(version) for version in (4, 6)]
             here = [_here(version) for version in (4, 6)]
@@ -171,6 +184,15 @@ def _chains(parts: Parts, *, is_listed: bool) -> Iterable[Chain]:
         chains.append(("guarded", {}, _guarded()))
         to_vip = [(f"guard: ipv{version}", [_to_vip(version), {"jump": {"target": "guarded"}}]) for version in (4, 6)]
         chains.append(("guard", _hook("filter", "input", 101), to_vip))
+    if parts.clamp:
+        rules = [rule for version in (4, 6) for rule in _clamp(version, is_tracked=parts.masquerade, is_listed=is_listed)]
+        is_syn = _match({"&": [_payload("tcp", "flags"), {"|": ["syn", "ack"]}]}, "syn")
+        # The loopback's MTU is more than an MSS can hold, which would give 536 (get_tcpmss in net/netfilter/nft_rt.c).
+        leaves = _match({"meta": {"key": "oifname"}}, "lo", "!=")
+        chains.append(("clamped", {}, rules))
+        chains.append(
+            ("clamp", _hook("filter", "postrouting", -150), [("clamp", [is_syn, leaves, {"jump": {"target": "clamped"}}])])
+        )
     return chains
 
 
@@ -182,20 +204,48 @@ def _to_vip(version: int) -> dict[str, Any]:
     return _match(_payload(_PROTOCOL[version], "daddr"), f"@vip{version}")
 
 
-def _bypass(version: int) -> tuple[str, list[Any]]:
+def _to_shared(version: int) -> dict[str, Any]:
+    return _match({"concat": [_payload(_PROTOCOL[version], "daddr"), _L4, _payload("th", "dport")]}, f"@shared{version}")
+
+
+def _original(version: int) -> dict[str, Any]:
+    return {"ct": {"key": f"{_PROTOCOL[version]} daddr", "dir": "original"}}
+
+
+def _was_to_shared(version: int, protocol: str) -> list[Any]:
+    """The tool knows the type of conntrack's port only after a match of one protocol.
+
+    The rest of the rule must not read that protocol's header: a listing would then omit the match, and not load.
+    """
+    return [_match(_L4, protocol), _match({"concat": [_original(version), _L4, _ORIGINAL_PORT]}, f"@shared{version}")]
+
+
+def _bypass(version: int) -> list[tuple[str, list[Any]]]:
     protocol = _PROTOCOL[version]
     here = {"dnat": {"family": protocol, "addr": _payload(protocol, "daddr")}}
-    return f"bypass: ipv{version}", [_to_vip(version), here]
+    return [(f"bypass: ipv{version}", [_to_vip(version), here]), (f"bypass: shared{version}", [_to_shared(version), here])]
 
 
-def _masquerade(version: int) -> tuple[str, list[Any]]:
-    protocol = _PROTOCOL[version]
-    original = {"ct": {"key": f"{protocol} daddr", "dir": "original"}}
-    return f"masquerade: ipv{version}", [
-        _match(_payload(protocol, "daddr"), f"@vip{version}", "!="),
-        _match(original, f"@vip{version}"),
-        {"masquerade": None},
-    ]
+def _masquerade(version: int) -> list[tuple[str, list[Any]]]:
+    translated = _match(_payload(_PROTOCOL[version], "daddr"), f"@vip{version}", "!=")
+    matches = {f"ipv{version}": [translated, _match(_original(version), f"@vip{version}")]}
+    moved = _match({"concat": [_payload(_PROTOCOL[version], "daddr"), _L4, _ORIGINAL_PORT]}, f"@shared{version}", "!=")
+    for protocol in _PROTOCOL_NUMBERS.values():
+        matches[f"shared{version} {protocol}"] = [*_was_to_shared(version, protocol), moved]
+    return [(f"masquerade: {name}", [*match, {"masquerade": None}]) for name, match in matches.items()]
+
+
+def _clamp(version: int, *, is_tracked: bool, is_listed: bool) -> list[tuple[str, list[Any]]]:
+    matches = {"routed": [_to_vip(version)], "routed shared": [_to_shared(version)]}
+    if is_tracked:
+        matches |= {"vip": [_match(_original(version), f"@vip{version}")], "shared": _was_to_shared(version, "tcp")}
+    if is_tracked and not is_listed:
+        matches["all"] = _forwarded_by_ipvs(version)
+    if not is_tracked or not is_listed:
+        is_own = _match({"meta": {"key": "iif"}}, 0)  # it came in by no device
+        matches["own"] = [_match({"meta": {"key": "nfproto"}}, f"ipv{version}"), is_own]
+    clamp = {"mangle": {"key": {"tcp option": {"name": "maxseg", "field": "size"}}, "value": {"rt": {"key": "mtu"}}}}
+    return [(f"clamp: {name} ipv{version}", [*match, clamp]) for name, match in matches.items()]
 
 
 def _is_local(operator: str) -> dict[str, Any]:
@@ -213,13 +263,16 @@ def _here(version: int) -> tuple[str, list[Any]]:
 
 
 def _masquerade_all(version: int) -> tuple[str, list[Any]]:
-    original = {"ct": {"key": f"{_PROTOCOL[version]} daddr", "dir": "original"}}
-    return f"masquerade: all of ipv{version}", [
+    return f"masquerade: all of ipv{version}", [*_forwarded_by_ipvs(version), {"masquerade": None}]
+
+
+def _forwarded_by_ipvs(version: int) -> list[Any]:
+    original = _original(version)
+    return [
         _is_local("!="),
         _match(original, f"@here{version}"),
         _match(original, f"@others{version}", "!="),
         _match({"&": [{"ct": {"key": "status"}}, "dnat"]}, "dnat", "!="),
-        {"masquerade": None},
     ]
 
 

@@ -28,7 +28,8 @@ class HostSettings:
     masquerade: EngineName | Literal["none"] = setting("auto", word("auto", "nft", "iptables", "none"))
     """The tool that masquerades connections to VIPs; ``none`` where backends route replies through this host."""
     guard: bool = setting(True, switch)
-    """Reject traffic to a VIP's address that matches no VIP, so that the host's own ports are not exposed there."""
+    """Reject traffic to a VIP's address that matches no VIP, so that the host's own ports are not exposed there. An
+    address that we do not announce, or that another device has too, is never guarded."""
     portmap_bypass: bool = setting(True, switch)
     """Keep host-port rules of others (CNI portmap, Docker) away from VIPs."""
     sysctls: bool = setting(True, switch)
@@ -42,8 +43,11 @@ class HostSettings:
 
     @property
     def parts(self) -> Parts:
-        """The packet filter rules to install."""
-        return Parts(masquerade=self.masquerade != "none", guard=self.guard, bypass=self.portmap_bypass)
+        """The packet filter rules to install. Where all else is switched off, the filter is not touched for the clamp either."""
+        if self.announce == "inside":  # connections come from the namespace's own address, and it routes for nobody
+            return Parts(masquerade=False, guard=False, bypass=False, clamp=True)
+        parts = Parts(self.masquerade != "none", self.guard and self.announce != "none", self.portmap_bypass)
+        return replace(parts, clamp=bool(parts))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

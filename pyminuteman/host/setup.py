@@ -23,17 +23,20 @@ from typing import Self
 
 from pyminuteman.addresses import Address
 from pyminuteman.arguments import check_list
+from pyminuteman.host.adoptions import Adoptions
 from pyminuteman.host.announcements import VIPAddresses
+from pyminuteman.host.clamp_rules import MODULES
 from pyminuteman.host.device import AnnouncementStep, DummyDevice
 from pyminuteman.host.errors import HostSetupError
 from pyminuteman.host.filtering import Listed
 from pyminuteman.host.findings import Finding
 from pyminuteman.host.findings import StepStatus as StepStatus  # its old place
-from pyminuteman.host.firewall import EngineName
+from pyminuteman.host.firewall import EngineName, VIPFirewall
 from pyminuteman.host.firewall_step import FirewallStep, masquerade_finding
 from pyminuteman.host.journal import Journal
 from pyminuteman.host.kernel_modules import IPVSStep
-from pyminuteman.host.links import Announce
+from pyminuteman.host.links import Announce, Links
+from pyminuteman.host.listing import Listing
 from pyminuteman.host.options import HostSettings as HostSettings
 from pyminuteman.host.steps import HostStep, run_steps, undo_steps
 from pyminuteman.host.sysctls import SysctlStep, settings, step_of
@@ -46,6 +49,10 @@ class _Cache:
 
     addresses: frozenset[str] | None = None
     problems: dict[str, str] = field(default_factory=dict)
+    listed: tuple[frozenset[str], tuple[ServiceKey, ...]] | None = None
+    """The addresses and services that the packet filter was last brought in line with."""
+    is_demoted: bool = False
+    clamp_error: str = ""
 
 
 class HostSetup:
@@ -73,6 +80,9 @@ class HostSetup:
         if settings.parts:
             engine: EngineName = "auto" if settings.masquerade == "none" else settings.masquerade
             self._filter = FirewallStep(self._journal, engine, settings.parts, netns)
+        self._needs_filter = settings.announce != "inside"  # there it only clamps, and VIPs work without that
+        self.adoptions = Adoptions(None if self._journal.path is None else self._journal.path.parent)
+        self._listing = Listing(settings, netns, self.adoptions)
 
     def __enter__(self) -> Self:
         return self
@@ -98,7 +108,7 @@ class HostSetup:
             steps += [step_of(self._journal, setting, self.netns) for setting in wanted]
         if self._announcements is not None:
             steps.append(DummyDevice(self._journal, self.netns, self.settings.device))
-        if self._filter is not None:
+        if self._filter is not None and self._needs_filter:
             steps.append(self._filter)
         if self._announcements is not None:
             steps.append(self._announcements)
@@ -151,7 +161,7 @@ class HostSetup:
         with self._lock:
             if self._filter is None or not self._filter.parts.masquerade:
                 return False
-            return self._filter.masquerade_unlisted(self._on_device())
+            return self._filter.masquerade_unlisted(self._listing.on_device())
 
     def check_masquerade(self) -> Finding | None:
         """Check that IPVS NAT services are masqueraded, on a host without a daemon; None if masquerading is off.
@@ -162,10 +172,11 @@ class HostSetup:
         with self._lock:
             if self._filter is None or not self._filter.parts.masquerade:
                 return None
-            return masquerade_finding(self._filter.unmasqueraded(), self._on_device(), self.settings.device)
-
-    def _on_device(self) -> frozenset[str]:
-        return frozenset() if self.addresses is None else self.addresses.present()
+            device = self.settings.device
+            with Links(self.netns) as links:
+                has_device = links.get(device) is not None
+            missing, ours = self._filter.unmasqueraded(), self._listing.on_device()
+            return masquerade_finding(missing, ours, device, has_device=has_device, announces=self.addresses is not None)
 
     def undo(self) -> list[str]:
         """Undo set-up and all later changes in this namespace; return the names of the undone steps.
@@ -192,12 +203,11 @@ class HostSetup:
         Raises:
             HostSetupError: A change failed; the rest were made. IPVS can still be updated.
         """
-        wanted = _texts(addresses)
-        content = Listed.of(wanted, services)
+        wanted, keys = _texts(addresses), tuple(services)
         with self._lock:
             self._run_all(
                 ("addresses", lambda: self._withdraw(wanted)),
-                ("firewall", lambda: self._filter and self._filter.firewall.admit(content)),
+                ("firewall", lambda: self._write_rules(VIPFirewall.admit, wanted, keys)),
             )
 
     def after_ipvs(self, addresses: Iterable[Address], services: Iterable[ServiceKey]) -> None:
@@ -206,12 +216,11 @@ class HostSetup:
         Raises:
             HostSetupError: Something was refused; the rest is done.
         """
-        wanted = _texts(addresses)
-        content = Listed.of(wanted, services)
+        wanted, keys = _texts(addresses), tuple(services)
         with self._lock:
             self._run_all(
                 ("addresses", lambda: self._announce(wanted)),
-                ("firewall", lambda: self._filter and self._filter.firewall.set_to(content)),
+                ("firewall", lambda: self._write_rules(VIPFirewall.set_to, wanted, keys)),
             )
 
     def audit(self, addresses: Iterable[Address], services: Iterable[ServiceKey]) -> bool:
@@ -223,16 +232,46 @@ class HostSetup:
         Raises:
             HostSetupError: Something was refused; the rest is done.
         """
-        wanted = _texts(addresses)
-        content = Listed.of(wanted, services)
+        wanted, keys = _texts(addresses), tuple(services)
         changed: list[bool] = []
         with self._lock:
+            if self._filter is not None:
+                self._filter.clamp_problem(again=True)
             self._run_all(
                 ("steps", lambda: changed.append(self._repair_steps())),
-                ("firewall", lambda: changed.append(self._filter is not None and self._filter.firewall.audit(content))),
+                ("firewall", lambda: changed.append(self._write_rules(VIPFirewall.audit, wanted, keys, reread=True))),
                 ("addresses", lambda: changed.append(self._reannounce(wanted))),
             )
         return any(changed)
+
+    def restore_rules(self) -> bool:
+        """Put back the packet filter rules of the last change, and let the guard follow the services of others.
+
+        Returns:
+            Whether another program had removed or changed rules.
+
+        Raises:
+            HostSetupError: The packet filter refused.
+        """
+        with self._lock:
+            if self._filter is None or self._cache.listed is None:
+                return False
+            firewall, (wanted, keys) = self._filter.firewall, self._cache.listed
+            changed: list[bool] = []
+
+            def restore() -> None:
+                changed.append(firewall.audit(firewall.listed or self._listing.content(firewall, wanted, keys)))
+                firewall.set_to(self._listing.content(firewall, wanted, keys, reread=True))
+
+            self._run_all(("firewall", restore))
+            return any(changed)
+
+    def shortcomings(self) -> list[StepStatus]:
+        """What is missing, or different, although VIPs work."""
+        problem = self._cache.clamp_error or ("" if self._filter is None else self._filter.clamp_problem())
+        where = "" if self.netns is None else "in a managed namespace, "
+        reason = f"{where}large answers hang where a backend has a larger MTU, since the MSS is not clamped: {problem}"
+        return [*([StepStatus("mss clamp", ok=False, reason=reason)] if problem else []), *self.adoptions.status()]
 
     def status(self) -> tuple[StepStatus, ...]:
         """The last result of each step."""
@@ -255,6 +294,27 @@ class HostSetup:
         if errors:
             raise HostSetupError("host", "; ".join(map(str, errors)))
 
+    def _write_rules(
+        self,
+        write: Callable[[VIPFirewall, Listed], bool],
+        addresses: frozenset[str],
+        services: tuple[ServiceKey, ...],
+        *,
+        reread: bool = False,
+    ) -> bool:
+        if self._filter is None or (self._cache.clamp_error and not reread):
+            return False
+        try:
+            firewall = self._filter.firewall
+            changed = write(firewall, self._listing.content(firewall, addresses, services, reread=reread))
+        except HostSetupError as error:
+            if self._needs_filter:
+                raise
+            self._cache.clamp_error, self._cache.listed = f"{error.reason}; {error.hint or f'modprobe -a {MODULES}'}", None
+            return False
+        self._cache.clamp_error, self._cache.listed = "", (addresses, services)
+        return changed
+
     def _withdraw(self, wanted: frozenset[str]) -> None:
         if self.addresses is None:
             return
@@ -274,6 +334,15 @@ class HostSetup:
             self._cache.addresses = None
             self.addresses.announce(new)
             self._cache.addresses = known | new
+        if not self._cache.is_demoted:
+            self._demote(wanted)
+
+    def _demote(self, wanted: frozenset[str]) -> bool:
+        assert self.addresses is not None  # the callers have checked
+        known, self._cache.addresses = self._cache.addresses, None  # a failure may leave an address withdrawn
+        changed = self.addresses.demote(wanted)
+        self._cache.addresses, self._cache.is_demoted = known, bool(wanted)
+        return changed
 
     def _reannounce(self, wanted: frozenset[str]) -> bool:
         self._cache.addresses = None
@@ -283,7 +352,7 @@ class HostSetup:
         before = self._present()
         self._withdraw(wanted)
         self._announce(wanted)
-        return self._cache.addresses != before
+        return self._demote(wanted) or self._cache.addresses != before
 
     def _repair_steps(self) -> bool:
         steps = [step for step in self.steps() if isinstance(step, SysctlStep | DummyDevice)]

@@ -9,7 +9,7 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from random import Random
-from typing import Any, Final
+from typing import Final
 
 import trio
 
@@ -25,6 +25,7 @@ from pyminuteman.controller.kernel.ledger import Ledger
 from pyminuteman.controller.kernel.namespaces import ManagedNamespace, Namespaces, Place
 from pyminuteman.controller.kernel.own_ports import OwnPorts
 from pyminuteman.controller.kernel.reconciler import Reconciler
+from pyminuteman.controller.kernel.rules_keeper import RulesKeeper
 from pyminuteman.controller.options import SourceConfig
 from pyminuteman.controller.second_chance import SecondChance
 from pyminuteman.health.backends import parse_check
@@ -230,14 +231,13 @@ def namespaces(config: Configuration, emit: Emit, prober: Prober) -> Namespaces 
 def _manage_namespace(config: Configuration, emit: Emit, prober: Prober, place: Place) -> ManagedNamespace:
     """Build the reconciler and set-up of a namespace.
 
-    Its packet filter gets only the rules of the second chance: connections come from the namespace's own address, and it routes
+    Its packet filter gets only the MSS clamp and the second chance: connections come from the namespace's own address, and it routes
     for nobody. Set-up changes are not journalled, since they vanish with the namespace.
     """
     host = config.host
     own = host_settings(config)
-    inside = replace(
-        own, announce="none" if own.announce == "none" else "inside", masquerade="none", guard=False, portmap_bypass=False
-    )
+    is_silent = own.announce == "none"
+    inside = replace(own, masquerade="none", portmap_bypass=False) if is_silent else replace(own, announce="inside")
     setup = HostSetup(inside, netns=place.path) if host.setup else None
 
     kept = reconciler(
@@ -268,7 +268,7 @@ def reconciler(
     *,
     emit: Emit,
     name: str = "",
-    host: Any = None,
+    host: HostSetup | None = None,
     synced: Callable[[DesiredState], object] | None = None,
     kernel: TableBackend | None = None,
     prober: Prober | None = None,
@@ -282,15 +282,24 @@ def reconciler(
     """
     masquerade = config.host.masquerade
     engine = None if not config.host.setup else "auto" if masquerade == "none" else masquerade
-    retrying = (
-        None
-        if prober is None or kernel is not None
-        else SecondChance(prober, engine=engine, emit=emit, name=name, netns=netns, limiter=limiter)
-    )
+    retrying = keeper = None
+    if prober is not None and kernel is None:
+        extras = list if host is None else host.shortcomings
+        retrying = SecondChance(prober, engine=engine, emit=emit, name=name, netns=netns, limiter=limiter, extras=extras)
+    if host is not None and retrying is not None:
+        keeper = RulesKeeper(
+            {"the VIPs": host.restore_rules, "the second chance": retrying.restore_rules},
+            tell=lambda text: emit("host", f"{name}: {text}" if name else text, {"namespace": name}),
+            netns=netns,
+            services=host.settings.parts.guard,
+            limiter=limiter,
+        )
     return Reconciler(
         name,
         open_table=lambda scope, drain: IPVSTable(scope=scope, drain=drain, netns=netns, backend=kernel, shuffle=Random()),  # noqa: S311 - no secret
         second_chance=retrying,
+        rules=keeper,
+        adoptions=host.adoptions if host is not None and host.settings.parts.masquerade else None,
         ledger=Ledger(ledger or config.node.state_directory / "ledger.json"),
         options=config.ipvs,
         emit=emit,

@@ -74,6 +74,17 @@ def test_foreign_addresses_are_read_back_without_a_daemon() -> None:
     assert (unlisted | unlisted) == unlisted
 
 
+@pytest.mark.parametrize("all_but", [None, frozenset[str]()])
+@pytest.mark.parametrize("masquerade", [False, True])
+def test_shared_services_and_the_clamp_are_read_back(masquerade: bool, all_but: frozenset[str] | None) -> None:
+    content, parts = Listed(all_but=all_but, shared=WANTED.ports), Parts(masquerade=masquerade, guard=False, clamp=True)
+    shown = listing(nft_table.install(content, parts))
+    assert nft_table.listed(shown) == content
+    assert nft_table.is_whole(shown, parts)
+    assert not nft_table.is_whole(shown, Parts(masquerade=masquerade, guard=False))
+    assert ("'ct'" in str(shown)) == masquerade, "asking conntrack switches it on"
+
+
 def test_incremental_updates_equal_a_fresh_install() -> None:
     less = Listed.of(["11.0.0.1"], [ServiceKey.tcp("11.0.0.1", 80)])
     commands = [*nft_table.install(less, Parts()), *nft_table.update(WANTED - less, less - WANTED)]

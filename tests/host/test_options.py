@@ -8,8 +8,12 @@ from pyminuteman.ipvs import ServiceKey
 
 
 def test_settings_select_the_rule_groups() -> None:
-    assert HostSettings().parts == Parts(masquerade=True, guard=True, bypass=True)
-    assert HostSettings(masquerade="none", portmap_bypass=False).parts == Parts(masquerade=False, guard=True, bypass=False)
+    assert HostSettings().parts == Parts(masquerade=True, guard=True, bypass=True, clamp=True)
+    assert HostSettings(masquerade="none", portmap_bypass=False).parts == Parts(
+        masquerade=False, guard=True, bypass=False, clamp=True
+    )
+    assert not HostSettings(announce="none").parts.guard
+    assert HostSettings(announce="inside").parts == Parts(masquerade=False, guard=False, bypass=False, clamp=True)
     assert not HostSettings(masquerade="none", guard=False, portmap_bypass=False).parts
 
 

@@ -88,6 +88,7 @@ def test_iptables_chains_are_replaced_and_removed_without_touching_others(versio
     assert (first.count("--ctorigdst "), "\n-D " in first) == (1, False)
     assert rules.iptables_is_whole(0, version, SERVICES, saved)
     assert not rules.iptables_is_whole(0, version, (), saved)
+    assert not rules.iptables_is_whole(0, version, {(address, port + 1) for address, port in SERVICES}, saved)
     assert not rules.iptables_is_whole(0, version, SERVICES, parse_saved(other))
     assert rules.iptables_install(0, version, SERVICES, saved).count("\n-D ") == 4
     removal = rules.iptables_remove(0, saved)
@@ -99,5 +100,11 @@ def test_the_nft_table_is_updated_without_deleting_it() -> None:
     text = rules.nft_install(0, {("11.0.0.1", 80)})
     assert ("delete table" in text, text.count("add element")) == (False, 1)
     assert rules.nft_remove(3).endswith("delete table inet minuteman_retry3\n")
-    listing = {"nftables": [{"set": {"name": "services4", "elem": [1]}}, *[{"rule": {}}] * text.count("add rule")]}
+    listing = {
+        "nftables": [
+            {"set": {"name": "services4", "elem": [{"concat": ["11.0.0.1", 80]}]}},
+            *[{"rule": {}}] * text.count("add rule"),
+        ]
+    }
     assert [rules.nft_is_whole(0, services, listing) for services in ({("11.0.0.1", 80)}, SERVICES)] == [True, False]
+    assert not rules.nft_is_whole(0, {("11.0.0.2", 80)}, listing)

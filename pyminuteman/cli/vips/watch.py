@@ -10,7 +10,9 @@ import os
 import signal
 from collections.abc import AsyncIterator, Iterable
 from dataclasses import dataclass, field
+from pathlib import Path
 from random import Random
+from typing import Final
 
 import trio
 
@@ -23,6 +25,7 @@ from pyminuteman.controller.backends.prober import Prober
 from pyminuteman.controller.backends.states import Knowledge
 from pyminuteman.controller.kernel.ledger import Ledger
 from pyminuteman.controller.kernel.reconciler import Reconciler
+from pyminuteman.controller.kernel.rules_keeper import RulesKeeper
 from pyminuteman.controller.kernel.sync import SyncResult
 from pyminuteman.controller.options import ReconcilerOptions
 from pyminuteman.controller.second_chance import SecondChance
@@ -30,6 +33,7 @@ from pyminuteman.errors import MinutemanError
 from pyminuteman.health.backends import MakeCheck, targets
 from pyminuteman.health.hysteresis import CheckPolicy
 from pyminuteman.health.monitor import Monitor, open_monitor
+from pyminuteman.host.found_rules import FoundRules
 from pyminuteman.ipvs import (
     ApplyError,
     ApplyReport,
@@ -44,6 +48,9 @@ from pyminuteman.sources.backoff import Backoff
 from pyminuteman.strings import counted
 from pyminuteman.vips.desired import DesiredState, DesiredTable
 from pyminuteman.vips.model import BackendKey
+
+_STATE_DIRECTORY: Final = Path("/var/lib/minuteman")
+"""Where ``minuteman doctor`` keeps its journal by default."""
 
 
 @dataclass
@@ -106,12 +113,18 @@ class WatchCommand:
         if application.netns is not None:
             err("no second chance: backends cannot be probed from here; run this command in the namespace, by ip netns exec")
         second_chance = SecondChance(prober, engine="auto", emit=lambda _kind, text, _data: err(text))
-        return Reconciler(
+        found = FoundRules(application.netns, _STATE_DIRECTORY)
+        restorers = {
+            "the VIPs": lambda: found.restore(key.address for key in reconciler.served),
+            "the second chance": second_chance.restore_rules,
+        }
+        reconciler: Reconciler = Reconciler(
             "",
             open_table=lambda scope, drain: IPVSTable(
                 scope=scope, backend=backend, drain=drain, clock=application.clock, shuffle=self.rng
             ),
             second_chance=second_chance if self._is_own_kernel(backend) else None,
+            rules=RulesKeeper(restorers, tell=err, netns=application.netns) if isinstance(backend, NetlinkBackend) else None,
             ledger=Ledger(None),
             options=ReconcilerOptions(
                 scope=self.scope or Scope.everything(),
@@ -126,6 +139,7 @@ class WatchCommand:
             retry=Backoff(most_seconds=min(60.0, max(1.0, self.audit_seconds))),  # no later than an audit would be
             rng=self.rng,
         )
+        return reconciler
 
     async def _handle_signals(self, signals: AsyncIterator[int], reconciler: Reconciler, end: trio.CancelScope) -> None:
         async for number in signals:

@@ -1,7 +1,7 @@
 """The ledger: a file that lists which of the kernel's services are ours.
 
 1. A service is recorded before it is created and struck after it is removed, so ownership survives a crash.
-2. A ledger from another boot is ignored.
+2. A ledger from another boot owns nothing. It only tells that a service which somebody has restored was ours before.
 3. A damaged ledger is renamed and reported (:attr:`Ledger.problem`); ownership is then uncertain until the process ends.
 4. While it cannot be written (a full disk), no service is added; existing ones are still maintained.
 """
@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterable
+from contextlib import suppress
 from pathlib import Path
 from struct import error as StructError  # noqa: N812 - it is a class
 from typing import Any, Final
@@ -22,6 +23,10 @@ from pyminuteman.whole_file import set_aside, write_whole
 _VERSION: Final = 1
 _MAX_BYTES: Final = 64 << 20
 _UNKNOWN: Final = "services that differ from the desired state are left alone, since they may belong to another program"
+
+
+def _keys(plain: Any) -> frozenset[ServiceKey]:
+    return frozenset(ServiceKey.from_packed(bytes.fromhex(text)) for text in plain["services"])
 
 
 class LedgerError(MinutemanError):
@@ -39,6 +44,7 @@ class Ledger:
         self.problem = ""
         self._boot = boot_id() if boot is None else boot
         self._keys: frozenset[ServiceKey] = frozenset()
+        self.of_last_boot: frozenset[ServiceKey] = frozenset()
         self._is_written = True
         if path is not None:
             self._keys = self._read(path)
@@ -77,9 +83,10 @@ class Ledger:
                 plain: Any = json.loads(file.read(_MAX_BYTES))
             if plain["version"] != _VERSION:
                 raise ValueError(f"version {plain['version']!r:.20} is not {_VERSION}")
-            if plain["boot"] != self._boot:
-                return frozenset()
-            return frozenset(ServiceKey.from_packed(bytes.fromhex(text)) for text in plain["services"])
+            if plain["boot"] == self._boot:
+                return _keys(plain)
+            with suppress(ValueError, TypeError, KeyError, StructError):
+                self.of_last_boot = _keys(plain)
         except FileNotFoundError:
             return frozenset()
         except OSError as error:

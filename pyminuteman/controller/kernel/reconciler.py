@@ -26,9 +26,11 @@ from pyminuteman.controller.kernel.held_back import with_names_of
 from pyminuteman.controller.kernel.host_follower import HostChanges, HostFollower
 from pyminuteman.controller.kernel.ledger import Ledger, LedgerError
 from pyminuteman.controller.kernel.reporter import StatusReporter
+from pyminuteman.controller.kernel.rules_keeper import RulesKeeper
 from pyminuteman.controller.kernel.status import KernelStatus
 from pyminuteman.controller.kernel.sync import KernelSync, SyncResult
 from pyminuteman.controller.options import ReconcilerOptions
+from pyminuteman.host.adoptions import Adoptions
 from pyminuteman.host.findings import StepStatus
 from pyminuteman.ipvs import DrainPolicy, IPVSError, IPVSTable, Scope, ServiceKey, ServiceStatistics
 from pyminuteman.ipvs.shrinkage import Shrinkage
@@ -84,6 +86,8 @@ class Reconciler:
         emit: Callable[[str, str, Mapping[str, Any]], object],
         host: HostChanges | None = None,
         second_chance: SecondChanceTask | None = None,
+        rules: RulesKeeper | None = None,
+        adoptions: Adoptions | None = None,
         synced: Callable[[DesiredState], object] | None = None,
         on_result: Callable[[DesiredState, SyncResult | IPVSError | LedgerError], object] = lambda _state, _outcome: None,
         retry: Backoff = _RETRY,
@@ -95,7 +99,8 @@ class Reconciler:
         self.second_chance = second_chance
         self.settled = trio.Event()
         """Set once the first desired state was applied, was held back, or failed."""
-        self._kernel = KernelSync(ledger, options)
+        self._kernel = KernelSync(ledger, options, adoptions)
+        self._rules = rules
         self._next_options = options
         self._reporter = StatusReporter(name, emit)
         self._synced = synced
@@ -243,6 +248,8 @@ class Reconciler:
                     nursery.start_soon(self._host.run)
                 if self.second_chance is not None:
                     nursery.start_soon(self.second_chance.run)
+                if self._rules is not None:
+                    nursery.start_soon(self._rules.run)
                 await self._sync_loop(table)
         finally:
             with trio.CancelScope(shield=True, deadline=trio.current_time() + _EXIT_SECONDS):

@@ -8,6 +8,7 @@
 5. If nothing differs nothing is written, even after a restart.
 6. After a clean sync, the next covers only changed, leaving and draining services, with the same result as a full one. Audits,
    failures and global changes cause a full sync.
+7. The host learns which services are adopted before it hears of them otherwise (:mod:`pyminuteman.host.adoptions`).
 """
 
 from __future__ import annotations
@@ -22,6 +23,7 @@ from typing import Any, NamedTuple
 from pyminuteman.controller.kernel.held_back import Losses, Unsettled, known_out, packed_places
 from pyminuteman.controller.kernel.ledger import Ledger, LedgerError
 from pyminuteman.controller.options import ReconcilerOptions
+from pyminuteman.host.adoptions import Adoptions
 from pyminuteman.ipvs import (
     ApplyError,
     ApplyReport,
@@ -110,9 +112,10 @@ class _LastSync(NamedTuple):
 class KernelSync:
     """Programs one table. :meth:`carry_out` and :meth:`empty` block and must not overlap; set ``options`` between calls."""
 
-    def __init__(self, ledger: Ledger, options: ReconcilerOptions) -> None:
+    def __init__(self, ledger: Ledger, options: ReconcilerOptions, adoptions: Adoptions | None = None) -> None:
         self.options = options
         self._ledger = ledger
+        self._adoptions = adoptions
         self._fresh: frozenset[ServiceKey] = frozenset()
         self._drains: dict[ServiceKey, float] = {}
         self._dead: frozenset[BackendKey] = frozenset()
@@ -282,6 +285,8 @@ class KernelSync:
         services, foreign, fresh, leaving, there, losses = intent
         assert losses.held is not None or not losses.spared, "only what is held back is spared"
         failure: IPVSError | LedgerError | None = None
+        taken = there if self.options.adopt == "everything" else [key for key in fresh if key in there]
+        self._adopt(key for key in taken if key not in self._ledger)
         try:
             self._ledger.add(fresh)
         except LedgerError as error:
@@ -289,9 +294,12 @@ class KernelSync:
             services = {service: rows for service, rows in services.items() if service.key in self._ledger}
         assert all(key in self._ledger for key in fresh), "a service is in the ledger before it is created"
         made = ApplyReport(Plan(), 0.0)
-        if self.options.adopt == "no" and (new := frozenset(fresh).difference(there)):
+        if (self.options.adopt == "no" or self._adoptions is not None) and (new := frozenset(fresh).difference(there)):
             made, failure = self._create(table, services, new)
             not_created = _not_created(made)
+            if self.options.adopt != "no":  # those that somebody has created since our last reading
+                self._adopt(key for key, errno in not_created.items() if errno == EEXIST)
+                not_created = {key: errno for key, errno in not_created.items() if errno != EEXIST}
             services = {service: rows for service, rows in services.items() if service.key not in not_created}
             foreign += tuple(key for key, errno in not_created.items() if errno == EEXIST)
             ledger_error = self._strike(not_created)
@@ -311,7 +319,10 @@ class KernelSync:
             self._served = part.others(self._served) | served
         self._forget_others(part, ours)
         listed = self._ledger.keys if part.keys is None else self._ledger.keys & part.keys
-        ledger_error = self._strike(key for key in listed if key not in present and key not in keys)
+        gone = [key for key in listed if key not in present and key not in keys]
+        if gone and self._adoptions is not None:
+            self._adoptions.release(gone)
+        ledger_error = self._strike(gone)
         for key in tuple(self._ours) if part.keys is None else part.keys:
             self._ours.pop(key, None)
         self._ours.update((service.key, (service, rows)) for service, rows in services.items())
@@ -349,6 +360,10 @@ class KernelSync:
         report = table.add_services(service for service in services if service.key in fresh)
         wrong = {at: error for at, error in report.errors.items() if error[0] not in {EEXIST, ENODATA}}
         return report, ApplyError(replace(report, errors=wrong)) if wrong else None
+
+    def _adopt(self, keys: Iterable[ServiceKey]) -> None:
+        if self._adoptions is not None and (new := frozenset(keys) - self._ledger.of_last_boot):
+            self._adoptions.adopt(new)
 
     def _strike(self, keys: Iterable[ServiceKey]) -> LedgerError | None:
         try:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import threading
 from collections.abc import Collection
 from contextlib import closing, suppress
 from pathlib import Path
@@ -37,10 +38,10 @@ class _Nft:
             raise HostSetupError(STEP, error)
 
     def is_whole(self, services: Collection[Place]) -> bool:
-        answer = run(["nft", "-j", "list", "table", "inet", rules.nft_table(self._slot)], netns=self._netns)
+        answer = run(["nft", "-j", "-n", "list", "table", "inet", rules.nft_table(self._slot)], netns=self._netns)
         try:
             return answer.ok and rules.nft_is_whole(self._slot, services, json.loads(answer.output))
-        except ValueError:
+        except (ValueError, KeyError, TypeError):
             return False
 
 
@@ -92,6 +93,8 @@ class RetryFilter:
         self._tools += [] if engine == "nft" else [_IPTables(slot, netns, variant) for variant in VARIANTS]
         self._services: frozenset[Place] = frozenset()
         self._is_certain = True
+        self._has_worked = False
+        self._lock = threading.Lock()
 
     @property
     def tool(self) -> str:
@@ -103,6 +106,10 @@ class RetryFilter:
         Raises:
             HostSetupError: No tool accepts the rules.
         """
+        with self._lock:
+            self._write(services)
+
+    def _write(self, services: frozenset[Place]) -> None:
         if self._is_certain and services == self._services:
             return
         # After a failure or an outside change, port 0 makes each IP version that may have rules count as changed.
@@ -116,6 +123,7 @@ class RetryFilter:
                 reasons.append(f"{tool.name}: {error.reason}")
             else:
                 self._tools, self._services, self._is_certain = [tool], services, True
+                self._has_worked = True
                 return
         needed = (
             dict.fromkeys(name for name in tool.modules if not Path("/sys/module", name).exists()) for tool in self._tools
@@ -123,15 +131,18 @@ class RetryFilter:
         lines = dict.fromkeys(f"modprobe -a {' '.join(names)}" for names in needed if names)
         raise HostSetupError(STEP, f"the packet filter refuses its rules: {'; '.join(reasons)}", "; or ".join(lines))
 
-    def audit(self) -> None:
-        """Restore the rules if another program has removed some.
+    def audit(self) -> bool:
+        """Restore the rules if another program has removed or changed some; return whether it had.
 
         Raises:
             HostSetupError: They cannot be read or written.
         """
-        if self._services and not self._tools[0].is_whole(self._services):
+        with self._lock:
+            if not self._has_worked or not self._services or self._tools[0].is_whole(self._services):
+                return False
             self._is_certain = False
-            self.set_to(self._services)
+            self._write(self._services)
+            return True
 
 
 def check_second_chance(engine: EngineName, netns: str | None = None) -> Finding:

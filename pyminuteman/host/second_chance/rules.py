@@ -16,10 +16,11 @@ loses nothing else. Several processes on one host each have a *slot*, which is p
 
 from __future__ import annotations
 
+import re
 from collections.abc import Collection, Mapping
 from typing import Any, Final
 
-from pyminuteman.addresses import GOSSIP_PORT
+from pyminuteman.addresses import GOSSIP_PORT, canonical_address
 from pyminuteman.host.filtering import family_of
 from pyminuteman.host.iptables_rules import COMMENT, SavedRules
 from pyminuteman.host.nfnetlink import Place
@@ -39,6 +40,7 @@ _REMEMBERED_MAX: Final = 16384
 """More than the rate limit lets in. That matters to hashlimit, which drops the packet when its table is full."""
 _LABEL: Final = 113
 """One of conntrack's 128 label bits. It is set only on connections that an ICMP error has refused."""
+_SERVICE: Final = re.compile(r"--ctorigdst ([0-9a-f.:]+)\S* --ctorigdstport (\d+)")
 _HOOKS: Final = ("input", "forward", "output")
 
 
@@ -106,7 +108,8 @@ def _nft_chains(slot: int) -> dict[str, list[str]]:
         ]
         repeats.append(f"meta l4proto tcp {ours} {log}")
         # A local client's SYN passes the output hook twice. The second time, IPVS has addressed it to the backend.
-        client, chosen = f"{ip} saddr . tcp sport", f"{ours} {ip} daddr . tcp dport != @services{version}"
+        # TCP's header comes before conntrack's port: a listing omits "l4proto tcp", and would otherwise not load.
+        client, chosen = f"{ip} saddr . tcp sport", f"{ip} daddr . tcp dport != @services{version} {ours}"
         sending += [
             f"meta l4proto tcp {client} @unsent{version} {chosen} {log}",
             f"meta l4proto tcp {chosen} add @unsent{version} {{ {client} }}",
@@ -131,11 +134,12 @@ def _nft_chains(slot: int) -> dict[str, list[str]]:
 
 
 def nft_is_whole(slot: int, services: Collection[Place], listing: Mapping[str, Any]) -> bool:
-    """Whether a listing of the table (``nft -j list table``) has as many rules and services as it should."""
+    """Whether a listing of the table (``nft -j list table``) has as many rules as it should, and exactly these services."""
     items = listing.get("nftables", ())
     sets = [item["set"] for item in items if item.get("set", {}).get("name", "").startswith("services")]
-    counts = sum("rule" in item for item in items), sum(len(one.get("elem", ())) for one in sets)
-    return counts == (sum(map(len, _nft_chains(slot).values())), len(services))
+    places = (element["concat"] for one in sets for element in one.get("elem", ()))
+    there = sum("rule" in item for item in items), {(canonical_address(address), int(port)) for address, port in places}
+    return there == (sum(map(len, _nft_chains(slot).values())), set(services))
 
 
 # iptables
@@ -216,8 +220,11 @@ def iptables_remove(slot: int, saved: SavedRules) -> str:
 
 
 def iptables_is_whole(slot: int, version: int, services: Collection[Place], saved: SavedRules) -> bool:
-    """Whether all jumps are there, and each chain has as many rules as it should."""
+    """Whether all jumps are there, each chain has as many rules as it should, and they are for these services."""
     there, chains = saved.get("mangle", {}), _iptables_chains(slot, version, services)
+    places = _SERVICE.findall("\n".join(there.get(f"{_chain(slot)}-VIPS", ())))
+    if sorted((canonical_address(address), int(port)) for address, port in places) != of_version(services, version):
+        return False
     return len(_jumps_there(slot, saved)) == len(_jumps(slot)) and all(
         len(there.get(chain, ())) == len(rules) for chain, rules in chains.items()
     )

@@ -1,0 +1,62 @@
+"""Keeps the rules that ``minuteman doctor --fix`` has left, for a process that does no set-up of its own.
+
+It writes only what it has seen before. Complete rules that differ are taken as meant, by doctor or by a daemon, unless they lack
+a group of rules, or exempt an address from masquerading that the process serves: then they come from a saved ruleset.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import astuple, replace
+from pathlib import Path
+
+from pyminuteman.host.filtering import Listed, Parts
+from pyminuteman.host.firewall import Engine, IPTablesEngine, NftEngine, engines_with_rules
+from pyminuteman.host.firewall_step import FirewallStep
+from pyminuteman.host.journal import Journal, namespace_id
+
+
+class FoundRules:
+    """The rules of one namespace. ``state_directory`` has doctor's journal, which tells ``--undo`` from a flush."""
+
+    def __init__(self, netns: str | None, state_directory: Path) -> None:
+        self._netns, self._directory = netns, state_directory
+        # An engine's first use adds test rules. A new one for each look would be a change that causes the next look.
+        self._engines: dict[str, Engine] = {"nft": NftEngine(netns), "iptables": IPTablesEngine(netns)}
+        self._known: tuple[Engine, Parts, Listed] | None = None
+        self._was_journalled = False
+
+    def restore(self, served: Iterable[str]) -> bool:
+        """Put the rules back if they are damaged; return whether they were. Blocks.
+
+        Raises:
+            HostSetupError: The tool refused.
+        """
+        is_journalled = FirewallStep.name in Journal(self._directory, looking=True).steps(namespace_id(self._netns))
+        if self._was_journalled and not is_journalled:
+            self._known = None
+        self._was_journalled = is_journalled
+        if self._known is not None and (found := self._known[0].found()) is not None:
+            return self._compare(*self._known, found, frozenset(served))
+        for engine in map(self._engines.__getitem__, engines_with_rules(self._netns)):  # doctor may have changed the tool
+            if (found := engine.found()) is not None:
+                self._known = engine, *found
+                return False
+        if self._known is not None:
+            engine, parts, content = self._known
+            engine.install(content, parts)
+        return self._known is not None
+
+    def _compare(
+        self, engine: Engine, parts: Parts, content: Listed, found: tuple[Parts, Listed], served: frozenset[str]
+    ) -> bool:
+        wanted_parts, wanted = found
+        if wanted.all_but is not None and content.all_but is not None:  # otherwise they are a daemon's, which keeps them
+            wanted_parts = Parts(*map(max, astuple(parts), astuple(wanted_parts)))
+            wanted = replace(wanted, all_but=wanted.all_but - (served - content.all_but))
+        elif content.all_but is not None and not wanted_parts.masquerade:
+            wanted_parts, wanted = parts, content
+        self._known = engine, wanted_parts, wanted
+        if is_damaged := (wanted_parts, wanted) != found:
+            engine.install(wanted, wanted_parts)
+        return is_damaged
