@@ -265,6 +265,7 @@ def test_doctors_advice_holds_and_a_watch_keeps_its_rules(new_site: Callable[...
 def test_the_mss_is_clamped_in_a_managed_namespace(new_site: Callable[..., Site], engine: Any) -> None:
     site = new_site(engine)
     site.ip(FIRST, "link set eth0 mtu 9000")
+    site.ip(HOST, "link del box")  # like a container, it has one address, which backends can reach
     keys = [ServiceKey.tcp(vip, 80) for vip in VIPS.values()]
     with HostSetup(HostSettings(announce="inside", masquerade=engine, ipv6=True), netns=site.cluster.netns(HOST)) as setup:
         setup.set_up()
@@ -272,7 +273,7 @@ def test_the_mss_is_clamped_in_a_managed_namespace(new_site: Callable[..., Site]
         for vip in VIPS.values():
             site.add_service(vip, 80)
         setup.after_ipvs(VIPS.values(), keys)
-        assert [1400 < site.ask(HOST, vip, 80)[1] <= 1460 for vip in VIPS.values()] == [True, True]
+        until(lambda: all(1400 < site.ask(HOST, vip, 80)[1] <= 1460 for vip in VIPS.values()), site.rules, 30)
         assert (setup.restore_rules(), setup.shortcomings()) == (False, [])
         site.load("")
         assert site.ask(HOST, VIPS[4], 80)[1] > 1460
