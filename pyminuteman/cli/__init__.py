@@ -31,6 +31,7 @@ GROUPS: Final = {
     "reload": ("pyminuteman.cli.reload", "Reload the daemon's configuration."),
     "leave": ("pyminuteman.cli.leave", "Remove this node from the cluster, and end its daemon."),
     "ipvs": ("pyminuteman.cli.ipvs", "The kernel's IPVS table: list, plan, apply, drain, watch."),
+    "trace": ("pyminuteman.cli.trace", "Try a VIP, and find where connections are lost."),
     "dump": ("pyminuteman.cli.dump", "Collect diagnostics in one archive."),
     "doctor": ("pyminuteman.cli.doctor", "Check what this host lacks for VIPs, and repair it."),
     "check-config": ("pyminuteman.cli.check_config", "Check the daemon's configuration."),
@@ -45,7 +46,7 @@ Commands that read the daemon's configuration take ``--config`` and ``--set`` fr
 SECTIONS: Final = {
     "Look at the cluster": ("status", "backends", "vips", "members", "watch"),
     "Change it": ("drain", "undrain", "weight", "confirm"),
-    "This host": ("run", "reload", "leave", "ipvs", "dump"),
+    "This host": ("run", "reload", "leave", "ipvs", "trace", "dump"),
     "Set up": ("doctor", "check-config", "keys"),
 }
 """The sections of the help text."""

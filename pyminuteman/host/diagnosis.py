@@ -21,7 +21,7 @@ from pyminuteman.host.files import (
 from pyminuteman.host.findings import Finding, Severity
 from pyminuteman.host.journal import Journal, check_journal
 from pyminuteman.host.kernel_modules import check_schedulers
-from pyminuteman.host.limits import all_limits
+from pyminuteman.host.limits import all_limits, check_idle_connections
 from pyminuteman.host.managers import check_managers
 from pyminuteman.host.namespace_directory import check_namespaces
 from pyminuteman.host.network_settings import (
@@ -37,6 +37,7 @@ from pyminuteman.host.rights import check_rights
 from pyminuteman.host.second_chance.filter import check_second_chance, remove_leftovers
 from pyminuteman.host.second_chance.rules import STEP as SECOND_CHANCE
 from pyminuteman.host.setup import HostSettings, HostSetup
+from pyminuteman.host.trace.forecast import check_firewall
 from pyminuteman.lookup import addresses_of
 from pyminuteman.membership.errors import MembershipError
 from pyminuteman.membership.security.key_file import load_key_file
@@ -62,6 +63,7 @@ class HostCheckOptions:
         namespaces: The directory of other network namespaces to serve.
         timeout_seconds: The timeout of each connection attempt.
         managed: Networks that VIPs may be in.
+        tcp_timeout_seconds: The timeout that the daemon gives IPVS for idle TCP connections; 0 if it leaves the kernel's.
     """
 
     host: HostSettings = field(default_factory=HostSettings)
@@ -81,6 +83,7 @@ class HostCheckOptions:
     namespaces: Path | None = None
     timeout_seconds: float = 1.0
     managed: Sequence[str] = ()
+    tcp_timeout_seconds: int = 0
 
     def journal(self, *, looking: bool = False) -> Journal:
         directory = self.state_directory
@@ -133,7 +136,9 @@ def _checks(options: HostCheckOptions) -> Iterable[tuple[str, Callable[[], Itera
     yield "network.mtu", lambda: check_uplink_mtu(netns)
     if options.managed:
         yield "network.arp", lambda: [check_vip_networks(options.managed, netns)]
+    yield "network.firewall", lambda: check_firewall(options.managed, forward=options.host.forward, netns=netns)
     yield "limits", lambda: all_limits(options.nodes, netns)
+    yield "limits.idle", lambda: [check_idle_connections(options.tcp_timeout_seconds, netns)]
     if options.namespaces is not None:
         namespaces = options.namespaces
         yield "namespaces", lambda: check_namespaces(namespaces)

@@ -1,4 +1,4 @@
-"""Checks the sizes of kernel tables: ports, conntrack, neighbours, file descriptors."""
+"""Checks the sizes of kernel tables: ports, conntrack, neighbours, file descriptors; and how long IPVS keeps idle connections."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from pyminuteman.host.errors import HostSetupError
 from pyminuteman.host.findings import Finding, Severity
 from pyminuteman.host.namespaces import in_namespace
 from pyminuteman.host.sysctls import read_sysctl
+from pyminuteman.ipvs import IPVSTable, IPVSUnavailableError, NotPermitted, Scope
 
 TIME_WAIT_SECONDS: Final = 60
 """How long a socket that closed first keeps its port (TCP_TIMEWAIT_LEN in include/net/tcp.h)."""
@@ -35,6 +36,12 @@ _WHY_NEIGHBOURS: Final = (
 )
 _WHY_DESCRIPTORS: Final = (
     "each health check, stream and API client takes a descriptor of the daemon; without one left, checks cannot be made"
+)
+_IDLE_USUAL_SECONDS: Final = 900
+"""IPVS's default for an established connection (tcp_timeouts in ip_vs_proto_tcp.c)."""
+_WHY_IDLE: Final = (
+    "when IPVS has forgotten a connection, the client is reset at its next request, and what the server sends is lost; this hits "
+    "connection pools and subscriptions, unless they send keepalives in time"
 )
 
 
@@ -114,6 +121,26 @@ def check_descriptors(pid: int | None = None) -> Finding:
         fix = "LimitNOFILE=65536 in the service's unit; or, as root, ulimit -n 65536"
         return Finding("limits.descriptors", Severity.WARNING, what, _WHY_DESCRIPTORS, fix)
     return Finding("limits.descriptors", Severity.OK, what, _WHY_DESCRIPTORS)
+
+
+def check_idle_connections(configured_seconds: int, netns: str | None = None) -> Finding:
+    """Compare IPVS's timeout for idle TCP connections with the first keepalive. ``configured_seconds`` is 0 if the daemon sets none."""
+    identity = "limits.idle"
+    try:
+        with IPVSTable(scope=Scope.services(()), netns=netns) as table:
+            timeout = configured_seconds or table.timeouts().tcp
+    except (IPVSUnavailableError, NotPermitted):  # other findings report these
+        timeout = configured_seconds or _IDLE_USUAL_SECONDS
+    keepalive = int(read_sysctl("net.ipv4.tcp_keepalive_time", netns) or 0)
+    if not keepalive:
+        return Finding(identity, Severity.INFO, "the time of TCP's first keepalive could not be read", _WHY_IDLE)
+    what = f"IPVS forgets an idle TCP connection after {timeout} s, and TCP's first keepalive comes after {keepalive} s"
+    if keepalive < timeout:
+        return Finding(identity, Severity.OK, what, _WHY_IDLE)
+    cure = f"set ipvs.tcp_timeout_seconds = {keepalive + 300}, or: sysctl -w net.ipv4.tcp_keepalive_time={max(1, timeout * 2 // 3)}"
+    if timeout >= _IDLE_USUAL_SECONDS:  # as on every new host; a finding without a fix is shown only with --all
+        return Finding(identity, Severity.INFO, what, f"{_WHY_IDLE}. If you have such clients, {cure}")
+    return Finding(identity, Severity.WARNING, what, _WHY_IDLE, cure)
 
 
 def all_limits(nodes: int, netns: str | None = None) -> Iterable[Finding]:

@@ -1,0 +1,113 @@
+"""The check of ``minuteman doctor`` that reads the host's firewall, and follows imagined connections to VIPs through it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from ipaddress import ip_address, ip_network
+from typing import Final, NamedTuple
+
+from pyminuteman.addresses import Endpoint
+from pyminuteman.host.findings import Finding, Severity
+from pyminuteman.host.trace import advice
+from pyminuteman.host.trace.legs import LOOPBACK, End, legs
+from pyminuteman.host.trace.station import Station
+from pyminuteman.ipvs import IPVSTable, IPVSUnavailableError, NotPermitted, Scope
+
+_WHY: Final = (
+    "packets for a VIP pass INPUT when they come from a container or another machine, then OUTPUT on their way to the backend, "
+    "and the replies pass FORWARD or INPUT; `minuteman trace VIP --from CONTAINER` tries it"
+)
+_DEFAULT_NETWORK: Final = "11.0.0.0/8"
+_ELSEWHERE: Final = {4: "192.0.2.1", 6: "2001:db8::1"}
+"""Addresses for documentation (RFC 5737 and 3849), which the default route leads to."""
+_CLIENT_PORT, _SERVER_PORT = 49152, 49153
+"""Ports that no rule is likely to name."""
+_SOME_BACKENDS: Final = "BACKEND_NETWORK"
+"""Stands in a line while no backend is known. We cannot tell then whether the line has been typed."""
+_SAMPLES_MAX: Final = 64
+_CLIENTS_MAX: Final = 16
+
+
+class _Sample(NamedTuple):
+    network: str
+    protocol: str
+    vip: Endpoint
+    backend: Endpoint | None
+
+
+def check_firewall(managed: Sequence[str], *, forward: bool, netns: str | None = None) -> Iterator[Finding]:
+    """Report each rule or policy that is certain to drop VIP traffic. ``forward`` says that this host serves others."""
+    try:
+        samples = _samples(managed, netns)
+    except NotPermitted:
+        yield Finding("network.firewall", Severity.INFO, "the firewall cannot be read without CAP_NET_ADMIN", _WHY)
+        return
+    findings: dict[str, Finding] = {}
+    for version in (4, 6):
+        if ours := [sample for sample in samples if ip_address(sample.vip.address).version == version]:
+            for finding in _check(Station("this host", netns, version), ours, forward=forward):
+                findings.setdefault(finding.fix or finding.what, finding)
+    what = "no rule or policy of the firewall is certain to drop VIP traffic"
+    yield from findings.values() or [Finding("network.firewall", Severity.OK, what, _WHY)]
+
+
+def _samples(managed: Sequence[str], netns: str | None) -> list[_Sample]:
+    """Connections to the VIPs that IPVS has. Without any, one to an imagined VIP in each network."""
+    networks = [ip_network(text, strict=False) for text in managed or (_DEFAULT_NETWORK,)]
+    samples: dict[tuple[str, str, int], _Sample] = {}
+    with suppress(IPVSUnavailableError), IPVSTable(scope=Scope.services(()), netns=netns) as table:
+        for service, rows in table.snapshot().items():
+            key = service.key
+            if key.protocol is None or len(samples) == _SAMPLES_MAX:
+                continue
+            network = next((str(one) for one in networks if ip_address(key.address) in one), "" if managed else key.address)
+            backend = next((Endpoint(row.address, row.port) for row in rows if (":" in row.address) == (":" in network)), None)
+            if network:
+                sample = _Sample(network, key.protocol.name.lower(), Endpoint(key.address, key.port), backend)
+                samples.setdefault((network, sample.protocol, key.port), sample)
+    return [*samples.values()] or [_Sample(str(one), "tcp", Endpoint(str(one[-1]), _SERVER_PORT), None) for one in networks]
+
+
+def _clients(host: Station, *, forward: bool) -> Iterator[tuple[str, End, Severity]]:
+    """A client in each network of the host. Other machines matter only if the host is meant to serve them."""
+    uplink = host.device_to(_ELSEWHERE[host.version])
+    containers, machines = [], []
+    for device, own in host.networks[:_CLIENTS_MAX]:
+        neighbour = own.network[-2] if own.network[-2] != own.ip else own.network[1]
+        client, link = End(Endpoint(str(neighbour), _CLIENT_PORT), device), host.link(device)
+        if device != uplink and link is not None and link.kind in {"bridge", "veth"}:
+            containers.append(client)
+        elif device != LOOPBACK:
+            machines.append(client)
+    yield from ((f"containers on {client.device}", client, Severity.WARNING) for client in containers)
+    if forward or not containers:
+        severity = Severity.WARNING if forward and not containers else Severity.INFO
+        yield from ((f"other machines on {client.device}", client, severity) for client in machines)
+
+
+def _check(host: Station, samples: Sequence[_Sample], *, forward: bool) -> Iterator[Finding]:
+    for reason in host.unread:
+        yield Finding("network.firewall", Severity.INFO, f"some firewall rules could not be read: {reason}", _WHY)
+    # Many hosts that do not use IPv6 drop all of it.
+    if not host.tables or not (host.networks or any(sample.backend for sample in samples)):
+        return
+    others = list(_clients(host, forward=forward))
+    for sample in samples:
+        backend = sample.backend or Endpoint(_ELSEWHERE[host.version], _SERVER_PORT)
+        server = End(backend, host.device_to(backend.address))
+        route = host.route_to(sample.vip.address)
+        own = End(Endpoint(route.source if route and route.source else sample.vip.address, _CLIENT_PORT), LOOPBACK)
+        backends = "" if sample.backend else _SOME_BACKENDS
+        for who, client, severity in [("this host", own, Severity.WARNING), *others]:
+            packets = [packet for leg in legs(sample.protocol, client, server, sample.vip) for packet in leg]
+            for drop in host.certain_drops(packets):
+                if advice.owner(drop) == "minuteman":  # our own rules have their own check
+                    continue
+                verb = "rejects" if drop.rule.action == "reject" else "drops"
+                traffic = (
+                    f"{'the replies to ' if drop.packet.is_reply else ''}connections from {who} to VIPs in {sample.network}"
+                )
+                fix = host.command(advice.remedy(drop, sample.network, backends))
+                what = f"the firewall {verb} {traffic}: {advice.culprit(drop)}"
+                yield Finding("network.firewall", Severity.INFO if _SOME_BACKENDS in fix else severity, what, _WHY, fix)

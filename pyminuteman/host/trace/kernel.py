@@ -1,0 +1,130 @@
+"""Reads routes, addresses, conntrack entries and firewall rules of the calling thread's network namespace. Calls block.
+
+The layouts and numbers are those of rtnetlink(7) and ``linux/netfilter/nfnetlink_conntrack.h``.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import socket
+import struct
+import sys
+from contextlib import suppress
+from ipaddress import IPv4Interface, IPv6Interface, ip_address, ip_interface
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from pyminuteman.addresses import Endpoint, format_address, parse_address
+from pyminuteman.host import nfnetlink, tools
+from pyminuteman.host.nfnetlink import NESTED, attribute, attributes
+from pyminuteman.host.trace import iptables_save, nft_listing
+from pyminuteman.host.trace.legs import LOOPBACK
+from pyminuteman.host.trace.rules import Table
+
+_ROUTE, _NETFILTER = 0, 12
+_GET_ADDRESS, _GET_ROUTE, _GET_FLOW = 22, 26, nfnetlink.CONNTRACK | 1
+_DESTINATION, _DEVICE, _SOURCE = 1, 4, 7
+_LOCAL_ROUTE: Final = 2
+_TIMEOUT_SECONDS: Final = 5.0
+
+
+class Route(NamedTuple):
+    """The device that leads to an address, which is ``lo`` for one of our own, and our address on that way."""
+
+    device: str
+    source: str
+
+
+def _ask(protocol: int, kind: int, body: bytes, flags: int = nfnetlink.ACKNOWLEDGE) -> list[bytes]:
+    answers: list[bytes] = []
+    with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, protocol) as netlink:
+        netlink.settimeout(_TIMEOUT_SECONDS)
+        netlink.send(struct.pack("=IHHII", 16 + len(body), kind, 1 | flags, 0, 0) + body)
+        while True:
+            for answer, payload in nfnetlink.messages(netlink.recv(65536)):
+                if answer not in {nfnetlink.ERROR, nfnetlink.DONE}:
+                    answers.append(payload)
+                elif errno := nfnetlink.errno_of(payload):
+                    raise OSError(errno, os.strerror(errno))
+                else:
+                    return answers
+
+
+def route_to(address: str) -> Route | None:
+    """What ``ip route get`` shows; None if there is no route, or only one that discards."""
+    family, packed = parse_address(address)
+    try:
+        (answer,) = _ask(_ROUTE, _GET_ROUTE, struct.pack("BB10x", family, 8 * len(packed)) + attribute(_DESTINATION, packed))
+        found = attributes(answer, 12)
+        index = int.from_bytes(found[_DEVICE], sys.byteorder)
+        device = LOOPBACK if answer[7] == _LOCAL_ROUTE else socket.if_indextoname(index)
+    except (OSError, KeyError):
+        return None
+    return Route(device, format_address(found[_SOURCE]) if _SOURCE in found else "")
+
+
+def networks() -> list[tuple[str, IPv4Interface | IPv6Interface]]:
+    """Each device with its addresses that are in a network with others. So VIPs are left out."""
+    found = []
+    for answer in _ask(_ROUTE, _GET_ADDRESS, bytes(8), nfnetlink.DUMP):
+        family, length, _, scope, index = struct.unpack_from("=BBBBI", answer)
+        packed = attributes(answer, 8).get(1, b"")
+        if family in {socket.AF_INET, socket.AF_INET6} and scope == 0 and length < 8 * len(packed):
+            with suppress(OSError):  # the device has gone meanwhile
+                found.append((socket.if_indextoname(index), ip_interface(f"{ip_address(packed)}/{length}")))
+    return found
+
+
+def translated_port(protocol: int, client: Endpoint, target: Endpoint) -> int | None:
+    """The port that replies to a connection are sent to; None if conntrack has no entry.
+
+    An entry is there only if the first packet has passed all hooks (nf_confirm in net/netfilter/nf_conntrack_proto.c).
+    """
+    (family, source), (_, destination) = parse_address(client.address), parse_address(target.address)
+    first = 1 if family == socket.AF_INET else 3
+    addresses = attribute(first, source) + attribute(first + 1, destination)
+    ports = attribute(1, bytes((protocol,))) + attribute(2, client.port.to_bytes(2)) + attribute(3, target.port.to_bytes(2))
+    original = attribute(1 | NESTED, attribute(1 | NESTED, addresses) + attribute(2 | NESTED, ports))
+    try:
+        (answer,) = _ask(_NETFILTER, _GET_FLOW, struct.pack("B3x", family) + original)
+    except OSError:
+        return None
+    reply = attributes(nfnetlink.attributes_of_message(answer)[2])
+    return int.from_bytes(attributes(reply[2])[3])
+
+
+def firewall(version: int) -> tuple[list[Table], list[str]]:
+    """The tables of nftables and of both variants of iptables, and the reasons why some could not be read."""
+    tables: list[Table] = []
+    failures: list[str] = []
+    name, family = ("iptables", "ip") if version == 4 else ("ip6tables", "ip6")  # noqa: PLR2004 - IPv4
+
+    def read_iptables(variant: str) -> list[Table]:
+        answer = tools.run([f"{name}{variant}-save", "-c"])
+        if not answer.ok:
+            failures.append(f"{name}{variant}-save: {answer.error}")
+        usual, this = (os.path.realpath(tools.find(program) or program) for program in (name, name + variant))
+        return iptables_save.parse_tables(answer.output, name if usual == this else name + variant, version)
+
+    with suppress(FileNotFoundError):  # the legacy tables are not loaded
+        if Path(f"/proc/thread-self/net/{family}_tables_names").read_text(encoding="ascii"):
+            tables += read_iptables("-legacy" if tools.find(f"{name}-legacy-save") else "")
+    if not _has_nftables():
+        return tables, failures
+    # nft cannot show the matches of iptables-nft, so those chains are read with their own tool.
+    theirs = read_iptables("-nft") if tools.find(f"{name}-nft-save") else []
+    skipped = {(family, table.name, base.policy.chain) for table in theirs for base in table.bases}
+    answer = tools.run(["nft", "-j", "list", "ruleset"])
+    try:
+        return [*tables, *theirs, *nft_listing.parse_tables(json.loads(answer.output), skipped)], failures
+    except (ValueError, LookupError, TypeError) as error:
+        return [*tables, *theirs], [*failures, f"nft list ruleset: {answer.error or repr(error)}"]
+
+
+def _has_nftables() -> bool:
+    """Whether there is any table (NFT_MSG_GETTABLE). If there is none, two programs need not be started."""
+    try:
+        return bool(_ask(_NETFILTER, 10 << 8 | 1, bytes(4), nfnetlink.DUMP))
+    except OSError as error:
+        return isinstance(error, PermissionError)  # the programs then report it
