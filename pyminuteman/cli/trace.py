@@ -69,8 +69,8 @@ def trace_command(
     in_kernel = [*services(None)]
     netns = None if origin is None else find_place(origin)
     in_kernel += services(netns) if netns else ()
-    known, refused, silence = _ask_daemon(path)
-    known += [
+    accepted, refused, silence = _ask_daemon(path)
+    known = accepted + [
         _Known(key.protocol.name.lower(), Endpoint(key.address, key.port)) for key in in_kernel if key.protocol and key.port
     ]
     chosen = _choose(typed, known, refused, silence)
@@ -87,6 +87,8 @@ def trace_command(
     notes = [*chosen.notes, *lines, *notes]
     if silence:
         notes.append(f"Only the kernel was asked, because {silence}")
+    if any(str(chosen) == str(one) for one in accepted):  # then another's refused claim of the VIP explains nothing
+        refusals = [entry for entry in refusals if entry["backend"]]
     results = [_with_reason(result, refusals, has_daemon=not silence) for result in results]
     is_lost = any(result.result == "lost" and result.is_needed for result in results)
     if form == "json":

@@ -147,6 +147,27 @@ def test_one_of_two_backends_is_bad(host: TracedHost, fault: str, words: str) ->
     assert all(words in one["what"] for one in lost), lost
 
 
+def test_a_backend_on_the_host_itself(own_host: TracedHost) -> None:
+    host = own_host
+    host.type(f"ipvsadm -d -t {PLACES[4]} -r {host.backend(4)}; ipvsadm -a -t {PLACES[4]} -r {host.backend(4, HOST)} -m")
+    for client in (HOST, CONTAINER):
+        assert steps(host.trace(PLACES[4], client))[0] == ("vip", "lost", "backend")
+    host.serve(HOST, 4, PORT)
+    assert not host.trace(PLACES[4], CONTAINER)["lost"]
+    host.type("iptables-legacy -P OUTPUT DROP")
+    host.assert_fixed(4, CONTAINER, "way back", "iptables")
+    host.type("iptables-legacy -P INPUT DROP")
+    host.assert_fixed(4, HOST, "firewall", "iptables")
+
+
+def test_a_namespace_that_balances_by_itself(own_host: TracedHost) -> None:
+    host = own_host
+    host.type("ipvsadm -C; iptables-legacy -P FORWARD DROP")
+    host.type(f"ipvsadm -A -t {PLACES[4]}; ipvsadm -a -t {PLACES[4]} -r {host.backend(4)} -m", CONTAINER)
+    host.type(f"ip route add 172.17.0.0/24 via {host.address(HOST, 4)}", FIRST)
+    host.assert_fixed(4, CONTAINER, "firewall", "iptables")
+
+
 def test_masquerading_with_another_port_does_not_mislead(host: TracedHost) -> None:
     host.type(
         "iptables-legacy -t nat -I POSTROUTING -p tcp -j MASQUERADE --to-ports 2000-2999; iptables-legacy -P FORWARD DROP"
@@ -155,7 +176,7 @@ def test_masquerading_with_another_port_does_not_mislead(host: TracedHost) -> No
 
 
 def test_a_container_that_is_balanced_to_itself(own_host: TracedHost) -> None:
-    host = own_host
+    host, was_loaded = own_host, Path("/sys/module/br_netfilter").exists()
     host.serve(CONTAINER, 4, PORT, "172.17.0.2")
     host.type(
         "modprobe br_netfilter; ip address flush dev box; ip link add name dock up type bridge nf_call_iptables 1; "
@@ -167,7 +188,8 @@ def test_a_container_that_is_balanced_to_itself(own_host: TracedHost) -> None:
         until(lambda: host.is_served(4, HOST), "the bridge works")
         assert "hairpin" in host.assert_fixed(4, CONTAINER, "way back")["fix"]
     finally:
-        host.type("modprobe -r br_netfilter || true")
+        if not was_loaded:  # not with modprobe -r, which takes the module of bridges too, and with it every bridge
+            host.type("rmmod br_netfilter")
 
 
 def test_a_backend_with_a_larger_mtu(own_host: TracedHost) -> None:

@@ -67,20 +67,28 @@ class Station:
     def certain_drops(self, packets: Iterable[Packet]) -> list[Drop]:
         return [drop for drop in rules.drops(self.tables, packets) if drop.is_certain]
 
-    def suspect(self, packets: Iterable[Packet]) -> tuple[Drop | None, bool]:
+    def suspect(self, packets: Iterable[Packet], *, is_refused: bool) -> tuple[Drop | None, bool]:
         """The rule that most likely dropped one of these packets, and whether that is proved.
 
         A rule is proved by its counter, or because the packet has no other way. A rule whose counter stood still is ruled out.
-        The counters are read at the first call, so call it when all connections have been tried.
+        The counters are read at the first call, so call it when all connections have been tried. If the client
+        ``is_refused``, only a rule that rejects can be the cause.
         """
         before, after = self._counters
-        possible = []
+        certain: list[Drop] = []
+        counted: list[Drop] = []
+        possible: list[Drop] = []
         for drop in rules.drops(self.tables, packets):
+            if is_refused and drop.rule.action != "reject":
+                continue
             has_counted = after[drop.key] != before[drop.key] if drop.key in before and drop.key in after else None
-            if has_counted or (drop.is_certain and (has_counted is None or not drop.rule.number)):
-                return drop, True
-            if has_counted is None or not drop.rule.number:  # iptables-nft does not always count for a policy
-                possible.append(drop)
+            if has_counted:
+                counted.append(drop)
+            elif has_counted is None or not drop.rule.number:  # iptables-nft does not always count for a policy
+                (certain if drop.is_certain else possible).append(drop)
+        # Other traffic moves counters too, so a rule that is known to match comes first.
+        if proved := sorted(counted, key=lambda drop: not drop.is_certain) or certain:
+            return proved[0], True
         return (possible[-1] if possible else None), False
 
     @cached_property

@@ -120,7 +120,7 @@ class _Judge:
         return legs(attempt.protocol, client, End(server, station.device_to(server.address)), vip)
 
     def _dropped(self, station: Station, packets: Sequence[Packet], *, only_proved: bool = False) -> Verdict | None:
-        drop, is_proved = station.suspect(packets)
+        drop, is_proved = station.suspect(packets, is_refused=self.attempt.error == errno.ECONNREFUSED)
         if drop is None or (only_proved and not is_proved):
             return None
         # The fix opens the rest of the way too, so that one line is enough.
