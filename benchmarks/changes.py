@@ -39,12 +39,11 @@ import trio
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
-from pyminuteman.controller.backends.reports import report_key
-
 from benchmarks.aims import Aim, aims_table
 from benchmarks.machine import machine, measured_on
 from benchmarks.tables import fill, table
 from pyminuteman.addresses import Endpoint, NodeId
+from pyminuteman.controller.backends.reports import report_key
 from pyminuteman.controller.claims.entries import ClaimTable, encode
 from pyminuteman.controller.claims.own import Publish, claims_of
 from pyminuteman.controller.claims.sources import PublishOptions, SourceRunner, Sources
