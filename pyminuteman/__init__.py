@@ -41,8 +41,10 @@ if TYPE_CHECKING:
     from pyminuteman.ipvs import TunnelFlags as TunnelFlags
     from pyminuteman.ipvs import TunnelType as TunnelType
     from pyminuteman.node import open_node as open_node
+    from pyminuteman.vips.health_check import HealthCheck as HealthCheck
     from pyminuteman.vips.model import VIP as VIP
     from pyminuteman.vips.model import Backend as Backend
+    from pyminuteman.vips.model import VIPSettings as VIPSettings
 else:
     __getattr__, __dir__, __all__ = lazy_exports(
         __name__,
@@ -50,6 +52,7 @@ else:
             "errors": "ConfigurationError MinutemanError",
             "ipvs": "Destination DrainPolicy ForwardingMethod IPVSTable Persistence Scope Service ServiceFlags ServiceKey Tunnel TunnelFlags TunnelType",
             "node": "open_node",
-            "vips.model": "VIP Backend",
+            "vips.health_check": "HealthCheck",
+            "vips.model": "VIP Backend VIPSettings",
         },
     )

@@ -28,6 +28,7 @@ from pyminuteman.encodings import decode
 from pyminuteman.errors import ConfigurationError, MinutemanError
 from pyminuteman.extras import needs_extra
 from pyminuteman.strings import printable
+from pyminuteman.tls import verifying_context
 
 with needs_extra("sources"):
     import anyio
@@ -133,15 +134,9 @@ class HttpOptions:
         """
         try:
             cafile = None if self.ca_file is None else str(self.ca_file)
-            context = ssl.create_default_context(cafile=cafile)
+            context = verifying_context(cafile, insecure=self.insecure)
         except (OSError, ssl.SSLError) as error:
             raise ConfigurationError(self.ca_file, "TLS", f"cannot load the CA certificates: {_strerror(error)}") from None
-        # These are curl's rules (lib/vtls/openssl.c): an intermediate authority may be the trust anchor, and the strict checks of
-        # RFC 5280 are off. Python's defaults for both flags changed in 3.13.
-        context.verify_flags = (context.verify_flags | ssl.VERIFY_X509_PARTIAL_CHAIN) & ~ssl.VERIFY_X509_STRICT
-        if self.insecure:
-            context.check_hostname = False
-            context.verify_mode = ssl.CERT_NONE
         if self.certificate_file is not None:
             try:
                 # Without an explicit password OpenSSL would prompt on the terminal and block.

@@ -25,6 +25,8 @@ PACKAGE = Path(pyminuteman.__file__).parent
 DAILY = {
     "Backend",
     "VIP",
+    "VIPSettings",
+    "HealthCheck",
     "open_node",
     "ConfigurationError",
     "Destination",

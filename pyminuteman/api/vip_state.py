@@ -6,8 +6,11 @@ from typing import Final
 
 from pyminuteman.vips.resolution import Reason, Resolution
 
+STANDING_BY: Final = frozenset({Reason.BACKUP, Reason.FAR})
 _NOT_WANTED: Final = frozenset({Reason.SOURCE, Reason.HALTED})
-INTENDED_REASONS: Final = _NOT_WANTED | {
+INTENDED_REASONS: Final = {
+    *_NOT_WANTED,
+    *STANDING_BY,
     Reason.OPERATOR,
     Reason.DRAINED,
     Reason.DUPLICATE,
@@ -24,4 +27,4 @@ def vip_state(resolution: Resolution) -> str:
         return "empty" if reasons <= _NOT_WANTED else "out"
     if resolution.failed_open or not reasons <= INTENDED_REASONS:
         return "degraded"
-    return "partial" if reasons else "in"
+    return "partial" if reasons - STANDING_BY else "in"

@@ -163,14 +163,14 @@ class _ViewBuilder:
             reason="" if exclusion is None else str(exclusion.reason),
             cause="" if exclusion is None else exclusion.reason.name.lower(),
             detail=self.detail(exclusion),
-            health=self.health(observation.health.get(key)),
+            health=self.health(observation.health_of(vip, key)),
             drain=mark_view(drain),
             weight_set=None if mark is None else _set_weight(*mark),
             connections=None if connections is None else schema.Connections(connections.active, connections.inactive),
             outcomes=None if outcomes is None else _outcomes(outcomes),
             since=None if times is None else rfc3339(times.of(key)),
             last_check=self.last_check(
-                key, others=kernel.all_fail or (exclusion is not None and exclusion.reason is Reason.UNHEALTHY)
+                vip, key, others=kernel.all_fail or (exclusion is not None and exclusion.reason is Reason.UNHEALTHY)
             ),
             ejections=observation.ejections.get((vip, key), 0),
             retried=observation.retried.get(key, 0),
@@ -186,13 +186,13 @@ class _ViewBuilder:
         agent = self.nodes.get(backend.agent) if backend.agent else None
         return None if agent is None else self.observation.node_drains.get(agent.id)
 
-    def last_check(self, backend: BackendKey, *, others: bool) -> schema.LastCheck | None:
+    def last_check(self, vip: VIPKey, backend: BackendKey, *, others: bool) -> schema.LastCheck | None:
         """This node's last check or, with ``others``, a failure reported by another node."""
-        own = self.observation.health.get(backend)
+        own = self.observation.health_of(vip, backend)
         if own is not None and own.checked_at is not None:
             at = self.observation.moment.text(own.checked_at)
             return schema.LastCheck(not own.reason, own.reason, at, self.names(self.observation.me.id))
-        report = self.observation.failed_checks.get(backend) if others else None
+        report = self.observation.failure_of(vip, backend) if others else None
         return None if report is None else schema.LastCheck(passed=False, reason=report[1], at=None, node=self.names(report[0]))
 
     def health(self, health: Health | None) -> schema.Health | None:

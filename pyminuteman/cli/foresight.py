@@ -10,6 +10,8 @@ from pyminuteman.config.checks import Remark
 from pyminuteman.config.settings import Configuration
 from pyminuteman.extras import MissingExtra, check_extra
 from pyminuteman.routes import address_towards, is_own
+from pyminuteman.vips.check_files import require_files
+from pyminuteman.vips.health_check import InvalidHealthCheck
 
 _LOCAL_KINDS: Final = frozenset({"file", "ipvsadm"})
 
@@ -23,6 +25,12 @@ def host_remarks(config: Configuration) -> Iterator[Remark]:
     contacts = [contact.address for contact in config.cluster.contacts if isinstance(contact, Endpoint)]
     if contacts and not any(map(address_towards, contacts)):
         yield Remark("cluster.contacts", "this host has no route to any of them now")
+    checks = {f"source[{index}].health": source.health for index, source in enumerate(config.sources) if source.health}
+    for key, health in {"health": config.health, **checks}.items():
+        try:
+            require_files(health.default_check)
+        except InvalidHealthCheck as error:
+            yield Remark(f"{key}.check", str(error))
     try:
         check_extra("daemon")
     except MissingExtra as error:

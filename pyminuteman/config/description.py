@@ -10,6 +10,8 @@ from pyminuteman.addresses import Endpoint, HostPort
 from pyminuteman.config.settings import KEYS, Configuration
 from pyminuteman.controller.options import SourceConfig
 from pyminuteman.vips.allocation import AddressRange
+from pyminuteman.vips.check_document import plain_check
+from pyminuteman.vips.health_check import HealthCheck
 from pyminuteman.vips.policy import Networks
 
 _USER: Final = re.compile(r"(?<=//)[^/?#@\s]*@")
@@ -29,7 +31,13 @@ def describe(config: Configuration, *, secrets: bool = False) -> dict[str, Any]:
     plain["policy"]["rule"] = [_section("policy.rule", rule) for rule in config.policy.rules]
     for rule in plain["policy"]["rule"]:
         rule["ports"] = [f"{low}-{high}" if low != high else str(low) for low, high in rule["ports"]]
-    sources = [_source(source) | {"place": hidden(source.place)} for source in config.sources]
+    sources: list[dict[str, Any]] = [_source(source) | {"place": hidden(source.place)} for source in config.sources]
+    for health in (plain["health"], *(source["health"] for source in sources if "health" in source)):
+        check = health["check"]
+        if isinstance(check, HealthCheck):
+            health["check"] = plain_check(check, secrets=secrets)
+        elif check.lower().startswith("http"):
+            health["check"] = check if secrets else _QUERY.sub("***", check)
     return {**plain, "source": sources}
 
 

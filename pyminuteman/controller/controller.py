@@ -17,14 +17,18 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, S
 from dataclasses import replace
 from functools import partial
 from itertools import chain
+from math import inf
+from types import MappingProxyType
 from typing import Final
 
 from pyminuteman.addresses import GOSSIP_PORT, NodeId
 from pyminuteman.controller import forgotten
-from pyminuteman.controller.backends.reachability import addresses_of, hosts_of_members
+from pyminuteman.controller.backends.reachability import addresses_of, hosts_of_members, hosts_with_tags
 from pyminuteman.controller.backends.reports import HealthReports, own_verdicts, read_reports
 from pyminuteman.controller.backends.rule import Gossip, HostNews
 from pyminuteman.controller.backends.states import BackendStates, Knowledge
+from pyminuteman.controller.backends.verdicts import PREFIX as VERDICTS
+from pyminuteman.controller.backends.verdicts import Pair, Verdicts
 from pyminuteman.controller.claims.orphans import REVIEW_SECONDS, Orphans
 from pyminuteman.controller.claims.own import ClaimCache, OwnClaims, SourceSnapshot, own_claims
 from pyminuteman.controller.claims.reader import ClaimReader, StoreReader
@@ -34,6 +38,8 @@ from pyminuteman.controller.kernel.held_back import QUIET_SECONDS
 from pyminuteman.controller.overrides import DRAIN, WEIGHT, Overrides, read_overrides
 from pyminuteman.controller.status import OverrideTarget
 from pyminuteman.health.monitor import Health
+from pyminuteman.health.monitor import Target as CheckTarget
+from pyminuteman.health.targets import permitted
 from pyminuteman.ipvs import Protocol, ServiceKey
 from pyminuteman.kv.store import Changes
 from pyminuteman.membership.effects import MemberStatus
@@ -61,6 +67,7 @@ class Controller:
 
     Attributes:
         overrides: As last read; likewise ``reports``, and ``forgotten``, the members that an operator has declared dead.
+        tags: This node's, to be set before the first :meth:`look`.
         path_of: Returns the path of the HTTP check that this node's sources give a backend; empty for none.
     """
 
@@ -75,6 +82,8 @@ class Controller:
         self.reports = HealthReports()
         self.forgotten: frozenset[NodeId] = frozenset()
         self.states = states
+        self.verdicts = Verdicts(builder.table, store.me)
+        self.tags: Mapping[str, str] = {}
         self.orphans = Orphans(store, builder.claims)
         self.path_of: Callable[[Backend], str] = lambda _backend: ""
         self._store = store
@@ -88,6 +97,8 @@ class Controller:
         self._hosts: dict[str, HostNews] = {}
         self._agents: dict[NodeId, tuple[str, ...]] = {}
         self._in_kernel: frozenset[ServiceKey] = frozenset()
+        self._in_use_at_start: set[Pair] = set()
+        self._live: dict[NodeId, tuple[str, ...]] = {}
         self._has_old_claims = False
         self._inherited: set[tuple[str, VIPKey]] = set()
         self._described: dict[str, SourceState] = {}
@@ -122,7 +133,7 @@ class Controller:
     def again_at(self) -> float:
         """When to :meth:`look` again without any news."""
         is_timed = self.orphans.kept or self._dismissed or self._withdrawing
-        return min(self.states.again_at, self._looked_at + REVIEW_SECONDS) if is_timed else self.states.again_at
+        return min(self.states.again_at, self._table.again_at, self._looked_at + REVIEW_SECONDS if is_timed else inf)
 
     # Publishing
 
@@ -157,9 +168,28 @@ class Controller:
         return host in self._own or (host in self._hosts and host not in self.states.unattended)
 
     def backends_here(self) -> list[Backend]:
-        """The backends of TCP VIPs on this host, whoever claims them."""
+        """The backends on this host that have the default check, whoever claims them."""
         placed = chain.from_iterable(self._table.backends_on(address) for address in self._own)
-        return [backend for vip, backend in placed if vip.key.protocol is Protocol.TCP]
+        others = self.verdicts.current
+        return [backend for vip, backend in placed if vip.key.protocol is Protocol.TCP and (vip.key, backend.key) not in others]
+
+    def to_check(self, wanted: Mapping[Pair, CheckTarget]) -> tuple[dict[Pair, CheckTarget], frozenset[VIPKey]]:
+        """Of the checks that our sources give to single VIPs, those to make. Also our VIPs whose checks no source describes."""
+        me, table, described = str(self._store.me), self._table, {vip for vip, _ in wanted}
+        ours = {vip for vip in described if any(claim.node == me for claim in table.claims_on(vip))}
+        targets = {
+            (vip, backend): self.permitted(target)
+            for (vip, backend), target in wanted.items()
+            if vip in ours and vip in table.vips_with(backend) and (vip, backend) not in self.verdicts.delegated
+        }
+        others = table.checked - described
+        return targets, frozenset(
+            vip for vip in others if any(one.node == me and one.check_kind for one in table.claims_on(vip))
+        )
+
+    def permitted(self, target: CheckTarget) -> CheckTarget:
+        """The check itself, or one that says why the policy forbids it."""
+        return permitted(target, self._builder.policy.guarded_ports, self._builder.hosts)
 
     def has_connections(self, drained: OverrideTarget, tables: Tables) -> bool:
         return has_connections(self._drained(drained), self._builder.state, tables)
@@ -181,6 +211,8 @@ class Controller:
         """Apply changes of the store. Return the previous overrides if they were re-read, else None."""
         if changes.everything or any(key.name.startswith(forgotten.PREFIX) for key in changes.shared):
             self.forgotten = forgotten.read_forgotten(self._store.shared(forgotten.PREFIX))
+        if changes.everything or any(key.startswith(VERDICTS) for key in changes.own):
+            self.verdicts.read(self._store.entries(VERDICTS))
         self.orphans.update(changes)
         yield from self._reader.update(changes)
         if not changes.everything and not any(key.name.startswith((DRAIN, WEIGHT)) for key in changes.shared):
@@ -220,6 +252,8 @@ class Controller:
         for backend in vip.backends:
             place = place_of_backend(vip, backend, self._own)
             is_out = bool(tables) and not any(rows.get(place) for rows in tables)
+            if tables and not is_out and vip.key in self._table.checked:
+                self._in_use_at_start.add((vip.key, backend.key))
             if is_out and backend.weight:
                 self.states.doubt([(vip, backend)], now)
             if is_out and not any(place in rows for rows in tables):
@@ -230,12 +264,20 @@ class Controller:
                 else:
                     self._strangers[backend.agent] = Gossip.UNHEARD
 
-    def look(self, sources: Iterable[SourceSnapshot], checks: Mapping[BackendKey, Health], now: float) -> Pieces[DesiredState]:
-        """Compute the desired state. ``checks`` has the results of this node's checks, timed like ``now``."""
+    def look(
+        self,
+        sources: Iterable[SourceSnapshot],
+        checks: Mapping[BackendKey, Health],
+        now: float,
+        of_vips: Mapping[Pair, Health] = MappingProxyType({}),
+    ) -> Pieces[DesiredState]:
+        """Compute the desired state. ``checks`` and ``of_vips`` have the results of this node's checks, timed like ``now``."""
         self._looked_at = now
         members = yield from self._follow_members(now)
         agents, states = self._agents, self.states
         self.reports = read_reports(self._store, self._table, lambda node: agents.get(node, ()))
+        self.verdicts.decide(of_vips, self._live, self._in_use_at_start)
+        self._in_use_at_start = set()
         known = Knowledge(
             hosts=self._hosts | self._unmet_hosts(members),
             checks=checks,
@@ -243,6 +285,7 @@ class Controller:
             reports=self.reports.unhealthy,
             path_of=self.path_of,
             operator=self.overrides.adjustments(lambda node: agents.get(node, ())),
+            of_vips=self.verdicts.current,
         )
         adjustments = states.decide(known, now)
         self._removed_at_start = {key: host for key, host in self._removed_at_start.items() if host in states.reach}
@@ -252,6 +295,7 @@ class Controller:
         if self._out_at_start and self.overrides.node_drains.keys() - agents.keys():
             adjustments = replace(adjustments, drained=adjustments.drained.union(*self._out_at_start.values()))
         self._table.adjust(adjustments)
+        self._table.set_time(now)
         self._table.set_unknown(self._may_be_wanted(sources))
         self._table.set_removed(dead=states.dead, dismissed=frozenset(self._dismissed))
         state = yield from self._builder.refreshing(states.reach)
@@ -269,6 +313,8 @@ class Controller:
             self._hosts = hosts_of_members(*known)
             self._agents = {node: addresses_of(member.record) for node, member in members.items()} | {me: tuple(self._own)}
             self._builder.set_hosts(chain.from_iterable(self._agents.values()))
+            self._live = {node: self._agents[node] for node, member in members.items() if member.status is MemberStatus.ALIVE}
+            self._table.set_near(hosts_with_tags(members, self.tags))
         ignored = self.forgotten - members.keys() - {me}
         ended = [claim for (node, _), claim in self.orphans.kept.items() if node in ignored]
         if ignored != self._reader.ignored:

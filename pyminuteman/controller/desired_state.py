@@ -20,15 +20,15 @@ _NOTHING: Final = Judgement()
 class DesiredStateBuilder:
     """An incremental builder: it recomputes only what a change affects, and the order of changes does not matter.
 
-    The caller fills ``claims``. ``state`` is the result of the last :meth:`refresh`.
+    The caller fills ``claims``. ``state`` is the result of the last :meth:`refresh`, and ``policy`` and ``hosts`` are as last set.
     """
 
     def __init__(self, claims: ClaimTable, table: DesiredTable, policy: Policy) -> None:
         self.claims = claims
         self.state = DesiredState()
         self.table = table
-        self._policy = policy
-        self._hosts: frozenset[str] = frozenset()
+        self.policy = policy
+        self.hosts: frozenset[str] = frozenset()
         self._moved: set[str] = set()
         """Host addresses added or removed since claims were last judged."""
         self._places: set[str] = set()
@@ -40,21 +40,21 @@ class DesiredStateBuilder:
     # Inputs
 
     def set_policy(self, policy: Policy) -> None:
-        if policy != self._policy:
-            self._policy = policy
+        if policy != self.policy:
+            self.policy = policy
             self._places.update(self.claims.places())
 
     def set_hosts(self, hosts: Iterable[str]) -> None:
         """Set the addresses of this host and all members. No VIP may use one, so affected claims are judged again."""
         now = frozenset(hosts)
-        self._moved |= now ^ self._hosts
-        self._hosts = now
+        self._moved |= now ^ self.hosts
+        self.hosts = now
 
     def judge_changes(self) -> Pieces[None]:
         """Apply the policy to changed claims. :meth:`refresh` does so too; call this if ``table`` is needed earlier."""
         moved, self._moved = self._moved, set()
         for place in self.claims.places() if moved else ():
-            if any(self._policy.depends_on_hosts(claim, moved) for claim in self.claims.claims_at(place)):
+            if any(self.policy.depends_on_hosts(claim, moved) for claim in self.claims.claims_at(place)):
                 self._places.add(place)
             yield
         self._places |= self.claims.take_touched()
@@ -93,7 +93,7 @@ class DesiredStateBuilder:
     def _judge(self, place: str) -> None:
         claims = self.claims.claims_at(place)
         before = self._judgements.get(place, _NOTHING)
-        after = self._policy.judge(claims, self._hosts) if claims else _NOTHING
+        after = self.policy.judge(claims, self.hosts) if claims else _NOTHING
         if after == before:
             return
         self._whole = None

@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Mapping, Sequence
-from collections.abc import Set as AbstractSet
 from contextlib import suppress
 from dataclasses import dataclass, field
 from math import inf
@@ -22,8 +21,9 @@ import trio
 
 from pyminuteman.addresses import NodeId
 from pyminuteman.controller import drain_reports, forgotten, overrides
-from pyminuteman.controller.backends import reports
+from pyminuteman.controller.backends import reports, verdicts
 from pyminuteman.controller.backends.check_targets import CheckTargets
+from pyminuteman.controller.backends.own_checks import CheckKey, OwnChecks
 from pyminuteman.controller.backends.prober import Prober
 from pyminuteman.controller.change_events import ChangeEvents
 from pyminuteman.controller.claims.entries import PREFIXES
@@ -72,7 +72,7 @@ class NodeParts:
     membership: Membership
     store: Store
     builder: DesiredStateBuilder
-    monitor: Monitor[BackendKey]
+    monitor: Monitor[CheckKey]
     reconcilers: dict[str, Reconciler]
     events: EventLog
     prober: Prober
@@ -95,6 +95,7 @@ class NodeRunner:
         self.membership = parts.membership
         self.store = parts.store
         self.monitor = parts.monitor
+        self.checks = OwnChecks(parts.monitor)
         self.reconcilers = parts.reconcilers
         self.events = parts.events
         self.started_at = parts.clock()
@@ -105,13 +106,16 @@ class NodeRunner:
         self.clones, self.clocks = Clones(), Clocks(parts.membership)
         self._controller = Controller(parts.store, parts.builder, parts.prober.states, parts.membership.members)
         self._controller.path_of = lambda backend: reports.path_of(self._targets.listed(backend))
+        self._controller.tags = dict(parts.membership.me.tags)
+        self._of_vips: dict[verdicts.Pair, Target] = {}
+        """The checks that our sources give to single VIPs."""
         self._here: dict[BackendKey, Target] = {}
         """Check targets on this host that other nodes claim."""
-        self._checked: AbstractSet[BackendKey] = frozenset()
+        self._checked: object = None
         self._last_published: object = None
         """The results of a refresh that this node's entries depend on."""
         self.publisher = Publisher(
-            parts.store, parts.events.emit, (*PREFIXES, *reports.PREFIXES, ORPHANS, drain_reports.PREFIX)
+            parts.store, parts.events.emit, (*PREFIXES, *reports.PREFIXES, verdicts.PREFIX, ORPHANS, drain_reports.PREFIX)
         )
         self._own_reconcilers = tuple(parts.reconcilers.values())
         self._change_events = ChangeEvents(parts.events.emit, lambda: self._own_reconcilers, parts.clock)
@@ -140,6 +144,12 @@ class NodeRunner:
     @property
     def health_reports(self) -> reports.HealthReports:
         return self._controller.reports
+
+    @property
+    def vip_verdicts(self) -> Mapping[verdicts.Pair, verdicts.VIPVerdict]:
+        """Those of the checks that belong to one VIP, with this node's latest results."""
+        own = self.checks.of_vips()
+        return {pair: found._replace(own=own.get(pair)) for pair, found in self._controller.verdicts.current.items()}
 
     def members(self) -> dict[NodeId, Member]:
         """The other members, without those that an operator has forgotten."""
@@ -391,6 +401,7 @@ class NodeRunner:
         if self._parts.own_ports is not None:
             self._parts.own_ports.want([runner.state for runner in self.runners])
         await in_slices(self._targets.follow(self._sources))
+        self._of_vips = self._targets.of_vips()
         claims = await in_slices(self._controller.own_claims(self._sources.snapshots()))
         if self._controller.set_local(claims.local.entries, claims.published.entries):
             self.wake()
@@ -402,12 +413,15 @@ class NodeRunner:
         """Update the monitor's targets, and return the health entries to publish."""
         here = self._here | self._targets.own()
         targets = self._targets.elsewhere(self._controller.has_daemon) | here
-        if targets.keys() != self._checked:
-            self._checked = targets.keys()
+        targets = {key: self._controller.permitted(target) for key, target in targets.items()}
+        of_vips, undescribed = self._controller.to_check(self._of_vips)
+        if (checked := (targets.keys(), of_vips)) != self._checked:
+            self._checked = checked
             self.wake()  # the verdicts of checks that end no longer count
-        self.monitor.watch(targets)
+        self.checks.watch(targets, of_vips)
         failing = self.prober.states.failing
-        return reports.verdict_entries(self.store, targets, self.monitor.known(), here=here, failing=failing)
+        entries = reports.verdict_entries(self.store, targets, self.checks.of_backends(), here=here, failing=failing)
+        return entries | self._controller.verdicts.entries(self.checks.of_vips(), undescribed)
 
     async def _watch_health(self) -> None:
         with self.monitor.changes() as changes:
@@ -507,10 +521,18 @@ class NodeRunner:
     async def _refresh(self, since: float | None) -> None:
         controller, states, before = self._controller, self.prober.states, self._builder.state
         states.probes.policy = self._sources.policy
-        state = await in_slices(controller.look(self._sources.snapshots(), self.monitor.known(), trio.current_time()))
+        checks, now = self.checks, trio.current_time()
+        state = await in_slices(controller.look(self._sources.snapshots(), checks.of_backends(), now, checks.of_vips()))
         self.prober.wake()
-        self._here = self._targets.of_others(controller.backends_here(), self._sources.target_here)
-        if (to_publish := (self._here, states.failing, states.unattended, controller.orphans.entries)) != self._last_published:
+        self._here = self._targets.of_others(controller.backends_here(), self._sources.policy)
+        to_publish = (
+            self._here,
+            controller.to_check(self._of_vips),
+            states.failing,
+            states.unattended,
+            controller.orphans.entries,
+        )
+        if to_publish != self._last_published:
             self._last_published = to_publish
             self.publish()  # also starts and ends health checks
         for reconciler in self.reconcilers.values():

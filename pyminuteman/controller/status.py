@@ -14,6 +14,7 @@ from functools import cached_property
 from typing import NamedTuple, TypeAlias
 
 from pyminuteman.addresses import NodeId
+from pyminuteman.controller.backends.verdicts import Pair, VIPVerdict
 from pyminuteman.controller.clones import Clone
 from pyminuteman.controller.kernel.status import KernelStatus
 from pyminuteman.controller.outcomes import Outcome
@@ -181,6 +182,8 @@ class Observation:
     drain_progress: Mapping[OverrideTarget, DrainProgress] = field(default_factory=dict)
     faults: Faults = field(default_factory=Faults)
     health: Mapping[BackendKey, Health] = field(default_factory=dict)
+    verdicts: Mapping[Pair, VIPVerdict] = field(default_factory=dict)
+    """Of the checks that belong to one VIP. For these backends, ``health`` and ``failed_checks`` do not count."""
     failed_checks: Mapping[BackendKey, tuple[NodeId, str]] = field(default_factory=dict)
     """For each backend that fails its checks, a reporting node and the reason."""
     probes: Mapping[BackendKey, Health] = field(default_factory=dict)
@@ -204,6 +207,18 @@ class Observation:
     second_chance_metrics: Mapping[str, float] = field(default_factory=dict)
     event_counts: Mapping[str, int] = field(default_factory=dict)
     zone: str = "l4lb.minuteman"
+
+    def health_of(self, vip: VIPKey, backend: BackendKey) -> Health | None:
+        """This node's check of a backend behind one VIP, if it makes one."""
+        found = self.verdicts.get((vip, backend))
+        return self.health.get(backend) if found is None else found.own
+
+    def failure_of(self, vip: VIPKey, backend: BackendKey) -> tuple[NodeId, str] | None:
+        """A node that says that the backend fails its check, and the reason."""
+        found = self.verdicts.get((vip, backend))
+        if found is None:
+            return self.failed_checks.get(backend)
+        return (found.node or self.me.id, found.reason) if found.reason else None
 
     def names(self) -> Names:
         """Display names of the nodes. Each call builds a new index, so reuse the result."""

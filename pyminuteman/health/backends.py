@@ -1,39 +1,34 @@
-"""Health checks as operators write them: ``tcp``, ``http:/PATH``, ``exec:/PROGRAM``."""
+"""One check for the backends of all TCP VIPs, for programs that run their own monitor."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 
-from pyminuteman.health.checks import Check, CommandCheck, HTTPCheck, TCPCheck
+from pyminuteman.health.checks import Check
 from pyminuteman.health.hysteresis import CheckPolicy, InvalidCheckError
 from pyminuteman.health.monitor import Monitor, Target
+from pyminuteman.health.targets import suits, target_of
 from pyminuteman.ipvs import Protocol
+from pyminuteman.plain.fields import Invalid
+from pyminuteman.vips.check_document import read_check
 from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey
 
 MakeCheck = Callable[[Backend], Check]
 
-_KINDS = "tcp, http, http:/PATH or exec:/PROGRAM"
-
 
 def parse_check(text: str) -> MakeCheck:
-    """Parse ``tcp``, ``http:/PATH`` or ``exec:/PROGRAM`` (called with address and port) into a factory of checks.
+    """Parse a check such as ``tcp``, ``http:/PATH`` or ``exec:/PROGRAM`` (called with address and port) into a factory of checks.
 
     Raises:
-        InvalidCheckError: It is none of these.
+        InvalidCheckError: It is no check for TCP backends.
     """
-    kind, colon, rest = text.strip().partition(":")
-    kind = kind.strip().lower()
-    if kind == "http" and rest.startswith("//"):
-        raise InvalidCheckError(f"{text!r:.80} names a host; each backend is checked at its own address, so write http:/PATH")
-    makers: dict[str, MakeCheck] = {
-        "tcp": lambda backend: TCPCheck(backend.address, backend.port),
-        "http": lambda backend: HTTPCheck(address=backend.address, port=backend.port, path=rest or "/"),
-        "exec": lambda backend: CommandCheck((rest, backend.address, str(backend.port))),
-    }
-    if kind not in makers or (kind == "tcp" and colon):
-        raise InvalidCheckError(f"{text!r} is not a check: {_KINDS}")
-    makers[kind](Backend("192.0.2.1", 1))  # validate now rather than at the first backend
-    return makers[kind]
+    try:
+        check = read_check(text, ())
+    except Invalid as error:
+        raise InvalidCheckError(error.reason) from None
+    if not suits(check, Protocol.TCP):
+        raise InvalidCheckError(f"{text!r} is not a check for TCP backends, such as tcp, http:/PATH or exec:/PROGRAM")
+    return lambda backend: target_of(check, CheckPolicy(), backend, Protocol.TCP).check
 
 
 def targets(vips: Iterable[VIP], make: MakeCheck, policy: CheckPolicy) -> dict[BackendKey, Target]:

@@ -11,11 +11,12 @@ import re
 import signal
 import socket
 import ssl
+import struct
 import subprocess
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
-from errno import EADDRNOTAVAIL, EAGAIN, ECONNREFUSED, EMFILE, ENFILE, ENOBUFS, ENOMEM
+from errno import EADDRNOTAVAIL, EAGAIN, ECONNREFUSED, ECONNRESET, EMFILE, ENFILE, ENOBUFS, ENOMEM
 from functools import partial
 from typing import TYPE_CHECKING, Final, Protocol
 
@@ -26,6 +27,7 @@ from pyminuteman.arguments import check_list
 from pyminuteman.capabilities import drop_all_capabilities, in_own_thread
 from pyminuteman.errors import MinutemanError
 from pyminuteman.event_loop import check_trio
+from pyminuteman.health.http_body import body_of
 from pyminuteman.health.hysteresis import InvalidCheckError
 from pyminuteman.health.results import Result
 from pyminuteman.strings import printable
@@ -85,17 +87,19 @@ class TCPCheck:
     port: int
     refusal_passes: bool = False
     """Whether a refused connection passes too, since it shows that the host is up."""
+    half_open: bool = False
+    """Whether the handshake ends with a reset, so that the server never sees a connection."""
 
     if TYPE_CHECKING:  # the constructor accepts more types than the fields hold
 
-        def __init__(self, address: Address, port: int, refusal_passes: bool = False) -> None: ...
+        def __init__(self, address: Address, port: int, refusal_passes: bool = False, half_open: bool = False) -> None: ...
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "address", _checked(self.address, self.port))
 
     async def run(self) -> None:
         try:
-            async with _connected(self.address, self.port):
+            async with connected(self.address, self.port, half_open=self.half_open):
                 pass
         except ConnectionRefused:
             if not self.refusal_passes:
@@ -104,10 +108,10 @@ class TCPCheck:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class HTTPCheck:
-    """Passes when ``GET path`` is answered with an expected status. The body is not read.
+    """Passes when a request is answered with an expected status and, if ``expect`` is set, a body that contains it.
 
     Raises:
-        InvalidCheckError: An invalid address, port, path, host or status.
+        InvalidCheckError: An invalid address, port, path, host, method, header or status.
     """
 
     address: str
@@ -120,6 +124,13 @@ class HTTPCheck:
     """The statuses that pass. Redirects are not followed: 302 passes if it is listed."""
     tls: ssl.SSLContext | None = None
     """The TLS context for HTTPS; None for HTTP."""
+    sni: str = ""
+    """The name that TLS asks for and verifies. Default: ``host``."""
+    method: str = "GET"
+    headers: tuple[tuple[str, str], ...] = field(default=(), repr=False)
+    """Further headers, as names and values. They are never shown."""
+    expect: bytes = b""
+    """What the first 64 KiB of the answer's body must contain."""
 
     if TYPE_CHECKING:  # the constructor accepts more types than the fields hold
 
@@ -132,6 +143,10 @@ class HTTPCheck:
             host: str = "",
             statuses: frozenset[int] = ...,
             tls: ssl.SSLContext | None = None,
+            sni: str = "",
+            method: str = "GET",
+            headers: tuple[tuple[str, str], ...] = (),
+            expect: bytes = b"",
         ) -> None: ...
 
     def __post_init__(self) -> None:
@@ -140,29 +155,40 @@ class HTTPCheck:
         for what, text, pattern, expected in (
             ("path", self.path, r"/[!-~]{0,2047}", "a slash and up to 2,047 characters"),
             ("host", self.host, r"[!-~]{0,255}", "up to 255 characters"),
+            ("method", self.method, r"[!-~]+", "a word"),
         ):
             if re.fullmatch(pattern, text) is None:
                 raise InvalidCheckError(f"{what} {text.partition('?')[0]!r} is not {expected} (printable ASCII without blanks)")
+        if not all(re.fullmatch(r"[!-9;-~]+:[ -~]*", f"{name}:{value}") for name, value in self.headers):
+            raise InvalidCheckError("a header's name or value is not printable ASCII")
         if not self.statuses or not all(isinstance(status, int) and 100 <= status <= 599 for status in self.statuses):  # noqa: PLR2004 - RFC 9110
             raise InvalidCheckError(f"{sorted(self.statuses)!r} are not statuses (100 to 599, at least one)")
 
     async def run(self) -> None:
         place = format_endpoint(self.address, self.port)
+        own = {"Host": self.host or place, "User-Agent": "minuteman-health", "Accept": "*/*", "Connection": "close"}
+        if self.method in {"POST", "PUT", "PATCH"}:
+            own["Content-Length"] = "0"  # RFC 9110, 8.6: these methods expect a body
+        given = {name.lower() for name, _ in self.headers}
+        headers = [*(pair for pair in own.items() if pair[0].lower() not in given), *self.headers]
         request = (
-            f"GET {self.path} HTTP/1.1\r\nHost: {self.host or place}\r\n"
-            "User-Agent: minuteman-health\r\nAccept: */*\r\nConnection: close\r\n\r\n"
+            f"{self.method} {self.path} HTTP/1.1\r\n" + "".join(f"{name}: {value}\r\n" for name, value in headers) + "\r\n"
         )
-        async with _connected(self.address, self.port) as sock:
+        where = place + self.path.partition("?")[0]
+        async with connected(self.address, self.port) as sock:
             stream: trio.abc.Stream = trio.SocketStream(sock)
             if self.tls is not None:
-                stream = trio.SSLStream(stream, self.tls, server_hostname=self.host or self.address, https_compatible=True)
+                name = self.sni or _without_port(self.host) or self.address
+                stream = trio.SSLStream(stream, self.tls, server_hostname=name, https_compatible=True)
+            answer = bytearray()
             try:
                 await stream.send_all(request.encode("ascii"))
-                status = await _status(stream)
+                if (status := await _status(stream, answer)) not in self.statuses:
+                    raise CheckFailed(f"{where}: answered {status}")
+                if self.expect and not await _body_contains(stream, answer, self.expect):
+                    raise CheckFailed(f"{where}: the body does not contain {repr(self.expect[:40])[1:]}")
             except trio.BrokenResourceError as error:
                 raise CheckFailed(f"{place}: {error.__cause__ or 'the connection broke'}") from None
-        if status not in self.statuses:
-            raise CheckFailed(f"{place}{self.path.partition('?')[0]}: answered {status}")
 
 
 @dataclass(frozen=True, slots=True)
@@ -301,23 +327,36 @@ def _checked(address: Address, port: int) -> str:
 
 
 @asynccontextmanager
-async def _connected(address: str, port: int) -> AsyncIterator[trio.socket.SocketType]:
+async def connected(
+    address: str, port: int, kind: socket.SocketKind = socket.SOCK_STREAM, *, half_open: bool = False
+) -> AsyncIterator[trio.socket.SocketType]:
     """A new connection for each check: a reused one would not show whether new ones are accepted."""
     check_trio("a check")
     family = socket.AF_INET6 if parse_address(address)[0] == IPV6 else socket.AF_INET
-    with trio.socket.socket(family, socket.SOCK_STREAM) as sock:
-        # The kernel keeps our source port for a minute after the check. If Docker publishes that port, a restarting engine
-        # could not bind it again, and the container would lose it: inet_csk_get_port() requires SO_REUSEADDR on both sockets.
-        sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    with trio.socket.socket(family, kind) as sock:
+        if kind == socket.SOCK_STREAM:
+            # The kernel keeps our source port for a minute after the check. If Docker publishes that port, a restarting engine
+            # could not bind it again, and the container would lose it: inet_csk_get_port() requires SO_REUSEADDR on both sockets.
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        if half_open:
+            # MariaDB blocks a host after 100 connections that say nothing. Without quick acknowledgements Linux holds the last
+            # packet of the handshake back for 200 ms (tcp_rcv_synsent_state_process), and closing sends a reset in its place.
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK, 0)
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
         try:
             await sock.connect((address, port))
         except OSError as error:
-            if error.errno in _LOCAL_ERRNOS:
-                raise
-            kind = ConnectionRefused if error.errno == ECONNREFUSED else _Unreachable
-            raise kind(f"{format_endpoint(address, port)}: {os.strerror(error.errno or 0)}") from None
+            raise failure_of(error, address, port) from None
         refuse_itself(sock)
         yield sock
+
+
+def failure_of(error: OSError, address: str, port: int) -> Exception:
+    """The failure of a check for a socket's error; the error itself if it is this host's fault."""
+    if error.errno in _LOCAL_ERRNOS:
+        return error
+    kind = ConnectionRefused if error.errno == ECONNREFUSED else CheckFailed if error.errno == ECONNRESET else _Unreachable
+    return kind(f"{format_endpoint(address, port)}: {os.strerror(error.errno or 0)}")
 
 
 def refuse_itself(sock: trio.socket.SocketType) -> None:
@@ -331,8 +370,23 @@ def refuse_itself(sock: trio.socket.SocketType) -> None:
         raise CheckFailed(f"{format_endpoint(host, port)}: nothing listens there (the check was connected to itself)")
 
 
-async def _status(stream: trio.abc.ReceiveStream) -> int:
-    head = bytearray()
+def _without_port(host: str) -> str:
+    """The name or address in a ``Host`` header."""
+    return re.sub(r"^\[(.*)\](?::\d+)?$|^([^:]*):\d+$", r"\1\2", host)
+
+
+async def _body_contains(stream: trio.abc.ReceiveStream, answer: bytearray, expected: bytes) -> bool:
+    """Read on until the body has the text or ends. ``answer`` is what has been read so far."""
+    while True:
+        body, is_complete = body_of(answer)
+        if expected in body or is_complete or len(answer) > OUTPUT_MAX_BYTES:
+            return expected in body
+        if not (piece := await stream.receive_some(OUTPUT_MAX_BYTES)):
+            return False
+        answer += piece
+
+
+async def _status(stream: trio.abc.ReceiveStream, head: bytearray) -> int:
     while b"\n" not in head:
         piece = await stream.receive_some(_HEAD_MAX_BYTES)
         if not piece:

@@ -18,7 +18,7 @@ from pyminuteman.config.settings import Configuration, NodeConfig
 from pyminuteman.controller.backends.prober import Prober
 from pyminuteman.controller.claims.entries import ClaimTable
 from pyminuteman.controller.claims.own import Vouch
-from pyminuteman.controller.claims.sources import PublishOptions, SourceRunner, Sources, no_check
+from pyminuteman.controller.claims.sources import PublishOptions, SourceRunner, Sources
 from pyminuteman.controller.desired_state import DesiredStateBuilder
 from pyminuteman.controller.event_log import Emit
 from pyminuteman.controller.kernel.ledger import Ledger
@@ -28,9 +28,6 @@ from pyminuteman.controller.kernel.reconciler import Reconciler
 from pyminuteman.controller.kernel.rules_keeper import RulesKeeper
 from pyminuteman.controller.options import SourceConfig
 from pyminuteman.controller.second_chance import SecondChance
-from pyminuteman.health.backends import parse_check
-from pyminuteman.health.monitor import Target
-from pyminuteman.health.options import SourceHealthConfig
 from pyminuteman.host.setup import HostSettings, HostSetup
 from pyminuteman.ipvs import IPVSTable, Scope, TableBackend
 from pyminuteman.kv import GossipStore, Store, open_store
@@ -41,7 +38,6 @@ from pyminuteman.sources.options import parse_source
 from pyminuteman.sources.push import PushSource
 from pyminuteman.vips.address_book import AddressBook
 from pyminuteman.vips.desired import DesiredState, DesiredTable
-from pyminuteman.vips.model import Backend
 from pyminuteman.vips.policy import ANYBODY, Networks, Policy, Rule
 
 _OPERATOR_KINDS: Final = frozenset({"file", "ipvsadm", "push", "http", "https", "etcd"})
@@ -184,14 +180,8 @@ def sources(
         runner.set_silence(source.silence_seconds, withdraws=source.on_silence == "withdraw")
         runners.append(runner)
     options = {source.name: PublishOptions(source.publish, vouch=vouch_of(config, source)) for source in config.sources}
-    checks = {source.name: _checks_of(config.health_of(source.name)) for source in config.sources}
-    return Sources(
-        runners=runners,
-        options=options,
-        target=lambda source, backend: checks[source](backend) if source in checks else None,
-        target_here=_checks_of(config.health),
-        policy=config.health,
-    )
+    health = {source.name: config.health_of(source.name) for source in config.sources}
+    return Sources(runners=runners, options=options, health=health, policy=config.health)
 
 
 def vouch_of(config: Configuration, source: SourceConfig) -> Vouch:
@@ -203,14 +193,6 @@ def vouch_of(config: Configuration, source: SourceConfig) -> Vouch:
         return source.kind in _ORCHESTRATOR_KINDS
     bounds = [text for rule in config.policy.rules if rule.source == source.name for text in rule.backend_networks.texts]
     return Networks(*bounds) if bounds else True
-
-
-def _checks_of(health: SourceHealthConfig) -> Callable[[Backend], Target | None]:
-    """A factory of check targets. Raises InvalidCheckError for an invalid check."""
-    if not health.check:
-        return no_check
-    make = parse_check(health.check)
-    return lambda backend: Target(make(backend), health)
 
 
 def host_settings(config: Configuration) -> HostSettings:

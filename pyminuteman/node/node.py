@@ -26,6 +26,7 @@ from pyminuteman.nurseries import open_background
 from pyminuteman.peers import user_name
 from pyminuteman.sources.base import SourceState
 from pyminuteman.sources.push import state_of
+from pyminuteman.vips.check_files import require_files
 from pyminuteman.vips.model import VIP, WEIGHT_MAX
 
 if TYPE_CHECKING:
@@ -87,9 +88,13 @@ class Node:
             NotBalanced: A VIP or a backend was refused, the kernel or the host failed, or the time ran out. The rest is in
                 effect, and the node keeps trying.
             SourceError: Two VIPs have the same key. Nothing was changed.
+            InvalidHealthCheck: The program or the CA file of a check is missing. Nothing was changed.
         """
         self._must_be_open()
-        self._wanted = state_of(vips, "set_vips")
+        wanted = state_of(vips, "set_vips")
+        for check in {vip.settings.check for vip in wanted.vips if vip.settings.check is not None}:
+            require_files(check)  # not in a thread, so that concurrent calls take effect in their order
+        self._wanted = wanted
         self._running.push(PROGRAM, self._wanted)
         return await self._wait({PROGRAM}, timeout_seconds)
 

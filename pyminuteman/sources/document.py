@@ -4,13 +4,14 @@
 2. Values that the kernel would reject are rejected here, with their key. Unknown keys are errors.
 3. An invalid VIP is skipped entirely, or some of its backends would get all its connections. Its key, if readable, is reported
    with the error so that the VIP is not removed.
+4. Only a document in a file of this host may name a program as a check. Others come from the network, or from labels.
 
 Key names match those of desired IPVS tables (docs/desired-state.md).
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import lru_cache
 from typing import Any, Final
@@ -36,7 +37,19 @@ from pyminuteman.plain.ipvs_words import (
 from pyminuteman.plain.text import decode, parse
 from pyminuteman.sources.base import SourceError, SourceProblem, SourceState
 from pyminuteman.strings import trim_url
-from pyminuteman.vips.model import VIP, WEIGHT_MAX, Backend, BackendKey, InvalidVIPError, VIPKey, VIPName, VIPSettings
+from pyminuteman.vips.check_document import plain_check, read_check
+from pyminuteman.vips.health_check import HealthCheck, InvalidHealthCheck
+from pyminuteman.vips.model import (
+    SLOW_START_MAX_SECONDS,
+    VIP,
+    WEIGHT_MAX,
+    Backend,
+    BackendKey,
+    InvalidVIPError,
+    VIPKey,
+    VIPName,
+    VIPSettings,
+)
 from pyminuteman.vips.names import read_name
 
 FRAMEWORK_DEFAULT: Final = "minuteman"
@@ -54,9 +67,10 @@ KEYS: Final[Mapping[str, frozenset[str]]] = {
         {
             *("listen", "name", "framework", "protocol", "port"),
             *("scheduler", "flags", "persistence", "forward", "drain", "second_chance", "backend"),
+            *("check", "when_all_fail", "cut_connections", "slow_start", "prefer"),
         }
     ),
-    "backend": frozenset({"address", "port", "weight", "agent", "local"}),
+    "backend": frozenset({"address", "port", "weight", "agent", "local", "backup"}),
 }
 """The allowed keys of each kind of table. Those of ``persistence`` are :data:`PERSISTENCE_KEYS`."""
 
@@ -66,6 +80,7 @@ _FORWARDS: Final = {
     for name, method in FORWARDS.items()
     if method in {ForwardingMethod.MASQUERADE, ForwardingMethod.ROUTE, ForwardingMethod.TUNNEL}
 }
+_WHEN_ALL_FAIL: Final = {"keep": "keep", "refuse": "refuse"}
 _LISTEN: Final = "tcp://11.0.0.1:80, udp://[fd00::1]:53"
 _ADDRESS_SIGNS: Final = frozenset("0123456789abcdefABCDEF.:[]")
 
@@ -135,8 +150,10 @@ def parse_document(document: object, where: str) -> SourceState:
     return SourceState(reading.vips, tuple(problems), frozenset(fault.key for fault in reading.faults))
 
 
-def read_document(document: object) -> Reading:
+def read_document(document: object, require_files: Callable[[HealthCheck], None] | None = None) -> Reading:
     """Like :func:`parse_document`, but return the place of each fault.
+
+    ``require_files`` is given for a file of this host. It raises InvalidHealthCheck if what a check names is not here.
 
     Raises:
         Invalid: Not a table, an unknown top-level key, an unsupported version, or too many VIPs.
@@ -162,7 +179,7 @@ def read_document(document: object) -> Reading:
                 raise Invalid(place, twice)
             row = as_table(item, place, KEYS["vip"])
             key = key or _key(row, place)  # raises with the reason
-            vips[key] = _vip(row, key, place)
+            vips[key] = _vip(row, key, place, require_files)
         except Invalid as error:
             faults.append(Fault(error.place, error.reason, key))
     return Reading(tuple(sorted(vips.values(), key=lambda vip: vip.key.sort_key)), tuple(faults))
@@ -259,8 +276,8 @@ def _key_by_address(listen: str) -> VIPKey:
     return VIPKey(protocol, address, port)
 
 
-def _vip(row: Mapping[str, Any], key: VIPKey, place: Place) -> VIP:
-    settings = _settings(row, key, place)
+def _vip(row: Mapping[str, Any], key: VIPKey, place: Place, require_files: Callable[[HealthCheck], None] | None = None) -> VIP:
+    settings = _settings(row, key, place, _check(row.get("check"), (*place, "check"), require_files))
     rows = get(row, "backend", place, list, [])
     if len(rows) > BACKENDS_MAX:
         raise Invalid((*place, "backend"), f"there are {len(rows)} backends; a VIP has at most {BACKENDS_MAX}")
@@ -275,7 +292,23 @@ def _vip(row: Mapping[str, Any], key: VIPKey, place: Place) -> VIP:
     return VIP(key, tuple(backends.values()), settings)
 
 
-def _settings(row: Mapping[str, Any], key: VIPKey, place: Place) -> VIPSettings:
+def _check(value: object, place: Place, require_files: Callable[[HealthCheck], None] | None) -> HealthCheck | None:
+    if value is None:
+        return None
+    check = read_check(value, place)
+    if require_files is not None:
+        try:
+            require_files(check)
+        except InvalidHealthCheck as error:
+            raise Invalid((*place, error.key) if isinstance(value, dict) else place, str(error)) from None
+    elif check.command:
+        raise Invalid(
+            place, "a check can name a program only in a file on the node, or in [source.health] of its configuration"
+        )
+    return check
+
+
+def _settings(row: Mapping[str, Any], key: VIPKey, place: Place, check: HealthCheck | None) -> VIPSettings:
     scheduler = read_scheduler(row, place)
     flags, persistence = read_flags(row, place, scheduler), read_persistence(row, place)
     drain = seconds(row, "drain", place, DRAIN_SECONDS_MAX)
@@ -284,7 +317,23 @@ def _settings(row: Mapping[str, Any], key: VIPKey, place: Place) -> VIPSettings:
     is_ipv6 = ":" in key.host if isinstance(key.host, str) else persistence is not None and _is_for_ipv6(persistence.netmask)
     if refusal := _service_refusal(key.protocol, is_ipv6, scheduler, flags, persistence):
         raise Invalid(place, refusal)
-    return VIPSettings(scheduler, flags, persistence, forward, drain, get(row, "second_chance", place, bool, default=True))
+    prefer = get(row, "prefer", place, str, "")
+    try:
+        return VIPSettings(
+            scheduler,
+            flags,
+            persistence,
+            forward,
+            drain,
+            second_chance=get(row, "second_chance", place, bool, default=True),
+            check=check,
+            when_all_fail=choice(row, "when_all_fail", place, _WHEN_ALL_FAIL, "keep"),
+            cut_connections=get(row, "cut_connections", place, bool, default=False),
+            slow_start_seconds=seconds(row, "slow_start", place, SLOW_START_MAX_SECONDS),
+            prefer="host" if typed.word(prefer) == "host" else prefer,
+        )
+    except InvalidVIPError as error:  # the readers have checked all other keys
+        raise Invalid((*place, "prefer" if str(error).startswith("prefer") else "slow_start"), str(error)) from None
 
 
 # Validate by constructing the IPVS objects. Cached, because that is slow and most are alike.
@@ -328,7 +377,7 @@ def _backend(row: Mapping[str, Any], key: VIPKey, forward: ForwardingMethod, pla
             parse_address(agent)
     except ValueError as error:
         raise Invalid((*place, "agent"), f"agent {error}; it is the address of the host that the backend runs on") from None
-    return Backend(address, port, weight, agent, _local(row, place))
+    return Backend(address, port, weight, agent, _local(row, place), backup=get(row, "backup", place, bool, default=False))
 
 
 def _local(row: Mapping[str, Any], place: Place) -> BackendKey | None:
@@ -344,8 +393,8 @@ def _local(row: Mapping[str, Any], place: Place) -> BackendKey | None:
     return BackendKey(address, port)
 
 
-def plain_vip(vip: VIP) -> dict[str, Any]:
-    """The inverse of :func:`parse_vip`. Optional settings are omitted when unset."""
+def plain_vip(vip: VIP, *, secrets: bool = True) -> dict[str, Any]:
+    """The inverse of :func:`parse_vip`. Optional settings are omitted when unset, and a check's ``secrets`` can be masked."""
     key, settings = vip.key, vip.settings
     if isinstance(key.host, VIPName):
         plain: dict[str, Any] = {"name": key.host.label, "framework": key.host.framework, "port": key.port}
@@ -358,10 +407,18 @@ def plain_vip(vip: VIP) -> dict[str, Any]:
     if settings.persistence:
         plain["persistence"] = {k: v for k, v in (plain_persistence(settings.persistence) or {}).items() if v is not None}
     plain["forward"] = settings.forward.name.lower()
-    if settings.drain_seconds:
-        plain["drain"] = settings.drain_seconds
     if not settings.second_chance:
         plain["second_chance"] = False
+    if settings.check is not None:
+        plain["check"] = plain_check(settings.check, secrets=secrets)
+    optional = {
+        "drain": settings.drain_seconds,
+        "when_all_fail": settings.refuses and settings.when_all_fail,
+        "cut_connections": settings.cut_connections,
+        "slow_start": settings.slow_start_seconds,
+        "prefer": settings.prefer,
+    }
+    plain |= {name: value for name, value in optional.items() if value}
     plain["backend"] = [_plain_backend(backend) for backend in vip.backends]
     return plain
 
@@ -377,6 +434,8 @@ def _plain_backend(backend: Backend) -> dict[str, Any]:
         plain["agent"] = backend.agent
     if backend.local:
         plain["local"] = str(backend.local)
+    if backend.backup:
+        plain["backup"] = True
     return plain
 
 

@@ -16,7 +16,7 @@ import time
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, replace
-from functools import partial
+from functools import cache, partial
 from hashlib import blake2b
 from pathlib import Path
 from typing import Final
@@ -30,6 +30,7 @@ from pyminuteman.sources.base import LatestState, SourceError, SourceProblem, So
 from pyminuteman.sources.document import VIPS_MAX, keep_last_good, read_document
 from pyminuteman.sources.inotify import Changes, DirectoryWatch
 from pyminuteman.sources.options import SourceSpec
+from pyminuteman.vips.check_files import require_files
 from pyminuteman.vips.model import VIP, VIPKey
 
 FORMATS: Final = ("toml", "json")
@@ -92,7 +93,7 @@ def read_text_as(kind: str, text: str, path: Path) -> FileReading:
     )
     data = parse(kind, text, str(path))
     try:
-        reading = read_document(data)
+        reading = read_document(data, cache(require_files))
     except Invalid as error:
         raise ConfigurationError(path, key_with_line(lines_of(kind, text), error.place), error.reason) from None
     if not reading.faults:

@@ -6,10 +6,14 @@ whitespace in names are ignored. Container labels (:mod:`pyminuteman.sources.doc
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from typing import Final
 
 from pyminuteman.addresses import parse_endpoint
+from pyminuteman.errors import ConfigurationError
+from pyminuteman.plain.text import parse
 from pyminuteman.sources.base import SourceError
 from pyminuteman.sources.document import parse_vip
 from pyminuteman.strings import trim_url
@@ -18,7 +22,10 @@ from pyminuteman.vips.model import VIPKey
 TAG_PREFIX: Final = "minuteman."
 FRAMEWORK: Final = "consul"
 """The framework of named VIPs that come from tags."""
-SETTINGS: Final = ("scheduler", "flags", "persistence", "forward", "drain", "second_chance")
+SETTINGS: Final = (
+    *("scheduler", "flags", "persistence", "forward", "drain", "second_chance"),
+    *("check", "when_all_fail", "cut_connections", "slow_start", "prefer"),
+)
 _ADDRESS_SIGNS: Final = frozenset("0123456789.:[]")
 
 
@@ -65,7 +72,22 @@ def setting(name: str, value: str) -> object:
     """Convert a tag's value to its document form. Numbers and durations can stay strings."""
     if name == "flags":
         return [flag for flag in value.split(",") if flag]
+    if name == "check" and value.startswith("{"):
+        return _table(value)
     return {"timeout": value} if name == "persistence" else value  # so that errors mention the timeout
+
+
+def shown_value(name: str, value: str) -> str:
+    """A setting's value for a message. A check's table or query may hold a secret."""
+    return re.sub(r"(?s)(?<=[{?]).+", "...", value) if name == "check" else value
+
+
+def _table(text: str) -> object:
+    """A table in the syntax of TOML or of JSON. Any other text is returned for the caller to reject."""
+    for kind, document in (("toml", f"table = {text}"), ("json", f'{{"table": {text}}}')):
+        with suppress(ConfigurationError):
+            return parse(kind, document, "")["table"]
+    return text
 
 
 def wrong_settings(document: Mapping[str, object], settings: Mapping[str, str]) -> dict[str, str]:

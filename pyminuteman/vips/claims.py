@@ -27,6 +27,12 @@ class Claim:
     """Addresses of tasks and agents that come from the source's own records, not from a label that anybody may write."""
     is_orphan: bool = False
     """Whether its node has died, and it is kept only because its backends answer."""
+    check_kind: str | None = None
+    """The kind of the VIP's own check, which is all that other nodes learn of it. None if it has no check of its own."""
+
+    def __post_init__(self) -> None:
+        if self.vip.settings.check is not None:
+            object.__setattr__(self, "check_kind", self.vip.settings.check.kind)
 
     @property
     def claimant(self) -> tuple[str, str]:

@@ -1,6 +1,6 @@
 """The desired table: computes this host's IPVS services from claims, addresses and reachability. Pure.
 
-1. The result depends on the current inputs, not on their order of arrival. Only :attr:`DesiredState.dismissed` has a memory.
+1. The result depends on the current inputs, not on their order of arrival. Only :attr:`DesiredState.dismissed` and slow starts have a memory.
 2. :meth:`DesiredTable.refresh` resolves only VIPs affected by a change. The others keep their tuple objects, which
    :meth:`pyminuteman.ipvs.IPVSTable.converge` recognises as already packed.
 3. No claim makes it raise: anything that the kernel cannot hold is left out, with a reason.
@@ -22,6 +22,7 @@ from collections.abc import (
 )
 from dataclasses import dataclass, field
 from itertools import chain
+from math import inf
 from operator import is_
 from typing import TypeVar
 
@@ -32,6 +33,7 @@ from pyminuteman.vips.address_book import AddressBook
 from pyminuteman.vips.claims import Claim, Conflict, join
 from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey, VIPName
 from pyminuteman.vips.resolution import Adjustments, Conditions, Exclusion, FailedOpen, Reach, Resolution, Target, resolve
+from pyminuteman.vips.slow_start import SlowStarts
 from pyminuteman.vips.sorted_map import SortedMap
 
 K = TypeVar("K", bound=Hashable)
@@ -140,6 +142,11 @@ class DesiredTable:
         self._dns_names: dict[VIPName, str] = {}
         self.routed: set[VIPKey] = set()
         """The VIPs that forward by route or tunnel."""
+        self.checked: set[VIPKey] = set()
+        """The VIPs to which a claim gives a check of their own."""
+        self._near: Mapping[str, frozenset[str]] = {}
+        self._slow_starts = SlowStarts()
+        self._has_refreshed = False
         self._dirty: set[VIPKey] = set()
         self._gone: set[VIPKey] = set()
         # Replaced, never mutated: states share them, and compare them by identity.
@@ -172,6 +179,7 @@ class DesiredTable:
             self._leave(key)
             return
         self._claims[key] = stated
+        (self.checked.discard if all(claim.check_kind is None for claim in stated) else self.checked.add)(key)
         vip, conflicts = join(stated)
         before = self._vips.get(key)
         self._note_conflicts(key, conflicts)
@@ -213,6 +221,22 @@ class DesiredTable:
             self._dirty |= self._by_agent.get(agent, set())
         self.own_addresses = addresses
 
+    def set_near(self, near: Mapping[str, frozenset[str]]) -> None:
+        """Set :attr:`Conditions.near`."""
+        if near != self._near:
+            self._near = near
+            self._dirty.update(key for key, vip in self._vips.items() if vip.settings.prefer)
+
+    def set_time(self, now: float) -> None:
+        """Set the time of the next refresh, in monotonic seconds. Without it, no backend starts slowly."""
+        self._slow_starts.now = now
+        self._dirty.update(key for key, due in self._slow_starts.due.items() if due <= now)
+
+    @property
+    def again_at(self) -> float:
+        """When a slow start needs the next refresh."""
+        return min(self._slow_starts.due.values(), default=inf)
+
     def set_unknown(self, keys: Iterable[VIPKey | None]) -> None:
         """Set :attr:`DesiredState.unknown`. A named VIP may be at any address."""
         self._unknown = frozenset(_service_key(key) for key in keys)
@@ -230,6 +254,18 @@ class DesiredTable:
         host = key.host
         addresses = [host] if isinstance(host, str) else [self._book.address(host, family) for family in self._book.families]
         return [ServiceKey(key.protocol, address, key.port) for address in addresses if address is not None]
+
+    def claims_on(self, key: VIPKey) -> Sequence[Claim]:
+        return self._claims.get(key, ())
+
+    def takes_connections(self, key: VIPKey, backend: BackendKey) -> bool:
+        """Whether a backend was in use after the last refresh."""
+        resolution = self._resolutions.get(key)
+        return (
+            resolution is not None
+            and any(one.key == backend for one in resolution.vip.backends)
+            and all(exclusion.backend != backend for exclusion in resolution.exclusions)
+        )
 
     def vips_with(self, backend: BackendKey) -> Collection[VIPKey]:
         return self._by_backend.get(backend, ())
@@ -279,10 +315,12 @@ class DesiredTable:
         names = self._book.take_changed()
         for name in names:
             self._dirty |= self._by_name.get(name, set())
-        conditions = Conditions(reaches.__getitem__, self.own_addresses, self._adjustments)
+        conditions = Conditions(reaches.__getitem__, self.own_addresses, self._adjustments, self._near)
         changes: dict[VIPKey, Resolution | None] = dict.fromkeys(self._gone)
         for key in self._dirty:
             before, resolution = self._resolutions.get(key), resolve(self._vips[key], self._book, conditions)
+            is_running = before is not None or not self._has_refreshed  # a restart repeats no slow start
+            resolution = self._slow_starts.apply(resolution, self.own_addresses, is_running=is_running)
             if before is not None:
                 resolution = _reuse_unchanged(before, resolution)
             if resolution is not before:
@@ -295,6 +333,7 @@ class DesiredTable:
         self._update_names(names | {key.host for key in self._dirty if isinstance(key.host, VIPName)})
         self._dirty.clear()
         self._gone.clear()
+        self._has_refreshed = True
         self._state = self._compose()
         return self._state
 
@@ -364,6 +403,8 @@ class DesiredTable:
         del self._claims[key]
         self._stopped.pop(key, None)
         self.routed.discard(key)
+        self.checked.discard(key)
+        self._slow_starts.forget(key)
         self._note_conflicts(key, ())
         if key in self._resolutions:
             self._gone.add(key)

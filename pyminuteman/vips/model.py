@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from itertools import pairwise
-from typing import TYPE_CHECKING, Final, Self
+from typing import TYPE_CHECKING, Final, Literal, Self
 
 from pyminuteman.addresses import PORT_MAX, WILDCARDS, Address, canonical_address, format_endpoint, parse_endpoint
 from pyminuteman.errors import MinutemanError
@@ -17,6 +17,7 @@ from pyminuteman.ipvs.destination import ForwardingMethod
 from pyminuteman.ipvs.errors import InvalidServiceError
 from pyminuteman.ipvs.service import Persistence, Protocol, Service, ServiceFlags, ServiceKey
 from pyminuteman.strings import parse_digits, trim_url
+from pyminuteman.vips.health_check import HealthCheck
 
 WEIGHT_MAX: Final = 65535
 """Largest weight of a backend. The kernel accepts larger ones, but no scheduler makes use of them."""
@@ -24,6 +25,9 @@ _KEY_TEXT_MAX: Final = 1024  # a key prints as half of that at most
 _TEXT_MAX_BYTES: Final = 255
 """Longest label, framework or principal, in UTF-8: the limit of a DNS name."""
 _DRAIN_MAX_SECONDS: Final = 86400
+SLOW_START_MAX_SECONDS: Final = 3600
+_SPREADING: Final = ("wlc", "wrr", "lc", "rr", "sed", "nq", "twos")
+"""The schedulers that a slow start may replace for a while. The others tie clients to backends, or fill one after another."""
 
 
 class InvalidVIPError(MinutemanError, ValueError):
@@ -170,6 +174,8 @@ class Backend:
     """
     is_halted: bool = False
     """Whether its source knows that it is stopping, paused or not ready. Its weight 0, or its removal, is never held back."""
+    backup: bool = False
+    """Whether it takes connections only while no ordinary backend works."""
     key: BackendKey = field(init=False, repr=False, compare=False)
 
     if TYPE_CHECKING:  # the constructor accepts more types than the fields hold
@@ -182,6 +188,7 @@ class Backend:
             agent: Address = "",
             local: BackendKey | None = None,
             is_halted: bool = False,
+            backup: bool = False,
         ) -> None: ...
 
     def __post_init__(self) -> None:
@@ -195,6 +202,8 @@ class Backend:
             object.__setattr__(self, "local", BackendKey(_canonical(self.local.address), self.local.port))
         if isinstance(self.weight, bool) or not isinstance(self.weight, int) or not 0 <= self.weight <= WEIGHT_MAX:
             raise InvalidVIPError(f"{self.weight!r} is not a weight (0 to {WEIGHT_MAX})")
+        if type(self.backup) is not bool:
+            raise InvalidVIPError(f"backup {self.backup!r} is not True or False")
 
 
 @dataclass(frozen=True, slots=True)
@@ -213,15 +222,48 @@ class VIPSettings:
     """Whether a TCP connection that a backend refuses or does not answer goes to another one. For a routed or tunnelled VIP,
     whose replies this host cannot see: whether every host probes the backends regularly.
     """
+    check: HealthCheck | None = None
+    """How its backends are checked. None: as the source or the node says."""
+    when_all_fail: Literal["keep", "refuse"] = "keep"
+    """Whether failing backends stay in use when no other works, or connections are refused."""
+    cut_connections: bool = False
+    """Whether a backend that fails its check loses its open connections."""
+    slow_start_seconds: float = 0.0
+    """For how long the share of a new or returning backend grows."""
+    prefer: str = ""
+    """``host``, or the name of a node tag. While at least half of the backends on this host, or on nodes with the same value of
+    that tag, work, the others take no connections from this host.
+    """
 
     def __post_init__(self) -> None:
-        seconds = self.drain_seconds
-        if isinstance(seconds, bool) or not isinstance(seconds, int | float) or not 0 <= seconds <= _DRAIN_MAX_SECONDS:
-            raise InvalidVIPError(f"{seconds!r} is not a time to drain (0 to {_DRAIN_MAX_SECONDS} seconds)")
+        for seconds, what, maximum in (
+            (self.drain_seconds, "to drain", _DRAIN_MAX_SECONDS),
+            (self.slow_start_seconds, "for a slow start", SLOW_START_MAX_SECONDS),
+        ):
+            if isinstance(seconds, bool) or not isinstance(seconds, int | float) or not 0 <= seconds <= maximum:
+                raise InvalidVIPError(f"{seconds!r} is not a time {what} (0 to {maximum} seconds)")
         if self.forward not in ForwardingMethod._value2member_map_:
             raise InvalidVIPError(f"{self.forward!r} is not a way to forward packets")
-        if type(self.second_chance) is not bool:
-            raise InvalidVIPError(f"second_chance {self.second_chance!r} is not True or False")
+        for name, value, kind, accepted in (
+            ("second_chance", self.second_chance, bool, "True or False"),
+            ("cut_connections", self.cut_connections, bool, "True or False"),
+            ("check", self.check, HealthCheck | None, 'a HealthCheck, such as HealthCheck("http", path="/health")'),
+            ("prefer", self.prefer, str, '"host" or the name of a node tag'),
+        ):
+            if not isinstance(value, kind):
+                raise InvalidVIPError(f"{name} {value!r:.80} is not {accepted}")
+        _check_text("prefer", self.prefer, empty=True)
+        if self.when_all_fail not in ("keep", "refuse"):
+            raise InvalidVIPError(f'when_all_fail {self.when_all_fail!r:.80} is not "keep" or "refuse"')
+        if self.slow_start_seconds and self.scheduler not in _SPREADING:
+            raise InvalidVIPError(
+                f"a slow start works with the schedulers {', '.join(_SPREADING)}, and not with {self.scheduler}"
+            )
+
+    @property
+    def refuses(self) -> bool:
+        """Whether connections are refused when all backends fail."""
+        return self.when_all_fail == "refuse"
 
     def service(self, key: ServiceKey) -> Service:
         """The IPVS service with this key and these settings.

@@ -2,12 +2,13 @@
 
 1. Every backend becomes a destination with its intended weight, or has an :class:`Exclusion` with the reason.
 2. A service *fails open*: if no backend is known to work, it keeps using those most likely to. Weight 0 from a source or an
-   operator stays 0.
+   operator stays 0. With ``when_all_fail = "refuse"`` it uses none.
 3. Weight 0 would not move a flow of UDP or SCTP, so a backend of theirs that is out is removed. It stays if its flows have
    nowhere else to go, or if its host is only suspected and may be back in a moment.
 4. The hashing schedulers would refuse the clients of a backend of weight 0 (:mod:`pyminuteman.ipvs.weight_zero`). So ``mh``
    and ``sh`` get their fallback flag, and under ``dh`` the backend is removed if another takes connections.
-5. The same VIP under the same conditions gives the same destinations, in the same order.
+5. Of the backends that could be used, backups and far ones stand by while they are not needed.
+6. The same VIP under the same conditions gives the same destinations, in the same order.
 """
 
 from __future__ import annotations
@@ -58,6 +59,9 @@ class Reason(StrEnum):
     SETTINGS = "the kernel could not hold the VIP in its family with these settings"
     DUPLICATE = "another backend of the VIP is reached at the same place"
     INVALID = "the kernel takes no such destination"
+    BACKUP = "it is a backup, and an ordinary backend works"
+    REPLACED = "no ordinary backend works, so a backup is used"
+    FAR = "enough nearer backends work"
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,6 +71,7 @@ class Exclusion:
     Attributes:
         held: Whether it stays in the table with weight 0, keeping its connections; otherwise it is left out.
         detail: The host, an error message, or the like. May be empty.
+        is_cut: Whether it is left out at once, without a drain, because its VIP has ``cut_connections``.
     """
 
     vip: VIPKey
@@ -74,6 +79,7 @@ class Exclusion:
     held: bool
     reason: Reason
     detail: str = ""
+    is_cut: bool = False
 
     def __str__(self) -> str:
         verdict = "takes no new connections" if self.held else "is left out"
@@ -176,11 +182,13 @@ class Conditions:
     Attributes:
         reach: Returns the reachability of a host address.
         own_addresses: This host's, in canonical form. They are always reachable, and their port mappings are bypassed.
+        near: For each tag of this node, the addresses of the hosts whose nodes have the same value.
     """
 
     reach: Callable[[str], Reach]
     own_addresses: frozenset[str] = frozenset()
     adjustments: Adjustments = _NO_ADJUSTMENTS
+    near: Mapping[str, frozenset[str]] = field(default_factory=dict)
 
     def reach_of(self, backend: Backend) -> Reach:
         """The reachability of a backend's host; UP if it has none."""
@@ -254,7 +262,11 @@ def _destinations(
     if least >= _Trouble.UNHEALTHY:
         are_unhealthy = all(candidate.fails for candidate in standing if candidate.trouble is least)
         failed.append(Reason.UNHEALTHY if are_unhealthy else Reason.EJECTED)
-    if len(standing) == len(candidates) and all(candidate.trouble is least for candidate in standing):
+    usable = [candidate for candidate in standing if candidate.trouble is least]
+    if failed and vip.settings.refuses:
+        failed, best, least, usable = [], Reach.UP, _Trouble.NONE, []
+    spare = _standing_by(vip, candidates, usable, conditions, all_fail=bool(failed))
+    if len(usable) == len(candidates) and not spare:
         return tuple([candidate.destination for candidate in candidates]), failed
     destinations: list[Destination] = []
     protocol = vip.key.protocol
@@ -269,15 +281,46 @@ def _destinations(
             reason = zero_reason or _why_zero(backend)
         elif trouble > least:
             reason = Reason.UNHEALTHY if fails else Reason.EJECTED if trouble is _Trouble.EJECTED else Reason.WAITING
+        elif backend.key in spare:
+            reason = spare[backend.key]
         else:
             destinations.append(destination)
             continue
-        held = held and not (eligible and vip.settings.scheduler == "dh")
-        exclusions.append(Exclusion(vip.key, backend.key, held, reason, detail))
+        is_cut = fails and vip.settings.cut_connections
+        held = held and not is_cut and not (eligible and vip.settings.scheduler == "dh")
+        exclusions.append(Exclusion(vip.key, backend.key, held, reason, detail, is_cut))
         if held:
             destinations.append(_row(destination.address, destination.port, 0, destination.forward))
-    assert not eligible or any(row.weight for row in destinations), "failing open leaves at least one backend"
+    assert not usable or any(row.weight for row in destinations), "standing by leaves at least one backend"
     return tuple(destinations), failed
+
+
+def _standing_by(
+    vip: VIP, candidates: Sequence[_Candidate], usable: Sequence[_Candidate], conditions: Conditions, *, all_fail: bool
+) -> dict[BackendKey, Reason]:
+    """The usable backends that are not needed."""
+    backups = [one.backend for one in usable if one.backend.backup]
+    if not backups and not vip.settings.prefer:
+        return {}
+    ordinary = [one.backend for one in usable if not one.backend.backup]
+    # A server of apologies often fails the VIP's check, and is still better than an ordinary backend that does.
+    if backups and (all_fail or not ordinary):
+        used, spare = backups, dict.fromkeys((backend.key for backend in ordinary), Reason.REPLACED)
+    else:
+        used, spare = ordinary, dict.fromkeys((backend.key for backend in backups), Reason.BACKUP)
+    prefer = vip.settings.prefer
+    hosts = frozenset[str]() if prefer == "host" else conditions.near.get(prefer)
+    if hosts is None or all_fail or not used:
+        return spare
+    near = {
+        backend.key
+        for backend, destination, *_ in candidates
+        if (backend.weight or destination.weight) and backend.backup == used[0].backup
+        if (host := backend.agent or backend.address) in hosts or host in conditions.own_addresses
+    }
+    if near and 2 * sum(backend.key in near for backend in used) >= len(near):
+        spare.update((backend.key, Reason.FAR) for backend in used if backend.key not in near)
+    return spare
 
 
 def _candidates(vip: VIP, backends: Sequence[Backend], conditions: Conditions, exclusions: list[Exclusion]) -> list[_Candidate]:

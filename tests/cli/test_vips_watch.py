@@ -15,17 +15,19 @@ from pathlib import Path
 from random import Random
 from typing import Any
 
+import click
 import pytest
 import trio
 
 from pyminuteman.cli.application import Application
+from pyminuteman.cli.vips.options import CheckType
 from pyminuteman.cli.vips.sources import SourceSet
 from pyminuteman.cli.vips.watch import WatchCommand
 from pyminuteman.errors import ConfigurationError
-from pyminuteman.health.backends import parse_check
 from pyminuteman.health.checks import Check, CommandCheck, HTTPCheck, TCPCheck
-from pyminuteman.health.hysteresis import CheckPolicy, InvalidCheckError
-from pyminuteman.ipvs import Destination, IPVSTable, NotPermitted, Scope, Service, ServiceKey
+from pyminuteman.health.options import SourceHealthConfig
+from pyminuteman.health.targets import target_of
+from pyminuteman.ipvs import Destination, IPVSTable, NotPermitted, Protocol, Scope, Service, ServiceKey
 from pyminuteman.sources.base import SourceError, SourceProblem, SourceState, SourceStatus
 from pyminuteman.sources.document import plain_document
 from pyminuteman.sources.options import parse_source
@@ -546,7 +548,9 @@ async def test_watch_prints_a_json_line_per_change(setting: Setting) -> None:
 
 # -- health ------------------------------------------------------------------------------------------------------------
 
-QUICK = CheckPolicy(interval_seconds=0.05, undecided_interval_seconds=0.05, timeout_seconds=5, rise=2, fall=2)
+QUICK = SourceHealthConfig(
+    check="tcp", interval_seconds=0.05, undecided_interval_seconds=0.05, timeout_seconds=5, rise=2, fall=2
+)
 
 
 def local(key: VIPKey, *ports: int) -> VIP:
@@ -569,7 +573,7 @@ async def test_a_backend_that_fails_its_check_gets_weight_0_and_its_weight_back(
             )
             return {int(a or c): int(b or d) for a, b, c, d in found}
 
-        async with setting.running(check=parse_check("tcp"), check_policy=QUICK):
+        async with setting.running(health=QUICK):
             source.say(local(VIPKey.tcp("11.0.0.1", 80), first, second), local(VIPKey.udp("11.0.0.1", 80), first, second))
             await setting.until(lambda: weights() == {first: 1, second: 1})
             one.close()
@@ -591,17 +595,18 @@ async def test_a_backend_that_fails_its_check_gets_weight_0_and_its_weight_back(
         ("tcp", TCPCheck("10.0.0.5", 80)),
         ("http", HTTPCheck(address="10.0.0.5", port=80)),
         ("http:/health?x=1", HTTPCheck(address="10.0.0.5", port=80, path="/health?x=1")),
-        ("exec:/bin/check", CommandCheck(("/bin/check", "10.0.0.5", "80"))),
+        ("exec:/bin/true", CommandCheck(("/bin/true", "10.0.0.5", "80"))),
+        ('{ kind = "http", method = "head" }', HTTPCheck(address="10.0.0.5", port=80, method="HEAD")),
     ],
 )
 def test_check_option_syntax(text: str, check: Check) -> None:
-    assert parse_check(text)(Backend("10.0.0.5", 80)) == check
+    assert target_of(CheckType().convert(text, None, None), QUICK, Backend("10.0.0.5", 80), Protocol.TCP).check == check
 
 
-@pytest.mark.parametrize("text", ["", "tcp:80", "icmp", "http:health", "exec:check", "exec:"])
+@pytest.mark.parametrize("text", ["tcp:80", "icmp", "http:health", "exec:check", "exec:", "exec:/no/such/program"])
 def test_an_invalid_check_is_refused_before_there_is_a_backend(text: str) -> None:
-    with pytest.raises(InvalidCheckError):
-        parse_check(text)
+    with pytest.raises(click.BadParameter):
+        CheckType().convert(text, None, None)
 
 
 @pytest.mark.trio

@@ -2,20 +2,18 @@
 
 from __future__ import annotations
 
-from functools import partial
 from random import Random
 
 from pyminuteman.controller.backends.check_targets import CheckTargets
 from pyminuteman.controller.claims.sources import SourceRunner, Sources
 from pyminuteman.controller.event_log import EventLog
-from pyminuteman.health.checks import TCPCheck
-from pyminuteman.health.hysteresis import CheckPolicy
-from pyminuteman.health.monitor import Target
+from pyminuteman.health.options import SourceHealthConfig
 from pyminuteman.ipvs import Protocol
 from pyminuteman.pieces import at_once
 from pyminuteman.sources.base import SourceState
 from pyminuteman.sources.push import PushSource
-from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey
+from pyminuteman.vips.health_check import HealthCheck
+from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey, VIPSettings
 
 OWN = {"10.0.0.1"}
 
@@ -26,9 +24,7 @@ def runner(name: str, *vips: VIP) -> SourceRunner:
     return made
 
 
-def ask(source: str, backend: Backend) -> Target | None:
-    policies = {"often": CheckPolicy(interval_seconds=1), "seldom": CheckPolicy(interval_seconds=60)}
-    return Target(TCPCheck(backend.address, backend.port), policies[source]) if source in policies else None
+HEALTH = {"often": SourceHealthConfig(interval_seconds=1), "seldom": SourceHealthConfig(interval_seconds=60)}
 
 
 def targets(sources: Sources) -> CheckTargets:
@@ -42,35 +38,35 @@ def test_local_backends_of_tcp_vips_are_checked() -> None:
     contained = Backend("172.16.0.9", 1, agent="10.0.0.1")
     datagrams = VIP(VIPKey(Protocol.UDP, "11.0.0.2", 53), (Backend("10.0.0.1", 53),))
     sources = Sources(
-        runners=[runner("often", VIP(VIPKey.tcp("11.0.0.1", 80), (here, there, contained)), datagrams)], target=ask
+        runners=[runner("often", VIP(VIPKey.tcp("11.0.0.1", 80), (here, there, contained)), datagrams)], health=HEALTH
     )
     assert set(targets(sources).own()) == {here.key, contained.key}
     assert targets(Sources(runners=sources.runners)).own() == {}
     unread = SourceRunner("often", PushSource(), events=EventLog(), changed=lambda: None)
-    assert targets(Sources(runners=[unread], target=ask)).own() == {}
+    assert targets(Sources(runners=[unread], health=HEALTH)).own() == {}
 
 
 def test_of_several_sources_the_first_that_has_a_backend_checked_counts() -> None:
     vip = VIP(VIPKey.tcp("11.0.0.1", 80), (Backend("10.0.0.1", 1),))
     for names, seconds in ((("never", "seldom", "often"), 60), (("often", "never", "seldom"), 1)):
-        found = targets(Sources(runners=[runner(name, vip) for name in names], target=ask)).own()
+        found = targets(Sources(runners=[runner(name, vip) for name in names], health=HEALTH)).own()
         assert {key: target.policy.interval_seconds for key, target in found.items()} == {BackendKey("10.0.0.1", 1): seconds}
 
 
 def test_backends_without_a_daemon_and_local_backends_of_other_nodes_are_checked() -> None:
     away, member, mine = Backend("192.0.2.1", 1), Backend("10.0.0.2", 1), Backend("10.0.0.1", 1)
-    sources = Sources(runners=[runner("often", VIP(VIPKey.tcp("11.0.0.1", 80), (away, member, mine)))], target=ask)
+    sources = Sources(runners=[runner("often", VIP(VIPKey.tcp("11.0.0.1", 80), (away, member, mine)))], health=HEALTH)
     found = targets(sources)
     assert set(found.elsewhere({"10.0.0.2"}.__contains__)) == {away.key}
     others = Backend("10.0.0.1", 2)
-    assert set(found.of_others([mine, others], partial(ask, "seldom"))) == {others.key}
+    assert set(found.of_others([mine, others], HEALTH["seldom"])) == {others.key}
 
 
 def test_incremental_check_targets_equal_fresh_ones() -> None:
     rng = Random(1)  # noqa: S311 - of a test
     one, other = runner("often"), runner("seldom")
-    sources = Sources(runners=[one, other], target=ask)
-    here = partial(ask, "often")
+    sources = Sources(runners=[one, other], health=HEALTH)
+    here = HEALTH["often"]
     walked, hosts = CheckTargets(OWN), ("10.0.0.1", "10.0.0.2", "192.0.2.1")
     backends = [Backend(rng.choice(hosts), port, rng.choice((1, 2)), rng.choice(("", *hosts))) for port in range(1, 9)]
     vips: dict[VIPKey, VIP] = {}
@@ -79,10 +75,13 @@ def test_incremental_check_targets_equal_fresh_ones() -> None:
         key = VIPKey(protocol, f"11.0.0.{rng.randrange(1, 6)}", 80)
         vips.pop(key, None)
         if rng.random() < 0.8:
-            vips[key] = VIP(key, tuple(rng.sample(backends, rng.randrange(4))))
+            vips[key] = VIP(
+                key, tuple(rng.sample(backends, rng.randrange(4))), VIPSettings(check=rng.choice((None, HealthCheck("udp"))))
+            )
         rng.choice((one, other)).last = SourceState.of(vips.values())
         at_once(walked.follow(sources))
         fresh = targets(sources)
         assert walked.own() == fresh.own()
+        assert walked.of_vips() == fresh.of_vips()
         assert walked.elsewhere(OWN.__contains__) == fresh.elsewhere(OWN.__contains__)
         assert walked.of_others(backends, here) == fresh.of_others(backends, here)

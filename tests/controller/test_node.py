@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import replace
-from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -25,9 +24,8 @@ from pyminuteman.controller.kernel.reconciler import Reconciler
 from pyminuteman.controller.node import NodeParts, NodeRunner
 from pyminuteman.controller.node_api import NotNow
 from pyminuteman.controller.options import ReconcilerOptions
-from pyminuteman.health.checks import TCPCheck
-from pyminuteman.health.hysteresis import CheckPolicy
-from pyminuteman.health.monitor import Target, open_monitor
+from pyminuteman.health.monitor import open_monitor
+from pyminuteman.health.options import SourceHealthConfig
 from pyminuteman.ipvs import Destination, IPVSTable, Scope, ServiceKey
 from pyminuteman.kv import Changes, StoreLimits, open_store
 from pyminuteman.membership import open_membership
@@ -342,21 +340,15 @@ async def test_only_its_own_host_can_report_a_backend_unhealthy(tmp_path: Path) 
 
 @pytest.mark.trio
 async def test_a_reload_changes_the_checks_of_other_nodes_backends(tmp_path: Path) -> None:
-    async with cluster(2, tmp_path) as (one, two), trio.open_nursery() as nursery:
-        (listener,) = await nursery.start(partial(trio.serve_tcp, host="127.0.0.1"), trio.aclose_forcefully, 0)
-        target = Target(TCPCheck("127.0.0.1", listener.socket.getsockname()[1]), CheckPolicy())
+    async with cluster(2, tmp_path) as (one, two):
         two.source.push([vip(Backend("10.0.0.1", 8080))])
         await until(lambda: one.weights() == {"10.0.0.1:8080": 1})
-        for wanted in (target, None) * 4:  # whichever of the node's tasks is first, that hears and that speaks
+        for check in ("exec:/bin/true", "") * 4:  # whichever of the node's tasks is first, that hears and that speaks
             await trio.testing.wait_all_tasks_blocked(0.05)
-            one.node.set_sources(
-                Sources(
-                    runners=one.node.runners, options={"web": PublishOptions()}, target_here=lambda _, wanted=wanted: wanted
-                )  # type: ignore[misc]
-            )
+            options = {"web": PublishOptions()}
+            one.node.set_sources(Sources(runners=one.node.runners, options=options, policy=SourceHealthConfig(check=check)))
             one.node.resync()
-            await until(lambda wanted=wanted: bool(one.node.monitor.known()) == (wanted is not None), 3)  # type: ignore[misc]
-        nursery.cancel_scope.cancel()
+            await until(lambda check=check: bool(one.node.monitor.known()) == bool(check), 3)
 
 
 @pytest.mark.trio

@@ -279,7 +279,7 @@ def test_an_unknown_tag_is_reported_and_ignored() -> None:
     state = tagged(instance(1, "vip=tcp://11.0.0.1:80", "schedular=rr"))
     assert len(state.vips) == 1
     assert (
-        "unknown tag 'minuteman.schedular=rr'; there are drain, flags, forward, persistence, scheduler, second_chance, vip"
+        "unknown tag 'minuteman.schedular=rr'; there are backup, check, cut_connections, drain, flags, forward, persistence, "
         in reasons(state)
     )
 

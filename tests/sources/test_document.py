@@ -101,7 +101,7 @@ def test_the_example_of_the_documentation_says_what_it_should() -> None:
         (None, "", "it is something else; expected a table"),
         ({}, "", "has neither listen (as in"),
         ({**WEB, "schedular": "rr"}, "schedular", "unknown key 'schedular'; did you mean 'scheduler'?"),
-        ({**WEB, "zzzz": 1}, "zzzz", "unknown key 'zzzz'; there are backend, drain, "),
+        ({**WEB, "zzzz": 1}, "zzzz", "unknown key 'zzzz'; there are backend, check, "),
         ({**WEB, "\x1b[31m": 1}, "'\\x1b[31m'", "unknown key '\\x1b[31m'"),
         ({"listen": 80}, "listen", "listen 80 is not a string"),
         ({"listen": "11.0.0.1:80"}, "listen", "is not written as tcp://11.0.0.1:80, udp://[fd00::1]:53"),
@@ -305,8 +305,9 @@ def test_the_words_are_those_of_desired_tables() -> None:
     from pyminuteman.cli.desired import KEYS as TABLE_KEYS  # noqa: PLC0415 - only here: no source needs the command line
 
     table, vip = TABLE_KEYS["service"], module.KEYS["vip"]
-    assert vip - {"listen", "name", "framework", "forward", "drain", "second_chance", "backend"} <= table
-    assert module.KEYS["backend"] - {"agent", "local"} <= TABLE_KEYS["destination"]
+    of_health = {"second_chance", "check", "when_all_fail", "cut_connections", "slow_start", "prefer"}
+    assert vip - {"listen", "name", "framework", "forward", "drain", "backend"} - of_health <= table
+    assert module.KEYS["backend"] - {"agent", "local", "backup"} <= TABLE_KEYS["destination"]
     assert TABLE_KEYS["persistence"] == ipvs_words.PERSISTENCE_KEYS
 
 

@@ -52,7 +52,10 @@ def failed_open(observation: Observation) -> Found:
     """Services whose backends all fail."""
     services = list(observation.desired.failed_open)
     for service in services[:LISTED_MAX]:
-        yield "failed_open", f"{service}. 'minuteman trace' shows where its connections are lost"
+        backends = observation.desired.resolutions[service.vip].vip.backends if service.reason is Reason.UNHEALTHY else ()
+        checks = (observation.health_of(service.vip, backend.key) for backend in backends)
+        why = next((f" ({health.reason})" for health in checks if health is not None and health.reason), "")
+        yield "failed_open", f"{service}{why}. 'minuteman trace' shows where its connections are lost"
     yield from rest("failed_open", len(services), "services have no working backend; see 'minuteman backends'")
 
 
@@ -73,6 +76,7 @@ def of_claims(observation: Observation) -> Found:
         yield "conflict", f"{conflicts[0]}{more}. Describe the VIP alike on all nodes"
     for name, why in list(observation.desired.unaddressed.items())[:LISTED_MAX]:
         yield "unaddressed", f"{name} has no address: {why}. See names.ipv4_range and names.ipv6_range"
+    yield from _missing_tags(observation)
     yield from _orphans(observation)
     yield from _publishing(observation)
 
@@ -90,15 +94,32 @@ def of_backends(observation: Observation) -> Found:
         )
         yield "backends", text
     yield from rest("backends", len(troubled), "VIPs lack backends; see 'minuteman backends --out'")
-    if unchecked := [(key, health.reason) for key, health in observation.health.items() if health.reason.startswith(NOT_MADE)]:
+    checks = [*observation.health.items(), *((key, found.own) for (_, key), found in observation.verdicts.items() if found.own)]
+    if unchecked := [(key, health.reason) for key, health in checks if health.reason.startswith(NOT_MADE)]:
         yield "check", f"{counted(len(unchecked), 'backend')} cannot be checked, such as {unchecked[0][0]}: {unchecked[0][1]}"
 
 
 def _why(observation: Observation, exclusion: Exclusion) -> str:
     """The reason, with the error of the check or probe if this node knows it."""
-    results = {Reason.UNHEALTHY: observation.health, Reason.EJECTED: observation.probes}.get(exclusion.reason, {})
-    detail = results[exclusion.backend].reason if exclusion.backend in results else exclusion.detail
+    detail = exclusion.detail
+    if exclusion.reason is Reason.UNHEALTHY:
+        own, reported = (
+            observation.health_of(exclusion.vip, exclusion.backend),
+            observation.failure_of(exclusion.vip, exclusion.backend),
+        )
+        detail = own.reason if own is not None and own.reason else detail if reported is None else reported[1]
+    elif exclusion.reason is Reason.EJECTED and exclusion.backend in observation.probes:
+        detail = observation.probes[exclusion.backend].reason
     return f"{exclusion.reason} ({detail})" if detail else str(exclusion.reason)
+
+
+def _missing_tags(observation: Observation) -> Found:
+    """VIPs that prefer backends by a tag which this node does not have."""
+    known = {"", "host", *(name for name, _ in observation.me.tags)}
+    resolutions = observation.desired.resolutions.items()
+    if vips := [(key, one.vip.settings.prefer) for key, one in resolutions if one.vip.settings.prefer not in known]:
+        text = f"{abbreviate([key for key, _ in vips])}: prefer = {vips[0][1]!r} has no effect here. Add that tag to node.tags"
+        yield "prefer", text
 
 
 def _ejections(observation: Observation) -> Found:

@@ -12,6 +12,7 @@ from pyminuteman.cli.options import netns as netns_option
 
 VERBS: Final = {
     "list": ("pyminuteman.cli.vips.list", "The VIPs that the daemon balances."),
+    "check": ("pyminuteman.cli.vips.check", "Whether a VIP has a working backend, as an exit code."),
     "show": ("pyminuteman.cli.vips.show", "The VIPs that sources define, and the resulting services."),
     "apply": ("pyminuteman.cli.vips.apply", "Make the kernel's table equal to them; with --watch, keep it so."),
 }

@@ -21,15 +21,15 @@ from pyminuteman.cli.scopes import parse_scope
 from pyminuteman.cli.terminal import err
 from pyminuteman.cli.vips import options as vips_options
 from pyminuteman.cli.vips.sources import SourceSet, everywhere_up, first_states
-from pyminuteman.cli.vips.views import held_back, in_scope, remarks
-from pyminuteman.health.backends import MakeCheck
-from pyminuteman.health.hysteresis import CheckPolicy
+from pyminuteman.cli.vips.views import held_back, in_scope, remarks, without_effect
+from pyminuteman.health.options import SourceHealthConfig
 from pyminuteman.ipvs import ApplyReport, DrainPolicy, IPVSTable, Scope, Snapshot
 from pyminuteman.ipvs.shrinkage import shrinkage
 from pyminuteman.routes import outward_addresses
 from pyminuteman.sources.base import Source
 from pyminuteman.strings import abbreviate
 from pyminuteman.vips.desired import DesiredState, DesiredTable
+from pyminuteman.vips.health_check import HealthCheck
 
 _KEPT_SHOWN: Final = 10
 
@@ -89,7 +89,7 @@ def apply_command(
     audit_seconds: float | None,
     max_loss_percent: float,
     drain_seconds: float,
-    check: MakeCheck | None,
+    check: HealthCheck | None,
     check_interval: float | None,
     dry_run: bool,
     yes: bool,
@@ -123,21 +123,20 @@ def apply_command(
             drain_seconds=drain_seconds,
             audit_seconds=audit_seconds or 60.0,
             as_json=form == "json",
-            check=check,
-            check_policy=_policy(check_interval),
+            health=_health(check, check_interval),
         )
         return trio.run(command.run)
     trio.run(first_states, source_set, timeout)
     table.replace(source_set.claims())
     state = table.refresh(everywhere_up)
-    err(remarks(state))
+    err([*remarks(state), *without_effect(state, is_watching=False)])
     code = _once(application, state, scope, max_loss_percent, drain_seconds, dry_run=dry_run, yes=yes, form=form)
     return code if source_set.is_valid else code or exit_codes.PARTIAL
 
 
-def _policy(interval_seconds: float | None) -> CheckPolicy:
-    """The default policy with this interval; undecided backends are checked at least as often."""
-    default = CheckPolicy(trusts_first_failure=True)
+def _health(check: HealthCheck | None, interval_seconds: float | None) -> SourceHealthConfig:
+    """The default settings with this check and interval; undecided backends are checked at least as often."""
+    default = SourceHealthConfig(check=check or "")
     if interval_seconds is None:
         return default
     undecided = min(interval_seconds, default.undecided_interval_seconds)

@@ -11,10 +11,13 @@ import click
 from pyminuteman.addresses import canonical_address
 from pyminuteman.cli.options import Seconds, Verb
 from pyminuteman.errors import MinutemanError
-from pyminuteman.health.backends import MakeCheck, parse_check
-from pyminuteman.health.hysteresis import InvalidCheckError
+from pyminuteman.plain.fields import Invalid
 from pyminuteman.sources.base import Source
 from pyminuteman.sources.options import parse_source
+from pyminuteman.sources.tags import setting
+from pyminuteman.vips.check_document import SHORT_FORMS, read_check
+from pyminuteman.vips.check_files import require_files
+from pyminuteman.vips.health_check import HealthCheck, InvalidHealthCheck
 
 
 class SourceType(click.ParamType[Callable[[], Source]]):
@@ -42,16 +45,20 @@ class AddressType(click.ParamType[str]):
             self.fail(str(error), param, ctx)
 
 
-class CheckType(click.ParamType[MakeCheck]):
-    """``tcp``, ``http:/PATH`` or ``exec:/PROGRAM``, converted to a check factory."""
+class CheckType(click.ParamType[HealthCheck]):
+    """A health check, as a label would write it."""
 
     name = "CHECK"
 
-    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> MakeCheck:
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> HealthCheck:
         try:
-            return parse_check(str(value))
-        except InvalidCheckError as error:
+            check = read_check(setting("check", str(value)), ())
+            require_files(check)
+        except Invalid as error:
+            self.fail(error.reason, param, ctx)
+        except InvalidHealthCheck as error:
             self.fail(str(error), param, ctx)
+        return check
 
 
 def source(verb: Verb) -> Verb:
@@ -94,7 +101,7 @@ def check(verb: Verb) -> Verb:
     return click.option(
         "--check",
         type=CheckType(),
-        help="With --watch: check backends of TCP VIPs by tcp, http:/PATH or exec:/PROGRAM (given address and port). Those that fail get "
+        help=f"With --watch: the health check of VIPs that have none of their own: {SHORT_FORMS}. Backends that fail get "
         "weight 0, unless all of a VIP fail.",
     )(verb)
 

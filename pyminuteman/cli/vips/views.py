@@ -25,9 +25,25 @@ def remarks(state: DesiredState) -> list[str]:
     """Warnings about the desired state, a line each. Exclusions that a source requested are omitted."""
     lines = [str(conflict) for conflict in state.conflicts]
     lines += [f"{name} has no address: {reason}" for name, reason in state.unaddressed.items()]
-    lines += [str(exclusion) for exclusion in state.exclusions if exclusion.reason not in {Reason.SOURCE, Reason.HALTED}]
+    lines += [
+        str(exclusion)
+        for exclusion in state.exclusions
+        if exclusion.reason not in {Reason.SOURCE, Reason.HALTED, Reason.BACKUP, Reason.FAR}
+    ]
     lines += [str(failure) for failure in state.failed_open]
     return [*lines, *_local_only_warnings(state), *scheduler_warnings(state)]
+
+
+def without_effect(state: DesiredState, *, is_watching: bool) -> list[str]:
+    """A line for each setting that ``vips apply`` cannot follow."""
+    users: dict[str, list[VIPKey]] = {}
+    for key, resolution in state.resolutions.items():
+        settings = resolution.vip.settings
+        if settings.prefer not in {"", "host"}:
+            users.setdefault("prefer names a node tag, which only the daemon has", []).append(key)
+        if not is_watching and (settings.slow_start_seconds or (settings.check is not None and settings.check.kind)):
+            users.setdefault("check and slow_start need --watch or the daemon", []).append(key)
+    return [f"warning: {abbreviate(keys)}: {reason}" for reason, keys in users.items()]
 
 
 def scheduler_warnings(state: DesiredState) -> list[str]:
@@ -102,6 +118,14 @@ def _settings(vip: VIP) -> str:
     words.append(settings.forward.name.lower())
     if settings.drain_seconds:
         words.append(f"drain {settings.drain_seconds:g} s")
+    optional = {
+        f"check {settings.check}": settings.check,
+        "refuses when all fail": settings.refuses,
+        "cuts connections": settings.cut_connections,
+        f"slow start {settings.slow_start_seconds:g} s": settings.slow_start_seconds,
+        f"prefers {settings.prefer}": settings.prefer,
+    }
+    words += [text for text, value in optional.items() if value]
     if not settings.second_chance:
         words.append("no second chance")
     return " ".join(words)
@@ -111,7 +135,7 @@ def plain_state(state: DesiredState, problems: Mapping[str, tuple[SourceProblem,
     """The ``-o json`` output: VIPs in document form, their services, and warnings. ``problems`` is keyed by source name."""
     return {
         "version": 1,
-        "vip": [plain_vip(resolution.vip) for resolution in state.resolutions.values()],
+        "vip": [plain_vip(resolution.vip, secrets=False) for resolution in state.resolutions.values()],
         "service": list(to_plain(state.services.items())),
         "name": [{"name": name, "addresses": list(record.addresses)} for name, record in state.names.items()],
         "excluded": [

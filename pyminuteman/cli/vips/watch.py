@@ -10,6 +10,7 @@ import os
 import signal
 from collections.abc import AsyncIterator, Iterable
 from dataclasses import dataclass, field
+from math import inf
 from pathlib import Path
 from random import Random
 from typing import Final
@@ -20,9 +21,11 @@ from pyminuteman.cli import exit_codes
 from pyminuteman.cli.application import Application
 from pyminuteman.cli.terminal import clean, err, out
 from pyminuteman.cli.vips.sources import SourceSet, everywhere_up
-from pyminuteman.cli.vips.views import held_back, in_scope, remarks
+from pyminuteman.cli.vips.views import held_back, in_scope, remarks, without_effect
+from pyminuteman.controller.backends.own_checks import CheckKey, OwnChecks, checks_of_vip, default_target, has_default_check
 from pyminuteman.controller.backends.prober import Prober
 from pyminuteman.controller.backends.states import Knowledge
+from pyminuteman.controller.backends.verdicts import Pair, Verdicts
 from pyminuteman.controller.kernel.ledger import Ledger
 from pyminuteman.controller.kernel.reconciler import Reconciler
 from pyminuteman.controller.kernel.rules_keeper import RulesKeeper
@@ -30,9 +33,9 @@ from pyminuteman.controller.kernel.sync import SyncResult
 from pyminuteman.controller.options import ReconcilerOptions
 from pyminuteman.controller.second_chance import SecondChance
 from pyminuteman.errors import MinutemanError
-from pyminuteman.health.backends import MakeCheck, targets
-from pyminuteman.health.hysteresis import CheckPolicy
-from pyminuteman.health.monitor import Monitor, open_monitor
+from pyminuteman.health.monitor import Monitor, Target, open_monitor
+from pyminuteman.health.options import SourceHealthConfig
+from pyminuteman.health.targets import permitted
 from pyminuteman.host.found_rules import FoundRules
 from pyminuteman.ipvs import (
     ApplyError,
@@ -48,7 +51,9 @@ from pyminuteman.sources.backoff import Backoff
 from pyminuteman.strings import counted
 from pyminuteman.vips.desired import DesiredState, DesiredTable
 from pyminuteman.vips.model import BackendKey
+from pyminuteman.vips.policy import GUARDED_PORTS
 
+_FIRST_CHECKS_SECONDS: Final = 10.0
 _STATE_DIRECTORY: Final = Path("/var/lib/minuteman")
 """Where ``minuteman doctor`` keeps its journal by default."""
 
@@ -71,9 +76,8 @@ class WatchCommand:
     """How often to read the kernel's table. In between, only our own changes are tracked."""
     as_json: bool = False
     rng: Random = field(default_factory=Random)
-    check: MakeCheck | None = None
-    """Creates a backend's health check; None disables checks."""
-    check_policy: CheckPolicy = field(default_factory=CheckPolicy)
+    health: SourceHealthConfig = field(default_factory=lambda: SourceHealthConfig(check=""))
+    """How the backends of VIPs without a check of their own are checked."""
     reported: set[str] = field(default_factory=set)
     started: bool = False
 
@@ -89,10 +93,10 @@ class WatchCommand:
             err(f"scope: {self.scope or 'the services that the sources name'}; waiting for {sources}")
             await trio.to_thread.run_sync(backend.read)  # fail early without permission
             prober = Prober(self.desired)
-            prober.states.probes.policy = self.check_policy
+            prober.states.probes.policy = self.health
             prober.listeners.append(self.source_set.wake)
             reconciler = self._reconciler(backend, prober)
-            monitor: Monitor[BackendKey]
+            monitor: Monitor[CheckKey]
             async with open_monitor(dice=self.rng) as monitor, trio.open_nursery() as nursery:
                 nursery.start_soon(self._handle_signals, signals, reconciler, nursery.cancel_scope)
                 nursery.start_soon(self.source_set.run)
@@ -157,39 +161,57 @@ class WatchCommand:
                 case _:
                     end.cancel()  # a kernel update in progress still completes
 
-    async def _watch_health(self, monitor: Monitor[BackendKey]) -> None:
-        unhealthy: set[BackendKey] = set()
+    async def _watch_health(self, monitor: Monitor[CheckKey]) -> None:
         with monitor.changes() as changes:
-            async for batch in changes:
-                unhealthy = {key for key in unhealthy if monitor.health(key) is not None}
-                for key, health in batch.items():
-                    if not health.healthy:
-                        unhealthy.add(key)
-                        err(f"{key} is unhealthy: {health.reason}")
-                    elif key in unhealthy:
-                        unhealthy.discard(key)
-                        err(f"{key} is healthy again")
+            async for _ in changes:
                 self.source_set.wake()
 
-    async def _follow(self, monitor: Monitor[BackendKey], reconciler: Reconciler, prober: Prober) -> None:
+    async def _follow(self, monitor: Monitor[CheckKey], reconciler: Reconciler, prober: Prober) -> None:
         """Update the desired state whenever sources, checks or probes change."""
-        states, out = prober.states, set[BackendKey]()
+        states, out, unhealthy = prober.states, set[BackendKey](), dict[str, str]()
+        checks, verdicts, table = OwnChecks(monitor), Verdicts(self.desired), self.desired
+        first_sync_at: float | None = None
         while True:
-            await self.source_set.wait_for_change(states.again_at - trio.current_time())
+            await self.source_set.wait_for_change(
+                min(states.again_at, table.again_at, first_sync_at or inf) - trio.current_time()
+            )
             if not self.source_set.is_complete:
                 continue
-            claims = self.source_set.claims()
-            self.desired.replace(claims)
-            if self.check is not None:
-                monitor.watch(targets((claim.vip for claim in claims), self.check, self.check_policy))
-            adjustments = states.decide(Knowledge(checks=monitor.known()), trio.current_time())
+            table.replace(self.source_set.claims())
+            checks.watch(*self._targets())
+            defaults, of_vips, now = checks.of_backends(), checks.of_vips(), trio.current_time()
+            # No verdict outlasts this process. So a restart waits for them, or it would give a replica the primary's connections.
+            first_sync_at = first_sync_at or now + _FIRST_CHECKS_SECONDS
+            if now < first_sync_at < inf and not all(health.confirmed for health in of_vips.values()):
+                continue
+            first_sync_at = inf
+            verdicts.decide(of_vips, {})
+            adjustments = states.decide(Knowledge(checks=defaults, of_vips=verdicts.current), now)
             prober.wake()
-            self.desired.adjust(adjustments)
-            reconciler.want(self.desired.refresh(everywhere_up))
-            probed = states.probes.backends.keys()  # the others are out by their checks, which _watch_health reports
+            table.adjust(adjustments)
+            table.set_time(now)
+            reconciler.want(table.refresh(everywhere_up))
+            results = {str(key): health for key, health in defaults.items()}
+            results |= {f"{key} of {vip}": health for (vip, key), health in of_vips.items()}
+            were, unhealthy = unhealthy, {name: health.reason for name, health in results.items() if not health.healthy}
+            err([f"{name} is unhealthy: {reason}" for name, reason in unhealthy.items() if name not in were])
+            err([f"{name} is healthy again" for name in were if name in results and name not in unhealthy])
+            probed = states.probes.backends.keys()  # the others are out by their checks, as reported above
             before, out = out, {key for _, key in adjustments.ejected | adjustments.waiting} & probed
             err([f"{key} is ejected: {states.probes.backends[key].reason}" for key in sorted(out - before)])
             err([f"{key} answers again" for key in sorted(before - out) if self.desired.vips_with(key)])
+
+    def _targets(self) -> tuple[dict[BackendKey, Target], dict[Pair, Target]]:
+        """The default checks, and those that belong to one VIP."""
+        defaults: dict[BackendKey, Target] = {}
+        of_vips: dict[Pair, Target] = {}
+        own = self.desired.own_addresses
+        for vip in (claim.vip for key in self.desired.vips for claim in self.desired.claims_on(key)):
+            if has_default_check(vip):
+                defaults.update((one.key, target) for one in vip.backends if (target := default_target(self.health, one, own)))
+            else:
+                of_vips |= checks_of_vip(vip, self.health, own)
+        return defaults, {pair: permitted(target, GUARDED_PORTS, own) for pair, target in of_vips.items()}
 
     def _report(self, state: DesiredState, outcome: SyncResult | MinutemanError) -> None:
         if not isinstance(outcome, SyncResult):
@@ -200,7 +222,7 @@ class WatchCommand:
                 self._report_changes(outcome.report, failed)
             return
         services, notes = in_scope(state, self.scope)
-        notes += remarks(state)
+        notes += [*remarks(state), *without_effect(state, is_watching=True)]
         if (held := outcome.losses.held) is not None:
             hint = f"to apply it anyway: kill -USR1 {os.getpid()}"
             notes.append("\n".join([*held_back(held, self.max_loss_percent), hint]))

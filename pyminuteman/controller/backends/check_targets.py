@@ -1,23 +1,24 @@
 """Selects the backends that this node health-checks.
 
-These are the backends on its own host, and those that its sources list on hosts without a daemon. Only TCP VIPs are checked:
-UDP has no reply that all servers give. A backend of several sources is checked once, with the settings of the first source that
-has checks enabled.
+The default check is made on the backends of TCP VIPs that are on its own host, and on those that its sources list on hosts
+without a daemon. A backend has one default check: that of the first source which has checks enabled. Any other check belongs to
+one VIP (:mod:`pyminuteman.controller.backends.verdicts`): the VIP's own, one of UDP or SCTP, or that of a later source.
 """
 
 from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator
-from functools import partial
 from itertools import chain
 from typing import Final
 
+from pyminuteman.controller.backends.own_checks import checks_of_vip, default_target, has_default_check
+from pyminuteman.controller.backends.verdicts import Pair
 from pyminuteman.controller.claims.sources import Sources
 from pyminuteman.health.monitor import Target
-from pyminuteman.ipvs import Protocol
+from pyminuteman.health.options import SourceHealthConfig
 from pyminuteman.pieces import Pieces
-from pyminuteman.vips.model import VIP, Backend, BackendKey
+from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey
 
 _PIECE: Final = 256
 """VIPs examined between two yields; takes 50 us if they are unchanged."""
@@ -37,9 +38,7 @@ class CheckTargets:
         """Update from the sources' states. VIPs that are the same objects as before are skipped."""
         wanted = self._wanted
         if sources is not self._sources:  # the check settings may have changed too
-            wanted = {
-                runner.name: _SourceBackends(self._own, partial(sources.target, runner.name)) for runner in sources.runners
-            }
+            wanted = {runner.name: _SourceBackends(self._own, sources.health_of(runner.name)) for runner in sources.runners}
         for runner in sources.runners:
             yield from wanted[runner.name].follow(() if runner.state is None else runner.state.vips)
         self._sources, self._wanted = sources, wanted
@@ -52,13 +51,29 @@ class CheckTargets:
         """Targets on hosts without a daemon, which no other node would check."""
         return self._targets(lambda wanted: wanted.elsewhere(has_daemon))
 
-    def of_others(self, here: Iterable[Backend], make_target: Callable[[Backend], Target | None]) -> dict[BackendKey, Target]:
+    def of_others(self, here: Iterable[Backend], health: SourceHealthConfig) -> dict[BackendKey, Target]:
         """Targets among ``here``, all backends on this host, that only other nodes' sources list.
 
-        After a reload, ``make_target`` may be newer than the last :meth:`follow`.
+        After a reload, ``health`` may be newer than the last :meth:`follow`.
         """
         others = (backend for backend in here if not any(wanted.has(backend.key) for wanted in self._wanted.values()))
-        return {backend.key: target for backend in others if (target := make_target(backend)) is not None}
+        return {backend.key: target for backend in others if (target := default_target(health, backend, self._own)) is not None}
+
+    def of_vips(self) -> dict[Pair, Target]:
+        """The checks of this node's sources that belong to one VIP."""
+        targets: dict[Pair, Target] = {}
+        defaults: list[SourceHealthConfig] = []
+        for wanted in self._wanted.values():
+            found = dict(pair for of_vip in wanted.of_vips.values() for pair in of_vip.items())
+            if any(health != wanted.health for health in defaults):
+                found.update(
+                    ((vip, backend.key), target)
+                    for vip, backend in wanted.with_default_check()
+                    if (target := wanted.target(backend)) is not None and target != self.listed(backend)
+                )
+            targets = found | targets
+            defaults.append(wanted.health)
+        return targets
 
     def listed(self, backend: Backend) -> Target | None:
         """The target that this node's sources give a backend, wherever it is."""
@@ -75,16 +90,18 @@ class CheckTargets:
 
 
 class _SourceBackends:
-    """The backends of one source, indexed by host. ``make_target`` returns None for an unchecked backend."""
+    """The backends of one source, indexed by host."""
 
-    def __init__(self, own_addresses: Collection[str], make_target: Callable[[Backend], Target | None]) -> None:
+    def __init__(self, own_addresses: Collection[str], health: SourceHealthConfig) -> None:
+        self.health = health
+        self.of_vips: dict[int, dict[Pair, Target]] = {}
+        """By ``id`` of the VIP."""
         self._own = own_addresses
-        self._make_target = make_target
         self._targets: dict[BackendKey, Target | None] = {}
         self._vips: dict[int, VIP] = {}
         self._uses: Counter[BackendKey] = Counter()
         self._by_host: dict[str, dict[int, tuple[Backend, ...]]] = {}
-        """Backends of TCP VIPs, by host and ``id`` of the VIP: during an update both versions of a VIP are here."""
+        """Backends with the default check, by host and ``id`` of the VIP: during an update both versions of a VIP are here."""
 
     def has(self, backend: BackendKey) -> bool:
         return backend in self._uses
@@ -92,8 +109,11 @@ class _SourceBackends:
     def target(self, backend: Backend) -> Target | None:
         """Cached, because building a check validates it."""
         if backend.key not in self._targets:
-            self._targets[backend.key] = self._make_target(backend)
+            self._targets[backend.key] = default_target(self.health, backend, self._own)
         return self._targets[backend.key]
+
+    def with_default_check(self) -> Iterator[tuple[VIPKey, Backend]]:
+        return ((vip.key, backend) for vip in self._vips.values() if has_default_check(vip) for backend in vip.backends)
 
     def here(self) -> Iterator[Backend]:
         return chain.from_iterable(self._by_host.get(_HERE, {}).values())
@@ -119,16 +139,20 @@ class _SourceBackends:
             yield
 
     def _add(self, vip: VIP) -> None:
+        if not has_default_check(vip):
+            self.of_vips[id(vip)] = checks_of_vip(vip, self.health, self._own)
+            return
         by_host: dict[str, list[Backend]] = {}
         for backend in vip.backends:
             self._uses[backend.key] += 1
-            if vip.key.protocol is Protocol.TCP:
-                by_host.setdefault(self._host_of(backend), []).append(backend)
+            by_host.setdefault(self._host_of(backend), []).append(backend)
         vip_id = id(vip)  # one int object for all hosts
         for host, backends in by_host.items():
             self._by_host.setdefault(host, {})[vip_id] = tuple(backends)
 
     def _drop(self, vip: VIP) -> None:
+        if self.of_vips.pop(id(vip), None) is not None:
+            return
         for backend in vip.backends:
             self._uses[backend.key] -= 1
             if not self._uses[backend.key]:

@@ -22,9 +22,9 @@ _AT_ONCE: Final = 256
 def check_of(probe: Probe) -> Check:
     """The check that makes a probe."""
     address, port = probe.place.address, probe.place.port
-    return (
-        HTTPCheck(address=address, port=port, path=probe.path) if probe.path else TCPCheck(address, port, probe.refusal_passes)
-    )
+    if probe.path:
+        return HTTPCheck(address=address, port=port, path=probe.path)
+    return TCPCheck(address, port, probe.refusal_passes, half_open=True)
 
 
 class Prober:

@@ -1,6 +1,6 @@
 """When this host probes a backend or a host, and what it has seen so far. Pure.
 
-A probe is one TCP connection. Times are seconds of a monotonic clock.
+A probe is the beginning of one TCP connection. Times are seconds of a monotonic clock.
 
 1. A backend is probed when something gives a reason, and regularly only while it is watched or out.
 2. One refusal is a result. Silence takes two probes in a row, since a packet may be lost.

@@ -36,3 +36,16 @@ def hosts_of_members(members: Mapping[NodeId, Member], restarting: Collection[No
         for address in addresses_of(member.record):
             hosts[address] = max(news, hosts.get(address, news))  # a reinstalled host leaves its old record behind
     return hosts
+
+
+def hosts_with_tags(members: Mapping[NodeId, Member], tags: Mapping[str, str]) -> dict[str, frozenset[str]]:
+    """For each of these tags, the addresses of the members that have it with the same value."""
+    return {
+        name: frozenset(
+            address
+            for member in members.values()
+            if (name, value) in member.record.tags
+            for address in addresses_of(member.record)
+        )
+        for name, value in tags.items()
+    }

@@ -112,13 +112,13 @@ def read_reports(store: StoreReader, table: DesiredTable, addresses_of: Callable
     unhealthy: dict[Target, str | None] = {}
     faults: list[tuple[NodeId, str, str]] = []
     for key, owner, value in store.entries(BAD):
-        if (backend := _backend_of(key, BAD)) is not None:
+        if (backend := backend_in_key(key, BAD)) is not None:
             good = set(map(str, store.get_all(f"{GOOD}{backend}")))
             for vip, nodes in table.claimants(backend).items():
                 if str(owner) in nodes and good.isdisjoint(nodes):
                     unhealthy[vip, backend] = _check(value)
     for key, owner, value in store.entries(UNHEALTHY):
-        backend, own = _backend_of(key, UNHEALTHY), addresses_of(owner)
+        backend, own = backend_in_key(key, UNHEALTHY), addresses_of(owner)
         if backend is None:
             faults.append((owner, key, _NO_BACKEND))
         elif backend.address in own:
@@ -138,12 +138,12 @@ def reasons(store: StoreReader) -> dict[BackendKey, tuple[NodeId, str]]:
         backend: (owner, _NAMED.sub(b"", value[:REASON_MAX_BYTES]).decode(errors="replace"))
         for prefix in (UNHEALTHY, BAD)
         for key, owner, value in store.entries(prefix)
-        if (backend := _backend_of(key, prefix)) is not None
+        if (backend := backend_in_key(key, prefix)) is not None
     }
 
 
 @lru_cache(maxsize=1 << 14)  # every refresh parses all keys
-def _backend_of(key: str, prefix: str) -> BackendKey | None:
+def backend_in_key(key: str, prefix: str) -> BackendKey | None:
     """The backend in the key of an entry with this prefix; None if the key is malformed."""
     address, _, digits = key.removeprefix(prefix).rpartition(":")
     port = parse_digits(digits)

@@ -17,6 +17,7 @@ from typing import Final
 from pyminuteman.controller.backends import rule
 from pyminuteman.controller.backends.probes import BackendProbes, Probes
 from pyminuteman.controller.backends.rule import Evidence, Gossip, HostNews, State
+from pyminuteman.controller.backends.verdicts import Pair, VIPVerdict
 from pyminuteman.health.monitor import Health
 from pyminuteman.health.results import Result
 from pyminuteman.ipvs import ForwardingMethod, Protocol
@@ -48,6 +49,7 @@ class Knowledge:
         reports: The backends that nodes report, each with the check that could refute it: see ``BackendProbes.reported``.
         path_of: The path of the HTTP check that this node's sources give a backend; empty for none.
         operator: Drains and weights.
+        of_vips: The verdicts of checks that belong to one VIP. For these backends, ``checks`` and ``reports`` do not count.
     """
 
     hosts: Mapping[str, HostNews] = field(default_factory=dict)
@@ -56,6 +58,7 @@ class Knowledge:
     reports: Mapping[Target, str | None] = field(default_factory=dict)
     path_of: Callable[[Backend], str] = lambda _backend: ""
     operator: Adjustments = field(default_factory=Adjustments)
+    of_vips: Mapping[Pair, VIPVerdict] = field(default_factory=dict)
 
 
 class BackendStates:
@@ -96,7 +99,7 @@ class BackendStates:
             (vip, key): check
             for (only, key), check in known.reports.items()
             for vip in self.table.vips_with(key)
-            if only in {None, vip}
+            if only in {None, vip} and (vip, key) not in known.of_vips
         }
         self._watch(reports, now)
         self.failing = frozenset(
@@ -107,6 +110,11 @@ class BackendStates:
         for key in {*probed, *self.failing, *(key for _, key in reports)}:
             for vip in self.table.vips_with(key):
                 troubled.setdefault(vip, set()).add(key)
+        for (vip, key), found in known.of_vips.items():
+            if found.verdict is Verdict.BAD:
+                troubled.setdefault(vip, set()).add(key)
+            elif (vip, key) in self._last.unhealthy and key in self.probes.backends and self.probes.backends[key].fails:
+                self.probes.ask(key, now)  # its check has seen it return
         for vip, keys in troubled.items():
             for key, state in self._decide_vip(self.table.vips[vip], keys, reports, now).items():
                 for flag in state:
@@ -212,6 +220,8 @@ class BackendStates:
             backend, health = _backend(vip, key), self._known.checks.get(key)
             is_good = health is not None and health.verdict is Verdict.GOOD
             check = Verdict.BAD if is_tcp and key in self.failing else Verdict.GOOD if is_good else Verdict.UNKNOWN
+            if (found := self._known.of_vips.get((vip.key, key))) is not None:
+                check, health = found.verdict, None
             seen = Evidence(check, is_reported=(vip.key, key) in reports)
             if (probes := self.probes.backends.get(key)) is not None:
                 seen = seen._replace(is_refuted=probes.reported is not None and not probes.fails and probes.streak >= rise)
@@ -272,7 +282,10 @@ class BackendStates:
         for vip, backend in placed:
             if vip.key.protocol is Protocol.TCP:
                 probes = self._probes_of(vip, backend)
-                probes.own_path, probes.own_path_until = self._known.path_of(backend), inf
+                probes.own_path, probes.own_path_until = (
+                    "" if vip.key in self.table.checked else self._known.path_of(backend),
+                    inf,
+                )
                 self.probes.doubt(backend.key, now)
 
     def suspect(self, vip: VIP, backends: Sequence[Backend], failure: Result, now: float) -> None:
@@ -284,11 +297,12 @@ class BackendStates:
 
     def usable(self, vip: VIP, like: str) -> list[Backend]:
         """The backends that could take a connection, in the family of the address ``like``."""
-        weigh = self._known.operator.weigh
+        weigh, refused = self._known.operator.weigh, self._last.unhealthy if vip.settings.refuses else ()
         return [
             backend
             for backend in vip.backends
             if (":" in backend.address) == (":" in like) and self._is_up(backend) and weigh(vip.key, backend)[0]
+            if (vip.key, backend.key) not in refused
         ]
 
     def find_answering(self, vip: VIP, backends: Sequence[Backend], since: float, now: float) -> Verdict:

@@ -2,7 +2,8 @@
 
 A claim is a head, ``vip/ID``, and an entry for each backend, ``vip/ID/ADDRESS/PORT``. ID is 16 hexadecimal digits of a hash of
 the VIP, source and principal, so it is the same on every node. A backend being stopped also has ``halted/ID/ADDRESS/PORT``,
-and a VIP without a second chance has ``no-retry/ID``.
+and a VIP without a second chance has ``no-retry/ID``. The settings that older nodes do not know are a map in ``options/ID``. A
+backup has weight 0 in its entry, so that older nodes never use it, and its true weight in ``backup/ID/ADDRESS/PORT``.
 
 1. Entries may arrive in any order: a backend is part of a claim only while its head is present.
 2. No entry raises: malformed ones are skipped, counted and reported with their owner. Extra trailing fields come from a later
@@ -31,8 +32,12 @@ from pyminuteman.vips.policy import place_of
 PREFIX: Final = "vip/"
 HALTED: Final = "halted/"
 NO_RETRY: Final = "no-retry/"
-"""These two are separate entries, because nodes of the first release drop a head or a backend that has an extra field."""
-PREFIXES: Final = (PREFIX, HALTED, NO_RETRY)
+OPTIONS: Final = "options/"
+BACKUP: Final = "backup/"
+_EXTRAS: Final = (HALTED, NO_RETRY, OPTIONS, BACKUP)
+"""These are separate entries, because nodes of the first release drop a head or a backend that has an extra field."""
+PREFIXES: Final = (PREFIX, *_EXTRAS)
+_OPTION_FIELDS: Final = ("when_all_fail", "cut_connections", "slow_start_seconds", "prefer")
 FAULTS_KEPT: Final = 100
 """Malformed entries reported individually; further ones are only counted."""
 ENTRY_MAX_BYTES: Final = 4096
@@ -88,11 +93,15 @@ def encode(claims: Iterable[Claim]) -> dict[str, bytes]:
         )
         if not vip.settings.second_chance:
             entries[NO_RETRY + head.removeprefix(PREFIX)] = packb(True)
+        if options := _plain_options(claim):
+            entries[OPTIONS + head.removeprefix(PREFIX)] = packb(options)
         for backend in vip.backends:
             local = None if backend.local is None else [backend.local.address, backend.local.port]
             vouched = backend_addresses(backend) <= claim.vouched
             place = f"{head}/{backend.address}/{backend.port}"
-            entries[place] = packb([backend.weight, backend.agent, local, vouched])
+            entries[place] = packb([0 if backend.backup else backend.weight, backend.agent, local, vouched])
+            if backend.backup:
+                entries[BACKUP + place.removeprefix(PREFIX)] = packb(backend.weight)
             if backend.is_halted:
                 entries[HALTED + place.removeprefix(PREFIX)] = packb(True)
     return entries
@@ -126,6 +135,12 @@ def _plain_settings(settings: VIPSettings) -> list[Any] | None:
     persistence = settings.persistence
     kept = (None, None) if persistence is None else (persistence.timeout_seconds, persistence.netmask)
     return [settings.scheduler, int(settings.flags), *kept, int(settings.forward), settings.drain_seconds]
+
+
+def _plain_options(claim: Claim) -> dict[str, object]:
+    settings = claim.vip.settings
+    options = {name: value for name in _OPTION_FIELDS if (value := getattr(settings, name)) != getattr(_DEFAULTS, name)}
+    return options if claim.check_kind is None else {**options, "check": claim.check_kind}
 
 
 def backend_addresses(backend: Backend) -> frozenset[str]:
@@ -197,6 +212,31 @@ def _settings(plain: object) -> VIPSettings:
     return VIPSettings(scheduler, ServiceFlags(flags), persistence, ForwardingMethod(forward), drain_seconds)
 
 
+def _decode_extra(key: str, value: bytes) -> Any:
+    """Decode an entry under one of ``_EXTRAS``, or raise ValueError."""
+    if not key.startswith((OPTIONS, BACKUP)):
+        return True
+    if len(value) > ENTRY_MAX_BYTES:
+        raise ValueError(f"{len(value)} bytes: {ENTRY_MAX_BYTES} are read at most")
+    plain = msgpack.unpackb(value, max_array_len=FIELDS_MAX, **{**MSGPACK_CAPS, "max_map_len": FIELDS_MAX})
+    if key.startswith(BACKUP):
+        return Backend("192.0.2.1", 1, plain).weight
+    if not isinstance(plain, dict) or not isinstance(plain.get("check", ""), str):
+        raise ValueError("invalid options")  # noqa: TRY004 - any malformed entry is a ValueError
+    _with_options(_DEFAULTS, plain)
+    return plain
+
+
+def _with_options(settings: VIPSettings, options: Mapping[str, Any]) -> VIPSettings:
+    return replace(settings, **{name: options[name] for name in _OPTION_FIELDS if name in options})
+
+
+def _with_extras(backend: Backend, place: str, extras: Mapping[str, Any]) -> Backend:
+    if HALTED + place in extras:
+        backend = replace(backend, is_halted=True)
+    return replace(backend, weight=extras[BACKUP + place], backup=True) if BACKUP + place in extras else backend
+
+
 def _unpack(value: bytes, min_fields: int) -> list[Any]:
     if len(value) > ENTRY_MAX_BYTES:
         raise ValueError(f"{len(value)} bytes: {ENTRY_MAX_BYTES} are read at most")
@@ -224,8 +264,8 @@ class ClaimTable:
     def __init__(self) -> None:
         self._heads: dict[_ClaimId, _Head] = {}
         self._rows: dict[_ClaimId, dict[str, _Row]] = {}
-        self._flags: dict[_ClaimId, set[str]] = {}
-        """The keys of each claim's entries under :data:`HALTED` and :data:`NO_RETRY`."""
+        self._extras: dict[_ClaimId, dict[str, Any]] = {}
+        """Each claim's entries under ``_EXTRAS``, decoded."""
         self._orphans: dict[_ClaimId, Claim] = {}
         self._by_place: dict[str, set[_ClaimId]] = {}
         self._at: dict[str, tuple[Claim, ...]] = {}
@@ -251,17 +291,20 @@ class ClaimTable:
 
     def update(self, owner: NodeId, key: str, value: bytes | None) -> None:
         """Set an owner's entry, or delete it with None. Keys outside the claim prefixes are ignored."""
-        if key.startswith((HALTED, NO_RETRY)):
-            self._put_flag(owner, key, is_set=value is not None)
-        if not key.startswith(PREFIX):
+        if not key.startswith(PREFIXES):
             return
-        identity, slash, _ = key.removeprefix(PREFIX).partition("/")
+        is_extra = key.startswith(_EXTRAS)
+        identity, slash, _ = key.partition("/")[2].partition("/")
         claim_id = (owner, identity)
         self._faults.pop((owner, key), None)
         self._unlisted_faults.discard((owner, key))
         self.newer.discard((owner, key))
         try:
-            if slash:
+            if is_extra:
+                extra = None if value is None else _decode_extra(key, value)
+                self._put_extra(claim_id, key, extra)
+                is_newer = isinstance(extra, dict) and not extra.keys() <= {*_OPTION_FIELDS, "check"}
+            elif slash:
                 row = None if value is None else decode_backend(key, value)
                 self._put_row(claim_id, key, row)
                 is_newer = row is not None and row.is_newer
@@ -277,7 +320,9 @@ class ClaimTable:
                 self._faults[owner, key] = Fault(owner, key, str(error)[:200])
             else:
                 self._unlisted_faults.add((owner, key))
-            if slash:
+            if is_extra:
+                self._put_extra(claim_id, key, None)
+            elif slash:
                 self._put_row(claim_id, key, None)
             else:
                 self._put_head(claim_id, None)
@@ -343,12 +388,13 @@ class ClaimTable:
         if head is not None:
             self._touch(claim_id, place_of(head.key))
 
-    def _put_flag(self, owner: NodeId, key: str, *, is_set: bool) -> None:
-        claim_id = (owner, key.split("/", 2)[1])
-        flags = self._flags.setdefault(claim_id, set())
-        (flags.add if is_set else flags.discard)(key)
-        if not flags:
-            del self._flags[claim_id]
+    def _put_extra(self, claim_id: _ClaimId, key: str, value: object) -> None:
+        extras = self._extras.setdefault(claim_id, {})
+        extras[key] = value
+        if value is None:
+            del extras[key]
+            if not extras:
+                del self._extras[claim_id]
         if head := self._heads.get(claim_id):
             self._touch(claim_id, place_of(head.key))
 
@@ -360,16 +406,23 @@ class ClaimTable:
     def _claim(self, claim_id: _ClaimId) -> Claim:
         claim = self._claims.get(claim_id) or self._orphans.get(claim_id)
         if claim is None:
-            head, by_key, flags = self._heads[claim_id], self._rows.get(claim_id, {}), self._flags.get(claim_id, ())
+            head, by_key, extras = self._heads[claim_id], self._rows.get(claim_id, {}), self._extras.get(claim_id, {})
             rows = by_key.values()
             backends = [
-                replace(row.backend, is_halted=True) if flags and HALTED + key.removeprefix(PREFIX) in flags else row.backend
+                _with_extras(row.backend, key.removeprefix(PREFIX), extras) if extras else row.backend
                 for key, row in by_key.items()
             ]
-            settings = replace(head.settings, second_chance=False) if NO_RETRY + claim_id[1] in flags else head.settings
+            settings = replace(head.settings, second_chance=False) if NO_RETRY + claim_id[1] in extras else head.settings
+            if options := extras.get(OPTIONS + claim_id[1], {}):
+                try:
+                    settings = _with_options(settings, options)
+                except ValueError:  # the head's new scheduler has arrived before the end of the slow start
+                    settings = _with_options(settings, {**options, "slow_start_seconds": 0.0})
             vip = VIP(head.key, tuple(backends), settings, head.principal)
             vouched = frozenset(address for row in rows if row.vouched for address in backend_addresses(row.backend))
-            claim = self._claims[claim_id] = Claim(vip, head.source, str(claim_id[0]), head.order, vouched)
+            claim = self._claims[claim_id] = Claim(
+                vip, head.source, str(claim_id[0]), head.order, vouched, check_kind=options.get("check")
+            )
         return claim
 
 

@@ -18,12 +18,10 @@ import trio
 from pyminuteman.controller.claims.own import SourceSnapshot, Vouch
 from pyminuteman.controller.event_log import EventLog
 from pyminuteman.controller.options import SILENCE_SECONDS, Publish
-from pyminuteman.health.hysteresis import CheckPolicy
-from pyminuteman.health.monitor import Target
+from pyminuteman.health.options import SourceHealthConfig
 from pyminuteman.sources.base import Source, SourceState
 from pyminuteman.sources.document import keep_last_good
 from pyminuteman.sources.push import PushSource
-from pyminuteman.vips.model import Backend
 
 _POLL_SECONDS: Final = 0.5
 """Polling interval for failures, which sources do not signal."""
@@ -158,14 +156,6 @@ class PublishOptions:
     vouch: Vouch = False
 
 
-def no_source_check(_source: str, _backend: Backend) -> None:
-    """The default of :attr:`Sources.target`: no check."""
-
-
-def no_check(_backend: Backend) -> None:
-    """The default of :attr:`Sources.target_here`: no check."""
-
-
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Sources:
     """All sources of a node.
@@ -173,16 +163,16 @@ class Sources:
     Attributes:
         runners: In the order of the configuration.
         options: By source name.
-        target: Builds the check target for a source's backend; returns None for no check.
+        health: The settings of checks, by source name; ``policy`` has them for backends that no source of this node lists.
     """
 
     runners: Sequence[SourceRunner] = ()
     options: Mapping[str, PublishOptions] = field(default_factory=dict)
-    target: Callable[[str, Backend], Target | None] = no_source_check
-    target_here: Callable[[Backend], Target | None] = no_check
-    """The same for a backend on this host that only other nodes' sources list."""
-    policy: CheckPolicy = field(default_factory=CheckPolicy)
-    """That of the checks which no source sets."""
+    health: Mapping[str, SourceHealthConfig] = field(default_factory=dict)
+    policy: SourceHealthConfig = field(default_factory=lambda: SourceHealthConfig(check=""))
+
+    def health_of(self, source: str) -> SourceHealthConfig:
+        return self.health.get(source, self.policy)
 
     def snapshots(self) -> list[SourceSnapshot]:
         options = self.options

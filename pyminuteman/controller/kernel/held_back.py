@@ -7,12 +7,12 @@
 4. A hold ends when it is confirmed, when the destinations are wanted again, or when the request has not changed for
    :data:`QUIET_SECONDS` and is by itself within the share.
 5. Backends taken out by operators, health checks, probes or membership, or reported as stopped, paused or not ready, never
-   count as a loss. Nor do those of a forgotten member, or of a dead member's VIP that no longer answers.
+   count as a loss, like those that stand by. Nor do those of a forgotten member, or of a dead member's VIP that no longer answers.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Container, Mapping
+from collections.abc import Callable, Collection, Container, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from math import inf
 from typing import Final
@@ -24,7 +24,7 @@ from pyminuteman.ipvs.shrinkage import KnownOut, Shrinkage, shrinkage, sparing, 
 from pyminuteman.ipvs.weight_zero import service_to_hold
 from pyminuteman.vips.desired import DesiredState
 from pyminuteman.vips.model import BackendKey
-from pyminuteman.vips.resolution import Reason, Resolution
+from pyminuteman.vips.resolution import Exclusion, Reason, Resolution
 
 QUIET_SECONDS: Final = 60.0
 """Long enough for a registry that lost its entries to get them back, which takes seconds or one lease. The price: an unchecked
@@ -40,6 +40,9 @@ _KNOWN_OUT: Final = frozenset(
         Reason.WAITING,
         Reason.SUSPECT,
         Reason.DOWN,
+        Reason.BACKUP,
+        Reason.REPLACED,
+        Reason.FAR,
     }
 )
 
@@ -161,14 +164,16 @@ def known_out(state: DesiredState) -> KnownOut:
             for resolution in state.resolutions.values():
                 if resolution.exclusions:
                     concerned.update((service.key.packed, resolution) for service, _ in resolution.services)
-        return dismissed | packed_places(concerned[packed], _KNOWN_OUT) if packed in concerned else dismissed
+        if (found := concerned.get(packed)) is None:
+            return dismissed
+        return dismissed | packed_places(found, (one for one in found.exclusions if one.reason in _KNOWN_OUT or one.is_cut))
 
     return of_service
 
 
-def packed_places(resolution: Resolution, reasons: Container[Reason]) -> frozenset[bytes]:
-    """The packed endpoints of the backends that are out for one of these reasons, including their host-local ones."""
-    out = {exclusion.backend for exclusion in resolution.exclusions if exclusion.reason in reasons}
+def packed_places(resolution: Resolution, exclusions: Iterable[Exclusion]) -> frozenset[bytes]:
+    """The packed endpoints of these backends, including their host-local ones."""
+    out = {exclusion.backend for exclusion in exclusions}
     places = [
         place
         for backend in resolution.vip.backends

@@ -43,7 +43,7 @@ from pyminuteman.ipvs.shrinkage import Shrinkage, working
 from pyminuteman.ipvs.snapshot import pack_service
 from pyminuteman.vips.desired import DesiredState
 from pyminuteman.vips.model import BackendKey, VIPKey
-from pyminuteman.vips.resolution import Reason, Resolution
+from pyminuteman.vips.resolution import Resolution
 from pyminuteman.vips.sorted_map import differing
 
 Services = Mapping[Service, tuple[Any, ...]]
@@ -119,8 +119,10 @@ class KernelSync:
         self._fresh: frozenset[ServiceKey] = frozenset()
         self._drains: dict[ServiceKey, float] = {}
         self._dead: frozenset[BackendKey] = frozenset()
-        self._out_of_sctp: dict[ServiceKey, frozenset[bytes]] = {}
-        """The packed destinations that are out. They lose their associations, like the flows of UDP, which never drains."""
+        self._cut: dict[ServiceKey, frozenset[bytes]] = {}
+        """The packed destinations that are removed without a drain: by ``cut_connections``, and those of SCTP that are out,
+        which lose their associations like the flows of UDP.
+        """
         self._unsettled = Unsettled()
         self._losses = Losses()
         self._served: frozenset[ServiceKey] = frozenset()
@@ -156,7 +158,7 @@ class KernelSync:
         return self._drains.get(key, self.options.drain_seconds if unnamed is None else unnamed)
 
     def _skips_drain(self, key: ServiceKey, row: Destination) -> bool:
-        return BackendKey(row.address, row.port) in self._dead or row.key in self._out_of_sctp.get(key, ())
+        return BackendKey(row.address, row.port) in self._dead or row.key in self._cut.get(key, ())
 
     def expect(self, state: DesiredState) -> None:
         """Record the drain times of the state's services, for when they are removed."""
@@ -165,13 +167,14 @@ class KernelSync:
         self._dead = state.dead
         before, changed = differing(known if default == was_default else {}, state.resolutions)
         self._expected = default, state.resolutions
-        for resolution in before.values() if self._out_of_sctp else ():
+        for resolution in before.values() if self._cut else ():
             for service, _ in resolution.services:
-                self._out_of_sctp.pop(service.key, None)
+                self._cut.pop(service.key, None)
         for resolution in changed.values():
-            if resolution.vip.key.protocol is Protocol.SCTP:
-                out = packed_places(resolution, frozenset(Reason))
-                self._out_of_sctp.update((service.key, out) for service, _ in resolution.services)
+            is_sctp = resolution.vip.key.protocol is Protocol.SCTP
+            if cut := [exclusion for exclusion in resolution.exclusions if is_sctp or exclusion.is_cut]:
+                out = packed_places(resolution, cut)
+                self._cut.update((service.key, out) for service, _ in resolution.services)
             drain = resolution.vip.settings.drain_seconds or default
             self._drains.update((service.key, drain) for service, _ in resolution.services)
 

@@ -16,6 +16,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
+from typing import Final
 
 from pyminuteman.sources.base import SourceError, SourceProblem, SourceState
 from pyminuteman.sources.consul.answers import Instance
@@ -31,6 +32,7 @@ from pyminuteman.sources.tags import (
     is_claim,
     own_tags,
     setting,
+    shown_value,
     vip_document,
     wrong_settings,
 )
@@ -67,6 +69,10 @@ def assemble(
     for service in sorted(catalog.keys() - mapped.keys()):
         _ServiceTags(service, own_tags(catalog[service]), instances.get(service, ()), before.get(service, ())).claim(claims)
     return SourceState.of(claims.vips.values(), claims.problems, claims.unknown)
+
+
+_BACKUP: Final = "backup"
+"""The one tag that describes an instance, and not its VIP."""
 
 
 class _Claims:
@@ -145,7 +151,10 @@ class _ServiceTags:
         before = self._before.get(key)
         outcome = f"the settings of {key} stay as they were" if before else f"{key} is not touched"
         for name, reason in wrong.items():
-            claims.problem(self._service, f"tag {_shown(f'{name}={settings[name]}')}: {reason}; until it is fixed, {outcome}")
+            claims.problem(
+                self._service,
+                f"tag {_shown(f'{name}={shown_value(name, settings[name])}')}: {reason}; until it is fixed, {outcome}",
+            )
         if before is None:
             claims.unknown.add(key)
             return None
@@ -170,8 +179,8 @@ class _ServiceTags:
             name, _, value = tag.partition("=")
             if name in SETTINGS:
                 candidates.setdefault(name, []).append(value)
-            elif not is_claim(tag):
-                known = ", ".join(sorted({*SETTINGS, "vip"}))
+            elif not is_claim(tag) and name != _BACKUP:
+                known = ", ".join(sorted({*SETTINGS, _BACKUP, "vip"}))
                 claims.problem(self._service, f"unknown tag {TAG_PREFIX + tag!r:.60}; there are {known}")
         settings: dict[str, str] = {}
         for name, values in candidates.items():
@@ -184,8 +193,10 @@ class _ServiceTags:
                     if tag.startswith(f"{name}=")
                 ]
                 chosen = next(iter(by_instance), chosen)
-                others = ", ".join(value for value in values if value != chosen)
-                claims.problem(self._service, f"its instances disagree on {name}: using {chosen}, not {others}")
+                others = ", ".join(shown_value(name, value) for value in values if value != chosen)
+                claims.problem(
+                    self._service, f"its instances disagree on {name}: using {shown_value(name, chosen)}, not {others}"
+                )
             settings[name] = chosen
         return settings
 
@@ -208,5 +219,8 @@ def _with_backends(
             continue
         taken.add((instance.address, instance.port))
         row: dict[str, object] = {"address": instance.address, "port": instance.port, "weight": instance.weight}
+        row |= {
+            name: value or True for name, _, value in (tag.partition("=") for tag in sorted(instance.tags)) if name == _BACKUP
+        }
         rows.append((instance.where, {**row, "agent": instance.agent} if with_agents and instance.agent else row))
     return parse_vip_with(document, rows, problems)

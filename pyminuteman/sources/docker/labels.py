@@ -25,7 +25,7 @@ from pyminuteman.vips.model import VIPKey, VIPName
 
 FRAMEWORK: Final = "docker"
 """The framework of named VIPs that come from labels."""
-_OWN: Final = ("vip", "name", "port", "weight")
+_OWN: Final = ("vip", "name", "port", "weight", "backup")
 _SHOWN: Final = 80
 _WORDS: Final = (*_OWN, *SETTINGS)
 
@@ -48,6 +48,7 @@ class LabelGroup:
         port: The container port as written: ``8080`` or ``53/udp``; empty if unset.
         weight: As written; empty if unset.
         settings: The values as written, by name.
+        backup: As written; empty if unset.
     """
 
     prefix: str
@@ -55,6 +56,7 @@ class LabelGroup:
     port: str
     weight: str
     settings: Mapping[str, str]
+    backup: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -147,7 +149,9 @@ class _Reader:
                 (f"{prefix}{min(values)}", f"it belongs to no VIP: add {shown(prefix + 'vip')}=tcp://ADDRESS:PORT")
             )
         settings = {name: value for name, value in values.items() if name in SETTINGS}
-        return LabelGroup(prefix, (*labelled, *listens), values.get("port", ""), values.get("weight", ""), settings)
+        return LabelGroup(
+            prefix, (*labelled, *listens), values.get("port", ""), values.get("weight", ""), settings, values.get("backup", "")
+        )
 
     def _key(self, label: str, value: str) -> VIPKey | None:
         place = (FRAMEWORK, self._name, "", label)

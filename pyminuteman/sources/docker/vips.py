@@ -25,7 +25,7 @@ from pyminuteman.sources.docker.labels import LabelGroup, Listen, read_labels, s
 from pyminuteman.sources.document import parse_vip_with, plain_without_backends
 from pyminuteman.sources.labels import LabelPlace
 from pyminuteman.sources.lenient_json import port as port_number
-from pyminuteman.sources.tags import setting, wrong_settings
+from pyminuteman.sources.tags import setting, shown_value, wrong_settings
 from pyminuteman.vips.model import VIP, Backend, VIPKey
 
 Row = Mapping[str, object]
@@ -135,7 +135,7 @@ class _Claims:
             where = _where(container, f"{group.prefix}{name}")
             winner, who = claim.settings.setdefault(name, (value, where))
             if winner != value:
-                reason = f"{short(value)} is ignored for {key}: using {short(winner)} from {who}"
+                reason = f"{short(shown_value(name, value))} is ignored for {key}: using {short(shown_value(name, winner))} from {who}"
                 self._problems.append(SourceProblem(where, reason))
         for row in rows:
             at = row["address"], row["port"]
@@ -143,7 +143,7 @@ class _Claims:
             if container.takes_connections or at not in claim.rows:
                 weight: object = (group.weight or 1) if container.takes_connections else 0
                 self.start_times[at] = container.started_at
-                claim.rows[at] = f"container {container.name}", {**row, "weight": weight}
+                claim.rows[at] = f"container {container.name}", {**row, "weight": weight, "backup": group.backup or None}
                 (claim.halted.discard if container.phase is Phase.RUNNING else claim.halted.add)(at)
 
     def settle(self, before: Mapping[VIPKey, VIP]) -> SourceState:

@@ -1,0 +1,45 @@
+"""``minuteman vips check``: tells keepalived or a routing daemon whether a VIP works on this host."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+import click
+
+from pyminuteman.api.client import DaemonClient
+from pyminuteman.cli import completion, exit_codes
+from pyminuteman.cli.backends import filter_backends
+from pyminuteman.cli.daemon_api import ask, socket_option
+from pyminuteman.cli.options import examples
+from pyminuteman.cli.terminal import clean, out
+from pyminuteman.strings import counted
+
+
+@click.command("check", epilog=examples("minuteman vips check tcp://11.0.0.1:80", "minuteman vips check web --at-least 2"))
+@click.argument("vip", shell_complete=completion.vip)
+@click.option(
+    "--at-least", type=click.IntRange(1), default=1, show_default=True, metavar="COUNT", help="How many backends must work."
+)
+@socket_option
+def check_command(*, vip: str, at_least: int, path: Path) -> int:
+    """Exit with 0 if a VIP has a working backend on this host, and with 1 if it has none or there is no such VIP.
+
+    A backend that is used only because all of them fail does not count. If the name fits several VIPs, each must pass.
+    """
+
+    def view(answer: Any) -> list[tuple[str, int]]:
+        return [(entry["vip"], _working(entry)) for entry in filter_backends(answer, vip, out_only=False)["vips"]]
+
+    with DaemonClient(path) as client:
+        _, counts = ask(client, "/v1/backends", view)
+    lines = [f"{key}: {counted(count, 'working backend')}" for key, count in counts] or [f"{vip} is refused by the policy"]
+    out("".join(f"{clean(line)}\n" for line in lines))
+    return exit_codes.OK if counts and all(count >= at_least for _, count in counts) else exit_codes.FAILED
+
+
+def _working(entry: dict[str, Any]) -> int:
+    rows = entry["backends"]
+    # Only a row that is in the kernel has counts of connections.
+    in_use = sum(row["state"] == "in" and row["connections"] is not None for row in rows)
+    return in_use + sum(row.get("cause") == "far" for row in rows) if in_use and not entry["failed_open"] else 0

@@ -1,0 +1,121 @@
+"""Health checks that send a message and look at the reply: over TCP, over UDP, and a DNS query.
+
+The caller enforces the deadline by cancelling. What is sent may hold a secret, so neither it nor the reply is ever shown.
+"""
+
+from __future__ import annotations
+
+import os
+import socket
+import struct
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from dataclasses import dataclass, field
+from typing import Final
+
+import trio
+
+from pyminuteman.addresses import format_endpoint
+from pyminuteman.health.checks import OUTPUT_MAX_BYTES, CheckFailed, connected, failure_of
+from pyminuteman.vips.health_check import DNS_TYPES
+
+_HEADER: Final = struct.Struct("!2s5H")
+"""The id, the flags, and the sizes of the four sections (RFC 1035, 4.1.1)."""
+_IS_RESPONSE, _IS_TRUNCATED, _RECURSION_DESIRED, _RCODE = 0x8000, 0x0200, 0x0100, 0x000F
+_RCODES: Final = {1: "FORMERR", 2: "SERVFAIL", 3: "NXDOMAIN", 4: "NOTIMP", 5: "REFUSED"}
+_CLASS_IN: Final = 1
+
+
+@dataclass(frozen=True, slots=True)
+class StreamCheck:
+    """Connects by TCP and sends. With ``expect``, it passes when the reply contains that."""
+
+    address: str
+    port: int
+    send: bytes = field(repr=False)
+    expect: bytes | None
+
+    async def run(self) -> None:
+        async with _exchange(self.address, self.port, socket.SOCK_STREAM, self.send) as sock:
+            reply = b""
+            while self.expect is not None and not (reply and self.expect in reply):
+                piece = await sock.recv(OUTPUT_MAX_BYTES)
+                if not piece or len(reply) > OUTPUT_MAX_BYTES:
+                    raise _lacks(self, self.expect)
+                reply += piece
+
+
+@dataclass(frozen=True, slots=True)
+class DatagramCheck:
+    """Sends one datagram. With ``expect``, it passes when the reply contains that.
+
+    Without, it passes unless an ICMP error comes within ``wait_seconds``: many services answer only what they understand.
+    """
+
+    address: str
+    port: int
+    send: bytes = field(repr=False)
+    expect: bytes | None
+    wait_seconds: float
+
+    async def run(self) -> None:
+        async with _exchange(self.address, self.port, socket.SOCK_DGRAM, self.send) as sock:
+            if self.expect is None:
+                with trio.move_on_after(self.wait_seconds):
+                    await sock.recv(1)
+            elif self.expect not in await sock.recv(OUTPUT_MAX_BYTES):
+                raise _lacks(self, self.expect)
+
+
+@dataclass(frozen=True, slots=True)
+class DNSCheck:
+    """Passes when a query is answered without an error, and with at least one record."""
+
+    address: str
+    port: int
+    name: str
+    type: str
+    over_tcp: bool
+
+    async def run(self) -> None:
+        identity = os.urandom(2)
+        labels = b"".join(bytes([len(label)]) + label for label in self.name.encode().split(b".") if label)
+        query = (
+            _HEADER.pack(identity, _RECURSION_DESIRED, 1, 0, 0, 0)
+            + labels
+            + struct.pack("!xHH", DNS_TYPES[self.type], _CLASS_IN)
+        )
+        length = len(query).to_bytes(2, "big") if self.over_tcp else b""  # RFC 1035, 4.2.2
+        kind = socket.SOCK_STREAM if self.over_tcp else socket.SOCK_DGRAM
+        async with _exchange(self.address, self.port, kind, length + query) as sock:
+            reply = piece = await sock.recv(OUTPUT_MAX_BYTES)
+            while self.over_tcp and piece and len(reply) < len(length) + _HEADER.size:
+                reply += (piece := await sock.recv(OUTPUT_MAX_BYTES))
+        answered, flags, _, answers, _, _ = _HEADER.unpack_from(reply[len(length) :].ljust(_HEADER.size, b"\0"))
+        place, code = format_endpoint(self.address, self.port), flags & _RCODE
+        if answered != identity or not flags & _IS_RESPONSE:
+            raise CheckFailed(f"{place}: the reply is no DNS answer to our query")
+        if code or not (answers or flags & _IS_TRUNCATED):
+            result = _RCODES.get(code, f"the error {code}") if code else "no record"
+            raise CheckFailed(f"{place}: answered the query for {self.name} {self.type} with {result}")
+
+
+@asynccontextmanager
+async def _exchange(address: str, port: int, kind: socket.SocketKind, message: bytes) -> AsyncIterator[trio.socket.SocketType]:
+    """A socket that has sent the message. A connected UDP socket reports ICMP errors when it is read (udp(7))."""
+    async with connected(address, port, kind) as sock:
+        try:
+            if kind == socket.SOCK_DGRAM:
+                await sock.send(message)
+            else:
+                await trio.SocketStream(sock).send_all(message)
+            yield sock
+        except trio.BrokenResourceError:
+            raise CheckFailed(f"{format_endpoint(address, port)}: the connection broke") from None
+        except OSError as error:
+            raise failure_of(error, address, port) from None
+
+
+def _lacks(check: StreamCheck | DatagramCheck, expected: bytes) -> CheckFailed:
+    text = f"the reply does not contain {repr(expected[:40])[1:]}" if expected else "the connection was closed without a reply"
+    return CheckFailed(f"{format_endpoint(check.address, check.port)}: {text}")

@@ -1,0 +1,30 @@
+"""Finds the body in the beginning of an HTTP/1 answer (RFC 9112, 6.3 and 7.1). Pure."""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+_END_OF_HEAD: Final = re.compile(rb"\n\r?\n")
+_CHUNKED: Final = re.compile(rb"\ntransfer-encoding:[^\n]*chunked", re.IGNORECASE)
+_LENGTH: Final = re.compile(rb"\ncontent-length:[ \t]*([0-9]{1,18})", re.IGNORECASE)
+_CHUNK_SIZE: Final = re.compile(rb"(?:\r?\n)?([0-9a-fA-F]{1,15})[^\n]*\n")
+
+
+def body_of(answer: bytes | bytearray) -> tuple[bytes, bool]:
+    """The body as far as it has arrived, and whether that is all. A body without a length ends with the connection."""
+    end = _END_OF_HEAD.search(answer)
+    if end is None:
+        return b"", False
+    head, at = answer[: end.start()], end.end()
+    if _CHUNKED.search(head):
+        body = bytearray()
+        while line := _CHUNK_SIZE.match(answer, at):
+            if not (size := int(line[1], 16)):
+                return bytes(body), True
+            at = line.end() + size
+            body += answer[line.end() : at]
+        return bytes(body), False
+    if length := _LENGTH.search(head):
+        return bytes(answer[at : at + int(length[1])]), len(answer) >= at + int(length[1])
+    return bytes(answer[at:]), False

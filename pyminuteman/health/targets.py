@@ -1,0 +1,135 @@
+"""Makes the check of one backend from the description that a VIP, a source or the node has."""
+
+from __future__ import annotations
+
+import ssl
+from collections.abc import Container
+from dataclasses import dataclass, fields, replace
+from functools import lru_cache
+from pathlib import Path
+from stat import S_ISREG
+
+from pyminuteman.health.checks import Check, CommandCheck, HTTPCheck, TCPCheck
+from pyminuteman.health.exchanges import DatagramCheck, DNSCheck, StreamCheck
+from pyminuteman.health.hysteresis import CheckPolicy, InvalidCheckError
+from pyminuteman.health.monitor import Target
+from pyminuteman.ipvs import Protocol
+from pyminuteman.tls import verifying_context
+from pyminuteman.vips.health_check import HealthCheck
+from pyminuteman.vips.model import Backend, BackendKey
+
+
+def suits(check: HealthCheck, protocol: Protocol) -> bool:
+    """Whether a check that is a default for many VIPs applies to those of this protocol."""
+    if check.kind == "exec" or (check.kind and check.port):
+        return True
+    return check.kind in {Protocol.TCP: {"syn", "tcp", "http", "https", "dns"}, Protocol.UDP: {"udp", "dns"}}.get(protocol, ())
+
+
+def target_of(
+    check: HealthCheck, defaults: CheckPolicy, backend: Backend, protocol: Protocol, own_addresses: Container[str] = ()
+) -> Target:
+    """The check of a backend behind a VIP of this protocol. Equal checks give equal targets."""
+    policy = _policy(check, defaults)
+    # A container's other ports need not be published, so they are checked at its own address.
+    inside = backend.local if check.port and backend.agent in own_addresses else None
+    place = BackendKey((inside or backend).address, check.port or backend.port)
+    made = _check(check, place.address, place.port, protocol, policy)
+    return Target(made if place == backend.key else _AtOtherPort(made, place, place.address == backend.agent), policy)
+
+
+@lru_cache(maxsize=1024)
+def _policy(check: HealthCheck, defaults: CheckPolicy) -> CheckPolicy:
+    values = {one.name: getattr(defaults, one.name) for one in fields(CheckPolicy)}
+    return CheckPolicy(**values | {key: value for key, value in check.given() if key in values})
+
+
+def _check(check: HealthCheck, address: str, port: int, protocol: Protocol, policy: CheckPolicy) -> Check:
+    match check.kind:
+        case "syn" | "tcp" if not check.send and check.expect is None:
+            return TCPCheck(address, port, half_open=check.kind == "syn")
+        case "tcp":
+            return StreamCheck(address, port, check.send, check.expect)
+        case "udp":
+            return DatagramCheck(address, port, check.send, check.expect, policy.timeout_seconds / 2)
+        case "dns":
+            return DNSCheck(address, port, check.name, check.type, over_tcp=protocol is Protocol.TCP)
+        case "exec":
+            program, *words = check.command
+            return CommandCheck([program, *(word.replace("{address}", address).replace("{port}", str(port)) for word in words)])
+    request = HTTPCheck(
+        address=address,
+        port=port,
+        path=check.path,
+        host=check.host,
+        statuses=check.statuses,
+        method=check.method,
+        headers=check.headers,
+        expect=check.expect or b"",
+        sni=check.sni,
+    )
+    return request if check.kind == "http" else _OverTLS(request, check.ca_file, check.verify)
+
+
+@dataclass(frozen=True, slots=True)
+class _AtOtherPort:
+    """A check that is not made at the backend's own endpoint. Other nodes do not repeat it, and the policy may forbid it."""
+
+    check: Check
+    place: BackendKey
+    is_at_its_host: bool
+
+    async def run(self) -> None:
+        await self.check.run()
+
+
+@dataclass(frozen=True, slots=True)
+class _OverTLS:
+    """Follows its CA file. While that cannot be read, the check is void and the last verdict stays."""
+
+    request: HTTPCheck
+    ca_file: str
+    verify: bool
+
+    async def run(self) -> None:
+        await replace(self.request, tls=tls_context(self.ca_file, verify=self.verify)).run()
+
+
+def tls_context(ca_file: str, *, verify: bool) -> ssl.SSLContext:
+    """The context of HTTPS checks.
+
+    Raises:
+        OSError: The CA file cannot be read, or holds no certificate.
+        InvalidCheckError: It is no regular file, and reading it might never end.
+    """
+    status = Path(ca_file).stat() if ca_file else None
+    if status is not None and not S_ISREG(status.st_mode):
+        raise InvalidCheckError(f"the CA file {ca_file} is not a regular file")
+    return _context(ca_file, None if status is None else (status.st_ino, status.st_mtime_ns), verify=verify)
+
+
+@lru_cache(maxsize=64)  # loading the system's authorities takes tens of milliseconds
+def _context(ca_file: str, _stamp: object, *, verify: bool) -> ssl.SSLContext:
+    return verifying_context(ca_file or None, insecure=not verify)
+
+
+def permitted(target: Target, guarded_ports: Container[int], hosts: Container[str]) -> Target:
+    """The check itself or, if it would go to a guarded port of a host, one that says so."""
+    check = target.check
+    if (
+        isinstance(check, _AtOtherPort)
+        and check.place.port in guarded_ports
+        and (check.is_at_its_host or check.place.address in hosts)
+    ):
+        return replace(target, check=_Forbidden(f"{check.place} is a guarded port of a host; see policy.guarded_ports"))
+    return target
+
+
+@dataclass(frozen=True, slots=True)
+class _Forbidden:
+    """Stands for a check that must not be made. It is always void, so the status shows the reason."""
+
+    reason: str
+
+    async def run(self) -> None:
+        raise InvalidCheckError(self.reason)

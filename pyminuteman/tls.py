@@ -1,0 +1,21 @@
+"""How this package's clients verify servers."""
+
+from __future__ import annotations
+
+import ssl
+
+
+def verifying_context(ca_file: str | None, *, insecure: bool = False) -> ssl.SSLContext:
+    """A client's context that trusts the authorities in a file, or else the system's.
+
+    Raises:
+        OSError: The file cannot be read, or holds no certificate.
+    """
+    context = ssl.create_default_context(cafile=ca_file)
+    # These are curl's rules (lib/vtls/openssl.c): an intermediate authority may be the trust anchor, and the strict checks of
+    # RFC 5280 are off. Python's defaults for both flags changed in 3.13.
+    context.verify_flags = (context.verify_flags | ssl.VERIFY_X509_PARTIAL_CHAIN) & ~ssl.VERIFY_X509_STRICT
+    if insecure:
+        context.check_hostname = False
+        context.verify_mode = ssl.CERT_NONE
+    return context

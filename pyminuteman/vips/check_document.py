@@ -1,0 +1,142 @@
+"""Health checks as people write them: a short text such as ``http:/health``, or a table (docs/health.md). Pure."""
+
+from __future__ import annotations
+
+import re
+import shlex
+from collections.abc import Mapping
+from itertools import groupby
+from typing import Any, Final
+
+from pyminuteman.plain import typed
+from pyminuteman.plain.fields import Invalid, Place, as_table, get, short
+from pyminuteman.vips.health_check import HealthCheck, InvalidHealthCheck
+
+SHORT_FORMS: Final = "syn, tcp, udp, http:/PATH, https:/PATH, dns:NAME or exec:/PROGRAM"
+_TEXTS: Final = ("path", "method", "host", "sni", "ca_file", "name", "type")
+_TYPES: Final = {**dict.fromkeys(_TEXTS, str), "port": int, "rise": int, "fall": int, "verify": bool, "headers": dict}
+CHECK_KEYS: Final = frozenset(
+    {"kind", "interval", "timeout", "statuses", "command", "send", "send_hex", "expect", "expect_hex", *_TYPES}
+)
+_STATUSES: Final = re.compile(r"([1-5])xx|([1-5]\d\d)(?: *- *([1-5]\d\d))?", re.ASCII | re.IGNORECASE)
+_HIDDEN: Final = "***"
+
+
+def read_check(value: object, place: Place) -> HealthCheck:
+    """Read the check at ``place``.
+
+    Raises:
+        Invalid: It is wrong. The place is that of the wrong key.
+    """
+    if not isinstance(value, str | dict):
+        raise Invalid(place, f'check {short(value)} is not a table or a text such as "http:/health"; "" is no check')
+    values = _of_text(value, place) if isinstance(value, str) else _of_table(as_table(value, place, CHECK_KEYS), place)
+    try:
+        return HealthCheck(**values)
+    except InvalidHealthCheck as error:
+        key = error.key.removesuffix("_seconds")
+        if isinstance(value, str):
+            raise Invalid(place, f"check {_shown(value)}: {key} {error.reason}") from None
+        key = f"{key}_hex" if f"{key}_hex" in value else key
+        raise Invalid((*place, key) if key in value else place, f"{key} {error.reason}") from None
+
+
+def _shown(text: str) -> str:
+    return short(text.partition("?")[0])  # a query may hold a token
+
+
+def _of_text(text: str, place: Place) -> dict[str, Any]:
+    kind, colon, rest = text.strip().partition(":")
+    kind = kind.strip().lower()
+    if kind.startswith("{"):
+        raise Invalid(place, 'check is not a valid table, such as { kind = "http", path = "/health" }; texts in it need quotes')
+    if kind in {"http", "https"}:
+        if rest.startswith("//"):
+            raise Invalid(place, f"the check names a host; each backend is checked at its own address, so write {kind}:/PATH")
+        return {"kind": kind, "path": rest or "/"}
+    if kind == "dns":
+        return {"kind": kind, "name": rest.strip()}
+    if kind == "exec":
+        return {"kind": kind, "command": (rest, "{address}", "{port}")}
+    if colon or kind not in {"", "syn", "tcp", "udp"}:
+        raise Invalid(place, f'{_shown(text)} is not a check: {SHORT_FORMS}; "" is no check')
+    return {"kind": kind}
+
+
+def _of_table(row: Mapping[str, Any], place: Place) -> dict[str, Any]:
+    values = {key: get(row, key, place, kind) for key, kind in _TYPES.items() if row.get(key) is not None}
+    values["kind"] = typed.word(get(row, "kind", place, str))
+    for key in values.keys() & {"method", "type"}:
+        values[key] = values[key].upper()
+    for key in ("interval", "timeout"):
+        if (value := row.get(key)) is not None:
+            seconds = typed.seconds(value)
+            values[f"{key}_seconds"] = value if seconds is None else seconds
+    for key in ("send", "expect"):
+        if (payload := _payload(row, key, place)) is not None:
+            values[key] = payload
+    for key, read in (("statuses", _statuses), ("command", _command)):
+        if row.get(key) is not None:
+            values[key] = read(row[key], (*place, key))
+    return values
+
+
+def _payload(row: Mapping[str, Any], key: str, place: Place) -> object:
+    """Not stripped like other texts: line ends are part of many protocols."""
+    in_hex = f"{key}_hex"
+    if row.get(in_hex) is None:
+        return row.get(key)
+    if row.get(key) is not None:
+        raise Invalid((*place, in_hex), f"{in_hex} cannot be combined with {key}")
+    digits = get(row, in_hex, place, str)
+    try:
+        return bytes.fromhex(digits)
+    except ValueError:
+        raise Invalid((*place, in_hex), f'{in_hex} is not pairs of hexadecimal digits, such as "1b 00 ff"') from None
+
+
+def _statuses(value: object, place: Place) -> set[int]:
+    statuses: set[int] = set()
+    for item in value if isinstance(value, list) else value.split(",") if isinstance(value, str) else [value]:
+        match = _STATUSES.fullmatch(item.strip() if isinstance(item, str) else short(item))
+        low = 0 if match is None else int(match[2] or f"{match[1]}00")
+        high = -1 if match is None else int(match[3] or match[2] or f"{match[1]}99")
+        if high < low:
+            raise Invalid(place, f'statuses {short(item)} is not a status or a range, such as 200, "200-204" or "3xx"')
+        statuses.update(range(low, high + 1))
+    return statuses
+
+
+def _command(value: object, place: Place) -> object:
+    try:
+        return shlex.split(value) if isinstance(value, str) else value
+    except ValueError as error:
+        raise Invalid(place, f"command cannot be split into words: {error}") from None
+
+
+def plain_check(check: HealthCheck, *, secrets: bool = True) -> str | dict[str, Any]:
+    """The inverse of :func:`read_check`. Without ``secrets``, queries, header values and what is sent become asterisks."""
+    plain: dict[str, Any] = {"kind": check.kind}
+    for key, value in check.given():
+        if not secrets and key in {"send", "headers", "path"}:
+            plain[key] = _masked(value)
+        elif isinstance(value, bytes):
+            plain |= {key: value.decode()} if value.isascii() and b"\0" not in value else {f"{key}_hex": value.hex()}
+        elif key == "statuses":
+            plain[key] = _ranges(value)
+        else:
+            plain[key.removesuffix("_seconds")] = (
+                dict(value) if key == "headers" else list(value) if key == "command" else value
+            )
+    return plain if len(plain) > 1 else check.kind
+
+
+def _masked(value: bytes | str | tuple[tuple[str, str], ...]) -> object:
+    if isinstance(value, tuple):
+        return {name: _HIDDEN for name, _ in value}
+    return _HIDDEN if isinstance(value, bytes) else re.sub(r"\?.*", f"?{_HIDDEN}", value)
+
+
+def _ranges(statuses: frozenset[int]) -> list[int | str]:
+    runs = [[status for _, status in run] for _, run in groupby(enumerate(sorted(statuses)), lambda pair: pair[1] - pair[0])]
+    return [f"{run[0]}-{run[-1]}" if run[1:] else run[0] for run in runs]
