@@ -393,8 +393,8 @@ def _local(row: Mapping[str, Any], place: Place) -> BackendKey | None:
     return BackendKey(address, port)
 
 
-def plain_vip(vip: VIP, *, secrets: bool = True) -> dict[str, Any]:
-    """The inverse of :func:`parse_vip`. Optional settings are omitted when unset, and a check's ``secrets`` can be masked."""
+def plain_vip(vip: VIP) -> dict[str, Any]:
+    """The inverse of :func:`parse_vip`. Optional settings are omitted when unset."""
     key, settings = vip.key, vip.settings
     if isinstance(key.host, VIPName):
         plain: dict[str, Any] = {"name": key.host.label, "framework": key.host.framework, "port": key.port}
@@ -410,7 +410,7 @@ def plain_vip(vip: VIP, *, secrets: bool = True) -> dict[str, Any]:
     if not settings.second_chance:
         plain["second_chance"] = False
     if settings.check is not None:
-        plain["check"] = plain_check(settings.check, secrets=secrets)
+        plain["check"] = plain_check(settings.check)
     optional = {
         "drain": settings.drain_seconds,
         "when_all_fail": settings.refuses and settings.when_all_fail,

@@ -135,7 +135,7 @@ def plain_state(state: DesiredState, problems: Mapping[str, tuple[SourceProblem,
     """The ``-o json`` output: VIPs in document form, their services, and warnings. ``problems`` is keyed by source name."""
     return {
         "version": 1,
-        "vip": [plain_vip(resolution.vip, secrets=False) for resolution in state.resolutions.values()],
+        "vip": [plain_vip(resolution.vip) for resolution in state.resolutions.values()],
         "service": list(to_plain(state.services.items())),
         "name": [{"name": name, "addresses": list(record.addresses)} for name, record in state.names.items()],
         "excluded": [
