@@ -15,7 +15,7 @@ from contextlib import suppress
 from itertools import count
 from pathlib import Path
 from random import Random
-from typing import Any, Final, Self
+from typing import Any, BinaryIO, Final, Self, cast
 from urllib.parse import quote, urlencode
 
 from pyminuteman.api.client_errors import (
@@ -37,15 +37,48 @@ _EVENT_SILENCE_SECONDS: Final = 60.0
 _MAX_REFUSAL_BYTES: Final = 65536
 
 
+class _LentReader:
+    """A connection's reader, as one response sees it.
+
+    http.client gives each response a buffer of its own. That would lose a refusal which arrives right behind a response, when
+    the daemon evicts the connection, and the next request could not tell that it may be repeated.
+    """
+
+    def __init__(self, reader: BinaryIO | None) -> None:
+        self._reader = reader
+
+    def makefile(self, _mode: str) -> Self:
+        return self
+
+    def close(self) -> None:
+        """Leave the reader open for the next response."""
+
+    flush = close
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._reader, name)
+
+
 class _UnixConnection(http.client.HTTPConnection):
     def __init__(self, path: Path, timeout_seconds: float) -> None:
         super().__init__("minuteman", timeout=timeout_seconds)
         self._path = path
+        self._reader: BinaryIO | None = None
 
     def connect(self) -> None:
+        self.close_reader()
         self.sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
         self.sock.settimeout(self.timeout)
         self.sock.connect(str(self._path))
+        self._reader = self.sock.makefile("rb")
+
+    def close_reader(self) -> None:
+        """It holds the descriptor too, and outlasts ``close`` so that the last response can be read."""
+        if self._reader is not None:
+            self._reader.close()
+
+    def response_class(self, _sock: socket.socket, method: str) -> http.client.HTTPResponse:  # type: ignore[override]
+        return http.client.HTTPResponse(cast("socket.socket", _LentReader(self._reader)), method=method)
 
 
 class _Channel:
@@ -63,10 +96,11 @@ class _Channel:
             with suppress(OSError):
                 sock.shutdown(socket.SHUT_RDWR)  # wakes a thread that reads
         with self._in_use:
-            if self._response is not None:  # it holds the descriptor too
+            if self._response is not None:
                 self._response.close()
                 self._response = None
             self._connection.close()
+            self._connection.close_reader()
 
     def send(self, method: str, path: str, body: Mapping[str, Any] | None, deadline: float) -> http.client.HTTPResponse:
         """Send a request, and repeat it until the deadline while the daemon is busy."""

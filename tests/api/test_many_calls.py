@@ -146,3 +146,24 @@ def test_only_requests_that_were_not_begun_are_repeated() -> None:
 @pytest.mark.parametrize(("refusals", "most"), [(1, 0.05), (3, 0.2), (10_000, 1.0)])
 def test_pauses_grow_up_to_a_second(refusals: int, most: float) -> None:
     assert most / 2 <= pause_seconds(refusals, Random(1)) <= most  # noqa: S311
+
+
+def test_a_refusal_that_arrives_with_the_answer_before_it_is_not_lost(tmp_path: Path) -> None:
+    """The daemon answers, and evicts the connection at once. The next change must wait its turn, and not fail."""
+    done = b'HTTP/1.1 200 OK\r\ncontent-length: 14\r\n\r\n{"done": true}'
+    error = b'{"error": {"code": "busy", "message": "there are too many connections", "hint": ""}}'
+    busy = b"HTTP/1.1 503 Busy\r\nconnection: close\r\ncontent-length: %d\r\n\r\n%s" % (len(error), error)
+
+    def serve(listener: socket.socket) -> None:
+        for answers in (done + busy, done):
+            with listener.accept()[0] as connection:
+                request = b""
+                while not request.endswith(b"{}"):
+                    request += connection.recv(4096)
+                connection.sendall(answers)
+
+    with socket.create_server(str(tmp_path / "api.sock"), family=socket.AF_UNIX) as listener, ThreadPoolExecutor(1) as pool:
+        listener.settimeout(60)
+        pool.submit(serve, listener)
+        with DaemonClient(tmp_path / "api.sock", timeout_seconds=LONG) as client:
+            assert [client.post("/v1/drain"), client.post("/v1/drain")] == [{"done": True}] * 2
