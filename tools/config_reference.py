@@ -97,7 +97,7 @@ _SECTIONS: Final[Mapping[str, str]] = {
     "rule has the defaults below, and sources that operators write may have VIPs at any managed address.",
     "names": "",
     "ipvs": "",
-    "health": "Checks of this node's own backends of TCP VIPs. See [health](../health.md).",
+    "health": "How this node checks backends, where their VIP and their source do not say. See [health](../health.md).",
     "host": "What is set up on the host, as by `minuteman doctor --fix`. See [host set-up](../doctor.md#what-set-up-does).",
     "namespaces": "",
     "api": "Who may query and control the daemon. See [API](api.md).",

@@ -33,7 +33,7 @@ from pyminuteman.vips.health_check import HealthCheck
 
 _KEPT_SHOWN: Final = 10
 
-_HELP: Final = f"""{options.examples("minuteman vips apply --source file:web.toml --watch --check tcp")}
+_HELP: Final = f"""{options.examples("minuteman vips apply --source file:web.toml --watch --check syn")}
 \b
 Signals, with --watch:
   TERM, INT   end; the table stays as it is
