@@ -11,7 +11,9 @@ import trio
 
 from pyminuteman.addresses import Endpoint
 from pyminuteman.api.views import status_view
+from pyminuteman.controller.backends.own_checks import OwnChecks
 from pyminuteman.controller.backends.prober import Prober
+from pyminuteman.controller.clones import Clones
 from pyminuteman.controller.kernel.status import KernelStatus
 from pyminuteman.controller.node_api import NoSuchThing, NotNow
 from pyminuteman.controller.running_node import RunningNode
@@ -43,6 +45,12 @@ class Check:
         await trio.lowlevel.checkpoint()
 
 
+def quiet_parts(monitor: Any) -> dict[str, Any]:
+    """The checks of a node, and the parts that have nothing to report."""
+    quiet = {"vip_verdicts": {}, "clones": Clones(), "clocks": SimpleNamespace(skews={}), "unmanaged": tuple}
+    return {"monitor": monitor, "checks": OwnChecks(monitor), **quiet}
+
+
 @pytest.mark.trio
 async def test_observe_reads_real_components() -> None:
     bind = Endpoint.parse("127.0.0.1:0")
@@ -70,7 +78,7 @@ async def test_observe_reads_real_components() -> None:
             overrides=SimpleNamespace(node_drains={OTHER: mark}, backend_drains={}, weights={}),
             drain_progress=dict,
             faults=Faults({"claim": 3}),
-            monitor=monitor,
+            **quiet_parts(monitor),
             failed_checks=dict,
             state_times=dict,
             reconcilers={"ns": Reconciler("ns"), "": reconciler},
@@ -118,7 +126,7 @@ async def test_a_node_is_served(tmp_path: Path) -> None:
             overrides=SimpleNamespace(node_drains={}, backend_drains={}, weights={}),
             drain_progress=dict,
             faults=Faults(),
-            monitor=monitor,
+            **quiet_parts(monitor),
             failed_checks=dict,
             state_times=dict,
             reconcilers={},

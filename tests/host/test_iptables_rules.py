@@ -179,3 +179,9 @@ def test_the_probe_adds_what_is_wanted_and_takes_it_away(masquerade: bool, guard
 def test_a_service_on_every_port_has_a_rule_without_one() -> None:
     assert "-A MINUTEMAN-SERVICES" not in (text := rules.update(6, WANTED, NOTHING, Parts()))
     assert "-I MINUTEMAN-SERVICES -d fd01::1/128 -p udp -j RETURN\n" in text
+
+
+def test_a_rule_that_somebody_added_to_our_chain_lists_no_address() -> None:
+    saved = carried_out(OTHERS, rules.install(4, WANTED, Parts(), OTHERS))
+    saved["filter"]["MINUTEMAN-GUARD"].insert(0, "-s 192.0.2.1/32 -j LOG")
+    assert rules.listed(saved) == of_version(WANTED, 4)
