@@ -218,7 +218,8 @@ def _decode_extra(key: str, value: bytes) -> Any:
         return True
     if len(value) > ENTRY_MAX_BYTES:
         raise ValueError(f"{len(value)} bytes: {ENTRY_MAX_BYTES} are read at most")
-    plain = msgpack.unpackb(value, max_array_len=FIELDS_MAX, **{**MSGPACK_CAPS, "max_map_len": FIELDS_MAX})
+    with_maps = {**MSGPACK_CAPS, "max_map_len": FIELDS_MAX, "object_hook": None}
+    plain = msgpack.unpackb(value, max_array_len=FIELDS_MAX, **with_maps)
     if key.startswith(BACKUP):
         return Backend("192.0.2.1", 1, plain).weight
     if not isinstance(plain, dict) or not isinstance(plain.get("check", ""), str):
