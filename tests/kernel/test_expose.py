@@ -6,6 +6,7 @@ Servers and the client are threads of this process: a socket stays in the namesp
 from __future__ import annotations
 
 import contextlib
+import os
 import re
 import shutil
 import socket
@@ -39,6 +40,8 @@ TAKEOVER_SECONDS = 6.0
 """Until requests pass again after the director was cut off. 1.0 to 1.9 s were seen; the rest is for a machine that does other things too."""
 AT_ONCE = 1.0
 """A request that takes longer has failed."""
+GROUP = "users"
+"""Stands for the group minuteman, which only a machine with the package has."""
 
 
 class Site:
@@ -270,6 +273,7 @@ class Directors:
 
     def __init__(self, site: Site, stack: contextlib.ExitStack, form: str, directory: Path) -> None:
         self._site = site
+        self.servers: list[socket.socket] = []
         self._example = EXPOSE / "keepalived"
         for node, public, private in (("a", "192.0.2.3", "10.0.0.1"), ("b", "192.0.2.4", "10.0.0.2")):
             site.add(node, public=public, private=private)
@@ -292,15 +296,15 @@ class Directors:
         if form == "route":
             with site.inside(node):
                 subprocess.run([self._example / "quiet-vip.sh"], check=True)
-            site.serve(node, f"web{number}", PUBLIC, 80)
+            self.servers.append(site.serve(node, f"web{number}", PUBLIC, 80))
         else:
-            site.serve(node, f"web{number}", f"10.0.0.1{number}", 8080)
+            self.servers.append(site.serve(node, f"web{number}", f"10.0.0.1{number}", 8080))
 
     def _start(self, node: str, etc: Path, directory: Path) -> None:
         text = (self._example / f"keepalived-{node}.conf").read_text()
         assert text.count("/etc/keepalived/") == 1
         configuration = directory / f"{node}.conf"
-        configuration.write_text(text.replace("/etc/keepalived", str(etc)))
+        configuration.write_text(text.replace("/etc/keepalived", str(etc)).replace("nobody minuteman", f"nobody {GROUP}"))
         own = ["-f", configuration, "-p", directory / f"{node}.pid", "-r", directory / f"{node}.vrrp.pid"]
         self._site.start(node, tool("keepalived"), "--dont-fork", "--log-console", "--vrrp", *own)
 
@@ -346,6 +350,35 @@ def test_keepalived_moves_the_address(
         table.converge({})
     until(lambda: holders() == ["b"], "b has the address again")
     client.until_it_passes()
+
+
+@pytest.mark.kernel(timeout=240)
+def test_keepalived_asks_the_daemon(
+    site: Site, client: Client, stack: contextlib.ExitStack, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # The socket's directory has the mode that the unit gives it.
+    run = Path(stack.enter_context(tempfile.TemporaryDirectory(dir="/run")))
+    shutil.chown(run, group=GROUP)
+    run.chmod(0o750)
+    monkeypatch.setenv("MINUTEMAN_SOCKET", str(run / "api.sock"))
+    monkeypatch.setenv("PATH", str(Path(sys.executable).parent), prepend=os.pathsep)
+    directors = Directors(site, stack, "masquerade", tmp_path)
+    config = tmp_path / "config.toml"
+    text = re.sub(r"(?m)^(contacts|key_file) = .*\n", "", (EXPOSE / "keepalived/config.toml").read_text())
+    config.write_text(
+        f'node = {{ bind = "127.0.0.1:61420", state_directory = "{tmp_path}", realtime = false }}\n'
+        f'api = {{ socket = "{run}/api.sock", group = "{GROUP}" }}\n'
+        + text.replace("/etc/minuteman/vips.toml", str(EXPOSE / "keepalived/vips-masquerade.toml"))
+    )
+    site.start("a", sys.executable, "-m", "pyminuteman", "run", "--config", config)
+    until(lambda: directors.holders() == ["a"], "a has the address, so keepalived's user may ask the daemon", 120)
+    client.until_it_passes()
+
+    for server in directors.servers:
+        end_listener(server)
+    until(lambda: directors.holders() == [], "a gives the address up")
+    with site.inside("a"), IPVSTable(scope=Scope.everything()) as table:
+        assert "-m -w 1" in table.export(), "the service fails open, so the table could not have told"
 
 
 @pytest.mark.parametrize(
