@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import re
+import tomllib
 from pathlib import Path
 
 import pytest
 
+from pyminuteman.vips.check_document import read_check
 from tests.conftest import ROOT
 from tests.support.documents import steps
 from tests.support.machines import Machines
@@ -62,6 +65,12 @@ def move_from_dcos_net(directory: Path, system: Path | None = None) -> None:
 def test_keepalived_hands_its_table_over(tmp_path: Path) -> None:
     tool("keepalived")
     move_from_keepalived(tmp_path)
+
+
+def test_each_check_that_replaces_one_of_keepalived_is_valid() -> None:
+    written = re.findall(r"`(check = [^`]+)`", (ROOT / "docs/how-to/migrate-from-keepalived.md").read_text())
+    kinds = {read_check(tomllib.loads(line)["check"], ()).kind for line in written}
+    assert kinds == {"tcp", "udp", "http", "https", "dns", "exec"}
 
 
 @pytest.mark.kernel(timeout=300)
