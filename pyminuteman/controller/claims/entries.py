@@ -51,6 +51,7 @@ _BACKEND_FIELDS: Final = 4
 _ORDER_MAX: Final = 1 << 32
 _SOURCE_MAX_BYTES: Final = 255
 _DEFAULTS: Final = VIPSettings()
+_CAPS_WITH_MAPS: Final[Mapping[str, Any]] = {**MSGPACK_CAPS, "max_map_len": FIELDS_MAX, "object_hook": None}
 
 
 class _Head(NamedTuple):
@@ -218,8 +219,7 @@ def _decode_extra(key: str, value: bytes) -> Any:
         return True
     if len(value) > ENTRY_MAX_BYTES:
         raise ValueError(f"{len(value)} bytes: {ENTRY_MAX_BYTES} are read at most")
-    with_maps = {**MSGPACK_CAPS, "max_map_len": FIELDS_MAX, "object_hook": None}
-    plain = msgpack.unpackb(value, max_array_len=FIELDS_MAX, **with_maps)
+    plain = msgpack.unpackb(value, max_array_len=FIELDS_MAX, **_CAPS_WITH_MAPS)
     if key.startswith(BACKUP):
         return Backend("192.0.2.1", 1, plain).weight
     if not isinstance(plain, dict) or not isinstance(plain.get("check", ""), str):
