@@ -16,7 +16,7 @@ import time
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, replace
-from functools import cache, partial
+from functools import partial
 from hashlib import blake2b
 from pathlib import Path
 from typing import Final
@@ -31,6 +31,7 @@ from pyminuteman.sources.document import VIPS_MAX, keep_last_good, read_document
 from pyminuteman.sources.inotify import Changes, DirectoryWatch
 from pyminuteman.sources.options import SourceSpec
 from pyminuteman.vips.check_files import require_files
+from pyminuteman.vips.health_check import HealthCheck
 from pyminuteman.vips.model import VIP, VIPKey
 
 FORMATS: Final = ("toml", "json")
@@ -72,11 +73,13 @@ class FileReading:
         vips: The valid VIPs, sorted by key and unique.
         problems: Skipped or suspicious items.
         wrong: Keys of the invalid VIPs; None stands for one that cannot be identified.
+        lacks_files: Whether a check's program or CA file is missing, so that the same text may be valid later.
     """
 
     vips: tuple[VIP, ...]
     problems: tuple[SourceProblem, ...] = ()
     wrong: frozenset[VIPKey | None] = frozenset()
+    lacks_files: bool = False
 
 
 Interpret = Callable[[str, Path], FileReading]
@@ -92,15 +95,23 @@ def read_text_as(kind: str, text: str, path: Path) -> FileReading:
         kind or {".toml": "toml", ".json": "json"}.get(path.suffix.lower()) or ("json" if text.lstrip()[:1] == "{" else "toml")
     )
     data = parse(kind, text, str(path))
+    complete: dict[HealthCheck, bool] = {}
+
+    def require_once(check: HealthCheck) -> None:
+        if not complete.setdefault(check, False):
+            require_files(check)
+            complete[check] = True
+
     try:
-        reading = read_document(data, cache(require_files))
+        reading = read_document(data, require_once)
     except Invalid as error:
         raise ConfigurationError(path, key_with_line(lines_of(kind, text), error.place), error.reason) from None
     if not reading.faults:
         return FileReading(reading.vips)
     lines = lines_of(kind, text)
     problems = [SourceProblem(f"{path}: {key_with_line(lines, fault.place)}", str(fault)) for fault in reading.faults]
-    return FileReading(reading.vips, tuple(problems), frozenset(fault.key for fault in reading.faults))
+    wrong = frozenset(fault.key for fault in reading.faults)
+    return FileReading(reading.vips, tuple(problems), wrong, lacks_files=not all(complete.values()))
 
 
 @dataclass(frozen=True, slots=True)
@@ -317,6 +328,8 @@ class FileSource:
             reason = ": ".join(filter(None, (error.key, error.reason)))
             return replace(old, stamp=stamp, digest=digest, problems=(), error=reason)
         vips = keep_last_good(reading.vips, reading.wrong, old.vips)
+        if reading.lacks_files:  # they may be installed later, so every scan reads it again
+            stamp, digest = (), b""
         return _Content(stamp, digest, vips, reading.problems, reading.wrong, ever_good=True)
 
 

@@ -6,7 +6,6 @@ whitespace in names are ignored. Container labels (:mod:`pyminuteman.sources.doc
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from typing import Final
@@ -17,6 +16,7 @@ from pyminuteman.plain.text import parse
 from pyminuteman.sources.base import SourceError
 from pyminuteman.sources.document import parse_vip
 from pyminuteman.strings import trim_url
+from pyminuteman.vips.health_check import without_secrets
 from pyminuteman.vips.model import VIPKey
 
 TAG_PREFIX: Final = "minuteman."
@@ -43,7 +43,7 @@ def _plain(tag: str) -> str:
 
 def is_claim(tag: str) -> bool:
     """Whether a tag claims a VIP, including typos such as ``vip:tcp://11.0.0.1:80`` and ``vpi=tcp://11.0.0.1:80``."""
-    return tag.startswith("vip") or "tcp://" in tag or "udp://" in tag
+    return tag.startswith("vip") or (not tag.startswith("check=") and ("tcp://" in tag or "udp://" in tag))
 
 
 def is_claimed(tags: Iterable[str]) -> bool:
@@ -79,7 +79,7 @@ def setting(name: str, value: str) -> object:
 
 def shown_value(name: str, value: str) -> str:
     """A setting's value for a message. A check's table or query may hold a secret."""
-    return re.sub(r"(?s)(?<=[{?]).+", "...", value) if name == "check" else value
+    return without_secrets(value) if name == "check" else value
 
 
 def _table(text: str) -> object:

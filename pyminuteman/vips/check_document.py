@@ -10,13 +10,13 @@ from typing import Any, Final
 
 from pyminuteman.plain import typed
 from pyminuteman.plain.fields import Invalid, Place, as_table, get, short
-from pyminuteman.vips.health_check import HealthCheck, InvalidHealthCheck
+from pyminuteman.vips.health_check import SECRET_FIELDS, HealthCheck, InvalidHealthCheck, without_secrets
 
 SHORT_FORMS: Final = "syn, tcp, udp, http:/PATH, https:/PATH, dns:NAME or exec:/PROGRAM"
-_TEXTS: Final = ("path", "method", "host", "sni", "ca_file", "name", "type")
-_TYPES: Final = {**dict.fromkeys(_TEXTS, str), "port": int, "rise": int, "fall": int, "verify": bool, "headers": dict}
+_TEXTS: Final = ("method", "host", "sni", "ca_file", "name", "type")
+_TYPES: Final = {**dict.fromkeys(_TEXTS, str), "port": int, "rise": int, "fall": int, "verify": bool}
 CHECK_KEYS: Final = frozenset(
-    {"kind", "interval", "timeout", "statuses", "command", "send", "send_hex", "expect", "expect_hex", *_TYPES}
+    {"kind", "interval", "timeout", "statuses", "command", "send_hex", "expect", "expect_hex", *SECRET_FIELDS, *_TYPES}
 )
 _STATUSES: Final = re.compile(r"([1-5])xx|([1-5]\d\d)(?: *- *([1-5]\d\d))?", re.ASCII | re.IGNORECASE)
 _HIDDEN: Final = "***"
@@ -29,7 +29,7 @@ def read_check(value: object, place: Place) -> HealthCheck:
         Invalid: It is wrong. The place is that of the wrong key.
     """
     if not isinstance(value, str | dict):
-        raise Invalid(place, f'check {short(value)} is not a table or a text such as "http:/health"; "" is no check')
+        raise Invalid(place, 'check is not a table or a text such as "http:/health"; "" is no check')
     values = _of_text(value, place) if isinstance(value, str) else _of_table(as_table(value, place, CHECK_KEYS), place)
     try:
         return HealthCheck(**values)
@@ -42,7 +42,7 @@ def read_check(value: object, place: Place) -> HealthCheck:
 
 
 def _shown(text: str) -> str:
-    return short(text.partition("?")[0])  # a query may hold a token
+    return short(without_secrets(text))
 
 
 def _of_text(text: str, place: Place) -> dict[str, Any]:
@@ -65,6 +65,9 @@ def _of_text(text: str, place: Place) -> dict[str, Any]:
 
 def _of_table(row: Mapping[str, Any], place: Place) -> dict[str, Any]:
     values = {key: get(row, key, place, kind) for key, kind in _TYPES.items() if row.get(key) is not None}
+    for key in ("path", "headers"):  # not by get(), whose errors quote the value
+        if (value := row.get(key)) is not None:
+            values[key] = value.strip() if isinstance(value, str) else value
     values["kind"] = typed.word(get(row, "kind", place, str))
     for key in values.keys() & {"method", "type"}:
         values[key] = values[key].upper()
@@ -118,7 +121,7 @@ def plain_check(check: HealthCheck, *, secrets: bool = True) -> str | dict[str, 
     """The inverse of :func:`read_check`. Without ``secrets``, queries, header values and what is sent become asterisks."""
     plain: dict[str, Any] = {"kind": check.kind}
     for key, value in check.given():
-        if not secrets and key in {"send", "headers", "path"}:
+        if not secrets and key in SECRET_FIELDS:
             plain[key] = _masked(value)
         elif isinstance(value, bytes):
             plain |= {key: value.decode()} if value.isascii() and b"\0" not in value else {f"{key}_hex": value.hex()}

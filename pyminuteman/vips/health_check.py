@@ -28,6 +28,7 @@ FIELDS_OF_KINDS: Final[Mapping[str, tuple[str, ...]]] = {
     "dns": (*_COMMON, "name", "type"),
     "exec": (*_COMMON, "command"),
 }
+SECRET_FIELDS: Final = frozenset({"path", "headers", "send"})
 _WORD: Final = r"[!#$%&'*+.^_`|~0-9A-Za-z-]{1,64}"  # RFC 9110, 5.6.2
 _LABELS: Final = r"(?=.{1,253}$)[\w-]{1,63}(?:\.[\w-]{1,63})*\.?"
 _OWN_HEADERS: Final = frozenset({"host", "connection", "content-length", "transfer-encoding"})
@@ -112,8 +113,13 @@ class HealthCheck:
 
     def __post_init__(self) -> None:
         if not isinstance(self.kind, str) or self.kind not in FIELDS_OF_KINDS:
-            raise InvalidHealthCheck("kind", f"{self.kind!r:.60} is none of {', '.join(filter(None, FIELDS_OF_KINDS))}")
-        for key, value in list(self.given()):
+            kinds = ", ".join(filter(None, FIELDS_OF_KINDS))
+            raise InvalidHealthCheck("kind", f"{without_secrets(str(self.kind))!r:.60} is none of {kinds}")
+        given = dict(self.given())
+        for one in fields(self)[1:]:
+            if one.name not in given:  # a set equals the default's frozenset, but cannot be hashed
+                object.__setattr__(self, one.name, one.default)
+        for key, value in given.items():
             if key not in FIELDS_OF_KINDS[self.kind]:
                 kinds = ", ".join(kind for kind, keys in FIELDS_OF_KINDS.items() if key in keys)
                 raise InvalidHealthCheck(key, f"has no effect on a check of the kind {self.kind!r}; it goes with {kinds}")
@@ -121,7 +127,7 @@ class HealthCheck:
             try:
                 object.__setattr__(self, key, convert(value))
             except (TypeError, ValueError):
-                shown = "" if key in {"path", "headers", "send"} else f"{value!r:.60} "
+                shown = "" if key in SECRET_FIELDS else f"{value!r:.60} "
                 raise InvalidHealthCheck(key, f"{shown}is not {accepted}") from None
         for key, is_wrong, reason in (
             ("command", self.kind == "exec" and not self.command, "is missing"),
@@ -141,6 +147,11 @@ class HealthCheck:
         """``http:/primary at port 8008``, without anything that may be secret."""
         detail = self.path.partition("?")[0] if self.kind.startswith("http") else self.name or "".join(self.command[:1])
         return (self.kind or "none") + (f":{detail}" if detail else "") + (f" at port {self.port}" if self.port else "")
+
+
+def without_secrets(text: str) -> str:
+    """The text of a check for a message. It ends where a query or a table begins, since those may hold a secret."""
+    return re.sub(r"(?s)(?<=[{?]).+", "...", text)
 
 
 def _require(is_right: object) -> None:
@@ -183,7 +194,9 @@ def _headers(value: Any) -> tuple[tuple[str, str], ...]:
 
 def _command(value: Any) -> tuple[str, ...]:
     words = tuple(map(_text(r"[^\0\ud800-\udfff]{0,4096}"), value))
-    _require(not isinstance(value, str) and len(words) <= _LIST_MAX and all(word.startswith("/") for word in words[:1]))
+    _require(
+        not isinstance(value, str | Mapping) and len(words) <= _LIST_MAX and all(word.startswith("/") for word in words[:1])
+    )
     return words
 
 
@@ -203,7 +216,7 @@ _RULES: Final[Mapping[str, tuple[Callable[[Any], Any], str]]] = {
     "fall": _COUNT,
     "path": (_text(r"/[!-~]{0,2047}"), "a slash and up to 2,047 characters (printable ASCII without blanks)"),
     "method": (_text(_WORD), "a method, such as GET, HEAD or OPTIONS"),
-    "host": (_text(r"[\w.:\[\]-]{1,255}"), "a host name, such as www.example.org"),
+    "host": (_text(rf"(?=.{{1,255}}$)(?:{_LABELS}|\[[0-9A-Fa-f:.]+\])(?::\d{{1,5}})?"), "a host name, such as www.example.org"),
     "statuses": (_statuses, "a list of statuses from 100 to 599"),
     "headers": (
         _headers,

@@ -27,6 +27,7 @@ from pyminuteman.sources.document import (
     read_document,
     read_json,
 )
+from pyminuteman.vips.health_check import HealthCheck
 from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey, VIPName, VIPSettings
 
 WEB = {"listen": "tcp://11.0.0.1:80"}
@@ -84,7 +85,8 @@ def test_the_example_of_the_documentation_says_what_it_should() -> None:
     text = (ROOT / "docs/sources/file.md").read_text().partition("```toml")[2].partition("```")[0]
     state = parse_document(tomllib.loads(text), "x")
     first = Backend("10.0.0.5", 8080, 2, "10.0.0.5", BackendKey("172.17.0.2", 80))
-    settings = VIPSettings("mh", ServiceFlags.MH_PORT, Persistence(300, "24"), drain_seconds=30.0)
+    check = HealthCheck("http", path="/health", interval_seconds=0.5)
+    settings = VIPSettings("mh", ServiceFlags.MH_PORT, Persistence(300, "24"), drain_seconds=30.0, check=check)
     assert state == SourceState(
         (
             VIP(VIPKey.tcp("11.0.0.1", 80), (first, Backend("10.0.0.6", 80)), settings),

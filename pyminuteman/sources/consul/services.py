@@ -38,6 +38,7 @@ from pyminuteman.sources.tags import (
 )
 from pyminuteman.sources.tags import is_claimed as is_claimed
 from pyminuteman.verdict import Verdict
+from pyminuteman.vips.health_check import without_secrets
 from pyminuteman.vips.model import VIP, InvalidVIPError, VIPKey
 
 
@@ -181,7 +182,7 @@ class _ServiceTags:
                 candidates.setdefault(name, []).append(value)
             elif not is_claim(tag) and name != _BACKUP:
                 known = ", ".join(sorted({*SETTINGS, _BACKUP, "vip"}))
-                claims.problem(self._service, f"unknown tag {TAG_PREFIX + tag!r:.60}; there are {known}")
+                claims.problem(self._service, f"unknown tag {TAG_PREFIX + without_secrets(tag)!r:.60}; there are {known}")
         settings: dict[str, str] = {}
         for name, values in candidates.items():
             chosen = values[0]

@@ -1,0 +1,126 @@
+"""Which backends take connections: backups, near ones, none when all fail, and slow starts."""
+
+from __future__ import annotations
+
+from math import inf
+
+import pytest
+
+from pyminuteman.controller.kernel.held_back import known_out
+from pyminuteman.ipvs import Destination
+from pyminuteman.vips.claims import Claim
+from pyminuteman.vips.desired import DesiredTable
+from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey, VIPSettings
+from pyminuteman.vips.resolution import Adjustments, Reach
+
+WEB = VIPKey.tcp("11.0.0.1", 80)
+
+
+def at(number, weight=1, *, backup=False):
+    return Backend(f"10.0.0.{number}", 80, weight, f"10.0.0.{number}", backup=backup)
+
+
+def targets(numbers):
+    return frozenset((None, BackendKey(f"10.0.0.{number}", 80)) for number in numbers)
+
+
+class Table:
+    """The table of the host 10.0.0.1, which starts at the time 0."""
+
+    def __init__(self, *backends, key=WEB, **settings):
+        self.table, self.key, self.settings = DesiredTable(own_addresses=["10.0.0.1"]), key, VIPSettings(**settings)
+        self.claim(*backends)
+
+    def claim(self, *backends):
+        self.table.replace([Claim(VIP(self.key, backends, self.settings))])
+
+    def weights(self, now=0.0, *, silent=(), **adjustments):
+        self.table.adjust(Adjustments(**{name: targets(numbers) for name, numbers in adjustments.items()}))
+        self.table.set_time(now)
+        self.state = self.table.refresh(lambda host: Reach.SUSPECT if int(host[7:]) in silent else Reach.UP)
+        self.resolution = self.state.resolutions[self.key]
+        ((self.service, rows),) = self.resolution.services
+        return {int(row.address[7:]): row.weight for row in rows}
+
+    def used(self, **conditions):
+        return {number for number, weight in self.weights(**conditions).items() if weight}
+
+
+@pytest.mark.parametrize(
+    ("conditions", "used"),
+    [
+        ({}, {2, 3}),
+        ({"unhealthy": [2]}, {3}),
+        ({"unhealthy": [2], "ejected": [3]}, {8, 9}),
+        ({"silent": [2], "drained": [3], "unhealthy": [8]}, {9}),
+        ({"unhealthy": [2, 3, 8, 9]}, {8, 9}),
+        ({"unhealthy": [2, 3], "ejected": [8, 9]}, {2, 3}),
+    ],
+)
+def test_backups_are_used_only_while_no_ordinary_backend_works(conditions, used):
+    table = Table(at(2), at(3), at(8, backup=True), at(9, backup=True))
+    assert table.used(**conditions) == used
+    assert table.weights() == {2: 1, 3: 1, 8: 0, 9: 0}, "a backup keeps its connections when the others are back"
+
+
+@pytest.mark.parametrize("conditions", [{"unhealthy": [2, 9]}, {"ejected": [2, 9]}, {"silent": [2, 9]}])
+def test_refuse_uses_no_backend_where_keep_fails_open(conditions):
+    keeping, refusing = Table(at(2), at(9)), Table(at(2), at(9, backup=True), when_all_fail="refuse")
+    assert (keeping.weights(**conditions), bool(keeping.resolution.failed_open)) == ({2: 1, 9: 1}, True)
+    assert (refusing.weights(**conditions), bool(refusing.resolution.failed_open)) == ({2: 0, 9: 0}, False)
+    assert refusing.used(unhealthy=[2]) == {9}
+
+
+def test_only_a_failed_check_cuts_connections():
+    table = Table(at(2), at(3), at(4), at(5), cut_connections=True)
+    assert table.weights(unhealthy=[2], drained=[3], ejected=[4]) == {3: 0, 4: 0, 5: 1}
+    assert table.used(unhealthy=[2, 3, 4, 5]) == {2, 3, 4, 5}, "what is used for want of better is not cut"
+    refusing = Table(at(2), at(3, 0), cut_connections=True, when_all_fail="refuse")
+    assert refusing.weights(unhealthy=[2, 3]) == {}
+    assert len(known_out(refusing.state)(refusing.service.key.packed)) == 2, "or the removal would be held back"
+    assert Destination("10.0.0.3", 80).key in known_out(refusing.state)(refusing.service.key.packed)
+
+
+def test_prefer_host_spills_over_while_the_local_backend_is_out():
+    table = Table(at(1), at(2), at(9, backup=True), prefer="host")
+    assert [table.used(), table.used(unhealthy=[1]), table.used(drained=[1, 2])] == [{1}, {2}, {9}]
+    assert Table(at(2), at(3), prefer="host").used() == {2, 3}
+    assert Table(at(1), at(2), prefer="host").used(unhealthy=[1, 2]) == {1, 2}
+    assert Table(at(1), at(2), prefer="host", key=VIPKey.udp("11.0.0.1", 80)).weights() == {1: 1}
+
+
+def test_prefer_a_tag_stays_near_while_half_of_the_near_backends_work():
+    table = Table(*map(at, range(1, 7)), prefer="zone")
+    assert table.used() == {1, 2, 3, 4, 5, 6}, "this node does not have the tag"
+    table.table.set_near({"zone": frozenset({"10.0.0.2", "10.0.0.3", "10.0.0.4"})})
+    assert [table.used(), table.used(unhealthy=[1, 2]), table.used(unhealthy=[1, 2, 3])] == [{1, 2, 3, 4}, {3, 4}, {4, 5, 6}]
+
+
+def test_a_newcomers_share_grows_and_the_scheduler_returns():
+    table = Table(at(2, 3), slow_start_seconds=9)
+    assert (table.weights(), table.service.scheduler, table.table.again_at) == ({2: 3}, "wlc", inf)
+    table.claim(at(2, 3), at(3, 2))
+    now, seen = 100.0, []
+    while now < inf:
+        seen.append((round(now), table.weights(now), table.service.scheduler))
+        now = table.table.again_at
+    growing = [(100 + step, {2: 30, 3: 2 * (step + 1)}, "wrr") for step in range(9)]
+    assert seen == [*growing, (109, {2: 3, 3: 2}, "wrr"), (229, {2: 3, 3: 2}, "wlc")]
+
+
+def test_a_backend_starts_slowly_after_a_failure_and_not_after_a_silence():
+    table = Table(at(2, 5), at(3), slow_start_seconds=9, scheduler="rr")
+    assert table.weights(silent=[3]) == {2: 5, 3: 0}
+    assert table.weights(1) == {2: 5, 3: 1}
+    table.weights(2, unhealthy=[3])
+    assert table.weights(3) == {2: 10, 3: 1}, "rr gives equal shares, whatever the weights"
+    assert (table.weights(12), table.service.scheduler, table.table.again_at) == ({2: 5, 3: 1}, "rr", inf)
+
+
+def test_a_restart_does_not_repeat_a_slow_start_and_a_removed_vip_needs_no_timer():
+    table = Table(at(2), at(3), slow_start_seconds=30)
+    assert (table.weights(1000), table.service.scheduler, table.table.again_at) == ({2: 1, 3: 1}, "wlc", inf)
+    table.claim(at(2), at(3), at(4))
+    assert table.weights(1001) == {2: 10, 3: 10, 4: 1}
+    table.table.replace([])
+    assert table.table.again_at == inf
