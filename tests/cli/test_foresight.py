@@ -42,3 +42,15 @@ def test_what_can_be_known_before_the_start_is_a_warning(tmp_path, vips, bind, w
     done = check(tmp_path, vips, bind)
     assert words in done.stderr
     assert ": valid, with " in done.stdout
+
+
+def test_a_missing_program_of_a_check_is_reported_wherever_it_is_named(tmp_path):
+    (tmp_path / "vips.toml").write_text(VIP.format("11.0.0.1", "10.0.0.5") + 'check = "exec:/no/vip"\n')
+    (tmp_path / "c.toml").write_text(
+        f'node.bind = "127.0.0.1"\nhealth.check = "exec:/no/node"\n[[source]]\nname = "files"\n'
+        f'place = "file:{tmp_path}/vips.toml"\nhealth.check = {{ kind = "exec", command = ["/no/source", "-q"] }}\n'
+    )
+    command = [sys.executable, "-m", "pyminuteman", "check-config", "--config", tmp_path / "c.toml"]
+    said = subprocess.run(command, capture_output=True, text=True, check=True).stderr
+    for key, program in (("health.check", "node"), ("source[0].health.check", "source"), ("line 4 (vip[0].check)", "vip")):
+        assert f"{key}: command '/no/{program}' is no program that can be run" in said

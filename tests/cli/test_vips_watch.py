@@ -9,6 +9,7 @@ import signal
 import socket
 from collections.abc import AsyncIterator, Callable
 from contextlib import ExitStack, asynccontextmanager
+from dataclasses import replace
 from errno import ESRCH
 from functools import partial
 from pathlib import Path
@@ -33,7 +34,9 @@ from pyminuteman.sources.document import plain_document
 from pyminuteman.sources.options import parse_source
 from pyminuteman.testing.fake_kernel import FakeKernel
 from pyminuteman.vips.desired import DesiredTable
+from pyminuteman.vips.health_check import HealthCheck
 from pyminuteman.vips.model import VIP, Backend, VIPKey, VIPSettings
+from tests.controller.test_verdicts import by_file
 
 WEB, API = Service.tcp("11.0.0.1", 80), Service.tcp("11.0.0.2", 80)
 FOREIGN = ["-A -t 12.0.0.1:80 -s rr", "-a -t 12.0.0.1:80 -r 10.9.9.9:80 -m -w 1"]
@@ -587,6 +590,32 @@ async def test_a_backend_that_fails_its_check_gets_weight_0_and_its_weight_back(
             stack.enter_context(socket.create_server(("127.0.0.1", gone)))
             await setting.said(f"127.0.0.1:{gone} is healthy again")
             await setting.until(lambda: weights()[gone] == 1 and sum(weights().values()) == 1)
+
+
+@pytest.mark.trio
+async def test_a_vips_own_check_decides_before_the_first_change_of_the_table(setting: Setting, tmp_path: Path) -> None:
+    (source,) = setting.sources
+    (tmp_path / "primary-10.0.0.1").touch()
+    settings = by_file(tmp_path, "primary", when_all_fail="refuse", cut_connections=True)
+    setting.load(WEB, backends=(1,))
+    async with setting.running():
+        source.say(replace(vip(WEB, 1, 2), settings=settings))
+        await setting.said("the table was as desired")
+        (tmp_path / "primary-10.0.0.1").rename(tmp_path / "primary-10.0.0.2")
+        await setting.becomes(*rows(WEB, 2))
+        await setting.said("10.0.0.1:8080 of tcp://11.0.0.1:80 is unhealthy")
+
+
+@pytest.mark.trio
+async def test_a_check_that_cannot_be_made_is_reported_once(setting: Setting, tmp_path: Path) -> None:
+    (source,) = setting.sources
+    check = HealthCheck("https", ca_file=f"{tmp_path}/gone.pem")
+    async with setting.running():
+        source.say(vip(WEB, 1))
+        await setting.becomes(*rows(WEB, 1))
+        source.say(replace(local(VIPKey.tcp("11.0.0.1", 80), 1), settings=VIPSettings(check=check)))
+        await setting.said("gone.pem")
+    assert setting.talk.count("gone.pem") == 1
 
 
 @pytest.mark.parametrize(

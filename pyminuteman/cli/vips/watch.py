@@ -35,6 +35,7 @@ from pyminuteman.controller.second_chance import SecondChance
 from pyminuteman.errors import MinutemanError
 from pyminuteman.health.monitor import Monitor, Target, open_monitor
 from pyminuteman.health.options import SourceHealthConfig
+from pyminuteman.health.results import NOT_MADE
 from pyminuteman.health.targets import permitted
 from pyminuteman.host.found_rules import FoundRules
 from pyminuteman.ipvs import (
@@ -54,6 +55,7 @@ from pyminuteman.vips.model import BackendKey
 from pyminuteman.vips.policy import GUARDED_PORTS
 
 _FIRST_CHECKS_SECONDS: Final = 10.0
+_VOID_POLL_SECONDS: Final = 1.0
 _STATE_DIRECTORY: Final = Path("/var/lib/minuteman")
 """Where ``minuteman doctor`` keeps its journal by default."""
 
@@ -101,6 +103,7 @@ class WatchCommand:
                 nursery.start_soon(self._handle_signals, signals, reconciler, nursery.cancel_scope)
                 nursery.start_soon(self.source_set.run)
                 nursery.start_soon(self._watch_health, monitor)
+                nursery.start_soon(self._report_void_checks, monitor)
                 nursery.start_soon(reconciler.run)
                 if self._is_own_kernel(backend):
                     nursery.start_soon(prober.run)
@@ -165,6 +168,14 @@ class WatchCommand:
         with monitor.changes() as changes:
             async for _ in changes:
                 self.source_set.wake()
+
+    async def _report_void_checks(self, monitor: Monitor[CheckKey]) -> None:
+        """A check that cannot be made changes no state, so the monitor does not announce it."""
+        reasons: set[str] = set()
+        while True:
+            await trio.sleep(_VOID_POLL_SECONDS)
+            before, reasons = reasons, {one.reason for one in monitor.known().values() if one.reason.startswith(NOT_MADE)}
+            err([f"warning: {reason}" for reason in sorted(reasons - before)])
 
     async def _follow(self, monitor: Monitor[CheckKey], reconciler: Reconciler, prober: Prober) -> None:
         """Update the desired state whenever sources, checks or probes change."""

@@ -97,7 +97,7 @@ class _SourceBackends:
         self.of_vips: dict[int, dict[Pair, Target]] = {}
         """By ``id`` of the VIP."""
         self._own = own_addresses
-        self._targets: dict[BackendKey, Target | None] = {}
+        self._targets: dict[BackendKey, tuple[Backend, Target | None]] = {}
         self._vips: dict[int, VIP] = {}
         self._uses: Counter[BackendKey] = Counter()
         self._by_host: dict[str, dict[int, tuple[Backend, ...]]] = {}
@@ -107,10 +107,11 @@ class _SourceBackends:
         return backend in self._uses
 
     def target(self, backend: Backend) -> Target | None:
-        """Cached, because building a check validates it."""
-        if backend.key not in self._targets:
-            self._targets[backend.key] = default_target(self.health, backend, self._own)
-        return self._targets[backend.key]
+        """Cached, because building a check validates it. A container may keep its key and get another address."""
+        known = self._targets.get(backend.key)
+        if known is None or (known[0].local, known[0].agent) != (backend.local, backend.agent):
+            known = self._targets[backend.key] = backend, default_target(self.health, backend, self._own)
+        return known[1]
 
     def with_default_check(self) -> Iterator[tuple[VIPKey, Backend]]:
         return ((vip.key, backend) for vip in self._vips.values() if has_default_check(vip) for backend in vip.backends)

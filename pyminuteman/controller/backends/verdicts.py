@@ -5,6 +5,7 @@ publish ``verdict/VIP/BACKEND``: empty if it passes, and else the reason. VIP is
 
 1. Only the verdicts of a VIP's claimants count. One good verdict keeps a backend in.
 2. This node's own check has the last word. Verdicts of live nodes come next, and then those of dead ones or of our last run.
+   Among the latter, the node whose verdict counted last goes first, since that is the most recent.
 3. When all verdicts have gone, the last one stays.
 4. A backend that has never had one takes connections. If its VIP has ``when_all_fail = "refuse"`` it waits for its first
    check, unless it is in use already.
@@ -92,15 +93,19 @@ class Verdicts:
             agents.update(((key, backend.key), backend.agent) for backend in table.vips[key].backends)
         self.current = {}
         for pair in {*kinds, *published, *(pair for pair in own if pair[0] in table.vips_with(pair[1]))}:
-            found = _of_health(own.get(pair)) or _of_nodes(published.get(pair, {}), live, self._me)
+            last = before.get(pair, _NOTHING)
+            found = _of_health(own.get(pair)) or _of_nodes(published.get(pair, {}), live, last.node or self._me, self._me)
             if found is None and kinds.get(pair):
-                found = before.get(pair, _NOTHING)
+                found = _NOTHING if last.reason == UNCHECKED else last
                 is_new = found.verdict is Verdict.UNKNOWN and pair not in in_kernel
                 if is_new and table.vips[pair[0]].settings.refuses and not table.takes_connections(*pair):
                     found = VIPVerdict(Verdict.BAD, UNCHECKED)
             self.current[pair] = found or _NOTHING
         self.delegated = frozenset(
-            pair for pair, values in published.items() if any(agents[pair] in live.get(node, ()) for node in values)
+            pair
+            for pair, values in published.items()
+            if agents[pair] not in table.own_addresses  # two nodes on one host would leave it to each other
+            and any(agents[pair] in live.get(node, ()) for node in values)
         )
 
     def _of_claimants(self) -> Iterator[tuple[Pair, dict[NodeId, bytes]]]:
@@ -131,10 +136,12 @@ def _of_health(health: Health | None) -> VIPVerdict | None:
     return VIPVerdict(health.verdict, "" if health.healthy else health.reason or "it has not passed often enough")
 
 
-def _of_nodes(values: Mapping[NodeId, bytes], live: Container[NodeId], me: NodeId | None) -> VIPVerdict | None:
+def _of_nodes(
+    values: Mapping[NodeId, bytes], live: Container[NodeId], last: NodeId | None, me: NodeId | None
+) -> VIPVerdict | None:
     if not values:
         return None
-    node = min(values, key=lambda node: (node not in live, bool(values[node]), node))
+    node = min(values, key=lambda node: (node not in live, node not in live and node != last, bool(values[node]), node))
     return VIPVerdict(Verdict.of(not values[node]), values[node].decode(errors="replace"), None if node == me else node)
 
 

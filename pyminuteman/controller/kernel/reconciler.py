@@ -210,14 +210,15 @@ class Reconciler:
     async def statistics(self, *, fresh: bool = False) -> Mapping[ServiceKey, ServiceStatistics]:
         """The kernel's counters, at most a second old, or read now if ``fresh``; empty if unavailable."""
         async with self._statistics_lock:
-            at, counters = self._statistics
+            at, counters = cached = self._statistics
             if fresh or trio.current_time() - at > _STATISTICS_CACHE_SECONDS:
                 try:
                     counters = await trio.to_thread.run_sync(self._read_statistics)
                 except IPVSError as error:
                     _log.debug("no statistics of %s: %s", self.name or "the host", error)
                     counters = {}
-                self._statistics = trio.current_time(), counters
+                if self._statistics is cached:  # otherwise a sync has changed the table meanwhile
+                    self._statistics = trio.current_time(), counters
             return counters
 
     def _read_statistics(self) -> Mapping[ServiceKey, ServiceStatistics]:
@@ -304,6 +305,8 @@ class Reconciler:
             self._on_result(state, error)
             return self._failed(error)
         took = trio.current_time() - began
+        if done.report.plan:  # a new row without counters would look as if it were not in the kernel
+            self._statistics = -math.inf, {}
         self._on_result(state, done.failure or done)
         self._record_sync(done, state, took=took, since=since, audited=is_due)
         if done.failure is not None:

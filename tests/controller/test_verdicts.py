@@ -1,0 +1,295 @@
+"""Checks that belong to one VIP: what travels through the store, whose verdict counts, and nodes at work."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from itertools import permutations
+
+import msgpack
+import pytest
+
+from pyminuteman.addresses import NodeId
+from pyminuteman.controller.backends.check_targets import CheckTargets
+from pyminuteman.controller.backends.own_checks import OwnChecks, checks_of_vip, default_target
+from pyminuteman.controller.backends.reachability import hosts_with_tags
+from pyminuteman.controller.backends.verdicts import UNCHECKED, Verdicts, VIPVerdict
+from pyminuteman.controller.claims.entries import BACKUP, OPTIONS, ClaimTable, encode
+from pyminuteman.controller.claims.sources import Sources
+from pyminuteman.health.monitor import Health, open_monitor
+from pyminuteman.health.options import SourceHealthConfig
+from pyminuteman.ipvs import Destination, ServiceKey
+from pyminuteman.pieces import at_once
+from pyminuteman.sources.base import SourceState
+from pyminuteman.verdict import Verdict
+from pyminuteman.vips.claims import Claim
+from pyminuteman.vips.desired import DesiredTable
+from pyminuteman.vips.health_check import HealthCheck
+from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey, VIPSettings
+from pyminuteman.vips.resolution import Reach
+from tests.controller import backends
+from tests.controller.test_check_targets import OWN, runner, targets
+from tests.controller.test_controller import Node
+from tests.controller.test_node import cluster, until
+from tests.controller.test_reachability import ALIVE, members, record
+from tests.support.tools import tool
+
+ME, A, B, STRANGER = (NodeId(bytes([number]) * 16) for number in range(1, 5))
+PRIMARY, REPLICA = VIPKey.tcp("11.0.0.1", 80), VIPKey.tcp("11.0.0.2", 80)
+DB = Backend("10.0.0.5", 80, agent="10.0.0.5")
+PAIR = PRIMARY, DB.key
+CHECK = HealthCheck("http", path="/primary?key=hush", headers={"Key": "hush"})
+PASSES, FAILS = Health(healthy=True, confirmed=True, since=0), Health(healthy=False, confirmed=True, since=0, reason="503")
+UNDECIDED = replace(PASSES, confirmed=False)
+GOOD, BAD, UNKNOWN = Verdict.GOOD, Verdict.BAD, Verdict.UNKNOWN
+
+
+# Entries
+
+SETTINGS = VIPSettings(check=CHECK, when_all_fail="refuse", cut_connections=True, slow_start_seconds=30, prefer="zone")
+SORRY = Backend("10.0.0.9", 80, 7, backup=True)
+ENTRIES = encode([Claim(VIP(PRIMARY, (SORRY,), SETTINGS), "file")])
+
+
+def read(entries):
+    table = ClaimTable()
+    for key, value in entries:
+        table.update(A, key, value)
+        table.all()  # as a refresh between two entries does
+    return table
+
+
+def test_options_and_backups_arrive_in_any_order_and_the_check_stays_at_home():
+    assert b"hush" not in b"".join(ENTRIES.values())
+    for order in permutations(ENTRIES.items()):
+        (claim,) = read(order).all()
+        assert (claim.vip, claim.check_kind) == (VIP(PRIMARY, (SORRY,), replace(SETTINGS, check=None)), "http")
+    assert encode([claim]) == ENTRIES, "a claim that is kept is written as it was read"
+
+
+def test_a_node_that_knows_neither_entry_balances_the_vip_without_its_backup():
+    (claim,) = read(item for item in ENTRIES.items() if item[0].startswith("vip/")).all()
+    assert claim.vip == VIP(PRIMARY, (Backend("10.0.0.9", 80, 0),))
+
+
+@pytest.mark.parametrize(
+    ("prefix", "value"),
+    [
+        *((OPTIONS, plain) for plain in ([], {"check": 1}, {"prefer": 1}, {"when_all_fail": "x"}, {"prefer": "x" * 5000})),
+        *((BACKUP, plain) for plain in (-1, "1", None, True)),
+    ],
+)
+def test_a_malformed_entry_is_reported_and_counts_as_absent(prefix, value):
+    key = next(key for key in ENTRIES if key.startswith(prefix))
+    table = read([*ENTRIES.items(), (key, msgpack.packb(value))])
+    assert [fault.key for fault in table.faults] == [key]
+    assert table.all() == read([*ENTRIES.items(), (key, None)]).all() != read(ENTRIES.items()).all()
+
+
+def test_options_of_a_later_version_or_of_the_former_scheduler_are_used_as_far_as_they_can_be():
+    key = next(key for key in ENTRIES if key.startswith(OPTIONS))
+    table = read([*ENTRIES.items(), (key, msgpack.packb({"prefer": "rack", "novel": 1}))])
+    assert (table.all()[0].vip.settings, table.newer) == (VIPSettings(prefer="rack"), {(A, key)})
+    hashing = encode([Claim(VIP(PRIMARY, (), VIPSettings("mh")), "file")])
+    settings = read([*ENTRIES.items(), *hashing.items()]).all()[0].vip.settings
+    assert (settings.scheduler, settings.slow_start_seconds, settings.refuses) == ("mh", 0, True)
+
+
+# Whose verdict counts
+
+
+class Judge:
+    """This node's verdicts on a VIP that several nodes claim."""
+
+    def __init__(self, own_address="10.0.0.1", **settings):
+        self.table = DesiredTable(own_addresses=[own_address])
+        self.verdicts = Verdicts(self.table, ME)
+        self.claim(**settings)
+
+    def claim(self, check=CHECK, **settings):
+        vip = VIP(PRIMARY, (DB,), VIPSettings(check=check, **settings))
+        others = Claim(VIP(PRIMARY), node="z, which has no check"), Claim(VIP(REPLICA, (DB,)), node=str(A))
+        self.table.replace([*(Claim(vip, node=str(node)) for node in (ME, A, B)), *others])
+
+    def hear(self, said):
+        written = [(node, self.verdicts.entries({PAIR: health}, ())) for node, health in said.items()]
+        self.verdicts.read([("verdict/x/y", A, b""), *((*one, node, *one.values()) for node, one in written)])
+
+    def decide(self, said, live=(A, B, STRANGER), own=None, in_kernel=(), address="10.0.0.2"):
+        self.hear(said)
+        self.verdicts.decide({PAIR: own} if own else {}, dict.fromkeys(live, (address,)), in_kernel)
+        assert self.verdicts.current.keys() == {PAIR}
+        return self.verdicts.current[PAIR].verdict
+
+
+@pytest.mark.parametrize(
+    ("said", "more", "verdict"),
+    [
+        ({}, {}, UNKNOWN),
+        ({STRANGER: FAILS}, {}, UNKNOWN),
+        ({A: FAILS}, {"own": UNDECIDED}, BAD),
+        ({A: FAILS, B: PASSES}, {}, GOOD),
+        ({A: PASSES}, {"own": FAILS}, BAD),
+        ({A: PASSES, B: FAILS}, {"live": [B]}, BAD),
+        ({A: FAILS}, {"live": []}, BAD),
+        ({ME: PASSES, A: FAILS}, {}, BAD),
+        ({ME: FAILS, A: PASSES}, {"live": []}, BAD),
+    ],
+)
+def test_whose_verdict_counts(said, more, verdict):
+    assert Judge().decide(said, **more) is verdict
+
+
+def test_the_stale_verdict_of_a_dead_claimant_does_not_return_while_the_other_restarts():
+    judge, said = Judge(), {A: PASSES, B: FAILS}
+    assert [judge.decide(said, live=[B]), judge.decide(said, live=[]), judge.decide({}, live=[])] == [BAD, BAD, BAD]
+    assert judge.verdicts.current[PAIR] == VIPVerdict(BAD, "503", B)
+    judge.claim(HealthCheck(""))
+    assert judge.decide({}) is UNKNOWN, "the check is switched off"
+
+
+def test_a_refusing_vip_waits_for_the_first_check_unless_the_backend_is_in_use():
+    judge = Judge(when_all_fail="refuse")
+    assert (judge.decide({}), judge.verdicts.current[PAIR].reason) == (BAD, UNCHECKED)
+    judge.claim()
+    assert judge.decide({}) is UNKNOWN, "it does not refuse any more"
+    judge.table.refresh(lambda _host: Reach.UP)
+    judge.claim(when_all_fail="refuse")
+    assert judge.decide({}) is Judge(when_all_fail="refuse").decide({}, in_kernel={PAIR}) is UNKNOWN
+
+
+@pytest.mark.parametrize(("kernel", "weight"), [({DB.key: 1}, 1), ({DB.key: 0}, 0)])
+def test_a_restart_leaves_a_refusing_vip_as_the_kernel_has_it(kernel, weight):
+    node = Node(encode([Claim(VIP(PRIMARY, (Backend(DB.address, 80),), SETTINGS), "file")]))
+    node.begin({ServiceKey.tcp("11.0.0.1", 80): kernel})
+    assert node.weights(after=5).get(DB.address, 0) == weight
+    assert node.controller.to_check({}) == ({}, {PRIMARY}), "its source has not been read"
+
+
+def test_checking_is_left_to_the_backends_own_host():
+    for own_address, live, delegated in (("10.0.0.1", [A], {PAIR}), ("10.0.0.1", [], set()), (DB.agent, [A], set())):
+        judge = Judge(own_address)
+        judge.decide({A: PASSES}, live=live, address=DB.agent)
+        assert judge.verdicts.delegated == delegated
+
+
+def test_our_verdict_stays_published_until_the_check_decides_or_ends():
+    judge = Judge()
+    failed = judge.verdicts.entries({PAIR: FAILS}, ())
+    assert judge.verdicts.entries({PAIR: UNDECIDED}, ()) == {}
+    judge.hear({ME: FAILS})
+    assert judge.verdicts.entries({PAIR: UNDECIDED}, ()) == judge.verdicts.entries({}, {PRIMARY}) == failed
+    assert judge.verdicts.entries({}, ()) == {}
+
+
+def test_a_backend_that_passes_again_is_probed_at_once_and_reports_on_it_do_not_count():
+    host = backends.Host(backends.web(2))
+    pair = backends.WEB, backends.key(1)
+    host.knows(of_vips={pair: VIPVerdict(GOOD)}, reports={(None, pair[1]): None})
+    assert host.out() == {}
+    host.fails(backends.REFUSED, 1)
+    host.knows(of_vips={pair: VIPVerdict(BAD, "refused")})
+    host.run(120)
+    assert host.out() == {1: "unhealthy"}
+    host.answers.clear()
+    host.probed.clear()
+    host.knows(of_vips={pair: VIPVerdict(GOOD)})
+    host.run(0.2)
+    assert host.times(pair[1])
+
+
+def test_near_hosts_are_those_with_the_same_value_of_a_tag():
+    nodes = [replace(record(number, f"10.0.0.{number}"), tags=(("zone", zone),)) for number, zone in ((2, "a"), (3, "b"))]
+    near = hosts_with_tags(members(*((node, ALIVE) for node in nodes)), {"zone": "a", "rack": "a"})
+    assert near == {"zone": {"10.0.0.2"}, "rack": set()}
+
+
+# Which checks run
+
+
+def test_two_sources_check_one_backend_each_in_its_own_way():
+    here = Backend("10.0.0.1", 80)
+    health = {"one": SourceHealthConfig(check="http:/one"), "two": SourceHealthConfig(check="http:/two")}
+    found = targets(
+        Sources(runners=[runner("one", VIP(PRIMARY, (here,))), runner("two", VIP(REPLICA, (here,)))], health=health)
+    )
+    assert found.own()[here.key].check.path == "/one"
+    assert {pair: target.check.path for pair, target in found.of_vips().items()} == {(REPLICA, here.key): "/two"}
+
+
+def test_a_sources_check_of_another_port_follows_a_container_to_its_new_address():
+    docker, found = runner("docker"), CheckTargets(OWN)
+    sources = Sources(runners=[docker], policy=SourceHealthConfig(check=HealthCheck("http", port=9000)))
+    for address in ("172.17.0.2", "172.17.0.3"):
+        container = Backend("10.0.0.1", 8080, agent="10.0.0.1", local=BackendKey(address, 80))
+        docker.last = SourceState.of([VIP(PRIMARY, (container,))])
+        at_once(found.follow(sources))
+        assert found.own()[container.key].check.place == BackendKey(address, 9000)
+
+
+@pytest.mark.trio
+async def test_equal_checks_run_once():
+    health, wanted = SourceHealthConfig(check="exec:/bin/true"), {}
+    same, other = health.default_check, HealthCheck("exec", command=["/bin/false"])
+    for port, check in enumerate((same, other, other, HealthCheck("")), 1):
+        wanted |= checks_of_vip(VIP(VIPKey.tcp("11.0.0.1", port), (DB,), VIPSettings(check=check)), health, ())
+    async with open_monitor() as monitor:
+        checks = OwnChecks(monitor)
+        checks.watch({DB.key: default_target(health, DB, ())}, wanted)
+        assert (len(monitor.known()), len(checks.of_vips()), list(checks.of_backends())) == (2, 3, [DB.key])
+
+
+# Nodes at work
+
+
+def by_file(directory, role, **settings):
+    """Settings under which a backend passes while the file ``ROLE-ADDRESS`` exists."""
+    command = [tool("test"), "-e", f"{directory}/{role}-{{address}}"]
+    return VIPSettings(check=HealthCheck("exec", command=command, interval_seconds=0.1, timeout_seconds=30), **settings)
+
+
+@pytest.mark.trio
+async def test_a_primary_and_a_replica_vip_share_servers_through_a_failover(tmp_path):
+    servers = Backend("10.0.0.5", 80), Backend("10.0.0.6", 80)
+    strict = {"when_all_fail": "refuse", "cut_connections": True}
+    vips = [VIP(PRIMARY, servers, by_file(tmp_path, "primary", **strict)), VIP(REPLICA, servers, by_file(tmp_path, "replica"))]
+
+    async def become(*tables):
+        def table_of(host):
+            snapshot = host.kernel.read()
+            return tuple({row.address: row.weight for row in snapshot.destinations(one.key)} for one in snapshot)
+
+        await until(lambda: all(table_of(host) == tables for host in hosts), 60)
+
+    (tmp_path / "primary-10.0.0.5").touch()
+    (tmp_path / "replica-10.0.0.6").touch()
+    async with cluster(2, tmp_path, drain_seconds=600) as hosts:
+        hosts[0].source.push(vips)
+        await become({"10.0.0.5": 1}, {"10.0.0.5": 0, "10.0.0.6": 1})
+        for host in hosts:
+            host.kernel.connect(ServiceKey.tcp("11.0.0.1", 80), Destination("10.0.0.5", 80), 1)
+        (tmp_path / "primary-10.0.0.5").rename(tmp_path / "replica-10.0.0.5")
+        await become({}, {"10.0.0.5": 1, "10.0.0.6": 1})
+        (tmp_path / "replica-10.0.0.6").rename(tmp_path / "primary-10.0.0.6")
+        await become({"10.0.0.6": 1}, {"10.0.0.5": 1, "10.0.0.6": 0})
+        assert hosts[1].node.monitor.known() == {}, "only a node whose source names a program runs it"
+        hosts[0].source.push([replace(vip, settings=VIPSettings(check=HealthCheck(""))) for vip in vips])
+        await become({"10.0.0.5": 1, "10.0.0.6": 1}, {"10.0.0.5": 1, "10.0.0.6": 1})
+        await until(lambda: not any(key.startswith("verdict/") for key in hosts[0].node.store.own()), 60)
+
+
+@pytest.mark.trio
+async def test_a_node_ends_a_slow_start_without_any_news(tmp_path):
+    def vip(seconds, *numbers):
+        return VIP(PRIMARY, [Backend(f"10.0.0.{n}", 80, 3) for n in numbers], VIPSettings("rr", slow_start_seconds=seconds))
+
+    def has_slow_start(seconds):
+        return [one.vip.settings.slow_start_seconds for one in host.node.state.resolutions.values()] == [seconds]
+
+    async with cluster(1, tmp_path) as (host,):
+        for seconds in (0, 3600):  # the first backend is in use before the VIP gets its slow start
+            host.source.push([vip(seconds, 5)])
+            await until(lambda: has_slow_start(seconds), 60)  # noqa: B023 - awaited at once
+        host.source.push([vip(3600, 5, 6)])
+        await until(lambda: host.weights() == {"10.0.0.5:80": 10, "10.0.0.6:80": 1}, 60)
+        host.source.push([vip(1, 5, 6)])
+        await until(lambda: host.weights() == {"10.0.0.5:80": 3, "10.0.0.6:80": 3}, 60)

@@ -1,0 +1,96 @@
+"""What an operator sees of a VIP's own check: in the status, the API, a dump, and by ``minuteman vips check``."""
+
+from __future__ import annotations
+
+import logging
+from dataclasses import replace
+from functools import partial
+
+import pytest
+import trio
+
+from pyminuteman import VIP, Backend, HealthCheck, open_node
+from pyminuteman.api.application import open_api
+from pyminuteman.api.options import ApiOptions
+from pyminuteman.config.description import describe
+from pyminuteman.node.node import parts_of
+from pyminuteman.testing.fake_kernel import FakeKernel
+from pyminuteman.vips.health_check import InvalidHealthCheck
+from pyminuteman.vips.model import VIPSettings
+from tests.cli.conftest import Console
+from tests.cli.test_dump import contents, quick  # noqa: F401 - a fixture
+from tests.controller.test_verdicts import by_file
+from tests.node.test_node import ONE, TWO, member, rows, until
+from tests.node.test_problems import problem
+from tests.support.host_namespaces import own_namespace
+
+pytestmark = pytest.mark.trio
+
+
+@pytest.fixture(autouse=True)
+def nowhere():
+    """Checks and probes of the backends in these tests find no route."""
+    with own_namespace():
+        yield
+
+
+def serving(node, directory):
+    running, configurator = parts_of(node)
+    return open_api(replace(running, plain=lambda: describe(configurator.config)), ApiOptions(socket=directory / "api.sock"))
+
+
+async def minuteman(directory, *words, expect=0):
+    run = partial(Console(directory), *words, "--socket", str(directory / "api.sock"), expect=expect, group="")
+    return (await trio.to_thread.run_sync(run)).output
+
+
+async def test_vips_check_fails_when_the_vip_only_fails_open(tmp_path):
+    (tmp_path / "up-10.0.0.5").touch()
+    kernel, check = FakeKernel(), partial(minuteman, tmp_path, "vips", "check", "tcp://198.18.0.1:80")
+    async with open_node(kernel=kernel) as node, serving(node, tmp_path):
+        await node.set_vips([VIP.tcp("198.18.0.1", 80, [ONE, TWO], by_file(tmp_path, "up"))])
+        assert "ended with 1" in await problem(node, "backends")
+        await until(lambda: rows(kernel) == {"198.18.0.1:80": {"10.0.0.5": 1, "10.0.0.6": 0}})
+        assert await check() == await check("--at-least", "2", expect=1) == "tcp://198.18.0.1:80: 1 working backend\n"
+        (tmp_path / "up-10.0.0.5").unlink()
+        assert "ended with 1" in await problem(node, "failed_open")
+        assert "0 working backends" in await check(expect=1)
+        await minuteman(tmp_path, "vips", "check", "tcp://198.18.0.2:80", expect=1)
+
+
+async def test_a_backup_that_stands_by_is_no_problem_and_a_missing_tag_or_program_is():
+    async with open_node(kernel=FakeKernel()) as node:
+        await node.set_vips([VIP.tcp("198.18.0.1", 80, [ONE, replace(TWO, backup=True)])])
+        assert (await node.status()).summary.text == "All is well: 1 VIP, 1 node"
+        with pytest.raises(InvalidHealthCheck, match="is no program"):
+            await node.set_vips([VIP.tcp("198.18.0.1", 80, [ONE], VIPSettings(check=HealthCheck("exec", command=["/no"])))])
+        await node.set_vips([VIP.tcp("198.18.0.1", 80, [ONE], VIPSettings(prefer="zone"))])
+        assert "prefer = 'zone' has no effect here" in await problem(node, "prefer")
+
+
+async def test_a_check_of_a_guarded_port_is_not_made_and_the_status_says_so():
+    async with open_node(kernel=FakeKernel(), settings={"node": {"addresses": ["10.0.0.5"]}}) as node:
+        await node.set_vips([VIP.tcp("198.18.0.1", 80, [ONE], VIPSettings(check=HealthCheck("tcp", port=22)))])
+        assert "10.0.0.5:22 is a guarded port of a host" in await problem(node, "check")
+
+
+@pytest.mark.usefixtures("quick")
+async def test_no_secret_of_a_check_is_shown_or_leaves_its_node(tmp_path, caplog):
+    caplog.set_level(logging.DEBUG)
+    check = {"kind": "http", "path": "/up?key=hush", "headers": {"Key": "hush"}}
+    settings = VIPSettings(check=HealthCheck(**check), when_all_fail="refuse")
+    async with (
+        member("a", FakeKernel(), settings={"health": {"check": check}}) as a,
+        member("b", FakeKernel(), a, settings={"health": {"check": "http:/up?key=hush"}}) as b,
+    ):
+        await a.set_vips([VIP.tcp("198.18.0.1", 80, [Backend("10.0.0.5", 80)], settings)])
+        await until(lambda: any("unreachable" in one.reason for one in parts_of(b).running.node.vip_verdicts.values()))
+        assert b"hush" not in b"".join(parts_of(a).running.node.store.own().values())
+        for name, node in (("a", a), ("b", b)):
+            async with serving(node, tmp_path):
+                await minuteman(tmp_path, "dump", "--output", str(tmp_path / name))
+            files, _ = contents(tmp_path / name)
+            assert "Network is unreachable" in files["api/backends.json"]
+            assert "/up?***" in files["api/config.json"]
+            assert [path for path, text in files.items() if "hush" in text] == []
+    assert "hush" not in caplog.text
