@@ -12,7 +12,7 @@ from typing import Final
 from pyminuteman.api import schema
 from pyminuteman.api.problems.cluster import troubled_members
 from pyminuteman.api.problems.vips import troubled_vips
-from pyminuteman.api.vip_state import INTENDED_REASONS
+from pyminuteman.api.vip_state import is_failure
 from pyminuteman.controller.status import Observation, rfc3339
 from pyminuteman.membership import MemberStatus
 from pyminuteman.vips.model import VIPKey
@@ -103,7 +103,7 @@ def _vip(observation: Observation, state: str, key: VIPKey, resolution: Resoluti
 def _since(observation: Observation, vip: VIPKey, resolution: Resolution) -> str | None:
     """The time when the first of the missing backends went out."""
     times = observation.state_times.get(vip)
-    missing = [exclusion.backend for exclusion in resolution.exclusions if exclusion.reason not in INTENDED_REASONS]
+    missing = [exclusion.backend for exclusion in resolution.exclusions if is_failure(exclusion)]
     return None if times is None or not missing else rfc3339(min(map(times.of, missing)))
 
 

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from typing import Final
 
-from pyminuteman.vips.resolution import Reason, Resolution
+from pyminuteman.vips.resolution import Exclusion, Reason, Resolution
 
-STANDING_BY: Final = frozenset({Reason.BACKUP, Reason.FAR})
+_STANDING_BY: Final = frozenset({Reason.BACKUP, Reason.FAR})
 _NOT_WANTED: Final = frozenset({Reason.SOURCE, Reason.HALTED})
-INTENDED_REASONS: Final = {
+_INTENDED: Final = {
     *_NOT_WANTED,
-    *STANDING_BY,
+    *_STANDING_BY,
     Reason.OPERATOR,
     Reason.DRAINED,
     Reason.DUPLICATE,
@@ -20,11 +20,16 @@ INTENDED_REASONS: Final = {
 """Reasons for exclusion that are not failures. Names without an address are reported among the node's problems."""
 
 
+def is_failure(exclusion: Exclusion) -> bool:
+    """Whether a backend is out although it should take connections."""
+    return exclusion.reason not in _INTENDED and not exclusion.has_other_role
+
+
 def vip_state(resolution: Resolution) -> str:
     """``in``, ``partial``, ``degraded``, ``out`` or ``empty``: see :class:`pyminuteman.api.schema.VIP`."""
     reasons = {exclusion.reason for exclusion in resolution.exclusions}
     if len(resolution.exclusions) == len(resolution.vip.backends):
         return "empty" if reasons <= _NOT_WANTED else "out"
-    if resolution.failed_open or not reasons <= INTENDED_REASONS:
+    if resolution.failed_open or any(map(is_failure, resolution.exclusions)):
         return "degraded"
-    return "partial" if reasons - STANDING_BY else "in"
+    return "partial" if reasons - _STANDING_BY else "in"

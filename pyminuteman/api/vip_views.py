@@ -179,6 +179,9 @@ class _ViewBuilder:
     def detail(self, exclusion: Exclusion | None) -> str:
         if exclusion is None:
             return ""
+        found = self.observation.verdicts.get((exclusion.vip, exclusion.backend))
+        if found is not None and found.own is None and exclusion.reason is Reason.UNHEALTHY:
+            return exclusion.detail or found.reason
         probe = self.observation.probes.get(exclusion.backend) if exclusion.reason is Reason.EJECTED else None
         return exclusion.detail if probe is None else probe.reason
 

@@ -8,10 +8,14 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from dataclasses import dataclass
-from typing import NamedTuple, Self
+from typing import Final, NamedTuple, Self
 
 from pyminuteman.addresses import IPV4, parse_address
 from pyminuteman.ipvs.service import ServiceKey
+
+RESET_MARK: Final = 0x6D
+"""The firewall mark of the packets that reset a cut connection whose client is on this host, and so has the VIP as its address.
+The guard lets them pass. It has none of the bits that Kubernetes, CNI, Calico, Cilium and Tailscale use."""
 
 
 class Port(NamedTuple):

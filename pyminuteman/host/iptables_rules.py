@@ -24,7 +24,7 @@ from dataclasses import replace
 from typing import Final
 
 from pyminuteman.addresses import canonical_address
-from pyminuteman.host.filtering import Listed, Parts, Port, family_of
+from pyminuteman.host.filtering import RESET_MARK, Listed, Parts, Port, family_of
 
 COMMENT: Final = "minuteman"
 """The comment on our rules in built-in chains."""
@@ -105,6 +105,7 @@ def _last_rules(version: int) -> list[str]:
     protocol, unreachable = _ICMP[version]
     return [
         f"-p {protocol} -j RETURN",
+        f"-i lo -m mark --mark {RESET_MARK:#x} -j RETURN",
         "-p tcp -j REJECT --reject-with tcp-reset",
         f"-j REJECT --reject-with {unreachable}",
     ]

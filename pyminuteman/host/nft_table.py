@@ -37,7 +37,7 @@ from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
 from pyminuteman.addresses import canonical_address
-from pyminuteman.host.filtering import Listed, Parts, Port, family_of
+from pyminuteman.host.filtering import RESET_MARK, Listed, Parts, Port, family_of
 
 FAMILY: Final = "inet"
 TABLE: Final = "minuteman"
@@ -280,6 +280,10 @@ def _guarded() -> list[tuple[str, list[Any]]]:
     rules: list[tuple[str, list[Any]]] = [
         ("guard: known", [_match({"ct": {"key": "state"}}, ["established", "related"], "in"), {"return": None}]),
         ("guard: icmp", [_match(_L4, {"set": ["icmp", "ipv6-icmp"]}), {"return": None}]),
+        (
+            "guard: cut",
+            [_match({"meta": {"key": "iifname"}}, "lo"), _match({"meta": {"key": "mark"}}, RESET_MARK), {"return": None}],
+        ),
     ]
     for version in (4, 6):
         concat = {"concat": [_payload(_PROTOCOL[version], "daddr"), _L4, _payload("th", "dport")]}

@@ -25,6 +25,7 @@ from pyminuteman.controller.kernel.ledger import Ledger
 from pyminuteman.controller.kernel.namespaces import ManagedNamespace, Namespaces, Place
 from pyminuteman.controller.kernel.own_ports import OwnPorts
 from pyminuteman.controller.kernel.reconciler import Reconciler
+from pyminuteman.controller.kernel.resets import Resets
 from pyminuteman.controller.kernel.rules_keeper import RulesKeeper
 from pyminuteman.controller.options import SourceConfig
 from pyminuteman.controller.second_chance import SecondChance
@@ -265,13 +266,17 @@ def reconciler(
     masquerade = config.host.masquerade
     engine = None if not config.host.setup else "auto" if masquerade == "none" else masquerade
     retrying = keeper = None
+
+    def tell(text: str) -> None:
+        emit("host", f"{name}: {text}" if name else text, {"namespace": name})
+
     if prober is not None and kernel is None:
         extras = list if host is None else host.shortcomings
         retrying = SecondChance(prober, engine=engine, emit=emit, name=name, netns=netns, limiter=limiter, extras=extras)
     if host is not None and retrying is not None:
         keeper = RulesKeeper(
             {"the VIPs": host.restore_rules, "the second chance": retrying.restore_rules},
-            tell=lambda text: emit("host", f"{name}: {text}" if name else text, {"namespace": name}),
+            tell=tell,
             netns=netns,
             services=host.settings.parts.guard,
             limiter=limiter,
@@ -281,6 +286,7 @@ def reconciler(
         open_table=lambda scope, drain: IPVSTable(scope=scope, drain=drain, netns=netns, backend=kernel, shuffle=Random()),  # noqa: S311 - no secret
         second_chance=retrying,
         rules=keeper,
+        resets=Resets(tell, netns, limiter) if kernel is None else None,
         adoptions=host.adoptions if host is not None and host.settings.parts.masquerade else None,
         ledger=Ledger(ledger or config.node.state_directory / "ledger.json"),
         options=config.ipvs,

@@ -209,6 +209,7 @@ class DesiredTable:
         before, self._adjustments = self._adjustments, adjustments
         targets: set[Target] = set(before.unhealthy ^ adjustments.unhealthy) | (before.drained ^ adjustments.drained)
         targets |= (before.ejected ^ adjustments.ejected) | (before.waiting ^ adjustments.waiting)
+        targets |= before.other_roles ^ adjustments.other_roles
         targets |= {target for target, _ in before.weights.items() ^ adjustments.weights.items()}
         targets |= {(None, backend) for backend, _ in before.silent.items() ^ adjustments.silent.items()}
         for vip, backend in targets:

@@ -72,6 +72,7 @@ class Exclusion:
         held: Whether it stays in the table with weight 0, keeping its connections; otherwise it is left out.
         detail: The host, an error message, or the like. May be empty.
         is_cut: Whether it is left out at once, without a drain, because its VIP has ``cut_connections``.
+        has_other_role: Whether its failed check is no fault: see :attr:`Adjustments.other_roles`.
     """
 
     vip: VIPKey
@@ -80,6 +81,7 @@ class Exclusion:
     reason: Reason
     detail: str = ""
     is_cut: bool = False
+    has_other_role: bool = False
 
     def __str__(self) -> str:
         verdict = "takes no new connections" if self.held else "is left out"
@@ -125,6 +127,8 @@ class Adjustments:
     """Backends that this host cannot connect to."""
     waiting: frozenset[Target] = frozenset()
     """Backends that have been out, and have not answered for long enough since."""
+    other_roles: frozenset[Target] = frozenset()
+    """Those of ``unhealthy`` that fail because they serve another VIP, as a replica fails the check of the primary's."""
 
     def __post_init__(self) -> None:
         for (vip, backend), weight in self.weights.items():
@@ -288,7 +292,10 @@ def _destinations(
             continue
         is_cut = fails and vip.settings.cut_connections
         held = held and not is_cut and not (eligible and vip.settings.scheduler == "dh")
-        exclusions.append(Exclusion(vip.key, backend.key, held, reason, detail, is_cut))
+        has_role = reason is Reason.UNHEALTHY and (vip.key, backend.key) in conditions.adjustments.other_roles
+        exclusions.append(
+            Exclusion(vip.key, backend.key, held, reason, "it has another role" if has_role else detail, is_cut, has_role)
+        )
         if held:
             destinations.append(_row(destination.address, destination.port, 0, destination.forward))
     assert not usable or any(row.weight for row in destinations), "standing by leaves at least one backend"

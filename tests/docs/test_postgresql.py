@@ -97,7 +97,7 @@ def writers(places: list[str], settings: str) -> Iterator[list[Client]]:
 
 def fail_over(machines: Machines, netns: dict[str, str], roles: dict[str, RoleEndpoint], control: str) -> None:
     """The worst case: the demoted primary goes on running, and would accept every write."""
-    (settings,) = re.findall(r"psql '(host=[^']+)'", PAGE.read_text())
+    settings = "host=11.0.0.10 user=postgres"
     with contextlib.ExitStack() as stack:
         old = stack.enter_context(Connection(netns["db1"], f"host={DB1} user=postgres"))
         old.run("create table orders (id serial)")

@@ -6,7 +6,7 @@ import shlex
 from typing import Final
 
 from pyminuteman.api.problems.wording import LISTED_MAX, Found, rest
-from pyminuteman.api.vip_state import INTENDED_REASONS, vip_state
+from pyminuteman.api.vip_state import is_failure, vip_state
 from pyminuteman.controller.status import Observation
 from pyminuteman.health.results import NOT_MADE
 from pyminuteman.strings import abbreviate, counted
@@ -87,7 +87,7 @@ def of_backends(observation: Observation) -> Found:
     troubled = [row for row in troubled_vips(observation) if row[2].services and not row[2].failed_open]
     for _, key, resolution in troubled[:LISTED_MAX]:
         total = len(resolution.vip.backends)
-        failing = [one for one in resolution.exclusions if one.reason not in INTENDED_REASONS] or resolution.exclusions
+        failing = [one for one in resolution.exclusions if is_failure(one)] or resolution.exclusions
         text = (
             f"{vip_name(key) or key}: {total - len(resolution.exclusions) or 'none'} of {counted(total, 'backend')} in use. "
             f"{failing[0].backend}: {_why(observation, failing[0])}. See 'minuteman backends --out'"

@@ -28,6 +28,7 @@ from pyminuteman.controller.backends.states import Knowledge
 from pyminuteman.controller.backends.verdicts import Pair, Verdicts
 from pyminuteman.controller.kernel.ledger import Ledger
 from pyminuteman.controller.kernel.reconciler import Reconciler
+from pyminuteman.controller.kernel.resets import Resets
 from pyminuteman.controller.kernel.rules_keeper import RulesKeeper
 from pyminuteman.controller.kernel.sync import SyncResult
 from pyminuteman.controller.options import ReconcilerOptions
@@ -132,6 +133,7 @@ class WatchCommand:
             ),
             second_chance=second_chance if self._is_own_kernel(backend) else None,
             rules=RulesKeeper(restorers, tell=err, netns=application.netns) if isinstance(backend, NetlinkBackend) else None,
+            resets=Resets(err, application.netns) if isinstance(backend, NetlinkBackend) else None,
             ledger=Ledger(None),
             options=ReconcilerOptions(
                 scope=self.scope or Scope.everything(),

@@ -123,8 +123,22 @@ class BackendStates:
             del self.probes.hosts[address]
         ejected, unhealthy, waiting = (frozenset(targets) for targets in out.values())
         self._count(ejected - unhealthy - self._last.ejected - self._last.unhealthy - self._last.waiting)
-        self._last = replace(known.operator, ejected=ejected, unhealthy=unhealthy, waiting=waiting)
+        self._last = replace(
+            known.operator, ejected=ejected, unhealthy=unhealthy, waiting=waiting, other_roles=self._other_roles()
+        )
         return self._last
+
+    def _other_roles(self) -> frozenset[Target]:
+        """The backends that fail one VIP's check and pass another's, where one of the two says that the wrong backend matters."""
+        verdicts, vips = self._known.of_vips, self.table.vips
+        return frozenset(
+            (vip, key)
+            for (vip, key), found in verdicts.items()
+            if found.verdict is Verdict.BAD
+            for other in self.table.vips_with(key)
+            if (other, key) in verdicts and verdicts[other, key].verdict is Verdict.GOOD
+            if vips[vip].settings.refuses or vips[other].settings.refuses
+        )
 
     def _decide_hosts(self, now: float) -> set[Target]:
         """Decide on all hosts. Return the UDP backends of those that this host has seen to be silent."""

@@ -26,6 +26,7 @@ from pyminuteman.controller.kernel.held_back import with_names_of
 from pyminuteman.controller.kernel.host_follower import HostChanges, HostFollower
 from pyminuteman.controller.kernel.ledger import Ledger, LedgerError
 from pyminuteman.controller.kernel.reporter import StatusReporter
+from pyminuteman.controller.kernel.resets import Resets
 from pyminuteman.controller.kernel.rules_keeper import RulesKeeper
 from pyminuteman.controller.kernel.status import KernelStatus
 from pyminuteman.controller.kernel.sync import KernelSync, SyncResult
@@ -87,6 +88,7 @@ class Reconciler:
         host: HostChanges | None = None,
         second_chance: SecondChanceTask | None = None,
         rules: RulesKeeper | None = None,
+        resets: Resets | None = None,
         adoptions: Adoptions | None = None,
         synced: Callable[[DesiredState], object] | None = None,
         on_result: Callable[[DesiredState, SyncResult | IPVSError | LedgerError], object] = lambda _state, _outcome: None,
@@ -100,7 +102,7 @@ class Reconciler:
         self.settled = trio.Event()
         """Set once the first desired state was applied, was held back, or failed."""
         self._kernel = KernelSync(ledger, options, adoptions)
-        self._rules = rules
+        self._rules, self._resets = rules, resets
         self._next_options = options
         self._reporter = StatusReporter(name, emit)
         self._synced = synced
@@ -245,12 +247,9 @@ class Reconciler:
         try:
             self._reporter.ledger_problem(kernel.ledger_problem)
             async with trio.open_nursery() as nursery:
-                if self._host is not None:
-                    nursery.start_soon(self._host.run)
-                if self.second_chance is not None:
-                    nursery.start_soon(self.second_chance.run)
-                if self._rules is not None:
-                    nursery.start_soon(self._rules.run)
+                for part in (self._host, self.second_chance, self._rules, self._resets):
+                    if part is not None:
+                        nursery.start_soon(part.run)
                 await self._sync_loop(table)
         finally:
             with trio.CancelScope(shield=True, deadline=trio.current_time() + _EXIT_SECONDS):
@@ -307,6 +306,8 @@ class Reconciler:
         took = trio.current_time() - began
         if done.report.plan:  # a new row without counters would look as if it were not in the kernel
             self._statistics = -math.inf, {}
+        if done.cut and self._resets is not None:
+            self._resets.add(done.cut)
         self._on_result(state, done.failure or done)
         self._record_sync(done, state, took=took, since=since, audited=is_due)
         if done.failure is not None:

@@ -14,6 +14,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from errno import EEXIST, ENODATA
 from functools import partial
@@ -38,6 +39,7 @@ from pyminuteman.ipvs import (
     Snapshot,
     Timeouts,
 )
+from pyminuteman.ipvs.connections import Connection
 from pyminuteman.ipvs.plan import AddService, Plan
 from pyminuteman.ipvs.shrinkage import Shrinkage, working
 from pyminuteman.ipvs.snapshot import pack_service
@@ -62,6 +64,7 @@ class SyncResult:
         kept: Served services that are not desired.
         leaving: Whether removed services are waiting for the host to withdraw them.
         failure: The error, if the sync was incomplete.
+        cut: The TCP connections of the backends that ``cut_connections`` has just removed.
     """
 
     made: ApplyReport
@@ -74,6 +77,7 @@ class SyncResult:
     leaving: bool = False
     losses: Losses = Losses()  # noqa: RUF009 - it is immutable
     failure: IPVSError | LedgerError | None = None
+    cut: tuple[Connection, ...] = ()
 
 
 class _Part(NamedTuple):
@@ -210,13 +214,16 @@ class KernelSync:
         if not audit:
             changed = None if last is None or confirmed is not None else self._changed(last, state)
             passes.insert(0, (changed or whole, False))
+        known = self._expected[1]
         self.expect(state)
+        cut = _connections_to_cut(table, *differing(known, state.resolutions)) if self._cut else ()
         for part, reading in passes:
             intent = self._plan(table, state, part, reading=reading, now=now, announced=announced, confirmed=confirmed)
             if intent.losses.held is None:
                 break
         self._losses = intent.losses
-        return self._carry_out(table, state, part, intent)
+        done = self._carry_out(table, state, part, intent)
+        return replace(done, cut=cut) if cut else done
 
     def _changed(self, last: _LastSync, state: DesiredState) -> _Part | None:
         """The part that changed since the last clean sync; None if a full sync is needed."""
@@ -408,6 +415,32 @@ class KernelSync:
         report = table.flush() if self.options.on_exit == "flush" else table.converge({})
         self._ledger.strike(key for key in self._ledger.keys if not report.draining)
         return report, frozenset(service.key for service in table.snapshot(audit=False) if self.is_ours(service.key))
+
+
+def _connections_to_cut(
+    table: IPVSTable, before: Mapping[VIPKey, Resolution], after: Mapping[VIPKey, Resolution]
+) -> tuple[Connection, ...]:
+    """The open TCP connections of the backends that are newly cut. They must be read first: the kernel forgets them."""
+    places: set[tuple[str, int, BackendKey]] = set()
+    for key, resolution in after.items():
+        cut = {one.backend for one in resolution.exclusions if one.is_cut and key.protocol is Protocol.TCP}
+        if cut and key in before:
+            cut -= {one.backend for one in before[key].exclusions if one.is_cut}
+        places.update(
+            (service.key.address, key.port, place)
+            for backend in (resolution.vip.backends if cut else ())
+            if backend.key in cut
+            for place in filter(None, (backend.key, backend.local))
+            for service, _ in resolution.services
+        )
+    with suppress(IPVSError):  # they are cut all the same, and get their reset when they next send
+        return tuple(
+            one
+            for one in (table.connections() if places else ())
+            if one.protocol == "TCP" and one.client_port and not one.has_ended
+            if (one.virtual, one.virtual_port, BackendKey(one.destination, one.destination_port)) in places
+        )
+    return ()
 
 
 def _not_created(made: ApplyReport) -> dict[ServiceKey, int]:

@@ -1,0 +1,56 @@
+"""``cut_connections``: a client that only waits gets a reset, wherever it is."""
+
+from __future__ import annotations
+
+import contextlib
+from pathlib import Path
+
+import pytest
+
+from pyminuteman.testing.daemon_cluster import DaemonCluster
+from tests.support.balanced_host import CONTAINER, FIRST, HOST, OUTSIDE, SECOND, SIZE, VIPS, BalancedHost
+from tests.support.waiting import until
+
+pytestmark = pytest.mark.kernel(timeout=300)
+
+PORT, CHECK_PORT = 8000, 8008
+MORE = (
+    f'scheduler = "rr"\ncut_connections = true\ncheck = {{ kind = "syn", port = {CHECK_PORT}, interval = 0.3, timeout = 10 }}'
+)
+
+
+def test_waiting_clients_of_a_failing_backend_are_reset_and_no_others(tmp_path: Path) -> None:
+    with contextlib.ExitStack() as stack:
+        cluster = stack.enter_context(
+            DaemonCluster(SIZE, tmp_path, settings={"ipvs.managed": "11.0.0.0/8,fd01::/16"}, ipv6=True)
+        )
+        host, roles = BalancedHost(cluster, stack), []
+        for version, everywhere in ((4, "0.0.0.0"), (6, "::")):  # noqa: S104 - a server of the host has the VIP's port
+            host.serve(HOST, version, PORT, everywhere)
+            for node in (FIRST, SECOND):
+                host.serve(node, version, PORT)
+                roles.append((node, host.serve(node, version, CHECK_PORT)))
+            host.claim(version, PORT, (FIRST, SECOND), MORE)
+        cluster.start([HOST])
+        places = [(node, version) for node in (HOST, CONTAINER, OUTSIDE) for version in VIPS]
+        both = [f"n{FIRST}", f"n{SECOND}"]
+        until(lambda: all(host.who(version, PORT, (node, node)) == both for node, version in places), "all are served", 120)
+
+        clients = {}
+        for node, version in places:
+            for _ in both:
+                client = stack.enter_context(host.socket(node, version))
+                client.settimeout(60)
+                client.connect((VIPS[version], PORT))
+                client.sendall(b"who")
+                clients[node, version, client.recv(99).decode()] = client
+        assert len(clients) == 2 * len(places)
+        for node, role in roles:
+            if node == FIRST:
+                role.close()
+
+        for place in places:
+            with pytest.raises(ConnectionResetError):
+                clients[*place, both[0]].recv(99)
+            clients[*place, both[1]].sendall(b"who")
+            assert clients[*place, both[1]].recv(99).decode() == both[1]
