@@ -25,7 +25,7 @@ import gc
 import pstats
 import sys
 import time
-from collections.abc import AsyncIterator, Callable, Iterable
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from pathlib import Path
@@ -43,19 +43,21 @@ from benchmarks.aims import Aim, aims_table
 from benchmarks.machine import machine, measured_on
 from benchmarks.tables import fill, table
 from pyminuteman.addresses import Endpoint, NodeId
+from pyminuteman.controller.backends.own_checks import CheckKey
+from pyminuteman.controller.backends.prober import Prober
 from pyminuteman.controller.backends.reports import report_key
 from pyminuteman.controller.claims.entries import ClaimTable, encode
-from pyminuteman.controller.claims.own import Publish, claims_of
+from pyminuteman.controller.claims.own import claims_of
 from pyminuteman.controller.claims.sources import PublishOptions, SourceRunner, Sources
 from pyminuteman.controller.desired_state import DesiredStateBuilder
 from pyminuteman.controller.event_log import EventLog
 from pyminuteman.controller.kernel.ledger import Ledger
 from pyminuteman.controller.kernel.reconciler import Reconciler
 from pyminuteman.controller.node import NodeParts, NodeRunner
-from pyminuteman.controller.options import ReconcilerOptions
+from pyminuteman.controller.options import Publish, ReconcilerOptions
 from pyminuteman.daemon.heap import collect_daily
-from pyminuteman.health.hysteresis import CheckPolicy
-from pyminuteman.health.monitor import Target, open_monitor
+from pyminuteman.health.monitor import Monitor, Target
+from pyminuteman.health.options import SourceHealthConfig
 from pyminuteman.ipvs import IPVSTable
 from pyminuteman.kv.entries import Log
 from pyminuteman.kv.replica import Replica
@@ -70,7 +72,7 @@ from pyminuteman.sources.push import PushSource
 from pyminuteman.testing.fake_kernel import FakeKernel
 from pyminuteman.testing.simulation.balancers import ReplicaReader
 from pyminuteman.vips.desired import DesiredTable
-from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey, VIPName
+from pyminuteman.vips.model import VIP, Backend, VIPKey, VIPName
 from pyminuteman.vips.policy import Networks, Policy, Rule
 
 PAGE = Path(__file__).with_name("changes.md")
@@ -80,7 +82,7 @@ MOST_MS = {1_000: (5, 10), 10_000: (5, 20), 100_000: (10, 50)}
 PER_HOST = 100
 PER_VIP = 10
 POLICY = Policy((Rule(vip_networks=Networks("11.0.0.0/8"), backend_networks=Networks("10.0.0.0/8")),))
-CHECKS = CheckPolicy(interval_seconds=3600)
+CHECKS = SourceHealthConfig(interval_seconds=3600)
 
 
 class Change(NamedTuple):
@@ -118,10 +120,15 @@ class Kernel(FakeKernel):
 
 @dataclass(frozen=True)
 class PassingCheck:
-    backend: BackendKey
-
     async def run(self) -> None:
         await trio.lowlevel.checkpoint()
+
+
+class PassingMonitor(Monitor[CheckKey]):
+    """Replaces every check by one that passes, because the backends' addresses are made up and must get no packet."""
+
+    def watch(self, targets: Mapping[CheckKey, Target]) -> None:
+        super().watch({key: Target(PassingCheck(), target.policy) for key, target in targets.items()})
 
 
 class ClusterStore(ReplicaReader):
@@ -209,8 +216,11 @@ class Cluster:
         self.known = {record.id: Member(record, MemberStatus.ALIVE, 0.0) for record in records[1:]}
         events, nodes = EventLog(), list[NodeRunner]()
         runner = SourceRunner("web", self.source, events=events, changed=lambda: nodes[0].publish())  # noqa: PLW0108 - there is none yet
-        own = frozenset(self.hosts[:1])
-        async with open_monitor() as monitor:
+        desired = DesiredTable(own_addresses=frozenset(self.hosts[:1]))
+        membership = SimpleNamespace(
+            members=self.members, notifications=Silence, subscribe=lambda _topic: Silence(), active_view=(), me=records[0]
+        )
+        async with trio.open_nursery() as nursery:
             reconciler = Reconciler(
                 "",
                 open_table=lambda scope, drain: IPVSTable(scope=scope, drain=drain, backend=self.kernel),
@@ -219,32 +229,30 @@ class Cluster:
                 emit=events.emit,
             )
             parts = NodeParts(
-                membership=cast(Any, SimpleNamespace(members=self.members, notifications=Silence, me=records[0])),
+                membership=cast(Any, membership),
                 store=cast(Any, self.store),
-                builder=DesiredStateBuilder(ClaimTable(), DesiredTable(own_addresses=own), POLICY),
-                monitor=monitor,
+                builder=DesiredStateBuilder(ClaimTable(), desired, POLICY),
+                monitor=PassingMonitor(nursery, Random(1), concurrency=64),
                 reconcilers={"": reconciler},
                 events=events,
-                own_addresses=own,
+                prober=Prober(desired, make_check=lambda _probe: PassingCheck()),
                 sources=Sources(
                     runners=[runner],
                     options={"web": PublishOptions(self.publish, vouch=True)},
-                    target=lambda _source, backend: Target(PassingCheck(backend.key), CHECKS),
-                    target_here=lambda backend: Target(PassingCheck(backend.key), CHECKS),
+                    policy=CHECKS,
                 ),
             )
             nodes.append(NodeRunner(parts))
-            async with trio.open_nursery() as nursery:
-                nursery.start_soon(collect_daily)
-                nursery.start_soon(nodes[0].run)
-                self.source.push(self.vips)
-                await nodes[0].ready.wait()
-                yield nodes[0]
-                nursery.cancel_scope.cancel()
+            nursery.start_soon(collect_daily)
+            nursery.start_soon(nodes[0].run)
+            self.source.push(self.vips)
+            await nodes[0].ready.wait()
+            yield nodes[0]
+            nursery.cancel_scope.cancel()
 
 
 class Silence:
-    """Members of whom there is no news."""
+    """Members of whom there is no news, or a topic on which nobody speaks."""
 
     def __enter__(self) -> Self:
         return self
