@@ -97,7 +97,7 @@ bench-kubernetes: ## how soon the kernel has what a Kubernetes API says, beside 
 	@tools/fetch_kubernetes.sh
 	@$(VENV)/python benchmarks/kubernetes/run.py $(ARGS)
 
-bench-failures: ## how many requests fail when a backend goes bad, beside HAProxy and keepalived
+bench-failures: ## failed requests when a backend goes bad, and the share of one that joins, beside HAProxy and keepalived
 	@tools/install.sh bench
 	@tools/fetch_guest_kernel.sh
 	@$(VENV)/python benchmarks/failures/run.py $(ARGS)

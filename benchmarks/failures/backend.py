@@ -17,6 +17,8 @@ from collections.abc import Iterable
 from benchmarks.failures.layout import WORK_SECONDS
 
 REQUEST, PING, ANSWER = b"r", b"p", b"a"
+NEWCOMERS_ANSWER = b"n"
+"""In place of ANSWER to a request, from the backend whose share is measured."""
 RESET_ALL = signal.SIGUSR1
 """From now on it resets each connection that sends a request."""
 ACCEPT_SLOWLY = signal.SIGUSR2
@@ -26,7 +28,8 @@ _ACCEPT_PAUSE_SECONDS = 0.5
 
 
 class Backend:
-    def __init__(self, ports: Iterable[int]) -> None:
+    def __init__(self, ports: Iterable[int], answer: bytes) -> None:
+        self._answer = answer
         self._selector = selectors.DefaultSelector()
         self._timers = sched.scheduler(delayfunc=lambda _: None)
         self._faults: set[int] = set()
@@ -64,13 +67,13 @@ class Backend:
             connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
             connection.close()
         else:
-            self._timers.enter(WORK_SECONDS, 0, _answer, (connection,))
+            self._timers.enter(WORK_SECONDS, 0, _answer, (connection, self._answer))
 
 
-def _answer(connection: socket.socket) -> None:
+def _answer(connection: socket.socket, answer: bytes) -> None:
     with connection, contextlib.suppress(OSError):
-        connection.send(ANSWER)
+        connection.send(answer)
 
 
-def serve(ports: Iterable[int]) -> None:
-    Backend(ports).run()
+def serve(ports: Iterable[int], answer: bytes = ANSWER) -> None:
+    Backend(ports, answer).run()

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from multiprocessing.connection import Connection
 from time import perf_counter
 
-from benchmarks.failures.backend import ANSWER, PING, REQUEST
+from benchmarks.failures.backend import ANSWER, NEWCOMERS_ANSWER, PING, REQUEST
 from benchmarks.failures.layout import PATIENCE_SECONDS, REQUESTS_PER_SECOND
 from benchmarks.failures.tally import Request
 
@@ -88,7 +88,9 @@ class Client:
 
     def _hear(self, connection: socket.socket) -> None:
         try:
-            problem = None if connection.recv(1) == ANSWER else "closed"
+            answer = connection.recv(1)
+            problem = None if answer in {ANSWER, NEWCOMERS_ANSWER} else "closed"
+            self._open[connection].by_newcomer = answer == NEWCOMERS_ANSWER
         except BlockingIOError:
             # An ICMP error from before the handshake keeps the socket readable until it is fetched.
             with contextlib.suppress(BlockingIOError):

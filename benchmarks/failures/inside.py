@@ -8,13 +8,14 @@ import multiprocessing
 import platform
 import sys
 import tempfile
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from multiprocessing.connection import Connection
 from pathlib import Path
 from time import perf_counter, sleep
 from typing import Any
 
 from benchmarks.failures import client, peers
-from benchmarks.failures.layout import BACKENDS, DAEMONS, HOSTS, LANES, OURS, PATIENCE_SECONDS
+from benchmarks.failures.layout import BACKENDS, DAEMONS, HOSTS, LANES, OURS, PATIENCE_SECONDS, Lane
 from benchmarks.failures.scenarios import SCENARIOS, Scenario
 from benchmarks.failures.stage import Stage
 from benchmarks.failures.tally import tally
@@ -39,10 +40,10 @@ def start_daemons(cluster: DaemonCluster, scenario: Scenario, backends: Sequence
     return hosts
 
 
-def start_haproxy(cluster: DaemonCluster, configuration: str) -> None:
-    host = LANES["haproxy"].host
+def start_haproxy(cluster: DaemonCluster, lane: Lane, backends: Sequence[str], *, checked: bool) -> None:
+    host = lane.host
     path = cluster.directory(host) / "haproxy.cfg"
-    path.write_text(configuration)
+    path.write_text(peers.haproxy(lane, backends, checked=checked))
     with (cluster.directory(host) / "log").open("w") as log:
         cluster.namespaces.start(host, ["haproxy", "-db", "-f", str(path)], stdout=log, stderr=log)
 
@@ -67,7 +68,7 @@ def prepare(stage: Stage, scenario: Scenario, lanes: Sequence[str]) -> bool:
     for host in scenario.running:
         stage.start_backend(host)
     if "haproxy" in lanes:
-        start_haproxy(cluster, peers.haproxy(backends, checked=scenario.checked))
+        start_haproxy(cluster, LANES["haproxy"], backends, checked=scenario.checked)
     if "keepalived" in lanes:
         start_keepalived(cluster, peers.keepalived(backends, checked=scenario.checked))
     daemons = start_daemons(cluster, scenario, backends)
@@ -86,25 +87,36 @@ def prepare(stage: Stage, scenario: Scenario, lanes: Sequence[str]) -> bool:
     return False
 
 
+def start_clients(stage: Stage, lanes: Mapping[str, Lane], held: int) -> dict[str, Connection]:
+    controls = {}
+    for name, lane in lanes.items():
+        controls[name], theirs = multiprocessing.Pipe()
+        stage.fork(lane.host, client.ask, (lane.address, VIP_PORT), held, theirs)
+        theirs.close()
+    return controls
+
+
+def stop_clients(controls: Mapping[str, Connection]) -> dict[str, client.Seen]:
+    for control in controls.values():
+        control.send("stop")
+    seen = {}
+    for name, control in controls.items():
+        if not control.poll(3 * PATIENCE_SECONDS):
+            raise TimeoutError(f"the client of {name} does not end")
+        seen[name] = control.recv()
+    return seen
+
+
 def play(stage: Stage, scenario: Scenario, lanes: Sequence[str]) -> dict[str, Any]:
     """The figures of each lane."""
-    controls = {}
-    for name in lanes:
-        controls[name], theirs = multiprocessing.Pipe()
-        stage.fork(LANES[name].host, client.ask, (LANES[name].address, VIP_PORT), scenario.held, theirs)
-        theirs.close()
+    controls = start_clients(stage, {name: LANES[name] for name in lanes}, scenario.held)
     sleep(_WARM_UP_SECONDS)
     fault = perf_counter()
     scenario.harm(stage)
     sleep(max(0.0, fault + scenario.seconds - perf_counter()))
     end = perf_counter()
-    for control in controls.values():
-        control.send("stop")
     figures = {}
-    for name, control in controls.items():
-        if not control.poll(3 * PATIENCE_SECONDS):
-            raise TimeoutError(f"the client of {name} does not end")
-        seen: client.Seen = control.recv()
+    for name, seen in stop_clients(controls).items():
         if name == "haproxy":
             reached = peers.reached_a_backend(stage.cluster.log(LANES[name].host))
             for request in seen.requests:

@@ -15,6 +15,7 @@ REQUESTS_PER_SECOND = 40
 WORK_SECONDS = 0.1
 SLOW_SECONDS = 1.0
 PATIENCE_SECONDS = 5.0
+RAMP_SECONDS = 30
 
 
 @dataclass(frozen=True)
@@ -27,6 +28,7 @@ class Lane:
     """What the client connects to."""
     backend_port: int
     """Its own, so that no lane fills the accept queue of another, or learns from another's failures."""
+    slow_start_seconds: int = 0
 
 
 LANES = {
@@ -38,3 +40,16 @@ LANES = {
 OURS = ("wlc", "rr")
 """These lanes are named after their schedulers."""
 DAEMONS = (*BACKENDS, *(LANES[name].host for name in OURS))
+
+SLOW_START = "slow-start"
+"""The scenario that measures a newcomer's share. It has its own lanes, on the same hosts and ports."""
+SLOW_START_LANES = {
+    "wlc": Lane("ours, `wlc`", 4, "11.0.0.1", 8001),
+    "wlc-slow": Lane("ours, `wlc`, `slow_start`", 5, "11.0.0.2", 8002, slow_start_seconds=RAMP_SECONDS),
+    "haproxy": Lane("HAProxy", 6, "127.0.0.1", 8003),
+    "haproxy-slow": Lane("HAProxy, `slowstart`", 7, "127.0.0.1", 8004, slow_start_seconds=RAMP_SECONDS),
+}
+SECONDS_BEFORE_JOINING = 160
+"""IPVS counts a closed connection for 120 s. A slow start of the first three backends is over after 150 s."""
+SECONDS_AFTER_JOINING = 210
+"""Our service returns to `wlc` after 150 s."""

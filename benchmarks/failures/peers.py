@@ -4,15 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from benchmarks.failures.layout import LANES
+from benchmarks.failures.layout import LANES, Lane
 from benchmarks.hosts import VIP_PORT
 from pyminuteman.health.hysteresis import CheckPolicy
 
 _POLICY = CheckPolicy()
 
 
-def haproxy(backends: Sequence[str], *, checked: bool) -> str:
-    lane = LANES["haproxy"]
+def haproxy(lane: Lane, backends: Sequence[str], *, checked: bool) -> str:
     lines = [
         "global",
         "  nbthread 1",
@@ -38,6 +37,8 @@ def haproxy(backends: Sequence[str], *, checked: bool) -> str:
             f"  default-server rise {_POLICY.rise} fall {_POLICY.fall}",
             f"  default-server observe layer4 error-limit {_POLICY.fall} on-error mark-down",
         ]
+    if lane.slow_start_seconds:
+        lines += [f"  default-server slowstart {lane.slow_start_seconds}s"]
     lines += [f"  server b{at} {address}:{lane.backend_port}" for at, address in enumerate(backends)]
     return "\n".join(lines) + "\n"
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass
+from math import floor
 from typing import Any
 
 from benchmarks.failures.layout import SLOW_SECONDS
@@ -22,6 +23,8 @@ class Request:
     accepted: bool = False
     """Whether a backend's kernel completed the handshake."""
     error: str | None = None
+    by_newcomer: bool = False
+    """Whether the backend that joined has answered it."""
 
 
 def tally(requests: Sequence[Request], fault: float, end: float) -> dict[str, Any]:
@@ -38,4 +41,15 @@ def tally(requests: Sequence[Request], fault: float, end: float) -> dict[str, An
         "last_failure_seconds": None if last is None else round(max(0.0, last - fault), 1),
         "to_the_end": last is not None and last > max(fault, end - LAST_SECONDS),
         "failed_before": sum(bool(request.error) and request.ended < fault for request in requests),
+    }
+
+
+def by_second(requests: Sequence[Request], joined: float, seconds: int) -> dict[str, Any]:
+    """Counts the answers, and the newcomer's among them, by the second after `joined` in which their request began."""
+    answers = [(floor(request.began - joined), request.by_newcomer) for request in requests if not request.error]
+    of_all, of_newcomer = Counter(second for second, _ in answers), Counter(second for second, is_new in answers if is_new)
+    return {
+        "answered": [of_all[second] for second in range(seconds)],
+        "by_newcomer": [of_newcomer[second] for second in range(seconds)],
+        "failed": len(requests) - len(answers),
     }
