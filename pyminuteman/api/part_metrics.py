@@ -201,6 +201,8 @@ DNS: Final = Part(
         "connections_refused_total": "Connections beyond the limit.",
         "connections_timed_out_total": "Connections closed because the client was idle or slow.",
         "connections_broken_total": "Connections that broke.",
+        "forwarded_total": "Queries passed on to the host's resolvers.",
+        "forwarding_failed_total": "Those of them that got no answer, or found too many waiting.",
     },
     elsewhere=("queries_",),
 )

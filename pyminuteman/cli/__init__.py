@@ -33,6 +33,9 @@ GROUPS: Final = {
     "ipvs": ("pyminuteman.cli.ipvs", "The kernel's IPVS table: list, plan, apply, drain, watch."),
     "trace": ("pyminuteman.cli.trace", "Try a VIP, and find where connections are lost."),
     "dump": ("pyminuteman.cli.dump", "Collect diagnostics in one archive."),
+    "init": ("pyminuteman.cli.setup.verbs", "Begin a cluster on this host, and start its daemon."),
+    "join": ("pyminuteman.cli.setup.verbs", "Join a cluster by its token, and start the daemon."),
+    "token": ("pyminuteman.cli.setup.verbs", "Print the secret token with which other hosts join."),
     "doctor": ("pyminuteman.cli.doctor", "Check what this host lacks for VIPs, and repair it."),
     "check-config": ("pyminuteman.cli.check_config", "Check the daemon's configuration."),
     "keys": ("pyminuteman.cli.keys", "The cluster's keys: generate, see who uses which, rotate."),
@@ -47,7 +50,7 @@ SECTIONS: Final = {
     "Look at the cluster": ("status", "backends", "vips", "members", "watch"),
     "Change it": ("drain", "undrain", "weight", "confirm"),
     "This host": ("run", "reload", "leave", "ipvs", "trace", "dump"),
-    "Set up": ("doctor", "check-config", "keys"),
+    "Set up": ("init", "join", "token", "doctor", "check-config", "keys"),
 }
 """The sections of the help text."""
 

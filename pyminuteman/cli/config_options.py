@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 CONFIG: Final = Path("/etc/minuteman/config.toml")
 
-_NO_FILE: Final = """there is no such file; --config names another. A minimal one ('man minuteman.toml' has all keys):
+_NO_FILE: Final = """there is no such file; --config names another. 'minuteman init' writes one. A minimal one ('man minuteman.toml' has all keys):
 
   [cluster]
   contacts = ["10.0.0.1", "10.0.0.2"]        # some of the nodes

@@ -54,6 +54,10 @@ class Refused(MinutemanError):
     """The user declined, or there was no terminal to ask on. Nothing was changed."""
 
 
+class NeedsRoot(MinutemanError):
+    """The command would change files that this user may not change. Nothing was changed."""
+
+
 class Stopped(MinutemanError):
     """The command cannot proceed in the current state."""
 
@@ -63,7 +67,7 @@ def code_for(error: BaseException) -> int:
     table: list[tuple[tuple[type[BaseException], ...], int]] = [
         ((Refused,), USAGE),
         ((ApplyError, NotConverged), PARTIAL),
-        ((NotPermitted, DaemonForbidden), NOT_PERMITTED),
+        ((NotPermitted, DaemonForbidden, NeedsRoot), NOT_PERMITTED),
         ((IPVSUnavailableError, Unsupported, DaemonUnreachable), UNAVAILABLE),
         ((ConfigurationError, InvalidServiceError, InvalidDestinationError), CONFIGURATION),
     ]

@@ -23,7 +23,7 @@ def format_toml(services: Iterable[Mapping[str, Any]]) -> str:
 def _pairs(table: Mapping[str, Any], indent: str) -> list[str]:
     thresholds = {"upper_threshold", "lower_threshold"}
     return [
-        f"{indent}{name} = {_value(value)}"
+        f"{indent}{name} = {toml_value(value)}"
         for name, value in table.items()
         if name not in {"destination", "statistics"}
         and value is not None
@@ -32,11 +32,12 @@ def _pairs(table: Mapping[str, Any], indent: str) -> list[str]:
     ]
 
 
-def _value(value: Any) -> str:
+def toml_value(value: Any) -> str:
+    """A value in TOML. The keys of tables must be plain words."""
     if isinstance(value, Mapping):
-        pairs = [f"{name} = {_value(inner)}" for name, inner in value.items() if inner is not None]
+        pairs = [f"{name} = {toml_value(inner)}" for name, inner in value.items() if inner is not None]
         return f"{{ {', '.join(pairs)} }}"
     if isinstance(value, list):
-        return f"[{', '.join(map(_value, value))}]"
-    # A JSON string of ASCII is a TOML basic string, but for DEL.
-    return json.dumps(value).replace("\x7f", "\\u007f")
+        return f"[{', '.join(map(toml_value, value))}]"
+    # A JSON string is a TOML basic string, but for DEL and for escaped surrogates.
+    return json.dumps(value, ensure_ascii=False).replace("\x7f", "\\u007f")

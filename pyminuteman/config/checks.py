@@ -175,6 +175,8 @@ def _about_cluster(config: Configuration) -> Remarks:
 
 
 def _about_names(config: Configuration) -> Remarks:
+    if config.names.forward and config.names.dns_bind is None:
+        yield "names.forward", "it has no effect without names.dns_bind"
     managed, excluded = _joined(config.ipvs.managed), _joined(config.ipvs.exclude)
     claimed = [(index, ip_network(text)) for index, rule in enumerate(config.policy.rules) for text in rule.vip_networks.texts]
     for key, addresses in _ranges(config):

@@ -15,6 +15,7 @@ from pyminuteman.nurseries import open_background
 from pyminuteman.strings import abbreviate
 from pyminuteman.vips.allocation import DEFAULT_ZONE
 from pyminuteman.vips.desired import DesiredState, NameRecord
+from pyminuteman.vips.dns_forwarder import Forwarder
 
 _MAX_REPORTED: Final = 20
 _RETRY_SECONDS: Final = 2.0
@@ -30,12 +31,13 @@ class NameServer:
         ConfigurationError: The zone is invalid.
     """
 
-    def __init__(self, bind: Endpoint, zone: str, emit: Emit) -> None:
+    def __init__(self, bind: Endpoint, zone: str, emit: Emit, *, forward: bool = False) -> None:
         from pyminuteman.vips.dns import Responder, ZoneConfig  # noqa: PLC0415 - needs dnspython, and only here
         from pyminuteman.vips.dns_server import DNSServer  # noqa: PLC0415
 
         self._responder = Responder(ZoneConfig(zone=zone, aliases=(DEFAULT_ZONE,), nameserver_addresses=(bind.address,)))
         self._server = DNSServer(self._responder, [bind])
+        self._server.forwarder = Forwarder() if forward else None
         self._zone, self._emit = zone, emit
         self._too_long: set[str] = set()
         self._not_listening = ""
@@ -60,7 +62,7 @@ class NameServer:
     def metrics(self) -> dict[str, float]:
         queries = self._responder.counters
         counted = {f"queries_{outcome}": count for outcome, count in queries.items() if outcome != "truncated"}
-        counted |= {"truncated": queries["truncated"], **self._server.counters}
+        counted |= {"truncated": queries["truncated"], **self._server.counters, **self._server.forwarding}
         return {f"{name}_total": count for name, count in counted.items()}
 
     async def run(self, *, task_status: trio.TaskStatus[tuple[Endpoint, ...]]) -> None:
@@ -81,12 +83,14 @@ class NameServer:
 
 
 @asynccontextmanager
-async def open_names(bind: Endpoint | None, zone: str, emit: Emit) -> AsyncIterator[NameServer | None]:
+async def open_names(
+    bind: Endpoint | None, zone: str, emit: Emit, *, forward: bool = False
+) -> AsyncIterator[NameServer | None]:
     """Run a :class:`NameServer` in the background; yield None if ``bind`` is None."""
     if bind is None:
         yield None
         return
-    server = NameServer(bind, zone, emit)
+    server = NameServer(bind, zone, emit, forward=forward)
     async with open_background() as nursery:
         await nursery.start(server.run)
         yield server

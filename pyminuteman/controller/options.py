@@ -22,6 +22,7 @@ from pyminuteman.plain.readers import (
     parsed,
     path,
     setting,
+    switch,
     text,
     whole,
     word,
@@ -83,7 +84,7 @@ def _range(family: int) -> Reader:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NamesConfig:
-    """``[names]``: addresses and DNS names of named VIPs. The same on all nodes, but for ``dns_bind``."""
+    """``[names]``: addresses and DNS names of named VIPs. The same on all nodes, but for ``dns_bind`` and ``forward``."""
 
     ipv4_range: AddressRange | None = setting(IPV4_RANGE, _range(IPV4))
     """``LOW-HIGH``, without the last one. Choose 10.x or 198.18.0.0/15 where the Internet's 11.0.0.0/8 is needed. None: names have no
@@ -95,6 +96,9 @@ class NamesConfig:
     ``foo.marathon.ZONE`` in both."""
     dns_bind: Endpoint | None = setting(None, endpoint(53, optional=True))
     """Where the DNS server listens, UDP and TCP; port 53 by default. None: there is no server."""
+    forward: bool = setting(False, switch)
+    """Whether that server passes queries for other names on to the resolvers of ``/etc/resolv.conf``, so that containers need no
+    other. It does so only for clients with private addresses, and not for this host itself."""
 
     @property
     def ranges(self) -> tuple[AddressRange, ...]:

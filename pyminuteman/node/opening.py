@@ -129,7 +129,9 @@ async def _open_parts(request: Request, kernel: TableBackend | None, stack: Asyn
         journal = Journal(config.node.state_directory)
         setup = stack.enter_context(HostSetup(make.host_settings(config), journal=journal))
         await _set_up(setup, events)  # meanwhile the store catches up with the cluster
-    names = await stack.enter_async_context(open_names(config.names.dns_bind, config.names.zone, events.emit))
+    names = await stack.enter_async_context(
+        open_names(config.names.dns_bind, config.names.zone, events.emit, forward=config.names.forward)
+    )
     builder = make.builder(config, make.own_addresses(config, membership))
     prober = Prober(builder.table, min_timeout_seconds=config.membership.timeout_min_seconds)
     synced = names.publish if names else None

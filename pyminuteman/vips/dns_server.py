@@ -7,30 +7,37 @@
 A client costs bounded memory and time, and cannot block others. Errors are counted and never stop the server. A connection is
 closed after :attr:`ServerLimits.idle_seconds` without a complete message, even if bytes keep trickling in.
 
-Bind the addresses that clients query, not 0.0.0.0: if a host has several, a UDP answer could come from the wrong one.
+A UDP answer comes from the address that was asked, even if the server listens on all addresses (RFC 2181, section 4.1).
 """
 
 from __future__ import annotations
 
 import math
 import socket
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import Final
+from typing import Any, Final, cast
 
 import trio
 
 from pyminuteman.addresses import IPV6, Endpoint, parse_address
 from pyminuteman.errors import ConfigurationError
 from pyminuteman.vips.dns import Responder
+from pyminuteman.vips.dns_forwarder import REFUSED, SERVFAIL, Forwarder, may_forward, rcode_of
 
 _BACKLOG: Final = 64
 _LENGTH_BYTES: Final = 2
 _DATAGRAM_MAX_BYTES: Final = 65536
 _PORT_TRIES: Final = 32
+_IP_PKTINFO: Final = 8  # the socket module has it only from Python 3.12
+_ANCILLARY_BYTES: Final = 64
+_FORWARDING_MAX: Final = 256
+"""Datagrams that wait for the host's resolvers; each takes a descriptor. Further ones are answered with SERVFAIL."""
 _ERROR_PAUSE_SECONDS: Final = 0.05
 """Pause after a receive error, so that a persistent one does not spin."""
+
+_Ancillary = list[tuple[int, int, bytes]]
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,6 +71,8 @@ class DNSServer:
         endpoints: Where to listen; port 0 picks one that is free for both protocols.
         counters: ``datagrams``, ``oversized``, ``unsent`` (sending failed or timed out), ``receive_errors``; ``connections``,
             ``connections_refused``, ``connections_timed_out``, ``connections_broken``, ``messages`` over TCP.
+        forwarder: If it is set, queries for other zones go there, and are counted in ``forwarding``.
+        forwarding: ``forwarded``, and ``forwarding_failed`` for those that got no answer or had no room.
     """
 
     def __init__(self, responder: Responder, endpoints: Sequence[Endpoint], limits: ServerLimits | None = None) -> None:
@@ -72,6 +81,9 @@ class DNSServer:
         self.endpoints: tuple[Endpoint, ...] = tuple(endpoints)
         self._responder = responder
         self._limits = ServerLimits() if limits is None else limits
+        self.forwarder: Forwarder | None = None
+        self.forwarding: Final = {"forwarded": 0, "forwarding_failed": 0}
+        self._waiting = 0
         self._open: dict[str, int] = {}
         outcomes = ("datagrams", "oversized", "unsent", "receive_errors", "messages")
         endings = ("connections", "connections_refused", "connections_timed_out", "connections_broken")
@@ -95,7 +107,7 @@ class DNSServer:
             self.endpoints = tuple(Endpoint(*stream.getsockname()[:2]) for stream, _ in pairs)
             async with trio.open_nursery() as nursery:
                 for _, datagrams in pairs:
-                    nursery.start_soon(self._answer_datagrams, datagrams)
+                    nursery.start_soon(self._answer_datagrams, datagrams, nursery)
                 listeners = [trio.SocketListener(stream) for stream, _ in pairs]
                 nursery.start_soon(partial(trio.serve_listeners, self._answer_stream, listeners))
                 task_status.started(self.endpoints)
@@ -104,10 +116,10 @@ class DNSServer:
                 stream.close()
                 datagrams.close()
 
-    async def _answer_datagrams(self, datagrams: trio.socket.SocketType) -> None:
+    async def _answer_datagrams(self, datagrams: trio.socket.SocketType, nursery: trio.Nursery) -> None:
         while True:
             try:
-                query, peer = await datagrams.recvfrom(_DATAGRAM_MAX_BYTES)
+                query, ancillary, _, peer = await datagrams.recvmsg(_DATAGRAM_MAX_BYTES, _ANCILLARY_BYTES)
             except OSError:
                 self.counters["receive_errors"] += 1
                 await trio.sleep(_ERROR_PAUSE_SECONDS)
@@ -117,13 +129,46 @@ class DNSServer:
                 self.counters["oversized"] += 1
                 continue
             answer = self._responder.answer(query)
-            if answer is not None:
-                with trio.move_on_after(self._limits.idle_seconds) as scope:
-                    try:
-                        await datagrams.sendto(answer, peer)
-                    except OSError:  # a source port of 0, no route back
-                        self.counters["unsent"] += 1
-                self.counters["unsent"] += scope.cancelled_caught
+            if answer is None:
+                continue
+            asked, source = _asked(ancillary)
+            send = partial(self._send, datagrams, source, peer)
+            if not self._takes_over(answer, cast("tuple[str, int]", peer)[0], asked):
+                await send(answer)
+            elif self._waiting < _FORWARDING_MAX:
+                self._waiting += 1
+                nursery.start_soon(self._forward_datagram, query, answer, send)
+            else:
+                await send(self._failure(answer))
+
+    async def _send(self, datagrams: trio.socket.SocketType, source: _Ancillary, peer: Any, answer: bytes) -> None:
+        with trio.move_on_after(self._limits.idle_seconds) as scope:
+            try:
+                await datagrams.sendmsg([answer], source, 0, peer)
+            except OSError:  # a source port of 0, no route back
+                self.counters["unsent"] += 1
+        self.counters["unsent"] += scope.cancelled_caught
+
+    def _takes_over(self, answer: bytes, client: str, asked: str) -> bool:
+        """Whether the query is forwarded instead of being refused. If so, it is counted as that."""
+        if self.forwarder is None or rcode_of(answer) != REFUSED or not may_forward(client, asked):
+            return False
+        self._responder.counters["refused"] -= 1
+        self.forwarding["forwarded"] += 1
+        return True
+
+    async def _forward_datagram(self, query: bytes, refusal: bytes, send: Callable[[bytes], Awaitable[None]]) -> None:
+        try:
+            await send(await self._forward(query, refusal, stream=False))
+        finally:
+            self._waiting -= 1
+
+    async def _forward(self, query: bytes, refusal: bytes, *, stream: bool) -> bytes:
+        return (self.forwarder and await self.forwarder.ask(query, stream=stream)) or self._failure(refusal)
+
+    def _failure(self, refusal: bytes) -> bytes:
+        self.forwarding["forwarding_failed"] += 1
+        return refusal[:3] + bytes([refusal[3] - REFUSED + SERVFAIL]) + refusal[4:]
 
     async def _answer_stream(self, stream: trio.SocketStream) -> None:
         async with stream:
@@ -139,7 +184,7 @@ class DNSServer:
             self.counters["connections"] += 1
             self._open[source] = here + 1
             try:
-                await self._converse(stream)
+                await self._converse(stream, source)
             except trio.TooSlowError:
                 self.counters["connections_timed_out"] += 1
             except trio.BrokenResourceError:
@@ -149,7 +194,7 @@ class DNSServer:
                 if not self._open[source]:
                     del self._open[source]
 
-    async def _converse(self, stream: trio.SocketStream) -> None:
+    async def _converse(self, stream: trio.SocketStream, client: str) -> None:
         """Answer messages in order until the client closes (RFC 7766)."""
         while True:
             with trio.fail_after(self._limits.idle_seconds):
@@ -166,8 +211,23 @@ class DNSServer:
             answer = self._responder.answer(query, stream=True)
             if answer is None:
                 return
+            if self._takes_over(answer, client, stream.socket.getsockname()[0]):
+                answer = await self._forward(query, answer, stream=True)
             with trio.fail_after(self._limits.idle_seconds):
                 await stream.send_all(len(answer).to_bytes(_LENGTH_BYTES, "big") + answer)
+
+
+def _asked(ancillary: _Ancillary) -> tuple[str, _Ancillary]:
+    """The address that a datagram was sent to, and the data that make it the answer's source (ip(7); RFC 3542, section 6).
+
+    The interface is left at 0, so that routing chooses it.
+    """
+    for level, kind, data in ancillary:
+        if (level, kind) == (socket.IPPROTO_IP, _IP_PKTINFO):
+            return socket.inet_ntop(socket.AF_INET, data[4:8]), [(level, kind, bytes(4) + data[4:])]
+        if (level, kind) == (socket.IPPROTO_IPV6, socket.IPV6_PKTINFO):
+            return socket.inet_ntop(socket.AF_INET6, data[:16]), [(level, kind, data[:16] + bytes(4))]
+    return "", []
 
 
 async def _receive_exactly(stream: trio.SocketStream, size: int) -> bytes:
@@ -206,6 +266,10 @@ async def _bind_one(endpoint: Endpoint, kind: socket.SocketKind) -> trio.socket.
             sock.setsockopt(trio.socket.IPPROTO_IPV6, trio.socket.IPV6_V6ONLY, 1)
         if kind == trio.socket.SOCK_STREAM:
             sock.setsockopt(trio.socket.SOL_SOCKET, trio.socket.SO_REUSEADDR, 1)
+        elif family == IPV6:
+            sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_RECVPKTINFO, 1)
+        else:
+            sock.setsockopt(socket.IPPROTO_IP, _IP_PKTINFO, 1)
         await sock.bind((endpoint.address, endpoint.port))
         if kind == trio.socket.SOCK_STREAM:
             sock.listen(_BACKLOG)

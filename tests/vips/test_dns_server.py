@@ -168,9 +168,12 @@ async def test_an_answer_that_cannot_be_sent_is_counted() -> None:
             """Two datagrams: one that the system fails to hand over, one whose answer it does not take."""
 
             def __init__(self) -> None:
-                self.results: list[object] = [OSError("down"), (dns.message.make_query(FOO, "A").to_wire(), ("127.0.0.1", 0))]
+                self.results: list[object] = [
+                    OSError("down"),
+                    (dns.message.make_query(FOO, "A").to_wire(), [], 0, ("127.0.0.1", 0)),
+                ]
 
-            async def recvfrom(self, _size: int) -> object:
+            async def recvmsg(self, *_sizes: int) -> object:
                 if not self.results:
                     await trio.sleep_forever()
                 result = self.results.pop(0)
@@ -178,11 +181,11 @@ async def test_an_answer_that_cannot_be_sent_is_counted() -> None:
                     raise result
                 return result
 
-            async def sendto(self, _answer: bytes, _peer: object) -> None:
+            async def sendmsg(self, *_: object) -> None:
                 raise OSError("a port of 0")
 
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(server._answer_datagrams, Deaf())  # type: ignore[arg-type]
+            nursery.start_soon(server._answer_datagrams, Deaf(), nursery)  # type: ignore[arg-type]
             await until(lambda: server.counters["unsent"] == 1)
             nursery.cancel_scope.cancel()
         assert server.counters["receive_errors"] == 1

@@ -1,0 +1,57 @@
+"""Chooses a new node's address, and a new cluster's range of VIPs. Pure."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection, Iterable, Sequence
+from ipaddress import IPv4Network, ip_address
+from typing import Any, Final
+
+from pyminuteman.host.survey import HostAddress
+from pyminuteman.vips.allocation import IPV6_RANGE
+
+VIP_RANGES: Final = tuple(map(IPv4Network, ("198.18.0.0/15", "10.198.0.0/15", "100.126.0.0/15", "172.30.0.0/15")))
+"""The first is reserved for benchmarks (RFC 2544) and so belongs to nobody, but some proxies and VPNs use it."""
+_DEFAULT_ROUTE_BITS: Final = 7
+"""A VPN replaces the default route by a few wide ones, such as 0.0.0.0/1 and 128.0.0.0/1. They claim no particular network."""
+_LOCAL_DEVICES: Final = re.compile(
+    r"lo|minuteman|docker.*|br-[0-9a-f]{12}|(?:cni-)?podman\d+|cni\d+|virbr\d+|lx[cd]br\d+|incusbr\d+|kube-ipvs0"
+)
+"""The devices that container engines and hypervisors make. Their addresses repeat on every host."""
+
+
+def reachable(addresses: Iterable[HostAddress]) -> list[HostAddress]:
+    """The addresses at which other hosts may reach this one: one for each device, of IPv4 if it has any."""
+    by_device: dict[str, HostAddress] = {}
+    for one in addresses:
+        if not _LOCAL_DEVICES.fullmatch(one.device):
+            by_device.setdefault(one.device, one)
+    return list(by_device.values())
+
+
+def choose_address(candidates: Sequence[HostAddress], outward: Collection[str]) -> HostAddress:
+    """The address on the private network.
+
+    If there are several, one without the default route wins: a cloud's or a hypervisor's NAT network is private too, but a second
+    network is there for hosts to talk to each other. ``outward`` has the source addresses of the default routes.
+    """
+    return min(
+        candidates,
+        key=lambda one: (is_public(one.address), (one.address in outward) != is_public(one.address), ":" in one.address),
+    )
+
+
+def is_public(address: str) -> bool:
+    """Whether the Internet may reach it. The ranges for documentation stand for such addresses."""
+    return ip_address(address).is_global or address.startswith(("192.0.2.", "198.51.100.", "203.0.113.", "2001:db8:"))
+
+
+def collision(vip_range: IPv4Network, routes: Iterable[IPv4Network]) -> IPv4Network | None:
+    """A route that leads into the range, if there is one."""
+    return next((route for route in routes if route.prefixlen > _DEFAULT_ROUTE_BITS and route.overlaps(vip_range)), None)
+
+
+def settings_of_range(vip_range: IPv4Network) -> dict[str, Any]:
+    """The settings that give the upper half to names, and leave the lower half for VIPs with fixed addresses."""
+    _, named = vip_range.subnets()
+    return {"ipvs.managed": [str(vip_range), *IPV6_RANGE.networks()], "names.ipv4_range": f"{named[1]}-{named[-1]}"}

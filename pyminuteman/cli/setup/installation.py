@@ -1,0 +1,198 @@
+"""The steps that ``init`` and ``join`` share: write a node's files, start it, and wait for it.
+
+The configuration is written after the key, and all later steps follow from it. So a run that was interrupted is finished by the
+next one, and a run on a finished host changes nothing.
+"""
+
+from __future__ import annotations
+
+import time
+import tomllib
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, Final
+
+from pyminuteman.addresses import WILDCARDS, Endpoint
+from pyminuteman.api.client import DaemonClient
+from pyminuteman.api.client_errors import DaemonError
+from pyminuteman.cli.config_options import CONFIG, load
+from pyminuteman.cli.exit_codes import Stopped
+from pyminuteman.cli.setup import machine, texts
+from pyminuteman.cli.setup.token import Token, shared_settings
+from pyminuteman.cli.terminal import clean, out
+from pyminuteman.config.document import read_config
+from pyminuteman.config.settings import Configuration
+from pyminuteman.errors import ConfigurationError
+from pyminuteman.host.survey import global_addresses
+from pyminuteman.membership.security.key_file import load_key_file, save_key_file
+from pyminuteman.membership.security.keys import Key
+from pyminuteman.plain.fields import Invalid, place_text
+from pyminuteman.routes import is_loopback
+
+_HOST_DNS: Final = "127.0.0.153"
+"""For a host without containers. systemd-resolved has 127.0.0.53 and 127.0.0.54, and other resolvers 127.0.0.1."""
+_CONTACTS_MAX: Final = 5
+_POLL_SECONDS: Final = 0.3
+_now: Final = time.monotonic  # noqa: TID251 - this module waits
+
+
+def say(*lines: str) -> None:
+    """Print lines for the user."""
+    out("".join(f"{clean(line)}\n" for line in lines))
+
+
+def key_path(path: Path) -> Path:
+    """The key file that belongs beside a new configuration."""
+    return path.absolute().with_name("cluster.key")
+
+
+def existing(path: Path) -> Configuration | None:
+    """The configuration that this host has already, if any.
+
+    Raises:
+        ConfigurationError: It is invalid.
+        Stopped: There is only a part of one.
+    """
+    if path.exists() or path.is_symlink():
+        return load(path, {})
+    if parts := sorted(path.with_name("conf.d").glob("*.toml")):
+        raise Stopped(f"{parts[0]} belongs to an earlier set-up. Move it away, or write {path} by hand; nothing was changed")
+    return None
+
+
+def has_docker(config: Configuration) -> bool:
+    """Whether containers are one of its sources."""
+    return any(source.kind == "docker" for source in config.sources)
+
+
+def write_node(path: Path, keys: Sequence[Key], settings: Mapping[str, Any], *, docker: bool) -> Configuration:
+    """Write the key, unless there is one, and a configuration with these settings and those of this host.
+
+    Raises:
+        ConfigurationError: The settings do not fit this host. Nothing was changed.
+    """
+    vips = path.absolute().with_name("vips.d")
+    sources = [{"name": "files", "place": f"file:{vips}"}, *([{"name": "docker", "place": "docker:"}] if docker else [])]
+    text = texts.configuration(
+        {**settings, "cluster.key_file": str(key_path(path)), **_names(docker=docker), "source": sources}
+    )
+    try:
+        read_config(tomllib.loads(text))
+    except Invalid as error:
+        raise ConfigurationError(None, place_text(error.place), f"{error.reason}; nothing was changed") from None
+    machine.make_directory(vips)
+    if not key_path(path).exists():
+        save_key_file(key_path(path), keys, overwrite=False)
+    machine.give_to_daemon(key_path(path))
+    machine.create(path, text)
+    say(f"Wrote {path}. The cluster's key is in {key_path(path)}.")
+    return load(path, {})
+
+
+def _names(*, docker: bool) -> dict[str, Any]:
+    """The settings of the DNS server, if anything on this host would ask it."""
+    if not docker:
+        return {"names.dns_bind": _HOST_DNS} if machine.has_resolved() else {}
+    # Containers of every bridge network reach the gateway of the default one, which is the same on nearly all hosts.
+    gateway = next((one.address for one in global_addresses() if one.device == "docker0"), None)
+    if gateway is None:
+        raise Stopped("Docker has no bridge docker0, at which containers could ask for names. Start Docker, and run this again")
+    return {"names.dns_bind": gateway, "names.forward": True}
+
+
+def start(path: Path, config: Configuration) -> bool:
+    """Start the service, with the rights that it needs. Return False if the user has to start the daemon."""
+    if not machine.has_systemd() or path.absolute() != CONFIG:
+        reason = "systemd's unit reads another file" if machine.has_systemd() else "this host does not run systemd"
+        say(
+            f"The daemon was not started, because {reason}. Start it as root, and at every boot, with:",
+            "",
+            f"    minuteman run --config {path.absolute()}",
+        )
+        return False
+    if path.read_text(encoding="utf-8").startswith(texts.HEADER):  # whoever wrote another one has their own drop-ins
+        _enable_drop_ins(config)
+        machine.systemd("systemctl", "enable", "--now", "minuteman")
+        _tell_resolved(config.names.dns_bind)
+    return True
+
+
+def _enable_drop_ins(config: Configuration) -> None:
+    is_legacy = machine.has_only_legacy_iptables()
+    group = machine.engine_group() if has_docker(config) and machine.ENGINE_SOCKET.exists() else ""
+    files = texts.drop_ins(engine_group=group, has_dns=config.names.dns_bind is not None, has_legacy_iptables=is_legacy)
+    if written := [name for name, text in files.items() if machine.create(machine.DROP_INS / name, text)]:
+        say(f"Enabled the drop-ins {', '.join(written)} in {machine.DROP_INS}.")
+        machine.systemd("systemctl", "daemon-reload")
+    if is_legacy and machine.create(machine.IPTABLES_LOCK, texts.IPTABLES_LOCK):
+        machine.systemd("systemd-tmpfiles", "--create", str(machine.IPTABLES_LOCK))
+
+
+def _tell_resolved(server: Endpoint | None) -> None:
+    if (
+        server is not None
+        and machine.has_resolved()
+        and machine.create(machine.RESOLVED_DROP_IN, texts.resolved_drop_in(server.address))
+    ):
+        machine.systemd("systemctl", "try-restart", "systemd-resolved")
+        say(f"Wrote {machine.RESOLVED_DROP_IN}, so that this host's own programs find VIPs by name.")
+
+
+def wait(config: Configuration, seconds: float, *, members: int) -> None:
+    """Wait until the daemon balances and hears this many members, itself included. Print its problems.
+
+    Raises:
+        Stopped: That did not happen in time.
+    """
+    deadline, status = _now() + seconds, None
+    while config.api.socket is not None:
+        with suppress(DaemonError), DaemonClient(config.api.socket) as client:
+            status = client.get("/v1/status")
+        has_joined = status is not None and status["state"] != "waiting" and status["members"]["alive"] >= members
+        if status is not None and (has_joined or _now() > deadline):
+            problems = [f"Problem: {problem['text']}" for problem in status["problems"]]
+            if not has_joined:
+                raise Stopped(
+                    "\n".join([f"the daemon runs, but has not joined within {seconds:g} s. It keeps trying.", *problems])
+                )
+            count = status["members"]["alive"]
+            say(f"{status['node']['name']} runs at {status['node']['endpoint']}. Members alive: {count}.", *problems)
+            return
+        if _now() > deadline:
+            raise Stopped(f"the daemon did not answer within {seconds:g} s; see 'journalctl -u minuteman'")
+        time.sleep(_POLL_SECONDS)
+
+
+def token_of(config: Configuration) -> Token:
+    """The token of this node's cluster. Its contacts are the live members, or else those of the configuration.
+
+    Raises:
+        Stopped: The cluster has no key, or no address of a member is known.
+    """
+    if config.cluster.key_file is None:
+        raise Stopped("this cluster has no key, and so no token; see 'minuteman keys generate'")
+    contacts: list[str] = []
+    if config.api.socket is not None:
+        with suppress(DaemonError), DaemonClient(config.api.socket) as client:
+            contacts = [one["endpoint"] for one in client.get("/v1/members")["members"] if one["status"] == "alive"]
+    own = config.node.advertise or config.node.bind
+    contacts = contacts or [*([] if own.address in WILDCARDS else [str(own)]), *map(str, config.cluster.contacts)]
+    usable = [one for one in dict.fromkeys(contacts) if not is_loopback(one.rpartition(":")[0].strip("[]"))]
+    if not usable:
+        raise Stopped("no address is known at which other hosts reach this node; start the daemon, or set node.bind")
+    keys = tuple(load_key_file(config.cluster.key_file))
+    return Token(keys, tuple(usable[:_CONTACTS_MAX]), shared_settings(config), has_docker(config))
+
+
+def advise(path: Path, config: Configuration) -> None:
+    """Say how to make the first VIP."""
+    server = config.names.dns_bind
+    if has_docker(config) and server is not None:
+        say("", *texts.container_advice(server.address))
+    else:
+        say(
+            "",
+            f"To make a VIP, put a file into {path.absolute().with_name('vips.d')}; see 'man minuteman.toml' or the tutorial.",
+        )
+    say("", "'minuteman status' shows what does not work, and 'minuteman backends' shows the VIPs.")

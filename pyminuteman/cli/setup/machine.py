@@ -1,0 +1,91 @@
+"""What set-up finds out about this machine, and what it changes there. It never replaces a file."""
+
+from __future__ import annotations
+
+import grp
+import os
+import pwd
+import subprocess
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from pyminuteman.cli.exit_codes import Stopped
+from pyminuteman.host import tools
+from pyminuteman.whole_file import write_whole
+
+ENGINE_SOCKET: Final = Path("/var/run/docker.sock")
+DROP_INS: Final = Path("/etc/systemd/system/minuteman.service.d")
+IPTABLES_LOCK: Final = Path("/etc/tmpfiles.d/minuteman-iptables.conf")
+RESOLVED_DROP_IN: Final = Path("/etc/systemd/resolved.conf.d/minuteman.conf")
+_USER: Final = "minuteman"
+_SYSTEMCTL_SECONDS: Final = 120.0
+"""Longer than the unit's TimeoutStartSec."""
+
+
+def has_systemd() -> bool:
+    """The test of sd_booted(3)."""
+    return Path("/run/systemd/system").is_dir()
+
+
+def has_resolved() -> bool:
+    """Whether systemd-resolved runs: it keeps this socket open."""
+    return Path("/run/systemd/resolve/io.systemd.Resolve").is_socket()
+
+
+def engine_group() -> str:
+    """The group that may use Docker's socket; empty if only root may."""
+    group = ENGINE_SOCKET.stat().st_gid
+    with suppress(KeyError):
+        return grp.getgrgid(group).gr_name if group else ""
+    return str(group)
+
+
+def has_only_legacy_iptables() -> bool:
+    """Whether the daemon will use iptables-legacy, which needs more rights than nftables."""
+    return not tools.run(["nft", "list", "tables"]).ok and "legacy" in tools.run(["iptables", "--version"]).output
+
+
+def create(path: Path, text: str) -> bool:
+    """Write a file that everybody may read, unless it exists. Return whether it was written."""
+    if os.path.lexists(path):
+        return False
+    make_directory(path.parent)
+    write_whole(path, text.encode(), overwrite=False, hand_over=lambda descriptor, _: os.fchmod(descriptor, 0o644))
+    return True
+
+
+def make_directory(path: Path) -> None:
+    """The daemon's user must be able to read it, whatever root's umask is."""
+    if not path.is_dir():
+        make_directory(path.parent)
+        path.mkdir()
+        path.chmod(0o755)
+
+
+def give_to_daemon(path: Path) -> None:
+    """Make the daemon's user the owner. Without that user, the daemon runs as whoever runs us."""
+    with suppress(KeyError):
+        user = pwd.getpwnam(_USER)
+        if not os.geteuid() and path.lstat().st_uid != user.pw_uid:
+            os.chown(path, user.pw_uid, user.pw_gid, follow_symlinks=False)
+
+
+def systemd(*command: str) -> None:
+    """Run one of systemd's tools.
+
+    Raises:
+        Stopped: It failed.
+    """
+    try:
+        done = subprocess.run(  # noqa: S603 - arguments of our own
+            command, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False, timeout=_SYSTEMCTL_SECONDS
+        )
+    except (OSError, subprocess.TimeoutExpired) as error:
+        raise Stopped(f"'{' '.join(command)}' failed: {error}") from None
+    if done.returncode:
+        raise Stopped(
+            f"'{' '.join(command)}' failed: {done.stderr.strip()}\n"
+            "See 'journalctl -u minuteman', and then run this command again. The unit comes with the Debian package; "
+            "without it, start the daemon with 'minuteman run'"
+        )

@@ -1,0 +1,78 @@
+"""The files that set-up writes, and the advice that it prints. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, Final
+
+from pyminuteman.cli.toml_writer import toml_value
+from pyminuteman.sources.docker.labels import FRAMEWORK
+from pyminuteman.vips.allocation import DEFAULT_ZONE
+
+HEADER: Final = "# Written by 'minuteman init' or 'minuteman join'."
+CONTAINER_ZONE: Final = f"{FRAMEWORK}.{DEFAULT_ZONE}"
+_SECTIONS: Final = ("node", "cluster", "ipvs", "names")
+_COMMENTS: Final = {
+    "node.bind": "This host's address on the network that the members share.",
+    "cluster.contacts": "Members to join through.",
+    "ipvs.managed": "The addresses that VIPs may have. The same on all nodes.",
+    "names.ipv4_range": "Those that VIPs with a name get. The same on all nodes.",
+    "names.dns_bind": "Where this node answers for the names of VIPs.",
+    "names.forward": "Containers' other queries go to this host's resolver.",
+}
+
+
+def configuration(settings: Mapping[str, Any]) -> str:
+    """A configuration file with these settings, which are by dotted key. ``source`` and ``policy.rule`` are lists of tables."""
+    lists = {key: settings[key] for key in ("policy.rule", "source") if key in settings}
+    sections: dict[str, list[str]] = {name: [] for name in _SECTIONS}
+    for key, value in settings.items():
+        section, _, name = key.rpartition(".")
+        if key not in lists:
+            comment = [f"# {_COMMENTS[key]}"] if key in _COMMENTS else []
+            sections.setdefault(section, []).extend([*comment, f"{name} = {toml_value(value)}"])
+    parts = [[f"{HEADER} You may edit it: 'man minuteman.toml' has all keys."]]
+    parts += [[f"[{name}]", *lines] for name, lines in sections.items() if lines]
+    for key, rows in lists.items():
+        parts += [[f"[[{key}]]", *(f"{name} = {toml_value(value)}" for name, value in row.items())] for row in rows]
+    return "\n\n".join("\n".join(part) for part in parts) + "\n"
+
+
+def drop_ins(*, engine_group: str, has_dns: bool, has_legacy_iptables: bool) -> dict[str, str]:
+    """The unit's drop-ins that are needed, by file name. Those of the same names in ``contrib`` give the reasons."""
+    needed = {
+        "docker.conf": f"SupplementaryGroups={engine_group}" if engine_group else "",
+        "low-ports.conf": _capability("CAP_NET_BIND_SERVICE") if has_dns else "",
+        "iptables.conf": _capability("CAP_NET_RAW") if has_legacy_iptables else "",
+    }
+    return {name: f"{HEADER}\n[Service]\n{lines}\n" for name, lines in needed.items() if lines}
+
+
+def _capability(name: str) -> str:
+    return f"AmbientCapabilities={name}\nCapabilityBoundingSet={name}"
+
+
+IPTABLES_LOCK: Final = f"{HEADER}\nf /run/xtables.lock 0640 root minuteman\n"
+
+
+def resolved_drop_in(address: str) -> str:
+    """The settings with which systemd-resolved asks this node for the names of VIPs (resolved.conf(5))."""
+    return f"{HEADER}\n[Resolve]\nDNS={address}\nDomains={CONTAINER_ZONE} ~{DEFAULT_ZONE}\n"
+
+
+def container_advice(dns_address: str) -> list[str]:
+    """How containers become a VIP, and how others find it."""
+    return [
+        "To make a Compose service the VIP web, publish its port and give it a label:",
+        "",
+        '    ports: ["80"]',
+        "    labels: {minuteman.name: web}",
+        "",
+        "A service with this block reaches it as http://web, on any host:",
+        "",
+        f"    dns: {dns_address}",
+        f"    dns_search: {CONTAINER_ZONE}",
+        '    dns_opt: ["ndots:1"]',
+        "",
+        "A service that is itself called web in the client's project hides the VIP, so give it another name.",
+    ]

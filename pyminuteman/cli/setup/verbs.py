@@ -1,0 +1,242 @@
+"""``minuteman init``, ``minuteman join`` and ``minuteman token``."""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Iterator
+from contextlib import suppress
+from ipaddress import IPv4Network, ip_network
+from pathlib import Path
+from typing import Any, Final
+
+import click
+
+from pyminuteman.addresses import GOSSIP_PORT, Endpoint, parse_endpoint
+from pyminuteman.cli import config_options
+from pyminuteman.cli.exit_codes import NeedsRoot, Stopped
+from pyminuteman.cli.options import Seconds, examples
+from pyminuteman.cli.setup import choices, installation, machine
+from pyminuteman.cli.setup.installation import say
+from pyminuteman.cli.setup.token import Token, read_token
+from pyminuteman.cli.terminal import err, out
+from pyminuteman.cli.vips.options import AddressType
+from pyminuteman.config.settings import Configuration
+from pyminuteman.encodings import decode
+from pyminuteman.errors import ConfigurationError
+from pyminuteman.host.survey import global_addresses, routed_networks
+from pyminuteman.membership.security.key_file import load_key_file
+from pyminuteman.membership.security.keys import Key
+from pyminuteman.routes import address_towards, is_own, outward_addresses
+
+_DEVICE: Final = "minuteman"
+_TOKEN_MAX_BYTES: Final = 1 << 20
+_RANGE_BITS: Final = range(8, 25)
+_WARNING: Final = "The token is a secret: whoever has it can join, and can redirect the connections of every member."
+
+_address = click.option(
+    "--address",
+    type=AddressType(),
+    help="This host's address on the network that the members share. By default it is found out.",
+)
+_timeout = click.option(
+    "--timeout",
+    type=Seconds(1, 3600),
+    default=60.0,
+    show_default=True,
+    metavar="SECONDS",
+    help="How long to wait for the node.",
+)
+
+
+def _vip_range(_context: click.Context, _parameter: click.Parameter, text: str | None) -> IPv4Network | None:
+    with suppress(ValueError):
+        if text is None or IPv4Network(text.strip()).prefixlen in _RANGE_BITS:
+            return None if text is None else IPv4Network(text.strip())
+    raise click.BadParameter(f"{text!r} is not an IPv4 network with a prefix of 8 to 24 bits, such as 198.18.0.0/15")
+
+
+@click.command("init", epilog=examples("minuteman init --docker", "minuteman init --address 10.0.0.1"))
+@click.option("--docker", is_flag=True, help="Make VIPs of Docker's containers that have labels, and answer for their names.")
+@_address
+@click.option(
+    "--vip-range",
+    callback=_vip_range,
+    metavar="NETWORK",
+    help="The addresses of VIPs. By default 198.18.0.0/15, or another range if this host has a route to that one.",
+)
+@_timeout
+@config_options.config_file
+def init_command(*, docker: bool, address: str | None, vip_range: IPv4Network | None, timeout: float, path: Path) -> None:
+    """Begin a new cluster on this host, and print the line with which other hosts join.
+
+    It makes a key, writes a short configuration, starts the service, and waits for it. An existing set-up is never overwritten.
+    """
+    _require_root(path)
+    config = installation.existing(path)
+    if config is None:
+        _require_docker(is_wanted=docker)
+        settings = _settings_of_first_node(address) | choices.settings_of_range(_free_range(vip_range))
+        if installation.key_path(path).exists():
+            load_key_file(installation.key_path(path))  # it is taken, so it must be valid before anything is written
+        config = installation.write_node(path, [Key.generate()], settings, docker=docker)
+    else:
+        _keep(path, config, docker=docker, address=address, vip_range=vip_range)
+    if installation.start(path, config):
+        installation.wait(config, timeout, members=1)
+    say("", "On each other host, run this as root:", "", f"    minuteman join {installation.token_of(config).text}", "")
+    say(_WARNING, "'minuteman token' on any member prints it again.")
+    say(f"The hosts must reach each other at port {config.node.bind.port}, by UDP and TCP, and at the ports of the backends.")
+    installation.advise(path, config)
+
+
+@click.command("join", epilog=examples("minuteman join mm1-eNqLjlZS...", "ssh host1 minuteman token | minuteman join"))
+@click.argument("token", required=False)
+@click.option(
+    "--docker/--no-docker",
+    default=None,
+    help="Whether containers become VIPs. By default, if the cluster uses Docker and it is here.",
+)
+@_address
+@_timeout
+@config_options.config_file
+def join_command(*, token: str | None, docker: bool | None, address: str | None, timeout: float, path: Path) -> None:
+    """Join the cluster whose token 'minuteman init' or 'minuteman token' has printed.
+
+    TOKEN is the token or a file that holds it. Without it, or with -, it is read from standard input, which keeps it out of the
+    shell's history. An existing set-up is never overwritten.
+    """
+    given = read_token(_text_of(token))
+    _require_root(path)
+    config = installation.existing(path)
+    key_file = installation.key_path(path) if config is None else config.cluster.key_file
+    if key_file is None or (key_file.exists() and set(load_key_file(key_file)).isdisjoint(given.keys)):
+        raise Stopped(
+            f"this host is set up for another cluster, and nothing was changed. To move it, run 'minuteman leave', "
+            f"remove {path} and {key_file or 'its key'}, and run this again"
+        )
+    if config is None:
+        _require_docker(is_wanted=bool(docker))
+        if docker is None and given.has_docker and not machine.ENGINE_SOCKET.exists():
+            say("Docker does not run here, so this host uses the cluster's VIPs and adds no containers to them.")
+        uses_docker = given.has_docker and machine.ENGINE_SOCKET.exists() if docker is None else docker
+        config = installation.write_node(path, given.keys, _settings_of_joining(given, address), docker=uses_docker)
+    else:
+        _keep(path, config, docker=bool(docker), address=address)
+    if installation.start(path, config):
+        installation.wait(config, timeout, members=1 if _is_only_contact(given) else 2)
+    installation.advise(path, config)
+
+
+@click.command("token", epilog=examples("minuteman token"))
+@config_options.config_file
+def token_command(*, path: Path) -> None:
+    """Print the token with which other hosts join this cluster. It holds the cluster's key, so keep it secret."""
+    config = config_options.load(path, {})
+    out(installation.token_of(config).text)
+    err(_WARNING)
+    etcd = config.store.etcd
+    if config.store.engine == "etcd" and any((etcd.ca, etcd.cert, etcd.password_file, etcd.token_file)):
+        err("It does not hold the files and credentials of [store.etcd]. Add those on each host that joins.")
+
+
+def _require_root(path: Path) -> None:
+    nearest = next(parent for parent in path.absolute().parents if parent.exists())
+    if not os.access(nearest, os.W_OK):
+        raise NeedsRoot(f"{nearest} cannot be written: run this as root")
+
+
+def _keep(
+    path: Path, config: Configuration, *, docker: bool, address: str | None, vip_range: IPv4Network | None = None
+) -> None:
+    """Leave an existing configuration alone. Raises Stopped if the options ask for another one."""
+    own = (config.node.advertise or config.node.bind).address
+    for is_lacking, change in (
+        (docker and not installation.has_docker(config), 'add a [[source]] with name = "docker" and place = "docker:"'),
+        (address not in {None, own}, f'set node.bind = "{address}"'),
+        (
+            vip_range is not None and str(vip_range) not in config.ipvs.managed,
+            "set ipvs.managed and names.ipv4_range on all nodes",
+        ),
+    ):
+        if is_lacking:
+            raise Stopped(f"{path} exists already, and nothing was changed. For what you ask, {change}, and restart the daemon")
+    say(f"{path} exists already, and stays as it is.")
+
+
+def _require_docker(*, is_wanted: bool) -> None:
+    if is_wanted and not machine.ENGINE_SOCKET.exists():
+        raise Stopped(f"Docker does not run here: there is no {machine.ENGINE_SOCKET}. Start it, and run this again")
+
+
+def _bind(address: str) -> dict[str, Any]:
+    if not is_own(address):
+        raise ConfigurationError(None, "--address", f"this host does not have {address}")
+    return {"node.bind": str(Endpoint(address, GOSSIP_PORT))}
+
+
+def _settings_of_first_node(given: str | None) -> dict[str, Any]:
+    """With one network the node listens everywhere, so that it follows a change of its address."""
+    candidates = choices.reachable(global_addresses())
+    if given is None and not candidates:
+        raise Stopped("this host has no address at which others could reach it; name one with --address")
+    address = given or choices.choose_address(candidates, outward_addresses()).address
+    if given is None and len(candidates) > 1:
+        others = ", ".join(f"{one.address} on {one.device}" for one in candidates if one.address != address)
+        kind = "the address" if choices.is_public(address) else "the private address"
+        say(f"This host has several networks. The cluster uses {kind} {address}, and not {others}; --address chooses another.")
+    is_fixed = given is not None or len(candidates) > 1 or ":" in address
+    return (_bind(address) if is_fixed else {}) | {"cluster.contacts": [str(Endpoint(address, GOSSIP_PORT))]}
+
+
+def _free_range(given: IPv4Network | None) -> IPv4Network:
+    routes = routed_networks(without_device=_DEVICE)
+    for candidate in choices.VIP_RANGES if given is None else [given]:
+        route = choices.collision(candidate, routes)
+        if route is not None:
+            say(f"This host has a route to {route}, which overlaps {candidate}.")
+        if route is None or given is not None:
+            say(f"VIPs get their addresses from {candidate}.")
+            return candidate
+    raise Stopped("all usual ranges for VIPs are in use here; name a network that nobody uses with --vip-range")
+
+
+def _addresses_of(token: Token) -> Iterator[str]:
+    """The addresses among its contacts, which may also be names."""
+    for contact in token.contacts:
+        with suppress(ValueError):
+            yield parse_endpoint(contact)[0]
+
+
+def _is_only_contact(token: Token) -> bool:
+    return len(token.contacts) == 1 and any(map(is_own, _addresses_of(token)))
+
+
+def _settings_of_joining(token: Token, given: str | None) -> dict[str, Any]:
+    address = given or next(filter(None, map(address_towards, _addresses_of(token))), None)
+    has_several = len(choices.reachable(global_addresses())) > 1
+    if given is None and address is not None and has_several:
+        say(f"This host has several networks. It uses {address}, which leads to the cluster; --address chooses another.")
+    routes, managed = routed_networks(without_device=_DEVICE), token.settings.get("ipvs.managed")
+    for text in managed if isinstance(managed, list) else ():
+        with suppress(ValueError):  # the configuration is validated later
+            if isinstance(network := ip_network(text), IPv4Network) and (route := choices.collision(network, routes)):
+                say(f"Warning: this host has a route to {route}. VIPs in {network} will hide the machines at their addresses.")
+    bind = _bind(address) if address is not None and (given is not None or has_several or ":" in address) else {}
+    return {**token.settings, **bind, "cluster.contacts": list(token.contacts)}
+
+
+def _text_of(argument: str | None) -> str:
+    """The text that the argument stands for."""
+    if argument is None or argument == "-":
+        if sys.stdin.isatty():
+            return str(click.prompt("The token", hide_input=True, err=True))
+        raw = sys.stdin.buffer.read(_TOKEN_MAX_BYTES)
+    elif os.path.exists(argument):  # noqa: PTH110 - Path.exists raises for a name as long as a token
+        with Path(argument).open("rb") as file:
+            raw = file.read(_TOKEN_MAX_BYTES)
+    else:
+        return argument
+    with suppress(UnicodeDecodeError):
+        return decode(raw)
+    return ""

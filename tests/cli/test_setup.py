@@ -1,0 +1,138 @@
+"""``minuteman init``, ``join`` and ``token`` on hosts without systemd. The tutorial's test has them start the service."""
+
+from __future__ import annotations
+
+import shlex
+import subprocess
+import sys
+import tomllib
+from ipaddress import IPv4Network
+from operator import attrgetter
+
+import pytest
+
+from pyminuteman.cli.setup import choices, texts
+from pyminuteman.cli.setup.token import Token, read_token, shared_settings
+from pyminuteman.config.document import read_config
+from pyminuteman.config.load import all_remarks, load_config
+from pyminuteman.errors import ConfigurationError
+from pyminuteman.host.survey import HostAddress
+from pyminuteman.membership.security.key_file import load_key_file
+from pyminuteman.membership.security.keys import Key
+from tests.conftest import ROOT
+
+TOKEN = Token((Key.generate(),), ("10.0.0.1:61420",), {"cluster.name": "shop \N{SHOPPING TROLLEY}"}, has_docker=True)
+
+
+@pytest.mark.parametrize(
+    ("addresses", "outward", "chosen"),
+    [
+        ({"eth0": "203.0.113.5", "eth1": "10.0.0.5", "docker0": "172.17.0.1"}, "203.0.113.5", "10.0.0.5"),
+        ({"eth0": "10.0.2.15", "eth1": "192.168.56.5"}, "10.0.2.15", "192.168.56.5"),
+        ({"eth0": "9.9.9.9", "tailscale0": "100.101.1.1"}, "9.9.9.9", "100.101.1.1"),
+        ({"br0": "192.168.1.5", "virbr0": "192.168.122.1", "br-0123456789ab": "172.18.0.1"}, "192.168.1.5", "192.168.1.5"),
+        ({"eth0": "198.51.100.5", "eth1": "203.0.113.5"}, "203.0.113.5", "203.0.113.5"),
+        ({"eth0": "203.0.113.5", "wg0": "fd00::5"}, "203.0.113.5", "fd00::5"),
+    ],
+)
+def test_the_private_network_is_chosen(addresses, outward, chosen):
+    candidates = choices.reachable(HostAddress(address, device) for device, address in addresses.items())
+    assert choices.choose_address(candidates, [outward]).address == chosen
+
+
+def test_default_routes_do_not_make_a_range_taken():
+    defaults = [IPv4Network(text) for text in ("0.0.0.0/0", "128.0.0.0/1", "10.0.0.0/24")]
+    assert choices.collision(choices.VIP_RANGES[0], defaults) is None
+    assert choices.collision(choices.VIP_RANGES[0], [*defaults, IPv4Network("198.19.7.0/24")]) == IPv4Network("198.19.7.0/24")
+
+
+@pytest.mark.parametrize("form", ["{}", "  minuteman join {}\n\nThe token is a secret", "{0:.40}\r\n  {1}\r\n", '"{}"'])
+def test_a_token_is_found_however_it_was_copied(form):
+    assert read_token(form.format(TOKEN.text, TOKEN.text[40:])) == TOKEN
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "",
+        TOKEN.text[:-3],
+        TOKEN.text[:30] + TOKEN.text[31:],
+        Token(TOKEN.keys, (), {}, has_docker=False).text,
+        Token(TOKEN.keys, TOKEN.contacts, {"health.check": "exec:/bin/true"}, has_docker=False).text,
+        Token(TOKEN.keys, TOKEN.contacts, {"policy.rule": [{"[health]\ncheck": "tcp"}]}, has_docker=False).text,
+    ],
+    ids=["none", "cut", "mistyped", "no contacts", "a program", "other lines"],
+)
+def test_a_bad_token_is_refused_and_not_quoted(text):
+    with pytest.raises(ConfigurationError, match="'minuteman token' on any member") as caught:
+        read_token(text)
+    assert TOKEN.text[4:20] not in str(caught.value)
+
+
+def test_the_shared_settings_of_a_cluster_arrive_and_no_others():
+    document = tomllib.loads((ROOT / "examples/config/full.toml").read_text())
+    first = read_config(document)
+    settings = read_token(Token(TOKEN.keys, TOKEN.contacts, shared_settings(first), has_docker=False).text).settings
+    joined = read_config(tomllib.loads(texts.configuration({**settings, "cluster.insecure": True})))
+    shared = attrgetter("policy", "membership", "names.ranges", "names.zone", "ipvs.managed", "store.limits", "cluster.name")
+    assert shared(joined) == shared(first)
+    assert (joined.node.name, joined.names.dns_bind, joined.sources) == ("", None, ())
+
+
+def test_the_drop_ins_say_what_the_shipped_ones_say():
+    def settings(text):
+        return [line for line in text.splitlines() if not line.startswith("#")]
+
+    written = texts.drop_ins(engine_group="docker", has_dns=True, has_legacy_iptables=True)
+    assert len(written) == 3
+    for name, text in written.items():
+        assert settings(text) == settings((ROOT / "contrib/systemd/minuteman.service.d" / name).read_text())
+    assert settings(texts.IPTABLES_LOCK) == settings((ROOT / "contrib/systemd/tmpfiles.d/minuteman-iptables.conf").read_text())
+    assert texts.drop_ins(engine_group="", has_dns=False, has_legacy_iptables=False) == {}
+
+
+def on_host(directory, addresses, *words, more="true", stdin=""):
+    """Run the command in a network of its own, with an empty /run."""
+    links = [
+        f"ip link add {name} type veth peer name p{name}; ip address add {address} dev {name}; ip link set {name} up; ip link set p{name} up"
+        for name, address in addresses.items()
+    ]
+    command = shlex.join([sys.executable, "-m", "pyminuteman", *words, "--config", str(directory / "config.toml")])
+    script = "; ".join(["mount -t tmpfs none /run", *links, more, f"exec {command}"])
+    return subprocess.run(["unshare", "-nm", "sh", "-ec", script], input=stdin, capture_output=True, text=True, check=False)
+
+
+def files_in(directory):
+    return {path: (path.read_bytes(), path.stat().st_mtime_ns) for path in directory.rglob("*") if path.is_file()}
+
+
+@pytest.mark.kernel(timeout=240)
+def test_two_hosts_are_set_up_once(tmp_path):
+    first, second = tmp_path / "first", tmp_path / "second"
+    networks = {"wan": "203.0.113.1/24", "lan": "10.0.0.1/24"}
+    proxy = "ip route add default via 203.0.113.9; ip route add 198.18.0.0/16 dev wan table 7"
+    done = on_host(first, networks, "init", more=proxy)
+    assert done.returncode == 0, done.stderr
+    for words in ("the private address 10.0.0.1", "from 10.198.0.0/15", "minuteman run --config", "is a secret"):
+        assert words in done.stdout
+    config = load_config(first / "config.toml")
+    assert (str(config.node.bind), config.ipvs.managed[0], all_remarks(config)) == ("10.0.0.1:61420", "10.198.0.0/15", ())
+
+    joined = on_host(second, {"lan": "10.0.0.2/24"}, "join", stdin=done.stdout)
+    assert joined.returncode == 0, joined.stderr
+    other = load_config(second / "config.toml")
+    assert (other.names, other.ipvs, other.cluster.contacts) == (config.names, config.ipvs, (config.node.bind,))
+    assert load_key_file(second / "cluster.key") == load_key_file(first / "cluster.key")
+
+    before = files_in(tmp_path)
+    token = on_host(second, {}, "token").stdout
+    assert read_token(token) == read_token(on_host(first, networks, "init").stdout)
+    assert on_host(second, {}, "join", token).returncode == 0
+    for directory, words, reason in (
+        (second, ("join", TOKEN.text), "set up for another cluster"),
+        (first, ("init", "--docker"), "add a [[source]]"),
+        (tmp_path / "third", ("init", "--docker"), "Docker does not run here"),
+    ):
+        refused = on_host(directory, {}, *words)
+        assert (refused.returncode, reason in refused.stderr) == (1, True), refused.stderr
+    assert files_in(tmp_path) == before
