@@ -40,7 +40,7 @@ def test_waiting_clients_of_a_failing_backend_are_reset_and_no_others(tmp_path: 
         for node, version in places:
             for _ in both:
                 client = stack.enter_context(host.socket(node, version))
-                client.settimeout(60)
+                client.settimeout(30)
                 client.connect((VIPS[version], PORT))
                 client.sendall(b"who")
                 clients[node, version, client.recv(99).decode()] = client

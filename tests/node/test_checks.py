@@ -58,6 +58,23 @@ async def test_vips_check_fails_when_the_vip_only_fails_open(tmp_path):
         await minuteman(tmp_path, "vips", "check", "tcp://198.18.0.2:80", expect=1)
 
 
+async def test_a_replica_is_no_problem_until_it_has_no_role_at_all(tmp_path):
+    for name in ("primary-10.0.0.5", "replica-10.0.0.6"):
+        (tmp_path / name).touch()
+    primary = VIP.tcp("198.18.0.1", 80, [ONE, TWO], by_file(tmp_path, "primary", when_all_fail="refuse"))
+    replicas = VIP.tcp("198.18.0.2", 80, [ONE, TWO], by_file(tmp_path, "replica"))
+
+    def in_other_roles():
+        return sum(one.has_other_role for one in parts_of(node).running.node.state.exclusions)
+
+    async with open_node(kernel=FakeKernel()) as node:
+        await node.set_vips([primary, replicas])
+        await until(lambda: in_other_roles() == 2)
+        assert [one.text for one in (await node.status()).problems] == []
+        (tmp_path / "replica-10.0.0.6").unlink()
+        assert "10.0.0.6" in await problem(node, "backends")
+
+
 async def test_a_backup_that_stands_by_is_no_problem_and_a_missing_tag_or_program_is():
     async with open_node(kernel=FakeKernel()) as node:
         await node.set_vips([VIP.tcp("198.18.0.1", 80, [ONE, replace(TWO, backup=True)])])
