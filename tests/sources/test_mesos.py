@@ -179,13 +179,14 @@ async def test_mesos_failures_are_reported_and_keep_the_last_state(fault: Fault,
     double = MesosDouble()
     double.state = NAMED
     async with open_mesos_double(double):
-        source = MesosSource(options(double.url, deadline_seconds=1.0))
+        source = MesosSource(options(double.url, deadline_seconds=1.0 if "within 1 s" in reason else 60.0))
         async with states_of(source) as following:
             assert keys(await following()) == [str(MERP)]
-            double.faults.extend([fault, fault])
+            double.faults.extend([fault] * 10_000)  # until the test has seen them, however late it looks
             await comes_about(lambda: source.status.failures >= 2, "two failures in a row")
             assert reason in source.status.reason
             assert source.status.failing_since is not None
+            double.faults.clear()
             await comes_about(lambda: not source.status.failures, "a good answer")
             assert source.status.reason == ""
             double.state = running("other:1")

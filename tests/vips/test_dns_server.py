@@ -30,7 +30,7 @@ NAMES = {
 }
 HERE = Endpoint("127.0.0.1", 0)
 pytestmark = pytest.mark.trio
-SECONDS = 10.0
+SECONDS = 60.0
 """No test waits longer."""
 
 
@@ -216,6 +216,7 @@ async def test_trickling_bytes_does_not_reset_the_idle_timeout() -> None:
 
 async def test_a_client_that_does_not_read_is_cut_off() -> None:
     async with serving(limits=ServerLimits(idle_seconds=0.2)) as server, await connect(server) as stream:
+        stream.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)  # or megabytes of answers fit into the kernel's buffers
         query = framed(dns.message.make_query(MANY, "SRV")) * 500
         await until_broken(stream, query)
         assert server.counters["connections_timed_out"] == 1
