@@ -23,6 +23,7 @@ from typing import Self
 
 from pyminuteman.addresses import Address
 from pyminuteman.arguments import check_list
+from pyminuteman.host import way_back
 from pyminuteman.host.adoptions import Adoptions
 from pyminuteman.host.announcements import VIPAddresses
 from pyminuteman.host.clamp_rules import MODULES
@@ -189,6 +190,11 @@ class HostSetup:
         with self._lock:
             self._cache = _Cache()
             undone, failed = undo_steps(self.steps())
+            try:
+                if self.settings.parts.masquerade and sum(way_back.accept_replies((), one, self.netns) for one in (4, 6)):
+                    undone.append(way_back.STEP)
+            except HostSetupError as error:
+                failed.append(str(error))
             if failed:
                 raise HostSetupError("undo", "; ".join(failed))
             return undone

@@ -27,6 +27,7 @@ from pyminuteman.controller.kernel.own_ports import OwnPorts
 from pyminuteman.controller.kernel.reconciler import Reconciler
 from pyminuteman.controller.kernel.resets import Resets
 from pyminuteman.controller.kernel.rules_keeper import RulesKeeper
+from pyminuteman.controller.kernel.shortcuts import WithShortcuts
 from pyminuteman.controller.options import SourceConfig
 from pyminuteman.controller.second_chance import SecondChance
 from pyminuteman.host.setup import HostSettings, HostSetup
@@ -140,19 +141,25 @@ def policy_of(config: Configuration, written_elsewhere: Iterable[str] = ()) -> P
     return replace(policy, rules=(*rules, Rule()))
 
 
-def reader_of(source: SourceConfig, node: NodeConfig | None = None) -> Source:
-    """Build a source without opening it.
+def reader_of(source: SourceConfig, node: NodeConfig | None = None, membership: Membership | None = None) -> Source:
+    """Build a source without opening it. A local engine's containers are given out at the node's address.
 
     Raises:
         ConfigurationError: Its place is invalid.
     """
     if source.is_pushed:
         return PushSource(f"push:{source.name}")
-    return parse_source(source.place if node is None else _with_agent(source, node))
+    reader = parse_source(source.place if node is None else _with_agent(source, node))
+    if source.kind == "docker" and membership is not None:
+        from pyminuteman.sources.docker.source import DockerSource  # noqa: PLC0415 - it needs an extra
+
+        assert isinstance(reader, DockerSource)  # by its kind
+        reader.member_addresses = lambda: (membership.me.endpoint.address, *membership.me.addresses)
+    return reader
 
 
 def _with_agent(source: SourceConfig, node: NodeConfig) -> str:
-    """A source's place, with this host's address added as ``agent`` for a local container engine."""
+    """A source's place, with this host's configured address added as ``agent`` for a local container engine."""
     place, known = source.place, (node.advertise or node.bind).address
     is_local = source.kind == "docker" and not place.partition(":")[2].strip().startswith("http")
     if not is_local or known in WILDCARDS or "agent=" in place:
@@ -281,10 +288,11 @@ def reconciler(
             services=host.settings.parts.guard,
             limiter=limiter,
         )
+    has_containers = host is not None and netns is None and host.settings.parts.masquerade
     return Reconciler(
         name,
         open_table=lambda scope, drain: IPVSTable(scope=scope, drain=drain, netns=netns, backend=kernel, shuffle=Random()),  # noqa: S311 - no secret
-        second_chance=retrying,
+        second_chance=WithShortcuts(retrying) if retrying is not None and has_containers else retrying,
         rules=keeper,
         resets=Resets(tell, netns, limiter) if kernel is None else None,
         adoptions=host.adoptions if host is not None and host.settings.parts.masquerade else None,

@@ -59,7 +59,11 @@ class Configurator:
         self._removed: tuple[SourceConfig, ...] = ()
         self._of_others: frozenset[str] = frozenset()
         self._changed = trio.Event()
-        made = {source.name: make.reader_of(source, config.node) for source in config.sources if source.name not in readers}
+        made = {
+            source.name: make.reader_of(source, config.node, runner.membership)
+            for source in config.sources
+            if source.name not in readers
+        }
         self._set_sources({**made, **readers})
 
     def prepare(self, config: Configuration) -> Prepared:
@@ -71,7 +75,7 @@ class Configurator:
         places = {source.name: source.place for source in self.config.sources}
         moved = [source for source in config.sources if places.get(source.name) != source.place]
         key_file = config.cluster.key_file
-        readers = {source.name: make.reader_of(source, config.node) for source in moved}
+        readers = {source.name: make.reader_of(source, config.node, self._runner.membership) for source in moved}
         return Prepared(config, readers, () if key_file is None else tuple(load_key_entries(key_file)))
 
     def change_keys(self, prepared: Prepared) -> list[str]:

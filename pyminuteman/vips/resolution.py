@@ -339,6 +339,10 @@ def _candidates(vip: VIP, backends: Sequence[Backend], conditions: Conditions, e
     reaches = {agent: conditions.reach_of(one) for agent, one in {backend.agent: backend for backend in backends}.items()}
     # Two backends of a VIP can collide only through their host-local endpoints.
     may_collide = any(backend.local is not None and backend.agent in own for backend in backends)
+    # A new container may get the address of one that has just ended, so a backend with a weight has the first claim.
+    for backend in sorted(backends, key=lambda one: not one.weight) if may_collide else ():
+        place = place_of_backend(vip, backend, own)
+        places.setdefault((place.address, place.port), backend.key)
     for backend in backends:
         place = place_of_backend(vip, backend, own) if may_collide else backend.key
         weight, reach, fails, trouble, zero_reason = backend.weight, reaches[backend.agent], False, _Trouble.NONE, None
@@ -352,8 +356,9 @@ def _candidates(vip: VIP, backends: Sequence[Backend], conditions: Conditions, e
         except InvalidDestinationError as error:
             exclusions.append(Exclusion(vip.key, backend.key, held=False, reason=Reason.INVALID, detail=str(error)))
             continue
-        if may_collide and (first := places.setdefault((place.address, place.port), backend.key)) != backend.key:
-            exclusions.append(Exclusion(vip.key, backend.key, held=False, reason=Reason.DUPLICATE, detail=str(first)))
+        if may_collide and (first := places[place.address, place.port]) != backend.key:
+            reason, detail = (Reason.HALTED, "") if backend.is_halted else (Reason.DUPLICATE, str(first))
+            exclusions.append(Exclusion(vip.key, backend.key, held=False, reason=reason, detail=detail))
             continue
         candidates.append(_Candidate(backend, destination, reach, fails, trouble, zero_reason))
     return candidates

@@ -4,23 +4,31 @@ from __future__ import annotations
 
 import os
 import shlex
+import signal
 import subprocess
 import sys
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from functools import partial
 from pathlib import Path
 
 import pytest
 
 sys.path.insert(0, str(Path(__file__).parents[2]))  # benchmarks are no part of what is installed
 
+from benchmarks.sources.docker_guest import HALVES, answer, connected
 from benchmarks.sources.docker_stage import LABELS, DockerStage, open_stage
-from pyminuteman.testing.docker_engine import why_no_dockerd
+from benchmarks.sources.engine_restart import two_hosts
+from pyminuteman.host.namespaces import in_namespace
+from pyminuteman.host.way_back import accept_replies
+from pyminuteman.testing.docker_engine import Dockerd, why_no_dockerd
 from pyminuteman.testing.pytest_kernel import require_guest
 from tests.conftest import ROOT
 from tests.support.documents import typed
 from tests.support.tools import needs
+from tests.support.waiting import until
 
 pytestmark = needs(why_no_dockerd())
 
@@ -138,3 +146,46 @@ def test_a_container_without_a_port_is_reported_with_a_hint(stage: DockerStage) 
     stage.engines[0].run("web1", LABELS)
     stage.cluster.wait_until(lambda: "web1" in minuteman(stage, "status").stdout, "the status has it")
     assert "docker run -p 80" in minuteman(stage, "status").stdout
+
+
+def asked_from(engine: Dockerd, name: str) -> set[str]:
+    """Who answers four requests from a container's network namespace."""
+    sandbox = engine.docker("inspect", "-f", "{{.NetworkSettings.SandboxKey}}", name).strip()
+    root = engine.socket.with_name("mnt").readlink().parents[1] / "root"
+
+    def ask() -> str:
+        with suppress(OSError), connected() as connection:
+            return answer(connection, b"".join(HALVES))
+        return "nobody"
+
+    return {in_namespace(f"{root}{sandbox.removeprefix('/var')}", ask) for _ in range(4)}
+
+
+@pytest.mark.kernel(timeout=600)
+def test_containers_reach_a_vip_from_their_own_network_from_another_and_from_a_backend(tmp_path: Path) -> None:
+    """Here the engine is in the guest too, so that replies meet its packet filter rules and its bridges."""
+    subprocess.run(["modprobe", "br_netfilter"], check=True)
+    with two_hosts(tmp_path) as (cluster, engine):
+
+        def output(*command: str) -> str:
+            return subprocess.run([*engine.inside, *command], capture_output=True, text=True, check=True).stdout
+
+        cluster.start(range(2))
+        engine.docker("network", "create", "shop")
+        for name in ("web1", "web2"):
+            engine.run(name, LABELS | {"minuteman.scheduler": "rr"}, "--network=shop", "-p", "80")
+        engine.run("other", {}, command="exec sleep 1000")
+        for client in ("other", "web1", "web2"):
+            until(lambda client=client: asked_from(engine, client) == {"web1", "web2"}, partial(cluster.log, 0), 120)  # type: ignore[misc]
+        assert output("bridge", "-d", "link").count("hairpin on") == 2, "the port of the container without labels is left alone"
+        with cluster.table(0) as table:
+            ports = {row.port for _, rows in table.snapshot().items() for row in rows}
+        assert ports == {80}, "Docker's proxy would accept connections for a dead container"
+
+        for node in range(2):
+            cluster.signal(node, signal.SIGTERM)
+            cluster.wait_ended(node, 120)
+        assert asked_from(engine, "other") == {"web1", "web2"}, "the way back stays open while no daemon runs"
+        accept_replies((), 4, cluster.netns(0))
+        assert "minuteman" not in output("iptables", "-S", "DOCKER-USER")
+        engine.remove_all()

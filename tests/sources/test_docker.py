@@ -315,6 +315,43 @@ async def test_a_signal_other_than_stop_changes_nothing(double: EngineDouble) ->
 
 
 @pytest.mark.trio
+async def test_a_container_that_outlives_its_signal_returns(double: EngineDouble, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("pyminuteman.sources.docker.containers._STOP_SECONDS", 0)
+    monkeypatch.setattr(module, "_KILL_SECONDS", 0)
+    await double.run("web1", VIP, port=8081)
+    source = source_of(double)
+    async with reading(source) as states:
+        await comes(states, {KEY: ["10.0.0.5:8081*1"]})
+        await double.do("kill", "--signal", "TERM", "web1")
+        await until(lambda: source.status.counters["events"] == 1)
+        await double.run("web2", VIP, port=8082)
+        await comes(states, {KEY: ["10.0.0.5:8081*1", "10.0.0.5:8082*1"]})
+
+
+@pytest.mark.trio
+async def test_a_rootless_container_is_reached_at_its_published_port(double: EngineDouble) -> None:
+    double.security = ["name=seccomp,profile=default", "name=rootless"]
+    double.faults["/info"] = deque([Fault(status=500)])
+    await double.run("web1", VIP, port=8081)
+    async with reading(source_of(double), LONG) as states:
+        await settled(states, lambda state: state.vips[0].backends[0].local is None, LONG)
+
+
+@pytest.mark.trio
+async def test_containers_follow_the_address_of_the_member(double: EngineDouble, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(module, "outward_addresses", lambda: ("203.0.113.5", "2001:db8::5"))
+    monkeypatch.setattr(module, "_HOSTS_SECONDS", 0.1)
+    await double.run("web1", {"minuteman.name": "web", "minuteman.port": "80"}, network="host")
+    source, member = source_of(double, hosts=()), ["10.0.0.5"]
+    source.member_addresses = lambda: member
+    async with reading(source, LONG) as states:
+        assert shown(await anext(states)) == {"tcp://web@docker:80": ["10.0.0.5:80*1"]}
+        monkeypatch.setattr(listening, "_MAX_STARTUP_SECONDS", 0)  # nothing is sent to these addresses
+        member[0] = "203.0.113.5"
+        await comes(states, {"tcp://web@docker:80": ["[2001:db8::5]:80*1", "203.0.113.5:80*1"]})
+
+
+@pytest.mark.trio
 async def test_a_network_that_is_made_later_is_asked_for(double: EngineDouble) -> None:
     async with reading(source_of(double)) as states:
         assert (await anext(states)).vips == ()

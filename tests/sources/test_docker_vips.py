@@ -5,6 +5,8 @@ from __future__ import annotations
 import contextlib
 import json
 from collections.abc import Iterable, Mapping
+from dataclasses import replace
+from math import inf
 from typing import Any
 
 import pytest
@@ -20,11 +22,13 @@ from pyminuteman.sources.docker.containers import (
     Containers,
     Event,
     Phase,
+    bridge_subnets,
     common_version,
     network_drivers,
     read_container,
     read_event,
     signal_number,
+    with_gateway_bridge,
 )
 from pyminuteman.sources.docker.labels import has_claims
 from pyminuteman.sources.docker.vips import ContainerVIPs, HostNetwork
@@ -185,6 +189,82 @@ def test_containers_become_backends(labels: dict[str, str], options: dict[str, A
 )  # fmt: skip
 def test_container_problems_suggest_a_fix(labels: dict[str, str], options: dict[str, Any], said: str) -> None:
     assert said in reasons(state_of(container(labels=labels, **options)))
+
+
+NETWORKS = [
+    {"Id": "n0", "Driver": "bridge", "IPAM": {"Config": [{"Subnet": "172.17.0.0/16"}, {"Subnet": "odd"}]}},
+    {"Id": "lan", "Driver": "bridge", "IPAM": {"Config": [{"Subnet": "10.0.0.0/24"}]}},
+    {"Id": "back", "Driver": "bridge", "Internal": True},
+    {"Id": "open", "Driver": "bridge", "Options": {"com.docker.network.bridge.gateway_mode_ipv4": "routed"}},
+    {"Id": "mesh", "Driver": "overlay", "IPAM": {"Config": [{"Subnet": "10.8.0.0/24"}]}},
+    {"Id": "gw", "Driver": "bridge"},
+]
+ENGINE = HostNetwork(("10.0.0.5",), network_drivers(NETWORKS), subnets=bridge_subnets(NETWORKS))
+
+
+def on(**addresses: str) -> dict[str, Any]:
+    return {name: {"NetworkID": name, "IPAddress": address} for name, address in addresses.items()}
+
+
+def backends_of(one: Container, surroundings: HostNetwork = ENGINE) -> list[str]:
+    return shown(state_of(one, surroundings=surroundings))["tcp://11.0.0.1:80"]
+
+
+def test_the_shortcut_leads_only_to_a_bridge_that_published_ports_lead_to() -> None:
+    assert backends_of(container(networks=on(back="172.30.0.2", mesh="10.8.0.3", n0="172.17.0.2"))) == [PUBLISHED]
+    task = container(networks=on(mesh="10.8.0.3"))
+    assert backends_of(task) == ["10.0.0.5:8080*1"]
+    task = with_gateway_bridge(
+        task, {"Id": "gw", "Containers": {"id-web": {"IPv4Address": "172.19.0.3/16", "IPv6Address": ""}}}
+    )
+    assert backends_of(task) == ["10.0.0.5:8080*1 here 172.19.0.3:80"]
+    for only_here in (False, True):
+        assert backends_of(container(), replace(ENGINE, is_rootless=True, only_here=only_here)) == ["10.0.0.5:8080*1"]
+
+
+def test_a_container_on_a_routed_bridge_is_reached_at_its_own_address() -> None:
+    routed = container(networks=on(open="10.7.0.2"), published={"80/tcp": [{"HostIp": EVERY, "HostPort": ""}]})
+    assert backends_of(routed) == ["10.7.0.2:80*1"]
+
+
+def test_a_member_of_a_pod_has_the_ports_of_the_pod() -> None:
+    podman = replace(ENGINE, is_podman=containers.is_podman({"Components": [{"Name": "Podman Engine"}]}))
+    assert backends_of(container(mode="container:infra"), podman) == [PUBLISHED]
+
+
+@pytest.mark.parametrize(("address", "said"), [("172.17.0.1", "on a bridge of the engine"), ("127.0.0.1", "on loopback")])
+def test_a_port_that_only_this_host_reaches_is_not_given_out(address: str, said: str) -> None:
+    state = state_of(container(published={"80/tcp": [{"HostIp": address, "HostPort": "8080"}]}), surroundings=ENGINE)
+    assert (state.vips, f"{address}:8080, which is {said}" in reasons(state)) == ((), True)
+
+
+def test_the_address_of_the_host_is_given_out_although_a_bridge_has_it() -> None:
+    assert backends_of(container(published={"80/tcp": [{"HostIp": "10.0.0.5", "HostPort": "8080"}]})) == [PUBLISHED]
+
+
+def test_a_rootless_container_must_publish_the_port_of_its_check() -> None:
+    labels, rootless = VIP | {"minuteman.check": '{ kind = "tcp", port = 9000 }'}, replace(ENGINE, is_rootless=True)
+    assert "-p 9000:9000" in reasons(state_of(container(labels=labels), surroundings=rootless))
+    both = {"80/tcp": [{"HostPort": "8080"}], "9000/tcp": [{"HostPort": "9000"}]}
+    assert not reasons(state_of(container(labels=labels, published=both), surroundings=rootless))
+
+
+@pytest.mark.parametrize(
+    "labels",
+    [
+        VIP | {"com.docker.compose.oneoff": "True"},
+        {"vips_version": "8.15", "viper": "https://example.org"},
+        {"minuteman.name": "", "minuteman.port": "80"},
+        {"minuteman.vip": " ", "VIP_0": ""},
+        {"minuteman.port": "", "minuteman.colour": ""},
+    ],
+)
+def test_labels_that_claim_nothing_are_ignored_quietly(labels: dict[str, str]) -> None:
+    assert state_of(*filter(None, [read_container(answer(labels=labels))])) == SourceState()
+
+
+def test_a_valid_vip_counts_under_any_key_that_begins_with_vip() -> None:
+    assert shown(state_of(container(labels={"vipweb": "web:80"}))) == {"tcp://web@docker:80": [PUBLISHED]}
 
 
 def test_without_the_address_of_the_host_it_is_asked_for() -> None:
@@ -387,6 +467,7 @@ def test_engine_events_are_parsed() -> None:
     assert read_event(line("container", "kill", signal="15")) == Event("c", "kill", AT, 15)
     assert read_event(line("container", "health_status: healthy")) == Event("c", "health_status", AT)
     assert read_event(line("network", "connect", container="d")) == Event("d", "connect", AT)
+    assert read_event(line("network", "connect", network="shop")) == Event("c", "connect", AT), "as Podman says it"
     assert read_event(line("network", "create")) is None
     assert read_event(line("image", "pull")) is None
     assert read_event(b'{"Type": "container", "Action": "start", "Actor": {"ID": "c"}, "time": 7}') == Event("c", "start", 7)
@@ -447,6 +528,35 @@ def test_a_stopped_container_is_leaving_for_a_while_but_a_lost_one_is_not() -> N
     known.take("id-web", container())
     assert known.take("id-web", None) is None, "nobody has stopped it"
     assert phases(known) == []
+
+
+def test_a_container_that_outlives_its_signal_returns_unless_more_has_happened() -> None:
+    known = Containers()
+    known.take("id-web", container())
+    known.apply(Event("id-web", "kill", 2e9, 2))
+    assert (phases(known), known.signalled()) == ([Phase.STOPPING], {("id-web", 2e9): 10})
+    known.outlived("id-web", 2e9)
+    assert (phases(known), known.signalled()) == ([Phase.RUNNING], {})
+    known.apply(Event("id-web", "kill", 3e9, 15))
+    known.apply(Event("id-web", "kill", 4e9, 9))
+    known.outlived("id-web", 3e9)
+    assert phases(known) == [Phase.STOPPING]
+
+
+@pytest.mark.parametrize(("timeout", "seconds"), [(None, 10), (1, 10), (90, 90), (-1, inf)])
+def test_the_stop_timeout_is_read(timeout: int | None, seconds: float) -> None:
+    said = answer()
+    said["Config"]["StopTimeout"] = timeout
+    assert read_container(said) == replace(container(), stop_seconds=seconds)
+
+
+def test_a_container_that_podman_restores_runs_again() -> None:
+    known = Containers()
+    known.take("id-web", container())
+    known.apply(Event("id-web", "died", 2e9))
+    assert known.apply(Event("id-web", "restore", 3e9)) == (False, True)
+    known.take("id-web", container())
+    assert phases(known) == [Phase.RUNNING]
 
 
 def test_a_restarted_container_is_not_leaving() -> None:

@@ -59,6 +59,7 @@ class EngineDouble:
         version: What ``/version`` answers.
         faults: What goes wrong with the next answers, by what their path ends with.
         keeps_containers: Whether they run on when it ends (``live-restore``).
+        security: Its ``SecurityOptions``.
         networks: Their drivers, by name.
         requests: Paths that were asked for.
         listeners: Streams of events that are open.
@@ -69,6 +70,7 @@ class EngineDouble:
         self.version: object = {"ApiVersion": "1.41", "MinAPIVersion": "1.12"}
         self.faults: dict[str, deque[Fault]] = {}
         self.keeps_containers = True
+        self.security: list[str] = []
         self.networks = {"bridge": "bridge", "host": "host"}
         self.requests: list[str] = []
         self.listeners: set[trio.MemorySendChannel[bytes | None]] = set()
@@ -193,7 +195,7 @@ class EngineDouble:
         elif place == "/events":
             await self._stream(reply)
         elif place == "/info":
-            await self._json(reply, {"LiveRestoreEnabled": self.keeps_containers}, fault)
+            await self._json(reply, {"LiveRestoreEnabled": self.keeps_containers, "SecurityOptions": self.security}, fault)
         elif place == "/networks":
             await self._json(
                 reply, [{"Name": name, "Id": f"{name}-id", "Driver": driver} for name, driver in self.networks.items()], fault

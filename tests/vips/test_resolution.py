@@ -272,6 +272,13 @@ def test_a_local_endpoint_of_the_other_family_is_ignored() -> None:
     assert weights(resolved(mapped, own="10.0.0.1")) == {"10.0.0.1:31000": 1}
 
 
+def test_a_new_container_wins_the_place_of_an_ended_one() -> None:
+    ended = Backend("10.0.0.1", 30999, 0, agent="10.0.0.1", local=MAPPED.local, is_halted=True)
+    result = resolved(ended, MAPPED, own="10.0.0.1")
+    assert weights(result) == {"172.17.0.2:80": 1}
+    assert [(one.backend, one.reason) for one in result.exclusions] == [(ended.key, Reason.HALTED)]
+
+
 def test_two_backends_at_one_place_are_one() -> None:
     twin = Backend("10.0.0.1", 31001, agent="10.0.0.1", local=BackendKey("172.17.0.2", 80))
     result = resolved(MAPPED, twin, own="10.0.0.1")

@@ -5,6 +5,7 @@
 3. An undecided health check changes nothing: a healthy container stays healthy, and a new one waits.
 4. A container that cannot be inspected keeps its last state, or is UNREAD if it has none.
 5. A stopped container is kept as *leaving* for a while, so that every node can distinguish a stop from a loss.
+6. A container that outlives its stop signal by more than its stop timeout takes connections again.
 
 Sources: the Docker Engine API, 1.41 and its version history up to 1.56 (docs.docker.com/reference/api/engine). Newer fields
 are ignored, as the API requires of clients.
@@ -19,6 +20,8 @@ from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from datetime import datetime
 from enum import Enum
+from ipaddress import IPv4Network, IPv6Network, ip_network
+from math import inf
 from typing import Any, Final, NamedTuple
 
 from pyminuteman.ipvs.service import Protocol
@@ -35,10 +38,12 @@ OLDEST: Final[Version] = (1, 24)
 NEWEST: Final[Version] = (1, 56)
 CONTAINERS_MAX: Final = 10_000
 """Counts only containers that claim VIPs."""
-_PORTS_MAX: Final = 4096
+_STOP_SECONDS: Final = 10
+"""How long ``docker stop`` waits before it kills, unless the container or the command says otherwise."""
 _NEVER: Final = "0001-"
 """Prefix of Go's zero time."""
-_START_ACTIONS: Final = frozenset({"start", "restart"})
+_START_ACTIONS: Final = frozenset({"start", "restart", "restore"})
+"""Podman sends ``restore`` for a container that continues from a checkpoint."""
 _EXIT_ACTIONS: Final = frozenset({"die", "died"})
 """Podman sends ``died``."""
 _NETWORK_ACTIONS: Final = frozenset({"connect", "disconnect"})
@@ -46,7 +51,7 @@ _INSPECT_ACTIONS: Final = (
     _START_ACTIONS
     | _EXIT_ACTIONS
     | _NETWORK_ACTIONS
-    | {"pause", "unpause", "stop", "destroy", "remove", "rename", "health_status"}
+    | {"pause", "unpause", "stop", "destroy", "remove", "rename", "health_status", "checkpoint"}
 )
 _KILL: Final = int(signal.SIGKILL)
 
@@ -93,6 +98,7 @@ class Container:
         health: GOOD if it has no health check.
         started_at: Seconds since 1970 by the engine's clock; 0 when that is not known.
         stop_signal: The signal that ``docker stop`` sends.
+        stop_seconds: How long ``docker stop`` then waits; infinite if it never kills.
     """
 
     id: str
@@ -105,6 +111,7 @@ class Container:
     health: Verdict = Verdict.GOOD
     started_at: float = 0.0
     stop_signal: int = int(signal.SIGTERM)
+    stop_seconds: float = _STOP_SECONDS
 
     @property
     def takes_connections(self) -> bool:
@@ -131,6 +138,11 @@ def common_version(answer: object) -> str:
     return _shown(version)
 
 
+def is_podman(answer: object) -> bool:
+    """Whether ``/version`` is Podman's."""
+    return any(text(row.get("Name")).startswith("Podman") for row in rows(table(answer).get("Components")))
+
+
 def _version(value: object) -> Version | None:
     major, _, minor = text(value).partition(".")
     parts = typed.whole(major), typed.whole(minor)
@@ -142,13 +154,46 @@ def _shown(version: Version) -> str:
 
 
 def network_drivers(answer: object) -> dict[str, str]:
-    """Parse ``/networks`` into drivers, keyed by both network id and name."""
+    """Parse ``/networks`` into drivers, keyed by both network id and name.
+
+    Two kinds of bridges get a name of their own: ``closed`` if no published port leads there or the host has no address on it, and
+    ``routed`` if other hosts reach its containers directly (docs.docker.com/engine/network/drivers/bridge).
+    """
     if not isinstance(answer, list):
         raise SourceError("the engine's list of networks is malformed")
     drivers: dict[str, str] = {}
     for row in rows(answer):
-        drivers.update(dict.fromkeys((text(row.get("Name")), text(row.get("Id"))), text(row.get("Driver"))))
+        drivers.update(dict.fromkeys((text(row.get("Name")), text(row.get("Id"))), _driver(row)))
     return drivers
+
+
+def _driver(network: Mapping[str, Any]) -> str:
+    driver, options = text(network.get("Driver")), table(network.get("Options"))
+    if driver != "bridge":
+        return driver
+    if network.get("Internal") is True or options.get("com.docker.network.bridge.inhibit_ipv4") == "true":
+        return "closed"
+    return "routed" if options.get("com.docker.network.bridge.gateway_mode_ipv4") == "routed" else driver
+
+
+def bridge_subnets(answer: object) -> tuple[IPv4Network | IPv6Network, ...]:
+    """Parse ``/networks`` into the subnets of bridges. Other hosts may have the same ones."""
+    subnets = []
+    for row in rows(answer):
+        for part in rows(table(row.get("IPAM")).get("Config")) if _driver(row) in {"bridge", "closed"} else ():
+            with suppress(ValueError):
+                subnets.append(ip_network(text(part.get("Subnet")), strict=False))
+    return tuple(subnets)
+
+
+def with_gateway_bridge(container: Container, answer: object) -> Container:
+    """Add a container's place on ``docker_gwbridge``, from the answer about that network.
+
+    The published ports of a container on an overlay lead there, but its own description leaves that network out.
+    """
+    row = table(table(table(answer).get("Containers")).get(container.id))
+    known = [address(text(row.get(key)).partition("/")[0]) for key in ("IPv4Address", "IPv6Address")]
+    return replace(container, places=(*container.places, Place(text(table(answer).get("Id")), tuple(filter(None, known)))))
 
 
 def read_container(answer: object) -> Container | None:
@@ -173,7 +218,12 @@ def read_container(answer: object) -> Container | None:
         _health(table(state.get("Health"))),
         _seconds(started),
         signal_number(config.get("StopSignal")) or int(signal.SIGTERM),
+        _stop_seconds(config.get("StopTimeout")),
     )
+
+
+def _stop_seconds(value: object) -> float:
+    return inf if value == -1 else max(_STOP_SECONDS, number(value) or 0)
 
 
 def _phase(state: Mapping[str, Any]) -> Phase:
@@ -190,7 +240,7 @@ def _health(health: Mapping[str, Any]) -> Verdict:
 def _ports(exposed: Mapping[str, Any], published: Mapping[str, Any]) -> dict[PortKey, tuple[Binding, ...]]:
     """``{"80/tcp": [{"HostIp": "0.0.0.0", "HostPort": "8080"}]}``; null where a port is exposed and not published."""
     ports: dict[PortKey, tuple[Binding, ...]] = {}
-    for name, bindings in [*exposed.items(), *published.items()][:_PORTS_MAX]:
+    for name, bindings in {**exposed, **published}.items():
         digits, _, word = name.partition("/")
         key = PROTOCOLS.get(word or "tcp"), port(typed.whole(digits))
         if key[0] is not None and key[1] is not None:
@@ -262,7 +312,8 @@ def read_event(line: bytes) -> Event | None:
     microseconds = number((typed.whole(row.get("timeNano")) or 0) // 1000) or 0.0
     at = microseconds / 1e6 or number(row.get("time")) or 0.0
     if kind == "network":  # later connects and disconnects appear only as network events
-        return Event(text(about.get("container")), action, at) if action in _NETWORK_ACTIONS else None
+        # Docker's actor is the network, Podman's the container (libpod/events.go).
+        return Event(text(about.get("container")) or text(actor.get("ID")), action, at) if action in _NETWORK_ACTIONS else None
     # Drop the suffix of "health_status: healthy" and of "exec_start: COMMAND", which may be private.
     return (
         Event(text(actor.get("ID")), action.partition(":")[0], at, signal_number(about.get("signal")))
@@ -281,6 +332,8 @@ class Containers:
         self._known: dict[str, Container] = {}
         self._stops: dict[str, float] = {}
         """Time of each container's latest stop event."""
+        self._signals: dict[str, float] = {}
+        """Those of these events that a container can outlive."""
         self._leaving: dict[str, Container] = {}
         self._awaited: set[str] = set()
         self._started: set[str] | None = None
@@ -327,6 +380,7 @@ class Containers:
         self.left_out = len(current) - len(kept)
         self._known = {container_id: current[container_id] for container_id in kept}
         self._stops = {container_id: when for container_id, when in self._stops.items() if container_id in self._known}
+        self._signals = {container_id: when for container_id, when in self._signals.items() if container_id in self._known}
         self._awaited = started.union(kept)
         self._leaving.clear()
         return kept
@@ -345,6 +399,7 @@ class Containers:
         if container is None:
             self._known.pop(container_id, None)
             self._stops.pop(container_id, None)
+            self._signals.pop(container_id, None)
         elif before is None and len(self._known) >= CONTAINERS_MAX:
             self.left_out += 1
         else:
@@ -368,10 +423,30 @@ class Containers:
                 self._awaited.add(container_id)
             return False, action in _START_ACTIONS
         # Other signals, such as HUP or USR1, do not stop the container.
-        is_stop = action in _EXIT_ACTIONS or (action == "kill" and event.signal in {_KILL, self._stop_signal(container_id)})
+        is_signal = action == "kill" and event.signal in {signal.SIGINT, self._stop_signal(container_id)} - {_KILL}
+        is_stop = is_signal or action in _EXIT_ACTIONS or (action == "kill" and event.signal == _KILL)
         if is_stop:
             self._stops[container_id] = max(event.at, self._stops.get(container_id, 0.0))
+            self._signals.pop(container_id, None)
+        if is_signal:
+            self._signals[container_id] = event.at
+        if action == "restore":  # it keeps the time of its first start
+            self._stops.pop(container_id, None)
         return is_stop, action in _INSPECT_ACTIONS
+
+    def signalled(self) -> dict[tuple[str, float], float]:
+        """The stop timeouts of the containers that may outlive their signal, by their id and the time of the signal."""
+        return {
+            (container_id, at): self._known[container_id].stop_seconds
+            for container_id, at in self._signals.items()
+            if container_id in self._known
+        }
+
+    def outlived(self, container_id: str, at: float) -> None:
+        """Take back the signal of that time, unless a later event has followed it."""
+        if self._signals.get(container_id) == at:
+            del self._signals[container_id]
+            self._stops.pop(container_id, None)
 
     def _stop_signal(self, container_id: str) -> int:
         known = self._known.get(container_id)

@@ -4,12 +4,16 @@
 ``minuteman.drain=30`` are settings, as in Consul tags. ``minuteman.web.vip``, ``minuteman.web.port`` and so on describe another
 VIP. ``VIP_0=web:80`` is read like a Mesos port label.
 
+Labels that claim nothing are ignored: an empty one, which switches an image's label off; one of another tool that happens to begin
+with ``vip``; and all those of a one-off container of ``docker compose run``, which inherits its service's.
+
 An invalid label does not affect the others. An invalid VIP label falls back to its last valid value in a container of the same
 name; without one, no VIP that it may refer to is removed.
 """
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Final
@@ -20,13 +24,15 @@ from pyminuteman.sources.base import SourceError
 from pyminuteman.sources.document import parse_vip
 from pyminuteman.sources.labels import LabelPlace, LabelReader
 from pyminuteman.sources.tags import SETTINGS, TAG_PREFIX, is_claim, vip_document
-from pyminuteman.vips.labels import port_key
+from pyminuteman.vips.labels import port_key, read_port_labels
 from pyminuteman.vips.model import VIPKey, VIPName
 
 FRAMEWORK: Final = "docker"
 """The framework of named VIPs that come from labels."""
 _OWN: Final = ("vip", "name", "port", "weight", "backup")
 _SHOWN: Final = 80
+_ONE_OFF: Final = "com.docker.compose.oneoff"
+_USUAL_PORT_KEY: Final = re.compile(r"VIP_.*|(?i:vip[_-]?[0-9]*)")
 _WORDS: Final = (*_OWN, *SETTINGS)
 
 
@@ -80,14 +86,19 @@ def shown(label: str) -> str:
     return label if label.isprintable() and len(label) <= _SHOWN else short(label)
 
 
-def _is_port_label(key: str) -> bool:
-    """Whether it is a Mesos-style port label. Keys with a dot are namespaced labels of other tools."""
-    return port_key(key) and "." not in key
+def _is_port_label(key: str, value: str) -> bool:
+    """Whether it is a Mesos-style port label, by its key or by a valid value. Keys with a dot belong to other tools."""
+    if not port_key(key) or "." in key or not value.strip():
+        return False
+    return bool(_USUAL_PORT_KEY.fullmatch(key) or read_port_labels([(key, value)]).vips)
 
 
 def has_claims(labels: Iterable[tuple[str, str]]) -> bool:
     """Whether the labels claim a VIP, validly or not."""
-    return any(key.strip().lower().startswith(TAG_PREFIX) or _is_port_label(key) for key, _ in labels)
+    pairs = dict(labels)
+    if pairs.get(_ONE_OFF, "").lower() == "true":
+        return False
+    return any(key.strip().lower().startswith(TAG_PREFIX) or _is_port_label(key, value) for key, value in pairs.items())
 
 
 def read_labels(name: str, labels: Iterable[tuple[str, str]], last: Mapping[LabelPlace, str]) -> ContainerLabels:
@@ -102,10 +113,10 @@ def read_labels(name: str, labels: Iterable[tuple[str, str]], last: Mapping[Labe
         group, _, word = place.rpartition(".")
         if word in _WORDS:
             groups.setdefault(f"{group}.", {})[word] = value.strip()
-        else:
+        elif value.strip():
             reader.unknown(key, word, value)
     port_reader = LabelReader((FRAMEWORK, name), last, legacy=False)
-    read = port_reader.of_port("", [(key, value) for key, value in ordered if _is_port_label(key)])
+    read = port_reader.of_port("", [(key, value) for key, value in ordered if _is_port_label(key, value)])
     reader.valid += port_reader.valid
     for problem in read.problems:
         reader.problems.append((problem.key, problem.reason))
@@ -138,13 +149,13 @@ class _Reader:
         self.is_unclear |= is_claim(f"{word}={value}")
 
     def group(self, prefix: str, values: Mapping[str, str], listens: list[Listen]) -> LabelGroup:
-        vip = self._key(f"{prefix}vip", values["vip"]) if "vip" in values else None
+        vip = self._key(f"{prefix}vip", values["vip"]) if values.get("vip") else None
         labelled = [] if vip is None else [Listen(vip.host, vip.protocol, vip.port)]
-        if "name" in values:
+        if values.get("name"):
             named = self._key(f"{prefix}name", values["name"])
             if named is not None:
                 labelled.append(Listen(named.host, *((vip.protocol, vip.port) if vip else ())))
-        if not (labelled or listens or "vip" in values or "name" in values):
+        if not (labelled or listens or "vip" in values or "name" in values) and any(values.values()):
             self.problems.append(
                 (f"{prefix}{min(values)}", f"it belongs to no VIP: add {shown(prefix + 'vip')}=tcp://ADDRESS:PORT")
             )

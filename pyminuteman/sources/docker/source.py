@@ -13,10 +13,11 @@ Needs httpx2, from the extra ``sources``.
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
+from itertools import count
 from math import inf
 from pathlib import Path
 from random import Random
@@ -25,10 +26,11 @@ from urllib.parse import quote, urlsplit
 
 import trio
 
+from pyminuteman.addresses import WILDCARDS
 from pyminuteman.errors import MinutemanError
 from pyminuteman.etcd.messages import LineSplitter
 from pyminuteman.http_client import HttpClient, HttpError, HttpOptions, HttpResponse, without_secrets
-from pyminuteman.routes import outward_addresses
+from pyminuteman.routes import is_loopback, outward_addresses
 from pyminuteman.sources.address_cache import HostAddresses
 from pyminuteman.sources.backoff import Backoff
 from pyminuteman.sources.base import (
@@ -45,16 +47,19 @@ from pyminuteman.sources.docker.containers import (
     CONTAINERS_MAX,
     Container,
     Containers,
+    bridge_subnets,
     common_version,
+    is_podman,
     network_drivers,
     read_container,
     read_event,
+    with_gateway_bridge,
 )
 from pyminuteman.sources.docker.listening import Listening, without
 from pyminuteman.sources.docker.own_ports import own_ports
 from pyminuteman.sources.docker.pid_file import PidFile
 from pyminuteman.sources.docker.vips import ContainerVIPs, HostNetwork
-from pyminuteman.sources.lenient_json import address
+from pyminuteman.sources.lenient_json import address, table
 from pyminuteman.sources.options import SourceSpec, masked
 from pyminuteman.vips.model import BackendKey
 
@@ -68,6 +73,10 @@ _RECONNECT_SECONDS: Final = 1.0
 """Retry interval for a local socket."""
 _LEAVING_SECONDS: Final = 5.0
 """How long a stopped container stays at weight 0: long enough for every node to see it."""
+_KILL_SECONDS: Final = 10.0
+"""How long after its stop timeout a container may still be killed by a busy engine."""
+_INFO_SECONDS: Final = 2.0
+"""How long a state waits for ``/info``, which runs several programs and may be slow."""
 _MAX_INSPECTIONS: Final = 8
 """Concurrent inspections."""
 _SETTLE_SECONDS: Final = 0.05
@@ -78,6 +87,7 @@ _LISTEN_SECONDS: Final = 0.1
 _ACCEPT: Final = {"accept": "application/x-ndjson, application/json"}
 """Since API 1.52 the engine also offers other event framings."""
 _HOSTS_SECONDS: Final = 30.0
+_GATEWAY_BRIDGE: Final = "docker_gwbridge"
 _NOT_FOUND: Final = 404
 _TIMEOUTS_PER_RESPONSE: Final = 6.0
 """Deadline of a whole response, as a multiple of the timeout."""
@@ -89,8 +99,8 @@ class DockerOptions:
 
     Attributes:
         url: ``https://host:2376``; only a placeholder if ``http.unix_socket`` is set.
-        hosts: The external addresses of the engine's host; the first is that of its minuteman daemon. If empty, this host's
-            outbound addresses or the URL's host are used.
+        hosts: The external addresses of the engine's host; the first is that of its minuteman daemon. If empty, the node's
+            addresses, this host's outbound ones or the URL's host are used.
         only_here: Clients are on this host only: containers need not be published.
         silence_seconds: Reopen the stream and list again after this long without an event.
     """
@@ -105,6 +115,9 @@ class DockerOptions:
 class DockerSource:
     """The VIPs of one engine's containers.
 
+    Attributes:
+        member_addresses: Returns the addresses of this host's node, first the one that the membership uses.
+
     Raises:
         ConfigurationError: The URL or a TLS file is invalid.
     """
@@ -116,6 +129,7 @@ class DockerSource:
         HttpClient(self.options.url, self.options.http)  # validate early
         self._random = Random() if random is None else random  # noqa: S311 - for jitter
         self._backoff = backoff
+        self.member_addresses: Callable[[], Sequence[str]] = tuple
         names = ("streams", "events", "lists", "looks", "containers", "left_out", "too_large", "failures", "states")
         self.status = SourceStatus(counters=dict.fromkeys(names, 0))
         socket = self.options.http.unix_socket
@@ -187,6 +201,7 @@ class _Memory:
     published: SourceState = field(default_factory=SourceState)
     has_live_restore: bool = False
     """The engine is local, and its containers keep running when it exits."""
+    is_rootless: bool = False
 
 
 class _Session:
@@ -202,8 +217,13 @@ class _Session:
         self._client = HttpClient(self._options.url, self._options.http)  # reloads the certificates
         self.is_answered = False
         self._prefix = ""
+        self._is_podman = False
         self._drivers: dict[str, str] = {}
+        self._subnets = bridge_subnets([])
         self._hosts = self._options.hosts
+        self._has_info = trio.Event()
+        self._timed: set[tuple[str, float]] = set()
+        """The signals that :meth:`_outlive` waits for."""
         self._changed = trio.Event()
         self._is_read = False
         self._inspecting: set[str] = set()
@@ -219,7 +239,8 @@ class _Session:
     async def run(self) -> None:
         """Run until the stream is silent for too long; raise MinutemanError on failure."""
         async with self._client:
-            self._prefix = f"/v{common_version(await self._json('/version'))}"
+            version = await self._json("/version")
+            self._prefix, self._is_podman = f"/v{common_version(version)}", is_podman(version)
             self.is_answered = True
             self._memory.pid_file.engine_answers()
             wait, silence = self._options.http.timeout_seconds, self._options.silence_seconds
@@ -236,7 +257,7 @@ class _Session:
                         for work in (
                             self._publish,
                             self._follow_hosts,
-                            self._check_live_restore,
+                            self._read_info,
                             partial(self._read_all, nursery),
                             partial(self._follow, response, watchdog, nursery),
                         ):
@@ -280,41 +301,73 @@ class _Session:
                 is_changed, needs_inspection = self._memory.containers.apply(event)
                 if is_changed:
                     self._changed.set()
+                    self._time_signals(nursery)
                 if needs_inspection:
                     nursery.start_soon(self._inspect, event.container, nursery)
             self._mark_healthy()
 
     async def _follow_hosts(self) -> None:
         """Refresh the host's addresses: the network may come up after the daemon, and addresses change."""
+        is_here = self._options.http.unix_socket is not None  # then no name is looked up, and asking is cheap
         while not self._options.hosts:
-            await trio.sleep(_HOSTS_SECONDS if self._hosts else _HOSTS_SECONDS / 10)
-            hosts = await _hosts_of(self._options)
+            await trio.sleep(_HOSTS_SECONDS if self._hosts and not is_here else _HOSTS_SECONDS / 10)
+            hosts = await self._find_hosts()
             if hosts not in {(), self._hosts}:
                 self._hosts = hosts
                 self._changed.set()
 
+    async def _find_hosts(self) -> tuple[str, ...]:
+        found = await _hosts_of(self._options)
+        return found if self._options.http.unix_socket is None else _given_out(self._source.member_addresses(), found)
+
+    async def _read_networks(self) -> None:
+        answer = await self._json(f"{self._prefix}/networks")
+        self._drivers, self._subnets = network_drivers(answer), bridge_subnets(answer)
+
     async def _read_all(self, nursery: trio.Nursery) -> None:
-        self._hosts = self._options.hosts or await _hosts_of(self._options)
-        self._drivers = network_drivers(await self._json(f"{self._prefix}/networks"))
+        self._hosts = self._options.hosts or await self._find_hosts()
+        await self._read_networks()
         self._memory.containers.expect_list()
         answer = await self._json(f"{self._prefix}/containers/json", {"all": "true"})
         self._counters["lists"] += 1
         async with trio.open_nursery() as inspections:
             for container_id in self._memory.containers.listed(answer):
                 inspections.start_soon(self._inspect, container_id, nursery)
+        with trio.move_on_after(_INFO_SECONDS):
+            await self._has_info.wait()
         self._memory.is_whole = self._is_read = True
         self._memory.published = replace(self._memory.published, own_ports=())  # the engine forwards them again
         self._mark_healthy()
         self._changed.set()
 
-    async def _check_live_restore(self) -> None:
-        """Check in the background for ``live-restore``. If the request fails, assume that containers stop with the engine."""
-        if self._options.http.unix_socket is None:
-            return
+    async def _read_info(self) -> None:
+        """Ask until the engine has said whether it is rootless and has ``live-restore``."""
         self._memory.has_live_restore = False
-        with suppress(MinutemanError):
-            info = await self._json(f"{self._prefix}/info")
-            self._memory.has_live_restore = isinstance(info, dict) and info.get("LiveRestoreEnabled") is True
+        for failures in count(1):
+            with suppress(MinutemanError):
+                info = table(await self._json(f"{self._prefix}/info"))
+                break
+            self._has_info.set()
+            await trio.sleep(self._source.wait_seconds(failures))
+        security = info.get("SecurityOptions")
+        self._memory.has_live_restore = self._options.http.unix_socket is not None and info.get("LiveRestoreEnabled") is True
+        self._memory.is_rootless = isinstance(security, list) and "name=rootless" in security
+        self._has_info.set()
+        if self._is_read:
+            self._changed.set()
+
+    def _time_signals(self, nursery: trio.Nursery) -> None:
+        for signal, seconds in self._memory.containers.signalled().items():
+            if signal not in self._timed and seconds < inf:
+                self._timed.add(signal)
+                nursery.start_soon(self._outlive, signal, seconds)
+
+    async def _outlive(self, signal: tuple[str, float], seconds: float) -> None:
+        """``docker kill -s TERM`` looks like the beginning of ``docker stop``, but no KILL follows it."""
+        await trio.sleep(seconds + _KILL_SECONDS)
+        self._timed.discard(signal)
+        self._memory.containers.outlived(*signal)
+        self._changed.set()
 
     async def _inspect(self, container_id: str, nursery: trio.Nursery) -> None:
         """Inspect a container. On failure, keep its last state and retry later."""
@@ -338,6 +391,7 @@ class _Session:
                 self._unreadable.pop(container_id, None)
                 self._tries.pop(container_id, None)
                 leaving = self._memory.containers.take(container_id, container)
+                self._time_signals(nursery)
                 if leaving is not None:
                     nursery.start_soon(self._forget_later, leaving)
             self._changed.set()
@@ -363,11 +417,20 @@ class _Session:
             if error.status == _NOT_FOUND:
                 return None
             raise
-        unknown = (
-            {place.network for place in container.places if place.addresses} - self._drivers.keys() if container else set()
-        )
-        if unknown:  # a network created or removed since the list
-            self._drivers = dict.fromkeys(unknown, "") | network_drivers(await self._json(f"{self._prefix}/networks"))
+        if container is None:
+            return None
+        used = {place.network for place in container.places if place.addresses}
+        bound = {one.address for bindings in container.ports.values() for one in bindings} - {"", *WILDCARDS, *self._hosts}
+        # A network may have been created or removed since the list, and a port may be published on its gateway.
+        if used - self._drivers.keys() or (bound and self._is_read):
+            await self._read_networks()
+            self._drivers = dict.fromkeys(used, "") | self._drivers
+        drivers = {self._drivers.get(network) for network in used}
+        if "overlay" in drivers and "bridge" not in drivers:
+            if _GATEWAY_BRIDGE not in self._drivers:  # it is made for the first container that needs it
+                await self._read_networks()
+            if _GATEWAY_BRIDGE in self._drivers:
+                return with_gateway_bridge(container, await self._json(f"{self._prefix}/networks/{_GATEWAY_BRIDGE}"))
         return container
 
     async def _json(self, path: str, query: Mapping[str, str] | None = None) -> Any:
@@ -419,9 +482,20 @@ class _Session:
             problems.append(
                 SourceProblem("containers", f"{containers.left_out} are left out: at most {CONTAINERS_MAX} can ask for VIPs")
             )
-        host_network = HostNetwork(self._hosts, self._drivers, self._options.only_here)
+        host_network = HostNetwork(
+            self._hosts, self._drivers, self._options.only_here, self._subnets, self._memory.is_rootless, self._is_podman
+        )
         self._counters.update(containers=len(containers), left_out=containers.left_out)
         return await trio.to_thread.run_sync(self._memory.vips.state, list(containers), host_network, problems)
+
+
+def _given_out(member: Sequence[str], outward: Sequence[str]) -> tuple[str, ...]:
+    """The host's address in each family. Those of the default routes count only if the cluster is on that network."""
+    known = [one for one in member if one not in WILDCARDS and not is_loopback(one)]
+    by_family: dict[bool, str] = {}
+    for one in [*known, *outward] if not known or known[0] in outward else known:
+        by_family.setdefault(":" in one, one)
+    return tuple(by_family.values())
 
 
 async def _hosts_of(options: DockerOptions) -> tuple[str, ...]:

@@ -2,15 +2,20 @@
 
 1. The result depends on the containers and the previous state, not on their order.
 2. A VIP exists as long as a container claims it, running or not. While stopped, it refuses connections and stays reserved.
-3. Bridge addresses are not advertised to other hosts, where they would belong to different containers.
+3. Bridge addresses are not advertised to other hosts, where they would belong to different containers. Nor are ports that are
+   published only on a bridge's gateway.
 4. An invalid container is skipped. A VIP with an invalid setting keeps its previous settings or, without any, is
    :attr:`~pyminuteman.sources.base.SourceState.unknown`.
+5. IPVS's packets do not pass the port mapping of their own host. So that host sends to the container's address on one of its
+   bridges, as the mapping does (``Backend.local``). Without such an address, it uses the published port, where a proxy listens.
+   The proxy is second best: it accepts connections for a dead container, which then get no second chance.
 """
 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from ipaddress import IPv4Network, IPv6Network, ip_address
 from typing import Final
 
 from pyminuteman.addresses import WILDCARDS, format_endpoint
@@ -30,7 +35,9 @@ from pyminuteman.vips.model import VIP, Backend, VIPKey
 
 Row = Mapping[str, object]
 """A backend in document form."""
-_INSIDE: Final = frozenset({"", "bridge", "overlay", "host", "null", "none"})
+_BRIDGES: Final = frozenset({"", "bridge"})
+"""Podman lists its default network under another name than its containers do, so that its driver is not known."""
+_INSIDE: Final = _BRIDGES | frozenset({"closed", "overlay", "host", "null", "none"})
 """Network drivers whose addresses other hosts cannot reach, unlike macvlan, ipvlan and routed networks."""
 _NO_HOST: Final = "no suitable address of its host is known: read this source with agent=ADDRESS"
 _LABELS_KEPT: Final = 10_000
@@ -44,11 +51,27 @@ class HostNetwork:
         hosts: The host's external addresses, at most one per family.
         drivers: Network drivers, by network id.
         only_here: Clients are on this host only: each container is reached at its own address, published or not.
+        subnets: Those of the engine's bridges.
+        is_rootless: The engine's bridges are in a network namespace of its own, out of the host's reach.
+        is_podman: The engine reports the ports and networks of a pod on its members (libpod/networking_common.go).
     """
 
     hosts: tuple[str, ...] = ()
     drivers: Mapping[str, str] = field(default_factory=dict)
     only_here: bool = False
+    subnets: tuple[IPv4Network | IPv6Network, ...] = ()
+    is_rootless: bool = False
+    is_podman: bool = False
+
+    def addresses(self, container: Container, drivers: Collection[str]) -> list[str]:
+        """A container's addresses on networks with these drivers."""
+        return [one for place in container.places if self.drivers.get(place.network, "") in drivers for one in place.addresses]
+
+    def is_private(self, address: str) -> bool:
+        """Whether an address of this host would mean something else on other hosts."""
+        if not address or address in WILDCARDS:
+            return False
+        return is_loopback(address) or (address not in self.hosts and any(ip_address(address) in net for net in self.subnets))
 
 
 @dataclass(slots=True)
@@ -60,6 +83,8 @@ class _Claim:
     rows: dict[tuple[object, object], tuple[str, Row]] = field(default_factory=dict)
     halted: set[tuple[object, object]] = field(default_factory=set)
     """The rows whose container is stopping or paused."""
+    proxied: list[Container] = field(default_factory=list)
+    """The containers that even their own host reaches only at published ports."""
 
 
 class ContainerVIPs:
@@ -137,6 +162,8 @@ class _Claims:
             if winner != value:
                 reason = f"{short(shown_value(name, value))} is ignored for {key}: using {short(shown_value(name, winner))} from {who}"
                 self._problems.append(SourceProblem(where, reason))
+        if rows and self._host_network.is_rootless and container.mode != "host":
+            claim.proxied.append(container)
         for row in rows:
             at = row["address"], row["port"]
             # An old container and its replacement may share an endpoint: the one that takes connections wins.
@@ -163,11 +190,23 @@ class _Claims:
                 document = plain_without_backends(before[key])
             try:
                 vip = parse_vip_with(document, list(claim.rows.values()), self._problems)
+                self._problems += _unchecked(vip, claim.proxied)
                 vips.append(replace(vip, backends=tuple(_marked(backend, claim.halted) for backend in vip.backends)))
             except SourceError as error:
                 self._problems.append(SourceProblem(str(key), str(error)))
                 self._unknown.add(key)
         return SourceState.of(vips, self._problems, self._unknown)
+
+
+def _unchecked(vip: VIP, proxied: Iterable[Container]) -> list[SourceProblem]:
+    """Report the containers whose check cannot reach its port. It is made at that port of the host."""
+    port = 0 if vip.settings.check is None else vip.settings.check.port
+    reason = f"a rootless container is checked from outside: publish the check's port as -p {port}:{port}, or leave it out"
+    return [
+        SourceProblem(_where(container, "check"), reason)
+        for container in (proxied if port else ())
+        if not any(key[1] == one.port == port for key, bindings in container.ports.items() for one in bindings)
+    ]
 
 
 def _marked(backend: Backend, halted: Collection[tuple[object, object]]) -> Backend:
@@ -245,41 +284,42 @@ def _reached(container: Container, place: PortKey, host_network: HostNetwork) ->
     mode, number, hosts = container.mode, place[1], host_network.hosts
     if mode == "host":
         return [_row(host, number, host) for host in _known(hosts)]
-    if mode.startswith("container:"):
+    published = container.ports.get(place, ())
+    if mode.startswith("container:") and not host_network.is_podman:
         raise SourceError(f"it has the network of container {mode.partition(':')[2][:12]}: put the labels there")
     agent = hosts[0] if hosts else ""
-    inside: list[str] = []
-    routed: list[str] = []
-    for network in container.places:
-        of_kind = inside if host_network.drivers.get(network.network, "") in _INSIDE else routed
-        of_kind += network.addresses
-    if host_network.only_here and (inside or routed):
-        return [_row(address, number, agent) for address in [*inside, *routed]]
-    bindings = [binding for binding in container.ports.get(place, ()) if not is_loopback(binding.address)]
+    inside = host_network.addresses(container, _INSIDE)
+    routed = host_network.addresses(container, set(host_network.drivers.values()) - _INSIDE)
+    bridged = [] if host_network.is_rootless else host_network.addresses(container, _BRIDGES)
+    if host_network.only_here and not host_network.is_rootless and (inside or routed):
+        return [_row(address, number, agent) for address in [*bridged, *inside, *routed]]
+    bindings = [binding for binding in published if not host_network.is_private(binding.address)]
     if bindings:
-        rows = [row for binding in bindings for row in _published(binding, number, inside, hosts)]
+        rows = [row for binding in bindings for row in _published(binding, number, bridged, hosts)]
         if not rows:
             raise SourceError(_NO_HOST)
         return rows
     if routed:
         return [_row(address, number, agent) for address in routed]
+    fix = f"publish the port (docker run -p {number}/{place[0].name.lower()})"
+    otherwise = "" if host_network.is_rootless else ", or read this source with clients=here"
+    if published:
+        where = "loopback" if is_loopback(published[0].address) else "a bridge of the engine"
+        at = format_endpoint(*published[0])
+        raise SourceError(f"other hosts cannot reach {at}, which is on {where}: {fix} without that address{otherwise}")
     if not inside:
         raise SourceError("it has no network: nobody can reach it")
-    shown = f"{number}/{place[0].name.lower()}"
-    raise SourceError(
-        f"other hosts cannot reach {format_endpoint(inside[0], number)}: publish the port (docker run -p {shown}), "
-        "or read this source with clients=here"
-    )
+    raise SourceError(f"other hosts cannot reach {format_endpoint(inside[0], number)}: {fix}{otherwise}")
 
 
-def _published(binding: Binding, number: int, inside: Sequence[str], hosts: Sequence[str]) -> list[Row]:
+def _published(binding: Binding, number: int, bridged: Sequence[str], hosts: Sequence[str]) -> list[Row]:
     """Return the backends for a published port, with the container's own address as the local shortcut."""
     is_any = not binding.address or binding.address in WILDCARDS
     rows: list[Row] = []
     for address in _known(hosts) if is_any else [binding.address]:
         if is_any and binding.address and (":" in binding.address) != (":" in address):
             continue
-        local = next((one for one in inside if (":" in one) == (":" in address)), "")
+        local = next((one for one in bridged if (":" in one) == (":" in address)), "")
         row = _row(address, binding.port, hosts[0] if hosts else address)
         rows.append({**row, "local": format_endpoint(local, number)} if local else row)
     return rows
