@@ -47,7 +47,10 @@ def check_bridge() -> Finding:
         what = "bridged packets do not go through iptables" if value else "there is no bridge filter"
         return Finding(identity, Severity.OK, what, _WHY_BRIDGE)
     what = "bridged packets go through iptables (net.bridge.bridge-nf-call-iptables is 1)"
-    fix = "if containers of one bridge cannot reach their own VIPs, and nothing else needs it: sysctl -w net.bridge.bridge-nf-call-iptables=0"
+    fix = (
+        "nothing for containers that the daemon finds by their labels. If another one cannot reach its own VIP, "
+        "set hairpin mode on its bridge port: bridge link set dev PORT hairpin on"
+    )
     return Finding(identity, Severity.INFO, what, _WHY_BRIDGE, fix)
 
 

@@ -222,8 +222,14 @@ def test_a_routed_backend_is_ejected_by_probes_alone(site: Site) -> None:
         first, _ = (site.serve(node, 4, port, "0.0.0.0") for node in (FIRST, SECOND))  # noqa: S104 - its own address and the VIP
         site.claim(4, port, (FIRST, SECOND), 'scheduler = "rr"\nforward = "route"')
         until(lambda: site.who(4, port, (OUTSIDE, OUTSIDE)) == BOTH, "both serve")
-        clients = first.accepted
-        until(lambda: first.accepted > clients + 1, "it has answered probes")
+        # A server does not see a probe, but its host does: one that was answered ends with a reset to the backend's own address.
+        with site.cluster.namespaces.inside(FIRST):
+            packets = stack.enter_context(socket.socket(socket.AF_INET, socket.SOCK_RAW, socket.IPPROTO_TCP))
+        packets.bind((site.address(FIRST, 4), 0))
+        packets.settimeout(60)
+        for _ in range(2):
+            while (packet := packets.recv(99))[22:24] != port.to_bytes(2, "big") or not packet[33] & 0x04:
+                pass
         first.close()
         until(lambda: site.backend(port)["cause"] == "ejected", "no client has met it, and it is ejected")
         until(lambda: site.who(4, port, (OUTSIDE, OUTSIDE)) == RESCUED, "the kernel has that", 5)

@@ -28,14 +28,13 @@ class Server(threading.Thread):
 
     def __init__(self, listener: socket.socket, name: str) -> None:
         super().__init__(name=name, daemon=True)
-        self.listener, self.accepted = listener, 0
+        self.listener = listener
         self.start()
 
     def run(self) -> None:
         with contextlib.suppress(OSError):
             while True:
                 threading.Thread(target=self._answer, args=(self.listener.accept()[0],), daemon=True).start()
-                self.accepted += 1
 
     def _answer(self, connection: socket.socket) -> None:
         with connection, contextlib.suppress(OSError):
