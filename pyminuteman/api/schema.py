@@ -190,6 +190,14 @@ class Summary(Struct):
     drained: Annotated[list[Finding], described("Drains, which do not count as problems.")] = field(default_factory=list)
 
 
+class DNS(Struct):
+    """The names of VIPs, and where this node answers for them."""
+
+    server: Annotated[str | None, described("Address and port of its DNS server; null if it has none.")]
+    count: Annotated[Count, described("The number of names.")]
+    names: Annotated[list[str], described("The first five full names; /v1/backends has all.")]
+
+
 class Status(Answer, kw_only=True):
     """The node."""
 
@@ -213,6 +221,7 @@ class Status(Answer, kw_only=True):
     faults: Faults
     untold: list[UntoldVIP]
     summary: Summary = field(default_factory=Summary)
+    dns: DNS | None = None
 
 
 # Members
@@ -392,6 +401,7 @@ class VIP(Struct):
             enum=["in", "partial", "degraded", "out", "empty", ""],
         ),
     ] = ""
+    dns_name: Annotated[str, described("The full DNS name of a named VIP; empty if no name leads to it.")] = ""
 
 
 class Claimant(Struct):

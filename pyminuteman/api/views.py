@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
+from heapq import nsmallest
 from typing import Final, NamedTuple, TypeVar, cast
 
 from pyminuteman.addresses import NodeId
@@ -19,6 +20,7 @@ from pyminuteman.controller.status import Names, Observation, Override, RunnerSt
 from pyminuteman.membership import MemberStatus, Record
 
 T = TypeVar("T")
+_MAX_NAMES: Final = 5
 _MAX_UNPUBLISHED: Final = 100
 
 
@@ -62,6 +64,11 @@ def status_view(observation: Observation) -> schema.Status:
         faults=schema.Faults(dict(observation.faults.counts), faults),
         untold=[schema.UntoldVIP(*row) for row in list(observation.faults.unpublished.items())[:_MAX_UNPUBLISHED]],
         summary=summary_view(observation, state, node_problems),
+        dns=schema.DNS(
+            server=None if observation.dns_bind is None else str(observation.dns_bind),
+            count=len(observation.desired.names),
+            names=[observation.full_name(name) for name in nsmallest(_MAX_NAMES, observation.desired.names)],
+        ),
     )
 
 

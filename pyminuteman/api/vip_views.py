@@ -84,9 +84,11 @@ class _ViewBuilder:
         claims = self.claims.get(key, [])
         excluded = {exclusion.backend: exclusion for exclusion in resolution.exclusions}
         held = sum(exclusion.held for exclusion in excluded.values())
+        name = vip_name(key)
+        is_resolved = bool(resolution.services) and name in self.observation.desired.names
         return schema.VIP(
             vip=str(key),
-            name=vip_name(key),
+            name=name,
             addresses=[service.key.address for service, _ in resolution.services],
             port=key.port,
             protocol=key.protocol.name.lower(),
@@ -98,6 +100,7 @@ class _ViewBuilder:
             counts=schema.BackendCounts(len(resolution.vip.backends) - len(excluded), held, len(excluded) - held),
             backends=lazy_list(self.backends(key, resolution, excluded)),
             state=vip_state(resolution),
+            dns_name=self.observation.full_name(name) if is_resolved else "",
         )
 
     def backends(

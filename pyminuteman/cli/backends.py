@@ -53,7 +53,7 @@ def filter_backends(answer: dict[str, Any], vip: str | None, *, out_only: bool) 
     vips, refused = answer["vips"], answer["refused"]
     if vip is not None:
         vip = normalize_vip(vip)
-        vips = [entry for entry in vips if vip in names_of(entry)]
+        vips = [entry for entry in vips if vip in names_of(entry) | _dns_names_of(entry)]
         refused = [entry for entry in refused if vip == entry["vip"] or any(entry["vip"] == match["vip"] for match in vips)]
         if not vips and not refused:
             raise Stopped(f"there is no VIP {vip}; see 'minuteman vips list'")
@@ -83,11 +83,16 @@ def names_of(vip: dict[str, Any]) -> set[str]:
     return names | ({vip["name"], f"{vip['name']}:{vip['port']}"} if vip["name"] else set())
 
 
+def _dns_names_of(vip: dict[str, Any]) -> set[str]:
+    name = vip.get("dns_name")  # an earlier daemon sends none
+    return {name, f"{name}:{vip['port']}"} if name else set()
+
+
 def backend_lines(backends: Plain, now: datetime) -> Iterator[str]:
     """Format each VIP with its backends, then refused claims and conflicts."""
     for vip in backends["vips"]:
         at = f" at {', '.join(vip['addresses']) or 'no address'}" if vip["name"] else ""
-        yield f"{vip['vip']}{at}  {vip['scheduler']}"
+        yield "  ".join(filter(None, (f"{vip['vip']}{at}", vip["scheduler"], vip.get("dns_name"))))
         yield from (f"  ! all backends are kept in use: {reason}" for reason in vip["failed_open"])
         yield from (f"  {line}" for line in aligned(_backend_row(backend, now) for backend in vip["backends"]))
         if not vip["backends"]:

@@ -64,8 +64,22 @@ def status_lines(status: Plain, now: datetime) -> list[str]:
     )
     if store["problem"]:
         lines.append(f"  ! {store['problem']}")
-    lines += _tables(status, now)
-    return lines
+    return [*lines, *_names(status), *_tables(status, now)]
+
+
+def _names(status: Plain) -> Iterator[str]:
+    dns = status.get("dns")
+    if dns is None:  # an earlier daemon
+        return
+    if dns["server"] is None:
+        yield "names: there is no DNS server; names.dns_bind turns it on"
+    elif any(problem["kind"] == "dns" for problem in status["problems"]):
+        yield f"names: the DNS server for {dns['server']} has a problem, see above"
+    else:
+        yield f"names: answered at {dns['server']}"
+    yield from (f"  {name}" for name in dns["names"])
+    if more := dns["count"] - len(dns["names"]):
+        yield f"  and {more:,} more, which 'minuteman backends' shows"
 
 
 def _tables(status: Plain, now: datetime) -> Iterator[str]:

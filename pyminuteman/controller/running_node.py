@@ -9,7 +9,7 @@ from typing import Any, Final, NoReturn
 
 import trio
 
-from pyminuteman.addresses import NodeId
+from pyminuteman.addresses import Endpoint, NodeId
 from pyminuteman.controller.event_log import EventLog
 from pyminuteman.controller.isolation import isolation
 from pyminuteman.controller.node import NodeRunner
@@ -34,6 +34,7 @@ class RunningNode(NodeOperations):
     Attributes:
         engine: The store's engine, ``gossip`` or ``etcd``.
         zone: The DNS zone of named VIPs.
+        dns_bind: Where the DNS server listens; None if there is none.
         plain: Returns the configuration without secrets.
         reporters: Each returns the present problems of a part, as kind and text.
     """
@@ -42,6 +43,7 @@ class RunningNode(NodeOperations):
     cluster: str
     engine: str
     zone: str
+    dns_bind: Endpoint | None = None
     plain: Callable[[], Mapping[str, Any]] = dict
     reloading: Callable[[], Awaitable[Reloaded]] | None = None
     outcomes: Callable[[], Mapping[tuple[ServiceKey, BackendKey], Outcome]] | None = None
@@ -63,6 +65,7 @@ class RunningNode(NodeOperations):
             cluster=self.cluster,
             engine=self.engine,
             zone=self.zone,
+            dns_bind=self.dns_bind,
             statistics=statistics,
             outcomes=self.outcomes,
             isolation=self.isolation(),

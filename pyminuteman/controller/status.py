@@ -11,9 +11,9 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from functools import cached_property
-from typing import NamedTuple, TypeAlias
+from typing import Final, NamedTuple, TypeAlias
 
-from pyminuteman.addresses import NodeId
+from pyminuteman.addresses import Endpoint, NodeId
 from pyminuteman.controller.backends.verdicts import Pair, VIPVerdict
 from pyminuteman.controller.clones import Clone
 from pyminuteman.controller.kernel.status import KernelStatus
@@ -24,12 +24,16 @@ from pyminuteman.ipvs import ServiceKey, ServiceStatistics
 from pyminuteman.ipvs.traffic_history import TrafficSample
 from pyminuteman.membership import Member, MemberStatus, Record
 from pyminuteman.sources.base import SourceState, SourceStatus
+from pyminuteman.vips.allocation import DEFAULT_ZONE
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.desired import DesiredState
 from pyminuteman.vips.model import BackendKey, VIPKey
 from pyminuteman.vips.policy import Judgement
 from pyminuteman.vips.resolution import Target
 from pyminuteman.vips.state_times import VIPTimes
+
+_FIRST_ZONE: Final = "l4lb.minuteman"
+"""The default of ``names.zone``. It is still answered, but people are shown the zone under ``.internal``."""
 
 
 def rfc3339(wall: float) -> str:
@@ -206,7 +210,12 @@ class Observation:
     dns_metrics: Mapping[str, float] = field(default_factory=dict)
     second_chance_metrics: Mapping[str, float] = field(default_factory=dict)
     event_counts: Mapping[str, int] = field(default_factory=dict)
-    zone: str = "l4lb.minuteman"
+    zone: str = _FIRST_ZONE
+    dns_bind: Endpoint | None = None
+
+    def full_name(self, name: str) -> str:
+        """A name with its zone: the operator's, if one is configured."""
+        return f"{name}.{DEFAULT_ZONE if self.zone == _FIRST_ZONE else self.zone}"
 
     def health_of(self, vip: VIPKey, backend: BackendKey) -> Health | None:
         """This node's check of a backend behind one VIP, if it makes one."""

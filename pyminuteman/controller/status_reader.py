@@ -11,6 +11,7 @@ from typing import Final
 import trio
 
 from pyminuteman import __version__
+from pyminuteman.addresses import Endpoint
 from pyminuteman.controller.backends.states import BackendStates
 from pyminuteman.controller.node import NodeRunner
 from pyminuteman.controller.outcomes import Outcome
@@ -36,6 +37,7 @@ async def observe(
     cluster: str,
     engine: str,
     zone: str,
+    dns_bind: Endpoint | None = None,
     statistics: bool = False,
     outcomes: Callable[[], Mapping[tuple[ServiceKey, BackendKey], Outcome]] | None = None,
     isolation: str = "",
@@ -93,6 +95,7 @@ async def observe(
         second_chance_metrics=_second_chance_metrics(node),
         event_counts=dict(node.events.counts),
         zone=zone,
+        dns_bind=dns_bind,
         isolation=isolation,
         clones=node.clones.current(trio.current_time()),
         skews=dict(node.clocks.skews),

@@ -158,6 +158,7 @@ async def _open_parts(request: Request, kernel: TableBackend | None, stack: Asyn
         cluster=config.cluster.name,
         engine=config.store.engine,
         zone=config.names.zone,
+        dns_bind=config.names.dns_bind,
         outcomes=lambda: watch.reading.backends,
         dns_metrics=names.metrics if names else dict,
         reporters=[notices.problems, names.problems if names else tuple],

@@ -77,7 +77,9 @@ class Line {
       ...this.traffic.cells,
       this.why,
     );
-    this.inside = h("div", {});
+    this.dnsName = h("code", {});
+    this.dns = h("p", { class: "dns" }, "DNS name: ", this.dnsName);
+    this.inside = h("div", {}, this.dns);
     this.element = h("details", { class: "vip" }, summary, this.inside);
     this.element.addEventListener("toggle", () => this.show());
     const now = (row) => this.statistics?.get(addressOf(row));
@@ -97,7 +99,8 @@ class Line {
     this.vip = vip;
     this.asked = asked;
     const matches = (text) => text.toLowerCase().includes(wanted);
-    const whole = !wanted || matches(vip.name) || matches(vip.vip);
+    // Only from its beginning, or a piece of the zone would match every named VIP.
+    const whole = !wanted || matches(vip.name) || vip.dns_name?.startsWith(wanted) || matches(vip.vip);
     this.rows = vip.backends.filter(
       (row) => (state === "" || row.state === state) && (whole || matches(addressOf(row)) || matches(row.node) || matches(reason(row))),
     );
@@ -106,6 +109,8 @@ class Line {
     setText(this.name, vip.name || vip.vip);
     set(this.name, "title", vip.name || vip.vip);
     setText(this.address, vip.name ? vip.vip : "");
+    setText(this.dnsName, vip.dns_name ?? "");
+    this.dns.hidden = !vip.dns_name;
     setText(this.counts, counted(vip.counts));
     const troubled = vip.backends.filter((row) => row.state !== "in");
     const rank = (row) => STATES.indexOf(row.state);

@@ -469,6 +469,21 @@ def test_filters(page: Browser, serve: Serve) -> None:
     )
 
 
+def test_a_full_dns_name_is_shown_and_found(page: Browser, serve: Serve) -> None:
+    cluster = PageCluster(5)
+    name = cluster.vips[0]["dns_name"] = "web.marathon.l4lb.minuteman.internal"
+    shown = "return [...document.querySelectorAll('.vip .dns:not([hidden])')].map(n => n.textContent)"
+    page.scripts(allowed=False)
+    serve(cluster)
+    page.scripts(allowed=True)
+    assert page.run(shown) == [f"DNS name: {name}"]
+    serve(cluster)
+    live(page)
+    assert page.run(shown) == [f"DNS name: {name}"]
+    page.run(PUT, "#vips input", name, "input")
+    assert page.run("return [...document.querySelectorAll('.vip .name')].map(n => n.textContent)") == ["web.marathon"]
+
+
 def test_narrow_viewport(page: Browser, serve: Serve) -> None:
     cluster = PageCluster(5)
     cluster.fail(0, 1)
