@@ -22,7 +22,10 @@ ON_QEMU := $(addprefix tests/,contracts/test_table_backend.py contracts/test_sta
 # iptables has all its tests of the second chance on the first kernel. Here a few show that its nftables variant takes the rules too.
 SECOND_CHANCE_ON_QEMU := not (test_second_chance.py and iptables) or (host-ipv4 and not DROP)
 
-.PHONY: help install demo quick test test-qemu test-install test-kubernetes simulate headline soak bench bench-membership bench-store bench-sources bench-kubernetes bench-failures bench-datapath docs screenshots deb dist lint lowest clean
+# What a wheel is built from. The whole checkout would send the engine its virtual environment and guest kernels too.
+IMAGE_SOURCES := pyproject.toml setup.py MANIFEST.in README.md LICENSE NOTICE contrib csrc docs/man pyminuteman tools
+
+.PHONY: help install demo quick test test-qemu test-install test-kubernetes simulate headline soak bench bench-membership bench-store bench-sources bench-kubernetes bench-failures bench-datapath docs screenshots deb image dist lint lowest clean
 
 help: ## this list
 	@sed -n 's/^\([a-z-]*\):.*## /  make \1|/p' Makefile | column -t -s '|'
@@ -53,9 +56,9 @@ test-qemu: ## the tests that matter most on a second kernel: Debian's own, of se
 	@$(VENV)/python -m pytest --kernel=qemu --kernel-required $(ON_QEMU) \
 		-k "not fake and not puppet and not (test_packet_filter.py and iptables) and ($(SECOND_CHANCE_ON_QEMU))" $(ARGS)
 
-test-install: ## the release of `make dist` on a fresh Debian 12 and 13, upgraded and removed; some minutes, as root
+test-install: ## the release of `make dist` on a fresh Debian 12 and 13, upgraded and removed, and the image; some minutes, as root
 	@tools/install.sh dev
-	@$(VENV)/python -m pytest tests/packaging/fresh_debian.py tests/packaging/upgrade_page.py $(ARGS)
+	@$(VENV)/python -m pytest tests/packaging/fresh_debian.py tests/packaging/upgrade_page.py tests/packaging/container_image.py $(ARGS)
 
 test-kubernetes: ## the source of that name against a real API server, which micromamba, mamba or conda fetches
 	@tools/install.sh dev
@@ -121,6 +124,10 @@ deb: ## a Debian package in dist, with all that it needs of PyPI
 	@rm -rf build dist/minuteman_*.deb
 	@$(VENV)/python -m pip --disable-pip-version-check wheel -q --no-deps -w build/deb .
 	@$(VENV)/python tools/make_deb.py build/deb/*.whl dist
+
+image: ## the daemon's container image, minuteman: make image BASE=debian:13-slim ENGINE=podman
+	@tar -c --exclude=__pycache__ --exclude='*.so' --exclude=_native.c $(IMAGE_SOURCES) | \
+		$(or $(ENGINE),docker) build -t minuteman -f contrib/container/Containerfile $(if $(BASE),--build-arg BASE=$(BASE)) $(ARGS) -
 
 dist: ## a release in dist: a wheel for every Linux, the source, a Debian package
 	@tools/install.sh dist

@@ -63,14 +63,20 @@ def run_command(path: Path, overrides: dict[str, str], user: str | None) -> int:
     except MissingExtra as error:
         raise MinutemanError(str(error)) from error
     from pyminuteman.daemon.app import run  # noqa: PLC0415
+    from pyminuteman.daemon.container import is_provided_for  # noqa: PLC0415
     from pyminuteman.daemon.privileges import User, drop  # noqa: PLC0415
     from pyminuteman.daemon.rights import rights_of  # noqa: PLC0415
+    from pyminuteman.daemon.starting import make_socket_directory  # noqa: PLC0415
     from pyminuteman.membership.priority import allow_realtime  # noqa: PLC0415
 
-    if user is not None:
+    if not is_provided_for(config, os.environ):
+        return exit_codes.CONFIGURATION
+    owner = None if user is None else User.named(user)
+    make_socket_directory(config.api, owner)
+    if owner is not None:
         if config.node.realtime:
             allow_realtime()
-        drop(rights_of(config), User.named(user))
+        drop(rights_of(config), owner)
     # Shells allow 1,024 files, for the sake of programs that use select(2).
     hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard_limit, hard_limit))

@@ -40,7 +40,7 @@ from pyminuteman.host.links import Announce, Links
 from pyminuteman.host.listing import Listing
 from pyminuteman.host.options import HostSettings as HostSettings
 from pyminuteman.host.steps import HostStep, run_steps, undo_steps
-from pyminuteman.host.sysctls import SysctlStep, settings, step_of
+from pyminuteman.host.sysctls import SysctlStep, settings_for, step_of
 from pyminuteman.ipvs import ServiceKey
 
 
@@ -99,14 +99,7 @@ class HostSetup:
     def steps(self) -> list[HostStep]:
         """The set-up steps, in order."""
         steps: list[HostStep] = [IPVSStep(self.netns)]
-        if self.settings.sysctls:
-            wanted = settings(
-                conntrack=self.settings.parts.masquerade or self.settings.announce == "inside",
-                persistent=self.settings.persistent,
-                forward=self.settings.forward,
-                ipv6=self.settings.ipv6,
-            )
-            steps += [step_of(self._journal, setting, self.netns) for setting in wanted]
+        steps += [step_of(self._journal, setting, self.netns) for setting in settings_for(self.settings)]
         if self._announcements is not None:
             steps.append(DummyDevice(self._journal, self.netns, self.settings.device))
         if self._filter is not None and self._needs_filter:
@@ -131,20 +124,30 @@ class HostSetup:
             One finding per step. Any that is not ``ok`` cannot be fixed here: no IPVS, or no working tool.
 
         Raises:
-            HostSetupError: A step failed; what this call had done is undone.
+            HostSetupError: A step failed; what this call had done is undone. If only sysctls failed, all the rest is done
+                and stays, since somebody else can still set them.
         """
+        refused: dict[str, HostSetupError] = {}
+
+        def tolerate(step: HostStep, error: HostSetupError) -> bool:
+            if isinstance(step, SysctlStep):
+                refused[step.name] = error
+                self._cache.problems[step.name] = str(error)
+            return step.name in refused
+
         with self._lock:
             self._cache.problems.clear()
             try:
-                findings = run_steps(self.steps())
+                findings = run_steps(self.steps(), tolerate=tolerate)
                 if self._announcements is not None:
                     self._announcements.remember()
             except HostSetupError as error:
                 self._cache.problems[error.step] = str(error)
                 raise
-            for step, finding in zip(self.steps(), findings, strict=True):
+            for step, finding in zip((step for step in self.steps() if step.name not in refused), findings, strict=True):
                 if not finding.ok:
                     self._cache.problems[step.name] = finding.what
+            _raise_all("sysctls", list(refused.values()))
             return findings
 
     def masquerade_unlisted(self) -> bool:
@@ -295,10 +298,7 @@ class HostSetup:
             except HostSetupError as error:
                 errors.append(error)
                 self._cache.problems[name] = str(error)
-        if len(errors) == 1:
-            raise errors[0]
-        if errors:
-            raise HostSetupError("host", "; ".join(map(str, errors)))
+        _raise_all("host", errors)
 
     def _write_rules(
         self,
@@ -362,9 +362,13 @@ class HostSetup:
 
     def _repair_steps(self) -> bool:
         steps = [step for step in self.steps() if isinstance(step, SysctlStep | DummyDevice)]
-        wrong = [step for step in steps if not (finding := step.check()).ok and finding.fixable]
-        for step in wrong:
-            step.apply()
+        wrong: list[HostStep] = []
+        for step in steps:
+            if (finding := step.check()).ok:
+                self._cache.problems.pop(step.name, None)  # somebody else has set what we could not
+            elif finding.fixable:
+                wrong.append(step)
+        self._run_all(*((step.name, step.apply) for step in wrong))
         return bool(wrong)
 
     def _present(self) -> frozenset[str]:
@@ -372,6 +376,13 @@ class HostSetup:
             assert self.addresses is not None  # the callers have checked
             self._cache.addresses = self.addresses.present()
         return self._cache.addresses
+
+
+def _raise_all(step: str, errors: list[HostSetupError]) -> None:
+    if len(errors) == 1:
+        raise errors[0]
+    if errors:
+        raise HostSetupError(step, "; ".join(str(error).removeprefix(f"{step}: ") for error in errors))
 
 
 def _texts(addresses: Iterable[Address]) -> frozenset[str]:

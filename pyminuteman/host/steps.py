@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Protocol
 
 from pyminuteman.errors import MinutemanError
@@ -31,11 +31,15 @@ class HostStep(Protocol):
         ...
 
 
-def run_steps(steps: Iterable[HostStep]) -> list[Finding]:
+def run_steps(
+    steps: Iterable[HostStep], *, tolerate: Callable[[HostStep, HostSetupError], bool] = lambda _step, _error: False
+) -> list[Finding]:
     """Apply the steps that are needed, in order.
 
+    ``tolerate`` is asked about each step that fails. If it agrees, only that step is rolled back, and the run goes on.
+
     Returns:
-        The final finding of each step. Unfixable findings do not stop the run.
+        The final finding of each step that did not fail. Unfixable findings do not stop the run.
 
     Raises:
         HostSetupError: A step failed and the run was rolled back. The message lists what could not be undone.
@@ -43,6 +47,7 @@ def run_steps(steps: Iterable[HostStep]) -> list[Finding]:
     findings: list[Finding] = []
     done: list[HostStep] = []
     for step in steps:
+        before = len(done)
         try:
             finding = step.check()
             if not finding.ok and finding.fixable:
@@ -52,6 +57,9 @@ def run_steps(steps: Iterable[HostStep]) -> list[Finding]:
                 if not finding.ok:
                     raise HostSetupError(step.name, f"still failing after the fix: {finding.what}", finding.fix)
         except HostSetupError as error:
+            if tolerate(step, error):
+                undo_steps(done[before:])  # what is left stays in the journal, and the caller has the step's own error
+                continue
             undo_errors = undo_steps(done)[1]
             if undo_errors:
                 reason = f"{error.reason}; the rollback failed too: {'; '.join(undo_errors)}"

@@ -5,6 +5,7 @@ Names follow sysctl(8): a dot in a device's name becomes a slash, ``net.ipv6.con
 
 from __future__ import annotations
 
+import errno
 import os
 import platform
 import re
@@ -17,6 +18,7 @@ from pyminuteman.host.errors import HostSetupError
 from pyminuteman.host.findings import Finding, Severity
 from pyminuteman.host.journal import Journal, namespace_id
 from pyminuteman.host.namespaces import in_namespace
+from pyminuteman.host.options import HostSettings
 
 _ROOT: Final = "/proc/sys/"
 _VALUE_MAX: Final = 4096
@@ -96,6 +98,25 @@ def settings(*, conntrack: bool = True, persistent: bool = True, forward: bool =
     return wanted
 
 
+def settings_for(host: HostSettings) -> list[Setting]:
+    """The sysctls that this set-up looks after."""
+    if not host.sysctls:
+        return []
+    conntrack = host.parts.masquerade or host.announce == "inside"
+    return settings(conntrack=conntrack, persistent=host.persistent, forward=host.forward, ipv6=host.ipv6)
+
+
+def how_to_set(values: Mapping[str, str]) -> str:
+    """The commands that set sysctls, now and at every boot."""
+    words = " ".join(f"{name}={value}" for name, value in values.items())
+    return f"sysctl -w {words}, and for every boot: printf '%s\\n' {words} >> /etc/sysctl.d/90-minuteman.conf"
+
+
+def is_writable(name: str) -> bool:
+    """Whether this process may write a sysctl of its own namespace."""
+    return os.access(_path(name), os.W_OK, effective_ids=True)
+
+
 def kernel_version() -> tuple[int, int]:
     """The running kernel's version, such as ``(6, 1)``."""
     match = re.match(r"(\d+)\.(\d+)", platform.release())
@@ -154,6 +175,8 @@ def write_sysctl(name: str, value: str, netns: str | None = None) -> None:
                 os.close(descriptor)
         except OSError as error:
             hint = "run as root, or with CAP_NET_ADMIN; in a container /proc/sys is often read-only: set it on the host"
+            if error.errno == errno.EROFS and netns is None:
+                hint = f"on the host, type: {how_to_set({name: value})}"
             raise HostSetupError("sysctls", f"{name} cannot be set to {value}: {error.strerror}", hint) from error
 
     in_namespace(netns, write)
@@ -191,8 +214,7 @@ class SysctlStep:
             return Finding(identity, _severity_if_missing(setting.severity), what, setting.why, "load IPVS: modprobe ip_vs")
         if setting.suits(value):
             return Finding(identity, Severity.OK, f"{setting.name} is {value}", setting.why)
-        words = " ".join(f"{name}={wanted}" for name, wanted in {**self._prerequisites(), setting.name: setting.value}.items())
-        fix = f"sysctl -w {words}, and for every boot: printf '%s\\n' {words} >> /etc/sysctl.d/90-minuteman.conf"
+        fix = how_to_set({**self._prerequisites(), setting.name: setting.value})
         return Finding(identity, setting.severity, f"{setting.name} is {value}", setting.why, fix, fixable=setting.is_written)
 
     def apply(self) -> None:

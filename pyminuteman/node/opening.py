@@ -128,7 +128,8 @@ async def _open_parts(request: Request, kernel: TableBackend | None, stack: Asyn
     if config.host.setup and kernel is None:
         journal = Journal(config.node.state_directory)
         setup = stack.enter_context(HostSetup(make.host_settings(config), journal=journal))
-        await _set_up(setup, events)  # meanwhile the store catches up with the cluster
+        # Meanwhile the store catches up with the cluster.
+        await _set_up(setup, events, is_daemon=not request.is_program)
     names = await stack.enter_async_context(
         open_names(config.names.dns_bind, config.names.zone, events.emit, forward=config.names.forward)
     )
@@ -191,12 +192,14 @@ async def _join(config: Configuration, membership: Membership) -> None:
             await membership.wait_joined()
 
 
-async def _set_up(setup: HostSetup, events: EventLog) -> None:
+async def _set_up(setup: HostSetup, events: EventLog, *, is_daemon: bool) -> None:
     """Set the host up. Failures are only reported: IPVS does not depend on it, and audits retry."""
     try:
         findings = await trio.to_thread.run_sync(setup.set_up)
     except HostSetupError as error:
         events.emit("host", str(error))
+        if is_daemon:  # a program has the event, and decides itself what to log
+            _log.error("the host is not fully set up, so connections to VIPs may fail: %s", error)
         return
     for finding in findings:
         if not finding.ok:

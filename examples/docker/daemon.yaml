@@ -1,0 +1,15 @@
+# The daemon as a container, once on each host. docs/how-to/run-in-a-container.md has the steps.
+services:
+  minuteman:
+    image: minuteman # from `make image`
+    container_name: minuteman
+    network_mode: host # it programs the IPVS of the network that it is in
+    cap_add:
+      - NET_ADMIN
+      - NET_RAW # for iptables-legacy, on a kernel without nftables
+    volumes:
+      - /etc/minuteman:/etc/minuteman # `init` and `join` write the configuration and the key here
+      - /var/lib/minuteman:/var/lib/minuteman # who this node is, and which of the kernel's services are its own
+      - /var/run/docker.sock:/var/run/docker.sock
+    restart: unless-stopped
+    stop_grace_period: 90s # with on_exit = "drain", the drain
