@@ -77,7 +77,7 @@ def test_the_daily_names_are_these() -> None:
 
 
 def test_the_daily_names_are_those_of_the_layers() -> None:
-    for name in DAILY - {"MinutemanError", "ConfigurationError", "open_node", "VIP", "Backend"}:
+    for name in DAILY - {"MinutemanError", "ConfigurationError", "open_node", "VIP", "Backend", "VIPSettings", "HealthCheck"}:
         assert getattr(pyminuteman, name) is getattr(pyminuteman.ipvs, name)
 
 

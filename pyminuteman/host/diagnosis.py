@@ -197,7 +197,7 @@ def fix(patient: HostCheckOptions) -> list[str]:
     """Fix the fixable findings, and return a line for each.
 
     Raises:
-        HostSetupError: A fix failed. This call's set-up steps are rolled back.
+        HostSetupError: A fix failed. This call's set-up steps are rolled back, unless only sysctls failed.
     """
     done: list[str] = []
     before = {finding.id for finding in _check_files(patient) if not finding.ok and finding.fixable}

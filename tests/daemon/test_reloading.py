@@ -354,8 +354,9 @@ async def test_of_two_sources_that_want_a_backend_the_first_that_has_it_checked_
         await until(lambda: len(one.weights()) == 3)
         # By tcp nobody is there.
         await until(
-            lambda: [(health.healthy, health.confirmed) for health in one.node.monitor.known().values()] == [(True, True)]
+            lambda: [(health.healthy, health.confirmed) for health in one.node.checks.of_backends().values()] == [(True, True)]
         )
+        await until(lambda: [health.healthy for health in one.node.checks.of_vips().values()] == [False])  # the third's own
         (files.directory / "sick-8080").touch()
         await until(lambda: any(key.startswith("unhealthy/") for key in one.node.store.own()))
 

@@ -622,3 +622,17 @@ def test_bindings_are_in_the_order_of_their_addresses() -> None:
         (Protocol.TCP, 80): (Binding(EVERY, 80), Binding(EVERY, 8080)),
         (Protocol.TCP, 81): (),
     }
+
+
+def test_only_the_subnets_of_bridges_are_private_to_a_host() -> None:
+    def network(name: str, driver: str, subnet: str, **more: object) -> dict[str, object]:
+        return {"Name": name, "Id": name, "Driver": driver, "IPAM": {"Config": [{"Subnet": subnet}]}, **more}
+
+    answer = [
+        network("bridge", "bridge", "172.17.0.0/16"),
+        network("backstage", "bridge", "172.18.0.0/16", Internal=True),
+        network("odd", "bridge", "no subnet"),
+        network("routed", "bridge", "10.7.0.0/24", Options={"com.docker.network.bridge.gateway_mode_ipv4": "routed"}),
+        network("lan", "macvlan", "10.0.0.0/24"),
+    ]
+    assert [str(subnet) for subnet in bridge_subnets(answer)] == ["172.17.0.0/16", "172.18.0.0/16"]

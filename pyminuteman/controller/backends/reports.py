@@ -16,25 +16,23 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Collection, Container, Mapping
-from functools import lru_cache
 from typing import Final, NamedTuple
 
 from pyminuteman.addresses import NodeId
+from pyminuteman.controller.backends.verdicts import REASON_MAX_BYTES, backend_in_key
 from pyminuteman.controller.claims.reader import StoreReader
 from pyminuteman.health.checks import HTTPCheck, TCPCheck
 from pyminuteman.health.monitor import Health
 from pyminuteman.health.monitor import Target as CheckTarget
-from pyminuteman.strings import parse_digits
 from pyminuteman.verdict import Verdict
 from pyminuteman.vips.desired import DesiredTable
-from pyminuteman.vips.model import Backend, BackendKey
+from pyminuteman.vips.model import BackendKey
 from pyminuteman.vips.resolution import Target
 
 UNHEALTHY: Final = "unhealthy/"
 GOOD: Final = "checked/good/"
 BAD: Final = "checked/bad/"
 PREFIXES: Final = (UNHEALTHY, GOOD, BAD)
-REASON_MAX_BYTES: Final = 200
 _PATH_MAX: Final = 100
 _NAMED: Final = re.compile(rb"^\[(?:tcp|http:(/[!-~]{0,%d}))\] " % _PATH_MAX)
 _NOT_ITS_HOST: Final = "it is not on a host of that node"
@@ -140,17 +138,3 @@ def reasons(store: StoreReader) -> dict[BackendKey, tuple[NodeId, str]]:
         for key, owner, value in store.entries(prefix)
         if (backend := backend_in_key(key, prefix)) is not None
     }
-
-
-@lru_cache(maxsize=1 << 14)  # every refresh parses all keys
-def backend_in_key(key: str, prefix: str) -> BackendKey | None:
-    """The backend in the key of an entry with this prefix; None if the key is malformed."""
-    address, _, digits = key.removeprefix(prefix).rpartition(":")
-    port = parse_digits(digits)
-    if port is None:
-        return None
-    try:
-        backend = Backend(address.strip("[]"), port).key
-    except ValueError:
-        return None
-    return backend if f"{prefix}{backend}" == key else None  # canonical form only, so that a backend has one key

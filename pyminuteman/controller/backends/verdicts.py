@@ -20,13 +20,14 @@ from hashlib import blake2b
 from typing import Final, NamedTuple
 
 from pyminuteman.addresses import NodeId
-from pyminuteman.controller.backends.reports import REASON_MAX_BYTES, backend_in_key
 from pyminuteman.health.monitor import Health
+from pyminuteman.strings import parse_digits
 from pyminuteman.verdict import Verdict
 from pyminuteman.vips.desired import DesiredTable
-from pyminuteman.vips.model import BackendKey, VIPKey
+from pyminuteman.vips.model import Backend, BackendKey, VIPKey
 
 PREFIX: Final = "verdict/"
+REASON_MAX_BYTES: Final = 200
 UNCHECKED: Final = "it has not passed a check yet"
 
 Pair = tuple[VIPKey, BackendKey]
@@ -148,3 +149,17 @@ def _of_nodes(
 @lru_cache(maxsize=1 << 14)
 def _identity(vip: VIPKey) -> str:
     return blake2b(str(vip).encode(), digest_size=8).hexdigest()
+
+
+@lru_cache(maxsize=1 << 14)  # every refresh parses all keys
+def backend_in_key(key: str, prefix: str) -> BackendKey | None:
+    """The backend in the key of an entry with this prefix; None if the key is malformed."""
+    address, _, digits = key.removeprefix(prefix).rpartition(":")
+    port = parse_digits(digits)
+    if port is None:
+        return None
+    try:
+        backend = Backend(address.strip("[]"), port).key
+    except ValueError:
+        return None
+    return backend if f"{prefix}{backend}" == key else None  # canonical form only, so that a backend has one key
