@@ -13,7 +13,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
-from pyminuteman.addresses import WILDCARDS, Endpoint
+from pyminuteman.addresses import WILDCARDS
 from pyminuteman.api.client import DaemonClient
 from pyminuteman.api.client_errors import DaemonError
 from pyminuteman.cli.config_options import CONFIG, load
@@ -114,7 +114,8 @@ def start(path: Path, config: Configuration) -> bool:
     if path.read_text(encoding="utf-8").startswith(texts.HEADER):  # whoever wrote another one has their own drop-ins
         _enable_drop_ins(config)
         machine.systemd("systemctl", "enable", "--now", "minuteman")
-        _tell_resolved(config.names.dns_bind)
+        if config.names.dns_bind is not None:
+            _report_names_on_host()
     return True
 
 
@@ -122,21 +123,26 @@ def _enable_drop_ins(config: Configuration) -> None:
     is_legacy = machine.has_only_legacy_iptables()
     group = machine.engine_group() if has_docker(config) and machine.ENGINE_SOCKET.exists() else ""
     files = texts.drop_ins(engine_group=group, has_dns=config.names.dns_bind is not None, has_legacy_iptables=is_legacy)
+    if config.names.dns_bind is not None and machine.why_resolved_is_left_alone() is None:
+        files[machine.RESOLVED_DROP_IN.name] = texts.resolved_drop_in(config.names.dns_bind, config.names.zone)
+    if is_legacy and machine.create(machine.IPTABLES_LOCK, texts.IPTABLES_LOCK):
+        machine.systemd("systemd-tmpfiles", "--create", str(machine.IPTABLES_LOCK))
     if written := [name for name, text in files.items() if machine.create(machine.DROP_INS / name, text)]:
         say(f"Enabled the drop-ins {', '.join(written)} in {machine.DROP_INS}.")
         machine.systemd("systemctl", "daemon-reload")
-    if is_legacy and machine.create(machine.IPTABLES_LOCK, texts.IPTABLES_LOCK):
-        machine.systemd("systemd-tmpfiles", "--create", str(machine.IPTABLES_LOCK))
+        machine.systemd("systemctl", "try-restart", "minuteman")  # an earlier run may have started it without them
 
 
-def _tell_resolved(server: Endpoint | None) -> None:
-    if (
-        server is not None
-        and machine.has_resolved()
-        and machine.create(machine.RESOLVED_DROP_IN, texts.resolved_drop_in(server.address))
-    ):
-        machine.systemd("systemctl", "try-restart", "systemd-resolved")
-        say(f"Wrote {machine.RESOLVED_DROP_IN}, so that this host's own programs find VIPs by name.")
+def _report_names_on_host() -> None:
+    """The unit starts even if systemd-resolved cannot be told, so look at what has come of it."""
+    if machine.resolved_servers(texts.DNS_DEVICE):
+        say("This host's own programs find VIPs by name, through systemd-resolved.")
+    else:
+        reason = (
+            machine.why_resolved_is_left_alone()
+            or f"a command of {machine.RESOLVED_DROP_IN} failed; see 'journalctl -u minuteman'"
+        )
+        say(f"This host's own programs do not find VIPs by name, because {reason}.")
 
 
 def wait(config: Configuration, seconds: float, *, members: int) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import grp
 import os
 import pwd
+import re
 import subprocess
 from contextlib import suppress
 from pathlib import Path
@@ -17,7 +18,7 @@ from pyminuteman.whole_file import write_whole
 ENGINE_SOCKET: Final = Path("/var/run/docker.sock")
 DROP_INS: Final = Path("/etc/systemd/system/minuteman.service.d")
 IPTABLES_LOCK: Final = Path("/etc/tmpfiles.d/minuteman-iptables.conf")
-RESOLVED_DROP_IN: Final = Path("/etc/systemd/resolved.conf.d/minuteman.conf")
+RESOLVED_DROP_IN: Final = DROP_INS / "resolved.conf"
 _USER: Final = "minuteman"
 _SYSTEMCTL_SECONDS: Final = 120.0
 """Longer than the unit's TimeoutStartSec."""
@@ -33,6 +34,36 @@ def has_resolved() -> bool:
     return Path("/run/systemd/resolve/io.systemd.Resolve").is_socket()
 
 
+def resolved_servers(*device: str) -> list[str] | None:
+    """The servers that systemd-resolved has, in all or for one device, without those of ``FallbackDNS=``. None if it does not say."""
+    answer = tools.run(["resolvectl", "dns", *device])
+    # Lines such as "Global: 10.0.0.53" and "Link 2 (eth0):".
+    return re.sub(r"(?m)^(Global|Link .*\)):", "", answer.output).split() if answer.ok else None
+
+
+def why_resolved_is_left_alone() -> str | None:
+    """The reason why a link with our server would do harm or have no effect. None if it works."""
+    if not has_resolved():
+        return "systemd-resolved does not run here"
+    if not (
+        _has_line("/etc/resolv.conf", r"nameserver\s+127\.0\.0\.53\b")
+        or _has_line("/etc/nsswitch.conf", r"hosts:.*\bresolve\b")
+    ):
+        return "they do not ask systemd-resolved (see /etc/resolv.conf)"
+    servers = resolved_servers()
+    if servers is None:
+        return "'resolvectl dns' fails"
+    if not servers:  # resolved.conf(5): FallbackDNS= is used only "if no other DNS server information is known"
+        return "systemd-resolved has only its fallback servers, and would stop using them. Set DNS= in resolved.conf, and run this again"
+    return None
+
+
+def _has_line(path: str, pattern: str) -> bool:
+    with suppress(OSError):
+        return re.search(rf"(?m)^\s*{pattern}", Path(path).read_text(encoding="utf-8", errors="replace")) is not None
+    return False
+
+
 def engine_group() -> str:
     """The group that may use Docker's socket; empty if only root may."""
     group = ENGINE_SOCKET.stat().st_gid
@@ -43,7 +74,11 @@ def engine_group() -> str:
 
 def has_only_legacy_iptables() -> bool:
     """Whether the daemon will use iptables-legacy, which needs more rights than nftables."""
-    return not tools.run(["nft", "list", "tables"]).ok and "legacy" in tools.run(["iptables", "--version"]).output
+    if tools.run(["nft", "list", "tables"]).ok:
+        return False
+    # On a kernel without nftables, Debian's iptables fails even to print its version, and the daemon goes on to iptables-legacy.
+    version = tools.run(["iptables", "--version"])
+    return "legacy" in version.output if version.ok else tools.find("iptables-legacy") is not None
 
 
 def create(path: Path, text: str) -> bool:

@@ -5,12 +5,14 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Final
 
+from pyminuteman.addresses import Endpoint
 from pyminuteman.cli.toml_writer import toml_value
 from pyminuteman.sources.docker.labels import FRAMEWORK
 from pyminuteman.vips.allocation import DEFAULT_ZONE
 
 HEADER: Final = "# Written by 'minuteman init' or 'minuteman join'."
 CONTAINER_ZONE: Final = f"{FRAMEWORK}.{DEFAULT_ZONE}"
+DNS_DEVICE: Final = "minuteman-dns"
 _SECTIONS: Final = ("node", "cluster", "ipvs", "names")
 _COMMENTS: Final = {
     "node.bind": "This host's address on the network that the members share.",
@@ -55,9 +57,29 @@ def _capability(name: str) -> str:
 IPTABLES_LOCK: Final = f"{HEADER}\nf /run/xtables.lock 0640 root minuteman\n"
 
 
-def resolved_drop_in(address: str) -> str:
-    """The settings with which systemd-resolved asks this node for the names of VIPs (resolved.conf(5))."""
-    return f"{HEADER}\n[Resolve]\nDNS={address}\nDomains={CONTAINER_ZONE} ~{DEFAULT_ZONE}\n"
+def resolved_drop_in(server: Endpoint, zone: str) -> str:
+    """The unit's drop-in with which systemd-resolved asks this node for the names of VIPs, and for no others.
+
+    Only a link's servers can be limited to some domains (systemd-resolved(8), "Protocols and Routing"). A global ``DNS=`` would be
+    asked for all names, or never if it is not the first. A link counts only while it has a carrier and an address wider than link
+    scope, so neither docker0 nor the device of the VIPs will do. Queries leave through the link, so it has the server's address.
+    The scope "site" keeps the kernel from choosing that address as a source for other hosts.
+    """
+    begin = (
+        f"ip link add {DNS_DEVICE} up type dummy",
+        f"ip address add {server.address} dev {DNS_DEVICE} scope site",
+        f"resolvectl default-route {DNS_DEVICE} false",
+        f"resolvectl domain {DNS_DEVICE} {CONTAINER_ZONE} ~{DEFAULT_ZONE} ~{zone}",
+        f"resolvectl dns {DNS_DEVICE} {server}",
+    )
+    lines = [
+        HEADER,
+        "# While the daemon runs, systemd-resolved asks it for the names of VIPs. The address is that of names.dns_bind.",
+        "[Service]",
+        *(f"ExecStartPost=+-/usr/bin/env {command}" for command in begin),
+        f"ExecStopPost=+-/usr/bin/env ip link delete {DNS_DEVICE}",
+    ]
+    return "\n".join(lines) + "\n"
 
 
 def container_advice(dns_address: str) -> list[str]:
