@@ -33,7 +33,6 @@ TYPED = {
     "docs/sources/push.md": "docs/test_one_host.py",
     "docs/tutorial.md": "packaging/fresh_debian.py",
     "docs/web-page.md": "packaging/pages_as_typed.py",
-    "examples/docker/README.md": "examples/test_docker_example.py",
     "examples/expose/haproxy/README.md": "examples/test_docker_examples.py",
 }
 """Who carries out the commands of each page that has blocks of them."""

@@ -84,11 +84,11 @@ def pushed(machines: Machines) -> None:
 
 
 def service(machines: Machines) -> None:
-    machines.prepare("web2", VIP_FILE)
-    for command in typed(page("how-to/install-as-a-service"), "Start the service"):
+    machines.prepare("web2", VIP_FILE.replace("11.0.0.", "198.18.0."))
+    for command in typed(page("how-to/install-as-a-service"), "With configuration management"):
         machines.prepare("web2", command)
     for command in typed(page("how-to/install-as-a-service"), "Rights"):
-        machines.prepare("web2", command)
+        machines.prepare("web2", command.replace("/usr/share/doc/minuteman/", "contrib/systemd/"))  # no package is here
     machines.prepare("web2", "systemctl start web")
     (drain,) = typed(page("how-to/drain"))
     machines.carry_out(Step(0, "", "web2", drain.replace("--wait", "--yes --wait"), ("...",)))

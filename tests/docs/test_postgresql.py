@@ -97,7 +97,7 @@ def writers(places: list[str], settings: str) -> Iterator[list[Client]]:
 
 def fail_over(machines: Machines, netns: dict[str, str], roles: dict[str, RoleEndpoint], control: str) -> None:
     """The worst case: the demoted primary goes on running, and would accept every write."""
-    settings = "host=11.0.0.10 user=postgres"
+    settings = "host=198.18.0.10 user=postgres"
     with contextlib.ExitStack() as stack:
         old = stack.enter_context(Connection(netns["db1"], f"host={DB1} user=postgres"))
         old.run("create table orders (id serial)")
@@ -128,7 +128,7 @@ def fail_over(machines: Machines, netns: dict[str, str], roles: dict[str, RoleEn
 
     # No replica is left, so the primary serves the reads.
     machines.prepare("db1", f"{control}{CONTROL} stop -m immediate")
-    reader = Client(netns["app"], "host=11.0.0.11 user=postgres", "select host(inet_server_addr())", keeps_connection=False)
+    reader = Client(netns["app"], "host=198.18.0.11 user=postgres", "select host(inet_server_addr())", keeps_connection=False)
     try:
         until_all([reader], DB2)
     finally:

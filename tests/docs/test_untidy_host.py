@@ -26,7 +26,7 @@ ipvsadm -A -t 192.0.2.50:443 -s sh; ipvsadm -a -t 192.0.2.50:443 -r 203.0.113.7:
 FOREIGN = ("-A -t 192.0.2.50:443 -s sh", "-a -t 192.0.2.50:443 -r 203.0.113.7:443 -m -w 3")
 # What a firewall's own file has: its rules, and none of ours.
 SAVE_THEIRS = "iptables-legacy-save | grep -vi minuteman > /srv/rules.v4"
-BOTH_ANSWER = "for i in 1 2 3 4; do curl -sm 5 http://11.0.0.1/; done | sort | uniq -c"
+BOTH_ANSWER = "for i in 1 2 3 4; do curl -sm 5 http://198.18.0.1/; done | sort | uniq -c"
 
 
 def test_the_tutorial_works_or_the_status_says_why_not(tmp_path: Path) -> None:
@@ -48,11 +48,14 @@ def test_the_tutorial_works_or_the_status_says_why_not(tmp_path: Path) -> None:
         machines.prepare("web1", UNTIDY)
         machines.prepare("web2", "iptables-legacy -A INPUT -s 10.0.0.1 -p udp -j DROP")
         machines.prepare("web2", "iptables-legacy -A INPUT -s 10.0.0.1 -p tcp --syn -j DROP")
-        type_until("minuteman members list")
-        shows("web1", "minuteman status", "degraded: node web1 ..., at 10.0.0.1:61420", "...", "...firewall...61420...", "...")
+        type_until("minuteman join")
+        join = tutorial[0].command
+        shows("web2", f"{join} --timeout 5", "...", "...has not joined within 5 s...", "...")
+        shows("web1", "minuteman status", "...: node web1 ..., at 10.0.0.1:61420", "...")  # it knows of nobody to miss
+        shows("web2", "minuteman status", "degraded: node web2 ...", "...", "...firewall...61420...", "...")
         machines.prepare("web2", "iptables-legacy -F INPUT")
         machines.prepare("web1", "for p in tcp udp; do iptables-legacy -A INPUT -p $p --dport 61420 -j ACCEPT; done")
-        type_until("for i in")
+        type_until("for i in")  # it begins with the same join, which now finishes
 
         # The firewall still keeps web2 from the server on web1. Its clients are served all the same.
         shows("web2", BOTH_ANSWER, "      4 web2")
@@ -62,7 +65,7 @@ def test_the_tutorial_works_or_the_status_says_why_not(tmp_path: Path) -> None:
         all_is_well()
 
         machines.prepare("web2", "head -c 300000 /dev/zero > /srv/www/large")
-        large = "for i in 1 2; do curl -fsm 5 http://11.0.0.1/large; done | wc -c"
+        large = "for i in 1 2; do curl -fsm 5 http://198.18.0.1/large; done | wc -c"
         shows("web1", large, "300000")
 
         for save in (SAVE_THEIRS, "iptables-legacy-save > /srv/rules.v4"):

@@ -28,7 +28,7 @@ def test_the_file_of_vips_is_read_whole(tmp_path: pathlib.Path) -> None:
     place = f"file:{tmp_path}/web.toml"
     command = [sys.executable, "-m", "pyminuteman", "vips", "show", "--source", place, "-o", "ipvsadm"]
     done = subprocess.run(command, capture_output=True, text=True, check=True)
-    assert [line.split()[:3] for line in done.stdout.splitlines()] == [["-A", "-t", "11.0.0.1:80"]] + [
-        ["-a", "-t", "11.0.0.1:80"]
+    assert [line.split()[:3] for line in done.stdout.splitlines()] == [["-A", "-t", "198.18.0.1:80"]] + [
+        ["-a", "-t", "198.18.0.1:80"]
     ] * 2
     assert "left out" not in done.stderr

@@ -32,12 +32,10 @@ man -w minuteman.toml
 systemd-analyze verify --man=yes minuteman.service
 dpkg --verify minuteman
 getent passwd minuteman | grep :/var/lib/minuteman:
-minuteman keys generate --output /etc/minuteman/cluster.key
-sed s/10.0.0.1/10.61.0.1/ examples/config/minimal.toml > /etc/minuteman/config.toml
 install -d /var/lib/minuteman
-printf '[[vip]]\\nlisten = "tcp://11.0.0.1:80"\\nbackend = [{ address = "10.0.0.5" }]\\n' > /etc/minuteman/vips.d/web.toml
-systemctl start minuteman
-minuteman ipvs list | grep 11.0.0.1:80
+printf '[[vip]]\\nlisten = "tcp://198.18.0.1:80"\\nbackend = [{ address = "10.0.0.5" }]\\n' > /etc/minuteman/vips.d/web.toml
+minuteman init
+minuteman ipvs list | grep 198.18.0.1:80
 """
 
 

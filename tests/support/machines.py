@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import re
 import selectors
 import shlex
 import signal
@@ -35,8 +36,10 @@ _LOOKS: Final = (
     *("minuteman status", "minuteman backends", "minuteman vips list", "minuteman members list", "minuteman ipvs list"),
     "minuteman keys status",
     "minuteman drain list",
+    *("docker compose logs", "docker-compose logs"),
     *("curl", "for ", "ipvsadm -Sn", "journalctl"),
 )
+_LOGS: Final = "tail -qn 40 /run/*.log 2> /dev/null; test ! -S /run/systemd/private || journalctl -n 40 --no-pager"
 _SET_UP: Final = """
 set -e
 mount -t tmpfs none {base}
@@ -45,7 +48,7 @@ for place in etc srv var; do
     mount -t overlay overlay -o lowerdir=/$place,upperdir={base}/$place/upper,workdir={base}/$place/work /$place
 done
 mount -t tmpfs none /run
-mkdir -p /run/minuteman /var/lib/minuteman /etc/minuteman
+mkdir -p /run/systemd/system /run/minuteman /var/lib/minuteman /etc/minuteman
 hostname {name}
 grep -qs ^minuteman: /etc/group || echo minuteman:x:62000: >> /etc/group
 grep -qs ^minuteman: /etc/passwd || echo minuteman:x:62000:62000::/var/lib/minuteman:/usr/sbin/nologin >> /etc/passwd
@@ -57,7 +60,7 @@ exec bash --noprofile --norc
 """
 
 
-# A system of its own, of which nothing is this machine's but what stands in for systemd and ssh.
+# A system of its own, of which nothing is this machine's. One of the two scripts after it follows.
 _SET_UP_OF_A_SYSTEM: Final = """
 set -e
 mount -t tmpfs none {base}
@@ -65,31 +68,55 @@ mkdir {base}/upper {base}/work {base}/root
 mount -t overlay overlay -o lowerdir={system},upperdir={base}/upper,workdir={base}/work {base}/root
 cd {base}/root
 mount -t proc proc proc; mount -t sysfs sysfs sys; mount --rbind /dev dev; mount -t tmpfs none run; mount -t tmpfs none tmp
-mkdir -p ./{directory} run/minuteman var/lib/minuteman
+mkdir -p ./{directory}
 mount --bind {directory} ./{directory}
 cp -r {root}/contrib {root}/examples srv
-cp {root}/tests/support/stand_ins/* usr/local/bin
 hostname {name}
 path=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
+"""
+_WITH_STAND_INS: Final = """
+mkdir -p run/systemd/system run/minuteman var/lib/minuteman
+cp {root}/tests/support/stand_ins/* usr/local/bin
 exec env -i PATH=$path HOME=/root NO_COLOR=1 MACHINES={directory} MACHINE={name} chroot . sh -c 'cd /srv; exec bash --noprofile --norc'
+"""
+# Its own systemd is process 1, and sees only its own cgroups. Container engines need a real root, which chroot does not give.
+_BOOTED: Final = """
+echo {name} > etc/hostname
+mount -t cgroup2 none sys/fs/cgroup
+mkdir sys/fs/cgroup/{name}-$$; echo $$ > sys/fs/cgroup/{name}-$$/cgroup.procs
+umount sys/fs/cgroup
+pivot_root . mnt; cd /; hash -r; PATH=$path; umount -l /mnt
+env -i container=other unshare --cgroup --pid --fork --kill-child --mount-proc /lib/systemd/systemd < /dev/null > /run/boot.log 2>&1 &
+until first=$(pgrep -P $! -x systemd) && test -S /run/systemd/private; do sleep 0.2; done
+exec env -i PATH=$path HOME=/root NO_COLOR=1 nsenter --target $first --pid --mount --cgroup sh -c 'cd /srv; exec bash --noprofile --norc'
 """
 
 
 class Machines(contextlib.AbstractContextManager["Machines"]):
     """Machines on one segment, by name; `words` are put in the place of others in all that documents say of them.
 
-    With the root of a `system`, each runs that and not this machine's.
+    With the root of a `system`, each runs that and not this machine's. If it `boots`, it has its own systemd and no stand-ins.
+    Where a command has ``mm1-...``, the token that was printed last is typed.
     """
 
     def __init__(
-        self, names: Sequence[str], directory: Path, words: dict[str, str] | None = None, *, system: Path | None = None
+        self,
+        names: Sequence[str],
+        directory: Path,
+        words: dict[str, str] | None = None,
+        *,
+        system: Path | None = None,
+        boots: bool = False,
     ) -> None:
         self._numbers = {name: number for number, name in enumerate(names)}
         self._words = words or {}
+        self._token = ""
+        script = _SET_UP if system is None else _SET_UP_OF_A_SYSTEM + (_BOOTED if boots else _WITH_STAND_INS)
         self._cluster = ClusterNamespaces(len(names))
         try:
             self._shells = {
-                name: _Shell(self._cluster, number, name, directory, system) for name, number in self._numbers.items()
+                name: _Shell(self._cluster, number, name, directory, system=system, script=script)
+                for name, number in self._numbers.items()
             }
         except BaseException:
             self._cluster.close()
@@ -98,7 +125,8 @@ class Machines(contextlib.AbstractContextManager["Machines"]):
     def __exit__(self, kind: object, *_: object) -> None:
         for name, shell in self._shells.items():
             if kind is not None:  # before the processes are ended
-                sys.stderr.write(f"--- the log of {name}\n{shell.run('tail -qn 40 /run/*.log 2> /dev/null')[0]}")
+                with contextlib.suppress(BrokenPipeError):  # this is the shell that was killed for hanging
+                    sys.stderr.write(f"--- the log of {name}\n{shell.run(_LOGS)[0]}")
         self._cluster.close()
         for shell in self._shells.values():
             shell.close()
@@ -110,7 +138,7 @@ class Machines(contextlib.AbstractContextManager["Machines"]):
             AssertionError: it answers otherwise, or failed.
         """
         shown = tuple(map(self._translated, step.shown))
-        command = self._translated(step.command)
+        command = self._translated(step.command).replace("mm1-...", self._token)
         if command == _PANIC:
             self._cluster.take_down([self._numbers[step.machine]])
             return
@@ -124,15 +152,18 @@ class Machines(contextlib.AbstractContextManager["Machines"]):
         told = f"line {step.line}: {step.machine}# {step.command}\n--- answered, with exit code {code}\n{answer}"
         assert fits, told + "--- and not\n" + "\n".join(shown)
         assert code in codes, told
+        if token := re.search(r"mm1-[\w-]+", answer):
+            self._token = token[0]
 
-    def prepare(self, machine: str, script: str) -> None:
-        """Have something on a machine that its document finds there; it is translated as that is.
+    def prepare(self, machine: str, script: str) -> str:
+        """Have something on a machine that its document finds there; it is translated as that is. Return what it prints.
 
         Raises:
             AssertionError: it failed.
         """
         answer, code = self._shells[machine].run(self._translated(f"(\n{script}\n)"))
         assert code == 0, f"{machine}# {script}\n--- answered, with exit code {code}\n{answer}"
+        return answer
 
     @contextlib.contextmanager
     def running(self, machine: str, command: str, until: str) -> Iterator[None]:
@@ -153,14 +184,14 @@ class Machines(contextlib.AbstractContextManager["Machines"]):
 
 
 class _Shell:
-    def __init__(self, cluster: ClusterNamespaces, number: int, name: str, directory: Path, system: Path | None) -> None:
+    def __init__(
+        self, cluster: ClusterNamespaces, number: int, name: str, directory: Path, *, system: Path | None, script: str
+    ) -> None:
         self._file, self._answer = directory / f"{name}.command", directory / f"{name}.answer"
         base = directory / name
         base.mkdir()
         places = {"base": base, "root": ROOT, "directory": directory, "system": system}
-        script = (_SET_UP_OF_A_SYSTEM if system else _SET_UP).format(
-            name=name, **{key: shlex.quote(str(place)) for key, place in places.items()}
-        )
+        script = script.format(name=name, **{key: shlex.quote(str(place)) for key, place in places.items()})
         own = {
             "PATH": f"{_STAND_INS}:{Path(sys.executable).parent}:{os.environ['PATH']}:/usr/sbin:/sbin",
             "MACHINES": str(directory),
@@ -201,4 +232,5 @@ class _Shell:
         """Let go of its pipes; the process is ended by then."""
         for pipe in (self._process.stdin, self._process.stdout):
             assert pipe is not None
-            pipe.close()
+            with contextlib.suppress(BrokenPipeError):
+                pipe.close()
