@@ -1,15 +1,17 @@
-# Three web servers behind one VIP, and a client that asks it once a second.
+# The same on every host: two web servers behind the VIP "web", and a client that asks for it once a second.
 services:
-  web:
+  server: # not "web": Docker's own DNS would answer for that name, with the containers of this host only
     image: busybox
-    command: sh -c "hostname > /tmp/index.html; exec httpd -f -h /tmp"
-    scale: 3
-    ports:
-      - "80" # at any free port of the host, where other hosts reach it
-    labels:
-      minuteman.vip: tcp://198.18.0.1:80
+    # It answers with its container's id. After the signal to stop it serves on, until all hosts have heard of that.
+    command: sh -c "hostname > /tmp/index.html; trap 'sleep 3; exit' TERM; httpd -f -h /tmp & wait"
+    scale: 2
+    ports: ["80"] # at any free port of the host, where other hosts reach it
+    labels: {minuteman.name: web}
 
   client:
     image: busybox
-    command: sh -c "while sleep 1; do wget -q -O - http://198.18.0.1/; done"
-    network_mode: host
+    command: sh -c "trap exit TERM; while sleep 1; do wget -q -O - http://web; done"
+    # The block that "minuteman init --docker" prints.
+    dns: 172.17.0.1
+    dns_search: docker.l4lb.minuteman.internal
+    dns_opt: ["ndots:1"]

@@ -1,29 +1,27 @@
-"""A real engine beside the kernel's IPVS, on one machine: examples/docker as its page has it, and ipvlan, which few machines' own kernels have."""
+"""A real engine beside the kernel's IPVS: examples/docker as its page has it, and ipvlan, which few machines' own kernels have."""
 
 from __future__ import annotations
 
-import os
 import re
-import signal
 import subprocess
+import sys
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
 
 from benchmarks.sources.engine_restart import restart, two_hosts
+from pyminuteman.testing.cluster_namespaces import ClusterNamespaces
 from pyminuteman.testing.daemon_cluster import DaemonCluster
-from pyminuteman.testing.docker_engine import Dockerd, why_no_dockerd
-from tests.support.documents import typed
+from pyminuteman.testing.docker_engine import Dockerd, open_dockerd, why_no_dockerd
+from tests.conftest import ROOT
+from tests.examples.docker_story import HOSTS, RESOLVER, tell
+from tests.support.machines import Machines
+from tests.support.systemd import Systemd
 from tests.support.tools import needs, tool
-from tests.support.waiting import until
 
 pytestmark = [needs(why_no_dockerd()), pytest.mark.kernel(timeout=600)]
-
-EXAMPLE = Path(__file__).parents[2] / "examples/docker"
-SECONDS = 300.0
-"""A guest on a busy machine takes minutes to start four containers."""
 
 UPLINK = """set -e
 ip link add uplink type dummy && ip link set uplink up
@@ -37,42 +35,55 @@ def hosts(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[DaemonClus
     """The first one has an engine, and an uplink."""
     with two_hosts(tmp_path_factory.mktemp("hosts")) as (cluster, made):
         subprocess.run([*made.inside, "sh", "-c", UPLINK], check=True)
-        made.docker("tag", "web", "busybox")
         yield cluster, made
 
 
 @pytest.fixture
 def engine(hosts: tuple[DaemonCluster, Dockerd]) -> Iterator[Dockerd]:
     yield hosts[1]
-    hosts[1].remove_all()  # the example's client would start a process each second, beside the next test
+    hosts[1].remove_all()
 
 
-def test_the_documented_steps_work(engine: Dockerd, tmp_path: Path) -> None:
-    start, balance, look = typed(EXAMPLE / "README.md")
+@pytest.mark.usefixtures("hosts")  # for its cgroups and its iptables
+def test_the_documented_steps_work(tmp_path: Path) -> None:
+    words = {"10.0.0.": "10.61.0."}
     if subprocess.run(["docker", "compose", "version"], capture_output=True, check=False).returncode:
         tool("docker-compose")
-        start, look = (command.replace("docker compose", "docker-compose") for command in (start, look))
+        words["docker compose"] = "docker-compose"
+    tool("unbound")
+    with Machines(HOSTS, tmp_path, words) as machines, ExitStack() as stack:
+        machines.prepare("host1", RESOLVER)
+        for host in HOSTS:
+            made = stack.enter_context(open_dockerd(f"/proc/{(tmp_path / f'{host}.pid').read_text()}/ns/net"))
+            stack.callback(made.remove_all)
+            made.docker("tag", "web", "busybox")
+            machines.prepare(host, f"ln -s {made.socket} /run/docker.sock; ip route add default via 10.0.0.254")
+            machines.prepare(host, "rm -f /etc/resolv.conf; echo nameserver 10.0.0.1 > /etc/resolv.conf")
+        tell(machines)
 
-    @contextmanager
-    def running(command: str, log: Path) -> Iterator[subprocess.Popen[bytes]]:
-        words = [*engine.inside, f"COMPOSE_HTTP_TIMEOUT={SECONDS:.0f}", "sh", "-c", f"cd {EXAMPLE} && exec {command}"]
-        with log.open("wb") as output, subprocess.Popen(words, stdout=output, stderr=output, process_group=0) as process:
-            try:
-                yield process
-            finally:
-                with suppress(ProcessLookupError):
-                    os.killpg(process.pid, signal.SIGTERM)  # nsenter does not pass signals on
 
-    def servers() -> set[str]:
-        return {line.split()[-1] for line in seen.read_text().splitlines() if "client" in line and len(line.split()[-1]) == 12}
-
-    started, balanced, seen = (tmp_path / name for name in ("start.log", "balance.log", "look.log"))
-    with running(start, started) as compose:
-        assert compose.wait(SECONDS) == 0, started.read_text()
-    with running(balance.removeprefix("sudo "), balanced):
-        until(lambda: "as desired" in balanced.read_text(), balanced.read_text, SECONDS)
-        with running(look, seen):
-            until(lambda: len(servers()) == 3, seen.read_text, SECONDS)
+@pytest.mark.usefixtures("hosts")
+def test_init_gives_the_real_unit_the_rights_that_it_needs() -> None:
+    """Without its drop-ins, the daemon could not open the engine's socket or port 53, nor add rules to iptables-legacy."""
+    minuteman = (sys.executable, "-m", "pyminuteman")
+    unit = Systemd(f"{' '.join(minuteman)} run --config /etc/minuteman/config.toml", settings=[f"WorkingDirectory={ROOT}"])
+    with ClusterNamespaces(1) as cluster, ExitStack() as stack:
+        made = stack.enter_context(open_dockerd(f"/run/netns/{cluster.namespace(0)}"))
+        stack.callback(made.remove_all)
+        made.run("server", {"minuteman.name": "web"}, "-p", "80")
+        with cluster.inside(0):
+            systemd = stack.enter_context(unit)
+        stack.callback(Path("/run/docker.sock").unlink)
+        systemd.run("sh", "-ec", f"touch /run/docker.sock; mount --bind {made.socket} /run/docker.sock")
+        assert "Members alive: 1." in systemd.run(*minuteman, "init", "--docker")
+        assert systemd.control("is-enabled", "minuteman") == "enabled"
+        pid = systemd.show("minuteman", "MainPID")
+        assert "Uid:\t0" not in systemd.read(f"/proc/{pid}/status")
+        ask = "until wget -qO- http://web.docker.l4lb.minuteman.internal; do sleep 0.5; done"
+        assert made.docker("run", "--rm", "--dns", "172.17.0.1", "web", "sh", "-c", ask) == "server"
+        systemd.until(lambda: re.search(r"firewall +ok", systemd.run(*minuteman, "status", check=False)), "it has its rules")
+        systemd.run(*minuteman, "init", "--docker")
+        assert systemd.show("minuteman", "MainPID") == pid, "a second run changes nothing"
 
 
 def test_a_container_on_an_ipvlan_is_reached_at_its_own_address(engine: Dockerd) -> None:

@@ -109,7 +109,28 @@ def test_the_documented_steps_work(
     shell("apt-get install -y --no-install-recommends sudo curl iptables iproute2 procps ipvsadm jq keepalived openssh-server")
     shutil.copy(package, debian / "root")
     shell(f"cd /root && {install}")
-    command = [sys.executable, "-m", "tests.packaging.pages_as_typed", str(debian)]
-    done = run_in_guest(command, timeout=900, cwd=str(ROOT), ro=[str(debian)], rw=[])
+    type_pages(debian)
+
+
+def test_two_docker_hosts(debian: Path, shell: Shell, package: Path, request: pytest.FixtureRequest) -> None:
+    """It comes last, because systemd-resolved replaces that Debian's resolv.conf."""
+    require_guest(request.config)
+    shutil.copy(package, debian / "srv/minuteman.deb")
+    tools = "busybox-static curl iproute2 procps unbound"
+    client = "$(apt-cache pkgnames docker-cli)"  # Debian 13 has it apart from the engine
+    shell(
+        f"apt-get install -y --no-install-recommends /srv/minuteman.deb docker.io {client} docker-compose {tools} dbus systemd-resolved"
+    )
+    shell("update-alternatives --set iptables /usr/sbin/iptables-legacy")  # the guest's kernel has no nftables
+    shell("update-alternatives --set ip6tables /usr/sbin/ip6tables-legacy")
+    shell(
+        "systemctl mask unbound unbound-resolvconf console-getty getty-static getty@tty1 ssh keepalived ipvsadm timers.target"
+    )
+    type_pages(debian, "docker")
+
+
+def type_pages(debian: Path, *which: str) -> None:
+    command = [sys.executable, "-m", "tests.packaging.pages_as_typed", str(debian), *which]
+    done = run_in_guest(command, timeout=900, cwd=str(ROOT), ro=[str(debian)], rw=[], mem="2G")
     if done.returncode:
         pytest.fail(f"{done.stdout.decode()}\n{done.stderr.decode()}", pytrace=False)

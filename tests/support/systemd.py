@@ -30,8 +30,9 @@ for place in etc var; do
     mkdir -p {directory}/$place/upper {directory}/$place/work
     mount -t overlay overlay -o lowerdir=/$place,upperdir={directory}/$place/upper,workdir={directory}/$place/work /$place
 done
-mount -t cgroup2 none /sys/fs/cgroup
-mkdir -p /run/systemd
+mountpoint -q /sys/fs/cgroup || mount -t cgroup2 none /sys/fs/cgroup
+mkdir -p /run/systemd /etc/systemd/system
+mount -t tmpfs -o mode=755 none /etc/systemd/system # without this machine's own units
 mount -t tmpfs -o mode=755 none /run/systemd
 for kind in sysusers tmpfiles sysctl; do
     mkdir -p /etc/$kind.d
@@ -40,7 +41,7 @@ done
 systemd-sysusers minuteman.conf
 systemd-tmpfiles --create minuteman.conf minuteman-iptables.conf
 /lib/systemd/systemd-sysctl /etc/sysctl.d/50-minuteman.conf
-export SYSTEMD_UNIT_PATH={directory}/units container=other
+export SYSTEMD_UNIT_PATH=/etc/systemd/system:{directory}/units container=other
 export SYSTEMD_GENERATOR_PATH={directory}/none # what generators write is not on that unit path (systemd(1), "Environment")
 exec unshare --pid --fork --kill-child --mount-proc {manager} --system --show-status=no --log-target=null
 """
@@ -108,8 +109,12 @@ class Systemd:
 
     def control(self, *words: str, check: bool = True) -> str:
         """What ``systemctl`` says, from inside: the manager talks to nobody else."""
-        inside = [tool("nsenter", "util-linux"), f"--target={self._pid}", "--pid", "--mount"]
-        done = subprocess.run([*inside, "systemctl", "--no-pager", *words], capture_output=True, text=True, check=False)
+        return self.run("systemctl", "--no-pager", *words, check=check)
+
+    def run(self, *words: str, check: bool = True) -> str:
+        """What a command prints that root gives on the manager's machine."""
+        inside = [tool("nsenter", "util-linux"), f"--target={self._pid}", "--pid", "--mount", "--net", f"--wd={ROOT}"]
+        done = subprocess.run([*inside, *words], capture_output=True, text=True, check=False)
         assert not check or done.returncode == 0, (done, self.said())
         return done.stdout.strip()
 
