@@ -75,12 +75,13 @@ def test_init_gives_the_real_unit_the_rights_that_it_needs() -> None:
             systemd = stack.enter_context(unit)
         stack.callback(Path("/run/docker.sock").unlink)
         systemd.run("sh", "-ec", f"touch /run/docker.sock; mount --bind {made.socket} /run/docker.sock")
+        systemd.run("ip", "route", "add", "default", "via", "10.61.0.254")
         assert "Members alive: 1." in systemd.run(*minuteman, "init", "--docker")
         assert systemd.control("is-enabled", "minuteman") == "enabled"
         pid = systemd.show("minuteman", "MainPID")
         assert "Uid:\t0" not in systemd.read(f"/proc/{pid}/status")
-        ask = "until wget -qO- http://web.docker.l4lb.minuteman.internal; do sleep 0.5; done"
-        assert made.docker("run", "--rm", "--dns", "172.17.0.1", "web", "sh", "-c", ask) == "server"
+        ask = "for i in $(seq 10); do timeout 3 wget -qO- http://web.docker.l4lb.minuteman.internal && break; sleep 1; done"
+        assert made.docker("run", "--rm", "--dns", "172.17.0.1", "web", "sh", "-c", ask) == "server", systemd.said()
         systemd.until(lambda: re.search(r"firewall +ok", systemd.run(*minuteman, "status", check=False)), "it has its rules")
         systemd.run(*minuteman, "init", "--docker")
         assert systemd.show("minuteman", "MainPID") == pid, "a second run changes nothing"

@@ -12,7 +12,8 @@ from pathlib import Path
 from typing import Final
 
 from pyminuteman.cli.exit_codes import Stopped
-from pyminuteman.host import tools
+from pyminuteman.host import firewall, tools
+from pyminuteman.host.errors import HostSetupError
 from pyminuteman.whole_file import write_whole
 
 ENGINE_SOCKET: Final = Path("/var/run/docker.sock")
@@ -74,11 +75,13 @@ def engine_group() -> str:
 
 def has_only_legacy_iptables() -> bool:
     """Whether the daemon will use iptables-legacy, which needs more rights than nftables."""
-    if tools.run(["nft", "list", "tables"]).ok:
+    try:
+        if firewall.choose("auto").name == "nft":
+            return False
+    except HostSetupError:  # no tool works, and the daemon's status will say so
         return False
-    # On a kernel without nftables, Debian's iptables fails even to print its version, and the daemon goes on to iptables-legacy.
-    version = tools.run(["iptables", "--version"])
-    return "legacy" in version.output if version.ok else tools.find("iptables-legacy") is not None
+    # If nft is here and was passed over, the kernel lacks parts of nftables, and then iptables-nft fails too.
+    return tools.find("nft") is not None or "nf_tables" not in tools.run(["iptables", "--version"]).output
 
 
 def create(path: Path, text: str) -> bool:
