@@ -389,10 +389,13 @@ def run_nft(text: str, netns: str | None, *options: str) -> str:
     return "; ".join(dict.fromkeys(filter(None, messages))) or f"it exited with {answer.code}"
 
 
-def run_iptables(variant: str, version: int, verb: Literal["save", "restore"], netns: str | None, text: str = "") -> Answer:
+def run_iptables(
+    variant: str, version: int, verb: Literal["save", "restore"], netns: str | None, text: str = "", *, table: str = ""
+) -> Answer:
     """Run one of :data:`VARIANTS` of iptables-save, or of iptables-restore with input that changes only what it names."""
     name = f"ip{'6' if version == 6 else ''}tables{variant}-{verb}"  # noqa: PLR2004 - IPv6
-    return run([name, *(("--noflush", "-w", "5") if verb == "restore" else ())], stdin=text, netns=netns, extra=_lock())
+    options = ("--noflush", "-w", "5") if verb == "restore" else ("-t", table) if table else ()
+    return run([name, *options], stdin=text, netns=netns, extra=_lock())
 
 
 def takes_raw_sockets(name: EngineName) -> bool:

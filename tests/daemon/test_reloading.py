@@ -347,12 +347,11 @@ async def test_of_two_sources_that_want_a_backend_the_first_that_has_it_checked_
     path = script(files.directory)
     files.vips("files", WEB, 8080)
     files.source("second", f'[source.health]\ncheck = "exec:{path}"\n{FAST}\ntimeout_seconds = 30')
-    files.source("third", '[source.health]\ncheck = "tcp"')
+    files.source("third", '[source.health]\ncheck = "exec:/bin/false"\ntimeout_seconds = 30')
     for name, address in (("second", "11.0.0.2"), ("third", "11.0.0.3")):
         files.vips(name, VIPKey.tcp(address, 80), 8080)
     async with bench(files) as one:
         await until(lambda: len(one.weights()) == 3)
-        # By tcp nobody is there.
         await until(
             lambda: [(health.healthy, health.confirmed) for health in one.node.checks.of_backends().values()] == [(True, True)]
         )

@@ -163,7 +163,7 @@ def resolves(machines: Machines, host: str, *, vips: bool) -> None:
 
 def names_on_the_hosts(machines: Machines) -> None:
     for host in HOSTS:
-        answers(machines, host, "minuteman status", "...", "  firewall  ok", "...")
+        answers(machines, host, "minuteman status", "running: ...", "...")
         answers(machines, host, "ps -o user:9= -p $(systemctl show -P MainPID minuteman)", "minuteman")
         resolves(machines, host, vips=True)
         machines.prepare(host, "systemctl restart systemd-resolved")

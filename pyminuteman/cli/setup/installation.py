@@ -6,6 +6,7 @@ next one, and a run on a finished host changes nothing.
 
 from __future__ import annotations
 
+import os
 import time
 import tomllib
 from collections.abc import Mapping, Sequence
@@ -103,6 +104,9 @@ def _names(*, docker: bool) -> dict[str, Any]:
 
 def start(path: Path, config: Configuration) -> bool:
     """Start the service, with the rights that it needs. Return False if the user has to start the daemon."""
+    if os.environ.get("MINUTEMAN_CONTAINER", "") not in {"", "0"}:
+        say("Now start the daemon's container, as in: docker compose -p minuteman -f examples/docker/daemon.yaml up -d")
+        return False
     if not machine.has_systemd() or path.absolute() != CONFIG:
         reason = "systemd's unit reads another file" if machine.has_systemd() else "this host does not run systemd"
         say(

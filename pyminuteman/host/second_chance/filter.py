@@ -57,7 +57,7 @@ class _IPTables:
             wanted = rules.of_version(services, version)
             if wanted == rules.of_version(before, version):
                 continue
-            saved = _saved(self._variant, version, self._netns)
+            saved = _saved(self._variant, version, self._netns, is_needed=True)
             text = (
                 rules.iptables_install(self._slot, version, wanted, saved)
                 if wanted
@@ -67,14 +67,16 @@ class _IPTables:
 
     def is_whole(self, services: Collection[Place]) -> bool:
         return all(
-            rules.iptables_is_whole(self._slot, version, services, _saved(self._variant, version, self._netns))
+            rules.iptables_is_whole(self._slot, version, services, _saved(self._variant, version, self._netns, is_needed=True))
             for version in (4, 6)
             if rules.of_version(services, version)
         )
 
 
-def _saved(variant: str, version: int, netns: str | None) -> iptables_rules.SavedRules:
+def _saved(variant: str, version: int, netns: str | None, *, is_needed: bool = False) -> iptables_rules.SavedRules:
     answer = run_iptables(variant, version, "save", netns)  # all tables, because naming one would create it
+    if is_needed and not answer.ok:  # only root may list all tables of iptables-legacy
+        answer = run_iptables(variant, version, "save", netns, table="mangle")
     if not answer.ok:
         raise HostSetupError(STEP, answer.error)
     return iptables_rules.parse_saved(answer.output)
