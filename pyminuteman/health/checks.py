@@ -16,7 +16,7 @@ import subprocess
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
-from errno import EADDRNOTAVAIL, EAGAIN, ECONNREFUSED, ECONNRESET, EMFILE, ENFILE, ENOBUFS, ENOMEM
+from errno import EADDRNOTAVAIL, EAGAIN, ECONNREFUSED, EMFILE, ENFILE, ENOBUFS, ENOMEM
 from functools import partial
 from typing import TYPE_CHECKING, Final, Protocol
 
@@ -355,7 +355,7 @@ def failure_of(error: OSError, address: str, port: int) -> Exception:
     """The failure of a check for a socket's error; the error itself if it is this host's fault."""
     if error.errno in _LOCAL_ERRNOS:
         return error
-    kind = ConnectionRefused if error.errno == ECONNREFUSED else CheckFailed if error.errno == ECONNRESET else _Unreachable
+    kind = ConnectionRefused if error.errno == ECONNREFUSED else _Unreachable
     return kind(f"{format_endpoint(address, port)}: {os.strerror(error.errno or 0)}")
 
 

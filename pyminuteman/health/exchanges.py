@@ -112,6 +112,8 @@ async def _exchange(address: str, port: int, kind: socket.SocketKind, message: b
             yield sock
         except trio.BrokenResourceError:
             raise CheckFailed(f"{format_endpoint(address, port)}: the connection broke") from None
+        except ConnectionResetError as error:  # the server had accepted it, so this is no refusal
+            raise CheckFailed(f"{format_endpoint(address, port)}: {error.strerror}") from None
         except OSError as error:
             raise failure_of(error, address, port) from None
 

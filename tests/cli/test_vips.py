@@ -415,9 +415,9 @@ def test_options_are_passed_to_the_watch_command(vips: Vips, monkeypatch: pytest
     vips("apply", "--watch", web=WEB)
     vips("apply", "--watch", "--check=http:/x", "--check-interval=0.1", web=WEB)
     one, two, _ = seen
-    assert [watcher.check is None for watcher in seen] == [False, True, False]
-    assert [watcher.check_policy.interval_seconds for watcher in seen] == [2, 2, 0.1]
-    assert [watcher.check_policy.undecided_interval_seconds for watcher in seen] == [0.5, 0.5, 0.1]
+    assert [watcher.health.default_check.kind for watcher in seen] == ["tcp", "", "http"]
+    assert [watcher.health.interval_seconds for watcher in seen] == [2, 2, 0.1]
+    assert [watcher.health.undecided_interval_seconds for watcher in seen] == [0.5, 0.5, 0.1]
     assert isinstance(one.application, Application)
     assert str(one.scope) == "11.0.0.0/8"
     assert (one.audit_seconds, one.max_loss_percent, one.drain_seconds, one.as_json, one.yes) == (5, 10, 7, True, True)

@@ -564,7 +564,7 @@ def local(key: VIPKey, *ports: int) -> VIP:
 async def test_a_backend_that_fails_its_check_gets_weight_0_and_its_weight_back(setting: Setting) -> None:
     (source,) = setting.sources
     with ExitStack() as stack:
-        one, two = (socket.create_server(("127.0.0.1", 0)) for _ in range(2))
+        one, two = (socket.create_server(("127.0.0.1", 0), backlog=4096) for _ in range(2))  # nobody accepts the checks
         stack.callback(two.close)
         first, second = sorted((one.getsockname()[1], two.getsockname()[1]))
         gone = one.getsockname()[1]
@@ -583,7 +583,8 @@ async def test_a_backend_that_fails_its_check_gets_weight_0_and_its_weight_back(
             await setting.until(lambda: weights()[gone] == 0)
             assert sum(weights().values()) == 1
             assert weights("-u 11.0.0.1:80") == {first: 1, second: 1}, "UDP is not checked"
-            await setting.said(f"127.0.0.1:{gone} is unhealthy: 127.0.0.1:{gone}: Connection refused")
+            # A check that is under way when the server closes is reset, and a later one is refused.
+            await setting.said(f"127.0.0.1:{gone} is unhealthy: 127.0.0.1:{gone}: Connection re")
             two.close()
             await setting.said("fails open")
             await setting.until(lambda: weights() == {first: 1, second: 1})
