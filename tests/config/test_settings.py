@@ -695,3 +695,8 @@ def test_a_tag_holds_anything_in_a_file_and_others_are_separated_by_commas(tmp_p
     for said in ("rack=a1;role=web", "rack=a1 role=web"):
         with pytest.raises(ConfigurationError, match="several tags in one: they are separated by commas"):
             load_config(path, environment={"MINUTEMAN_NODE_TAGS": said})
+
+
+def test_forwarding_without_a_dns_server_is_remarked_on() -> None:
+    config = read_config({"node": {"bind": "127.0.0.1"}, "names": {"forward": True}})
+    assert "names.forward: it has no effect without names.dns_bind" in map(str, remarks(config))

@@ -55,6 +55,7 @@ def steps(report: dict[str, list[dict[str, str]]]) -> list[tuple[str, str, str |
 @versions
 def test_a_healthy_host_loses_nothing_and_is_not_changed(host: TracedHost, version: int) -> None:
     look = f"{TOOLS[version]} -S; {TOOLS[version]} -t nat -S; ipvsadm -Sn; ip route show table all"
+    look += " | grep -v fe80"  # the kernel adds link-local routes a moment after a device comes up
     before = host.run(HOST, "sh", "-c", look)
     assert steps(host.trace(VIPS[version])) == [("vip", "ok", None), ("backend", "ok", None)]
     report = host.trace(f"TCP://{PLACES[version]}/", CONTAINER)

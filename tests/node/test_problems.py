@@ -147,6 +147,6 @@ async def test_a_backend_that_fails_its_check_is_named_with_the_error(tmp_path):
     async with open_node(kernel=kernel, settings={"health": {"check": f"exec:{script}"}}) as node:
         await node.set_vips([WEB])
         text = await problem(node, "backends")
-        assert rows(kernel)["198.18.0.1:80"] == {"10.0.0.5": 0, "10.0.0.6": 1}
+        await until(lambda: rows(kernel)["198.18.0.1:80"] == {"10.0.0.5": 0, "10.0.0.6": 1})
     assert text.startswith("tcp://198.18.0.1:80: 1 of 2 backends in use. 10.0.0.5:8080: it fails its health check (")
     assert "no database" in text
