@@ -30,6 +30,7 @@ from pyminuteman.membership.steps import (
     EpochChanged,
     ForgetDue,
     OrphanDue,
+    PublishDue,
     RefreshDue,
     ReturnDue,
     SetTimer,
@@ -44,6 +45,8 @@ REFRESH_BATCH_SECONDS: Final = 0.002
 """How long a lost link waits for others before reachability is recomputed."""
 _REFRESH_PER_MEMBER_SECONDS: Final = 20e-6
 """Recomputing reachability costs about 1 us a member, so this limits it to a twentieth of a core."""
+LINKS_BATCH_SECONDS: Final = 1.0
+"""How long a change of our links may wait for others while the cluster forms."""
 _EPOCH_PAUSE_SECONDS: Final = 5.0
 """Minimum time between epoch bumps, or two processes sharing an id would outbid each other in a tight loop."""
 
@@ -77,6 +80,7 @@ class Census:
         self._repair_at: dict[NodeId, float] = {}
         self._refreshed_at = -inf
         self._refresh_planned = False
+        self._publish_planned = False
         self._compared_at = self._epoch_taken_at = self._republished_at = -inf
         self._names: dict[str, dict[NodeId, None]] = {me.name: {me.id: None}}
 
@@ -159,7 +163,7 @@ class Census:
         steps = [*self._gossip.add(encoded, sender.id, now, urgent=urgent), *self._apply(change, now)]
         if link is not None:
             if encoded.id not in self.me.neighbours:
-                steps += self.publish(now)  # the link can be claimed now that its other end is known
+                steps += self._publish_links(now)  # the link can be claimed now that its other end is known
             if sender.id != encoded.id and self._contradicts_link(change.record, link.peer):
                 steps.append(Send(link.peer.endpoint, (Records((encoded,)),)))
         return steps
@@ -175,12 +179,12 @@ class Census:
     def on_digest(self, digest: TableDigest, sender: Peer, now: float) -> list[Step]:
         steps: list[Step] = []
         wanted, newer = self.table.compare(digest)
-        if (
-            any(encoded.id == self.table.me for encoded in newer)
-            and now >= self._republished_at + self._config.repair_after_seconds
-        ):
+        me = self.table.me
+        # A peer that lists an older record of ours needs only the present one. One that lists none may have voided it.
+        is_missing = any(encoded.id == me for encoded in newer) and all(known.id != me for known in digest.versions)
+        if is_missing and now >= self._republished_at + self._config.repair_after_seconds:
             self._republished_at = now
-            steps += self.publish(now, urgent=True)  # the peer lacks our record, or has voided it
+            steps += self.publish(now, urgent=True)
             wanted, newer = self.table.compare(digest)
         for known in digest.versions:
             steps += self._prompt_if_void(known.id)  # the peer counts this node as reachable
@@ -212,7 +216,6 @@ class Census:
     # -- links ---------------------------------------------------------------------------------------------------------
 
     def link_made(self, peer: Peer, now: float, *, joined: bool) -> list[Step]:
-        self._accused.pop(peer.id, None)
         self._repair_at[peer.id] = now + self._config.repair_after_seconds / 3
         self.members.neighbours_changed(now)
         # The other end cannot claim the link before it has our record, so that goes at once and not with the next gossip.
@@ -221,7 +224,8 @@ class Census:
         if not joined and self.table.me < peer.id:
             # This may be the only link between two halves of a split cluster. The lower id starts the comparison.
             messages = (*messages, self.table.summary())
-        return [Send(peer.endpoint, messages), *self.publish(now), *self._prompt_if_void(peer.id)]
+        published = self.heard_of(peer.id, now) if peer.id in self._accused else self._publish_links(now)
+        return [Send(peer.endpoint, messages), *published, *self._prompt_if_void(peer.id)]
 
     def link_lost(self, peer: Peer, now: float, *, accuse: bool) -> list[Step]:
         """Publish the loss of a link; with ``accuse``, report the peer as failed in the link's epoch."""
@@ -235,7 +239,7 @@ class Census:
             self._accused[node] = Version(node, record.epoch, record.version), now + _ACCUSED_SECONDS
             while len(self._accused) > ACCUSED_MAX:
                 del self._accused[next(iter(self._accused))]
-        return self.publish(now, urgent=accuse)
+        return self.publish(now, urgent=True) if accuse else self._publish_links(now)
 
     def heard_of(self, node: NodeId, now: float) -> list[Step]:
         """Withdraw our accusation of a node that has proved to be alive."""
@@ -251,6 +255,7 @@ class Census:
 
     def publish(self, now: float, me: Record | None = None, *, urgent: bool = False) -> list[Step]:
         """Publish the next version of our record, based on ``me`` if given, with the current links and accusations."""
+        self._publish_planned = False
         previous = self.me
         me = previous if me is None else me
         self._accused = {
@@ -267,6 +272,29 @@ class Census:
         encoded = self.table.put(record)
         steps = self._gossip.add_own(encoded, now, urgent=urgent, members=len(self.table))
         return [*steps, *self._apply(Change(previous, record, was_void=False), now)]
+
+    def _publish_links(self, now: float) -> list[Step]:
+        """Publish our links at once or, while the cluster forms, together with their next changes.
+
+        Each join moves about a dozen links, and each version of a record reaches every member three or four times. Most
+        of these links add a second path to a member that is reachable already, so nobody needs to hear of them soon.
+        """
+        if not self.members.is_forming(now) or self._hides_a_neighbour():
+            return self.publish(now)
+        if self._publish_planned:
+            return []
+        self._publish_planned = True
+        return [SetTimer(PublishDue(), now + LINKS_BATCH_SECONDS)]
+
+    def _hides_a_neighbour(self) -> bool:
+        """Whether a neighbour is unreachable, and our record does not claim the link to it yet."""
+        claimed = self.table.own.neighbours
+        unreachable = (peer for peer in self._active.peers() if peer.id not in self.reach)
+        return any(peer.id not in claimed and self._has_current_epoch(peer) for peer in unreachable)
+
+    def publish_planned(self, now: float) -> list[Step]:
+        """Publish the changes of links that were put off, if there are any."""
+        return self.publish(now) if self._publish_planned else []
 
     def goodbye(self) -> EncodedRecord:
         """Return our final record, in state LEFT. Idempotent."""
@@ -350,11 +378,12 @@ class Census:
     def _on_accusation(self, accusation: Version, record: Record, now: float) -> list[Step]:
         if not self.table.stands(accusation):
             return []
+        self.members.end_forming()  # after a failure, every link counts at once
         accused = accusation.id
         if accused == self.table.me:
             self._counters["refutations"] += 1
             return [Send(record.endpoint, (Probe(0),)), *self.publish(now, urgent=True)]
-        steps: list[Step] = [] if record.id == self.table.me else [Accused(accused)]
+        steps: list[Step] = [] if record.id == self.table.me else [Accused(accused), *self.publish_planned(now)]
         return [*steps, *self._apply_accusation(accused, now)] if record.id in self.reach else steps
 
     def _apply_accusation(self, accused: NodeId, now: float) -> list[Step]:
@@ -414,6 +443,8 @@ class Census:
             steps += self._on_path_found(node, now)
         for node in lost:
             steps += self._mark_unreachable(node, now)
+        if self._hides_a_neighbour():
+            steps += self.publish_planned(now)
         orphans = [node for node in self.members.unreachable if node in lost and not self._is_accused(node)]
         return [*steps, UnaccusedLoss(self._rng.choice(orphans))] if orphans else steps
 

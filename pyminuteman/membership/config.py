@@ -88,7 +88,8 @@ class MembershipConfig:
 
     # -- states of members ---------------------------------------------------------------------------------------------
     orphan_grace_seconds: float = 0.5
-    """How long an unreachable member stays alive if no one accuses it: it may only be changing links."""
+    """How long an unreachable member stays alive if no one accuses it: it may only be changing links. If no member at all has
+    failed, the grace is at least ten seconds."""
     down_after_seconds: float = 0.7
     """Time from suspect to down, in addition to the time to suspicion. Set it above the longest freeze you want to tolerate."""
     forget_after_seconds: float = 86400.0

@@ -3,7 +3,8 @@
 The rules, in order:
 
 1. A member is **alive** as soon as it is reachable (except under rule 7). No other refutation is needed.
-2. An unreachable member is **suspect**: immediately if accused, otherwise after a grace period, since links change.
+2. An unreachable member is **suspect**: immediately if accused, otherwise after a grace period, since links change. If no member
+   has failed meanwhile, the grace is much longer. A death always brings an accusation, so records are probably just late.
 3. A suspect that stays unreachable for ``down_after_seconds`` more is **down**.
 4. A node suspects no one while it is isolated, or for a grace period afterwards. While it is isolated, unreachable members are
    **unheard**. They may be isolated too, so they become suspect only after all have had time to reconnect.
@@ -16,7 +17,9 @@ The rules, in order:
 
 from __future__ import annotations
 
+from collections import deque
 from dataclasses import dataclass
+from math import inf
 from typing import Final, assert_never
 
 from pyminuteman.addresses import NodeId
@@ -38,6 +41,10 @@ from pyminuteman.membership.views import ActiveView
 _ROUNDS_OF_HEALING: Final = 4
 """Healing intervals allowed for isolated nodes to reconnect. Each tries one member per interval, and gains its links too."""
 _PARTITION_MIN: Final = 3  # unreachable members
+_UNEXPLAINED_GRACE_SECONDS: Final = 10.0
+"""The longer grace of rule 2. Twice as long as a node's event loop may be blocked before its heartbeats stop."""
+_FORMING_SECONDS: Final = 5.0
+"""The cluster counts as forming while more members than a view holds have arrived within this time."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,6 +83,9 @@ class Members:
         self._judging_unheard_from = 0.0
         self._isolated = True
         self._partition_reported = 0
+        self._failure_at = -inf
+        # Fewer arrivals than this all fit into the views, so they displace few links.
+        self._arrivals = deque([-inf], maxlen=config.active_view_size + 1)
         self.suspicions = 0
         self.refuted = 0
         self.downs = 0
@@ -101,6 +111,14 @@ class Members:
     def reachable_count(self) -> int:
         """Excludes this node."""
         return self._reachable
+
+    def is_forming(self, now: float) -> bool:
+        """Whether many members have just arrived, as when a whole cluster starts."""
+        return now < self._arrivals[0] + _FORMING_SECONDS
+
+    def end_forming(self) -> None:
+        self._arrivals.clear()
+        self._arrivals.append(-inf)
 
     def neighbours_changed(self, now: float) -> None:
         """Track whether this node is isolated (rule 4)."""
@@ -130,6 +148,8 @@ class Members:
         state.last_version = None
         if state.status is MemberStatus.SUSPECT:
             self.refuted += 1
+        elif state.status is MemberStatus.DOWN:  # which a new member is too
+            self._arrivals.append(now)
         if not self._unreachable:
             self._partition_reported = 0
         state.status, state.since, state.announced = MemberStatus.ALIVE, now, True
@@ -144,6 +164,8 @@ class Members:
         if state.status is MemberStatus.LEFT:
             return []
         self._unreachable[record.id] = None
+        if accused:
+            self._failure_at = now
         if accused or self._isolated:
             return self._suspect(record, state, now)
         return [SetTimer(OrphanDue(record.id, now), now + self._config.orphan_grace_seconds)]
@@ -153,6 +175,7 @@ class Members:
         state = self._states.get(record.id)
         if state is None or state.reachable:
             return []
+        self._failure_at = now
         return self._suspect(record, state, now)
 
     def judge(self, timer: OrphanDue | DownDue | ReturnDue, record: Record, now: float) -> list[Step]:
@@ -162,7 +185,7 @@ class Members:
         match timer:
             case OrphanDue():
                 stale = state.reachable or state.unreachable_since != timer.since
-                return [] if stale else self._suspect(record, state, now)
+                return [] if stale else self._end_grace(timer, record, state, now)
             case DownDue():
                 stale = state.status is not MemberStatus.SUSPECT or state.since != timer.since
                 return [] if stale else self._down(timer, record, state, now)
@@ -171,6 +194,13 @@ class Members:
                 return [] if stale else self._up(record, state, now)
             case _:
                 assert_never(timer)
+
+    def _end_grace(self, timer: OrphanDue, record: Record, state: _State, now: float) -> list[Step]:
+        grace = self._config.orphan_grace_seconds
+        is_explained = self._isolated or self._failure_at >= timer.since - grace
+        if is_explained or now >= timer.since + _UNEXPLAINED_GRACE_SECONDS:
+            return self._suspect(record, state, now)
+        return [SetTimer(timer, now + max(grace / 2, self._config.timeout_min_seconds))]
 
     def _down(self, timer: DownDue, record: Record, state: _State, now: float) -> list[Step]:
         if self._isolated:

@@ -73,6 +73,7 @@ from pyminuteman.membership.steps import (
     LinkSilent,
     MissingDue,
     OrphanDue,
+    PublishDue,
     RefreshDue,
     RequestDue,
     ReturnDue,
@@ -532,6 +533,8 @@ class MembershipNode:
                 return self._detector.deadline_due(timer, now)
             case FlushDue():
                 return self._census.flush(now, self._detector.is_unsure)
+            case PublishDue():
+                return self._census.publish_planned(now)
             case RefreshDue():
                 return self._census.refresh(now)
             case DownDue() if self._detector.silence(now) > self._config.down_after_seconds:

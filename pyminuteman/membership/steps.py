@@ -63,6 +63,11 @@ class FlushDue:
 
 
 @dataclass(frozen=True, slots=True)
+class PublishDue:
+    """Publish the changes of our links that were put off."""
+
+
+@dataclass(frozen=True, slots=True)
 class RefreshDue:
     """Recompute reachability."""
 
@@ -117,6 +122,7 @@ Timer: TypeAlias = (
     | ShuffleDue
     | HealDue
     | FlushDue
+    | PublishDue
     | RefreshDue
     | OrphanDue
     | DownDue

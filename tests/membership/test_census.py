@@ -35,6 +35,7 @@ from pyminuteman.membership.steps import (
     EpochChanged,
     FlushDue,
     OrphanDue,
+    PublishDue,
     RefreshDue,
     ReturnDue,
     Step,
@@ -272,7 +273,8 @@ def test_an_unaccused_unreachable_member_is_suspect_after_the_grace_period() -> 
     assert told(steps) == []
     ((timer, due),) = timers(steps).items()
     assert isinstance(timer, OrphanDue)
-    assert [notice.record.name for notice in told_of(setting.census.judge(timer, due), MemberSuspect)] == ["n5"]
+    assert told(setting.census.judge(timer, due)) == [], "nobody has failed, so its records may just be late"
+    assert [notice.record.name for notice in told_of(setting.census.judge(timer, due + 10), MemberSuspect)] == ["n5"]
 
 
 def test_a_suspect_goes_down_and_its_hash_is_not_counted_from_when_it_was_lost() -> None:
@@ -909,3 +911,69 @@ def test_notifications_always_add_up_to_the_member_statuses(heard: Sequence[tupl
         reach = set(setting.census.reach.nodes())
         living = {node for node, status in held.items() if status is MemberStatus.ALIVE}
         assert {encoded.id for encoded in setting.census.table.included_records()} <= reach | living
+
+
+# -- while the cluster forms ---------------------------------------------------------------------------------------------
+
+BEHIND = range(2, 12)
+
+
+def forming() -> Setting:
+    """Ten members have just arrived behind neighbour 1."""
+    setting = Setting(1)
+    setting.hear(1, [0, *BEHIND])
+    for number in BEHIND:
+        setting.hear(number, [1])
+    return setting
+
+
+def test_while_the_cluster_forms_links_to_reachable_members_share_one_version() -> None:
+    setting = forming()
+    before = setting.census.me
+    due = timers(setting.link(2))[PublishDue()]
+    assert PublishDue() not in timers(setting.link(3, now=SETTLED + 0.5)), "more changes do not put it off again"
+    setting.link(4)
+    setting.unlink(3)
+    assert setting.census.me == before
+    setting.census.publish_planned(due)
+    assert (setting.census.me.version, set(setting.census.me.neighbours)) == (before.version + 1, set(ids(1, 2, 4)))
+    assert setting.census.publish_planned(due) == []
+
+
+def test_a_link_is_published_at_once_when_the_arrivals_are_over() -> None:
+    setting = forming()
+    setting.link(2, now=SETTLED + 5)
+    assert node_id(2) in setting.census.me.neighbours
+
+
+def test_a_link_that_makes_a_newcomer_reachable_is_never_put_off() -> None:
+    setting = forming()
+    setting.link(20)
+    assert ups(setting.hear(20, [0], sender=20)) == {"n20"}
+
+
+def test_a_link_that_was_put_off_is_published_when_it_becomes_the_only_path() -> None:
+    setting = forming()
+    setting.link(2)
+    setting.hear(2, [0])
+    setting.refresh()
+    assert node_id(2) in setting.census.reach
+
+
+def test_an_accusation_ends_the_putting_off() -> None:
+    setting = forming()
+    setting.link(2)
+    setting.hear(1, [0, *BEHIND[:-1]], accused=[BEHIND[-1]])
+    assert node_id(2) in setting.census.me.neighbours
+    setting.link(3)
+    assert node_id(3) in setting.census.me.neighbours
+
+
+def test_a_peer_with_an_older_record_of_ours_gets_the_present_one_and_no_new_version() -> None:
+    setting = Setting(1)
+    me = setting.census.me
+    digest = setting.census.table.digest_around(me.id)
+    older = tuple(known._replace(version=1) if known.id == me.id else known for known in digest.versions)
+    (send,) = of_type(setting.census.on_digest(replace(digest, versions=older), make_peer(1), SETTLED), Send)
+    assert send.messages == (Records((me.encode(),)),)
+    assert setting.census.me == me

@@ -54,6 +54,10 @@ class Setting:
     def mark_unreachable(self, number: int = 1, now: float = SETTLED, *, accused: bool = False) -> list[Step]:
         return self.members.mark_unreachable(make_record(number), now, accused=accused)
 
+    def another_fails(self, now: float = SETTLED) -> None:
+        self.members.mark_reachable(make_record(80), START)
+        self.mark_unreachable(80, now, accused=True)
+
     def judge_until_done(self, steps: list[Step], number: int = 1) -> tuple[list[Step], float]:
         """Let the timers of a member fire until none is set; returns all steps, and when the last one fired."""
         everything, last = list(steps), SETTLED
@@ -103,12 +107,35 @@ def test_an_accused_member_out_of_reach_is_suspect_at_once() -> None:
 
 def test_an_unaccused_member_out_of_reach_has_its_grace_for_links_move() -> None:
     setting = Setting()
+    setting.another_fails()
     steps = setting.mark_unreachable()
     assert timers(steps) == {OrphanDue(node_id(1), SETTLED): SETTLED + GRACE}
     assert told(steps) == []
     assert setting.status() is MemberStatus.ALIVE
     steps = setting.members.judge(OrphanDue(node_id(1), SETTLED), make_record(1), SETTLED + GRACE)
     assert told(steps) == [MemberSuspect(make_record(1))]
+
+
+@pytest.mark.parametrize("failure_at", [None, SETTLED - 5])
+def test_a_member_is_suspect_much_later_if_no_failure_explains_its_loss(failure_at: float | None) -> None:
+    setting = Setting()
+    if failure_at is not None:
+        setting.another_fails(failure_at)
+    steps, when = setting.judge_until_done(setting.mark_unreachable())
+    assert told(steps) == [MemberSuspect(make_record(1)), MemberDown(make_record(1))]
+    assert when == pytest.approx(SETTLED + 10 + DOWN_AFTER)
+
+
+def test_a_failure_that_is_reported_late_ends_the_longer_grace() -> None:
+    setting = Setting()
+    setting.mark_unreachable()
+    timer = OrphanDue(node_id(1), SETTLED)
+    steps = setting.members.judge(timer, make_record(1), SETTLED + GRACE)
+    assert told(steps) == []
+    setting.members.learned(node_id(2), SETTLED)
+    setting.members.accused(make_record(2), SETTLED + GRACE)
+    assert timers(steps)[timer] < SETTLED + 2 * GRACE
+    assert told(setting.members.judge(timer, make_record(1), timers(steps)[timer])) == [MemberSuspect(make_record(1))]
 
 
 def test_a_link_that_moved_within_the_grace_is_never_noticed() -> None:
@@ -155,11 +182,12 @@ def test_marking_an_unreachable_or_unknown_member_unreachable_does_nothing() -> 
 
 def test_a_suspect_that_stays_out_of_reach_is_down_after_the_time_given() -> None:
     setting = Setting()
+    setting.another_fails()
     steps, when = setting.judge_until_done(setting.mark_unreachable())
     assert told(steps) == [MemberSuspect(make_record(1)), MemberDown(make_record(1))]
     assert when == pytest.approx(SETTLED + GRACE + DOWN_AFTER)
     assert setting.members.status(node_id(1)) == (MemberStatus.DOWN, when)
-    assert (setting.members.suspicions, setting.members.downs) == (1, 1)
+    assert (setting.members.suspicions, setting.members.downs) == (2, 1)
 
 
 def test_the_time_of_a_former_suspicion_is_not_held_against_it() -> None:
@@ -240,6 +268,7 @@ def test_suspicion_waits_for_a_grace_period_after_isolation() -> None:
 @pytest.mark.parametrize("accused", [False, True])
 def test_a_neighbour_is_not_suspect_for_what_records_say(accused: bool) -> None:
     setting = Setting()
+    setting.another_fails()
     setting.link(1)
     steps, now = setting.mark_unreachable(accused=accused), SETTLED
     for _ in range(10):

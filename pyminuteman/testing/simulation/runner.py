@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from multiprocessing import get_context
 from pathlib import Path
 
+from pyminuteman.membership.census import LINKS_BATCH_SECONDS
 from pyminuteman.membership.effects import MemberDown, MemberSuspect, MemberUp, Notification
 from pyminuteman.testing.checkers import EVERY_CHECKER, Checker
 from pyminuteman.testing.checkers.checker import unsettled_of
@@ -134,8 +135,8 @@ def _play(world: Simulation, act: Iterable[Operation], name: str, bounds: Bounds
     world.observers.remove(calm)
     if calm.seen:
         return [f"{world.now:.4f} converged, but then {what}" for what in calm.seen]
-    # Nodes with free view slots may have made new links that are still propagating.
-    deadline = world.now + bounds.news + bounds.repair
+    # Nodes with free view slots may have made new links that are still propagating, or that wait because the cluster is forming.
+    deadline = world.now + LINKS_BATCH_SECONDS + bounds.news + bounds.repair
     while _is_unsettled(checkers):
         if world.now >= deadline:
             return [f"{world.now:.4f} diverged again: {what}" for what in unsettled_of(checkers)]
