@@ -7,7 +7,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 from enum import IntEnum, IntFlag
-from typing import TYPE_CHECKING, Final, Self
+from socket import inet_pton
+from typing import Final, Self
 
 from pyminuteman.addresses import IPV4, IPV6, PORT_MAX, Address, format_address, format_endpoint, parse_address
 from pyminuteman.arguments import check_kind
@@ -17,6 +18,7 @@ from pyminuteman.ipvs.validation import U32_MAX, check_number
 
 WEIGHT_MAX: Final = 2**31 - 1
 """The kernel keeps weights as signed integers. ipvsadm itself accepts no more than 65535."""
+_FIRST_MULTICAST_BYTE: Final = 224
 
 
 class ForwardingMethod(IntEnum):
@@ -31,7 +33,7 @@ class ForwardingMethod(IntEnum):
     ROUTE = 3
     """Direct routing, "gatewaying": only the link-layer address is changed; the destination must own the VIP."""
     BYPASS = 4
-    """To the original address; the kernel's own use, for transparent caches."""
+    """Packets go to their original address. The kernel uses this for transparent caches."""
 
 
 class TunnelType(IntEnum):
@@ -78,6 +80,13 @@ class Tunnel:
             raise InvalidDestinationError(str(error)) from None
 
 
+# Reading a member from an enum's class is slow in Python 3.11, and programs build destinations by the ten thousand.
+_MASQUERADE: Final = ForwardingMethod.MASQUERADE
+_TUNNEL: Final = ForwardingMethod.TUNNEL
+_NO_ENCAPSULATION: Final = (TunnelType.IPIP, 0, TunnelFlags.NONE)
+_pack_plain: Final = records.PLAIN_DESTINATION.pack
+
+
 @dataclass(frozen=True, slots=True, eq=False, repr=False)
 class Destination(records.Packed):
     """A real server behind a service. Equality covers all fields; the first 20 bytes of ``packed`` are its key.
@@ -95,26 +104,52 @@ class Destination(records.Packed):
     (docs/internals/reconcile.md)."""
     forward: ForwardingMethod = ForwardingMethod.MASQUERADE
     upper_threshold: int = 0
-    """No new connections at this many; 0 for no limit. Newer kernels (such as Linux 6.1.192) refuse values above 2147483647."""
+    """With this many connections, it gets no new ones; 0 means no limit. Newer kernels (such as Linux 6.1.192) refuse values above 2147483647."""
     lower_threshold: int = 0
-    """New connections again below this many; 0 for three quarters of the upper threshold (the kernel's rule)."""
+    """Below this many connections, it gets new ones again; 0 means three quarters of the upper threshold."""
     tunnel: Tunnel | None = None
     """None is plain IPIP when ``forward`` is TUNNEL."""
     packed: bytes = field(init=False)
     """The record: 40 bytes."""
 
-    if TYPE_CHECKING:  # the constructor accepts wider types than the fields
-
-        def __init__(  # noqa: PLR0917 - as many as there are fields
-            self,
-            address: Address,
-            port: int,
-            weight: int = 1,
-            forward: ForwardingMethod = ForwardingMethod.MASQUERADE,
-            upper_threshold: int = 0,
-            lower_threshold: int = 0,
-            tunnel: Tunnel | None = None,
-        ) -> None: ...
+    def __init__(  # noqa: PLR0917 - as many as there are fields
+        self,
+        address: Address,
+        port: int,
+        weight: int = 1,
+        forward: ForwardingMethod = ForwardingMethod.MASQUERADE,
+        upper_threshold: int = 0,
+        lower_threshold: int = 0,
+        tunnel: Tunnel | None = None,
+    ) -> None:
+        _set_address(self, address)
+        _set_port(self, port)
+        _set_weight(self, weight)
+        _set_forward(self, forward)
+        _set_upper_threshold(self, upper_threshold)
+        _set_lower_threshold(self, lower_threshold)
+        _set_tunnel(self, tunnel)
+        # The usual destination, masqueraded IPv4 without thresholds, is packed here. All else, and every error, is left to __post_init__.
+        if (
+            type(self) is Destination
+            and type(address) is str
+            and type(port) is type(weight) is type(upper_threshold) is type(lower_threshold) is int
+            and 0 <= port <= PORT_MAX
+            and 0 <= weight <= WEIGHT_MAX
+            and forward is _MASQUERADE
+            and not (upper_threshold or lower_threshold)
+            and tunnel is None
+            and ":" not in address
+        ):
+            try:
+                raw = inet_pton(IPV4, address)
+            except (OSError, ValueError):
+                pass
+            else:
+                if 0 < raw[0] < _FIRST_MULTICAST_BYTE:
+                    _set_packed(self, _pack_plain(IPV4, raw, port >> 8, port & 0xFF, weight))
+                    return
+        self.__post_init__()
 
     def __post_init__(self) -> None:
         try:
@@ -129,17 +164,17 @@ class Destination(records.Packed):
             check_number("lower threshold", self.lower_threshold, 0, U32_MAX)
             if self.lower_threshold > self.upper_threshold:
                 raise ValueError(f"lower threshold {self.lower_threshold} is above the upper one, {self.upper_threshold}")
-            forward = ForwardingMethod(self.forward)
+            forward = self.forward if type(self.forward) is ForwardingMethod else ForwardingMethod(self.forward)
             tunnel = self.tunnel
             if tunnel is not None:
                 check_kind("tunnel", tunnel, Tunnel, "a Tunnel, such as Tunnel(TunnelType.GUE, 6080)")
-            if forward is ForwardingMethod.TUNNEL:
+            if forward is _TUNNEL:
                 tunnel = tunnel or Tunnel()
                 encapsulation = (tunnel.type, tunnel.port, tunnel.flags)
             elif tunnel is not None:
                 raise ValueError(f"a tunnel goes with the TUNNEL method, not {forward.name}")
             else:
-                encapsulation = (TunnelType.IPIP, 0, TunnelFlags.NONE)
+                encapsulation = _NO_ENCAPSULATION
         except (TypeError, ValueError) as error:
             msg = str(error) if str(self.address) in str(error) else f"{self.address}: {error}"
             raise InvalidDestinationError(msg) from None
@@ -198,9 +233,20 @@ class Destination(records.Packed):
         return f"<Destination {self} weight {self.weight} {method}>"
 
 
+# The class is frozen. Its slots' own setters take half the time of object.__setattr__, which looks the name up each time.
+_set_address: Final = vars(Destination)["address"].__set__
+_set_port: Final = vars(Destination)["port"].__set__
+_set_weight: Final = vars(Destination)["weight"].__set__
+_set_forward: Final = vars(Destination)["forward"].__set__
+_set_upper_threshold: Final = vars(Destination)["upper_threshold"].__set__
+_set_lower_threshold: Final = vars(Destination)["lower_threshold"].__set__
+_set_tunnel: Final = vars(Destination)["tunnel"].__set__
+_set_packed: Final = vars(Destination)["packed"].__set__
+
+
 def _is_unicast(address: bytes) -> bool:
     """Whether IPVS accepts it. Measured: it refuses 0.0.0.0, 224/4, 255.255.255.255, ``::``, IPv6 multicast and link-local."""
     if len(address) == 4:  # noqa: PLR2004 - the size of an IPv4 address
-        return any(address) and not 224 <= address[0] < 240 and address != b"\xff" * 4  # noqa: PLR2004
+        return any(address) and not _FIRST_MULTICAST_BYTE <= address[0] < 240 and address != b"\xff" * 4  # noqa: PLR2004
     link_local = address[0] == 0xFE and address[1] & 0xC0 == 0x80  # noqa: PLR2004 - fe80::/10
     return any(address) and address[0] != 0xFF and not link_local  # noqa: PLR2004

@@ -18,6 +18,8 @@ SERVICE: Final = Struct("=24s16s16sII4s")
 SERVICE_COUNT: Final = Struct("=I")
 DESTINATION: Final = Struct("=Bx16s2sIIIBBHH2x")
 """family, address, port, weight, upper, lower threshold, forwarding, tunnel type, port, flags."""
+PLAIN_DESTINATION: Final = Struct("=Bx16sBBI16x")
+"""The same record when all fields after the weight are 0: family, address, the port's high and low byte, weight."""
 COUNTED_SERVICE: Final = Struct(f"={SERVICE.size}sI")
 """A service in C's layout: its record, and the count of its destinations."""
 OPERATION: Final = Struct("=B3xI40s")

@@ -47,6 +47,13 @@ class ServiceFlags(IntFlag):
     MH_PORT = 16
 
 
+# Plain integers, because arithmetic on an IntFlag takes longer than all the rest of building a service.
+_ONE_PACKET: Final = int(ServiceFlags.ONE_PACKET)
+_KNOWN_FLAGS: Final = int(
+    ServiceFlags.ONE_PACKET | ServiceFlags.SCHEDULER_1 | ServiceFlags.SCHEDULER_2 | ServiceFlags.SCHEDULER_3
+)
+
+
 def _check_name(what: str, name: str) -> bytes:
     if not (isinstance(name, str) and 0 < len(name) <= _NAME_MAX and name.isascii() and name.isprintable() and " " not in name):
         raise ValueError(f"{what} {name!r} is not a name of 1 to {_NAME_MAX} letters")
@@ -91,12 +98,13 @@ class ServiceKey(records.Packed):
                     raise ValueError("a firewall mark takes no protocol, address or port, and a family of AF_INET or AF_INET6")
                 packed = records.SERVICE_KEY.pack(1, self.family, 0, self.mark.to_bytes(4, "big"), b"")
             else:
-                protocol = Protocol(self.protocol)
+                protocol = self.protocol if type(self.protocol) is Protocol else Protocol(self.protocol)
                 family, address = parse_address(self.address)
                 check_number("port", self.port, 0, PORT_MAX)
                 packed = records.SERVICE_KEY.pack(0, family, protocol, address, self.port.to_bytes(2, "big"))
                 object.__setattr__(self, "protocol", protocol)
-                object.__setattr__(self, "address", format_address(address))
+                if family == IPV6 or type(self.address) is not str:  # a valid IPv4 string is canonical already
+                    object.__setattr__(self, "address", format_address(address))
                 object.__setattr__(self, "family", family)
         except ValueError as error:
             raise InvalidServiceError(str(error)) from None
@@ -152,7 +160,7 @@ class Persistence:
     """How long the template outlives the last connection: 1 to 2678400 (31 days); ipvsadm's own default is 360."""
     netmask: str = ""
     """Clients that count as one. IPv4: a mask (``255.255.255.0``) or a prefix length; IPv6: a prefix length, 1 to 128.
-    Empty: every address by itself. A service holds it in ipvsadm's form."""
+    If empty, each address is a separate client. A service stores it in the form that ipvsadm prints."""
 
 
 _PERSISTENCE_MAX: Final = 31 * 86400
@@ -209,14 +217,12 @@ class Service(records.Packed):
             engine = _check_name("persistence engine", self.persistence_engine) if self.persistence_engine else b""
             check_kind("flags", self.flags, int, "ServiceFlags, such as ServiceFlags.SH_FALLBACK")
             flags = int(self.flags)
-            if flags & ~int(
-                ServiceFlags.ONE_PACKET | ServiceFlags.SCHEDULER_1 | ServiceFlags.SCHEDULER_2 | ServiceFlags.SCHEDULER_3
-            ):
-                raise ValueError(f"flags {flags:#x} are not all known; persistence has a field of its own")
+            if flags & ~_KNOWN_FLAGS:
+                raise ValueError(f"flags {flags:#x} are not all known; to set persistence, use the persistence argument")
             timeout, netmask = 0, _HOST_MASK[key.family]
             if persistence is not None:
                 check_kind("persistence", persistence, Persistence, "a Persistence, such as Persistence(timeout_seconds=360)")
-                check_kind("persistence netmask", persistence.netmask, str, 'a text, such as "255.255.255.0" or "24"')
+                check_kind("persistence netmask", persistence.netmask, str, 'a string, such as "255.255.255.0" or "24"')
                 check_number("persistence timeout", persistence.timeout_seconds, 1, _PERSISTENCE_MAX)
                 timeout, netmask = persistence.timeout_seconds, _pack_netmask(key.family, persistence.netmask)
                 canonical = Persistence(timeout, _format_netmask(key.family, netmask))
@@ -224,11 +230,12 @@ class Service(records.Packed):
                 flags |= _PERSISTENT
             elif not key.mark and key.port == 0:
                 raise ValueError("port 0 (every port) needs persistence")
-            if flags & ServiceFlags.ONE_PACKET and key.protocol not in {Protocol.UDP, None}:
+            if flags & _ONE_PACKET and key.protocol not in {Protocol.UDP, None}:
                 raise ValueError("one-packet scheduling is for UDP services and firewall marks")
         except (TypeError, ValueError) as error:
             raise InvalidServiceError(f"{key}: {error}") from None
-        object.__setattr__(self, "flags", ServiceFlags(self.flags))
+        if type(self.flags) is not ServiceFlags:
+            object.__setattr__(self, "flags", ServiceFlags(self.flags))
         object.__setattr__(self, "packed", records.SERVICE.pack(key.packed, scheduler, engine, flags, timeout, netmask))
 
     @classmethod

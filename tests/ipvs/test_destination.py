@@ -3,7 +3,12 @@
 # ruff: noqa: S104 - 0.0.0.0 is refused here
 from __future__ import annotations
 
+import dataclasses
+import pickle
 from collections.abc import Callable
+from ipaddress import IPv4Address
+from itertools import product
+from typing import Any
 
 import pytest
 from hypothesis import given
@@ -108,3 +113,44 @@ def test_unusual_kernel_records_can_be_unpacked() -> None:
     tunnel = Destination.from_packed(packed).tunnel
     assert tunnel is not None
     assert (tunnel.type, tunnel.port, int(tunnel.flags)) == (9, 5, 0x8003)
+
+
+class Labelled(Destination):
+    """A subclass always takes the constructor's general path."""
+
+
+def outcome(kind: type[Destination], *arguments: Any) -> object:
+    try:
+        built = kind(*arguments)
+    except InvalidDestinationError as error:
+        return str(error)
+    return [(type(value), value) for value in dataclasses.astuple(built)]
+
+
+def test_the_short_path_of_the_constructor_agrees_with_the_general_one() -> None:
+    addresses = ["10.1.2.3", "0.0.0.0", "0.0.0.9", "223.255.255.255", "224.0.0.0", "240.0.0.1", "255.255.255.255", "fd00:0::1"]
+    others = ["10.01.2.3", "10.1.2.3\0", "\ud800", "", IPv4Address("10.1.2.3"), b"10.1.2.3", None]
+    numbers = [-1, 0, 0x1234, 65535, 65536, WEIGHT_MAX, WEIGHT_MAX + 1, True, 1.0, "1"]
+    rests = [(), (0,), (TUNNEL,), (ForwardingMethod.ROUTE,)]
+    limits = [(5, 0, None), (0, 5, None), (False, 0, None), (0, 0.0, None), (0, 0, Tunnel())]
+    rests += [(ForwardingMethod.MASQUERADE, *one) for one in limits]
+    for address, port, weight, rest in product([*addresses, *others], numbers, numbers, rests):
+        arguments = (address, port, weight, *rest)
+        assert outcome(Destination, *arguments) == outcome(Labelled, *arguments), arguments
+
+
+def test_a_destination_is_a_frozen_dataclass_that_can_be_pickled() -> None:
+    row = Destination("10.1.2.3", 8080, 4)
+    assert dataclasses.replace(row, weight=5) == Destination(address="10.1.2.3", port=8080, weight=5) != row
+    assert dataclasses.astuple(pickle.loads(pickle.dumps(row))) == dataclasses.astuple(row)  # noqa: S301 - our own bytes
+    with pytest.raises(dataclasses.FrozenInstanceError):
+        row.weight = 5  # type: ignore[misc]
+
+
+def test_a_subclass_may_check_more_after_construction() -> None:
+    class Strict(Destination):
+        def __post_init__(self) -> None:
+            raise InvalidDestinationError("not this one")
+
+    with pytest.raises(InvalidDestinationError, match="not this one"):
+        Strict("10.1.2.3", 8080)

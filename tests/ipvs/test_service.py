@@ -108,7 +108,7 @@ def test_service_key_formatting(key: ServiceKey, text: str) -> None:
         (lambda: Service(KEY, "ß"), "is not a name"),
         (lambda: Service(KEY, 5), "is not a name"),
         (lambda: Service(KEY, persistence_engine="s p"), "persistence engine 's p' is not a name"),
-        (lambda: Service(KEY, flags=ServiceFlags(1)), "flags 0x1 are not all known; persistence has a field"),
+        (lambda: Service(KEY, flags=ServiceFlags(1)), "flags 0x1 are not all known; to set persistence"),
         (lambda: Service(KEY, flags=ServiceFlags(64)), "flags 0x40"),
         (lambda: Service(KEY, flags=ServiceFlags.ONE_PACKET), "one-packet scheduling is for UDP"),
         (lambda: Service.sctp("11.0.0.1", 80, flags=ServiceFlags.ONE_PACKET), "one-packet scheduling is for UDP"),
