@@ -1,6 +1,6 @@
 """The kernel's connection table, ``/proc/net/ip_vs_conn``. Pure: lines in, objects out.
 
-The file is text, with addresses and ports in hexadecimal, its columns unchanged since Linux 2.6 but for the persistence
+The file is text, with addresses and ports in hexadecimal, its columns unchanged since Linux 2.6 except for the persistence
 engine's two at the end (ip_vs_conn_seq_show in net/netfilter/ipvs/ip_vs_conn.c).
 """
 

@@ -35,7 +35,7 @@ class Timeouts:
     tcp_fin: int = 0
     """TCP connections after a FIN; 120 by default."""
     udp: int = 0
-    """300 by default; users of short exchanges set 5 to 30."""
+    """UDP flows; 300 by default. For short exchanges, 5 to 30 is enough."""
 
     def __post_init__(self) -> None:
         for name in ("tcp", "tcp_fin", "udp"):

@@ -1,4 +1,4 @@
-"""Errors of IPVS. Each says who was wrong, whether the table changed, and what to do. Pure."""
+"""Errors of IPVS. Each says what went wrong, whether the table changed, and what to do. Pure."""
 
 from __future__ import annotations
 
@@ -107,7 +107,7 @@ class NotPermitted(KernelError):
 
 _BAD_DESTINATION = (
     "its address is not unicast, or is of the other family without a tunnel, or this namespace's loopback device is down "
-    "(ip link set lo up), or its upper threshold is above 2147483647, which newer kernels do not take"
+    "(ip link set lo up), or its upper threshold is above 2147483647, which newer kernels refuse"
 )
 
 
@@ -124,7 +124,7 @@ def kernel_error(errno: int, command: int, operation: str, text: str = "", *, na
         )
     if errno == ENOENT and of_service:
         modules = [f"ip_vs_{name}" if at == 0 else f"ip_vs_pe_{name}" for at, name in enumerate(names)]
-        hint = f"the kernel has no {' or no '.join(names)}, nor could load it: modprobe {' '.join(modules)}"
+        hint = f"the kernel has no {' or no '.join(names)} and could not load it: modprobe {' '.join(modules)}"
         return NoSuchScheduler(errno, operation, text, hint)
     if errno == EEXIST and not of_daemon:
         return (DestinationExists if of_destination else ServiceExists)(errno, operation, text)
@@ -133,7 +133,7 @@ def kernel_error(errno: int, command: int, operation: str, text: str = "", *, na
     if errno == ESRCH and not of_daemon:
         return NoSuchService(errno, operation, text, "there is no such service")
     hints = {
-        ENODATA: "the kernel's answer was lost, so it may have been done",
+        ENODATA: "the kernel's answer was lost, so the operation may or may not have been applied",
         ECANCELED: "not tried, after an earlier failure",
         EEXIST: "a daemon of this role is already running",
         ESRCH: "no daemon of this role is running",
@@ -175,5 +175,5 @@ class NotConverged(IPVSError):
         why = "\n" + "\n".join(f"  {failure}" for failure in self.report.failed[:5]) if self.report else ""
         return (
             f"after {self.attempts} attempts {len(self.remaining)} operations are still needed "
-            f"(another writer, or a kernel that ignores a setting):\n{first}{why}"
+            f"(another program is changing the table, or the kernel ignores a setting):\n{first}{why}"
         )

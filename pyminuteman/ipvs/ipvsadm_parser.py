@@ -125,7 +125,7 @@ def parse_table(
             key = _key(options, port_by_name)
             if "add-service" in options:
                 if key in services:
-                    _refuse(f"{key} is there already")
+                    _refuse(f"{key} is already defined")
                 services[key] = _service(key, options)
                 table[key] = {}
             else:
@@ -133,7 +133,7 @@ def parse_table(
                     _refuse(f"{key} has not been added (-A) above")
                 destination = _destination(key, options, port_by_name)
                 if destination.key in table[key]:
-                    _refuse(f"{key} has destination {destination} already")
+                    _refuse(f"{key} already has the destination {destination}")
                 table[key][destination.key] = destination
         except (ValueError, IPVSError) as error:
             raise ConfigurationError(path, f"line {number}", str(error)) from None
@@ -191,12 +191,12 @@ def _options(words: list[str]) -> dict[str, str]:
         elif word in {"IP", "Prot", "TCP", "UDP", "->"}:
             _refuse("this is what ipvsadm -L prints, which cannot be read back: save the table with ipvsadm -Sn")
         else:
-            _refuse(f"{word!r} belongs to no option")
+            _refuse(f"{word!r} is not an option or the value of one")
     if ("add-service" in options) == ("add-server" in options):
         _refuse("expected -A (a service) or -a (a destination)")
     foreign = _DESTINATION_OPTIONS if "add-service" in options else _SERVICE_OPTIONS
     for name in sorted(foreign & options.keys()):
-        _refuse(f"--{name} does not go with {'-A' if 'add-service' in options else '-a'}")
+        _refuse(f"--{name} cannot be used with {'-A' if 'add-service' in options else '-a'}")
     return options
 
 
@@ -213,7 +213,7 @@ def _take_letters(options: dict[str, str], letters: str, rest: list[str]) -> Non
 def _take(options: dict[str, str], word: str, name: str, value: str | None, rest: list[str]) -> None:
     """Record one option. ``rest`` holds the unread words, the next one last."""
     if name not in _LONG:
-        _refuse(f"{word}: a rules file has only -A and -a and what goes with them")
+        _refuse(f"{word}: a rules file may contain only -A, -a and their options")
     if name in options:
         _refuse(f"--{name} is given twice")
     wants = _LONG[name]
@@ -276,9 +276,9 @@ def _service(key: ServiceKey, options: dict[str, str]) -> Service:
     scheduler = options.get("scheduler", "wlc")
     for name in filter(None, options.get("sched-flags", "").split(",")):
         if name not in _FLAGS:
-            _refuse(f"scheduler flag {name!r} is none of {' '.join(_FLAGS)}")
+            _refuse(f"scheduler flag {name!r} is not one of {' '.join(_FLAGS)}")
         if _FLAG_SCHEDULERS.get(name, scheduler) != scheduler:
-            _refuse(f"scheduler flag {name!r} is one of {_FLAG_SCHEDULERS[name]}, not of {scheduler}")
+            _refuse(f"scheduler flag {name!r} belongs to {_FLAG_SCHEDULERS[name]}, not to {scheduler}")
         flags |= _FLAGS[name]
     return Service(key, scheduler, flags, persistence, options.get("pe", ""))
 
@@ -319,7 +319,7 @@ def _destination(key: ServiceKey, options: dict[str, str], port_by_name: PortByN
 def _tunnel(options: dict[str, str]) -> Tunnel:
     name = options.get("tun-type", "ipip")
     if name.upper() not in TunnelType.__members__:
-        _refuse(f"--tun-type {name!r} is none of ipip, gue, gre")
+        _refuse(f"--tun-type {name!r} is not one of ipip, gue, gre")
     flags = TunnelFlags.NONE
     if "tun-csum" in options:
         flags |= TunnelFlags.CHECKSUM

@@ -285,7 +285,7 @@ def check_features(plan: Plan, features: Features) -> None:
         if tunnel and tunnel.flags != TunnelFlags.NONE and not features & Features.TUNNEL_FLAGS:
             missing = "tunnel checksums"
         if missing:
-            raise Unsupported(f"{operation}: this kernel's IPVS has no {missing}; a newer kernel has")
+            raise Unsupported(f"{operation}: this kernel's IPVS has no {missing}; use a newer kernel")
 
 
 def check_scope(wanted: Iterable[bytes], scope: Scope) -> None:

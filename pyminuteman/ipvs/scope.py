@@ -103,7 +103,7 @@ class Scope:
 def _check_varargs(name: str, given: tuple[object, ...]) -> None:
     for argument in given:
         if isinstance(argument, list | tuple | set | frozenset):
-            raise TypeError(f"{name}: expected them one by one, as in Scope.{name}(*{name}), not {argument!r:.80}")
+            raise TypeError(f"{name}: expected separate arguments, as in Scope.{name}(*{name}), not {argument!r:.80}")
 
 
 def _describe_marks(marks: range) -> str:

@@ -123,7 +123,7 @@ class Snapshot(Mapping[Service, tuple[Destination, ...]]):
         """Pack a table as one would hand it to ``converge``.
 
         Raises:
-            InvalidServiceError: Two services have one key.
+            InvalidServiceError: Two services have the same key.
             InvalidDestinationError: See :func:`pack_service`.
         """
         return desired if isinstance(desired, Snapshot) else pack_table(list(desired), list(desired.values()))
@@ -156,7 +156,7 @@ class Snapshot(Mapping[Service, tuple[Destination, ...]]):
         return tuple(map(Destination.from_packed, destination_rows(entry[1])))
 
     def __iter__(self) -> Iterator[Service]:
-        """Services in the order of listing."""
+        """Services in the order in which ipvsadm lists them."""
         for key in sorted(self.entries):
             if key not in self._by_key:
                 self._by_key[key] = Service.from_packed(self.entries[key][0])
@@ -190,7 +190,7 @@ def pack_table(services: Sequence[Service], rows: Sequence[Collection[Destinatio
     """Pack parallel sequences of services and their destinations.
 
     Raises:
-        InvalidServiceError: Two services have one key.
+        InvalidServiceError: Two services have the same key.
         InvalidDestinationError: See :func:`pack_service`.
     """
     entries: dict[bytes, Entry] = {}
@@ -220,13 +220,13 @@ def pack_service(service: Service, destinations: Collection[Destination]) -> Ent
         raise InvalidDestinationError(f"{service.key}: expected a collection of Destination, not {destinations!r:.80}")
     if len({row[:DESTINATION_KEY_SIZE] for row in rows}) != len(rows):
         twice = next(a for a, b in pairwise(rows) if a[:DESTINATION_KEY_SIZE] == b[:DESTINATION_KEY_SIZE])
-        raise InvalidDestinationError(f"{service.key}: destination {Destination.from_packed(twice)} is there twice")
+        raise InvalidDestinationError(f"{service.key}: destination {Destination.from_packed(twice)} is listed twice")
     # Sorted by family first, so the ends tell whether there is more than one.
     if rows and not rows[0][0] == rows[-1][0] == service.key.family:
         for destination in map(Destination.from_packed, rows):
             if destination.family != service.key.family and destination.forward != ForwardingMethod.TUNNEL:
                 families = ("IPv4", "IPv6") if service.key.family == IPV4 else ("IPv6", "IPv4")
-                msg = f"{service.key}: an {families[0]} service reaches the {families[1]} destination {destination} only by a tunnel"
+                msg = f"{service.key}: an {families[0]} service can reach the {families[1]} destination {destination} only by a tunnel"
                 raise InvalidDestinationError(msg)
     return service.packed, flat
 

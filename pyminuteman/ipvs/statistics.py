@@ -72,4 +72,4 @@ class ServiceStatistics:
     counters: Counters
     rates: Rates
     destinations: Mapping[Destination, DestinationStatistics] = field(default_factory=dict)
-    """In the order of listing."""
+    """In the order in which ipvsadm lists them."""

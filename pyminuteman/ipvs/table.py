@@ -154,7 +154,7 @@ class IPVSTable:
         """The destinations that a service has now, in their order.
 
         Raises:
-            NoSuchService: It is not there; this is a ``KeyError``, too.
+            NoSuchService: The service does not exist. This is a ``KeyError``, too.
         """
         key = key_of(service)
         return tuple(self.statistics(key)[key].destinations)
@@ -174,7 +174,7 @@ class IPVSTable:
         """Counters, rates and present connections of every service, or of one, in the order of listing.
 
         Raises:
-            NoSuchService: The one asked for is not there.
+            NoSuchService: The requested service does not exist.
         """
         with self._locked() as backend:
             return backend.statistics(None if key is None else key_of(key))
@@ -244,7 +244,9 @@ class IPVSTable:
         Raises:
             ApplyError: At least one operation failed; ``report`` tells which, and that the others were done.
         """
-        check_kind("plan", plan, Plan, "a Plan, as table.plan(desired) gives it (table.converge(desired) plans and applies)")
+        check_kind(
+            "plan", plan, Plan, "a Plan, such as table.plan(desired) returns (table.converge(desired) plans and applies)"
+        )
         with self._locked() as backend:
             report = self._apply(backend, plan, stop_on_error=stop_on_error, progress=progress)
         if report.errors:
@@ -284,7 +286,7 @@ class IPVSTable:
             OutsideScope, InvalidServiceError, InvalidDestinationError, Unsupported, SnapshotUnstable: As :meth:`plan`.
         """
         if attempts < 1:
-            raise ValueError(f"attempts is {attempts}; it takes at least 1")
+            raise ValueError(f"attempts is {attempts}; it must be at least 1")
         with self._locked() as backend:
             wanted, keys = self._pack(desired, only)
             report = ApplyReport(Plan(), 0.0)
@@ -363,10 +365,10 @@ class IPVSTable:
         return report
 
     def zero(self, key: ServiceKey | Service | None = None) -> None:
-        """Set counters to zero: of one service and its destinations, or of the whole table, other people's included.
+        """Set counters to zero: of one service and its destinations, or of the whole table, including services outside the scope.
 
         Raises:
-            NoSuchService: The one asked for is not there.
+            NoSuchService: The requested service does not exist.
             KernelError: The kernel refused.
         """
         operation = Zero(_placeholder_service(key))
@@ -400,8 +402,8 @@ class IPVSTable:
         """Start a synchronisation daemon.
 
         Raises:
-            KernelError: EEXIST: one of this role runs. ENODEV: no such interface. EINVAL: the interface has no multicast.
-            Unsupported: It runs, but this kernel ignored the group, port, ttl or payload asked for.
+            KernelError: EEXIST: a daemon of this role is running. ENODEV: no such interface. EINVAL: the interface has no multicast.
+            Unsupported: The daemon is running, but this kernel ignored the requested group, port, ttl or payload.
         """
         with self._locked() as backend:
             backend.start_sync_daemon(daemon)
@@ -416,7 +418,7 @@ class IPVSTable:
         """Stop a synchronisation daemon.
 
         Raises:
-            KernelError: ESRCH: none of this role runs.
+            KernelError: ESRCH: no daemon of this role is running.
         """
         with self._locked() as backend:
             backend.stop_sync_daemon(role)

@@ -10,6 +10,7 @@ import pytest
 from pyminuteman.ipvs import Desired, Destination, DrainPolicy, ForwardingMethod, IPVSTable, Persistence, Scope, Service
 from pyminuteman.ipvs.connections import parse_connections
 from pyminuteman.testing.fake_kernel import FakeKernel
+from tests.support.waiting import PATIENCE_SECONDS
 
 WEB = Service.tcp("11.0.0.1", 80)
 STAYS, LEAVES = Destination("10.0.0.5", 8080), Destination("10.0.0.6", 8080)
@@ -115,7 +116,7 @@ class Slow(FakeKernel):
         self.readings += 1
         others = [line("TIME_WAIT", destination="0A0000FF")] * 5000
         yield from others
-        assert self.go_on.wait(30)
+        assert self.go_on.wait(PATIENCE_SECONDS)
         yield from others
         yield from self.connections
 
@@ -124,7 +125,7 @@ def settled(table: IPVSTable, wanted: Desired) -> int:
     """How much drains after the reading that is under way."""
     for thread in threading.enumerate():
         if thread.name == "minuteman-connections":
-            thread.join(30)
+            thread.join(PATIENCE_SECONDS)
     return len(table.converge(wanted).draining)
 
 
@@ -197,5 +198,5 @@ def test_closing_the_table_cancels_a_scan(slow: Slow) -> None:
     (reading,) = set(threading.enumerate()) - before
     table.close()
     slow.go_on.set()
-    reading.join(30)
+    reading.join(PATIENCE_SECONDS)
     assert not reading.is_alive()

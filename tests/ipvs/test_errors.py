@@ -66,7 +66,7 @@ def test_errno_and_command_select_the_error_class(number: int, command: int, kin
         (
             errno.ENODATA,
             Command.ADD_SERVICE,
-            "do it: No data available; the kernel's answer was lost, so it may have been done",
+            "do it: No data available; the kernel's answer was lost, so the operation may or may not have been applied",
         ),
         (errno.ECANCELED, Command.ADD_SERVICE, "do it: Operation canceled; not tried, after an earlier failure"),
         (errno.EEXIST, START, "do it: File exists; a daemon of this role is already running"),
@@ -87,7 +87,7 @@ def test_the_kernels_message_is_quoted() -> None:
 
 def test_a_scheduler_that_is_missing_is_named_with_its_module() -> None:
     error = kernel_error(errno.ENOENT, Command.ADD_SERVICE, "add", names=["mine", "sip"])
-    assert error.hint == "the kernel has no mine or no sip, nor could load it: modprobe ip_vs_mine ip_vs_pe_sip"
+    assert error.hint == "the kernel has no mine or no sip and could not load it: modprobe ip_vs_mine ip_vs_pe_sip"
 
 
 def report(failures: int) -> ApplyReport:
@@ -105,7 +105,7 @@ def test_a_plan_that_failed_in_part_lists_the_first_failures() -> None:
 
 def test_not_converged_lists_remaining_operations_and_causes() -> None:
     text = str(NotConverged(3, report(1).plan, report(1)))
-    assert text.startswith("after 3 attempts 10 operations are still needed (another writer")
+    assert text.startswith("after 3 attempts 10 operations are still needed (another program")
     assert "-r 10.0.0.1:0 -m -w 1: File exists" in text
     assert str(NotConverged(1, Plan(), None)).endswith(":\n")
 

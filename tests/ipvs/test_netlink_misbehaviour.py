@@ -28,9 +28,11 @@ from pyminuteman.ipvs import (
     SyncRole,
 )
 from pyminuteman.testing.fake_kernel import FakeKernel
+from tests.ipvs.timed_puppet import TimedPuppet
 from tests.support import netlink_messages as netlink
 from tests.support.netlink_messages import HEADER, Request
 from tests.support.puppet import GET_DAEMON, GET_DEST, GET_INFO, GET_SERVICE, PuppetKernel
+from tests.support.waiting import PATIENCE_SECONDS, until
 
 WEB = Service.tcp("11.0.0.1", 80)
 ROWS = [Destination(f"10.0.0.{n}", 8080) for n in range(1, 31)]
@@ -42,8 +44,14 @@ Make = Callable[..., tuple[PuppetKernel, NetlinkBackend]]
 def make() -> Iterator[Make]:
     made: list[tuple[PuppetKernel, NetlinkBackend]] = []
 
-    def build(*, filled: bool = True, timeout_seconds: float = 5.0, **options: object) -> tuple[PuppetKernel, NetlinkBackend]:
-        puppet = PuppetKernel(**options)  # type: ignore[arg-type]
+    def build(
+        *,
+        filled: bool = True,
+        timeout_seconds: float = PATIENCE_SECONDS,
+        kind: type[PuppetKernel] = PuppetKernel,
+        **options: object,
+    ) -> tuple[PuppetKernel, NetlinkBackend]:
+        puppet = kind(**options)  # type: ignore[arg-type]
         if filled:
             puppet.fake.execute(puppet.fake.diff(Snapshot(), Snapshot.of(TABLE)))
         made.append((puppet, puppet.backend(timeout_seconds)))
@@ -347,27 +355,38 @@ def test_a_dump_that_is_interrupted_five_times_is_unstable(make: Make) -> None:
 
 
 def test_an_answer_that_never_comes_is_a_timeout_and_the_next_call_has_a_new_socket(make: Make) -> None:
-    puppet, backend = make(timeout_seconds=0.2, misbehave=only(GET_SERVICE, lambda *_: []))
+    puppet, backend = make(kind=TimedPuppet, timeout_seconds=0.2, misbehave=only(GET_SERVICE, lambda *_: []))
+    assert isinstance(puppet, TimedPuppet)
+    assert puppet.timeout_seconds() == pytest.approx(0.2, abs=0.01)
     began = time.perf_counter()
     fails(backend, ETIMEDOUT)
-    assert 0.1 < time.perf_counter() - began < 2
+    assert time.perf_counter() - began > 0.1
+    assert backend.system_calls == 2, "it sends once and waits once"
     puppet.misbehave = None
     assert backend.read() == Snapshot.of(TABLE)
     assert (puppet.opened, backend.system_calls > 4) == (2, True)
 
 
 def test_an_acknowledgement_that_never_comes_leaves_the_outcome_unknown(make: Make) -> None:
-    puppet, backend = make(filled=False, timeout_seconds=0.2, misbehave=lambda *_: [])
+    puppet, backend = make(kind=TimedPuppet, filled=False, timeout_seconds=0.2, misbehave=lambda *_: [])
     plan = Plan.of([AddService(WEB), AddService(WEB), AddDestination(WEB, ROWS[0])])
     assert backend.execute(plan) == {0: (ENODATA, ""), 1: (ENODATA, ""), 2: (ENODATA, "")}
-    assert puppet.fake.read() == Snapshot.of({WEB: [ROWS[0]]})
+    until(lambda: puppet.fake.operations == len(plan), "the puppet has carried out the plan")
+    until(lambda: puppet.fake.read() == Snapshot.of({WEB: [ROWS[0]]}), "the table has the destination")
     puppet.misbehave = None
     assert backend.execute(plan)[0] == (EEXIST, "")
 
 
 def test_acknowledgements_before_a_timeout_are_kept(make: Make) -> None:
-    puppet, backend = make(filled=False, timeout_seconds=0.2)
-    puppet.misbehave = lambda request, answer: [] if request.flags & netlink.F_ACK else answer
+    puppet, backend = make(kind=TimedPuppet, filled=False)
+
+    def withhold_the_last(request: Request, answer: list[bytes]) -> list[bytes]:
+        assert isinstance(puppet, TimedPuppet)
+        if answer:  # only the wait after the first answer is meant to expire
+            puppet.shorten_timeout(1)
+        return [] if request.flags & netlink.F_ACK else answer
+
+    puppet.misbehave = withhold_the_last
     assert backend.execute(Plan.of([AddService(WEB)] * 3)) == {0: (ENODATA, ""), 1: (EEXIST, ""), 2: (ENODATA, "")}
 
 
@@ -376,7 +395,8 @@ def test_after_a_silence_the_rest_of_a_long_plan_is_not_tried(make: Make) -> Non
     rows = [AddDestination(WEB, Destination(f"10.1.{n // 250}.{n % 250 + 1}", 80)) for n in range(1000)]
     errors = [errno for errno, _ in backend.execute(Plan.of([AddService(WEB), *rows])).values()]
     known = errors.index(ECANCELED)
-    puppet.close()  # when it has done what it got
+    until(lambda: puppet.fake.operations >= known, "the puppet has carried out what it was sent")
+    puppet.close()
     assert errors == [ENODATA] * known + [ECANCELED] * (1001 - known)
     assert puppet.fake.operations == known
 

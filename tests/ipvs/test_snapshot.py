@@ -90,17 +90,17 @@ def test_a_snapshot_is_short_when_printed_and_equal_to_nothing_else() -> None:
 IMPOSSIBLE = [
     ({WEB: [], Service.tcp("11.0.0.1", 80, scheduler="rr"): []}, InvalidServiceError, "tcp 11.0.0.1:80 is described twice"),
     ({ServiceKey.tcp("11.0.0.1", 80): []}, InvalidServiceError, "is not a Service"),
-    ({WEB: [A, Destination("10.0.0.1", 80, 5)]}, InvalidDestinationError, "destination 10.0.0.1:80 is there twice"),
-    ({WEB: [A, B, A]}, InvalidDestinationError, "10.0.0.1:80 is there twice"),
+    ({WEB: [A, Destination("10.0.0.1", 80, 5)]}, InvalidDestinationError, "destination 10.0.0.1:80 is listed twice"),
+    ({WEB: [A, B, A]}, InvalidDestinationError, "10.0.0.1:80 is listed twice"),
     ({WEB: ["10.0.0.1:80"]}, InvalidDestinationError, "expected a collection of Destination, not"),
     ({WEB: None}, InvalidDestinationError, "expected a collection of Destination, not None"),
     ({WEB: A}, InvalidDestinationError, "expected a collection of Destination"),
     (
         {WEB: [A, Destination("fd00::5", 80)]},
         InvalidDestinationError,
-        r"an IPv4 service reaches the IPv6 destination \[fd00::5\]:80 only by a tunnel",
+        r"an IPv4 service can reach the IPv6 destination \[fd00::5\]:80 only by a tunnel",
     ),
-    ({SIX: [A]}, InvalidDestinationError, "an IPv6 service reaches the IPv4 destination 10.0.0.1:80 only by a tunnel"),
+    ({SIX: [A]}, InvalidDestinationError, "an IPv6 service can reach the IPv4 destination 10.0.0.1:80 only by a tunnel"),
 ]
 
 

@@ -534,7 +534,7 @@ def test_what_an_old_kernel_would_ignore_is_refused(fake: FakeKernel, lacking: F
     fake.features = Features.ALL & ~lacking
     table = IPVSTable(scope=ELEVEN, backend=fake)
     operations = fake.operations
-    with pytest.raises(Unsupported, match=f"this kernel's IPVS has no {what}; a newer kernel has"):
+    with pytest.raises(Unsupported, match=f"this kernel's IPVS has no {what}; use a newer kernel"):
         table.converge({WEB: [row]})
     assert fake.operations == operations
     plain = Destination("10.0.0.1", 80, 1, ForwardingMethod.TUNNEL)

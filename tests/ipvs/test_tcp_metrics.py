@@ -12,8 +12,10 @@ from hypothesis import strategies as st
 
 from pyminuteman.ipvs import KernelError, NetlinkBackend, SnapshotUnstable
 from pyminuteman.ipvs.tcp_metrics import METRIC, TCPMetric, read_metrics
+from tests.ipvs.timed_puppet import TimedPuppet
 from tests.support import netlink_messages as netlink
 from tests.support.puppet import PuppetKernel
+from tests.support.waiting import PATIENCE_SECONDS
 
 FOUR, SIX = socket.inet_pton(socket.AF_INET, "10.0.0.5"), socket.inet_pton(socket.AF_INET6, "fd00::5")
 ROW = netlink.metric_attributes(FOUR, age_ms=1500, rtt=160_004, deviation=80_002)
@@ -51,10 +53,10 @@ Misbehave = Callable[[netlink.Request, list[bytes]], list[bytes] | None]
 def make() -> Iterator[Make]:
     made: list[tuple[PuppetKernel, NetlinkBackend]] = []
 
-    def build(metrics: list[bytes] | None, misbehave: Misbehave | None = None) -> NetlinkBackend:
-        puppet = PuppetKernel(misbehave=misbehave)
+    def build(metrics: list[bytes] | None, misbehave: Misbehave | None = None, *, hasty: bool = False) -> NetlinkBackend:
+        puppet = (TimedPuppet if hasty else PuppetKernel)(misbehave=misbehave)
         puppet.metrics = metrics
-        made.append((puppet, puppet.backend(0.3)))
+        made.append((puppet, puppet.backend(0.3 if hasty else PATIENCE_SECONDS)))
         return made[-1][1]
 
     yield build
@@ -131,7 +133,7 @@ def test_misbehaviour_values_of_another_size_are_not_known(make: Make) -> None:
 
 def test_a_misbehaviour_of_silence_has_its_deadline_and_the_next_call_a_new_socket(make: Make) -> None:
     silent = [True]
-    backend = make([ROW], at(netlink.METRICS_FAMILY, lambda _, answer: [] if silent[0] else answer))
+    backend = make([ROW], at(netlink.METRICS_FAMILY, lambda _, answer: [] if silent[0] else answer), hasty=True)
     fails(backend, ETIMEDOUT)
     silent.clear()
     silent.append(False)
