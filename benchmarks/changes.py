@@ -1,20 +1,9 @@
-"""What one changed backend costs a daemon: how long its loop stands still, and how soon the kernel has it.
+"""Measure what one changed backend costs a daemon: how long its event loop is blocked, and how soon the kernel has the change.
 
-    python benchmarks/changes.py                      # 1,000, 10,000 and 100,000 backends in the cluster
-    python benchmarks/changes.py --save               # and into changes.md
-    python benchmarks/changes.py 10000 --profile
+    python benchmarks/changes.py                      # 1,000, 10,000 and 100,000 backends; also updates changes.md
+    python benchmarks/changes.py 10000 --profile      # only prints
 
-A whole node runs in this process; doubles are the kernel's table, the other nodes, and the checks of its backends, which all pass. Each VIP
-has ten backends on ten hosts, each host has a hundred, and its node claims them, as with a Mesos source that all nodes read. Every second VIP is a
-name. The change is
-
-* heard: another node gives one of its backends another weight, in the store;
-* own: the source of this node gives one of the backends here another weight;
-* checked: another node says that one of its backends fails its checks, or no longer does;
-* new: another node claims a VIP that there was not, with one backend, or no longer does.
-
-Times are of the processor, so that a busy machine does not count: the longest turn of the loop, of its thread; from the event to the kernel,
-of the process. The last column is the clock's. The aims are for the median of the dearest change.
+changes.md describes the method and the four kinds of change.
 """
 
 from __future__ import annotations
@@ -39,7 +28,6 @@ import trio
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
-from benchmarks.aims import Aim, aims_table
 from benchmarks.machine import machine, measured_on
 from benchmarks.tables import fill, table
 from pyminuteman.addresses import Endpoint, NodeId
@@ -77,8 +65,7 @@ from pyminuteman.vips.policy import Networks, Policy, Rule
 
 PAGE = Path(__file__).with_name("changes.md")
 MARKS = ("<!-- figures of changes -->", "<!-- /figures of changes -->")
-MOST_MS = {1_000: (5, 10), 10_000: (5, 20), 100_000: (10, 50)}
-"""The aims, by backends in the cluster: a turn of the loop, and from the event to the kernel."""
+SIZES = [1_000, 10_000, 100_000]
 PER_HOST = 100
 PER_VIP = 10
 POLICY = Policy((Rule(vip_networks=Networks("11.0.0.0/8"), backend_networks=Networks("10.0.0.0/8")),))
@@ -345,39 +332,41 @@ async def measure(
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("sizes", nargs="*", type=int, default=list(MOST_MS), help="backends in the cluster")
-    parser.add_argument("--changes", type=int, default=20, help="of each kind")
+    parser.add_argument("sizes", nargs="*", type=int, default=SIZES, help="backends in the cluster")
+    parser.add_argument("--changes", type=int, default=20, help="how many changes of each kind")
     parser.add_argument(
-        "--publish", default="own", choices=["own", "all"], help="all: this node alone claims everything, of a file"
+        "--publish",
+        default="own",
+        choices=["own", "all"],
+        help="all: this node alone claims every backend, as with a file source",
     )
     parser.add_argument("--kinds", nargs="+", default=list(KINDS), choices=KINDS, help="which changes")
     parser.add_argument("--profile", action="store_true", help="show where the loop's time goes")
-    parser.add_argument("--save", action="store_true", help="write the figures into changes.md, too")
+    parser.add_argument(
+        "--save", action=argparse.BooleanOptionalAction, help="write the figures into changes.md; default: with default options"
+    )
     options = parser.parse_args()
+    save = options == parser.parse_args([]) if options.save is None else options.save
     gc.freeze()  # as the daemon does
-    rows, aims = [], list[Aim]()
+    rows = []
     for size in options.sizes:
         profile = cProfile.Profile() if options.profile else None
         found = trio.run(measure, size, options.publish, options.kinds, options.changes, profile)
         for kind, changes in found.items():
             cells = (f"{median(column):.1f} ({max(column):.1f})" for column in zip(*changes, strict=True))
             rows.append([f"{size:,}, {kind}", *cells])
-        for at, what in enumerate(("the loop stands still", "from the event to the kernel")):
-            dearest = max(median(change[at] for change in changes) for changes in found.values())
-            if size in MOST_MS:
-                aims.append(Aim(f"{what}, 1 of {size:,} backends changes", MOST_MS[size][at], dearest, "ms"))
         if profile is not None:
             pstats.Stats(profile).sort_stats("tottime").print_stats(45)
     heading = [
         "backends, change",
-        "longest turn of the loop, ms",
-        "event to kernel, ms",
-        "all that follows, ms",
-        "by the clock, ms",
+        "longest turn of the loop, CPU ms",
+        "event to kernel, CPU ms",
+        "total, CPU ms",
+        "event to kernel, elapsed ms",
     ]
-    text = f"{table(heading, rows)}\n\n{aims_table(aims)}\n\n{measured_on(machine())}; median (worst) of {options.changes}."
+    text = f"{table(heading, rows)}\n\n{measured_on(machine())}. Each cell is the median of {options.changes} changes, with the worst in brackets."
     print(text)
-    if options.save:
+    if save:
         fill(PAGE, *MARKS, text + "\n")
 
 

@@ -28,7 +28,7 @@ from typing import Any
 HERE = Path(__file__).resolve().parent
 sys.path.insert(0, str(HERE.parent))
 
-from peers.ours import EVERYTHING, build, targets  # noqa: E402
+from peers.ours import EVERYTHING, build, from_strings, targets  # noqa: E402
 from workloads import WORKLOADS, Workload  # noqa: E402
 
 from pyminuteman.ipvs import IPVSTable, NetlinkBackend, Snapshot  # noqa: E402
@@ -66,6 +66,13 @@ def milliseconds(run: Callable[[], object], repeat: int) -> float:
 
 def ours(workload: Workload, repeat: int) -> dict[str, float]:
     """`apply`; and the whole of `converge`, by memory where a table is there."""
+    if workload.from_strings:
+        inputs = iter([workload.plain() for _ in range(repeat)])
+        with NoopBackend() as backend:
+            whole = milliseconds(
+                lambda: IPVSTable(scope=EVERYTHING, backend=backend).converge(from_strings(next(inputs))), repeat
+            )
+        return {"converge": whole}
     desired = build(workload)
     steps = targets(workload, desired)
     with NoopBackend() as backend:
@@ -106,13 +113,13 @@ def limit(program: str, repeat: int) -> tuple[dict[str, float], dict[str, float]
     return found, single, tax
 
 
-def peer(name: str, repeat: int) -> float:
+def peer(name: str, repeat: int, mode: str = "--noop") -> float:
     """Microseconds a change."""
     count = CHANGES[name]
     environment = os.environ | {"PYTHONPATH": f"{HERE}{os.pathsep}{HERE.parent}"}
     runs = [
         subprocess.run(
-            [sys.executable, "-m", f"peers.{name}", "--noop", str(count)],
+            [sys.executable, "-m", f"peers.{name}", mode, str(count)],
             cwd=HERE, env=environment, capture_output=True, text=True, check=True,
         )
         for _ in range(repeat)
@@ -127,6 +134,7 @@ def measure(program: str, repeat: int) -> dict[str, Any]:
         table[workload.name] = {"limit": of_limit[workload.name], **ours(workload, repeat)}
     for name in CHANGES:
         per_change[name] = peer(name, 5)
+    per_change["pyroute2 from strings"] = peer("pyroute2", 5, "--noop-from-strings")
     return {"milliseconds": table, "change_us": per_change, "system_call_us": tax}
 
 

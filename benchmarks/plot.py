@@ -23,6 +23,7 @@ HERE = Path(__file__).resolve().parent
 SHORT = {
     "W1": "W1: load\n1 x 1,000",
     "W2": "W2: load\n1,000 x 10",
+    "W2s": "W2s: W2,\nfrom strings",
     "W3": "W3: no-op\n1,000 x 10",
     "W3n": "W3n: no-op\n1 x 1,000",
     "W4": "W4: swap\n125 of 1,000",
@@ -42,7 +43,7 @@ COLOURS = {
 LABELS = {
     "limit": "limit (C)",
     "apply": "pyminuteman: apply",
-    "whole": "pyminuteman: converge, the whole",
+    "whole": "pyminuteman: converge",
     "gnlpy": "gnlpy",
     "ipvsadm": "ipvsadm -R (at least)",
     "pyroute2": "pyroute2",
@@ -78,14 +79,18 @@ def native(axes: Any, data: dict[str, Any]) -> None:
     groups, labels = [], []
     for name in names:
         found = estimate(data, name)
-        values = {"limit": found["limit"], "apply": found["apply"], "whole": found[WHOLE[WORKLOADS[name].kind]]}
+        values = {"limit": found["limit"], **({"apply": found["apply"]} if "apply" in found else {})}
+        values["whole"] = found[WHOLE[WORKLOADS[name].kind]]
         values |= {peer: found[peer] for peer in ("gnlpy", "ipvsadm", "pyroute2") if peer in found}
         groups.append(values)
         labels.append({who: f"{short(value / found['limit'])}" for who, value in values.items() if who != "limit"})
     bars(axes, groups, labels, 0.92)
     axes.set_xticks(range(len(names)), [SHORT[name] for name in names], fontsize=8)
     axes.set_title(
-        "Changes, estimated for a host without the guest; labels: times the limit", fontsize=10, loc="left", fontweight="bold"
+        "Changes, estimated for a host without the guest; labels are multiples of the limit",
+        fontsize=10,
+        loc="left",
+        fontweight="bold",
     )
 
 
@@ -106,7 +111,7 @@ def measured(axes: Any, data: dict[str, Any]) -> None:
     axes.set_xticks(range(len(names)), [SHORT[name] for name in names], fontsize=8)
     where = "in the guest" if data["guest"] else "on this kernel"
     axes.set_title(
-        f"This library, measured {where}; labels: times the limit, of W3 and W7 a raw dump",
+        f"This library, measured {where}; labels are multiples of the limit",
         fontsize=10,
         loc="left",
         fontweight="bold",
@@ -119,7 +124,7 @@ def main() -> int:
     parser.parse_args()
     data = json.loads((HERE / "results" / "reconcile.json").read_text())
     plt.rcParams.update({"font.size": 9, "font.family": "DejaVu Sans"})
-    figure, (above, below) = plt.subplots(2, 1, figsize=(9.6, 7.4), facecolor="white")
+    figure, (above, below) = plt.subplots(2, 1, figsize=(10.6, 7.4), facecolor="white")
     native(above, data)
     measured(below, data)
     handles = [plt.Rectangle((0, 0), 1, 1, color=COLOURS[who]) for who in LABELS]

@@ -1,19 +1,10 @@
-"""How fast is an IPVS table brought about, and how near is that to the limit?
+"""Measure how long it takes to load, change and read an IPVS table, and how close that is to the limit.
 
-Loads, changes and reads tables of up to 100,000 destinations with this library, its peers, and ``limit.c``: the least that any
-program must do. Everybody takes turns on one kernel: this host's if it has IPVS (and we are root), else a guest's (user-mode-linux).
+The benchmark runs this library, its peers and ``limit.c``, a C program that does the least that any program must do, on tables of up to
+100,000 destinations. All take turns on one kernel: this host's if it has IPVS and we are root, otherwise a user-mode-linux guest's.
+README.md describes the method.
 
-- Each peer is one process for the whole run, so that its memory is as warm as the others'. The limit goes first in no round:
-  the order turns with every repetition.
-- Each repetition has a network namespace of its own, with lo up: the kernel searches destinations that were removed in the last
-  minutes at every addition, so a table that was used before is another table.
-- What is there before the change (W3 to W8) was loaded by a second ``limit``; then we wait until the kernel is idle, since it is
-  the kernel that takes the last namespace apart.
-- After each repetition the kernel's table is read back from ``/proc/PID/net/ip_vs``, and each row compared.
-- Medians; a peer gets at most --budget seconds for one workload, and so fewer repetitions when it is slow: see the column n.
-
-Results: a table on stdout, or JSON by ``-o json``; both and a picture in ``results/`` after a run of everything. See README.md for
-what to believe. About ten minutes; ``--quick`` one.
+It prints a table, or JSON with ``-o json``. A run of everything takes about ten minutes and also writes ``results/reconcile.*``.
 """
 
 from __future__ import annotations
@@ -61,12 +52,13 @@ LEFT_OUT = {
     **{("apply", kind): "nothing to apply" for kind in ("W3", "W3n", "W7")},
     **{("memory", name): "nothing in memory yet" for name in ("W1", "W2", "W6")},
     **{("memory", name): "reads nothing" for name in ("W3", "W3n", "W7")},
+    **{(way, "W2s"): "only converge starts from strings" for way in ("apply", "memory")},
     ("pyroute2", "W6"): "takes minutes",
     ("pyroute2", "W7"): "takes minutes",
     # One change is one request to whoever knows which: finding that out is what W7 costs them.
     **{(peer, "W8"): "keeps no table" for peer in ("gnlpy", "ipvsadm", "pyroute2")},
 }
-QUICK = {"workloads": "W1,W2,W3,W4,W5", "repeat": 3, "budget": 4.0}
+QUICK = {"workloads": "W1,W2,W2s,W3,W4,W5", "repeat": 3, "budget": 4.0}
 GUEST_MEMORY = "2G"
 # The first touch of a page costs 50 us in the guest, 25 times the host's: glibc is told to keep what it got, for everybody.
 MALLOC = {"MALLOC_MMAP_THRESHOLD_": str(1 << 30), "MALLOC_TRIM_THRESHOLD_": str(1 << 30), "MALLOC_TOP_PAD_": str(1 << 24)}
@@ -345,13 +337,18 @@ def extra(script: str, *arguments: str) -> dict[str, Any]:
 
 def arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(
-        description="Bring IPVS tables about, with this library, its peers and the least that any program must do.",
+        description="Load, change and read IPVS tables with this library, its peers, and a minimal C program.",
         epilog="workloads: " + "; ".join(f"{w.name}: {w.title}" for w in WORKLOADS.values()),
     )
     parser.add_argument("--peers", default=",".join(PEERS), help="comma-separated; default all: %(default)s")
     parser.add_argument("--workloads", default=",".join(WORKLOADS), help="comma-separated; default all: %(default)s")
     parser.add_argument("--repeat", type=int, default=7, help="repetitions (default %(default)s)")
-    parser.add_argument("--budget", type=float, default=30.0, help="seconds for a slow peer and workload (default %(default)s)")
+    parser.add_argument(
+        "--budget",
+        type=float,
+        default=30.0,
+        help="seconds after which a slow peer stops repeating a workload (default %(default)s)",
+    )
     parser.add_argument("--quick", action="store_true", help="a check of one minute: W1 to W5, 3 repetitions, no extras")
     parser.add_argument("--guest", action="store_true", help="use a guest even if this kernel has IPVS")
     parser.add_argument(
@@ -360,7 +357,7 @@ def arguments() -> argparse.Namespace:
     parser.add_argument(
         "--save",
         action=argparse.BooleanOptionalAction,
-        help="write results/reconcile.json, .md and .png, and the figures in README.md; default: when everything was measured",
+        help="write results/reconcile.json, .md and .png; default: when everything was measured",
     )
     parser.add_argument("--inside", action="store_true", help=argparse.SUPPRESS)
     parser.add_argument("--limit", help=argparse.SUPPRESS)

@@ -1,4 +1,4 @@
-"""The figures of a run as markdown: ``results/reconcile.md``, and with ``--save`` also that part of the two README.md.
+"""The figures of a run as markdown: printed, or written to ``results/reconcile.md`` with ``--save``.
 
 Reads ``results/reconcile.json``, so that the words can change without measuring again.
 """
@@ -8,18 +8,15 @@ from __future__ import annotations
 import argparse
 import json
 import sys
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 HERE = Path(__file__).resolve().parent
 sys.path.insert(0, str(HERE.parent))  # an uninstalled tree will do
 
-from benchmarks.aims import Aim, aims_table  # noqa: E402
-from benchmarks.tables import fill, number, table  # noqa: E402
+from benchmarks.tables import number, table, write_page  # noqa: E402
 from benchmarks.workloads import WORKLOADS  # noqa: E402
 
-END = "<!-- end of figures -->"
 NAMES = {
     "limit": "the limit (C)",
     "apply": "apply(plan)",
@@ -35,7 +32,6 @@ OURS = ("apply", "converge", "memory")
 READ_FIRST = {"W4": ("W3n", 2), "W5": ("W3", 1), "W8": ("W7", 1)}
 # Whom a workload is about: the whole of it, end to end.
 WHOLE = {"load": "converge", "read": "converge", "delta": "memory", "weights": "memory", "one": "memory"}
-TIMES_THE_LIMIT = {"W1": 1.1, "W2": 1.4, "W3": 1.2, "W4": 1.2, "W5": 2.0}
 
 
 def spread(row: dict[str, Any] | None) -> str:
@@ -55,15 +51,6 @@ def ratio(row: dict[str, Any] | None, limit: dict[str, Any] | None) -> str:
     return f"**{row['median_ms'] / limit['median_ms']:.2f}** ({row['min_ms'] / limit['min_ms']:.2f})" if row and limit else "-"
 
 
-def aims(data: dict[str, Any]) -> Iterator[Aim]:
-    """Of `converge`, as a program that runs for long has it: by memory where a table is there, but for reading it."""
-    for name, most in TIMES_THE_LIMIT.items():
-        found, workload = data["results"].get(name, {}), WORKLOADS[name]
-        limit, ours = found.get("limit"), found.get(WHOLE[workload.kind])
-        got = ours["median_ms"] / limit["median_ms"] if limit and ours else None
-        yield Aim(f"`converge` beside the limit, {name}: {workload.title}", most, got, "times")
-
-
 def kernel_ms(data: dict[str, Any], name: str) -> float:
     """What IPVS itself does for a workload: the limit's time, less what it spends on messages and the guest's system calls."""
     limit, native = data["results"][name]["limit"], data["native"]["milliseconds"][name]["limit"]
@@ -77,7 +64,9 @@ def estimate(data: dict[str, Any], name: str) -> dict[str, float]:
     kernel, requests = kernel_ms(data, name), WORKLOADS[name].requests
     found = {peer: kernel + value for peer, value in native["milliseconds"][name].items()}
     if name != "W8":
-        for peer, source in (("gnlpy", "gnlpy"), ("ipvsadm", "lookup"), ("pyroute2", "pyroute2")):
+        # gnlpy takes strings in any case, and ipvsadm's figure is a lower bound, so only pyroute2 has objects to build.
+        pyroute2 = "pyroute2 from strings" if WORKLOADS[name].from_strings else "pyroute2"
+        for peer, source in (("gnlpy", "gnlpy"), ("ipvsadm", "lookup"), ("pyroute2", pyroute2)):
             found[peer] = kernel + requests * native["change_us"][source] / 1e3
     return found
 
@@ -111,10 +100,10 @@ def against_the_limit(data: dict[str, Any]) -> str:
     heading = [
         "workload",
         "limit, ms",
-        "ours",
+        "our call",
         "ms",
-        "ratio",
-        "own ms, outside the kernel",
+        "ratio to the limit",
+        "ms outside `apply`",
         "system calls, ours / limit",
         "n",
     ]
@@ -126,11 +115,13 @@ def estimates(data: dict[str, Any]) -> str:
     for name in estimated(data):
         found = estimate(data, name)
         ours = found[WHOLE[WORKLOADS[name].kind]]
-        row = [f"{name}: {WORKLOADS[name].title}", number(found["limit"]), number(found["apply"]), number(ours)]
+        row = [f"{name}: {WORKLOADS[name].title}", number(found["limit"]), number(found.get("apply")), number(ours)]
         for peer in PEERS:
             least = "&ge; " if peer == "ipvsadm" else ""
             row.append(f"{least}{number(found[peer])} ({least}{number(found[peer] / ours)} x)" if peer in found else "-")
-        rows.append([*row, f"{found['apply'] / found['limit']:.2f}", f"{ours / found['limit']:.2f}"])
+        rows.append(
+            [*row, f"{found['apply'] / found['limit']:.2f}" if "apply" in found else "-", f"{ours / found['limit']:.2f}"]
+        )
     heading = ["estimate, ms", "limit", "`apply`", "`converge`", *PEERS, "`apply` / limit", "`converge` / limit"]
     return table(heading, rows)
 
@@ -139,15 +130,15 @@ def change_costs(data: dict[str, Any]) -> str:
     native, loads = data["native"], data["native"]["milliseconds"]["W2"]
     requests = WORKLOADS["W2"].requests
     rows = [
-        ("the limit: packed, one acknowledgement a datagram", loads["limit"] / requests * 1e3),
+        ("the limit: batched, with one acknowledgement per datagram", loads["limit"] / requests * 1e3),
         ("`apply(plan)`", loads["apply"] / requests * 1e3),
-        ("`converge(desired)`, all of it", loads["converge"] / requests * 1e3),
-        ("C, a request and an acknowledgement at a time", native["change_us"]["single"]),
-        ("C, a socket and a look-up for each: less than ipvsadm does", native["change_us"]["lookup"]),
+        ("`converge(desired)`, including packing and the diff", loads["converge"] / requests * 1e3),
+        ("C, with one request and one acknowledgement per change", native["change_us"]["single"]),
+        ("C, with a new socket and a family look-up per change (ipvsadm does more)", native["change_us"]["lookup"]),
         ("gnlpy", native["change_us"]["gnlpy"]),
         ("pyroute2", native["change_us"]["pyroute2"]),
     ]
-    return table(["a change, without IPVS's own work", "us"], [[name, number(value)] for name, value in rows])
+    return table(["cost of one change, without the work of IPVS itself", "us"], [[name, number(value)] for name, value in rows])
 
 
 def in_the_guest(data: dict[str, Any]) -> str:
@@ -156,7 +147,7 @@ def in_the_guest(data: dict[str, Any]) -> str:
     for name, found in data["results"].items():
         cells = [f"{spread(found.get(peer))}, n={found[peer]['n']}" if peer in found else "-" for peer in peers]
         rows.append([name, *cells])
-    return table(["ms: median (least - most), n", *(NAMES[peer] for peer in peers)], rows)
+    return table(["ms: median (min - max), repetitions", *(NAMES[peer] for peer in peers)], rows)
 
 
 def system_calls(data: dict[str, Any]) -> str:
@@ -164,7 +155,7 @@ def system_calls(data: dict[str, Any]) -> str:
     for peer, counts in data["calls"].items():
         cells = [f"{counts[kind]:.3g}" if kind in counts else "-" for kind in ("load", "read")]
         rows.append([NAMES[peer], *cells])
-    return table(["system calls", "a change (50 services of 10)", "a service read, with its 10 destinations"], rows)
+    return table(["system calls", "per change (50 services of 10)", "per service read, with its 10 destinations"], rows)
 
 
 def diff(data: dict[str, Any]) -> str:
@@ -174,7 +165,7 @@ def diff(data: dict[str, Any]) -> str:
             count = f"{row['instructions'] / 1e6:.1f} million" if "instructions" in row else "-"
             name = "engine (C)" if engine == "engine" else "reference (Python)"
             rows.append([f"{case}: {name}", number(row["ms"]), number(row["memory_kib"] / 1024), count])
-    return table(["diff of 100,000 destinations, native", "ms", "peak memory more, MiB", "instructions"], rows)
+    return table(["diff of 100,000 destinations, on the host", "ms", "additional peak memory, MiB", "instructions"], rows)
 
 
 def machine(data: dict[str, Any]) -> str:
@@ -184,56 +175,56 @@ def machine(data: dict[str, Any]) -> str:
     return (
         f"Measured {about['date']} on {about['cpu']}, {about['cpus']} processors, Linux {about['release']}; IPVS of "
         f"Linux {data['release']} in {where}, where a system call costs {data['system_call_us']:.1f} us. Python {about['python']}, "
-        f"{about['compiler']}; {versions}. {data['seconds_in_all']:.0f} s in all."
+        f"{about['compiler']}; {versions}. The run took {data['seconds_in_all']:.0f} s."
     )
 
 
 def markdown(data: dict[str, Any]) -> str:
     parts = [
         machine(data),
-        aims_table(aims(data)),
-        "### This library against the limit, in the guest" if data["guest"] else "### This library against the limit",
+        "## This library against the limit, in the guest" if data["guest"] else "## This library against the limit",
         against_the_limit(data),
         (
-            "Medians of n repetitions (least - most); the ratio is of the medians, in brackets of the least. The limit of W3, W3n and W7 "
-            "is the raw dump. `converge` reads the table before each change: in W4, W5 and W8 its limit is the change and as many dumps."
+            "Times are medians of n repetitions, with the minimum and maximum in brackets. The ratio compares the medians, and the ratio in "
+            "brackets compares the minima. For W3, W3n and W7, the limit is a raw dump of the table. `converge(desired)` reads the table "
+            "before each change, so in W4, W5 and W8 its limit includes the same number of dumps."
         ),
     ]
     if estimated(data):
         parts += [
-            "### Without the guest: an estimate",
+            "## Estimate for a host without the guest",
             estimates(data),
             (
-                "Not measured on one machine: messages and system calls on the host's kernel, IPVS's own work in the guest, the least of "
-                "each. `converge` is by memory (`audit=False`) where a table is there. In brackets: times our `converge`. Peers are "
-                "handed the changes of W4 and W5, which `converge` has to find. ipvsadm: at least, and without starting a process."
+                "Each estimate is the sum of two measured minima: messages and system calls on the host's kernel, and the work of IPVS in "
+                "the guest. The factor in brackets compares a peer with our `converge`, which uses `audit=False` where a table already "
+                "exists. In W4 and W5 the peers are given the changes, while `converge` has to find them. The figure for ipvsadm is a lower "
+                "bound that leaves out starting the process."
             ),
             change_costs(data),
         ]
-    parts += ["### What the guest measured" if data["guest"] else "### All that was measured", in_the_guest(data)]
+    parts += ["## All measurements in the guest" if data["guest"] else "## All measurements", in_the_guest(data)]
     if data["guest"]:
         parts.append(
-            "Do not divide these: the guest overstates whoever makes more system calls. The estimate above is what may be compared; "
-            "for reading there is none."
+            "Do not compute factors from this table, because the guest penalises programs that make more system calls. Use the estimate "
+            "above to compare peers. There is no estimate for reading."
         )
     if data.get("calls"):
         parts.append(system_calls(data))
     if data.get("diff"):
-        parts += ["### The diff", diff(data)]
+        parts += ["## The diff", diff(data)]
     return "\n\n".join(parts) + "\n"
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(description="Write the figures of the last run as markdown.")
-    parser.add_argument("--save", action="store_true", help="into results/reconcile.md and README.md, not to stdout")
+    parser.add_argument("--save", action="store_true", help="write results/reconcile.md instead of printing")
     options = parser.parse_args()
     data = json.loads((HERE / "results" / "reconcile.json").read_text())
     text = markdown(data)
     if not options.save:
         print(text)
         return 0
-    (HERE / "results" / "reconcile.md").write_text(text)
-    fill(HERE / "README.md", "<!-- figures: written by report.py -->", END, text)
+    write_page(HERE / "results" / "reconcile.md", "Loading, changing and reading IPVS tables", "make bench", text)
     return 0
 
 

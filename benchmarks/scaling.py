@@ -31,19 +31,19 @@ SIZES = (40, 100, 1000)
 OBJECTS_FROM = 5000
 """From so many nodes on, messages are handed over as they are: bytes would take half of the time. Sizes are then computed."""
 ROWS = (
-    ("datagrams a node a second", lambda f: f"{f['datagrams_a_second']:.1f}"),
-    ("bytes a node a second, Ethernet's headers included", lambda f: f"{f['bytes_a_second']:,.0f}"),
-    ("deaths at once", lambda f: str(f["deaths"])),
+    ("datagrams per node and second", lambda f: f"{f['datagrams_a_second']:.1f}"),
+    ("bytes per node and second, with Ethernet headers", lambda f: f"{f['bytes_a_second']:,.0f}"),
+    ("nodes that die together", lambda f: str(f["deaths"])),
     ("suspected by: first / median / last survivor, s", lambda f: spread(f["suspected"], 3)),
-    ("down for: first / median / last survivor, s", lambda f: spread(f["down"], 3)),
-    ("a newcomer known: first / median / last, ms", lambda f: spread(f["joined"], 0, 1000)),
-    ("a multicast delivered: first / median / last, ms", lambda f: spread(f["multicast"], 1, 1000)),
-    ("cold start until all know all, s", lambda f: "-" if f["cold_seconds"] is None else f"{f['cold_seconds']:.1f}"),
-    ("sent meanwhile, kB a node", lambda f: "-" if f["cold_bytes"] is None else f"{f['cold_bytes'] / 1000:,.0f}"),
-    ("memory of the simulation, kB a node", lambda f: f"{f['memory_bytes'] / 1000:,.0f}"),
-    ("through the codec, with a table a node", lambda f: "yes" if f["through_codec"] else "no"),
+    ("marked down by: first / median / last survivor, s", lambda f: spread(f["down"], 3)),
+    ("a new node is known to: first / median / last, ms", lambda f: spread(f["joined"], 0, 1000)),
+    ("a multicast reaches: first / median / last, ms", lambda f: spread(f["multicast"], 1, 1000)),
+    ("cold start until every view is complete, s", lambda f: "-" if f["cold_seconds"] is None else f"{f['cold_seconds']:.1f}"),
+    ("sent during the cold start, kB per node", lambda f: "-" if f["cold_bytes"] is None else f"{f['cold_bytes'] / 1000:,.0f}"),
+    ("memory of the simulation, kB per node", lambda f: f"{f['memory_bytes'] / 1000:,.0f}"),
+    ("messages are encoded, and each node has its own table", lambda f: "yes" if f["through_codec"] else "no"),
     ("processor time, s", lambda f: f"{f['cpu_seconds']:.0f}"),
-    ("what checkers found", lambda f: str(len(f["findings"]))),
+    ("invariant violations", lambda f: str(len(f["findings"]))),
     ("measured", lambda f: f["machine"]["date"]),
     ("seed", lambda f: str(f["seed"])),
 )
@@ -82,9 +82,9 @@ def markdown(figures: dict[str, dict[str, Any]]) -> str:
     head = ["nodes", *(f"{one['nodes']:,}{'' if one['cold_seconds'] is None else ', cold'}" for one in ordered)]
     made = sorted({f"Linux {one['machine']['release']}, Python {one['machine']['python']}" for one in ordered})
     about = (
-        "Simulated by `benchmarks/scaling.py` on a virtual clock: the network takes 0.2 to 10 ms (mean 0.7), timers are up to 2 ms "
-        "late, no processor is ever busy. All but the cold ones begin as clusters that have run for long (docs/internals/simulation.md). "
-        f"Memory and processor time on {'; '.join(made)}."
+        "These figures are simulated by `benchmarks/scaling.py` on a virtual clock. The network takes 0.2 to 10 ms (mean 0.7), timers are "
+        "up to 2 ms late, and no processor is ever busy. Clusters that are not marked as cold start in a settled state "
+        f"(docs/internals/simulation.md). Memory and processor time were measured on {'; '.join(made)}."
     )
     return f"{table(head, ([name, *(cell(one) for one in ordered)] for name, cell in ROWS))}\n\n{about}"
 

@@ -1,9 +1,10 @@
-"""What the command costs before it says a word: processor time, user's and system's, and not the clock's, which a busy machine stretches."""
+"""Measure the processor time (user and system) that a command uses before it prints its first line."""
 
 from __future__ import annotations
 
 import argparse
 import os
+import signal
 import subprocess
 import sys
 import tempfile
@@ -12,9 +13,8 @@ from statistics import median
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
-from benchmarks.aims import Aim
 from benchmarks.machine import machine, measured_on
-from benchmarks.tables import table
+from benchmarks.tables import table, write_page
 
 CONFIG = """
 [node]
@@ -32,20 +32,20 @@ place = "file:{0}"
 MINUTEMAN = ("-m", "pyminuteman")
 
 
-def cases(directory: Path) -> dict[str, tuple[float | None, tuple[str, ...]]]:
-    """What is started, to the aim in ms and what Python is told; the first ones are what nothing of ours can go below."""
+def cases(directory: Path) -> dict[str, tuple[str, ...]]:
+    """Python's arguments for each case. The first two cases are the lower limits for our commands."""
     config, nobody = str(directory / "config.toml"), str(directory / "nobody.sock")
     return {
-        "python": (None, ("-c", "print()")),
-        "python, trio": (None, ("-c", "import trio; print()")),
-        "--version": (100, (*MINUTEMAN, "--version")),
-        "status": (100, (*MINUTEMAN, "status", "--socket", nobody)),
-        "members list": (100, (*MINUTEMAN, "members", "list", "--socket", nobody)),
-        "vips list": (100, (*MINUTEMAN, "vips", "list", "--socket", nobody)),
-        "check-config": (100, (*MINUTEMAN, "check-config", "--config", config)),
-        "members run": (150, (*MINUTEMAN, "members", "run", "--bind", "127.0.0.1:0")),
+        "python": ("-c", "print()"),
+        "python, trio": ("-c", "import trio; print()"),
+        "--version": (*MINUTEMAN, "--version"),
+        "status": (*MINUTEMAN, "status", "--socket", nobody),
+        "members list": (*MINUTEMAN, "members", "list", "--socket", nobody),
+        "vips list": (*MINUTEMAN, "vips", "list", "--socket", nobody),
+        "check-config": (*MINUTEMAN, "check-config", "--config", config),
+        "members run": (*MINUTEMAN, "members", "run", "--bind", "127.0.0.1:0"),
         # A user whom nobody has ends it behind its first words, which are remarks on the configuration, and before it touches the host.
-        "run": (150, (*MINUTEMAN, "run", "--config", config, "--user", "nobody:of:that:name")),
+        "run": (*MINUTEMAN, "run", "--config", config, "--user", "nobody:of:that:name"),
     }
 
 
@@ -58,7 +58,7 @@ def until_the_first_line(words: tuple[str, ...]) -> float:
     ) as process:
         assert process.stdout is not None
         line = process.stdout.readline()
-        process.kill()
+        os.kill(process.pid, signal.SIGKILL)  # process.kill() would reap a process that has ended, and lose its usage
         _, _, usage = os.wait4(process.pid, 0)
         process.returncode = 0
     if not line or line.startswith(b"Traceback"):
@@ -69,21 +69,23 @@ def until_the_first_line(words: tuple[str, ...]) -> float:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--runs", type=int, default=10)
-    runs = parser.parse_args().runs
+    parser.add_argument("--save", action="store_true", help="also write results/start.md")
+    options = parser.parse_args()
+    runs = options.runs
     with tempfile.TemporaryDirectory() as name:
         directory = Path(name)
         (directory / "config.toml").write_text(CONFIG.format(name))
         told = cases(directory)
         # In turns, so that what disturbs the machine for a while disturbs all alike; the first turn writes Python's caches.
-        turns = [{case: until_the_first_line(words) for case, (_, words) in told.items()} for _ in range(runs + 1)][1:]
+        turns = [{case: until_the_first_line(words) for case, words in told.items()} for _ in range(runs + 1)][1:]
     rows = []
-    for case, (most, _) in told.items():
+    for case in told:
         got = [turn[case] for turn in turns]
-        aim = None if most is None else Aim(case, most, median(got), "ms")
-        shown = "-" if aim is None else f"{aim.most:g}{'' if aim.met else ', missed'}"
-        rows.append([f"`{case}`", f"{median(got):.0f}", f"{min(got):.0f}", shown])
-    print(table(["CPU until the first line, ms", "median", "least", "aim"], rows))
-    print(f"\n{measured_on(machine())}; {runs} runs.")
+        rows.append([f"`{case}`", f"{median(got):.0f}", f"{min(got):.0f}"])
+    text = f"{table(['CPU until the first line, ms', 'median', 'minimum'], rows)}\n\n{measured_on(machine())}; {runs} runs.\n"
+    print(text)
+    if options.save:
+        write_page(Path(__file__).parent / "results" / "start.md", "Start-up time", "python benchmarks/start.py --save", text)
 
 
 if __name__ == "__main__":

@@ -11,7 +11,7 @@ from typing import Any
 
 
 def number(value: float | None) -> str:
-    """Three digits that count; None is what was not measured, and infinite what never came."""
+    """Round to three significant digits. None means not measured, and infinity means that it never happened."""
     if value is None:
         return "-"
     if math.isinf(value):
@@ -39,6 +39,13 @@ def fill(page: Path, begin: str, end: str, text: str) -> None:
     page.write_text(f"{before}{begin}\n\n{text}\n{end}{after}")
 
 
+def write_page(page: Path, title: str, command: str, text: str) -> None:
+    """Write a page of results, which lies in ``results/`` beside the README that describes its method."""
+    page.write_text(
+        f"# {title}\n\nThis page is written by `{command}`. The [README](../README.md) describes the method.\n\n{text}"
+    )
+
+
 def keep(results: Path, data: dict[str, Any]) -> None:
     """Write what a run has found, from which its report can be written again."""
     results.parent.mkdir(exist_ok=True)
@@ -48,7 +55,7 @@ def keep(results: Path, data: dict[str, Any]) -> None:
 def report(results: Path, markdown: Callable[[dict[str, Any]], str], save: Callable[[dict[str, Any]], None]) -> int:
     """The command line of a report: the figures of the last run as markdown, on standard output or into the pages."""
     parser = argparse.ArgumentParser(description="Write the figures of the last run as markdown.")
-    parser.add_argument("--save", action="store_true", help="into results/ and the pages, not to stdout")
+    parser.add_argument("--save", action="store_true", help="write the page in results/ instead of printing it")
     parser.add_argument("--results", type=Path, default=results, help="default %(default)s")
     options = parser.parse_args()
     data = json.loads(options.results.read_text())

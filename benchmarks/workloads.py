@@ -16,6 +16,9 @@ SERVICE_PORT, DESTINATION_PORT = 80, 8080
 Table = dict[str, set[tuple[str, ...]]]
 """Services to their destinations, in the words of ``/proc/net/ip_vs``: (address, method, weight)."""
 
+Plain = list[tuple[str, list[tuple[str, int]]]]
+"""Each service's address, with the address and the weight of each of its destinations."""
+
 HEAVIER = 10  # what W5 and W8 add to a weight
 DELTA_STEP = 8  # W4 takes away every 8th destination: 12.5 %
 WEIGHTS_STEP = 100  # W5 changes 1 %
@@ -30,6 +33,7 @@ class Workload:
     services: int
     per_service: int
     title: str
+    from_strings: bool = False  # the peer gets plain strings and numbers, and building its own objects is timed too
 
     @property
     def destinations(self) -> int:
@@ -67,6 +71,13 @@ class Workload:
     def behind(self, service: int) -> range:
         """The destinations of a service."""
         return range(service * self.per_service, (service + 1) * self.per_service)
+
+    def plain(self) -> Plain:
+        """The table as a program has it before it calls any library. Each call makes new string objects."""
+        return [
+            (service_address(service), [(destination_address(n), self.weight(n)) for n in self.behind(service)])
+            for service in range(self.services)
+        ]
 
     def expected(self) -> Table:
         """The kernel's table afterwards."""
@@ -114,13 +125,14 @@ WORKLOADS = {
     for workload in (
         Workload("W1", "load", 1, 1000, "load 1,000 destinations of one service"),
         Workload("W2", "load", 1000, 10, "load 1,000 services of 10"),
+        Workload("W2s", "load", 1000, 10, "build 1,000 services of 10 from strings, and load them", from_strings=True),
         Workload("W3", "read", 1000, 10, "nothing to do, 1,000 services of 10"),
         Workload("W3n", "read", 1, 1000, "nothing to do, one service of 1,000"),
         Workload("W4", "delta", 1, 1000, "remove 125 of 1,000, add them again"),
-        Workload("W5", "weights", 1000, 10, "change the weight of 100 in 10,000"),
-        Workload("W6", "load", 1000, 100, "load 100,000: 1,000 services of 100"),
-        Workload("W7", "read", 1000, 100, "nothing to do, 100,000"),
-        Workload("W8", "one", 1000, 100, "change one of 100,000"),
+        Workload("W5", "weights", 1000, 10, "change 100 weights in 10,000"),
+        Workload("W6", "load", 1000, 100, "load 1,000 services of 100"),
+        Workload("W7", "read", 1000, 100, "nothing to do, 1,000 services of 100"),
+        Workload("W8", "one", 1000, 100, "change one weight in 100,000"),
     )
 }
 # Small ones, to count system calls under strace.

@@ -17,7 +17,7 @@ sys.path.insert(0, str(ROOT))  # an uninstalled tree will do
 
 from benchmarks.datapath.plan import LANES, LOADS  # noqa: E402
 from benchmarks.machine import measured_on  # noqa: E402
-from benchmarks.tables import report, table  # noqa: E402
+from benchmarks.tables import report, table, write_page  # noqa: E402
 
 RESULTS = HERE / "results" / "datapath.json"
 
@@ -44,8 +44,8 @@ def above(samples: Samples, lane: str, other: str | None) -> str:
 
 
 def of_load(title: str, samples: Samples) -> str:
-    heading = [title, "thousand instructions", "least to most", "above direct, %", "added by the second chance, %"]
-    heading += ["its daemon meanwhile, mean"]
+    heading = [title, "thousand instructions", "min to max", "above direct, %", "added by the second chance, %"]
+    heading += ["used by its daemon, mean"]
     rows = [
         [
             LANES[lane].title,
@@ -72,10 +72,7 @@ def markdown(data: Mapping[str, Any]) -> str:
 
 
 def save(data: Mapping[str, Any], results: Path = RESULTS) -> None:
-    top = (
-        "# What the data path costs\n\nWritten by `make bench-datapath`. [The method](../README.md) says what is distorted.\n\n"
-    )
-    results.with_suffix(".md").write_text(top + markdown(data))
+    write_page(results.with_suffix(".md"), "What the data path costs", "make bench-datapath", markdown(data))
 
 
 if __name__ == "__main__":

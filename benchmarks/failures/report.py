@@ -17,7 +17,7 @@ sys.path.insert(0, str(ROOT))  # an uninstalled tree will do
 from benchmarks.failures.layout import LANES, PATIENCE_SECONDS, REQUESTS_PER_SECOND, SLOW_SECONDS  # noqa: E402
 from benchmarks.failures.tally import LAST_SECONDS  # noqa: E402
 from benchmarks.machine import measured_on  # noqa: E402
-from benchmarks.tables import fill, number, report, table  # noqa: E402
+from benchmarks.tables import fill, number, report, table, write_page  # noqa: E402
 
 RESULTS = HERE / "results" / "failures.json"
 MARKS = ("<!-- failures figures -->", "<!-- /failures figures -->")
@@ -116,10 +116,7 @@ def short(data: Mapping[str, Any]) -> str:
 
 def save(data: Mapping[str, Any], results: Path = RESULTS, readme: Path = ROOT / "README.md") -> None:
     """Raises ValueError if the README lacks the markers; the page of results is written first."""
-    top = (
-        "# Failed and slow requests\n\nWritten by `make bench-failures`. [The method](../README.md) has a page of its own.\n\n"
-    )
-    results.with_suffix(".md").write_text(top + markdown(data))
+    write_page(results.with_suffix(".md"), "Failed and slow requests", "make bench-failures", markdown(data))
     fill(readme, *MARKS, short(data))
 
 

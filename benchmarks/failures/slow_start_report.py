@@ -1,4 +1,4 @@
-"""The newcomer's share as markdown, between markers in README.md.
+"""The newcomer's share as markdown, printed or written to results/slow_start.md.
 
 ``python -m benchmarks.failures.slow_start_report --save`` writes it again from ``results/slow_start.json``.
 """
@@ -13,10 +13,10 @@ from typing import Any
 
 from benchmarks.failures.layout import RAMP_SECONDS, SECONDS_AFTER_JOINING, SLOW_START_LANES
 from benchmarks.failures.report import HERE, Row, origins
-from benchmarks.tables import fill, report, table
+from benchmarks.tables import report, table, write_page
 
 RESULTS = HERE / "results" / "slow_start.json"
-MARKS = ("<!-- slow start figures -->", "<!-- /slow start figures -->")
+PAGE = RESULTS.with_suffix(".md")
 _AFTER_RAMP = RAMP_SECONDS + 10
 _EDGES = (*range(0, _AFTER_RAMP, 5), *range(_AFTER_RAMP, 140, 20), *range(140, 170, 5), 170, 190, SECONDS_AFTER_JOINING)
 """The intervals are short during the ramp, and around our service's return to `wlc`."""
@@ -55,9 +55,8 @@ def markdown(data: Mapping[str, Any]) -> str:
     return "\n\n".join([table(heading, rows), *origins({"": data})]) + "\n"
 
 
-def save(data: Mapping[str, Any], page: Path = HERE / "README.md") -> None:
-    """Raises ValueError if the page lacks the markers."""
-    fill(page, *MARKS, markdown(data))
+def save(data: Mapping[str, Any], page: Path = PAGE) -> None:
+    write_page(page, "A new backend's share of requests", "make bench-failures", markdown(data))
 
 
 if __name__ == "__main__":

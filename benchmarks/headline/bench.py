@@ -219,6 +219,12 @@ class Bench:
             aftermath = self._moment()
             wrongly_out = max(casualties(kernels.table(node))[2] for node in survivors)
             said = kernels.go_on()  # the last request has ended
+            end = time.perf_counter() + CHANGE_SECONDS  # on a slow machine, the last removal may come after the last request
+            for node, tail in tails.items():
+                while time.perf_counter() < end and (
+                    carried_out(tail.read(), "remove", lost) is None or casualties(kernels.table(node))[1]
+                ):
+                    time.sleep(PAUSE_SECONDS)
             lines = {node: tail.read() for node, tail in tails.items()}
         left = {node: casualties(kernels.table(node)) for node in survivors}
         return {

@@ -1,4 +1,4 @@
-"""The picture: every request of two runs, over time; above with daemons, below with the same tables and nobody who repairs them."""
+"""The picture: every request of two runs, over time; above with daemons, below with the same tables and no daemons."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ from benchmarks.headline.figures import ENDED, MEANT, OUTCOME, Run, last_of, lat
 
 ANSWERED, FAILED, PANIC, REPAIRED = "#1f6fd1", "#d1341f", "#444444", "#2e8b57"
 TITLES = {
-    "daemons": "pyminuteman: the survivors' kernels repair themselves",
-    "static": "the same tables, and nobody who repairs them",
+    "daemons": "pyminuteman: the surviving daemons update their kernels",
+    "static": "control: the same tables without daemons",
 }
 TICKS_MS = {0.1: "0.1 ms", 1: "1 ms", 10: "10 ms", 100: "0.1 s", 1000: "1 s", 10000: "10 s"}
 
@@ -37,10 +37,10 @@ def draw(data: dict[str, Any], path: Path) -> None:
         axes.set_title(f"{TITLES[form]}: {failed:,} of {run['answers']['count']:,} requests failed", fontsize=9, loc="left")
         if form == "daemons":
             _repaired(axes, run)
-    rows[-1, 0].set_xlabel("seconds after the panic, when a request was meant to begin")
+    rows[-1, 0].set_xlabel("scheduled start of the request, in seconds after the crash")
     experiment = next(iter(runs.values()))["experiment"]
     dead = len(next(iter(runs.values()))["dead"])
-    title = f"{dead} of {experiment['nodes']} nodes panic; {experiment['tasks']:,} tasks behind one VIP ({experiment['scheduler']}), a connection for each request"
+    title = f"{dead} of {experiment['nodes']} nodes crash; {experiment['tasks']:,} tasks behind one VIP ({experiment['scheduler']}), a connection for each request"
     figure.suptitle(title, x=0.012, ha="left", fontsize=10, fontweight="bold")
     handles, labels = rows[0, 0].get_legend_handles_labels()
     figure.legend(
@@ -55,14 +55,14 @@ def _requests(axes: Any, run: Run) -> None:
     panic = run["panic_seconds"]
     for label, colour, marker, size, rows in (
         ("answered", ANSWERED, ".", 9, [row for row in run["requests"] if row[OUTCOME] == "ok"]),
-        ("failed: given up, or refused", FAILED, "x", 22, [row for row in run["requests"] if row[OUTCOME] != "ok"]),
+        ("failed: timed out or refused", FAILED, "x", 22, [row for row in run["requests"] if row[OUTCOME] != "ok"]),
     ):
         times, latencies = [row[MEANT] - panic for row in rows], [max(0.05, latency_ms(row)) for row in rows]
         # Thousands of dots are an image in the picture: as so many elements they are slow to show.
         axes.scatter(
             times, latencies, s=size, marker=marker, color=colour, linewidths=0.8, alpha=0.75, label=label, rasterized=True
         )
-    axes.axvline(0, color=PANIC, lw=1, ls="--", label="the panic")
+    axes.axvline(0, color=PANIC, lw=1, ls="--", label="the crash")
     axes.set_yscale("log")
     axes.set_ylim(0.3, 20_000)
     axes.set_yticks(list(TICKS_MS)[1:], list(TICKS_MS.values())[1:])

@@ -1,4 +1,4 @@
-"""The figures of a run as markdown: on stdout, in results/, and between markers in README.md and the project's README.
+"""The figures of a run as markdown: printed, written to results/, and summed up between markers in the project's README.
 
 ``python -m benchmarks.headline.report --save`` writes them again from ``results/headline.json``, so that the words can change without
 measuring again.
@@ -16,19 +16,18 @@ HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[1]
 sys.path.insert(0, str(ROOT))  # an uninstalled tree will do
 
-from benchmarks.headline.aims import Aim, aims  # noqa: E402
-from benchmarks.headline.figures import NEVER, changes, middle_kernels, of_form, repair, sizes  # noqa: E402
+from benchmarks.headline.figures import changes, middle_kernels, of_form, repair, sizes  # noqa: E402
 from benchmarks.machine import measured_on  # noqa: E402
-from benchmarks.tables import fill, number, report, table  # noqa: E402
+from benchmarks.tables import fill, number, report, table, write_page  # noqa: E402
 
-PAGE = HERE / "README.md"
 FRONT_PAGE = ROOT / "README.md"
 MARKS = ("<!-- headline figures -->", "<!-- /headline figures -->")
 RESULTS = HERE / "results"
 PREDECESSOR = (
-    "What the predecessor published of its own run of this experiment (Minuteman's README, 2016: 40 physical nodes, 1,000 tasks, a "
-    "testing node with 10 threads of 10 requests a second, 12.5 % of the nodes panic after 5 s): pictures of latency, no table; failures "
-    "detected in less than a second, but up to 30 s when many nodes fail at once; a new task in up to 11 s, as the master was polled."
+    "The predecessor ran this experiment on 40 physical nodes with 1,000 tasks (Minuteman's README, 2016). A testing node sent 10 requests "
+    "a second from each of 10 threads, and 12.5 % of the nodes crashed after 5 s. It published latency plots but no table. It reported that "
+    "failures were detected in less than a second, or in up to 30 s when many nodes failed at once. A new task took up to 11 s, because the "
+    "Mesos master was polled."
 )
 FULL_PERCENT = 40.0
 """Busier than this at rest, a processor is late for a failure, when all of its daemons have work to do at the same time."""
@@ -40,26 +39,6 @@ def spread(values: Iterable[float]) -> str:
     """Median, least and most."""
     values = sorted(values)
     return f"{number(median(values))} ({number(values[0])} - {number(values[-1])})" if values else "-"
-
-
-def aimed(data: Mapping[str, Any]) -> str:
-    """The aims, and what came of each."""
-    counts = measured(data)
-    columns = [list(aims(of_form(dict(data), "daemons", nodes))) for nodes in counts]
-    rows = []
-    for row in zip(*columns, strict=True):
-        first = row[0]
-        limit = number(first.most) if first.median_most == NEVER else f"{number(first.median_most)} / {number(first.most)}"
-        rows.append([f"{first.text}, {first.unit}", limit, *map(reached, row)])
-    return table(["median / worst (**missed**)", "aim", *(f"{nodes} nodes" for nodes in counts)], rows)
-
-
-def reached(aim: Aim) -> str:
-    """As a cell."""
-    if aim.met is None:
-        return "not measured"
-    text = f"{number(median(aim.values))} / {number(max(aim.values))}"
-    return text if aim.met else f"**{text}**"
 
 
 def measured(data: Mapping[str, Any]) -> list[int]:
@@ -83,19 +62,24 @@ def repairs(data: Mapping[str, Any]) -> str:
             cells += [number(middle_kernels(runs, "weightless")), spread(found.gone)]
             rows.append([*cells, str(max(run["wrongly_out"] for run in runs)), str(sum(run["wrongly_down"] for run in runs))])
     heading = [
-        "seconds after the panic: median (least - most) of the runs",
+        "seconds after the crash: median (min - max)",
         "runs",
-        "the last daemon suspects all",
-        "weight 0, last kernel",
+        "the last daemon suspects all dead nodes",
+        "weight 0 in the last kernel",
     ]
-    heading += ["weight 0, all kernels' median", "gone, last kernel", "live backends out, most", "live nodes held for down"]
+    heading += [
+        "weight 0, median of all kernels",
+        "removed from the last kernel",
+        "live backends taken out, max",
+        "live nodes marked down",
+    ]
     return table(heading, rows)
 
 
 def requests(data: Mapping[str, Any]) -> str:
     """What clients saw."""
     rows = []
-    for form, name in (("daemons", "pyminuteman"), ("static", "nobody repairs")):
+    for form, name in (("daemons", "pyminuteman"), ("static", "no daemons")):
         for nodes in sizes(dict(data)):
             runs = of_form(dict(data), form, nodes)
             if not runs:
@@ -105,6 +89,7 @@ def requests(data: Mapping[str, Any]) -> str:
                 f"{nodes} nodes: {name}",
                 f"{sum(one['count'] for one in said):,}",
                 f"{sum(one['failed'] for one in said):,}",
+                f"{sum(one['failed_before_panic'] for one in said):,}",
             ]
             for key in ("last_failed_begun_seconds", "last_failed_ended_seconds"):
                 cells += [number(max((one[key] for one in said if one[key] is not None), default=None))]
@@ -117,8 +102,23 @@ def requests(data: Mapping[str, Any]) -> str:
                     else "-"
                 )
             rows.append(cells)
-    heading = ["all runs together", "requests", "failed", "the last failed one began, s", "and was seen to fail, s"]
-    return table([*heading, "answered after 0.5 s or more", "ms before: median / p95", "ms from 1 s after"], rows)
+    heading = [
+        "all runs together",
+        "requests",
+        "failed",
+        "of which before the crash",
+        "last failed request began, s",
+        "last failed request ended, s",
+    ]
+    return table(
+        [
+            *heading,
+            "answered after 0.5 s or more",
+            "latency before the crash, ms: median / p95",
+            "latency from 1 s after it, ms",
+        ],
+        rows,
+    )
 
 
 def costs(data: Mapping[str, Any]) -> str:
@@ -137,8 +137,14 @@ def costs(data: Mapping[str, Any]) -> str:
         cells += [number(fmean(rest["busy_percent"] for rest in rests))]
         cells += [number(fmean(run[when]["busy_percent"] for run in runs)) for when in ("load", "aftermath")]
         rows.append(cells)
-    heading = ["", "% of a core at rest", "most of any", "alone, MB: RSS / PSS / private", "forked, MB: likewise"]
-    return table([*heading, "the machine is busy, %: at rest", "with requests", "3 s from the panic"], rows)
+    heading = [
+        "",
+        "% of a core at rest",
+        "busiest daemon, %",
+        "separately started daemon, MB: RSS / PSS / private",
+        "forked daemons, MB: RSS / PSS / private",
+    ]
+    return table([*heading, "machine busy at rest, %", "with requests, %", "in the 3 s after the crash, %"], rows)
 
 
 def news(data: Mapping[str, Any]) -> str:
@@ -149,7 +155,7 @@ def news(data: Mapping[str, Any]) -> str:
         found = {what: changes(runs, what) for what in ("task", "vip")}
         if found["task"]:
             rows.append([f"{nodes} nodes", str(len(found["task"])), spread(found["task"]), spread(found["vip"])])
-    return table(["seconds until the last kernel has it", "n each", "a new task", "a new VIP"], rows)
+    return table(["seconds until the last kernel has it: median (min - max)", "n", "a new task", "a new VIP"], rows)
 
 
 def about(data: Mapping[str, Any]) -> str:
@@ -157,15 +163,15 @@ def about(data: Mapping[str, Any]) -> str:
     release = next((run["release"] for run in data["runs"] if "release" in run), "?")
     busy = " **The machine was busy with other things: the figures are too high.**" if data["load_before"] > BUSY_LOAD else ""
     return (
-        f"{measured_on(data['machine'])}; IPVS of Linux {release} in a user-mode-linux guest. Load of the machine before {data['load_before']:g}; "
-        f"{data['seconds_in_all'] / 60:.0f} minutes in all.{busy}"
+        f"{measured_on(data['machine'])}; IPVS of Linux {release} in a user-mode-linux guest. The run took "
+        f"{data['seconds_in_all'] / 60:.0f} minutes, and the machine's load before it was {data['load_before']:g}.{busy}"
     )
 
 
 def errors(data: Mapping[str, Any]) -> list[str]:
     """The runs that broke off."""
     return [
-        f"**A run of {run['experiment']['nodes']} nodes ({run['experiment']['form']}) broke off:** `{run['error']}`"
+        f"**A run of {run['experiment']['nodes']} nodes ({run['experiment']['form']}) was aborted:** `{run['error']}`"
         for run in data["runs"]
         if "error" in run
     ]
@@ -177,20 +183,20 @@ def limit(data: Mapping[str, Any]) -> str:
         (nodes, fmean(run["rest"]["busy_percent"] for run in of_form(dict(data), "daemons", nodes))) for nodes in measured(data)
     ]
     shares = ", ".join(f"{number(percent)} % busy with {nodes} nodes" for nodes, percent in busy)
-    text = f"The {data['machine']['cpus']} processors of one machine carry all of it. At rest, before a request is sent, they are {shares}."
+    text = f"All nodes share the {data['machine']['cpus']} processors of one machine. Before any request is sent, the processors are {shares}."
     full = [nodes for nodes, percent in busy if percent > FULL_PERCENT]
     if full:
         text += (
-            f" With {', '.join(map(str, full))} nodes, daemons wait for each other after a panic: those figures are worse than those of as many hosts, "
-            "each with processors of its own."
+            f" With {', '.join(map(str, full))} nodes, daemons wait for a processor after the crash, so these figures are worse than "
+            "they would be on separate hosts."
         )
     return text
 
 
 def markdown(data: Mapping[str, Any]) -> str:
     """All of it."""
-    parts = ["**Aims**", aimed(data), limit(data), "**Repair**", repairs(data), "**Requests**", requests(data), PREDECESSOR]
-    parts += ["**News**", news(data), "**Cost**", costs(data), *errors(data), about(data)]
+    parts = [about(data), *errors(data), limit(data), "## Requests", requests(data), "## Updating the kernels", repairs(data)]
+    parts += ["## New tasks and VIPs", news(data), "## Cost", costs(data), "## The predecessor's results", PREDECESSOR]
     return "\n\n".join(parts) + "\n"
 
 
@@ -203,21 +209,20 @@ def front_page(data: Mapping[str, Any]) -> str:
         weightless = repair(runs).weightless
         parts.insert(
             0,
-            f"**{len(runs[0]['dead'])} of {counts[-1]} hosts die while clients ask a VIP**: {sum(one['failed'] for one in answers):,} of "
-            f"{sum(one['count'] for one in answers):,} requests fail, and the last host sends the dead no new connection after "
-            f"{number(median(weightless))} s (worst {number(max(weightless))} s). [Method, machine and all figures](benchmarks/headline/README.md)",
+            f"**{len(runs[0]['dead'])} of {counts[-1]} hosts die while clients send requests to a VIP.** {sum(one['failed'] for one in answers):,} of "
+            f"{sum(one['count'] for one in answers):,} requests fail. Every surviving host has stopped sending new connections to the dead hosts after "
+            f"{number(median(weightless))} s (median; worst {number(max(weightless))} s). "
+            "See [all figures](benchmarks/headline/results/headline.md) and [the method](benchmarks/headline/README.md).",
         )
     return "\n\n".join(parts) + "\n"
 
 
 def save(data: Mapping[str, Any], results: Path = RESULTS) -> None:
-    """Write the tables and the picture, and the tables into whatever has the markers."""
+    """Write the tables and the picture, and the sentence in the project's README."""
     from benchmarks.headline import picture  # noqa: PLC0415 - matplotlib takes a second, and not everybody has it
 
-    text = markdown(data)
-    (results / "headline.md").write_text(text)
+    write_page(results / "headline.md", "Results of the headline experiment", "make headline", markdown(data))
     picture.draw(dict(data), results / "headline.svg")
-    fill(PAGE, *MARKS, text)
     fill(FRONT_PAGE, *MARKS, front_page(data))
 
 

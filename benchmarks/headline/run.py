@@ -1,7 +1,7 @@
-"""The predecessor's headline experiment on this project: an eighth of the nodes panic while clients ask a VIP, and what comes of it.
+"""The predecessor's headline experiment: an eighth of the nodes crash while clients send requests to a VIP.
 
-All daemons and all IPVS are real: the daemons run on this machine, each in a network namespace of its own, and their kernels' tables are in a
-user-mode-linux guest. README.md has the method and the figures of the last run. A quarter of an hour; ``--quick`` a minute. Needs root.
+The daemons and IPVS are real. Each daemon runs in its own network namespace on this machine, and the IPVS tables are in a user-mode-linux
+guest. README.md describes the method. The benchmark needs root and takes a quarter of an hour, or a few minutes with ``--quick``.
 """
 
 from __future__ import annotations
@@ -66,7 +66,7 @@ def measured(experiment: Experiment, progress: Progress) -> dict[str, Any]:
     try:
         found |= measure(experiment, progress.done)
     except Exception as error:  # noqa: BLE001 - the other runs are worth having
-        progress.say(f"broke off: {error}")
+        progress.say(f"aborted: {error}")
         return found | {"error": f"{type(error).__name__}: {error}"}
     return found | {"answers": of_requests(found)}
 
@@ -75,7 +75,10 @@ def arguments(words: list[str] | None = None) -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--nodes", default=",".join(map(str, SIZES)), help="comma-separated; default %(default)s")
     parser.add_argument(
-        "--runs", type=int, default=RUNS, help="of the largest cluster (default %(default)s); others two for five"
+        "--runs",
+        type=int,
+        default=RUNS,
+        help="runs of the largest cluster (default %(default)s); smaller ones get two fifths as many",
     )
     parser.add_argument(
         "--quick", action="store_true", help=f"a check: one run of {QUICK_NODES} nodes, with daemons and without repair"
@@ -89,7 +92,7 @@ def arguments(words: list[str] | None = None) -> argparse.Namespace:
     parser.add_argument(
         "--save",
         action=argparse.BooleanOptionalAction,
-        help="write results/ and the figures in README.md and the project's README; default: when everything was measured",
+        help="write results/ and the sentence in the project's README; default: when everything was measured",
     )
     options = parser.parse_args(words)
     if options.runs < 1:

@@ -1,4 +1,4 @@
-"""The figures of a run as markdown: on stdout, and between markers in README.md.
+"""The figures of a run as markdown: printed, or written to results/kubernetes.md.
 
 ``python -m benchmarks.kubernetes.report --save`` writes them again from ``results/kubernetes.json``.
 """
@@ -18,10 +18,9 @@ sys.path.insert(0, str(ROOT))  # an uninstalled tree will do
 from benchmarks.machine import measured_on  # noqa: E402
 from benchmarks.sources.report import is_busy  # noqa: E402
 from benchmarks.sources.spread import Spread, spread  # noqa: E402
-from benchmarks.tables import fill, number, report, table  # noqa: E402
+from benchmarks.tables import number, report, table, write_page  # noqa: E402
 
-PAGE = HERE / "README.md"
-MARKS = ("<!-- kubernetes figures -->", "<!-- /kubernetes figures -->")
+PAGE = HERE / "results" / "kubernetes.md"
 NAMES = {"ours": "`minuteman vips apply --watch`", "kube-proxy": "kube-proxy, IPVS mode"}
 
 
@@ -46,9 +45,13 @@ def markdown(data: Mapping[str, Any]) -> str:
     more = ("written_ms", "processes")
     rows = [[name, *map(shown, found[who]), *(number(middle(data, who, what)) for what in more)] for who, name in NAMES.items()]
     ratios = [found["kube-proxy"][at]["median"] / found["ours"][at]["median"] for at in (0, 1)]
-    rows.append(["**kube-proxy's time, by ours**", *(f"**{number(ratio)}**" for ratio in ratios), "", ""])
-    heading = ["median (least - most)", "start until the table is whole, s", "endpoint's change until the kernel has it, ms"]
-    heading += ["of which until the API server has answered", "processes started meanwhile"]
+    rows.append(["**kube-proxy's time divided by ours**", *(f"**{number(ratio)}**" for ratio in ratios), "", ""])
+    heading = [
+        "median (min - max)",
+        "from the start until the table is complete, s",
+        "from an endpoint's change until the kernel has it, ms",
+    ]
+    heading += ["of which waiting for the API server, ms", "processes started per change"]
     busy = " **The machine was busy with other things meanwhile: the figures are too high.**" if is_busy(data) else ""
     about = (
         f"{plan['services']:,} Services with {plan['endpoints']} endpoints each; {plan['rounds']} start{'s' if plan['rounds'] > 1 else ''} and "
@@ -60,7 +63,7 @@ def markdown(data: Mapping[str, Any]) -> str:
 
 
 def save(data: Mapping[str, Any]) -> None:
-    fill(PAGE, *MARKS, markdown(data))
+    write_page(PAGE, "Results beside kube-proxy", "make bench-kubernetes", markdown(data))
 
 
 if __name__ == "__main__":

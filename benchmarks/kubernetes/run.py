@@ -1,4 +1,4 @@
-"""How soon has the kernel what a cluster's API says, beside kube-proxy in IPVS mode? README.md has the method and the figures of the last run.
+"""How soon has the kernel what a cluster's API says, beside kube-proxy in IPVS mode? README.md describes the method.
 
 Prints tables; a run of everything also writes results/ and the figures in the page.
 """
@@ -65,7 +65,7 @@ def arguments() -> argparse.Namespace:
     parser.add_argument(
         "--save",
         action=argparse.BooleanOptionalAction,
-        help="write results/ and the figures in README.md; default: with the defaults",
+        help="write results/; default: with the defaults",
     )
     options = parser.parse_args()
     given = (options.services, options.endpoints, options.rounds, options.changes)

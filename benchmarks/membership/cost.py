@@ -12,7 +12,8 @@ from cluster import Cluster, NodeEndedError
 from failure_detection import VIEWS_SECONDS, pairs_text
 from peers import CONTACT
 from progress import Progress
-from records import Record, alarm_records, rounded
+from records import Record, alarm_records, of_kind, rounded
+from views import Belief
 
 from pyminuteman.testing.cluster_namespaces import LinkCounters
 
@@ -24,7 +25,8 @@ def cold_start(cluster: Cluster, progress: Progress) -> Record:
     """Start all the nodes, one after the other as fast as can be, and wait until every view is complete.
 
     Two figures: from before the first process was started, which has the start of forty processes in it, on as many processors as
-    there are; and from when the last node said that it is up, which is what the protocol itself takes.
+    there are; and from when the last node said that it is up, which is what the protocol itself takes. False alarms are counted for
+    a few seconds more, because a node may be marked down just after the views were first complete.
     """
     nodes = range(cluster.size)
     before = cluster.namespaces.counters()
@@ -38,6 +40,7 @@ def cold_start(cluster: Cluster, progress: Progress) -> Record:
     running_ns = cluster.running_since_ns()
     if running_ns is None:
         raise NodeEndedError("some nodes never said that they are up")
+    cluster.rest(_QUIET_SECONDS)
     record = {
         "launched_seconds": rounded((launched_ns - began_ns) / 1e9),
         "last_running_seconds": rounded((running_ns - began_ns) / 1e9),
@@ -50,7 +53,7 @@ def cold_start(cluster: Cluster, progress: Progress) -> Record:
         "alarms": alarm_records(cluster.alarms_since(mark)),
     }
     total = f"complete in {record['complete_seconds']} s" if not wrong else f"{len(wrong)} pairs missing: {pairs_text(wrong)}"
-    progress.done(f"cold start: last node running after {record['last_running_seconds']} s, {total}")
+    progress.done(f"cold start: last node running after {record['last_running_seconds']} s, {total}, {_start_costs(record)}")
     return record
 
 
@@ -68,6 +71,7 @@ def join_at_once(cluster: Cluster, progress: Progress) -> Record:
     contact_ns = cluster.running_since_ns()
     complete_ns = max((change.time_ns for change in cluster.views.since(mark)), default=None)
     seconds = None if wrong or contact_ns is None or complete_ns is None else rounded((complete_ns - contact_ns) / 1e9)
+    cluster.rest(_QUIET_SECONDS)
     record = {
         "complete_seconds": seconds,
         "wrong_pairs": len(wrong),
@@ -76,8 +80,13 @@ def join_at_once(cluster: Cluster, progress: Progress) -> Record:
         "alarms": alarm_records(cluster.alarms_since(mark)),
     }
     total = f"complete in {seconds} s" if not wrong else f"{len(wrong)} pairs missing: {pairs_text(wrong)}"
-    progress.done(f"all wait for the contact, and it comes: {total}")
+    progress.done(f"the contact starts last: {total}, {_start_costs(record)}")
     return record
+
+
+def _start_costs(record: Record) -> str:
+    downs = len(of_kind(record["alarms"], Belief.DOWN))
+    return f"{record['sent_bytes_mean'] / 1e3:.0f} kB sent per node, {downs} live nodes marked down"
 
 
 def at_rest(cluster: Cluster, seconds: float, progress: Progress) -> Record:

@@ -1,7 +1,6 @@
 """The picture of a run: how soon the survivors know of the dead.
 
-Above, the share of all (survivor, victim) pairs that have been told, over time; below, each victim's last survivor, whom the aims are
-about.
+Above, the share of all (survivor, victim) pairs that have been told, over time; below, each victim's last survivor.
 """
 
 from __future__ import annotations
@@ -39,8 +38,8 @@ def draw(data: dict[str, Any], path: Path) -> None:
         _last_survivors(below, data["peers"][peer], what, row, colour)
     above.set_ylim(0, 1.02)
     above.set_yticks([0, 0.25, 0.5, 0.75, 1], ["0 %", "25 %", "50 %", "75 %", "100 %"])
-    above.set_ylabel("pairs of survivor and victim told")
-    below.set_title("each victim's last survivor", fontsize=9, loc="left")
+    above.set_ylabel("pairs of survivor and victim that are detected")
+    below.set_title("the last survivor to detect each victim", fontsize=9, loc="left")
     below.set_yticks([])
     below.set_ylim(len(shown) - 0.4, -0.6)
     below.set_xlabel("seconds since the victims' links went down")
@@ -52,7 +51,7 @@ def draw(data: dict[str, Any], path: Path) -> None:
         axes.grid(axis="x", alpha=0.3)
         axes.set_axisbelow(True)
         axes.spines[["top", "right"]].set_visible(False)
-    title = f"{data['victims']} of {data['nodes']} nodes fall silent at one moment"
+    title = f"{data['victims']} of {data['nodes']} nodes die at the same moment"
     figure.suptitle(title, x=0.012, ha="left", fontsize=10, fontweight="bold")
     figure.legend(*above.get_legend_handles_labels(), ncols=3, loc="upper left", bbox_to_anchor=(0, 0.955), frameon=False)
     figure.tight_layout(rect=(0, 0, 1, 0.95))

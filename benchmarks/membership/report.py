@@ -1,4 +1,4 @@
-"""The figures of a run as markdown: on stdout, in results/, and between markers in README.md and docs/internals/membership.md.
+"""The figures of a run as markdown: printed, written to results/, and summed up between markers in the project's README.
 
 ``python report.py --save`` writes them again from ``results/membership.json``, so that the words can change without measuring again.
 """
@@ -14,19 +14,17 @@ ROOT = HERE.parents[1]
 sys.path.insert(0, str(ROOT))  # what all benchmarks share is found from there, by a name of its own
 
 import figures  # noqa: E402
-from aims import NEVER, aims  # noqa: E402
 from cost import REST_UNITS  # noqa: E402
 from figures import Spread  # noqa: E402
 
 from benchmarks import scaling  # noqa: E402
-from benchmarks.aims import aims_table  # noqa: E402
 from benchmarks.machine import measured_on  # noqa: E402
-from benchmarks.tables import fill, number, report, table  # noqa: E402
+from benchmarks.tables import fill, number, report, table, write_page  # noqa: E402
 
-PAGE = HERE / "README.md"
 FRONT_PAGE = ROOT / "README.md"
 MARKS = ("<!-- membership figures -->", "<!-- /membership figures -->")
 
+NEVER = float("inf")
 NAMES = {"minuteman": "pyminuteman", "serf": "serf"}
 
 
@@ -45,8 +43,8 @@ def detections(data: dict[str, Any]) -> str:
             cells = [f"{NAMES[name]}: {what}", str(len(found.get("detection", []))), spread(told.first), spread(told.last)]
             cells += [spread(told.all_pairs), str(told.missing), str(wrong.downs)]
             rows.append(cells)
-    heading = ["seconds: least / median / p95 / most", "n", "first survivor", "last survivor", "last of all pairs"]
-    return table([*heading, "pairs never told", "wrongly down"], rows)
+    heading = ["seconds: min / median / p95 / max", "n", "first survivor", "last survivor", "last of all pairs"]
+    return table([*heading, "pairs never detected", "live nodes marked down"], rows)
 
 
 def false_alarms(data: dict[str, Any]) -> str:
@@ -66,8 +64,15 @@ def false_alarms(data: dict[str, Any]) -> str:
             downs = f"{said.downs}" + (f" (in {said.trials_with_downs} of {said.trials})" if said.downs else "")
             cells = [title, NAMES[name], str(said.trials), suspicions, longest, downs, str(said.wrong_views_after)]
             rows.append(cells)
-    heading = ["what happens", "peer", "trials", "wrong suspicions", "the longest, beyond its cause, s", "wrongly down"]
-    return table([*heading, "views wrong in the end"], rows)
+    heading = [
+        "scenario",
+        "peer",
+        "trials",
+        "false suspicions",
+        "longest suspicion after its cause ended, s",
+        "live nodes marked down",
+    ]
+    return table([*heading, "wrong views at the end"], rows)
 
 
 def _scenarios(data: dict[str, Any]) -> dict[str, Any]:
@@ -85,18 +90,18 @@ def _scenarios(data: dict[str, Any]) -> dict[str, Any]:
 
     seconds = sum(record["seconds"] for record in _first(data, "busy")[:1])
     scenarios: dict[str, Any] = {"cold start": lambda found: found.get("cold_start", [])}
-    scenarios["the contact comes last"] = lambda found: found.get("join_at_once", [])
-    scenarios["nothing, at rest"] = lambda found: found.get("at_rest", [])
+    scenarios["the contact starts last"] = lambda found: found.get("join_at_once", [])
+    scenarios["at rest"] = lambda found: found.get("at_rest", [])
     scenarios[f"8 busy loops, {seconds:.0f} s"] = lambda found: found.get("busy", [])
     for share in sorted({record["share"] for record in _first(data, "loss")}):
         scenarios[f"{share:.0%} of packets lost"] = lossy(share)
     for length in sorted({record["seconds"] for record in _first(data, "frozen")}):
-        scenarios[f"a node frozen for {length:g} s: said of it"] = frozen(length, "of_it")
-        scenarios[f"a node frozen for {length:g} s: all else that was said"] = frozen(length, "by_it", "elsewhere")
-    scenarios["an interpreter still for 2 s, its process alive"] = lambda found: found.get("still", [])
+        scenarios[f"a node frozen for {length:g} s: alarms about that node"] = frozen(length, "of_it")
+        scenarios[f"a node frozen for {length:g} s: all other alarms"] = frozen(length, "by_it", "elsewhere")
+    scenarios["a node's Python interpreter blocked for 2 s"] = lambda found: found.get("still", [])
     scenarios[f"{data['victims']} nodes killed every 6 s"] = lambda found: found.get("killed_in_succession", [])
-    scenarios["all neighbours of a node killed: said by it"] = bereaved("by_it")
-    scenarios["all neighbours of a node killed: said by others"] = bereaved("of_it", "elsewhere")
+    scenarios["all neighbours of a node killed: alarms raised by that node"] = bereaved("by_it")
+    scenarios["all neighbours of a node killed: alarms raised by others"] = bereaved("of_it", "elsewhere")
     return scenarios
 
 
@@ -119,10 +124,10 @@ def thaws(data: dict[str, Any]) -> str:
         "frozen for",
         "peer",
         "n",
-        "declared down by somebody",
-        "alive everywhere after the thaw, s: least / median / p95 / most",
+        "trials in which it was marked down",
+        "alive in every view after it resumes, s: min / median / p95 / max",
     ]
-    return table([*heading, "never"], rows)
+    return table([*heading, "never alive again"], rows)
 
 
 def costs(data: dict[str, Any]) -> str:
@@ -133,50 +138,57 @@ def costs(data: dict[str, Any]) -> str:
             rest = figures.at_rest(found, key)
             cells.append(f"{number(rest[0])} ({number(rest[1])})" if rest else "-")
         rows.append(cells)
-    heading = ["a node at rest: mean (most)", *(unit + (" sent" if "/s" in unit else "") for unit in REST_UNITS.values())]
+    heading = ["per node at rest: mean (max)", *(unit + (" sent" if "/s" in unit else "") for unit in REST_UNITS.values())]
     return table(heading, rows)
 
 
 def cold_starts(data: dict[str, Any]) -> str:
+    """What went wrong in the starts, and what they sent."""
+    rows = []
+    for what, scenario in (("all nodes start at once", "cold_start"), ("the contact starts last", "join_at_once")):
+        for name, found in data["peers"].items():
+            if starts := found.get(scenario):
+                mean, most = (figures.start(found, scenario, f"sent_bytes_{which}") for which in ("mean", "max"))
+                traffic = f"{mean.median / 1e3:.1f} ({most.most / 1e3:.1f})" if mean and most else "-"
+                counts = figures.alarms(starts).trials_with_downs, sum(record["wrong_pairs"] > 0 for record in starts)
+                rows.append([what, NAMES[name], *(f"{count} of {len(starts)}" for count in counts), traffic])
+    heading = ["scenario", "peer", "starts in which a live node was marked down", "starts with an incomplete view after 60 s"]
+    return table([*heading, "kB sent per node: median (max)"], rows)
+
+
+def cold_start_times(data: dict[str, Any]) -> str:
+    """A start whose views never became complete is counted in :func:`cold_starts`, and has no time here."""
     rows = []
     for what, scenario, key in (
-        ("all start: every view complete", "cold_start", "complete_seconds"),
-        ("- of which, from the start of the last process on", "cold_start", "launched_to_complete_seconds"),
-        ("- of which, until the last process runs", "cold_start", "last_running_seconds"),
-        ("- and from then on", "cold_start", "joined_seconds"),
-        ("all wait for the contact, and it comes: every view complete", "join_at_once", "complete_seconds"),
+        ("from the first launch until every view is complete", "cold_start", "complete_seconds"),
+        ("from the last launch until every view is complete", "cold_start", "launched_to_complete_seconds"),
+        ("from the first launch until every process runs", "cold_start", "last_running_seconds"),
+        ("from when every process runs until every view is complete", "cold_start", "joined_seconds"),
+        ("the contact starts last: from when it runs until every view is complete", "join_at_once", "complete_seconds"),
     ):
         for name, found in data["peers"].items():
-            starts = found.get(scenario, [])
-            if not starts:
-                continue
-            sent, most = (figures.start(found, scenario, f"sent_bytes_{which}") for which in ("mean", "max"))
-            traffic = f"{sent.median / 1e3:.1f} ({most.most / 1e3:.1f})" if sent and most and key == "complete_seconds" else ""
-            missing = str(sum(record["wrong_pairs"] for record in starts)) if traffic else ""
-            rows.append([what, NAMES[name], str(len(starts)), spread(figures.start(found, scenario, key)), traffic, missing])
-    heading = ["", "peer", "n", "s: least / median / p95 / most", "sent meanwhile, kB a node (most)", "pairs missing at 60 s"]
-    return table(heading, rows)
+            if found.get(scenario):
+                times = figures.start(found, scenario, key)
+                rows.append([what, NAMES[name], str(times.count if times else 0), spread(times)])
+    return table(["interval", "peer", "n", "seconds: min / median / p95 / max"], rows)
 
 
 def markdown(data: dict[str, Any]) -> str:
-    peers = data["peers"]
-    parts = []
-    if "minuteman" in peers:
-        parts += ["**Aims**", aims_table(aims(data["peers"].get("minuteman", {})))]
-    for title, records, make in (
-        (f"**Detection**: {data['victims']} of {data['nodes']} nodes die at one moment", "detection", detections),
-        ("**False alarms**, in pairs of an observer and a live node", "frozen", false_alarms),
-        ("**Thaws**", "frozen", thaws),
-        ("**Cost**", "at_rest", costs),
-        ("**Cold start**", "cold_start", cold_starts),
+    parts = [about(data)]
+    parts += [
+        f"**A run of {NAMES[name]} was aborted.** {error}" for name, found in data["peers"].items() for error in found["errors"]
+    ]
+    for title, records, makers in (
+        (f"## Detection\n\n{data['victims']} of {data['nodes']} nodes die at the same moment.", "detection", [detections]),
+        ("## Cold start", "cold_start", [cold_starts, cold_start_times]),
+        ("## False alarms\n\nAlarms are counted in pairs of an observer and a live node.", "cold_start", [false_alarms]),
+        ("## Recovery after a freeze", "frozen", [thaws]),
+        ("## Cost at rest", "at_rest", [costs]),
     ):
         if _first(data, records):
-            parts += [title, make(data)]
-    for name, found in peers.items():
-        parts += [f"{NAMES[name]} broke off. {error}" for error in found["errors"]]
-    parts.append(about(data))
+            parts += [title, *(make(data) for make in makers)]
     if larger := scaling.kept():
-        parts += ["**Larger clusters**, by simulation and not in this run", scaling.markdown(larger)]
+        parts += ["## Larger clusters, by simulation", scaling.markdown(larger)]
     return "\n\n".join(parts) + "\n"
 
 
@@ -186,8 +198,9 @@ def front_page(data: dict[str, Any]) -> str:
     suspected = figures.detection(data["peers"]["minuteman"], "suspected").last
     medians = [number(spread.median) if spread else "-" for spread in (suspected, told["minuteman"], told.get("serf"))]
     return (
-        f"**{data['victims']} of {data['nodes']} members die at once**: the last survivor suspects them after {medians[0]} s and marks them down "
-        f"after {medians[1]} s; serf takes {medians[2]} s. Medians; [method, machine and all figures](benchmarks/membership/README.md)\n"
+        f"**{data['victims']} of {data['nodes']} members die at once.** The last survivor suspects them after {medians[0]} s and marks them down "
+        f"after {medians[1]} s, while serf takes {medians[2]} s. These are medians; see [all figures](benchmarks/membership/results/membership.md) "
+        "and [the method](benchmarks/membership/README.md).\n"
     )
 
 
@@ -195,20 +208,18 @@ def about(data: dict[str, Any]) -> str:
     machine = data["machine"]
     titles = "; ".join(found["title"] for found in data["peers"].values())
     return (
-        f"{measured_on(machine)}; {titles}. {data['nodes']} nodes, seed {data['seed']}, load before {machine['load_before']}, "
-        f"{data['seconds_in_all'] / 60:.0f} minutes in all."
+        f"{measured_on(machine)}; {titles}. The run had {data['nodes']} nodes and the seed {data['seed']}, and took "
+        f"{data['seconds_in_all'] / 60:.0f} minutes. The machine's load before it was {machine['load_before']}."
     )
 
 
 def save(data: dict[str, Any], results: Path) -> None:
-    """Write the tables and the picture, and the tables into whatever has the markers."""
+    """Write the tables and the picture, and the sentence in the project's README."""
     import picture  # noqa: PLC0415 - matplotlib takes a second, and not everybody has it
 
-    text = markdown(data)
-    (results / "membership.md").write_text(text)
+    write_page(results / "membership.md", "Membership results", "make bench-membership", markdown(data))
     picture.draw(data, results / "failure_detection.svg")
-    for reader, part in ((PAGE, text), (FRONT_PAGE, front_page(data))):
-        fill(reader, *MARKS, part)
+    fill(FRONT_PAGE, *MARKS, front_page(data))
 
 
 if __name__ == "__main__":

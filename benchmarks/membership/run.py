@@ -1,7 +1,7 @@
-"""How soon does a cluster know who has died, whom does it wrongly hold for dead, and what does it cost?
+"""Measure how soon a cluster detects dead nodes, how often it marks live nodes down, and what membership costs.
 
-Forty nodes, one process and one network namespace each, on one bridge; this library and Debian's serf in turns. README.md has the
-method and the figures of the last run. Needs root. Some 25 minutes; ``--quick`` under four.
+Forty nodes run on one bridge, each as a process in its own network namespace. This library and Debian's serf take turns. README.md
+describes the method. The benchmark needs root and takes about half an hour, or about four minutes with ``--quick``.
 """
 
 from __future__ import annotations
@@ -85,13 +85,16 @@ def arguments() -> argparse.Namespace:
     parser.add_argument(
         "--blocks", type=int, default=4, help="turns of the peers, each with a cluster of its own (default %(default)s)"
     )
-    parser.add_argument("--quick", action="store_true", help="a check of some minutes: everything, but little of it")
+    parser.add_argument(
+        "--cold-starts", type=int, help="how often each peer starts all nodes at once (default 10; 1 with --quick)"
+    )
+    parser.add_argument("--quick", action="store_true", help="run every scenario, but briefly")
     parser.add_argument("--seed", type=int, default=time.time_ns() % 100_000, help="who dies, and how long the pauses are")
     parser.add_argument("--log", type=Path, help="write every line of every node here")
     parser.add_argument(
         "--save",
         action=argparse.BooleanOptionalAction,
-        help="write results/ and the figures in README.md; default: when everything was measured",
+        help="write results/ and the sentence in the project's README; default: when everything was measured",
     )
     options = parser.parse_args()
     for what, known in (("peers", tuple(PEERS)), ("only", PARTS)):
@@ -100,8 +103,8 @@ def arguments() -> argparse.Namespace:
             parser.error(f"--{what}: no {', '.join(unknown)}; there are {', '.join(known)}")
         setattr(options, what, [name for name in known if name in chosen])
     options.repetitions = options.repetitions or (2 if options.quick else 20)
-    if options.repetitions < 1 or options.nodes < 10:
-        parser.error("at least 1 repetition and 10 nodes")
+    if options.repetitions < 1 or options.nodes < 10 or (options.cold_starts is not None and options.cold_starts < 1):
+        parser.error("a run needs at least 1 repetition, 1 cold start and 10 nodes")
     return options
 
 
@@ -111,7 +114,7 @@ def main() -> int:
     if not peers:
         return 1
     effort = (Effort.quick if options.quick else Effort.full)(options.repetitions, options.nodes, options.only)
-    effort = replace(effort, blocks=min(options.blocks, effort.blocks))
+    effort = replace(effort, blocks=min(options.blocks, effort.blocks), cold_starts=options.cold_starts or effort.cold_starts)
     results: dict[str, Any] = {
         "machine": {**machine(), "load_before": load()},
         "nodes": options.nodes,
@@ -128,6 +131,7 @@ def main() -> int:
         sys.exit(f"no cluster here: {error}")
     results["seconds_in_all"] = round(time.perf_counter() - began, 1)
     everything = not options.quick and list(peers) == list(PEERS) and options.only == list(PARTS) and options.repetitions >= 20
+    everything = everything and effort.cold_starts >= 10
     save = everything if options.save is None else options.save
     keep(RESULTS / ("membership.json" if save else "partial.json"), results)
     print(report.markdown(results))

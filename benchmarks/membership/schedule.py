@@ -28,6 +28,7 @@ class Effort:
     repetitions: int  # of detection, and of the shortest freeze
     victims: int  # at once
     blocks: int
+    cold_starts: int  # in total; each block has at least one
     longer_freezes: int  # of 1 s and of 2 s each
     rest_seconds: float
     loss_seconds: float  # at each rate
@@ -44,6 +45,7 @@ class Effort:
             repetitions=repetitions,
             victims=max(1, nodes // 8),
             blocks=min(4, repetitions),
+            cold_starts=10,
             longer_freezes=max(1, 2 * repetitions // 5),
             rest_seconds=60.0,
             loss_seconds=30.0,
@@ -59,6 +61,7 @@ class Effort:
             repetitions=repetitions,
             victims=max(1, nodes // 8),
             blocks=1,
+            cold_starts=1,
             longer_freezes=1,
             rest_seconds=5.0,
             loss_seconds=5.0,
@@ -72,10 +75,14 @@ class Effort:
         """So many of a total fall to a block; the first blocks take the odd ones."""
         return total // self.blocks + (block < total % self.blocks)
 
+    def extra_cold_starts(self, block: int) -> int:
+        """How many clusters a block starts only for their cold start, besides the one that its other scenarios use."""
+        return max(0, self.share(self.cold_starts, block) - 1) if "cold-start" in self.parts else 0
+
 
 def expected_lines(effort: Effort, peer_has_neighbours: bool) -> int:
     """How many lines of progress a peer will have written in all."""
-    lines = effort.blocks  # every cluster has a cold start
+    lines = effort.blocks + sum(map(effort.extra_cold_starts, range(effort.blocks)))
     lines += effort.blocks * (("cost" in effort.parts) + ("cold-start" in effort.parts))
     lines += effort.repetitions * ("detection" in effort.parts)
     if "false-alarms" in effort.parts:
@@ -91,6 +98,9 @@ def measure_block(
     if "cold-start" in effort.parts:
         with make_cluster() as cluster:
             yield "join_at_once", [cost.join_at_once(cluster, progress)]
+    for _ in range(effort.extra_cold_starts(block)):
+        with make_cluster() as cluster:
+            yield "cold_start", [cost.cold_start(cluster, progress)]
     with make_cluster() as cluster:
         yield from _one_cluster(cluster, effort, block, progress)
 

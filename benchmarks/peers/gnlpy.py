@@ -22,6 +22,7 @@ from workloads import (
     DESTINATION_PORT,
     SERVICE_PORT,
     WORKLOADS,
+    Plain,
     Workload,
     destination_address,
     service_address,
@@ -108,6 +109,12 @@ class Gnlpy(Driver):
                 self.client.add_service(service_address(service), SERVICE_PORT, sched_name="wlc")
         for method, service, destination, settings in self.changes:
             method(service, SERVICE_PORT, destination, DESTINATION_PORT, **settings)
+
+    def load(self, plain: Plain) -> None:
+        for service, rows in plain:
+            self.client.add_service(service, SERVICE_PORT, sched_name="wlc")
+            for address, weight in rows:
+                self.client.add_dest(service, SERVICE_PORT, address, DESTINATION_PORT, weight=weight, method=MASQUERADE)
 
 
 def noop(count: int) -> None:

@@ -9,6 +9,7 @@ from peers.worker import Driver, serve
 from workloads import (
     DESTINATION_PORT,
     SERVICE_PORT,
+    Plain,
     Workload,
     destination_address,
     service_address,
@@ -55,6 +56,13 @@ class Ipvsadm(Driver):
                 raise AssertionError(found[:2000])
         else:
             subprocess.run([IPVSADM, "-R"], input=self.input, check=True)
+
+    def load(self, plain: Plain) -> None:
+        lines = []
+        for service, rows in plain:
+            lines.append(f"-A -t {service}:{SERVICE_PORT} -s wlc\n")
+            lines += [f"-a -t {service}:{SERVICE_PORT} -r {real}:{DESTINATION_PORT} -m -w {weight}\n" for real, weight in rows]
+        subprocess.run([IPVSADM, "-R"], input="".join(lines).encode(), check=True)
 
 
 if __name__ == "__main__":

@@ -17,6 +17,7 @@ from peers.worker import Driver, serve
 from workloads import (
     DESTINATION_PORT,
     SERVICE_PORT,
+    Plain,
     Workload,
     destination_address,
     service_address,
@@ -36,6 +37,14 @@ def build(workload: Workload, *, after: bool = False) -> Table:
             for n in workload.behind(service)
         )
         for service in range(workload.services)
+    }
+
+
+def from_strings(plain: Plain) -> dict[Service, list[Destination]]:
+    """The same table, from a program's own strings."""
+    return {
+        Service.tcp(service, SERVICE_PORT): [Destination(address, DESTINATION_PORT, weight) for address, weight in rows]
+        for service, rows in plain
     }
 
 
@@ -114,6 +123,11 @@ class Ours(Driver):
             "cold_seconds": self.cold,
             "system_calls": self.backend.system_calls - calls,
         }
+
+    def load(self, plain: Plain) -> dict[str, Any]:
+        calls = self.backend.system_calls
+        report = self.table.converge(from_strings(plain))
+        return {"applying_seconds": report.elapsed_seconds, "system_calls": self.backend.system_calls - calls}
 
 
 if __name__ == "__main__":

@@ -2,7 +2,7 @@
 
 Its ``update`` deletes; ``set`` is the one that changes. Reading keeps tuples, not ``IPVSDest`` objects, which would not fit into
 the guest's memory. With ``--noop N`` it does not serve, but prints the seconds that N additions take when the kernel has nothing
-to do for them (see native.py).
+to do for them (see native.py). ``--noop-from-strings N`` includes building their objects.
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ from workloads import (
     DESTINATION_PORT,
     SERVICE_PORT,
     WORKLOADS,
+    Plain,
     Workload,
     destination_address,
     service_address,
@@ -81,6 +82,14 @@ class Pyroute2(Driver):
         for command, service, destination in self.changes:
             self.ipvs.dest(command, service=service, dest=destination)
 
+    def load(self, plain: Plain) -> None:
+        for virtual, rows in plain:
+            service = IPVSService(addr=virtual, port=SERVICE_PORT, protocol=IPPROTO_TCP, sched_name="wlc")
+            self.ipvs.service("add", service=service)
+            for address, weight in rows:
+                destination = IPVSDest(addr=address, port=DESTINATION_PORT, weight=weight, fwd_method=MASQUERADE)
+                self.ipvs.dest("add", service=service, dest=destination)
+
     def read(self) -> dict[Any, Any]:
         found: dict[Any, Any] = {}
         for message in self.ipvs.service("dump"):
@@ -113,8 +122,22 @@ def noop(count: int) -> None:
     print(seconds)
 
 
+def noop_from_strings(count: int) -> None:
+    AsyncGenericNetlinkSocket.bind = bind_to_nothing
+    driver, workload = Pyroute2(), WORKLOADS["W2s"]
+    driver.open()
+    plain = workload.plain()[: count // (1 + workload.per_service)]
+    for _ in range(2):  # the first pass is to warm up
+        began = time.perf_counter()
+        driver.load(plain)
+        seconds = time.perf_counter() - began
+    print(seconds * count / (len(plain) * (1 + workload.per_service)))
+
+
 if __name__ == "__main__":
     if sys.argv[1:2] == ["--noop"]:
         noop(int(sys.argv[2]))
+    elif sys.argv[1:2] == ["--noop-from-strings"]:
+        noop_from_strings(int(sys.argv[2]))
     else:
         serve(Pyroute2())

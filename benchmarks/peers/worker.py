@@ -2,6 +2,7 @@
 
 On stdin ``fresh`` (let go of everything, and enter a new, empty network namespace) or ``run W5 9`` (prepare, then make nine passes);
 on stdout a line of JSON for each. Only :meth:`Driver.run` is timed: imports, sockets, and building the driver's objects are not.
+A workload that starts from strings times :meth:`Driver.load` instead, which includes building the objects.
 """
 
 from __future__ import annotations
@@ -11,7 +12,7 @@ import sys
 import time
 from typing import Any
 
-from workloads import TRACED, WORKLOADS, Workload
+from workloads import TRACED, WORKLOADS, Plain, Workload
 
 from pyminuteman.testing.network_namespace import fresh_network_namespace
 
@@ -27,6 +28,10 @@ class Driver:
 
     def run(self, workload: Workload, number: int) -> dict[str, Any] | None:
         """The measured part: pass `number`, those with odd numbers going back. What it returns goes into the results."""
+        raise NotImplementedError
+
+    def load(self, plain: Plain) -> dict[str, Any] | None:
+        """The measured part of a workload that starts from strings: build whatever the library needs, and load the table."""
         raise NotImplementedError
 
     def close(self) -> None:
@@ -48,10 +53,13 @@ def serve(driver: Driver) -> None:
             if not is_open:
                 driver.open()
                 is_open = True
-            driver.prepare(workload)
+            if workload.from_strings:
+                plain = workload.plain()
+            else:
+                driver.prepare(workload)
             passes = answer["passes"] = []
             for number in range(int(words[1])):
                 began = time.perf_counter()
-                more = driver.run(workload, number)
+                more = driver.load(plain) if workload.from_strings else driver.run(workload, number)
                 passes.append({"seconds": time.perf_counter() - began} | (more or {}))
         print(json.dumps(answer), flush=True)

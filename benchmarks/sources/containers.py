@@ -1,6 +1,6 @@
 """How soon do all kernels know of a container that starts, and of one that is told to stop? And what does a restart of the engine cost?
 
-README.md has the method and the figures. Ten minutes, as root. Prints a table; ``--save`` also writes ``results/containers.json`` and the figures in README.md.
+README.md describes the method. It needs root and takes ten minutes. ``--save`` also writes ``results/containers.json`` and ``.md``.
 """
 
 from __future__ import annotations
@@ -19,27 +19,25 @@ from typing import Any, Final
 HERE = Path(__file__).resolve().parent
 sys.path.insert(0, str(HERE.parents[1]))  # an uninstalled tree will do
 
-from benchmarks.aims import Aim, aims_table  # noqa: E402
 from benchmarks.headline.logs import Tail, carried_out  # noqa: E402
 from benchmarks.machine import load, machine, measured_on  # noqa: E402
 from benchmarks.sources.docker_stage import LABELS, DockerStage, open_stage  # noqa: E402
 from benchmarks.sources.spread import spread  # noqa: E402
 from benchmarks.stopping import stop_cleanly  # noqa: E402
-from benchmarks.tables import fill, keep, table  # noqa: E402
+from benchmarks.tables import keep, table, write_page  # noqa: E402
 from pyminuteman.testing.docker_engine import why_no_dockerd  # noqa: E402
 from pyminuteman.testing.guest import MODULES  # noqa: E402
 from pyminuteman.testing.kernel_guest import Guest  # noqa: E402
 
 NODES: Final = 5
 RESULTS: Final = HERE / "results" / "containers.json"
-PAGE: Final = HERE / "README.md"
-MARKS: Final = ("<!-- container figures -->", "<!-- /container figures -->")
+PAGE: Final = RESULTS.with_suffix(".md")
 SERVER: Final = "trap 'sleep 1; exit' TERM; httpd -f -p 80 -h /www & wait"
 """It goes on for a second after its signal, so that its weight and its end are two things."""
 RESTARTS: Final = {"host": "`--network host`", "published": "`-p`"}
 TITLES: Final = {
-    "run": "`docker run` has returned, until the last kernel balances to it",
-    "stop": "`docker stop` is entered, until no kernel sends it new connections",
+    "run": "from the return of `docker run` until the last kernel has the container",
+    "stop": "from the start of `docker stop` until no kernel sends it new connections",
 }
 
 
@@ -102,21 +100,7 @@ def restart(containers: int, network: str) -> dict[str, Any]:
     return found
 
 
-def aims(data: Mapping[str, Any]) -> Iterator[Aim]:
-    """What this is to reach."""
-    run, stop = (spread(data["seconds"][name]) for name in TITLES)
-    yield Aim("run, median", 0.3, run["median"], "s")
-    yield Aim("run, worst", 0.6, run["most"], "s")
-    yield Aim("stop, median", 0.3, stop["median"], "s")
-    yield Aim("stop, worst", 0.3, stop["most"], "s")
-    for network, found in data["restarts"].items():
-        yield Aim(f"restart, {RESTARTS[network]}: failed requests", 0, found["failed"])
-        yield Aim(f"restart, {RESTARTS[network]}: writes to VIPs", 0, found["writes"])
-        yield Aim(f"restart, {RESTARTS[network]}: any writes to a kernel", 0, found["writes"] + found["port_writes"])
-
-
 def markdown(data: Mapping[str, Any]) -> str:
-    """The figures, and whether they are what they are to be."""
     rows = []
     for name, title in TITLES.items():
         found = spread(data["seconds"][name])
@@ -130,12 +114,15 @@ def markdown(data: Mapping[str, Any]) -> str:
         for network, found in data["restarts"].items()
     ]
     return (
-        f"{table(['seconds from when', 'n', 'least', 'median', 'p95', 'most'], rows)}\n\nBelow 0: before the command had returned.\n\n"
-        f"{table(['engine restarted with containers', 'network', 'its start, s', 'lists', 'writes to VIPs', 'writes for published ports', 'requests', 'failed'], costs)}\n\n"
-        f"{aims_table(aims(data))}\n\n"
+        f"{table(['seconds', 'n', 'min', 'median', 'p95', 'max'], rows)}\n\nA negative time means that the kernels were updated before the command returned.\n\n"
+        f"{table(['containers during a restart of Docker', 'network', 'start of Docker, s', 'container listings', 'writes to VIPs', 'writes for published ports', 'requests', 'failed'], costs)}\n\n"
         f"{measured_on(data['machine'])}, Docker {data['docker']}; IPVS of Linux {data['kernel']} in a user-mode-linux guest. "
         f"Load of the machine before {data['load_before']}, after {data['load_after']}.\n"
     )
+
+
+def save(data: Mapping[str, Any], page: Path = PAGE) -> None:
+    write_page(page, "Results for containers", "python benchmarks/sources/containers.py --save", markdown(data))
 
 
 def main() -> None:
@@ -147,7 +134,7 @@ def main() -> None:
         default=40,
         help="how many a restarted engine has (default %(default)s; with 100 the guest has panicked)",
     )
-    parser.add_argument("--save", action="store_true", help="write results/ and the figures in README.md")
+    parser.add_argument("--save", action="store_true", help="also write results/")
     options = parser.parse_args()
     if reason := why_no_dockerd():
         sys.exit(reason)
@@ -157,7 +144,7 @@ def main() -> None:
     print(markdown(data))
     if options.save:
         keep(RESULTS, data)
-        fill(PAGE, *MARKS, markdown(data))
+        save(data)
 
 
 if __name__ == "__main__":

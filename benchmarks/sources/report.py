@@ -1,4 +1,4 @@
-"""The figures of a run as markdown: on stdout, in results/, and between markers in README.md and docs/sources/README.md.
+"""The figures of a run as markdown: printed, or written to results/sources.md.
 
 ``python -m benchmarks.sources.report --save`` writes them again from ``results/sources.json``, so that the words can change without
 measuring again.
@@ -15,26 +15,22 @@ HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[1]
 sys.path.insert(0, str(ROOT))  # an uninstalled tree will do
 
-from benchmarks.aims import aims_table  # noqa: E402
 from benchmarks.machine import measured_on  # noqa: E402
-from benchmarks.sources.aims import aims  # noqa: E402
 from benchmarks.sources.deciding import CASES, SHAPES, STEPS  # noqa: E402
 from benchmarks.sources.parsing import INPUTS  # noqa: E402
 from benchmarks.sources.spread import Spread, spread  # noqa: E402
-from benchmarks.tables import fill, number, report, table  # noqa: E402
+from benchmarks.tables import number, report, table, write_page  # noqa: E402
 
-PAGE = HERE / "README.md"
-MARKS = ("<!-- source figures -->", "<!-- /source figures -->")
 RESULTS = HERE / "results"
 POINTS = {
-    "event": "the event is here",
-    "state": "a state has it",
-    "woken": "who keeps the table works on it",
-    "read": "the table is known, from memory or read",
-    "decided": "what to do is to be worked out",
+    "event": "the event has arrived",
+    "state": "the source has a new state",
+    "woken": "the reconciler has woken",
+    "read": "the current table is known",
+    "decided": "planning begins",
     "applied": "the kernel has answered",
 }
-KINDS = {"etcd": "a put", "file": "a file renamed into place", "http": "a document, asked for every 0.1 s"}
+KINDS = {"etcd": "a put", "file": "a file renamed into place", "http": "a document polled every 0.1 s"}
 
 
 def shown(found: Spread) -> str:
@@ -50,8 +46,8 @@ def latencies(data: Mapping[str, Any]) -> str:
             cells = [f"{run['source']}: {KINDS[run['source']]}", f"{run['backends']:,}", str(found["n"])]
             cells += [number(found[key]) for key in ("least", "median", "p95", "most")]
             rows.append([*cells, number(written["median"])])
-    heading = ["until the kernel has it, ms", "backends", "n", "least", "median", "p95", "most"]
-    return table([*heading, "of which until it is written, median"], rows)
+    heading = ["until the kernel has it, ms", "backends", "n", "min", "median", "p95", "max"]
+    return table([*heading, "of which writing the change, median"], rows)
 
 
 def parts(data: Mapping[str, Any]) -> str:
@@ -63,11 +59,11 @@ def parts(data: Mapping[str, Any]) -> str:
         for one in latency["runs"]
         if one["run"]["marked"]
     ]
-    rows = [["written, and acknowledged", *(number(spread(one["written_ms"])["median"]) for _, one in columns)]]
+    rows = [["the write is acknowledged", *(number(spread(one["written_ms"])["median"]) for _, one in columns)]]
     for point, text in POINTS.items():
         values = [one["parts_ms"].get(point) for _, one in columns]
         rows.append([text, *(number(spread(found)["median"]) if found else "-" for found in values)])
-    return table(["ms since it was begun, medians", *(title for title, _ in columns)], rows)
+    return table(["median ms since the write began", *(title for title, _ in columns)], rows)
 
 
 def rates(data: Mapping[str, Any]) -> str:
@@ -79,8 +75,16 @@ def rates(data: Mapping[str, Any]) -> str:
         cells += ["-" if one.decoder == "-" else shown(found["decoding_ms"]), shown(found["extracting_ms"])]
         cells += [number(found["cpu_ms"]["median"]), number(one.count / found["whole_ms"]["median"] * 1e3)]
         rows.append([*cells, number(found["memory_mib"])])
-    heading = ["from bytes to VIPs", "MB", "ms", "of which decoding", "and extracting", "CPU ms", "tasks or backends a second"]
-    return table([*heading, "peak memory more, MiB"], rows)
+    heading = [
+        "from bytes to VIPs",
+        "MB",
+        "ms",
+        "of which decoding",
+        "of which extracting",
+        "CPU ms",
+        "tasks or backends per second",
+    ]
+    return table([*heading, "additional peak memory, MiB"], rows)
 
 
 def functions(data: Mapping[str, Any]) -> str:
@@ -90,7 +94,7 @@ def functions(data: Mapping[str, Any]) -> str:
         one = INPUTS[name]
         by_names.setdefault((one.decoder, one.extractor), []).append(one.title.partition(":")[0])
     said = [f"{', '.join(titles)}: `{decoder}`; `{extractor}`" for (decoder, extractor), titles in by_names.items()]
-    return "What is timed, decoding and extracting: " + ". ".join(said).replace("`-`; ", "") + "."
+    return "These functions are timed for decoding and for extracting. " + ". ".join(said).replace("`-`; ", "") + "."
 
 
 def decisions(data: Mapping[str, Any]) -> str:
@@ -105,19 +109,19 @@ def markdown(data: Mapping[str, Any]) -> str:
     return (
         "\n\n".join(
             [
-                "**Aims**",
-                aims_table(aims(dict(data))),
-                "**From a change to the kernel**, of `minuteman vips apply --watch` as it is, on one machine",
+                about(data),
+                "## From a change to the kernel",
                 latencies(data),
-                "**Where the time goes**: the same, with clocks read on the way; on the host without IPVS, which a double stands for there",
+                "## Where the time goes",
+                "Each column names the source, the number of backends and where it ran. On the host, a test double replaces IPVS.",
                 parts(data),
                 *said(data),
-                "**Reading**: median (least - most)",
+                "## Parsing",
+                "Times are medians, with the minimum and maximum in brackets.",
                 rates(data),
                 functions(data),
-                "**Deciding**: median (least - most)",
+                "## Planning",
                 decisions(data),
-                about(data),
             ]
         )
         + "\n"
@@ -131,7 +135,7 @@ def said(data: Mapping[str, Any]) -> list[str]:
         if one["said"]:
             run = one["run"]
             found.append(
-                f"In the run of {run['source']} with {run['backends']:,} backends it said: `{'`, `'.join(one['said'])}`"
+                f"In the run of {run['source']} with {run['backends']:,} backends, the program printed: `{'`, `'.join(one['said'])}`"
             )
     return found
 
@@ -153,10 +157,7 @@ def is_busy(data: Mapping[str, Any]) -> bool:
 
 
 def save(data: Mapping[str, Any], results: Path = RESULTS) -> None:
-    """Write the tables, also into whatever has the markers."""
-    text = markdown(data)
-    (results / "sources.md").write_text(text)
-    fill(PAGE, *MARKS, text)
+    write_page(results / "sources.md", "Results for sources", "make bench-sources", markdown(data))
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""How fast are sources read, and how soon has the kernel what they say? README.md has the method and the figures of the last run.
+"""How fast are sources read, and how soon has the kernel what they say? README.md describes the method.
 
 Under five minutes; ``--quick`` under one. Prints tables; a run of everything also writes results/ and the figures in the pages.
 """
@@ -74,7 +74,7 @@ def arguments() -> argparse.Namespace:
     parser.add_argument(
         "--save",
         action=argparse.BooleanOptionalAction,
-        help="write results/ and the figures in README.md; default: when everything was measured",
+        help="write results/; default: when everything was measured",
     )
     options = parser.parse_args()
     full = (options.repetitions or 7) >= 7 and (options.changes or 30) >= 30 and not options.quick

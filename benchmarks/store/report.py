@@ -1,4 +1,4 @@
-"""The store benchmark's figures as markdown: on stdout, in results/, and between markers in README.md and docs/internals/store.md.
+"""The store benchmark's figures as markdown: printed, or written to results/store.md.
 
 ``python benchmarks/store/report.py --save`` writes them again from ``results/store.json``, so that the words can change without
 measuring again.
@@ -10,31 +10,18 @@ import sys
 from collections.abc import Iterable
 from pathlib import Path
 from statistics import median
-from typing import Any, NamedTuple
+from typing import Any
 
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[1]
 sys.path.insert(0, str(ROOT))
 
 from benchmarks.machine import measured_on  # noqa: E402
-from benchmarks.tables import fill, number, report, table  # noqa: E402
-
-PAGE = HERE / "README.md"
-MARKS = ("<!-- store figures -->", "<!-- /store figures -->")
-AIMED_NODES = 1000
-
-
-class Aim(NamedTuple):
-    """What was to be reached: ``got`` is None when this run did not measure it, infinite when it never happened."""
-
-    text: str
-    unit: str
-    most: float
-    got: float | None
+from benchmarks.tables import number, report, table, write_page  # noqa: E402
 
 
 def spread(values: Iterable[float]) -> str:
-    """Median (least - most); without the spread where there is none."""
+    """Median (min - max); without the spread where there is none."""
     values = list(values)
     least, most = number(min(values)), number(max(values))
     return number(median(values)) if least == most else f"{number(median(values))} ({least} - {most})"
@@ -42,44 +29,6 @@ def spread(values: Iterable[float]) -> str:
 
 def last_seconds(change: dict[str, Any]) -> float:
     return float("inf") if change["seconds_last"] is None else float(change["seconds_last"])
-
-
-def aims(data: dict[str, Any]) -> list[Aim]:
-    """What this run has of the three."""
-    aimed = [one for one in data["spread"] if (one["nodes"], one["keys"], one["loss"]) == (AIMED_NODES, 1, 0)]
-    changes = [change for one in aimed for change in one["changes"]]
-    frame = aimed[0]["frame_bytes"] if aimed else 0
-    starts = [run["from_process_start_seconds"] for run in data["restart"]["runs"]]
-    whole = data["restart"]["costs"]["entries"] == 100_000
-    return [
-        Aim(
-            "one change among 100,000 entries, the dearest link: sealed, as UDP carries it",
-            "bytes",
-            150,
-            max((change["link_bytes"][2] - frame for change in changes), default=None),
-        ),
-        Aim(
-            "until the last of 1,000 nodes has it, the slowest change",
-            "ms",
-            250,
-            max((last_seconds(change) * 1000 for change in changes), default=None),
-        ),
-        Aim(
-            "a restart with 100,000 entries, from the process's start until ready, median",
-            "s",
-            2,
-            median(starts) if whole else None,
-        ),
-    ]
-
-
-def aimed(data: dict[str, Any]) -> str:
-    rows = []
-    for aim in aims(data):
-        verdict = "not measured" if aim.got is None else "met" if aim.got <= aim.most else "**missed**"
-        got = "-" if aim.got is None else "never" if aim.got == float("inf") else number(aim.got)
-        rows.append([f"{aim.text} ({aim.unit})", f"&le; {number(aim.most)}", got, verdict])
-    return table(["aim", "limit", "got", "verdict"], rows)
 
 
 def changes(data: dict[str, Any]) -> str:
@@ -114,13 +63,13 @@ def changes(data: dict[str, Any]) -> str:
         "entries",
         "backends changed at once",
         "n",
-        "bytes a link: the sealed datagrams",
-        "with all headers",
-        "datagrams of all nodes",
-        "kB of all nodes, of which the change",
+        "bytes per link: UDP payload",
+        "bytes per link, with headers",
+        "datagrams sent by all nodes",
+        "kB sent by all nodes, of which for the change",
         "ms until half have it",
-        "ms until the last",
-        "never had it",
+        "ms until all have it",
+        "nodes that never got it",
     ]
     return table(heading, rows)
 
@@ -130,7 +79,7 @@ def simulated(data: dict[str, Any]) -> str:
     largest = max(data["spread"], key=lambda one: one["nodes"])
     return (
         f"At rest a node sends {number(largest['rest_datagrams_a_node_second'])} datagrams a second, "
-        f"{number(largest['rest_bytes_a_node_second'] / 1000)} kB with headers: membership, and comparisons of stores. The simulation "
+        f"{number(largest['rest_bytes_a_node_second'] / 1000)} kB with headers, for membership and for comparing stores. The simulation "
         f"of {largest['nodes']:,} nodes took {number(largest['cpu_seconds'])} s of processor time and "
         f"{number(largest['memory_bytes'] / 1e6)} MB of memory."
     )
@@ -149,10 +98,10 @@ def restarts(data: dict[str, Any]) -> str:
     rows = []
     for text, name, scale in (
         ("from the process's start until ready, s", "from_process_start_seconds", 1),
-        ("- of which until the store is opened: Python, imports, the membership's start, s", "before_seconds", 1),
+        ("- of which before opening the store (Python, imports, membership), s", "before_seconds", 1),
         ("from opening until entries can be read, s", "readable_seconds", 1),
         ("from opening until ready, s", "ready_seconds", 1),
-        ("processor time, all of the process until ready, s", "cpu_seconds", 1),
+        ("processor time of the process until ready, s", "cpu_seconds", 1),
         ("processor time of opening, s", "open_cpu_seconds", 1),
         ("resident memory when ready, MB", "rss_bytes", 1e-6),
         ("- of which before opening, MB", "rss_before_bytes", 1e-6),
@@ -165,7 +114,7 @@ def restarts(data: dict[str, Any]) -> str:
     rows.append(["on disk, MB", number(data["restart"]["disk_bytes"] / 1e6), "-"])
     entries = data["restart"]["costs"]["entries"]
     return table(
-        [f"{entries:,} entries; median (least - most)", f"from SQLite, n={len(runs)}", f"from an etcd, n={len(starts)}"], rows
+        [f"{entries:,} entries; median (min - max)", f"from SQLite, n={len(runs)}", f"from etcd, n={len(starts)}"], rows
     )
 
 
@@ -173,13 +122,13 @@ def costs(data: dict[str, Any]) -> str:
     found = data["restart"]["costs"]
     rows = [
         ["`put_own`, until it returns, us", number(found["put_us"])],
-        ["a change of another node: decoded and taken, us", number(found["take_us"])],
-        ["a change to the database: one transaction, us", number(found["write_us"])],
-        ["- and how much that writes, bytes", number(found["written_bytes"])],
-        ['`entries("vips/")` of all, the first time, ms', number(found["first_read_ms"])],
-        ['`entries("vips/")` of all, from then on, ms', number(found["read_ms"])],
+        ["decoding and applying another node's change, us", number(found["take_us"])],
+        ["writing a change to the database in one transaction, us", number(found["write_us"])],
+        ["bytes written by that transaction", number(found["written_bytes"])],
+        ['`entries("vips/")` for all entries, first call, ms', number(found["first_read_ms"])],
+        ['`entries("vips/")` for all entries, later calls, ms', number(found["read_ms"])],
     ]
-    return table([f"while {found['entries']:,} entries are held; medians", ""], rows)
+    return table([f"with {found['entries']:,} entries in the store", "median"], rows)
 
 
 def engines(data: dict[str, Any]) -> str:
@@ -189,21 +138,19 @@ def engines(data: dict[str, Any]) -> str:
         if found is not None:
             cells = [spread(value * 1000 for value in found[key]) for key in ("put_seconds", "watch_seconds")]
             rows.append([name, str(len(found["put_seconds"])), *cells])
-    return table(["ms: median (least - most)", "n", "`put_own` returns", "a watch on the other node tells of it"], rows)
+    return table(["ms: median (min - max)", "n", "`put_own` returns", "a watch on the other node reports it"], rows)
 
 
 def markdown(data: dict[str, Any]) -> str:
     parts = [
-        "**Aims**",
-        aimed(data),
-        "**One change in a cluster that holds them**, by simulation, links of 5 ms",
+        "## One change in a simulated cluster",
         changes(data),
         simulated(data),
-        "**A restart**",
+        "## A restart",
         restarts(data),
-        "**What one change costs a node**",
+        "## What one change costs a node",
         costs(data),
-        "**Two nodes, one machine**",
+        "## Two nodes on one machine",
         engines(data),
     ]
     found = data["engines"]
@@ -211,18 +158,16 @@ def markdown(data: dict[str, Any]) -> str:
         parts.append(f"etcd was left out: {found['etcd_missing']}.")
     else:
         parts.append(
-            f"To put {data['loaded']:,} entries into the etcd, 120 in a transaction, took {number(found['etcd']['fill_seconds'])} s."
+            f"Putting {data['loaded']:,} entries into etcd, 120 per transaction, took {number(found['etcd']['fill_seconds'])} s."
         )
-    return "\n\n".join([*parts, about(data)]) + "\n"
+    return "\n\n".join([about(data), *parts]) + "\n"
 
 
 def about(data: dict[str, Any]) -> str:
     machine = data["machine"]
     etcd = data["engines"].get("etcd", {}).get("version")
     loads = " and ".join(number(load) for load in data["loads"])
-    busy = (
-        " **The machine was busy with other things: wall times are above what it takes alone.**" if data["loads"][0] > 1 else ""
-    )
+    busy = " **The machine was busy with other things: elapsed times are too high.**" if data["loads"][0] > 1 else ""
     return (
         f"{measured_on(machine)}, SQLite {data['restart']['sqlite']}{f', etcd {etcd}' if etcd else ''}; load {loads} before and after; "
         f"{data['seconds_in_all'] / 60:.1f} minutes in all.{busy}"
@@ -230,10 +175,7 @@ def about(data: dict[str, Any]) -> str:
 
 
 def save(data: dict[str, Any], results: Path) -> None:
-    """Write the tables, also into whatever has the markers."""
-    text = markdown(data)
-    (results / "store.md").write_text(text)
-    fill(PAGE, *MARKS, text)
+    write_page(results / "store.md", "Results for the store", "make bench-store", markdown(data))
 
 
 if __name__ == "__main__":

@@ -1,6 +1,6 @@
 """What does the store cost: a change in a cluster of 1,000 nodes, a restart with 100,000 entries, and beside it the etcd engine.
 
-README.md has the method and the figures of the last run. Some four minutes; ``--quick`` under one. Needs no root.
+README.md describes the method. Some four minutes; ``--quick`` under one. Needs no root.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ def arguments() -> argparse.Namespace:
     parser.add_argument(
         "--save",
         action=argparse.BooleanOptionalAction,
-        help="write results/ and the figures in README.md; default: when everything was measured",
+        help="write results/; default: when everything was measured",
     )
     return parser.parse_args()
 

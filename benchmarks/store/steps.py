@@ -3,7 +3,7 @@
     python benchmarks/store/steps.py                   # prints a table, in a minute or two
     python benchmarks/store/steps.py --sizes 1000 --turns 3
 
-Each size is measured in a process of its own, and whoever asks for answers is another one. README.md says what the columns are.
+Each size is measured in a process of its own, and whoever asks for answers is another one. README.md describes the method.
 """
 
 from __future__ import annotations
@@ -27,10 +27,11 @@ import trio
 ROOT = Path(__file__).resolve().parents[2]
 sys.path.insert(0, str(ROOT))
 
+from benchmarks.machine import machine, measured_on  # noqa: E402
 from benchmarks.store.large_node import EACH, LargeNode, address  # noqa: E402
 from benchmarks.store.restart import member  # noqa: E402
 from benchmarks.store.workload import node_ids  # noqa: E402
-from benchmarks.tables import table  # noqa: E402
+from benchmarks.tables import table, write_page  # noqa: E402
 from pyminuteman.addresses import NodeId  # noqa: E402
 from pyminuteman.api import ApiOptions, open_api  # noqa: E402
 from pyminuteman.api.auth import GuardLimits  # noqa: E402
@@ -285,6 +286,7 @@ def main() -> int:
         "--turns", type=int, default=5, help="of each answer, and ten times as many changes; default: %(default)s"
     )
     parser.add_argument("--one", type=int, help=argparse.SUPPRESS)
+    parser.add_argument("--save", action="store_true", help="also write results/steps.md")
     options = parser.parse_args()
     if options.one:
         json.dump(measured(options.one, options.turns), sys.stdout)
@@ -293,7 +295,11 @@ def main() -> int:
     for size in options.sizes:
         command = [sys.executable, __file__, "--one", str(size), "--turns", str(options.turns)]
         sizes[str(size)] = json.loads(subprocess.run(command, stdout=subprocess.PIPE, text=True, check=True).stdout)
-    print(markdown(sizes))
+    text = f"{markdown(sizes)}\n\n{measured_on(machine())}.\n"
+    print(text)
+    if options.save:
+        page = Path(__file__).parent / "results" / "steps.md"
+        write_page(page, "How long the event loop is blocked", "python benchmarks/store/steps.py --save", text)
     return 0
 
 

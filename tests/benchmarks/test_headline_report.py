@@ -1,4 +1,4 @@
-"""The headline experiment: what is shown is what was recorded, what was missed is said, and a small run of it comes to its end."""
+"""The headline experiment: what is shown is what was recorded, bad results are shown, and a small run of it comes to its end."""
 
 from __future__ import annotations
 
@@ -13,7 +13,6 @@ ROOT = Path(__file__).parents[2]
 sys.path.insert(0, str(ROOT))  # benchmarks are no part of what is installed
 
 from benchmarks.headline import costs, figures, logs, report  # noqa: E402
-from benchmarks.headline.aims import aims  # noqa: E402
 from benchmarks.headline.bench import measure  # noqa: E402
 from benchmarks.headline.experiment import Experiment  # noqa: E402
 from benchmarks.headline.kernels import Casualties  # noqa: E402
@@ -24,6 +23,7 @@ from pyminuteman.testing.cluster_namespaces import why_no_cluster_namespaces  # 
 from pyminuteman.testing.network_namespace import fresh_network_namespace  # noqa: E402
 from pyminuteman.testing.pytest_kernel import require_guest  # noqa: E402
 from tests.support.tools import needs  # noqa: E402
+from tests.support.waiting import PATIENCE_SECONDS  # noqa: E402
 
 KEPT = report.RESULTS / "headline.json"
 
@@ -38,8 +38,7 @@ def shown(page: Path) -> str:
 
 def test_the_pages_show_the_figures_of_the_saved_run() -> None:
     text = report.markdown(kept())
-    assert (report.RESULTS / "headline.md").read_text() == text
-    assert shown(report.PAGE) == text.strip()
+    assert (report.RESULTS / "headline.md").read_text().endswith(text)
     assert shown(report.FRONT_PAGE) == report.front_page(kept()).strip()
 
 
@@ -63,41 +62,19 @@ def run(**changed: Any) -> Any:
     return found
 
 
-def verdicts(*runs: Any) -> dict[str, bool | None]:
-    return {aim.text: aim.met for aim in aims(runs)}
+def test_a_kernel_that_never_had_a_change_is_not_left_out() -> None:
+    assert figures.repair([run(), run(weightless_seconds={"0": 0.3})]).weightless == (0.35, figures.NEVER)
+    assert figures.changes([run(changes={"task": [0.3, None]})], "task") == [0.3, figures.NEVER]
 
 
-def missed(*runs: Any) -> list[str]:
-    return [text for text, met in verdicts(*runs).items() if met is False]
+def test_a_request_that_failed_before_the_crash_is_shown() -> None:
+    one = run(requests=[[1.0, 1.0, None, 1.1, "refused", ""]], experiment={"form": "daemons", "nodes": 3})
+    assert "| 3 nodes: pyminuteman | 1 | 1 | 1 |" in report.requests({"runs": [one]})
 
 
-def test_met_aims_are_reported_as_met() -> None:
-    assert missed(run()) == []
-    assert set(verdicts().values()) == {None}
-
-
-@pytest.mark.parametrize(
-    ("changed", "said"),
-    [
-        ({"weightless_seconds": {"0": 0.2, "1": 0.6}}, "weight 0"),  # the median
-        ({"weightless_seconds": {"0": 0.3}}, "weight 0"),  # one kernel never was
-        ({"gone_seconds": {"0": 1.0, "1": 1.6}}, "gone"),
-        ({"gone_seconds": {}}, "gone"),
-        ({"changes": {"task": [0.3, None], "vip": [0.4]}}, "a new task"),
-        ({"changes": {"task": [0.3], "vip": [0.51]}}, "a new VIP"),
-        ({"requests": [[3.1, 3.1, None, 8.1, "timeout", ""]]}, "the last request that failed"),
-        ({"requests": [[1.0, 1.0, None, 1.1, "refused", ""]]}, "the last request that failed"),  # nothing had happened yet
-    ],
-)
-def test_a_missed_aim_is_reported(changed: dict[str, Any], said: str) -> None:
-    (text,) = missed(run(**changed))
-    assert said in text
-
-
-def test_a_failure_within_the_time_of_repair_is_no_miss_and_is_counted() -> None:
+def test_failed_and_slow_requests_are_counted() -> None:
     rows = [[2.6, 2.6, None, 7.6, "timeout", ""], [1.9, 1.9, 1.95, 6.9, "timeout", ""], [3.2, 3.2, 3.2, 3.8, "ok", "n1"]]
     one = run(requests=rows)
-    assert missed(one) == []
     answers = one["answers"]
     assert (answers["failed"], answers["failed_begun_before_panic"], answers["failed_before_panic"]) == (2, 1, 0)
     assert (answers["last_failed_begun_seconds"], answers["last_failed_ended_seconds"]) == (0.6, 5.6)
@@ -126,15 +103,16 @@ def test_an_aborted_run_is_excluded_and_reported() -> None:
     assert "TimeoutError: n3" in report.front_page(more)
 
 
-def test_each_size_has_verdicts_and_saturation_is_reported() -> None:
+def test_each_size_has_a_row_and_saturation_is_reported() -> None:
     one = next(run for run in kept()["runs"] if run["experiment"]["form"] == "daemons")
     size = one["experiment"] | {"nodes": 3000, "tasks": 3000}
     slow = one | {"experiment": size, "gone_seconds": {}, "rest": one["rest"] | {"busy_percent": 93.0}}
     data = kept() | {"runs": [one | {"rest": one["rest"] | {"busy_percent": 20.0}}, slow]}
     few = one["experiment"]["nodes"]
-    gone = next(line for line in report.aimed(data).splitlines() if "gone from the last" in line)
-    assert gone.endswith("| **never / never** |")
-    assert report.aimed(data).splitlines()[0].endswith(f"| {few} nodes | 3000 nodes |")
+    first, second = report.repairs(data).splitlines()[2:]
+    assert (first.split()[1], second.split()[1]) == (str(few), "3000")
+    assert "never" not in first
+    assert "| never (never - never) |" in second
     assert f"20 % busy with {few} nodes, 93 % busy with 3000 nodes" in report.limit(data)
     assert "With 3000 nodes, daemons wait" in report.limit(data)
 
@@ -231,7 +209,8 @@ def test_process_resource_usage_is_read() -> None:
 
 
 @needs(why_no_cluster_namespaces())
-def test_a_small_run_comes_to_its_end(request: pytest.FixtureRequest) -> None:
+def test_a_small_run_comes_to_its_end(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("benchmarks.headline.bench.CHANGE_SECONDS", PATIENCE_SECONDS)
     require_guest(request.config)
     small = Experiment(
         nodes=4,

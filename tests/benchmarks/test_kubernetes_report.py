@@ -25,4 +25,4 @@ def test_ratios_are_of_medians_and_may_be_bad() -> None:
         {"who": "ours", "start_s": 4.0, "changes_ms": [10.0, 30.0, 20.0], **life},
         {"who": "kube-proxy", "start_s": 2.0, "changes_ms": [10.0], **life},
     ]
-    assert "| **kube-proxy's time, by ours** | **0.5** | **0.5** |" in report.markdown(data)
+    assert "| **kube-proxy's time divided by ours** | **0.5** | **0.5** |" in report.markdown(data)

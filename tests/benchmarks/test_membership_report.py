@@ -1,4 +1,4 @@
-"""The membership benchmark's figures: what is shown is what was recorded, and nothing that was missed is left out of it."""
+"""The membership benchmark's figures: what is shown is what was recorded, and bad results are not left out."""
 
 from __future__ import annotations
 
@@ -12,7 +12,6 @@ import pytest
 
 ROOT = Path(__file__).parents[2]
 BENCHMARK = ROOT / "benchmarks" / "membership"
-MARKS = ("<!-- membership figures -->", "<!-- /membership figures -->")
 
 
 def call(code: str, given: object) -> Any:
@@ -25,8 +24,7 @@ def call(code: str, given: object) -> Any:
 
 def test_the_pages_show_the_figures_of_the_saved_run() -> None:
     done = subprocess.run([sys.executable, BENCHMARK / "report.py"], capture_output=True, text=True, check=True)
-    shown = (BENCHMARK / "README.md").read_text().partition(MARKS[0])[2].partition(MARKS[1])[0]
-    assert shown.strip() == done.stdout.strip()
+    assert (BENCHMARK / "results" / "membership.md").read_text().endswith(done.stdout.strip() + "\n")
     (front,) = call("import report; print(json.dumps([report.front_page(given)]))", kept())
     assert front.strip() in (ROOT / "README.md").read_text()
 
@@ -61,12 +59,20 @@ def test_an_undetected_victim_is_excluded_from_timings_and_reported() -> None:
     assert found["missing"] == 1
 
 
-@pytest.mark.parametrize(("missing", "met"), [(0, True), (1, False)])
-def test_one_missing_detection_misses_the_aim(missing: int, met: bool) -> None:
-    record = {**repetition({"a": [0.1, 0.2], "b": [0.1, 0.2][missing:]}, missing), "down_seconds": {}, "missing_down": 0}
+def test_cold_starts_with_a_false_down_or_an_incomplete_view_are_counted() -> None:
+    def start(*kinds: str, wrong_pairs: int = 0) -> dict[str, Any]:
+        alarms = [{"kind": kind, "outlived_cause_seconds": 0.1} for kind in kinds]
+        return {"alarms": alarms, "wrong_pairs": wrong_pairs, "sent_bytes_mean": 2000, "sent_bytes_max": 3000}
+
+    starts = [start("suspect"), start("down", "down"), start(wrong_pairs=7), start("down"), start()]
+    text = call("import report; print(json.dumps(report.cold_starts(given)))", {"peers": {"minuteman": {"cold_start": starts}}})
+    assert text.endswith("| all nodes start at once | pyminuteman | 2 of 5 | 1 of 5 | 2.0 (3.0) |")
+
+
+@pytest.mark.parametrize("repetitions", [1, 3, 20])
+def test_a_full_run_has_ten_cold_starts_in_any_number_of_blocks(repetitions: int) -> None:
     code = (
-        "import aims, figures; found = {'detection': given}; figures.at_rest = lambda *_: None; "
-        "told = figures.detection; figures.detection = lambda found, what: told(found, 'suspected'); "
-        "print(json.dumps([aim.met for aim in aims.aims(found)][:2]))"
+        "import report, schedule; effort = schedule.Effort.full(given, 40, schedule.PARTS); "
+        "print(sum(1 + effort.extra_cold_starts(block) for block in range(effort.blocks)))"
     )
-    assert call(code, [record])[1] is met
+    assert call(code, repetitions) == 10

@@ -22,7 +22,7 @@ def test_the_poller_reports_weight_changes_and_usable_backends() -> None:
     with IPVSTable(scope=Scope.everything()) as table, Poller("11.0.0.1", 80, "10.0.0.5") as poller:
         for weight, for_ready in ((1, None), (2, None), (0, False), (3, True), (None, False), (4, None)):
             poller.look(for_ready=for_ready)
-            time.sleep(0.1)
+            time.sleep(0.1)  # time for a wrong report to come too early; a correct one needs no wait
             began = time.perf_counter()
             table.converge({WEB: [] if weight is None else [Destination("10.0.0.5", 8080, weight=weight)]})
             assert began < poller.seen() < time.perf_counter()

@@ -8,7 +8,6 @@ from typing import Any
 
 from benchmarks.failures import peers, run, slow_start_report
 from benchmarks.failures.layout import SECONDS_AFTER_JOINING, SLOW_START_LANES
-from benchmarks.failures.report import HERE
 from benchmarks.failures.tally import Request, by_second
 
 JOINED = 500.0
@@ -59,8 +58,7 @@ def test_only_one_haproxy_starts_slowly() -> None:
 
 
 def test_the_page_shows_the_saved_run(tmp_path: Path) -> None:
-    published, page = (HERE / "README.md").read_text(), tmp_path / "README.md"
-    page.write_text(published)
+    published, page = slow_start_report.PAGE.read_text(), tmp_path / "slow_start.md"
     slow_start_report.save(results(lane()), page)
     assert page.read_text() != published
     slow_start_report.save(json.loads(slow_start_report.RESULTS.read_text()), page)

@@ -1,11 +1,9 @@
-"""The store benchmark: what is shown is what was recorded, what was missed is said, and what is held once behaves as what is not."""
+"""The store benchmark: what is shown is what was recorded, bad results are shown, and what is held once behaves as what is not."""
 
 from __future__ import annotations
 
 import json
-import math
 from copy import deepcopy
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -21,14 +19,9 @@ def kept() -> Any:
     return json.loads(KEPT.read_text())
 
 
-def shown(page: Path) -> str:
-    return page.read_text().partition(report.MARKS[0])[2].partition(report.MARKS[1])[0]
-
-
 def test_the_pages_show_the_figures_of_the_saved_run() -> None:
     made = report.markdown(kept())
-    assert shown(report.PAGE).strip() == made.strip()
-    assert (report.HERE / "results" / "store.md").read_text() == made
+    assert (report.HERE / "results" / "store.md").read_text().endswith(made)
 
 
 def large(data: Any) -> Any:
@@ -36,30 +29,16 @@ def large(data: Any) -> Any:
     return found
 
 
-@pytest.mark.parametrize(
-    ("aim", "field", "worse"),
-    [(0, "link_bytes", [1, 1.0, 193]), (1, "seconds_last", 0.251), (1, "seconds_last", None)],
-)
-def test_one_change_that_misses_an_aim_is_a_missed_aim(aim: int, field: str, worse: object) -> None:
+def test_the_slowest_and_largest_change_is_shown() -> None:
     data = deepcopy(kept())
-    large(data)["changes"][3][field] = worse
-    assert report.aims(data)[aim].got == pytest.approx({"link_bytes": 151, "seconds_last": 251}[field] if worse else math.inf)
-    assert report.aimed(data).splitlines()[2 + aim].endswith("**missed** |")
-
-
-def test_a_slow_restart_is_a_missed_aim_and_a_small_one_is_none() -> None:
-    data = deepcopy(kept())
-    for run in data["restart"]["runs"]:
-        run["from_process_start_seconds"] += 2
-    assert report.aimed(data).count("**missed**") >= 1
-    data["restart"]["costs"]["entries"] = 10_000
-    assert report.aims(data)[2].got is None
+    large(data)["changes"][3] |= {"link_bytes": [166, 168.0, 842], "seconds_last": 0.9}
+    (row,) = [row for row in report.changes(data).splitlines() if row.startswith("| 1,000 ")]
+    assert " - 800) |" in row
+    assert row.endswith(" - 900) | 0 |")
 
 
 def test_missing_measurements_are_reported() -> None:
     data = deepcopy(kept())
-    data["spread"] = [one for one in data["spread"] if one["nodes"] != 1000]
-    assert report.aimed(data).count("not measured") == 2
     del data["engines"]["etcd"]
     data["engines"]["etcd_missing"] = "there is none"
     assert "etcd was left out: there is none." in report.markdown(data)
