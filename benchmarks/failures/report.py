@@ -41,7 +41,7 @@ def cell(figures: Row | None) -> str:
 
 
 def overview(rows: Iterable[Row]) -> str:
-    heading = ["failed (slow) requests", "of", *(lane.title for lane in LANES.values())]
+    heading = ["failed (slow) requests when", "requests in all", *(lane.title for lane in LANES.values())]
     return table(
         heading,
         (

@@ -198,8 +198,8 @@ def front_page(data: dict[str, Any]) -> str:
     suspected = figures.detection(data["peers"]["minuteman"], "suspected").last
     medians = [number(spread.median) if spread else "-" for spread in (suspected, told["minuteman"], told.get("serf"))]
     return (
-        f"**{data['victims']} of {data['nodes']} members die at once.** The last survivor suspects them after {medians[0]} s and marks them down "
-        f"after {medians[1]} s, while serf takes {medians[2]} s. These are medians; see [all figures](benchmarks/membership/results/membership.md) "
+        f"**{data['victims']} of {data['nodes']} nodes die at once.** All other nodes have noticed after {medians[0]} s, and have marked them down "
+        f"after {medians[1]} s. With serf, they are marked down after {medians[2]} s. These are medians; see [all figures](benchmarks/membership/results/membership.md) "
         "and [the method](benchmarks/membership/README.md).\n"
     )
 
