@@ -25,7 +25,7 @@ SECOND_CHANCE_ON_QEMU := not (test_second_chance.py and iptables) or (host-ipv4 
 # What a wheel is built from. The whole checkout would send the engine its virtual environment and guest kernels too.
 IMAGE_SOURCES := pyproject.toml setup.py MANIFEST.in README.md LICENSE NOTICE contrib csrc docs/man pyminuteman tools
 
-.PHONY: help install demo quick test test-qemu test-install test-kubernetes simulate headline soak bench bench-membership bench-store bench-sources bench-kubernetes bench-failures bench-datapath docs screenshots deb image dist lint lowest clean
+.PHONY: help install demo quick test test-qemu test-install test-kubernetes mutants simulate headline soak bench bench-membership bench-store bench-sources bench-kubernetes bench-failures bench-datapath docs screenshots deb image dist lint lowest clean
 
 help: ## this list
 	@sed -n 's/^\([a-z-]*\):.*## /  make \1|/p' Makefile | column -t -s '|'
@@ -64,6 +64,11 @@ test-kubernetes: ## the source of that name against a real API server, which mic
 	@tools/install.sh dev
 	@tools/fetch_kubernetes.sh
 	@PMM_KUBERNETES=$${PMM_KUBERNETES:-$(CURDIR)/.cache/kubernetes} $(VENV)/python -m pytest tests/sources/test_kubernetes.py $(ARGS)
+
+mutants: ## the share of small faults that the quick tests catch, in ten minutes: make mutants SAMPLE=25 SEED=0
+	@tools/install.sh dev
+	@tools/install.sh mutants
+	@$(VENV)/python tools/mutants.py $(if $(SAMPLE),--sample $(SAMPLE)) $(if $(SEED),--seed $(SEED)) $(ARGS)
 
 simulate: ## clusters in one process, seed by seed: make simulate SEEDS=0-4999
 	@tools/install.sh dev

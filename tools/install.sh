@@ -1,7 +1,7 @@
 #!/bin/sh
 # Brings what a target of the Makefile takes, and no more, on a fresh Debian or Ubuntu with python3, make and root or sudo: system packages, a
 # virtual environment, the package in it. What is there already is left alone, so a second run takes a second.
-# Usage: tools/install.sh PURPOSE: build (a package of it), dist (a release), install (a checkout to work in), demo, dev (tests), bench, qemu (make test-qemu)
+# Usage: tools/install.sh PURPOSE: build (a package of it), dist (a release), install (a checkout to work in), demo, dev (tests), bench, qemu (make test-qemu), mutants
 set -eu
 
 purpose=${1:-install}
@@ -50,8 +50,9 @@ dev)
     packages="$packages systemd haproxy keepalived man-db bsdextrautils mandoc zsh fish" # the unit, the examples, manual and completion
     ;;
 bench) packages="$packages $on_a_kernel valgrind libc6-dbg serf nftables etcd-server ipset haproxy keepalived $containers" ;; # ipset for kube-proxy
+mutants) ;; # only its extra: `make mutants` asks for dev first
 qemu) packages="$packages $on_a_kernel qemu-system-x86 nftables" extra=dev ;;
-*) die "what is '$purpose'? build, dist, install, demo, dev, bench or qemu" ;;
+*) die "what is '$purpose'? build, dist, install, demo, dev, bench, qemu or mutants" ;;
 esac
 if [ "$(id -u)" = 0 ]; then sudo=""; else sudo="sudo"; fi
 
@@ -103,8 +104,8 @@ fi
 [ "$purpose" != dist ] || "$venv/bin/python" -m pip install --disable-pip-version-check -q auditwheel build patchelf
 [ -n "$extra" ] || exit 0
 stamp=$(cat pyproject.toml setup.py csrc/*.py csrc/*.[ch] | cksum | tr ' ' '-')
-# `dev` has what all others have.
-[ "$extra" = bench ] || [ "$(cat "$venv/installed-dev" 2>/dev/null)" != "$stamp" ] || extra=dev
+# `dev` includes all other extras except these two.
+[ "$extra" = bench ] || [ "$extra" = mutants ] || [ "$(cat "$venv/installed-dev" 2>/dev/null)" != "$stamp" ] || extra=dev
 if [ "$(cat "$venv/installed-$extra" 2>/dev/null)" = "$stamp" ] && ls pyminuteman/ipvs/_native*.so pyminuteman/host/_native*.so pyminuteman/membership/_native*.so >/dev/null 2>&1; then
     say "pyminuteman[$extra] is built and installed"
 else

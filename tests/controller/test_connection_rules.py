@@ -1,0 +1,143 @@
+"""When the rules for second chances and for containers are written, retried and removed.
+
+The packet filter is a double here. What the rules do to real packets is tested in ``kernel/test_second_chance.py``.
+"""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import AsyncIterator, Collection
+from contextlib import asynccontextmanager
+from dataclasses import replace
+
+import pytest
+import trio
+
+from pyminuteman.controller import second_chance
+from pyminuteman.controller.backends.prober import Prober
+from pyminuteman.controller.kernel import shortcuts
+from pyminuteman.host.errors import HostSetupError
+from pyminuteman.vips.claims import Claim
+from pyminuteman.vips.desired import DesiredTable
+from pyminuteman.vips.model import VIP, BackendKey
+from pyminuteman.vips.resolution import Reach
+from tests.controller.kernel_rig import API, WEB, vip
+from tests.controller.virtual_time import on_virtual_clock, running
+from tests.support.waiting import until_async
+
+
+class Firewall:
+    """Stands for the packet filter, its silent listener and the bridge, and drives the tasks that keep them."""
+
+    slot = 0
+
+    def __init__(self, quiet: socket.socket) -> None:
+        self.fileno = quiet.fileno
+        self.retried: set[str] = set()
+        self.open_vips: set[str] = set()
+        self.hairpins: set[str] = set()
+        self.conntrack = "1"
+        self.is_locked = False
+        self.writes = 0
+        self.table = DesiredTable(own_addresses=["10.0.0.1"])
+        self.task = shortcuts.WithShortcuts(
+            second_chance.SecondChance(Prober(self.table), engine="nftables", emit=lambda *_: None)
+        )
+
+    async def follow(self, *vips: VIP, served: Collection[object] = (WEB, API), audit: bool = False) -> None:
+        self.table.replace(map(Claim, vips))
+        self.task.follow(self.table.refresh(lambda _: Reach.UP), frozenset(served), audit=audit)
+        await self.task.caught_up()
+
+    def set_to(self, places: Collection[tuple[str, int]]) -> None:
+        self._write()
+        self.retried = {address for address, _ in places}
+
+    def accept_replies(self, vips: Collection[str], _version: int) -> None:
+        self._write()
+        self.open_vips = set(vips)
+
+    def set_hairpin(self, containers: Collection[str]) -> frozenset[str]:
+        self.hairpins |= set(containers)
+        return frozenset()
+
+    def audit(self) -> bool:
+        return False
+
+    def close(self) -> None:
+        pass
+
+    def _write(self) -> None:
+        self.writes += 1
+        if self.is_locked:
+            raise HostSetupError("firewall", "it is locked")
+
+
+@asynccontextmanager
+async def keeping() -> AsyncIterator[Firewall]:
+    quiet, other = socket.socketpair()
+    with quiet, other, pytest.MonkeyPatch.context() as patch:
+        firewall = Firewall(quiet)
+        patch.setattr(second_chance, "Listener", lambda *_: firewall)
+        patch.setattr(second_chance, "RetryFilter", lambda *_: firewall)
+        patch.setattr(second_chance, "read_sysctl", lambda *_: firewall.conntrack)
+        patch.setattr(second_chance, "delete_flows", lambda *_, **__: [])
+        patch.setattr(shortcuts, "accept_replies", firewall.accept_replies)
+        patch.setattr(shortcuts, "set_hairpin", firewall.set_hairpin)
+        async with running(firewall.task.run):
+            yield firewall
+
+
+@on_virtual_clock
+async def test_only_served_vips_that_ask_for_a_second_chance_have_rules_and_only_while_we_run() -> None:
+    async with keeping() as firewall:
+        await firewall.follow(vip(WEB, 1, 2), vip(API, 1, 2), served={WEB})
+        assert firewall.retried == {WEB.address}
+        await firewall.follow(vip(WEB, 1, 2, second_chance=False), vip(API, 1, 2))
+        assert firewall.retried == {API.address}
+        writes = firewall.writes
+        await trio.sleep(600)
+        assert (firewall.writes, firewall.task.status(), firewall.open_vips, firewall.hairpins) == (writes, [], set(), set())
+    assert firewall.retried == set()
+
+
+@on_virtual_clock
+async def test_rules_that_cannot_be_written_show_in_the_status_and_are_retried_with_back_off() -> None:
+    async with keeping() as firewall:
+        firewall.is_locked = True
+        await firewall.follow(vip(WEB, 1, 2))
+        await trio.sleep(15)
+        assert [step.ok for step in firewall.task.status()] == [False]
+        assert 5 <= firewall.writes <= 6
+        firewall.is_locked = False
+        await until_async(lambda: firewall.retried == {WEB.address} and not firewall.task.status())
+
+
+@on_virtual_clock
+async def test_there_are_no_rules_while_conntrack_is_off_and_the_status_says_so() -> None:
+    async with keeping() as firewall:
+        for conntrack, retried, steps in (("0", set(), [True]), ("1", {WEB.address}, []), ("0", set(), [True])):
+            firewall.conntrack = conntrack
+            await firewall.follow(vip(WEB, 1, 2), audit=True)
+            assert (firewall.retried, [step.ok for step in firewall.task.status()]) == (retried, steps)
+
+
+@on_virtual_clock
+async def test_the_way_back_from_a_local_container_stays_open_for_as_long_as_its_vip_is_served() -> None:
+    plain = vip(WEB, 1, second_chance=False)
+    mapped = replace(plain, backends=(replace(plain.backends[0], local=BackendKey("172.17.0.2", 80)),))
+    async with keeping() as firewall:
+        firewall.is_locked = True
+        await firewall.follow(mapped)
+        await until_async(firewall.task.status)
+        firewall.is_locked = False
+        await until_async(lambda: not firewall.task.status())
+        assert (firewall.open_vips, firewall.hairpins) == ({WEB.address}, {"172.17.0.2"})
+        await firewall.follow()  # its connections are draining
+        await trio.sleep(1)
+        assert firewall.open_vips == {WEB.address}
+        firewall.open_vips.clear()  # by another program
+        await firewall.follow(audit=True)
+        await until_async(lambda: firewall.open_vips == {WEB.address})
+        await firewall.follow(served=(), audit=True)
+        await until_async(lambda: not firewall.open_vips)

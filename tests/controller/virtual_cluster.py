@@ -1,0 +1,127 @@
+"""Whole nodes on a virtual clock: real memberships and stores on a network in memory, with doubles of kernels and backends."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from dataclasses import replace
+from math import inf
+from random import Random
+from typing import Any
+
+import pytest
+import trio
+
+from pyminuteman.addresses import Endpoint, NodeId
+from pyminuteman.controller.backends.prober import Prober
+from pyminuteman.controller.claims.entries import ClaimTable
+from pyminuteman.controller.claims.sources import PublishOptions, SourceRunner, Sources
+from pyminuteman.controller.desired_state import DesiredStateBuilder
+from pyminuteman.controller.event_log import EventLog
+from pyminuteman.controller.node import NodeParts, NodeRunner
+from pyminuteman.health.checks import ConnectionRefused, TCPCheck
+from pyminuteman.health.monitor import open_monitor
+from pyminuteman.kv import StoreLimits, open_store
+from pyminuteman.membership import open_membership
+from pyminuteman.nurseries import open_background
+from pyminuteman.sources.base import Source
+from pyminuteman.sources.push import PushSource
+from pyminuteman.testing.memory_transport import MemoryNetwork
+from pyminuteman.vips.desired import DesiredTable
+from pyminuteman.vips.policy import Networks, Policy, Rule
+from tests.controller.kernel_rig import Rig
+
+POLICY = Policy((Rule(vip_networks=Networks("11.0.0.0/8", "12.0.0.0/8"), backend_networks=Networks("10.0.0.0/8")),))
+
+
+class Node:
+    """The node on the host 10.0.0.NUMBER. It has one source, named ``web``."""
+
+    runner: NodeRunner
+
+    def __init__(self, number: int, rig: Rig, source: Source) -> None:
+        self.number, self.rig, self.kernel, self.source = number, rig, rig.kernel, source
+        self.endpoint = Endpoint(f"10.0.0.{number}", 61420)
+        self.events = EventLog()
+
+    @property
+    def id(self) -> NodeId:
+        return self.runner.membership.me.id
+
+    def reader(self, name: str, source: Source) -> SourceRunner:
+        return SourceRunner(name, source, events=self.events, changed=lambda: self.runner.publish())  # noqa: PLW0108 - made later
+
+    def configure(self, **changes: Any) -> None:
+        """Change some of its :class:`Sources`, as a reload does."""
+        self.sources = replace(self.sources, **changes)
+        self.runner.set_sources(self.sources)
+        self.runner.resync()
+
+
+class Cluster:
+    """Starts nodes, and answers their checks and probes. Hosts are named by the last number of their address."""
+
+    def __init__(self, nursery: trio.Nursery) -> None:
+        self.network = MemoryNetwork()
+        self.nodes: list[Node] = []
+        self.refusing: set[int] = set()
+        self.silent: set[int] = set()
+        self._nursery = nursery
+
+    async def start(
+        self, source: Source | None = None, rig: Rig | None = None, limits: StoreLimits | None = None, *, wait: bool = True
+    ) -> Node:
+        node = Node(len(self.nodes) + 1, rig or Rig(), source or PushSource())
+        self.nodes.append(node)
+        await self._nursery.start(self._run, node, limits)
+        if wait:
+            await node.runner.ready.wait()
+        return node
+
+    def cut_off(self, node: Node) -> None:
+        self.network.isolate(node.endpoint)
+
+    async def answer(self, check: TCPCheck) -> None:
+        host = int(check.address.rpartition(".")[2])
+        await trio.sleep(inf if host in self.silent else 0)
+        if host in self.refusing and not check.refusal_passes:
+            raise ConnectionRefused("refused")
+
+    async def _run(self, node: Node, limits: StoreLimits | None, task_status: trio.TaskStatus[None]) -> None:
+        rng, table = Random(node.number), DesiredTable(own_addresses=[node.endpoint.address])  # noqa: S311 - of a test
+        async with (
+            open_membership(
+                name=f"n{node.number}",
+                transport=self.network.transport(node.endpoint),
+                contacts=[self.nodes[0].endpoint] if node.number > 1 else [],
+                insecure=True,
+                rng=rng,
+            ) as membership,
+            open_store(membership, limits=limits, alone_seconds=0.5, rng=rng) as store,
+            open_monitor(dice=rng) as monitor,
+        ):
+            node.sources = Sources(runners=[node.reader("web", node.source)], options={"web": PublishOptions()})
+            node.runner = NodeRunner(
+                NodeParts(
+                    membership=membership,
+                    store=store,
+                    sources=node.sources,
+                    builder=DesiredStateBuilder(ClaimTable(), table, POLICY),
+                    monitor=monitor,
+                    reconcilers={"": node.rig.reconciler},
+                    events=node.events,
+                    prober=Prober(table),
+                    clock=lambda: 1e9 + trio.current_time(),
+                )
+            )
+            task_status.started()
+            await node.runner.run()
+
+
+@asynccontextmanager
+async def open_cluster() -> AsyncIterator[Cluster]:
+    with pytest.MonkeyPatch.context() as patch:
+        async with open_background() as nursery:
+            cluster = Cluster(nursery)
+            patch.setattr(TCPCheck, "run", lambda check: cluster.answer(check))  # noqa: PLW0108 - it must become a method
+            yield cluster

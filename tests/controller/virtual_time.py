@@ -1,0 +1,53 @@
+"""Runs asynchronous tests on a virtual clock, so that they take no real time and count as quick tests."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
+from functools import wraps
+from typing import Any
+
+import pytest
+import trio
+from trio.testing import MockClock
+
+from pyminuteman.nurseries import open_background
+
+_LONGEST_SECONDS = 7200.0
+
+
+async def _in_this_thread(work: Callable[..., Any], *arguments: object, **_options: object) -> Any:
+    await trio.lowlevel.checkpoint()
+    try:
+        return work(*arguments)
+    finally:
+        await trio.lowlevel.cancel_shielded_checkpoint()
+
+
+def on_virtual_clock(test: Callable[..., Awaitable[None]]) -> Callable[..., None]:
+    """Use this in place of the mark ``trio``. The clock jumps ahead whenever all tasks wait.
+
+    The clock would also jump while a thread works, so work for threads is done in the loop itself. For the same reason a test
+    may use Unix sockets, which deliver at once, but no other sockets and no other processes.
+    """
+
+    @wraps(test)
+    def run(**arguments: object) -> None:
+        async def main() -> None:
+            with trio.fail_after(_LONGEST_SECONDS):
+                await test(**arguments)
+
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(trio.to_thread, "run_sync", _in_this_thread)
+            trio.run(main, clock=MockClock(autojump_threshold=0))
+
+    return run
+
+
+@asynccontextmanager
+async def running(*tasks: Callable[[], Awaitable[object]]) -> AsyncIterator[None]:
+    """Run tasks in the background until the block ends."""
+    async with open_background() as nursery:
+        for task in tasks:
+            nursery.start_soon(task)
+        yield
