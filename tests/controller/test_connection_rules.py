@@ -9,13 +9,14 @@ import socket
 from collections.abc import AsyncIterator, Collection
 from contextlib import asynccontextmanager
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 import trio
 
 from pyminuteman.controller import second_chance
 from pyminuteman.controller.backends.prober import Prober
-from pyminuteman.controller.kernel import shortcuts
+from pyminuteman.controller.kernel import rules_keeper, shortcuts
 from pyminuteman.host.errors import HostSetupError
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.desired import DesiredTable
@@ -141,3 +142,23 @@ async def test_the_way_back_from_a_local_container_stays_open_for_as_long_as_its
         await until_async(lambda: firewall.open_vips == {WEB.address})
         await firewall.follow(served=(), audit=True)
         await until_async(lambda: not firewall.open_vips)
+
+
+@on_virtual_clock
+async def test_removed_rules_are_restored_at_once_again_after_a_fight_has_ended(monkeypatch: pytest.MonkeyPatch) -> None:
+    rules = SimpleNamespace(are_there=True, changes=0, mark=lambda: rules.changes, close=lambda: None)
+    monkeypatch.setattr(rules_keeper, "RulesetWatch", lambda *_, **__: rules)
+
+    def restore() -> bool:
+        were_there, rules.are_there = rules.are_there, True
+        return not were_there
+
+    async def is_restored_at_once() -> bool:
+        began, rules.are_there, rules.changes = trio.current_time(), False, rules.changes + 1
+        await until_async(lambda: rules.are_there)
+        return trio.current_time() - began < 1
+
+    async with running(rules_keeper.RulesKeeper({"all": restore}, tell=lambda _: None).run):
+        assert [await is_restored_at_once() for _ in range(12)] == [True] * 10 + [False] * 2
+        await trio.sleep(20)
+        assert [await is_restored_at_once() for _ in range(3)] == [True] * 3

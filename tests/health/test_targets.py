@@ -82,3 +82,11 @@ def test_a_guarded_port_may_be_checked_in_a_container_but_not_on_a_host() -> Non
     assert is_permitted(target(ssh), guarded=23)
     assert is_permitted(target(ssh, backend=hostless))
     assert not is_permitted(target(ssh, backend=hostless), hosts=(HOST,))
+
+
+@pytest.mark.parametrize(
+    "description",
+    [{"kind": "tcp", "send": "hunter2"}, {"kind": "udp", "send": "hunter2"}, {"kind": "https", "path": "/?token=hunter2"}],
+)
+def test_what_a_check_sends_is_not_in_its_repr(description: Any) -> None:
+    assert "hunter2" not in repr(target(description))
