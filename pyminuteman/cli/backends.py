@@ -25,14 +25,22 @@ from pyminuteman.strings import counted
 
 @click.command("backends", epilog=examples("minuteman backends tcp://11.0.0.1:80", "minuteman backends --out"))
 @click.argument("vip", required=False, shell_complete=completion.vip)
-@click.option("--out", "out_only", is_flag=True, help="Only backends that take no new connections: held and out.")
+@click.option(
+    "--out",
+    "out_only",
+    is_flag=True,
+    help="Show only the backends that take no new connections, which are those that are held or out.",
+)
 @socket_option
 @output("table", "json")
 def backends_command(*, vip: str | None, out_only: bool, path: Path, form: str) -> None:
-    """Show the backends of all VIPs, or of one (tcp://11.0.0.1:80, 11.0.0.1:80, or its name), and why one is held or out.
+    """List the backends of all VIPs or of one VIP, and show why a backend is held or out.
 
-    in: takes connections. held: in the kernel with weight 0, for the connections that it has. out: not in the kernel. Connections are
-    active+inactive ones of this host.
+    Name a VIP as tcp://11.0.0.1:80, as 11.0.0.1:80, or by its name.
+
+    A backend that is "in" takes new connections. One that is "held" stays in the kernel with weight 0, so it keeps its open
+    connections and gets no new ones. One that is "out" is not in the kernel. Connections are counted on this host only, and
+    shown as active+inactive.
     """
 
     def view(answer: Any) -> tuple[dict[str, Any], list[str]]:

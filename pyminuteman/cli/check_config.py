@@ -22,10 +22,12 @@ from pyminuteman.strings import counted
 @settings
 @output("text", "json")
 def check_config_command(path: Path, overrides: dict[str, str], form: str) -> int:
-    """Check the daemon's configuration; -o json shows all of it with its defaults, without secrets.
+    """Check the daemon's configuration.
 
-    It also warns of what would not work on this host now, such as VIPs in files that the policy refuses. No server is asked.
-    Files with secrets must not be readable by others.
+    The command also warns about anything that would not work on this host now, such as a VIP in a file that the policy refuses.
+    It contacts no server. Files that contain secrets must not be readable by other users.
+
+    With -o json, it prints the whole configuration, including defaults and without secrets.
     """
     config = load(path, overrides)
     remarks = (*all_remarks(config), *host_remarks(config))

@@ -16,11 +16,11 @@ if TYPE_CHECKING:
 
 CONFIG: Final = Path("/etc/minuteman/config.toml")
 
-_NO_FILE: Final = """there is no such file; --config names another. 'minuteman init' writes one. A minimal one ('man minuteman.toml' has all keys):
+_NO_FILE: Final = """there is no such file. Run 'minuteman init' to write one, or name another with --config. This is a minimal configuration ('man minuteman.toml' lists all keys):
 
   [cluster]
   contacts = ["10.0.0.1", "10.0.0.2"]        # some of the nodes
-  key_file = "/etc/minuteman/cluster.key"    # the same on all: minuteman keys generate --output FILE
+  key_file = "/etc/minuteman/cluster.key"    # the same on all nodes: minuteman keys generate --output FILE
 
   [[source]]
   name = "files"
@@ -33,7 +33,8 @@ config_file = click.option(
     default=CONFIG,
     show_default=True,
     metavar="FILE",
-    help="The daemon's configuration, with conf.d and MINUTEMAN_* of the environment.",
+    help="The daemon's configuration file. The conf.d directory beside it and the MINUTEMAN_* environment variables are "
+    "read too.",
 )
 
 

@@ -19,16 +19,18 @@ from pyminuteman.cli.terminal import clean, err, out
 
 
 @click.command("confirm")
-@click.option("--namespace", metavar="NAME", help="Only in this network namespace; '' is the host's own.")
+@click.option(
+    "--namespace", metavar="NAME", help="Confirm only the changes in this network namespace. Use '' for the host's own."
+)
 @dry_run
 @yes
 @socket_option
 @output("table", "json")
 @pass_application
 def confirm_command(application: Application, *, namespace: str | None, dry_run: bool, yes: bool, path: Path, form: str) -> int:
-    """Apply changes that the daemon holds back because they would remove too much. Shows them, and asks first.
+    """Apply changes that the daemon is holding back because they would remove too much.
 
-    If they have changed by then, nothing is done.
+    The command shows the changes and asks first. If they are no longer the same when you answer, it applies nothing.
     """
 
     def view(status: Any) -> tuple[list[dict[str, Any]], set[str]]:

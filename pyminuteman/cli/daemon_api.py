@@ -23,7 +23,7 @@ socket_option: Final = click.option(
     envvar="MINUTEMAN_SOCKET",
     show_envvar=True,
     metavar="PATH",
-    help="The daemon's socket.",
+    help="The path of the daemon's API socket.",
 )
 """``--socket``; the verb gets it as ``path``."""
 

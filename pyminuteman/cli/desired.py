@@ -150,7 +150,7 @@ def _key(row: Mapping[str, Any], place: Place) -> ServiceKey:
         if row.get("fwmark") is not None:
             for name in ("protocol", "address", "port"):
                 if row.get(name) is not None:
-                    raise Invalid((*place, name), f"a service by fwmark has no {name}")
+                    raise Invalid((*place, name), f"a service with a fwmark has no {name}")
             mark = number(row, "fwmark", place, (1, U32_MAX))
             return ServiceKey.fwmark(mark, choice(row, "family", place, _FAMILIES, "ipv4"))
         if row.get("family") is not None:
@@ -171,7 +171,7 @@ def _destinations(row: Mapping[str, Any], key: ServiceKey, place: Place) -> tupl
         if destination.key in destinations:
             raise Invalid(here, f"{key} has destination {destination} twice")
         if destination.family != key.family and destination.forward != ForwardingMethod.TUNNEL:
-            raise Invalid(here, f"{key} reaches {destination}, of the other address family, only by a tunnel")
+            raise Invalid(here, f"{key} can reach {destination} only by a tunnel, because it is of the other address family")
         destinations[destination.key] = destination
     return tuple(destinations.values())
 

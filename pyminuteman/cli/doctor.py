@@ -49,31 +49,33 @@ def _endpoint(_context: click.Context, _parameter: click.Parameter, text: Any) -
 @config_file
 @settings
 @click.option("--no-config", is_flag=True, help="Ignore the daemon's configuration.")
-@click.option("--fix", "fixing", is_flag=True, help="Repair what can be repaired.")
+@click.option("--fix", "fixing", is_flag=True, help="Repair the problems that can be repaired automatically.")
 @click.option("--undo", "undoing", is_flag=True, help="Undo what --fix and the daemon have changed on this host.")
 @click.option("--all", "everything", is_flag=True, help="Also show checks that passed.")
 @netns
-@click.option("--device", default=DEVICE, show_default=True, metavar="NAME", help="The device of VIP addresses.")
+@click.option(
+    "--device", default=DEVICE, show_default=True, metavar="NAME", help="The network device that holds the VIP addresses."
+)
 @click.option("--announce", type=click.Choice(["address", "route", "none"]), default="address", show_default=True,
-              help="How VIPs become addresses of this host.")  # fmt: skip
+              help="How this host accepts packets for VIP addresses.")  # fmt: skip
 @click.option("--masquerade", type=click.Choice(["auto", "nft", "iptables", "none"]), default="auto", show_default=True,
               help="The tool that masquerades connections.")  # fmt: skip
 @click.option("--guard/--no-guard", default=True, show_default=True, help="Block the host's own ports on VIP addresses.")
 @click.option(
     "--bypass/--no-bypass", default=True, show_default=True, help="Exempt VIP addresses from other programs' host-port rules."
 )
-@click.option("--sysctls/--no-sysctls", default=True, show_default=True, help="Set the kernel's settings that VIPs need.")
-@click.option("--forward", is_flag=True, help="This host serves other machines or containers.")
-@click.option("--routed", is_flag=True, help="Some VIPs are forwarded by route or tunnel.")
-@click.option("--ipv6", is_flag=True, help="Some VIPs are IPv6.")
+@click.option("--sysctls/--no-sysctls", default=True, show_default=True, help="Set the sysctls that VIPs need.")
+@click.option("--forward", is_flag=True, help="Assume that this host forwards connections of other machines or containers.")
+@click.option("--routed", is_flag=True, help="Assume that some VIPs use direct routing or a tunnel.")
+@click.option("--ipv6", is_flag=True, help="Assume that some VIPs have IPv6 addresses.")
 @click.option("--scheduler", "schedulers", multiple=True, default=("rr", "wlc"), show_default=True, metavar="NAME",
-              help="A scheduler that VIPs use; repeatable.")  # fmt: skip
+              help="Check that the kernel has this scheduler; repeatable.")  # fmt: skip
 @click.option("--bind", metavar="ADDRESS[:PORT]", callback=_endpoint, help=f"The gossip port; {GOSSIP_PORT} by default.")
 @click.option("--contact", "contacts", multiple=True, metavar="ADDRESS[:PORT]", callback=_endpoint,
-              help="A member to try to reach; repeatable.")  # fmt: skip
+              help="Check that this member can be reached; repeatable.")  # fmt: skip
 @click.option("--cluster", default="minuteman", show_default=True, metavar="NAME", help="The cluster's name.")
-@click.option("--key-file", type=PATH, metavar="FILE", help="The cluster's key.")
-@click.option("--insecure", is_flag=True, help="The cluster has no key.")
+@click.option("--key-file", type=PATH, metavar="FILE", help="The file with the cluster's key.")
+@click.option("--insecure", is_flag=True, help="Assume that the cluster has no key.")
 @click.option("--state-directory", type=PATH, metavar="DIR", default="/var/lib/minuteman", show_default=True,
               help="The daemon's state directory; --fix records its changes there.")  # fmt: skip
 @click.option(
@@ -82,7 +84,7 @@ def _endpoint(_context: click.Context, _parameter: click.Parameter, text: Any) -
     metavar="FILE",
     default="/run/minuteman/api.sock",
     show_default=True,
-    help="The daemon's socket.",
+    help="The path of the daemon's API socket.",
 )
 @click.option("--nodes", type=Number(0, 100_000), default=0, metavar="N", help="How many nodes the cluster has.")
 @click.option("--timeout", "timeout_seconds", type=Seconds(0.05, 60), default=1.0, show_default=True, metavar="SECONDS",
@@ -90,9 +92,9 @@ def _endpoint(_context: click.Context, _parameter: click.Parameter, text: Any) -
 @output("text", "json")
 @pass_application
 def doctor_command(application: Application, /, **options: Any) -> int:
-    """Check this host for all that VIPs need; with --fix, repair it.
+    """Check that this host has everything that VIPs need. With --fix, repair what is missing.
 
-    The requirements follow from the daemon's configuration and these options.
+    The daemon's configuration and the options below decide what is required.
     """
     if options["fixing"] and options["undoing"]:
         raise click.UsageError("give --fix or --undo, not both")
@@ -119,7 +121,7 @@ def doctor_command(application: Application, /, **options: Any) -> int:
             color=wants_color(sys.stdout, no_color=application.no_color),
         )
         if is_other_user:
-            err("this user cannot check everything, such as the daemon's files: sudo minuteman doctor")
+            err("this user cannot check everything, such as the daemon's files. Run: sudo minuteman doctor")
     return _exit_code(findings)
 
 
@@ -137,7 +139,7 @@ def _configuration(options: dict[str, Any]) -> tuple[Path | None, Configuration 
     path: Path | None = options["path"]
     if options["no_config"]:
         if not is_default or options["overrides"]:
-            raise click.UsageError("--no-config goes with neither --config nor --set")
+            raise click.UsageError("--no-config cannot be combined with --config or --set")
         path = None
     elif is_default and path is not None:
         path = unless_missing(path)

@@ -17,7 +17,7 @@ from pyminuteman.host.findings import Finding, Severity
 from pyminuteman.host.reach import is_own
 from pyminuteman.host.setup import HostSettings
 
-_WHY: Final = "the daemon and these checks follow the configuration; an invalid one keeps the daemon from starting"
+_WHY: Final = "the daemon and these checks use the configuration, and the daemon does not start if it is invalid"
 _OPTIONS: Final = {"portmap_bypass": "bypass"}
 """Host settings whose command-line option has another name."""
 _HOST_FIELDS: Final = frozenset(field.name for field in fields(HostSettings))
@@ -99,6 +99,7 @@ def suggest_sources(config: Configuration | ConfigurationError | None) -> Iterat
         "sources.docker",
         Severity.INFO,
         f"a container engine listens at {engine}, and no source reads it",
-        "with one, a label on a container is enough to have it balanced on every host; but anyone who may start containers can then claim VIPs",
-        f'add to the configuration, if you want that: [[source]] with name = "docker" and place = "{place}"',
+        "with a Docker source, a label on a container is enough to balance it on every host. However, anyone who may "
+        "start containers can then claim VIPs",
+        f'if you want that, add to the configuration: [[source]] with name = "docker" and place = "{place}"',
     )

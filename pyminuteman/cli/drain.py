@@ -41,25 +41,25 @@ def _backend(_context: click.Context, _parameter: click.Parameter, text: str) ->
     try:
         address, port = parse_endpoint(text)
         if not port:
-            raise ValueError(f"{text!r} has no port; accepted are 10.0.0.5:8080 and [fd00::5]:8080")
+            raise ValueError(f"{text!r} has no port; write it as 10.0.0.5:8080 or [fd00::5]:8080")
     except ValueError as error:
         raise click.BadParameter(str(error)) from error
     return format_endpoint(address, port)
 
 
-_reason = click.option("--reason", default="", metavar="TEXT", help="The reason, shown with it on all nodes.")
+_reason = click.option("--reason", default="", metavar="TEXT", help="A note that says why. Every node shows it.")
 _vip = click.option(
     "--vip",
     metavar="VIP",
     shell_complete=completion.vip,
     callback=lambda _context, _parameter, text: None if text is None else normalize_vip(text),
-    help="Only behind this VIP, such as tcp://11.0.0.1:80.",
+    help="Apply this only to one VIP, such as tcp://11.0.0.1:80.",
 )
 _wait = click.option(
     "--wait",
     type=Seconds(0),
     metavar="SECONDS",
-    help="Wait until no node has connections to it; exit code 5 when the time is up.",
+    help="Wait up to this long until no node has connections to it. The exit code is 5 if the time runs out.",
 )
 _backend_argument = click.argument("backend", metavar="ADDRESS:PORT", callback=_backend, shell_complete=completion.backend)
 _node = click.argument("node", metavar="NAME|ID", shell_complete=completion.node)
@@ -74,9 +74,10 @@ def _common(verb: Verb) -> Callable[..., int]:
 
 @click.group("drain", cls=TargetGroup, default_verb="list")
 def drain_command() -> None:
-    """No new connections for a node's backends or for one backend, on all nodes, until 'minuteman undrain'.
+    """Stop all nodes from sending new connections to one backend, or to all backends of a node.
 
-    Open connections continue, for as long as their VIP allows. Without a command: list drains and their remaining connections.
+    The drain lasts until you run 'minuteman undrain'. Open connections continue for as long as their VIP allows. Without a
+    subcommand, this lists the drains and their remaining connections.
     """
 
 
@@ -93,7 +94,7 @@ def undrain_command() -> None:
 @_wait
 @_common
 def drain_node_command(application: Application, *, node: str, reason: str, **extra: Any) -> int:
-    """Drain all backends of a node. Shows which, and asks first."""
+    """Drain all backends of a node. The command lists them and asks first."""
     body = {"node": node, "reason": reason}
     return _submit(application, lambda client: _node_change(client, "/v1/drain", body), removes_traffic=True, **extra)
 
@@ -102,7 +103,7 @@ def drain_node_command(application: Application, *, node: str, reason: str, **ex
 @_node
 @_common
 def undrain_node_command(application: Application, *, node: str, reason: str, **extra: Any) -> int:
-    """Undo the drain of a node. Backends that were drained one by one stay drained."""
+    """Undo the drain of a node. Backends that were drained individually stay drained."""
     body = {"node": node, "reason": reason}
     return _submit(application, lambda client: _node_change(client, "/v1/undrain", body), removes_traffic=False, **extra)
 
@@ -114,12 +115,12 @@ def undrain_node_command(application: Application, *, node: str, reason: str, **
 @_wait
 @_common
 def drain_backend_command(application: Application, *, backend: str, vip: str | None, reason: str, **extra: Any) -> int:
-    """Drain one backend. Asks first if it is the last one of a VIP.
+    """Drain one backend. The command asks first if it is the last backend of a VIP.
 
-    With --wait and a COMMAND: when no node has connections to it, run that, and undo the drain.
+    With --wait and a COMMAND, it waits until no node has connections to the backend, runs COMMAND, and then undoes the drain.
     """
     if extra["command"] and extra["wait"] is None:
-        raise click.UsageError("a COMMAND goes with --wait")
+        raise click.UsageError("a COMMAND requires --wait")
     body = {"backend": backend, "vip": vip, "reason": reason}
     return _submit(
         application, lambda client: _backend_change(client, "/v1/drain", body, "drain"), removes_traffic=True, **extra
@@ -131,7 +132,7 @@ def drain_backend_command(application: Application, *, backend: str, vip: str | 
 @_vip
 @_common
 def undrain_backend_command(application: Application, *, backend: str, vip: str | None, reason: str, **extra: Any) -> int:
-    """Undo the drain of one backend; with the same --vip."""
+    """Undo the drain of one backend. If you drained it with --vip, give the same --vip here."""
     body = {"backend": backend, "vip": vip, "reason": reason}
     return _submit(
         application, lambda client: _backend_change(client, "/v1/undrain", body, "undrain"), removes_traffic=False, **extra
@@ -141,13 +142,17 @@ def undrain_backend_command(application: Application, *, backend: str, vip: str 
 @click.command("weight", epilog=examples("minuteman weight 10.0.0.5:8080 5", "minuteman weight 10.0.0.5:8080 --clear"))
 @_backend_argument
 @click.argument("weight", required=False, type=Number(0, _WEIGHT_MAX))
-@click.option("--clear", is_flag=True, help="Use the source's weight again.")
+@click.option("--clear", is_flag=True, help="Remove the override, and use the weight from the backend's source again.")
 @_vip
 @_common
 def weight_command(
     application: Application, *, backend: str, weight: int | None, clear: bool, vip: str | None, reason: str, **extra: Any
 ) -> int:
-    """Set the weight of a backend on all nodes, instead of its source's, until --clear. Asks before 0 for the last one of a VIP."""
+    """Override the weight of a backend on all nodes.
+
+    The new weight replaces the one from the backend's source until you run this command with --clear. The command asks before
+    it gives weight 0 to the last backend of a VIP.
+    """
     if (weight is None) != clear:
         raise click.UsageError("give either a weight or --clear")
     body = {"backend": backend, "vip": vip, "weight": weight, "reason": reason}
@@ -215,7 +220,7 @@ def _lines(change: _Change) -> list[str]:
     return lines
 
 
-_LAST: Final = ": no other takes connections"
+_LAST: Final = ": no other backend takes connections"
 
 
 def _submit(

@@ -41,7 +41,7 @@ _OVERRIDES: Final = {"device": "device", "api_socket": "path"}
     "target",
     type=PATH,
     metavar="FILE.tar.gz",
-    help="The archive, a new file; by default minuteman-dump-HOST-TIME.tar.gz.",
+    help="The archive to create, which must not exist yet. The default is minuteman-dump-HOST-TIME.tar.gz.",
 )
 @click.option(
     "--connections",
@@ -57,14 +57,16 @@ _OVERRIDES: Final = {"device": "device", "api_socket": "path"}
     default=10.0,
     show_default=True,
     metavar="SECONDS",
-    help="Timeout for each part; at least 30 for doctor.",
+    help="The timeout for collecting each part. The doctor part always gets at least 30 seconds.",
 )
-@click.option("--device", default=DEVICE, show_default=True, metavar="NAME", help="The device of VIP addresses.")
+@click.option(
+    "--device", default=DEVICE, show_default=True, metavar="NAME", help="The network device that holds the VIP addresses."
+)
 @click.option(
     "--log",
     type=PATH,
     metavar="FILE",
-    help="The daemon's log, when it is not in the journal.",
+    help="The daemon's log file, if it does not log to the journal.",
 )
 @click.option(
     "--config",
@@ -73,7 +75,7 @@ _OVERRIDES: Final = {"device": "device", "api_socket": "path"}
     default=CONFIG,
     show_default=True,
     metavar="FILE",
-    help="The daemon's configuration, for doctor's checks.",
+    help="The daemon's configuration file, which doctor's checks use.",
 )
 @socket_option
 @pass_application
@@ -88,10 +90,12 @@ def dump_command(
     configured: Path,
     path: Path,
 ) -> int:
-    """Write an archive for a diagnosis: the status of daemon, kernel and host.
+    """Collect the status of the daemon, the kernel and the host in one archive.
 
-    It contains no secrets, but does contain this network's addresses and names. Without the daemon or root it collects what it can:
-    MANIFEST.json has the outcome of each part. The exit code is 4 if a part failed; parts that this host lacks do not count.
+    The archive contains no secrets, but it does contain your network's addresses and names. If the daemon is not running or you
+    are not root, the command collects what it can. MANIFEST.json in the archive gives the outcome of each part.
+
+    The exit code is 4 if a part failed. A part that does not exist on this host is not a failure.
     """
     now = datetime.now(UTC)
     directory = f"minuteman-dump-{_safe(socket.gethostname())}-{now:%Y%m%dT%H%M%SZ}"

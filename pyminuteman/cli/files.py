@@ -71,7 +71,9 @@ class Source:
         for service in self.table.services:
             if service.key not in scope:
                 line = self.line(service.key)
-                reason = f"{service.key} is outside the scope ({why}): it would be added, and never managed again"
+                reason = (
+                    f"{service.key} is outside the scope ({why}): it would be added, but never changed or removed afterwards"
+                )
                 raise ConfigurationError(self.path, f"line {line}" if line else str(service.key), reason) from OutsideScope(
                     reason
                 )
@@ -99,7 +101,7 @@ def read_source(path: str, kind: str | None = None, *, allow_empty: bool = False
     if kind == "ipvsadm":
         parsed = parse_table(text, path=shown)
         if not parsed and not allow_empty and path != "-" and text.strip():
-            raise ConfigurationError(shown, "", "there is no rule in it, only comments")
+            raise ConfigurationError(shown, "", "it contains no rule, only comments")
         services: dict[Service, tuple[Destination, ...]] = {service: tuple(rows) for service, rows in parsed.items()}
         return Source(shown, kind, text, DesiredTable(services))
     data = parse(kind, text, shown)

@@ -31,14 +31,15 @@ _POLL_MAX_MILLISECONDS: Final = 2**31 - 1  # poll(2) takes an int: 24 days
     type=Seconds(min=0.0),
     default=90.0,
     show_default=True,
-    help="How long the daemon may take to end.",
+    help="How long to wait for the daemon to exit.",
 )
 @socket_option
 def leave_command(*, seconds: float, path: Path) -> int:
-    """Remove this node from the cluster, and end its daemon. The others remove its claims, and the backends on its host, at once.
+    """Remove this node from the cluster, and stop its daemon.
 
-    For a host that is taken out of service, not for a restart. Under systemd, also 'systemctl disable minuteman', or it starts at the
-    next boot.
+    The other nodes at once remove the VIPs that this node published and the backends on its host. Use this to take a host out
+    of service, not to restart it. Under systemd, also run 'systemctl disable minuteman', or the daemon starts again at the next
+    boot.
     """
     process = _daemon(path)
     try:

@@ -17,11 +17,12 @@ _HELP: Final = f"""{examples("minuteman members run --bind 10.0.0.1 --contact 10
 With -o json, one line per event:
   {{"time_ns": 1700000000000000000, "event": "suspect", "node": "32 hexadecimal digits",
    "name": "web1", "address": "10.0.0.1:{GOSSIP_PORT}"}}
-event is up, suspect, unheard, down, left, updated or conflict; the first line is this node's own up.
+The event is up, suspect, unheard, down, left, updated or conflict.
+The first line is the up event of this node itself.
 \b
-Signals, once the node runs; before that, HUP and USR1 wait or are ignored:
-  TERM, INT   leave the cluster, and end; the second time, end at once
-  HUP         read the key file again; an invalid one changes nothing
+Signals (HUP and USR1 are delayed or ignored until the node is running):
+  TERM, INT   leave the cluster and exit; a second signal exits at once
+  HUP         read the key file again; if it is invalid, nothing changes
   USR1        print the state, as a line of JSON
 """
 
@@ -38,7 +39,7 @@ class EndpointType(click.ParamType[Endpoint]):
             return Endpoint.parse(value, default_port=GOSSIP_PORT)
         except ValueError as error:
             self.fail(
-                f"{error}; accepted are 10.0.0.1:{GOSSIP_PORT}, [fd00::1]:{GOSSIP_PORT}, and either without port",
+                f"{error}; write it as 10.0.0.1:{GOSSIP_PORT} or [fd00::1]:{GOSSIP_PORT}, where the port is optional",
                 param,
                 ctx,
             )
@@ -73,15 +74,15 @@ class TagType(click.ParamType[tuple[str, str]]):
 
 
 VERBS: Final = {
-    "list": ("pyminuteman.cli.members_list", "The members of the cluster that the daemon is in."),
-    "forget": ("pyminuteman.cli.members_forget", "Forget a dead member, and remove what only it claimed."),
+    "list": ("pyminuteman.cli.members_list", "List the members of the daemon's cluster."),
+    "forget": ("pyminuteman.cli.members_forget", "Forget a dead member, and the VIPs that only it published."),
     "run": ("pyminuteman.cli.members", "Join a cluster and print membership events."),
 }
 
 
 @click.group(cls=LazyGroup, table=VERBS, default_verb="list")
 def group() -> None:
-    """The members of the cluster. Without a command: list them."""
+    """Show and manage the members of the cluster. Without a subcommand, this lists them."""
 
 
 @click.command("run", epilog=_HELP)
@@ -90,20 +91,29 @@ def group() -> None:
     "--bind",
     type=EndpointType(),
     required=True,
-    help=f"Where to listen, UDP and TCP; port {GOSSIP_PORT} by default, 0 for a free one.",
+    help=f"The address to listen on, for UDP and TCP. The default port is {GOSSIP_PORT}, and port 0 picks a free one.",
 )
-@click.option("--advertise", type=EndpointType(), help="Where others reach this node, if not at --bind.")
-@click.option("--dual-stack", is_flag=True, help="With --bind [::]: IPv4 as well.")
-@click.option("--contact", "contacts", type=ContactType(), multiple=True, help="A member to join; repeatable.")
+@click.option(
+    "--advertise", type=EndpointType(), help="The address at which other nodes reach this one, if it differs from --bind."
+)
+@click.option("--dual-stack", is_flag=True, help="With --bind [::], accept IPv4 as well.")
+@click.option(
+    "--contact", "contacts", type=ContactType(), multiple=True, help="A member to join the cluster through; repeatable."
+)
 @click.option(
     "--key-file",
     type=PATH,
     metavar="FILE",
-    help="The cluster's keys.",
+    help="The file with the cluster's keys.",
 )
 @click.option("--cluster", default="minuteman", show_default=True, metavar="NAME", help="The cluster's name.")
 @click.option("--insecure", is_flag=True, help="Run without a key although others can reach this node.")
-@click.option("--state-dir", type=PATH, metavar="DIRECTORY", help="Keeps the node's id and the members that it knew.")
+@click.option(
+    "--state-dir",
+    type=PATH,
+    metavar="DIRECTORY",
+    help="A directory in which the node keeps its id and the members that it knows across restarts.",
+)
 @click.option(
     "--profile",
     type=click.Choice(["lan", "wan", "local"]),
@@ -111,18 +121,18 @@ def group() -> None:
     show_default=True,
     help="The protocol's timing profile.",
 )
-@click.option("--tag", "tags", type=TagType(), multiple=True, help="Published to the others; repeatable.")
+@click.option("--tag", "tags", type=TagType(), multiple=True, help="A tag to publish to the other nodes; repeatable.")
 @click.option("--address", "addresses", multiple=True, metavar="ADDRESS", help="Another address of this host; repeatable.")
 @click.option(
     "--priority",
     type=click.Choice(["normal", "realtime"]),
     default="normal",
     show_default=True,
-    help="realtime keeps heartbeats on time on a busy machine; needs CAP_SYS_NICE.",
+    help="The scheduling priority. realtime keeps heartbeats on time on a busy machine, and needs CAP_SYS_NICE.",
 )
 @output("text", "json")
 def run_command(*, form: str, tags: tuple[tuple[str, str], ...], priority: str, **options: Any) -> int:
-    """Join a cluster without balancing, and print membership events."""
+    """Join a cluster and print membership events. This node balances no connections."""
     # Ignore these before and after the node handles them: a state request from monitoring must not kill the process.
     for number in (signal.SIGHUP, signal.SIGUSR1):
         signal.signal(number, signal.SIG_IGN)

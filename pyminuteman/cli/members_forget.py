@@ -22,9 +22,10 @@ from pyminuteman.cli.terminal import err
 @socket_option
 @pass_application
 def forget_command(application: Application, *, node: str, yes: bool, path: Path) -> int:
-    """Forget a member that is down or has left, by name or id, on all nodes.
+    """Make all nodes forget a member that is down or has left. Give its name or its id.
 
-    What only it claimed is removed, and its addresses are free for other machines. If it comes back, it is a member again.
+    The VIPs and backends that only this member published are removed, and other machines may then use its addresses. If it
+    comes back, it becomes a member again.
     """
 
     def name_of(answer: Any) -> str:

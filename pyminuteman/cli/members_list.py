@@ -22,9 +22,9 @@ from pyminuteman.cli.times import age
 @socket_option
 @output("table", "wide", "json")
 def list_command(*, path: Path, form: str) -> None:
-    """Show the members of the cluster as this host's daemon sees them, itself first, with a star.
+    """List the members of the cluster as this host's daemon sees them.
 
-    -o wide also shows tags and ids.
+    This node comes first and is marked with a star. -o wide also shows tags and ids.
     """
 
     def view(answer: Any) -> list[str]:

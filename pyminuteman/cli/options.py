@@ -23,7 +23,7 @@ def examples(*lines: str) -> str:
 
 
 dry_run = click.option("--dry-run", is_flag=True, help="Show what would be done, and change nothing.")
-yes = click.option("--yes", is_flag=True, help="Do not ask.")
+yes = click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 
 
 def _namespace(_context: click.Context, _parameter: click.Parameter, text: str | None) -> str | None:

@@ -18,9 +18,9 @@ from pyminuteman.cli.terminal import clean, err, out
 @socket_option
 @output("table", "json")
 def reload_command(*, path: Path, form: str) -> int:
-    """Reload the daemon's configuration; show changes, and what needs a restart. An invalid one changes nothing.
+    """Reload the daemon's configuration, and show what has changed and what needs a restart.
 
-    'minuteman check-config' checks it beforehand.
+    If the configuration is invalid, nothing changes. You can check it first with 'minuteman check-config'.
     """
     with DaemonClient(path) as client:
         answer = client.post("/v1/reload")

@@ -91,7 +91,7 @@ def _version(ctx: click.Context, _parameter: click.Parameter, value: bool) -> No
 )
 @click.option("--version", is_flag=True, is_eager=True, expose_value=False, callback=_version, help="Show the version.")
 @click.option("-v", "--verbose", is_flag=True, help="Show the causes of an error.")
-@click.option("--no-color", is_flag=True, help="No colour; as NO_COLOR=1 or TERM=dumb.")
+@click.option("--no-color", is_flag=True, help="Turn colour off, as NO_COLOR=1 or TERM=dumb does.")
 @click.pass_context
 def root(ctx: click.Context, *, verbose: bool, no_color: bool) -> None:
     """Load balancing without a load balancer.

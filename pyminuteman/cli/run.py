@@ -23,9 +23,10 @@ if TYPE_CHECKING:
 _HELP: Final = f"""{examples("minuteman run --config /etc/minuteman/config.toml --set node.name=web1")}
 \b
 Signals:
-  TERM, INT   end; the others expect it back for a minute. The second time: at once
-  USR2        leave the cluster for good, and end: 'minuteman leave'
-  HUP         read the configuration again; an invalid one changes nothing
+  TERM, INT   exit; the other nodes keep this node's VIPs for a minute by default.
+              A second signal exits at once
+  USR2        leave the cluster for good and exit, as 'minuteman leave' does
+  HUP         reload the configuration; if it is invalid, nothing changes
   USR1        log the state
 """
 
@@ -33,11 +34,11 @@ Signals:
 @click.command("run", epilog=_HELP)
 @config_file
 @settings
-@click.option("--user", metavar="NAME[:GROUP]", help="Run as this user, with only the rights that are needed.")
+@click.option("--user", metavar="NAME[:GROUP]", help="Run as this user, and keep only the capabilities that the daemon needs.")
 def run_command(path: Path, overrides: dict[str, str], user: str | None) -> int:
-    """Run the daemon: balance VIPs on this host, and publish its own to the cluster.
+    """Run the daemon. It balances VIPs on this host, and publishes this host's VIPs and backends to the cluster.
 
-    'minuteman check-config' checks the configuration, 'minuteman doctor' the host.
+    Use 'minuteman check-config' to check the configuration, and 'minuteman doctor' to check the host.
     """
     # Slow imports that --help does not need.
     from pyminuteman.config.description import describe  # noqa: PLC0415

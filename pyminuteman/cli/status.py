@@ -27,9 +27,10 @@ from pyminuteman.strings import counted
 @socket_option
 @output("table", "json")
 def status_command(*, path: Path, form: str) -> None:
-    """Show the daemon's state and problems, sources, members, kernel tables, and what is held back.
+    """Show the daemon's state and problems, its sources, the members, the kernel tables and any changes that are held back.
 
-    States: waiting, running, degraded (something that was asked for does not work), held (until 'minuteman confirm').
+    The state is waiting, running, degraded or held. "degraded" means that something you configured does not work. "held" means
+    that a change is waiting for 'minuteman confirm'.
     """
     with DaemonClient(path) as client:
         answer, lines = ask(client, "/v1/status", lambda status: status_lines(status, datetime.now(UTC)))
@@ -41,7 +42,7 @@ def status_command(*, path: Path, form: str) -> None:
 def _tunnel_hint(socket: Path) -> str:
     forward = shlex.quote(f"8080:{socket.absolute()}")
     login = shlex.quote(f"{os.environ.get('USER', 'root')}@{gethostname()}")
-    return f"from your desk, ssh -L {forward} {login}, then http://localhost:8080/"
+    return f"on your own computer, run ssh -L {forward} {login}, then open http://localhost:8080/"
 
 
 def status_lines(status: Plain, now: datetime) -> list[str]:

@@ -39,5 +39,5 @@ def toml_value(value: Any) -> str:
         return f"{{ {', '.join(pairs)} }}"
     if isinstance(value, list):
         return f"[{', '.join(map(toml_value, value))}]"
-    # A JSON string is a TOML basic string, but for DEL and for escaped surrogates.
+    # A JSON string is a TOML basic string, except for DEL and escaped surrogates.
     return json.dumps(value, ensure_ascii=False).replace("\x7f", "\\u007f")

@@ -49,7 +49,8 @@ class _Known(NamedTuple):
 @click.command("trace", epilog=examples("sudo minuteman trace 11.0.0.1:80", "sudo minuteman trace 11.0.0.1:80 --from web"))
 @click.argument("vip", shell_complete=completion.vip)
 @click.option("--from", "origin", metavar="NAMESPACE|CONTAINER",
-              help="Connect from a name in /run/netns, a namespace's path, or a container. The default is this host.")  # fmt: skip
+              help="Connect from this container or network namespace (a name in /run/netns, or a path). The default is this "
+"host.")  # fmt: skip
 @click.option("--timeout", "timeout_seconds", type=Seconds(0.1, 60), default=3.0, show_default=True, metavar="SECONDS",
               help="How long to wait for an answer.")  # fmt: skip
 @socket_option
@@ -58,10 +59,10 @@ class _Known(NamedTuple):
 def trace_command(
     application: Application, /, *, vip: str, origin: str | None, timeout_seconds: float, path: Path, form: str
 ) -> int:
-    """Connect to a VIP and to each of its backends, and say at which step a connection is lost.
+    """Connect to a VIP and to each of its backends, and show at which step a connection is lost.
 
-    VIP is 11.0.0.1:80, tcp://11.0.0.1:80, an address that has one port, or a name that the daemon knows. Nothing on the host is
-    changed. The exit code is 1 if a connection is lost.
+    Give VIP as 11.0.0.1:80, as tcp://11.0.0.1:80, or as a name that the daemon knows. An address alone is enough if it has only
+    one port. The command changes nothing on the host. The exit code is 1 if a connection is lost.
     """
     typed = normalize_vip(vip.strip().rstrip("/"))
     if "://" in typed and typed.partition("://")[0] not in PROTOCOLS:

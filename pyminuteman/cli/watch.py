@@ -25,8 +25,13 @@ _PAUSE_SECONDS: Final = 0.5
 
 
 @click.command("watch", epilog=examples("minuteman watch --since 0 --kind member_down --count 10"))
-@click.option("--since", type=Number(0), metavar="ID", help="Start after this event id; 0 for all retained events.")
-@click.option("--kind", "kinds", multiple=True, metavar="KIND", help="Only events of this kind; repeatable.")
+@click.option(
+    "--since",
+    type=Number(0),
+    metavar="ID",
+    help="Start after the event with this id. Use 0 for all events that the daemon still has.",
+)
+@click.option("--kind", "kinds", multiple=True, metavar="KIND", help="Show only events of this kind; repeatable.")
 @click.option("--count", type=Number(1), metavar="N", help="Stop after N events.")
 @click.option(
     "--wait",
@@ -34,7 +39,7 @@ _PAUSE_SECONDS: Final = 0.5
     default=30.0,
     show_default=True,
     metavar="SECONDS",
-    help="How long to wait for a daemon that has ended.",
+    help="How long to wait for the daemon to come back if it stops.",
 )
 @socket_option
 @output("table", "json")
@@ -49,9 +54,10 @@ def watch_command(
     path: Path,
     form: str,
 ) -> int:
-    """Print events, one a line, until Ctrl-C (exit code 0) or --count.
+    """Print the daemon's events, one per line.
 
-    It waits for a daemon that restarts; exit code 69 if it does not come back.
+    The command runs until it has printed --count events or you press Ctrl-C, and then exits with 0. If the daemon restarts, the
+    command waits for it. The exit code is 69 if the daemon does not come back.
     """
     events = (event for event in _events(application, path, since, wait) if not kinds or event["kind"] in {*kinds, "missed"})
     with suppress(KeyboardInterrupt):

@@ -67,7 +67,7 @@ def remarks(config: Configuration) -> tuple[Remark, ...]:
 def _check_node(config: Configuration) -> None:
     node, cluster = config.node, config.cluster
     if cluster.insecure and cluster.key_file is not None:
-        raise Invalid(("cluster", "insecure"), "insecure does not go with key_file: a cluster has a key, or does without")
+        raise Invalid(("cluster", "insecure"), "insecure cannot be combined with key_file: remove one of the two")
     for key, at in (("bind", node.bind), ("advertise", node.advertise)):
         if at is not None and not is_loopback(at.address) and cluster.key_file is None and not cluster.insecure:
             raise Invalid(
@@ -94,7 +94,7 @@ def _check_sources(config: Configuration) -> None:
         if source.name in first:
             raise Invalid(
                 ("source", index, "name"),
-                f"name {source.name!r} is that of another source (number {first[source.name] + 1})",
+                f"name {source.name!r} is already used by another source (number {first[source.name] + 1})",
             )
         first[source.name] = index
         _check_place(source, ("source", index, "place"), config.api)
@@ -139,11 +139,12 @@ def _check_networks(config: Configuration) -> None:
                 if own in Networks(text) and own not in config.policy.denied:
                     raise Invalid(
                         ("policy", "rule", index, "vip_networks", at),
-                        f"{text} holds {own}, which is an address of this node: choose another, or have policy.denied name the hosts' network",
+                        f"{text} holds {own}, which is an address of this node: choose another network, or add the "
+                        "hosts' network to policy.denied",
                     )
     excluded = [ip_network(text) for text in config.ipvs.exclude]
     if config.ipvs.managed and all(_is_within(ip_network(text), excluded) for text in config.ipvs.managed):
-        raise Invalid(("ipvs", "exclude"), "all that is managed is excluded, so no service could be ours")
+        raise Invalid(("ipvs", "exclude"), "every managed network is also excluded, so the daemon could not create any service")
 
 
 def _ranges(config: Configuration) -> tuple[tuple[str, AddressRange | None], ...]:
@@ -167,7 +168,7 @@ def _own_addresses(config: Configuration) -> Iterator[str]:
 def _about_cluster(config: Configuration) -> Remarks:
     node, cluster = config.node, config.cluster
     if cluster.insecure:
-        yield "cluster.insecure", "anybody who can send a datagram here can act as any member"
+        yield "cluster.insecure", "anybody who can send a datagram to this node can act as any member"
     if node.profile == "local" and not is_loopback(node.bind.address):
         yield "node.profile", '"local" is for trying many nodes on one machine, and slower than "lan"'
     if config.api.socket is None and config.api.tcp is None:
@@ -182,12 +183,15 @@ def _about_names(config: Configuration) -> Remarks:
     for key, addresses in _ranges(config):
         networks = [] if addresses is None else [ip_network(text) for text in addresses.networks()]
         if not all(_is_within(network, managed) for network in networks):
-            how = f"(without managed they are; an empty {key} gives none)"
-            yield "ipvs.managed", f"it does not hold all of names.{key}: VIPs there are known, and not served {how}"
+            how = f'(to serve them, leave ipvs.managed out; to give names no such addresses, set {key} to "")'
+            yield (
+                "ipvs.managed",
+                f"it does not include all of names.{key}, so VIPs at the missing addresses are not served {how}",
+            )
         if any(network.overlaps(other) for network in networks for other in excluded):
-            yield "ipvs.exclude", f"it holds addresses of names.{key}: VIPs there are known, and not served"
+            yield "ipvs.exclude", f"it includes addresses of names.{key}, so VIPs at those addresses are not served"
         for index in dict.fromkeys(index for index, claim in claimed if any(map(claim.overlaps, networks))):
-            what = f"it overlaps names.{key}: a VIP there displaces the name that had its address"
+            what = f"it overlaps names.{key}, so a VIP with a fixed address there can take the address of a named VIP"
             yield f"policy.rule[{index}].vip_networks", what
 
 
@@ -196,11 +200,14 @@ def _about_managed(config: Configuration) -> Remarks:
     for index, rule in enumerate(config.policy.rules):
         for text in rule.vip_networks.texts:
             if not _is_within(ip_network(text), managed):
-                what = f"{text} is not within ipvs.managed: VIPs there are known, and not served"
+                what = f"{text} is not within ipvs.managed, so VIPs in that network are not served"
                 yield f"policy.rule[{index}].vip_networks", what
     for own in _own_addresses(config):
         if own in Networks(*config.ipvs.managed) and own not in Networks(*config.ipvs.exclude):
-            what = f"it holds {own}, an address of this node: services there may belong to others; see ipvs.exclude"
+            what = (
+                f"it holds {own}, an address of this node. Services at that address may belong to other programs; see "
+                "ipvs.exclude"
+            )
             yield "ipvs.managed", what
 
 
@@ -216,7 +223,7 @@ def _about_rules(config: Configuration) -> Remarks:
 
 def _about_sources(config: Configuration) -> Remarks:
     if not config.sources:
-        yield "source", "there is none: this node serves the VIPs of others, and publishes none"
+        yield "source", "there is none, so this node serves the VIPs of other nodes and publishes none itself"
     for index, source in enumerate(config.sources):
         key, rest = f"source[{index}].place", source.place.partition(":")[2]
         if _PASSWORD.search(source.place):
@@ -226,7 +233,7 @@ def _about_sources(config: Configuration) -> Remarks:
         if source.kind in {"http", "https"}:
             names = {pair.partition("=")[0] for pair in urlsplit(source.place).query.split("&")}
             if lost := sorted(names & _HTTP_OPTIONS):
-                yield key, f"{', '.join(lost)} after ? go to the server: options of this source go after #"
+                yield key, f"{', '.join(lost)} after ? go to the server; put the options of this source after #"
 
 
 def _about_unused(config: Configuration) -> Remarks:
@@ -238,7 +245,7 @@ def _about_unused(config: Configuration) -> Remarks:
         if unused:
             yield "host.setup", f"it is false, so {' and '.join(unused)} {'is' if len(unused) == 1 else 'are'} ignored"
     elif host.masquerade != "none" and not host.sysctls:
-        yield "host.sysctls", "connections are masqueraded only where net.ipv4.vs.conntrack is 1: set it yourself"
+        yield "host.sysctls", "connections are masqueraded only if net.ipv4.vs.conntrack is 1, so you must set it yourself"
     elif host.announce == host.masquerade == "none" and not (host.guard or host.portmap_bypass or host.sysctls):
         yield "host.setup", "nothing is left to set up: write setup = false"
     if config.namespaces.directory is not None:
@@ -246,7 +253,10 @@ def _about_unused(config: Configuration) -> Remarks:
         what = "to enter them takes CAP_SYS_ADMIN: of a service, minuteman.service.d/namespaces.conf grants it"
         yield "namespaces.directory", what
     if config.ipvs.adopt == "everything":
-        what = "services in the managed networks that no VIP wants are removed, whoever made them; use it for a migration only"
+        what = (
+            "the daemon removes every service in the managed networks that belongs to no VIP, even if another program "
+            "created it; use this for a migration only"
+        )
         yield "ipvs.adopt", what
 
 

@@ -58,7 +58,8 @@ def read_config(document: object) -> Configuration:
         if "managed" in top.get("ipvs", {}):
             raise Invalid(
                 ("ipvs", "managed"),
-                "managed is empty, so no service could be ours; leave it out to take it from names and policy",
+                "managed is empty, so the daemon could not create any service; leave it out to use the networks of "
+                "[names] and [policy]",
             )
         managed = managed_of(config)
         if not managed:

@@ -47,7 +47,7 @@ def check_files(config: Configuration) -> None:
             if not stat.S_ISREG(status.st_mode):
                 raise Invalid(place, f"{place[-1]} {path} is not a file")
             if status.st_mode & forbidden:
-                raise Invalid(place, f"{place[-1]} {path} can be read or written by others; do: chmod {mode} {path}")
+                raise Invalid(place, f"{place[-1]} {path} can be read or written by others; run: chmod {mode} {path}")
 
 
 def file_remarks(config: Configuration) -> Iterator[Remark]:

@@ -39,7 +39,6 @@ from pyminuteman.plain.readers import (
 )
 from pyminuteman.vips.policy import Policy, Rule
 
-"""The default membership port, UDP and TCP."""
 _EVERYWHERE: Final = Endpoint("0.0.0.0", GOSSIP_PORT)  # noqa: S104 - members are reached from elsewhere; that takes a key
 _DAY: Final = 86_400
 _YEAR: Final = 31_536_000
@@ -48,27 +47,31 @@ _FILE: Final = path(optional=True)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeConfig:
-    """``[node]``: this node, as the others see it."""
+    """``[node]``: the identity and addresses of this node."""
 
     name: str = setting("", text(r".{0,64}", "up to 64 bytes of printable text", max_bytes=64))
-    """A label for people, 1 to 64 bytes of printable text; unique in the cluster. Empty: the host's name."""
+    """The node's name in the status and the logs, 1 to 64 bytes of printable text. It must be unique in the cluster. Empty
+    means the host's name."""
     bind: Endpoint = setting(_EVERYWHERE, endpoint(GOSSIP_PORT))
-    """Where membership listens, UDP and TCP. With several networks, the address of the one that the hosts share. Port 0: any free
-    one."""
+    """The address and port at which the node listens for other nodes, over UDP and TCP. If the host has several networks, use
+    its address on the one that the hosts share. Port 0 picks a free port."""
     advertise: Endpoint | None = setting(None, endpoint(GOSSIP_PORT, optional=True))
-    """Where others reach this node. None: at ``bind``, or at the address that leads to the contacts."""
+    """The address at which other nodes reach this one. None means the address of ``bind``, or else the address from which this
+    host reaches the contacts."""
     addresses: tuple[str, ...] = setting((), many(address))
-    """Further addresses of this host: backends there are this node's, and no VIP may be there."""
+    """Other addresses of this host. Backends at these addresses belong to this node, and no VIP may use them."""
     tags: tuple[tuple[str, str], ...] = setting((), strings)
-    """Names and values for this node, sorted by name; up to 1,024 bytes together."""
+    """Labels for this node, as names and values, which the other nodes see. Together they may have up to 1,024 bytes."""
     state_directory: Path = setting(Path("/var/lib/minuteman"), path())
-    """Id, epoch, known members, the store's entries and the ledger. One for each daemon."""
+    """The directory in which the daemon keeps its id, the members that it knows, its copy of the store and the list of services
+    that it created. Each daemon needs its own."""
     profile: Literal["lan", "wan", "local"] = setting("lan", word("lan", "wan", "local"))
-    """Constants of membership: ``lan`` within a site, ``wan`` between sites, ``local`` for many nodes on one machine. The same on all
-    nodes."""
+    """The timing of the membership protocol. Use ``lan`` within a site, ``wan`` between sites, and ``local`` for many nodes on
+    one machine. It must be the same on all nodes."""
     realtime: bool = setting(True, switch)
-    """Real-time priority for the thread of heartbeats, so that a busy host does not count as dead. If it is refused, the daemon
-    logs that and goes on."""
+    """Ask for real-time priority for the thread that sends heartbeats, so that a busy host is not taken for dead. The systemd
+    unit forbids this unless you install the drop-in ``minuteman.service.d/realtime.conf``. If the request is refused, the
+    daemon logs that and runs at normal priority."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -76,15 +79,15 @@ class ClusterConfig:
     """``[cluster]``: the cluster that this node belongs to."""
 
     name: str = setting("minuteman", text(r".{1,64}", "1 to 64 bytes of printable text", max_bytes=64))
-    """The cluster's name, 1 to 64 bytes of printable text; nodes of another one are ignored."""
+    """The cluster's name, 1 to 64 bytes of printable text. Nodes with a different cluster name are ignored."""
     contacts: tuple[Contact, ...] = setting((), many(contact(GOSSIP_PORT)))
-    """Members to join by: three that are seldom down, or a DNS name that leads to some; this node may be among them. None: the
-    first node."""
+    """The members that this node contacts to join. List three that are rarely down, or a DNS name that resolves to some. The
+    list may include this node itself, and may be empty on the first node."""
     key_file: Path | None = setting(None, _FILE)
-    """The cluster's keys (``minuteman keys generate``), readable by the daemon alone. None is accepted only with a loopback
-    ``node.bind`` or with ``insecure``."""
+    """The file with the cluster's keys, which ``minuteman keys generate`` creates. It must be readable by the daemon's user
+    only. It is required unless ``node.bind`` is a loopback address or ``insecure`` is true."""
     insecure: bool = setting(False, switch)
-    """Run without a key although others can reach this node: any of them can then act as any member."""
+    """Run without a key although other machines can reach this node. Any of them can then act as any member."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -92,21 +95,22 @@ class EtcdConfig:
     """``[store.etcd]``: for ``store.engine = "etcd"``."""
 
     endpoints: tuple[str, ...] = setting((), many(url))
-    """URLs of all members of the etcd cluster, such as ``https://10.0.0.1:2379``."""
+    """The URLs of all members of the etcd cluster, such as ``https://10.0.0.1:2379``."""
     prefix: str = setting("/minuteman/store/", text(r"(?=/*[^/])[!-~]{1,255}", "a prefix such as /minuteman/store/"))
-    """Of all keys; a different one for each cluster."""
+    """The prefix of all keys that the nodes write to etcd. Give each cluster its own."""
     ca: Path | None = setting(None, _FILE)
-    """Trusted certificates, PEM. None: the system's."""
+    """A PEM file with the certificate authorities to trust. None means the system's."""
     cert: Path | None = setting(None, _FILE)
-    """The client certificate, PEM; goes with ``key``."""
+    """A PEM file with the client certificate. It requires ``key``."""
     key: Path | None = setting(None, _FILE)
-    """Its private key, PEM."""
+    """A PEM file with the private key of ``cert``."""
     user: str = setting("", text(r".{0,256}", "the name of a user of etcd"))
-    """A user with ``readwrite`` on the prefix; goes with ``password_file``."""
+    """An etcd user with ``readwrite`` permission on the prefix. It requires ``password_file``."""
     password_file: Path | None = setting(None, _FILE)
-    """A file with the user's password, read for each new token."""
+    """A file with the user's password. It is read again whenever a new token is needed."""
     token_file: Path | None = setting(None, _FILE)
-    """A file with a token, read at each request. Ignored with a ``user``, for whom tokens are renewed: those of etcd expire."""
+    """A file with an etcd token, which is read for each request. etcd's tokens expire, so prefer ``user``, with which the
+    daemon renews them itself. This key is ignored if ``user`` is set."""
 
     def __post_init__(self) -> None:
         check_pair(self, "cert", "key")
@@ -118,13 +122,15 @@ class StoreConfig:
     """``[store]``: how nodes share their VIPs."""
 
     engine: Literal["gossip", "etcd"] = setting("gossip", word("gossip", "etcd"))
-    """``gossip``: among the members. ``etcd``: in an existing etcd cluster. The same on all nodes."""
+    """Where the nodes keep their shared state. With ``gossip`` they copy it among themselves, and with ``etcd`` they use an
+    existing etcd cluster. It must be the same on all nodes."""
     lease_seconds: float = setting(StoreLimits().lease_seconds, decimal(0, _DAY))
-    """How long claims of a node that is down stay, 0 to 86,400. Longer than a reboot keeps their order."""
+    """How long the VIPs and backends that a node published are kept after it goes down, 0 to 86,400. If this is longer than a
+    reboot takes, the node's claims keep their precedence across one."""
     etcd: EtcdConfig = field(default_factory=EtcdConfig)
-    """How etcd is reached."""
+    """How to connect to etcd."""
     limits: StoreLimits = field(default_factory=StoreLimits)
-    """What is held at most. The same on all nodes. Its ``lease_seconds`` is the one above."""
+    """The store's size limits, which must be the same on all nodes. Their ``lease_seconds`` is copied from the field above."""
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "limits", replace(self.limits, lease_seconds=self.lease_seconds))
@@ -139,7 +145,7 @@ class LogConfig:
     level: Literal["debug", "info", "warning", "error"] = setting("info", word("debug", "info", "warning", "error"))
     """The least severe level that is logged."""
     format: Literal["auto", "text", "json", "journal"] = setting("auto", word("auto", "text", "json", "journal"))
-    """``auto``: for the journal under systemd, else text."""
+    """The format of log lines. ``auto`` chooses ``journal`` under systemd, and ``text`` otherwise."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

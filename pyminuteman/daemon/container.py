@@ -38,8 +38,8 @@ def _lacks(config: Configuration) -> Iterator[str]:
     state = config.node.state_directory
     if not is_on_volume(state.resolve(), os.fsdecode(Path("/proc/self/mountinfo").read_bytes())):
         yield (
-            f"{state} is not on a volume, so the next container would take this one's services for those of another program. "
-            f"Add --volume /var/lib/minuteman:{state}, or that pair under 'volumes' in Compose"
+            f"{state} is not on a volume, so the next container would mistake this one's services for those of another "
+            f"program. Add --volume /var/lib/minuteman:{state}, or that pair under 'volumes' in Compose"
         )
     has_network, has_right = _shares_network(), Privileges.now().may(Capability.NET_ADMIN)
     if not has_network:

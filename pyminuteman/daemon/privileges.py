@@ -63,7 +63,7 @@ class User:
         try:
             entry = pwd.getpwuid(int(name)) if name.isascii() and name.isdigit() else pwd.getpwnam(name)
         except (KeyError, ValueError, OverflowError):
-            how = "make it with systemd-sysusers, or useradd --system --no-create-home"
+            how = "create it with systemd-sysusers, or with useradd --system --no-create-home"
             raise ConfigurationError(None, "user", f"there is no user {name!r}; {how}") from None
         gid = entry.pw_gid
         if colon:
@@ -90,7 +90,7 @@ def drop(keep: Collection[Capability], user: User | None = None, *, hand_on: boo
     # Capabilities are per thread (capabilities(7)): existing threads would keep theirs, later ones inherit ours.
     threads = len(os.listdir("/proc/self/task"))  # noqa: PTH208 - Path.iterdir is no shorter
     if threads != 1:
-        raise RightsMissing(f"there are {threads} threads: rights are to be dropped before others are started")
+        raise RightsMissing(f"there are {threads} threads, but privileges must be dropped before a second thread starts")
     before = Privileges.now()
     wanted = sum(1 << capability for capability in set(keep))
     missing = [str(capability) for capability in sorted(keep) if not before.permitted & 1 << capability]
@@ -138,5 +138,5 @@ def _checked(wanted: int, ambient: int, user: User | None) -> Privileges:
     sets = (now.effective, now.permitted, now.inheritable)
     is_user = user is None or (now.uid, now.gid) == (user.uid, user.gid)
     if set(sets) != {wanted} or now.ambient != ambient or not now.no_new_privs or not is_user:
-        raise RightsMissing(f"rights were not dropped as asked for: {now}")
+        raise RightsMissing(f"privileges were not dropped as requested: {now}")
     return now

@@ -61,7 +61,7 @@ class Reloader:
         if self._failure:
             yield "reload", f"the last reload changed nothing: {self._failure}. Correct that, and type: minuteman reload"
         if self._pending:
-            yield "restart", f"{abbreviate(self._pending, separator='; ')}: that takes effect with: systemctl restart minuteman"
+            yield "restart", f"{abbreviate(self._pending, separator='; ')}: to apply this, run: systemctl restart minuteman"
 
     async def reload(self) -> Reloaded:
         """Read and apply the configuration and the files that it names.

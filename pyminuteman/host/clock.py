@@ -13,12 +13,12 @@ JUMP_SECONDS: Final = 0.1
 _TIME_ERROR: Final = 5  # linux/timex.h
 _STA_UNSYNC: Final = 0x40
 _WHY_JUMP: Final = (
-    "a node's updates are ordered by its own clock across restarts (epochs), and shared values by the last writer's: a clock that jumps back "
-    "makes new data look old"
+    "nodes use their clocks to order updates across restarts, and to decide which write of a shared value is the "
+    "latest. If a clock jumps back, new data looks old"
 )
 _WHY_SYNC: Final = (
-    "a node whose clock is far ahead (a day unless configured) is ignored by the others, and one that is far behind loses against older "
-    "values of others"
+    "the other nodes ignore a node whose clock is far ahead (by default, more than a day). If its clock is far behind, "
+    "older values of other nodes win over its own"
 )
 
 
@@ -32,7 +32,10 @@ class ClockWatch:
         jump = _offset() - self._offset
         if abs(jump) > JUMP_SECONDS:
             what = f"wall time jumped by {jump:+.3f} s during the check"
-            fix = "have the clock slewed, not stepped: chrony's makestep only at start; and one time service, not two"
+            fix = (
+                "let the time service adjust the clock gradually (in chrony, allow makestep only at start), and run only "
+                "one time service"
+            )
             return Finding("clock.jump", Severity.WARNING, what, _WHY_JUMP, fix)
         slept = clock_gettime(CLOCK_BOOTTIME) - clock_gettime(CLOCK_MONOTONIC)
         suspended = f"; this machine was suspended for {slept:.0f} s since its start" if slept > 1 else ""

@@ -10,9 +10,10 @@ from pyminuteman.host.journal import Journal, namespace_id
 from pyminuteman.host.links import Announce, Link, Links
 
 _WHY: Final = (
-    "packets to a VIP come to IPVS only where the VIP is an address of this host; this device carries them, and nothing else"
+    "IPVS receives packets for a VIP from other machines and containers only if the VIP is an address of this host. "
+    "This device holds those addresses and nothing else"
 )
-_WHY_ANNOUNCED: Final = "a VIP that is not an address of this host is routed elsewhere, and its clients time out"
+_WHY_ANNOUNCED: Final = "if a VIP is not an address of this host, its packets are routed elsewhere and its clients time out"
 
 
 class DummyDevice:

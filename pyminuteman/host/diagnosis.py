@@ -208,7 +208,10 @@ def fix(patient: HostCheckOptions) -> list[str]:
         after = {finding.id: finding for finding in setup.set_up()}
         done += [f"{finding.id}: {after[finding.id].what}" for finding in wrong]
         if _has_firewall_rules(after.values()) and patient.is_alone() and setup.masquerade_unlisted():
-            done.append("host.masquerade: what IPVS forwards is masqueraded, as no daemon runs that lists VIPs")
+            done.append(
+                "host.masquerade: all connections that IPVS forwards are masqueraded, because no daemon is running to list "
+                "the VIPs"
+            )
     return done
 
 

@@ -20,10 +20,13 @@ from pyminuteman.strings import abbreviate
 
 _USER: Final = "minuteman"
 """The daemon's user, as the package and sysusers.d/minuteman.conf make it."""
-_WHY_STATE: Final = "node id, known members, the store and what set-up changed are kept there: without it the node gets a new id at each start, and --undo does nothing"
-_WHY_OWNER: Final = "the daemon runs as the directory's owner, and does not start where it may not read or write its own files"
+_WHY_STATE: Final = (
+    "the daemon keeps its node id, the known members, the store and a record of its changes to the host there. Without it, "
+    "the node gets a new id at each start, and --undo does nothing"
+)
+_WHY_OWNER: Final = "the daemon runs as the directory's owner, and does not start if it cannot read or write its own files"
 _WHY_KEY: Final = "anybody who can read the key can act as any member: join, claim VIPs and drain"
-_WHY_API: Final = "status, drains and metrics go through it; anybody who can write to it can drain nodes"
+_WHY_API: Final = "the status, drains and metrics are served on this socket, so anybody who can write to it can drain nodes"
 
 
 def check_state_directory(path: Path) -> Iterable[Finding]:
@@ -62,7 +65,7 @@ def check_key_file(path: Path) -> Finding:
         return Finding(identity, Severity.ERROR, f"the key file {path} cannot be used: {error.strerror}", _WHY_KEY, fix)
     mode = stat.S_IMODE(status.st_mode)
     if not stat.S_ISREG(status.st_mode):
-        what = f"the key file {path} is not a regular file: whoever may change a link's target may change the key"
+        what = f"the key file {path} is not a regular file; anybody who can change the target of a link can change the key"
         return Finding(identity, Severity.ERROR, what, _WHY_KEY, "name the file itself")
     if mode & 0o077:
         what = f"others may read or change the key file {path} (mode {mode:04o})"
@@ -95,7 +98,9 @@ def check_api_socket(path: Path, timeout_seconds: float = 1.0) -> Finding:
     except OSError as error:
         return Finding(identity, Severity.WARNING, f"the API socket {path} cannot be checked: {error.strerror}", _WHY_API)
     if not stat.S_ISSOCK(status.st_mode):
-        return Finding(identity, Severity.ERROR, f"{path} is not a socket", _WHY_API, "move it away, or name another place")
+        return Finding(
+            identity, Severity.ERROR, f"{path} is not a socket", _WHY_API, "move it away, or choose another path for the socket"
+        )
     if status.st_mode & stat.S_IWOTH:
         what = f"everybody may write to the API socket {path} (mode {stat.S_IMODE(status.st_mode):04o})"
         return Finding(identity, Severity.ERROR, what, _WHY_API, f"chmod o-rwx {path}", fixable=True)

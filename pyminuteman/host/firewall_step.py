@@ -15,10 +15,11 @@ from pyminuteman.ipvs import ForwardingMethod, IPVSError, IPVSTable, IPVSUnavail
 from pyminuteman.strings import abbreviate
 
 _WHY: Final = {
-    "masquerade": "without masquerade backends answer clients from their own address, and connections time out",
-    "guard": "without the guard the ports of this host (ssh, databases) can be reached at VIP addresses",
-    "bypass": "without the bypass a host port of Docker or CNI portmap with a VIP's port number captures the VIP's connections on this host",
-    "clamp": "without the MSS clamp large answers hang where a backend has a larger MTU than this host",
+    "masquerade": "without masquerading, backends answer clients directly from their own address, and connections time out",
+    "guard": "without the guard, this host's own ports (ssh, databases) can be reached at VIP addresses",
+    "bypass": "without the bypass, a port that Docker or CNI portmap publishes on this host captures the connections to any VIP "
+    "with the same port number",
+    "clamp": "without the MSS clamp, large answers hang if a backend has a larger MTU than this host",
 }
 _TOOLS: Final[tuple[EngineName, ...]] = ("nft", "iptables")
 
@@ -61,7 +62,7 @@ class FirewallStep:
             )
             return Finding("host.firewall", Severity.ERROR, error.reason, why, fix)
         if content is None:
-            what = f"the rules are not there, or not all of them: {wanted}"
+            what = f"some or all of these rules are missing: {wanted}"
             fix = f"minuteman doctor --fix adds them through {engine.name}, in {engine.place}"
             return Finding("host.firewall", Severity.ERROR, what, why, fix, fixable=True)
         what = (
@@ -123,10 +124,13 @@ def masquerade_finding(
     identity = "host.masquerade"
     why = _WHY["masquerade"]
     if lost := sorted(missing & ours):
-        what = f"connections to {abbreviate(lost)} are not masqueraded: no daemon runs that lists these VIPs"
+        what = f"connections to {abbreviate(lost)} are not masqueraded, because no daemon is running to list these VIPs"
         return Finding(identity, Severity.ERROR, what, why, "start the daemon, or minuteman doctor --fix", fixable=True)
     if others := sorted(missing):
-        what = f"connections to {abbreviate(others)} are not masqueraded: they are not on the device {device}, so they count as foreign"
+        what = (
+            f"connections to {abbreviate(others)} are not masqueraded: these addresses are not on the device {device}, so "
+            "they are assumed to belong to another program"
+        )
         make = "" if has_device else f"ip link add {device} type dummy, then "
         fix = f"if they are VIPs of yours: {make}ip address add ADDRESS dev {device}, then minuteman doctor --fix"
         if not announces:

@@ -28,7 +28,7 @@ FILE_NAME: Final = "host-undo.json"
 """The journal's name in the state directory."""
 _ASIDE: Final = f"{FILE_NAME}.damaged"
 """The new name of an unreadable journal; only the latest is kept."""
-_WHY: Final = "what set-up changes on this host is remembered there, for --undo"
+_WHY: Final = "the journal records what set-up changes on this host, so that --undo can revert it"
 _VERSION: Final = 1
 _SIZE_MAX: Final = 16 << 20
 
@@ -170,7 +170,7 @@ class Journal:
         try:
             write_whole(self.path, json.dumps(document, indent=1, sort_keys=True).encode(), hand_over=keep_owner)
         except OSError as error:
-            hint = "make the state directory, and let this user write there"
+            hint = "create the state directory, and let this user write to it"
             raise HostSetupError("journal", f"{self.path} cannot be written: {error.strerror}", hint) from error
 
 

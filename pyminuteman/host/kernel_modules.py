@@ -49,7 +49,7 @@ class IPVSStep:
             )
         except IPVSError as error:
             return Finding("kernel.ipvs", Severity.ERROR, f"the kernel's IPVS cannot be used: {error}", _WHY)
-        return Finding("kernel.ipvs", Severity.OK, "the kernel has IPVS, and we may use it", _WHY)
+        return Finding("kernel.ipvs", Severity.OK, "the kernel has IPVS, and this process may use it", _WHY)
 
     def apply(self) -> None:
         finding = self.check()

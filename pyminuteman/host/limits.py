@@ -24,24 +24,29 @@ _ALMOST_FULL: Final = 0.75
 _FULL: Final = 0.95
 _PORTS_USUAL: Final = 28232
 _WHY_PORTS: Final = (
-    "a connection to a VIP takes a port of the client's host until it is forgotten. That limits the new connections a second from one "
-    f"host to one VIP port: with the {_PORTS_USUAL} ports of 32768-60999, {_PORTS_USUAL // TIME_WAIT_SECONDS} by the "
-    f"{TIME_WAIT_SECONDS} s of the socket's own TIME_WAIT, and {_PORTS_USUAL // _FORWARDED_TIME_WAIT_SECONDS} by the "
-    f"{_FORWARDED_TIME_WAIT_SECONDS} s that IPVS and conntrack remember it"
+    "each connection to a VIP uses a local port on the client's host, and the port stays in use for a while after the "
+    f"connection ends. This limits the rate of new connections from one host to one VIP port. The {_PORTS_USUAL} ports "
+    f"of 32768-60999 allow {_PORTS_USUAL // TIME_WAIT_SECONDS} a second during the socket's TIME_WAIT of "
+    f"{TIME_WAIT_SECONDS} s, and {_PORTS_USUAL // _FORWARDED_TIME_WAIT_SECONDS} a second during the "
+    f"{_FORWARDED_TIME_WAIT_SECONDS} s for which IPVS and conntrack remember a connection"
 )
-_WHY_CONNTRACK: Final = "each masqueraded connection takes an entry, for two minutes beyond its end; when the table is full, packets of new connections are dropped"
+_WHY_CONNTRACK: Final = (
+    "each masqueraded connection uses an entry until two minutes after it ends. When the table is full, the kernel drops "
+    "the packets of new connections"
+)
 _WHY_NEIGHBOURS: Final = (
-    "the table of neighbours is one for the whole kernel, all its namespaces and containers: beyond gc_thresh3 packets to new neighbours are "
-    "dropped, and living nodes are marked down"
+    "all namespaces and containers share one neighbour table. When it has more than gc_thresh3 entries, the kernel "
+    "drops packets to new neighbours, and live nodes are marked down"
 )
 _WHY_DESCRIPTORS: Final = (
-    "each health check, stream and API client takes a descriptor of the daemon; without one left, checks cannot be made"
+    "each health check, stream and API client uses one of the daemon's file descriptors. When none is left, health "
+    "checks cannot run"
 )
 _IDLE_USUAL_SECONDS: Final = 900
 """IPVS's default for an established connection (tcp_timeouts in ip_vs_proto_tcp.c)."""
 _WHY_IDLE: Final = (
-    "when IPVS has forgotten a connection, the client is reset at its next request, and what the server sends is lost; this hits "
-    "connection pools and subscriptions, unless they send keepalives in time"
+    "after IPVS has forgotten a connection, the client's next request is reset and anything that the server sends is "
+    "lost. This affects connection pools and subscriptions, unless they send keepalives in time"
 )
 
 
@@ -60,8 +65,8 @@ def check_ports(netns: str | None = None) -> Finding:
     safe_rate = connection_rate(first, last, max(remembered, _FORWARDED_TIME_WAIT_SECONDS))
     max_rate = connection_rate(first, last, TIME_WAIT_SECONDS)
     what = (
-        f"ports {first}-{last} allow at least {int(safe_rate)} new connections a second to one VIP port, and at most {int(max_rate)} "
-        "where the client closes first"
+        f"ports {first}-{last} allow at least {int(safe_rate)} new connections a second to one VIP port, and at most "
+        f"{int(max_rate)} if the client closes first"
     )
     if last - first + 1 < _PORTS_USUAL:
         fix = 'sysctl -w net.ipv4.ip_local_port_range="32768 60999"; or have clients keep their connections'
@@ -93,7 +98,7 @@ def check_neighbours(nodes: int, netns: str | None = None) -> Finding:
         return Finding("limits.neighbours", Severity.INFO, what, _WHY_NEIGHBOURS)
     used = in_namespace(netns, _neighbours)
     needed = max(used, nodes)
-    what = f"{used} neighbours, and room for {limit} of the whole machine"
+    what = f"{used} neighbours, and room for {limit} on the whole machine"
     if needed > _ALMOST_FULL * int(limit):
         large = max(4096, 1 << (4 * needed).bit_length())
         fix = "sysctl -w " + " ".join(f"net.ipv4.neigh.default.gc_thresh{n}={large * n // 3}" for n in (3, 2, 1))

@@ -12,15 +12,15 @@ from pyminuteman.host.findings import Finding, Severity
 
 MANAGERS: Final[Mapping[str, str]] = {
     "keepalived": "stop it, or take virtual_server blocks out of its configuration (VRRP alone does no harm)",
-    "kube-proxy": "run it with --proxy-mode=nftables or iptables; or leave its services' networks out of ours ([ipvs] exclude)",
-    "kube-router": "run it without --run-service-proxy; or leave its services' networks out of ours ([ipvs] exclude)",
+    "kube-proxy": "run it with --proxy-mode=nftables or iptables; or add the networks of its services to ipvs.exclude",
+    "kube-router": "run it without --run-service-proxy; or add the networks of its services to ipvs.exclude",
     "ldirectord": "stop it: systemctl disable --now ldirectord",
     "dockerd": "in swarm mode it has IPVS tables in namespaces of its own, which are not touched",
-    "beam.smp": "dcos-net and minuteman run in it: stop them, see the guide on migration",
+    "beam.smp": "it runs dcos-net and minuteman: stop them, as the migration guide describes",
 }
 """Advice by process name."""
 _HARMLESS: Final = {"dockerd"}
-_WHY: Final = "two managers of one IPVS table undo each other's changes for ever: connections break each time"
+_WHY: Final = "two programs that manage one IPVS table keep undoing each other's changes, and connections break each time"
 _RESTORES: Final = re.compile(r"^\s*AUTO\s*=\s*[\"']?true", re.MULTILINE | re.IGNORECASE)
 _PROCESSES_MAX: Final = 100_000
 

@@ -34,7 +34,9 @@ _THREADS: Final = "/proc/thread-self/ns/net"
 _NAME: Final = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.:@+-]{0,127}")
 _PATH_MAX: Final = 4096  # linux/limits.h
 _LISTED_MAX: Final = 10_000
-_WHY: Final = "containers whose network namespace does not get the table reach VIPs by way of the host, or not at all"
+_WHY: Final = (
+    "if a container's network namespace does not get the IPVS table, the container reaches VIPs through the host or not at all"
+)
 _OPEN: Final = os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK
 
 
@@ -126,7 +128,7 @@ def _list_entries(directory: Path) -> tuple[list[str], os.stat_result]:
     """The entry names, and the stat of the host's own namespace."""
     try:
         if directory.stat().st_mode & stat.S_IWOTH:
-            raise _UnusableError(f"anybody may write there, so nothing in it is trusted: chmod o-w {directory}")
+            raise _UnusableError(f"anybody may write to this directory, so nothing in it is trusted: chmod o-w {directory}")
         with os.scandir(directory) as listed:
             names = [entry.name for entry in islice(listed, _LISTED_MAX) if not entry.name.startswith(".")]
         return names, Path(_OWN).stat()
@@ -141,7 +143,9 @@ def _printable(name: str) -> str:
 def _target(path: Path, nsfs: int) -> tuple[str, int] | None:
     """Path and inode of the namespace that an entry stands for; None when the entry has gone."""
     if not _NAME.fullmatch(path.name):
-        raise _UnusableError("a name is letters, digits and _.:@+- (128 at most), and begins with one of the first three")
+        raise _UnusableError(
+            "a name has at most 128 letters, digits and characters of _.:@+-, and begins with a letter, a digit or _"
+        )
     try:
         status = path.lstat()
         if stat.S_ISLNK(status.st_mode):
@@ -165,9 +169,11 @@ def _target(path: Path, nsfs: int) -> tuple[str, int] | None:
 def _resolve_path_file(content: bytes, nsfs: int) -> tuple[str, int]:
     text = content.decode("utf-8", "replace").strip()
     if not text:
-        raise _UnusableError("it is empty: half written, or a namespace that is mounted where this process does not see it")
+        raise _UnusableError(
+            "it is empty: either it is still being written, or it is a namespace whose mount this process cannot see"
+        )
     if not text.startswith("/") or len(content) > _PATH_MAX or not text.isprintable() or "\ufffd" in text:
-        raise _UnusableError("it does not hold one absolute path, and nothing else")
+        raise _UnusableError("it must hold one absolute path and nothing else")
     try:
         status = os.stat(text)  # noqa: PTH116 - a magic link, which Path has no better word for
     except OSError as error:

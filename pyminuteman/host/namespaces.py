@@ -71,7 +71,7 @@ def enter_open(descriptor: int, netns: str) -> None:
 def refused(netns: str, errno: int) -> HostSetupError:
     """The error for a namespace that could not be entered."""
     hint = {
-        EPERM: "that needs CAP_SYS_ADMIN; CAP_NET_ADMIN alone is enough for our own namespace only. For the service, "
+        EPERM: "entering another namespace needs CAP_SYS_ADMIN, not only CAP_NET_ADMIN. For the service, "
         "minuteman.service.d/namespaces.conf grants it",
         EINVAL: "it is not a network namespace",
     }.get(errno, "")

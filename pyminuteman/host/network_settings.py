@@ -19,24 +19,25 @@ _MASK: Final = 7
 """The netmask's column in /proc/net/route."""
 _NO_GATEWAY: Final = "00000000"
 _WHY_BRIDGE: Final = (
-    "with it, what passes between containers of one bridge goes through iptables as well: connections to a VIP within one bridge are then "
-    "translated once on each way, and may break; Kubernetes and Docker's isolation want it to be 1"
+    "when this is on, traffic between containers on one bridge also passes through iptables. A connection to a VIP "
+    "within one bridge is then translated once in each direction, and may break. Kubernetes and Docker's isolation "
+    "need it to be 1"
 )
 _WHY_REVERSE: Final = (
-    "with forwarding by route or tunnel a packet for a VIP may come in by another interface than answers go out by: a strict filter (1) drops "
-    "it silently; masquerading is not affected"
+    "with direct routing or a tunnel, a packet for a VIP may arrive on a different interface than its reply leaves by. "
+    "A strict filter (1) drops such a packet silently. Masquerading is not affected"
 )
 _WHY_REUSE: Final = (
-    "before Linux 5.9 conn_reuse_mode has no good value: with 1 a client that uses a port again waits for a second, with 0 it stays with a "
-    "backend that is drained or gone"
+    "before Linux 5.9, both values of conn_reuse_mode cause trouble for a client that reuses a port. With 1 it waits "
+    "for a second, and with 0 it stays with a backend that is drained or gone"
 )
 _ESTIMATION: Final = "net.ipv4.vs.run_estimation"
-_WHY_COUNTERS: Final = "with 0 the kernel adds up no counters: statistics and rates stand still"
+_WHY_COUNTERS: Final = "with 0 the kernel does not update its totals, so statistics and rates do not change"
 _WHY_ARP: Final = (
-    "each host answers ARP for an address that is its own (ip-sysctl.rst, arp_ignore), and a VIP is every host's: a client in one network with "
-    "the hosts reaches any of them, and another one when its neighbour entry is renewed"
+    "every host has the VIP addresses, so every host answers ARP for them (see arp_ignore in ip-sysctl.rst). A client "
+    "in the hosts' network reaches any one of them, and may switch to another when its neighbour entry is renewed"
 )
-_WHY_MTU: Final = "below 1,280 bytes IPv6 does not work, and gossip's largest datagrams do not pass"
+_WHY_MTU: Final = "with an MTU below 1,280 bytes, IPv6 does not work and the largest gossip datagrams do not get through"
 
 
 def check_bridge() -> Finding:
@@ -48,7 +49,7 @@ def check_bridge() -> Finding:
         return Finding(identity, Severity.OK, what, _WHY_BRIDGE)
     what = "bridged packets go through iptables (net.bridge.bridge-nf-call-iptables is 1)"
     fix = (
-        "nothing for containers that the daemon finds by their labels. If another one cannot reach its own VIP, "
+        "containers that the daemon finds by their labels need nothing. If another container cannot reach its own VIP, "
         "set hairpin mode on its bridge port: bridge link set dev PORT hairpin on"
     )
     return Finding(identity, Severity.INFO, what, _WHY_BRIDGE, fix)
@@ -75,7 +76,7 @@ def check_connection_reuse(netns: str | None = None) -> Finding | None:
     if kernel_version() >= REUSE_FIXED:
         return None
     value = read_sysctl("net.ipv4.vs.conn_reuse_mode", netns)
-    fix = "a kernel from 5.9 on; until then set it to 0 where clients open many connections, and drain long"
+    fix = "upgrade to Linux 5.9 or later. Until then, set it to 0 if clients open many connections, and allow drains more time"
     return Finding(
         "network.conn_reuse_mode",
         Severity.WARNING,
@@ -107,7 +108,9 @@ def check_uplink_mtu(netns: str | None = None) -> Iterable[Finding]:
             if link is None:
                 continue
             severity = Severity.OK if link.mtu >= MTU_LEAST else Severity.ERROR
-            fix = "" if severity is Severity.OK else f"ip link set {name} mtu 1500, or what the network carries"
+            fix = (
+                "" if severity is Severity.OK else f"ip link set {name} mtu 1500, or the largest MTU that the network supports"
+            )
             yield Finding("network.mtu", severity, f"{name} has an MTU of {link.mtu} bytes", _WHY_MTU, fix)
 
 
@@ -118,9 +121,9 @@ def check_vip_networks(managed: Iterable[str], netns: str | None = None) -> Find
     for device, network, gateway in _routes(netns):
         if gateway == _NO_GATEWAY and network.prefixlen and any(map(network.overlaps, wanted)):
             what = f"VIPs may be in {network}, the network of {device}"
-            fix = "take VIPs from a range that no host's network has, and route it to the hosts"
+            fix = "choose VIP addresses from a range outside the hosts' networks, and route that range to the hosts"
             return Finding(identity, Severity.WARNING, what, _WHY_ARP, fix)
-    return Finding(identity, Severity.OK, "VIPs are in no network that this host is in", _WHY_ARP)
+    return Finding(identity, Severity.OK, "the VIP networks do not overlap this host's networks", _WHY_ARP)
 
 
 def _uplinks(netns: str | None) -> set[str]:

@@ -21,19 +21,21 @@ class HostSettings:
     """The desired host set-up."""
 
     device: str = setting(DEVICE, _DEVICE_NAME)
-    """The network device that has the VIPs' addresses, 1 to 15 characters; created if missing."""
+    """The network device that holds the VIP addresses, 1 to 15 characters. It is created if it does not exist."""
     announce: Literal["address", "route", "inside", "none"] = setting("address", word("address", "route", "none"))
-    """How VIPs become the host's: an ``address`` of the device, a local ``route``, or ``none``: something else does it."""
+    """How this host accepts packets for VIP addresses. ``address`` adds each one to the device, and ``route`` adds a local
+    route for it. Use ``none`` if another program, such as keepalived, manages the addresses."""
     # "inside" is for containers, and set by the daemon alone: see Announce.INSIDE
     masquerade: EngineName | Literal["none"] = setting("auto", word("auto", "nft", "iptables", "none"))
-    """The tool that masquerades connections to VIPs; ``none`` where backends route replies through this host."""
+    """The tool that masquerades connections to VIPs, so that replies return through this host. Use ``none`` if the backends
+    already route their replies through it."""
     guard: bool = setting(True, switch)
-    """Reject traffic to a VIP's address that matches no VIP, so that the host's own ports are not exposed there. An
-    address that we do not announce, or that another device has too, is never guarded."""
+    """Reject traffic to a VIP's address on any port that is not a VIP, so that the host's own ports are not exposed there. This
+    never applies to an address that the daemon does not announce, or that another device also has."""
     portmap_bypass: bool = setting(True, switch)
-    """Keep host-port rules of others (CNI portmap, Docker) away from VIPs."""
+    """Stop the port mappings of other programs, such as Docker and CNI portmap, from capturing connections to VIPs."""
     sysctls: bool = setting(True, switch)
-    """Set the kernel settings that VIPs need."""
+    """Set the sysctls that VIPs need."""
     forward: bool = False
     """This host serves other machines or containers: ip_forward is set, too."""
     persistent: bool = True
@@ -55,7 +57,7 @@ class HostConfig(HostSettings):
     """``[host]``: what is set up on the host, as by ``minuteman doctor --fix``."""
 
     setup: bool = setting(True, switch)
-    """False: nothing is set up, and the rest of this section is ignored."""
+    """Whether the daemon sets up the host. If this is false, the rest of this section is ignored."""
 
     @property
     def wanted(self) -> HostSettings:

@@ -24,17 +24,22 @@ from pyminuteman.membership.security.keyring import Ring
 DATAGRAM_BYTES: Final = 1200
 """The largest datagram that gossip sends."""
 _TRIES: Final = 3
-_WHY_PORT: Final = "nodes hear of each other over UDP, and exchange bulk over TCP, both on the gossip port"
-_WHY_API_PORT: Final = "the API listens there besides its socket: where it cannot, the daemon does not start"
+_WHY_PORT: Final = "nodes use the gossip port for small messages over UDP and for large ones over TCP"
+_WHY_API_PORT: Final = (
+    "the API listens on this port as well as on its socket. If the port cannot be bound, the daemon does not start"
+)
 _WHY_DNS_PORT: Final = "VIP names are served there, over UDP and TCP: if the port cannot be bound, the daemon does not start"
 _BOTH: Final = ((socket.SOCK_DGRAM, "udp"), (socket.SOCK_STREAM, "tcp"))
 _WHY_UDP: Final = (
-    "over UDP nodes probe each other: without it this node is marked down, and its backends are taken out everywhere"
+    "nodes probe each other over UDP. If UDP is blocked, this node is marked down and all nodes stop using its backends"
 )
-_WHY_TCP: Final = "over TCP nodes join and exchange what fits no datagram: without it this node knows only part of the VIPs"
+_WHY_TCP: Final = (
+    "nodes use TCP to join and to exchange messages that are too large for a datagram. If TCP is blocked, this node knows "
+    "only some of the VIPs"
+)
 _WHY_MTU: Final = (
-    f"gossip sends datagrams of up to {DATAGRAM_BYTES} bytes: where they do not pass, small ones do, so that nodes "
-    "count as alive and never get updates"
+    f"gossip sends datagrams of up to {DATAGRAM_BYTES} bytes. If only smaller ones get through, nodes appear alive but "
+    "never get updates"
 )
 
 
@@ -78,8 +83,8 @@ def _port(identity: str, bind: Endpoint, kinds: Sequence[tuple[socket.SocketKind
                 fix = f"if the daemon does not run: ss -Hlnp 'sport = :{bind.port}' shows the process that uses it"
                 return Finding(identity, Severity.INFO, f"{protocol} port {bind} is taken, by the daemon if it runs", why, fix)
             fixes = {
-                EADDRNOTAVAIL: "give an address of this host, or 0.0.0.0, as bind",
-                EACCES: "take a port from 1024 on, or give the process CAP_NET_BIND_SERVICE",
+                EADDRNOTAVAIL: "set bind to an address of this host, or to 0.0.0.0",
+                EACCES: "choose port 1024 or higher, or give the process CAP_NET_BIND_SERVICE",
             }
             what = f"{protocol} port {bind} cannot be bound: {error.strerror}"
             return Finding(identity, Severity.ERROR, what, why, fixes.get(error.errno or 0, ""))
@@ -150,7 +155,7 @@ def _sealed_probe(me: Peer, ring: Ring, number: int, size: int) -> bytes:
 def _refusal(error: OSError) -> str:
     return {
         ECONNREFUSED: "refused: nothing listens there, or a firewall rejects it",
-        EPERM: "our own firewall drops it",
+        EPERM: "this host's own firewall drops it",
     }.get(error.errno or 0, error.strerror or str(error))
 
 
@@ -186,11 +191,14 @@ def check_contact(contact: Endpoint, ring: Ring | None, timeout_seconds: float =
         else f"start the daemon there; allow udp port {port}, both ways"
     )
     if small.seconds is None and tcp.seconds is not None:
-        fix += "; or its key or its cluster's name is different: members answer only their own cluster"
+        fix += "; also check that its key and its cluster's name match, because members answer only their own cluster"
     yield _finding("gossip.udp", contact, small, _WHY_UDP, fix)
     if small.seconds is not None:
         full = probe_udp(contact, ring, size=DATAGRAM_BYTES, timeout_seconds=timeout_seconds)
-        fix = "set the MTU of both hosts' interfaces to what the path between them carries (tunnels and VPNs take 50 to 100 bytes)"
+        fix = (
+            "set the MTU of both hosts' interfaces to the largest size that the path between them supports (tunnels and "
+            "VPNs use 50 to 100 bytes)"
+        )
         yield _finding("gossip.mtu", contact, full, _WHY_MTU, fix)
 
 

@@ -9,10 +9,13 @@ from typing import Final
 from pyminuteman.capabilities import Capability, Privileges
 from pyminuteman.host.findings import Finding, Severity
 
-_WHY_ADMIN: Final = "IPVS, addresses, routes, packet filter and net.* settings need CAP_NET_ADMIN, and nothing more; without it IPVS cannot even be read"
+_WHY_ADMIN: Final = (
+    "CAP_NET_ADMIN is needed to change IPVS, addresses, routes, the packet filter and net.* settings. Without it, IPVS "
+    "cannot even be read"
+)
 _WHY_RAW: Final = "iptables-legacy opens a raw socket, which needs CAP_NET_RAW; nft does not"
-_WHY_BIND: Final = "a low port, as 53 is, needs CAP_NET_BIND_SERVICE (net.ipv4.ip_unprivileged_port_start)"
-_WHY_SYS: Final = "entering another network namespace (containers', --netns) needs CAP_SYS_ADMIN; our own namespace does not"
+_WHY_BIND: Final = "listening on a low port such as 53 needs CAP_NET_BIND_SERVICE (see net.ipv4.ip_unprivileged_port_start)"
+_WHY_SYS: Final = "entering another network namespace, for containers or --netns, needs CAP_SYS_ADMIN"
 
 
 def check_rights(*, iptables: bool = False, namespaces: bool = False, ports: Iterable[int] = ()) -> Iterable[Finding]:
@@ -41,5 +44,5 @@ def _right(identity: str, name: Capability, privileges: Privileges, why: str, se
         return Finding(identity, Severity.OK, f"{name} is there", why)
     fix = "" if severity is Severity.INFO else f"run as root, or add {name} to AmbientCapabilities in the service's unit"
     if fix and name is Capability.SYS_ADMIN:
-        fix += ": minuteman.service.d/namespaces.conf does"
+        fix += ": minuteman.service.d/namespaces.conf does that"
     return Finding(identity, severity, f"{name} is missing", why, fix)

@@ -151,7 +151,7 @@ class HostSetup:
             return findings
 
     def masquerade_unlisted(self) -> bool:
-        """Masquerade all that IPVS forwards, now or later, on a host without a daemon.
+        """Masquerade every connection that IPVS forwards, now or later, on a host without a daemon.
 
         Existing services whose address is not on our device are foreign and exempt. The daemon's first :meth:`before_ipvs` ends
         this mode.
@@ -276,7 +276,7 @@ class HostSetup:
             return any(changed)
 
     def shortcomings(self) -> list[StepStatus]:
-        """What is missing, or different, although VIPs work."""
+        """Warnings about parts of the set-up that are missing or changed, but do not stop VIPs from working."""
         problem = self._cache.clamp_error or ("" if self._filter is None else self._filter.clamp_problem())
         where = "" if self.netns is None else "in a managed namespace, "
         reason = f"{where}large answers hang where a backend has a larger MTU, since the MSS is not clamped: {problem}"

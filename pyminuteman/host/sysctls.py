@@ -53,30 +53,34 @@ class Setting:
 _CONNTRACK = Setting(
     "net.ipv4.vs.conntrack",
     "1",
-    "without it conntrack does not know the connections that IPVS forwards: they are not masqueraded, answers of backends never come back by "
-    "this host or are dropped by a packet filter that knows no connection of theirs, and clients time out",
+    "without it, conntrack does not track the connections that IPVS forwards, so they are not masqueraded. Replies "
+    "from backends then bypass this host or are dropped by a stateful firewall, and clients time out",
     Severity.ERROR,
 )
 _EXPIRE_NODEST = Setting(
     "net.ipv4.vs.expire_nodest_conn",
     "1",
-    "without it the packets of a connection whose backend has been removed are dropped silently: the client waits for minutes where it "
-    "could get an error at once, and UDP keeps going to nowhere",
+    "without it, the kernel silently drops the packets of a connection whose backend was removed. A TCP client waits "
+    "for minutes instead of getting an error at once, and UDP datagrams keep being lost",
 )
 _EXPIRE_TEMPLATE = Setting(
     "net.ipv4.vs.expire_quiescent_template",
     "1",
-    "there are persistent VIPs: without it their clients keep coming back to a drained backend (weight 0) until their template times out",
+    "without it, the clients of a persistent VIP keep returning to a drained backend (weight 0) until their "
+    "persistence template times out",
 )
 _REUSE = Setting(
     "net.ipv4.vs.conn_reuse_mode",
     "1",
-    "a client that uses a source port again would go on to the backend of its old connection, be it drained or gone; since Linux 5.9 the "
-    "kernel's default, 1, is right",
+    "with 0, a client that reuses a source port goes to the backend of its old connection, even if that backend is "
+    "drained or gone. Since Linux 5.9 the kernel's default, 1, is the right value",
 )
 _IP_FORWARD: Final = "net.ipv4.ip_forward"
 _FORWARDING: Final = "net.ipv6.conf.all.forwarding"
-_FORWARD: Final = "packets of other machines or containers to a VIP are forwarded only with it; connections from this host itself do not need it"
+_FORWARD: Final = (
+    "without it, this host does not forward packets from other machines or containers to a VIP. Connections from this host "
+    "itself do not need it"
+)
 
 
 def settings(*, conntrack: bool = True, persistent: bool = True, forward: bool = False, ipv6: bool = False) -> list[Setting]:
@@ -210,7 +214,7 @@ class SysctlStep:
         identity = f"sysctl.{setting.name}"
         value = read_sysctl(setting.name, self._netns)
         if value is None:
-            what = f"{setting.name} is not there: its module is not loaded, or this kernel has none"
+            what = f"{setting.name} does not exist: its module is not loaded, or this kernel does not have it"
             return Finding(identity, _severity_if_missing(setting.severity), what, setting.why, "load IPVS: modprobe ip_vs")
         if setting.suits(value):
             return Finding(identity, Severity.OK, f"{setting.name} is {value}", setting.why)

@@ -11,19 +11,19 @@ from pyminuteman.cli.groups import LazyGroup
 from pyminuteman.cli.options import netns as netns_option
 
 VERBS: Final = {
-    "list": ("pyminuteman.cli.ipvs.list", "Services and destinations, in ipvsadm's columns."),
-    "plan": ("pyminuteman.cli.ipvs.apply", "Show what would make the table equal to a file."),
-    "apply": ("pyminuteman.cli.ipvs.apply", "Make the table, in scope, equal to a file."),
-    "export": ("pyminuteman.cli.ipvs.transfer", "The whole table, as ipvsadm -Sn prints it, or as JSON or TOML."),
-    "import": ("pyminuteman.cli.ipvs.transfer", "Add and edit services from a file: ipvsadm -R, but all or nothing."),
-    "watch": ("pyminuteman.cli.ipvs.watch", "A live table with rates."),
+    "list": ("pyminuteman.cli.ipvs.list", "List services and destinations, as ipvsadm does."),
+    "plan": ("pyminuteman.cli.ipvs.apply", "Show the changes that would make the table match a file."),
+    "apply": ("pyminuteman.cli.ipvs.apply", "Make the services in scope match a file."),
+    "export": ("pyminuteman.cli.ipvs.transfer", "Print the whole table as ipvsadm rules, JSON or TOML."),
+    "import": ("pyminuteman.cli.ipvs.transfer", "Add and edit services from a file, like ipvsadm -R."),
+    "watch": ("pyminuteman.cli.ipvs.watch", "Show the table with live traffic rates."),
     "drain": ("pyminuteman.cli.ipvs.drain", "Take a destination out of service without cutting connections."),
     "flush": ("pyminuteman.cli.ipvs.apply", "Remove every service in scope."),
     "zero": ("pyminuteman.cli.ipvs.settings", "Set counters to zero."),
     "timeouts": ("pyminuteman.cli.ipvs.settings", "Show or set connection timeouts."),
-    "daemons": ("pyminuteman.cli.ipvs.settings", "The connection synchronisation daemons: list, start, stop."),
-    "connections": ("pyminuteman.cli.ipvs.list", "The kernel's connection table, in ipvsadm's columns."),
-    "info": ("pyminuteman.cli.ipvs.list", "Version and sizes of the kernel's IPVS."),
+    "daemons": ("pyminuteman.cli.ipvs.settings", "List, start or stop connection synchronisation daemons."),
+    "connections": ("pyminuteman.cli.ipvs.list", "List the kernel's connections, as ipvsadm does."),
+    "info": ("pyminuteman.cli.ipvs.list", "Show the version and sizes of the kernel's IPVS."),
 }
 
 
@@ -31,5 +31,5 @@ VERBS: Final = {
 @netns_option
 @pass_application
 def group(application: Application, *, netns: str | None) -> None:
-    """The kernel's IPVS table."""
+    """Inspect and change the kernel's IPVS table. These commands need no daemon."""
     application.netns = netns

@@ -29,7 +29,9 @@ from pyminuteman.cli.terminal import err
 from pyminuteman.ipvs import ApplyReport, DrainPolicy, IPVSTable, Plan, RemoveService
 from pyminuteman.strings import counted
 
-_allow_empty = click.option("--allow-empty", is_flag=True, help="Let a file without services empty the scope.")
+_allow_empty = click.option(
+    "--allow-empty", is_flag=True, help="Accept a file without services, which removes every service in scope."
+)
 
 
 @click.command("plan", epilog=examples("minuteman ipvs plan web.toml --scope 11.0.0.0/24"))
@@ -42,7 +44,7 @@ _allow_empty = click.option("--allow-empty", is_flag=True, help="Let a file with
 def plan_command(
     application: Application, *, path: str, kind: str | None, scope_words: tuple[str, ...], allow_empty: bool, form: str
 ) -> int:
-    """Show what apply would do, as ipvsadm lines. Exits with 3 when there is something to do."""
+    """Show what apply would do, as ipvsadm lines. The exit code is 3 if there is something to do."""
     source = read_source(path, kind, allow_empty=allow_empty)
     refuse_empty(source, allowed=allow_empty)
     scope, why = source.scope(scope_words)
@@ -69,7 +71,11 @@ def plan_command(
     metavar="SECONDS",
     help="Let removed destinations finish their connections, for at most this long.",
 )
-@click.option("--drain-udp", is_flag=True, help="With --drain: drain UDP too, although its flows end only by timeout.")
+@click.option(
+    "--drain-udp",
+    is_flag=True,
+    help="With --drain, also drain UDP destinations, although UDP flows end only when they time out.",
+)
 @click.option("--stop-on-error", is_flag=True, help="Stop at the first failure.")
 @options.dry_run
 @options.yes
@@ -89,15 +95,15 @@ def apply_command(
     yes: bool,
     form: str,
 ) -> int:
-    """Make the table, in scope, equal to a file.
+    """Make the services in scope match a file.
 
-    Shows the plan, and asks before it removes services. Without --scope, and with no scope in the file, only the services that the file
-    names are touched.
+    The command shows its plan, and asks before it removes services. If neither --scope nor the file gives a scope, it changes
+    only the services that the file names.
     """
     if drain_seconds is None and drain_udp:
-        raise click.UsageError("--drain-udp goes with --drain")
+        raise click.UsageError("--drain-udp requires --drain")
     if drain_seconds is not None and stop_on_error:
-        raise click.UsageError("--drain keeps trying, so --stop-on-error does not go with it")
+        raise click.UsageError("--stop-on-error cannot be combined with --drain, which retries after a failure")
     source = read_source(path, kind, allow_empty=allow_empty)
     refuse_empty(source, allowed=allow_empty)
     desired = source.table.services
@@ -138,7 +144,7 @@ def apply_command(
 @options.output("ipvsadm", "json")
 @pass_application
 def flush_command(application: Application, *, scope_words: tuple[str, ...], dry_run: bool, yes: bool, form: str) -> int:
-    """Remove every service in scope, at once and without draining. Everything: --scope everything."""
+    """Remove every service in scope at once, without draining. To empty the whole table, use --scope everything."""
     scope = parse_scope(scope_words)
     with application.backend() as backend:
         snapshot = IPVSTable(scope=scope, backend=backend).snapshot()

@@ -73,18 +73,18 @@ class _Target:
     ),
 )
 @ipvs_options.with_service(required=True)
-@click.option("-r", "--real-server", "real", required=True, metavar="ADDRESS[:PORT]", help="The destination.")
+@click.option("-r", "--real-server", "real", required=True, metavar="ADDRESS[:PORT]", help="The destination to drain.")
 @click.option(
     "--timeout",
     type=Seconds(0),
     default=60.0,
     show_default=True,
     metavar="SECONDS",
-    help="After this, connections are cut.",
+    help="How long to wait before the remaining connections are cut.",
 )
-@click.option("--keep", is_flag=True, help="Leave it there at weight 0: for maintenance.")
-@click.option("--undo", is_flag=True, help="Give it its weight back (--weight), and nothing else.")
-@click.option("--weight", type=Number(1, WEIGHT_MAX), help="With --undo: the weight.")
+@click.option("--keep", is_flag=True, help="Keep the destination in the table with weight 0, for example during maintenance.")
+@click.option("--undo", is_flag=True, help="Put the destination back into service, with the weight that --weight gives.")
+@click.option("--weight", type=Number(1, WEIGHT_MAX), help="With --undo, the weight to set.")
 @options.dry_run
 @pass_application
 def drain_command(
@@ -100,14 +100,14 @@ def drain_command(
 ) -> int:
     """Take a destination out of service without cutting connections.
 
-    It gets weight 0, and is removed when its connections have ended or the time is up; exit code 5 when connections were cut. Interrupted, it
-    stays at weight 0.
+    The destination gets weight 0. It is removed when its connections have ended or the timeout has passed, and the exit code is
+    5 if connections were cut. If you interrupt the command, the destination stays at weight 0.
 
-    A service of mh or sh gets the scheduler's fallback flag, and keeps it: else clients of a destination of weight 0 are refused. With
-    dh the destination is removed at once, unless no other takes connections.
+    The mh and sh schedulers would refuse the clients of a destination with weight 0, so the command sets their fallback flag on
+    the service and leaves it set. With dh, the destination is removed at once, unless no other destination takes connections.
     """
     if undo != (weight is not None) or (undo and keep):
-        raise click.UsageError("--undo and --weight go together, without --keep")
+        raise click.UsageError("--undo and --weight must be given together, and without --keep")
     with application.table() as table:
         target = _find(table, service, real)
         steps: list[Operation] = target.quiesced() if weight is None else [target.weighted(weight)]
@@ -128,7 +128,7 @@ def drain_command(
                 left = target.connections if is_removed_at_once else _wait(application, table, target, timeout, update)
         except KeyboardInterrupt:
             again = f"--undo --weight {target.destination.weight or 1}"
-            err(f"interrupted; {target} stays at weight 0: drain it again to go on, or with {again} to put it back")
+            err(f"interrupted; {target} stays at weight 0. Drain it again to continue, or add {again} to put it back")
             return exit_codes.INTERRUPTED
         if left is None:
             err(f"{target} is gone: another program removed it")

@@ -34,10 +34,10 @@ _COUNTER_FIELDS = tuple(field.name for field in dataclasses.fields(Counters))
 
 def _view(view: View) -> Callable[[Verb], Verb]:
     helps = {
-        View.STATISTICS: "Counters instead of weights.",
-        View.RATES: "The kernel's estimated rates per second.",
-        View.THRESHOLDS: "Connection thresholds.",
-        View.PERSISTENT: "Persistent connections.",
+        View.STATISTICS: "Show counters instead of weights.",
+        View.RATES: "Show the kernel's estimated rates per second.",
+        View.THRESHOLDS: "Show connection thresholds.",
+        View.PERSISTENT: "Show persistent connections.",
     }
     return click.option(f"--{view.value}", "view", flag_value=view.value, help=helps[view])
 
@@ -48,16 +48,16 @@ def _view(view: View) -> Callable[[Verb], Verb]:
 @_view(View.THRESHOLDS)
 @_view(View.PERSISTENT)
 @click.option("--exact", is_flag=True, help="Do not shorten large numbers.")
-@click.option("-L", "-n", "--numeric", is_flag=True, help="Accepted for ipvsadm -Ln; changes nothing.")
+@click.option("-L", "-n", "--numeric", is_flag=True, help="This has no effect. It is accepted because ipvsadm -Ln has it.")
 @output("table", "json", "ipvsadm")
 @with_service(required=False)
 @pass_application
 def list_command(
     application: Application, *, view: str | None, exact: bool, numeric: bool, form: str, service: ServiceKey | None
 ) -> None:
-    """List the table, or one service of it, as ipvsadm -Ln does.
+    """List the whole table or one service, as ipvsadm -Ln does.
 
-    Destinations of weight 0 are dim on a terminal. plan and apply take the JSON form.
+    On a terminal, destinations with weight 0 are dimmed. The plan and apply commands accept the JSON output as their input.
     """
     del numeric
     with application.table() as table:
@@ -124,7 +124,7 @@ def plain_information(information: KernelInformation) -> dict[str, Any]:
 @with_service(required=False)
 @pass_application
 def connections_command(application: Application, *, form: str, service: ServiceKey | None) -> None:
-    """List the kernel's connections, or those of one service, as ipvsadm -Lnc does. Slow with many connections."""
+    """List all connections in the kernel or those of one service, as ipvsadm -Lnc does. This is slow if there are many."""
     with application.table() as table:
         connections = table.connections()
     if service:
@@ -143,7 +143,7 @@ def connections_command(application: Application, *, form: str, service: Service
 @output("text", "json")
 @pass_application
 def info_command(application: Application, *, form: str) -> None:
-    """Version and sizes of the kernel's IPVS, timeouts, daemons, and how much there is in the table."""
+    """Show the version of the kernel's IPVS, its timeouts, its synchronisation daemons and the size of its tables."""
     with application.table() as table:
         information, timeouts, daemons = table.information(), table.timeouts(), table.sync_daemons()
         snapshot = table.snapshot()

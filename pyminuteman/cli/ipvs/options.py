@@ -21,7 +21,7 @@ file_format = click.option(
     "--format",
     "kind",
     type=click.Choice(FORMATS),
-    help="The file's format; by default from its extension or content.",
+    help="The file's format. By default it is detected from the extension or the content.",
 )
 
 
@@ -43,8 +43,7 @@ def scope(*, required: bool = False) -> Callable[[Verb], Verb]:
         multiple=True,
         required=required,
         callback=_check_scope,
-        help="The services that may be changed, or removed when they are not desired: NETWORK, fwmark:N, fwmark:A-B or everything; "
-        "repeatable.",
+        help="Which services the command may change or remove: NETWORK, fwmark:N, fwmark:A-B or everything; repeatable.",
     )
 
 
@@ -79,11 +78,11 @@ def with_service(*, required: bool) -> Callable[[Verb], Verb]:
     """Add ipvsadm's options for selecting a service; the command gets it as ``service``."""
 
     def decorate(verb: Verb) -> Verb:
-        @click.option("-t", "--tcp-service", "tcp", metavar="ADDRESS:PORT", help="The TCP service.")
-        @click.option("-u", "--udp-service", "udp", metavar="ADDRESS:PORT", help="The UDP service.")
-        @click.option("--sctp-service", "sctp", metavar="ADDRESS:PORT", help="The SCTP service.")
-        @click.option("-f", "--fwmark-service", "mark", metavar="N", help="The service of this firewall mark.")
-        @click.option("-6", "--ipv6", "ipv6", is_flag=True, help="With -f: the IPv6 service.")
+        @click.option("-t", "--tcp-service", "tcp", metavar="ADDRESS:PORT", help="Select this TCP service.")
+        @click.option("-u", "--udp-service", "udp", metavar="ADDRESS:PORT", help="Select this UDP service.")
+        @click.option("--sctp-service", "sctp", metavar="ADDRESS:PORT", help="Select this SCTP service.")
+        @click.option("-f", "--fwmark-service", "mark", metavar="N", help="Select the service with this firewall mark.")
+        @click.option("-6", "--ipv6", "ipv6", is_flag=True, help="With -f, select the IPv6 service.")
         @wraps(verb)
         def wrapped(
             *args: Any, tcp: str | None, udp: str | None, sctp: str | None, mark: str | None, ipv6: bool, **extra: Any

@@ -23,7 +23,7 @@ _SECONDS = WholeSeconds(1, 2147483)
 @with_service(required=False)
 @pass_application
 def zero_command(application: Application, *, dry_run: bool, service: ServiceKey | None) -> None:
-    """Set counters to zero: of one service and its destinations, or of the whole table."""
+    """Set the counters of the whole table to zero, or those of one service and its destinations."""
     what = str(service) if service else "all services"
     if dry_run:
         err(f"would set the counters of {what} to zero")
@@ -34,16 +34,31 @@ def zero_command(application: Application, *, dry_run: bool, service: ServiceKey
 
 
 @click.command("timeouts", epilog=examples("minuteman ipvs timeouts --udp 30"))
-@click.option("--tcp", type=_SECONDS, metavar="SECONDS", help="Established TCP connections; the kernel's default is 900.")
-@click.option("--tcp-fin", type=_SECONDS, metavar="SECONDS", help="TCP connections after a FIN; 120.")
-@click.option("--udp", type=_SECONDS, metavar="SECONDS", help="UDP; 300. Short exchanges do well with 5 to 30.")
+@click.option(
+    "--tcp",
+    type=_SECONDS,
+    metavar="SECONDS",
+    help="The timeout of established TCP connections. The kernel's default is 900 seconds.",
+)
+@click.option(
+    "--tcp-fin",
+    type=_SECONDS,
+    metavar="SECONDS",
+    help="The timeout of TCP connections after a FIN. The kernel's default is 120 seconds.",
+)
+@click.option(
+    "--udp",
+    type=_SECONDS,
+    metavar="SECONDS",
+    help="The timeout of UDP flows. The kernel's default is 300 seconds; 5 to 30 suits short exchanges such as DNS.",
+)
 @dry_run
 @output("text", "json")
 @pass_application
 def timeouts_command(
     application: Application, *, tcp: int | None, tcp_fin: int | None, udp: int | None, dry_run: bool, form: str
 ) -> None:
-    """Show connection timeouts, or set those that are given."""
+    """Show the connection timeouts, or set the ones that you give."""
     wanted = Timeouts(tcp or 0, tcp_fin or 0, udp or 0)
     with application.table() as table:
         if wanted != Timeouts() and not dry_run:
@@ -61,7 +76,7 @@ def timeouts_command(
 @click.group("daemons", cls=VerbGroup, invoke_without_command=True)
 @click.pass_context
 def daemons_command(ctx: click.Context) -> None:
-    """The connection synchronisation daemons: list (the default), start, stop."""
+    """List, start or stop the kernel's connection synchronisation daemons. Without a subcommand, this lists them."""
     if ctx.invoked_subcommand is None:
         ctx.invoke(daemons_list)
 
@@ -91,12 +106,27 @@ _ROLE = click.argument("role", type=click.Choice(["master", "backup"]))
 
 @daemons_command.command("start", epilog=examples("minuteman ipvs daemons start master --interface eth0"))
 @_ROLE
-@click.option("--interface", required=True, metavar="NAME", help="It must be up and have multicast.")
-@click.option("--sync-id", type=Number(0, 255), default=0, show_default=True, help="On a backup, 0 accepts any id.")
-@click.option("--payload", type=Number(0, 65535), default=0, help="Longest message, in bytes; by default from the MTU.")
-@click.option("--group", default="", metavar="ADDRESS", help="Multicast group; by default 224.0.0.81.")
-@click.option("--port", type=Number(0, 65535), default=0, help="By default 8848.")
-@click.option("--ttl", type=Number(0, 255), default=0, help="By default 1: the local link.")
+@click.option(
+    "--interface", required=True, metavar="NAME", help="The network interface to use. It must be up and support multicast."
+)
+@click.option(
+    "--sync-id",
+    type=Number(0, 255),
+    default=0,
+    show_default=True,
+    help="The id that a master and its backups share. A backup with id 0 accepts any id.",
+)
+@click.option(
+    "--payload", type=Number(0, 65535), default=0, help="The maximum message size in bytes. By default it follows from the MTU."
+)
+@click.option("--group", default="", metavar="ADDRESS", help="The multicast group. The default is 224.0.0.81.")
+@click.option("--port", type=Number(0, 65535), default=0, help="The UDP port. The default is 8848.")
+@click.option(
+    "--ttl",
+    type=Number(0, 255),
+    default=0,
+    help="The multicast time to live. The default is 1, which keeps messages on the local link.",
+)
 @dry_run
 @pass_application
 def daemons_start(
@@ -111,7 +141,7 @@ def daemons_start(
     ttl: int,
     dry_run: bool,
 ) -> None:
-    """Start a daemon. The master sends this host's connections, the backup receives a master's."""
+    """Start a synchronisation daemon. A master sends this host's connections, and a backup receives those of a master."""
     try:
         daemon = SyncDaemon(SyncRole[role.upper()], interface, sync_id, payload, group, port, ttl)
     except ValueError as error:
@@ -129,7 +159,7 @@ def daemons_start(
 @dry_run
 @pass_application
 def daemons_stop(application: Application, *, role: str, dry_run: bool) -> None:
-    """Stop a daemon."""
+    """Stop a synchronisation daemon."""
     if dry_run:
         err(f"would stop the {role} synchronisation daemon")
         return

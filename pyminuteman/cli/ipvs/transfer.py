@@ -27,10 +27,12 @@ from pyminuteman.ipvs import Destination, IPVSTable, Plan, RemoveDestination, Re
 
 @click.command("export", epilog=options.examples("minuteman ipvs export -o toml > web.toml"))
 @options.output("ipvsadm", "json", "toml")
-@click.option("--with-thresholds", is_flag=True, help="Add -x and -y, which ipvsadm -S leaves out.")
+@click.option(
+    "--with-thresholds", is_flag=True, help="Include the connection thresholds (-x and -y), which ipvsadm -S leaves out."
+)
 @pass_application
 def export_command(application: Application, *, form: str, with_thresholds: bool) -> None:
-    """Print the whole table, byte for byte as ipvsadm -Sn does; or as JSON or TOML, which have thresholds in any case."""
+    """Print the whole table exactly as ipvsadm -Sn does, or as JSON or TOML. JSON and TOML always include the thresholds."""
     with application.table() as table:
         if form == "ipvsadm":
             out(table.export(thresholds=with_thresholds))
@@ -46,8 +48,8 @@ def export_command(application: Application, *, form: str, with_thresholds: bool
 @click.command("import", epilog=options.examples("ipvsadm -Sn | minuteman ipvs import -"))
 @ipvs_options.file_argument
 @ipvs_options.file_format
-@click.option("--replace", is_flag=True, help="Remove all services that the file does not have.")
-@click.option("--allow-empty", is_flag=True, help="With --replace: let a file without services empty the table.")
+@click.option("--replace", is_flag=True, help="Remove all services that are not in the file.")
+@click.option("--allow-empty", is_flag=True, help="With --replace, accept a file without services, which empties the table.")
 @options.dry_run
 @options.yes
 @options.output("ipvsadm", "json")
@@ -65,8 +67,8 @@ def import_command(
 ) -> int:
     """Add the services of a file, like ipvsadm -R.
 
-    Accepts the output of ipvsadm -S, -Sn and ipvsadm-save, and the other formats. If a line is invalid, nothing is done. Existing
-    entries are edited; nothing is removed without --replace.
+    The file may be JSON, TOML, or the output of ipvsadm -S, ipvsadm -Sn or ipvsadm-save. If any line is invalid, nothing is
+    changed. Entries that exist already are edited. Nothing is removed unless you give --replace.
     """
     source = read_source(path, kind, allow_empty=allow_empty)
     desired = source.table.services

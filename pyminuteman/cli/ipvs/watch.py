@@ -32,19 +32,20 @@ if TYPE_CHECKING:
     default=2.0,
     show_default=True,
     metavar="SECONDS",
-    help="Time between readings; the kernel updates its counters every 2 seconds.",
+    help="The time between samples. The kernel updates its counters every 2 seconds.",
 )
 @click.option("--count", type=Number(1), metavar="N", help="Stop after N samples.")
-@click.option("--busiest", is_flag=True, help="Services with the most new connections first.")
+@click.option("--busiest", is_flag=True, help="Show the services with the most new connections first.")
 @options.output("table", "json")
 @ipvs_options.with_service(required=False)
 @pass_application
 def watch_command(
     application: Application, *, interval: float, count: int | None, busiest: bool, form: str, service: ServiceKey | None
 ) -> int:
-    """Show connections, packets and bytes per second for every service and destination, until Ctrl-C (exit code 0) or --count.
+    """Show connections, packets and bytes per second for every service and destination.
 
-    -o json prints one line per sample.
+    The command runs until it has printed --count samples or you press Ctrl-C, and then exits with 0. With -o json, it prints
+    one line per sample.
     """
     if math.isinf(interval):
         raise click.UsageError("--interval must be a finite time")

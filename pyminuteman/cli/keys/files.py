@@ -48,20 +48,26 @@ def parse_id(_context: click.Context, _parameter: click.Parameter, text: str | N
 
 file_argument = click.argument("file", metavar="FILE", type=click.Path(readable=False))
 _id = click.argument("key_id", metavar="ID", callback=parse_id)
-_force = click.option("--force", is_flag=True, help="Proceed even if that cuts off a node.")
+_force = click.option("--force", is_flag=True, help="Proceed even if this cuts a node off from the cluster.")
 
 
 @click.command("generate", epilog=examples("minuteman keys generate --output /etc/minuteman/cluster.key"))
-@click.option("--output", "path", metavar="FILE", type=click.Path(), help="Write it there, readable by its owner only (0600).")
-@click.option("--force", is_flag=True, help="With --output: overwrite an existing file.")
+@click.option(
+    "--output",
+    "path",
+    metavar="FILE",
+    type=click.Path(),
+    help="Write the key to this file, which only its owner can read (mode 0600).",
+)
+@click.option("--force", is_flag=True, help="With --output, overwrite an existing file.")
 def generate_command(*, path: str | None, force: bool) -> None:
-    """Make a key file with one new key, on standard output by default."""
+    """Create a key file with one new key. By default it is written to standard output."""
     if force and path is None:
-        raise click.UsageError("--force goes with --output")
+        raise click.UsageError("--force requires --output")
     entry = KeyEntry(Key.generate())
     if path is None:
         if is_terminal(sys.stdout):
-            err("this is a secret: better use --output FILE")
+            err("this is a secret: it is safer to use --output FILE")
         out(format_key_file([entry]))
         return
     with key_file_errors(path):
@@ -73,7 +79,10 @@ def generate_command(*, path: str | None, force: bool) -> None:
 @file_argument
 @output("text", "json")
 def list_command(*, file: str, form: str) -> None:
-    """Show the ids of a file's keys, and no secret. The first encrypts (seals), all decrypt (open)."""
+    """List the ids of the keys in a file, without the secrets.
+
+    The first key encrypts ("seals") messages. Every key can decrypt ("opens") them.
+    """
     with key_file_errors(file):
         entries = load_key_entries(file)
     if form == "json":
@@ -88,7 +97,10 @@ def list_command(*, file: str, form: str) -> None:
 @file_argument
 @_id
 def show_command(*, file: str, key_id: bytes) -> None:
-    """Print one key as a key file: the secret, to be piped to another node's 'minuteman keys add FILE --stdin'."""
+    """Print one secret key in the format of a key file.
+
+    Pipe the output to 'minuteman keys add FILE --stdin' on another node.
+    """
     with key_file_errors(file):
         entry = find(load_key_entries(file), key_id)
     out(format_key_file([entry]))
@@ -99,11 +111,17 @@ def show_command(*, file: str, key_id: bytes) -> None:
 @click.option("--stdin", "from_stdin", is_flag=True, help="Read the key from standard input instead of generating one.")
 @dry_run
 def add_command(*, file: str, from_stdin: bool, dry_run: bool) -> None:
-    """Add a key to decrypt with: a new one, or that on standard input."""
+    """Add a key to a file, for decryption only. The key is newly generated, or read from standard input."""
     with key_file_errors("standard input"):
         new = parse_key_file(_read_stdin()) if from_stdin else [KeyEntry(Key.generate())]
     names = " and ".join(str(entry.key) for entry in new)
-    _edit(file, add_keys(new), f"add {names}", f"{file} has {names}: `use` it once every node has it", dry_run=dry_run)
+    _edit(
+        file,
+        add_keys(new),
+        f"add {names}",
+        f"{file} has {names}: run `minuteman keys use` once every node has it",
+        dry_run=dry_run,
+    )
 
 
 @click.command("use")
@@ -113,10 +131,17 @@ def add_command(*, file: str, from_stdin: bool, dry_run: bool) -> None:
 @dry_run
 @socket_option
 def use_command(*, file: str, key_id: bytes, force: bool, dry_run: bool, path: Path) -> None:
-    """Encrypt with this key. Refuses while a node of the cluster lacks it, according to the local daemon."""
+    """Make this the key that is used for encryption.
+
+    The command refuses if the local daemon knows of a node that does not have the key yet.
+    """
     if not force:
         lacking = [node for node in _others(file, path) if key_id.hex() not in node.keys]
-        _refuse(f"the key {key_id.hex()} is not on", lacking, "which could not read this node any more: add it there first")
+        _refuse(
+            f"the key {key_id.hex()} is not on",
+            lacking,
+            "which could then no longer read this node's messages: add it there first",
+        )
     _edit(file, use_key(key_id), f"seal with {key_id.hex()}", f"{file} seals with {key_id.hex()}", dry_run=dry_run)
 
 
@@ -127,14 +152,18 @@ def use_command(*, file: str, key_id: bytes, force: bool, dry_run: bool, path: P
 @dry_run
 @socket_option
 def remove_command(*, file: str, key_id: bytes, force: bool, dry_run: bool, path: Path) -> None:
-    """Remove a key from the file. Refuses while a node of the cluster encrypts with it, according to the local daemon.
+    """Remove a key from the file.
 
-    A running node keeps a removed key while others use it. --force notes the key as revoked, so that a reload drops it anyway.
+    The command refuses if the local daemon knows of a node that still encrypts with the key. A running node also keeps a
+    removed key for as long as other nodes use it. With --force the key is marked as revoked, so that the next reload drops it
+    anyway.
     """
     if not force:
         users = [node for node in _others(file, path) if node.uses == key_id.hex()]
         _refuse(
-            f"the key {key_id.hex()} is used by", users, "which this node could not read any more: use another one there first"
+            f"the key {key_id.hex()} is used by",
+            users,
+            "whose messages this node could then no longer read: use another key there first",
         )
     change = revoke_keys([key_id]) if force else remove_key(key_id)
     _edit(file, change, f"remove {key_id.hex()}", f"removed {key_id.hex()} from {file}", dry_run=dry_run)
@@ -168,7 +197,7 @@ def add_keys(new: Sequence[KeyEntry]) -> Change:
         held = {entry.key.id for entry in entries}
         changed = [*entries, *(entry for entry in new if entry.key.id not in held)]
         if len(changed) > KEYS_MAX:
-            raise KeyringError(f"a keyring holds {KEYS_MAX} keys: remove one that is no longer used")
+            raise KeyringError(f"a keyring holds {KEYS_MAX} keys at most: remove one that is no longer used")
         return changed
 
     return change

@@ -78,21 +78,26 @@ _STEPS: Final = (_HOLD, _USE, _REMOVE)
 )
 @file_argument
 @click.option(
-    "--to", "key_id", metavar="ID", callback=parse_id, help="Resume a rotation to this key of FILE; by default, a new one."
+    "--to",
+    "key_id",
+    metavar="ID",
+    callback=parse_id,
+    help="Resume a rotation to this key, which is already in FILE. By default a new key is generated.",
 )
 @click.option(
     "--via",
     default=_VIA,
     show_default=True,
     metavar="COMMAND",
-    help="The prefix that runs a command on another node; {name} and {address} are the node's.",
+    help="The command prefix that runs a command on another node. {name} and {address} are replaced by that node's name and "
+    "address.",
 )
 @click.option(
     "--without",
     multiple=True,
     metavar="NODE",
     shell_complete=completion.node,
-    help="Leave out this node, which cuts it off until it has the new key file; repeatable.",
+    help="Skip this node. It is cut off from the cluster until it gets the new key file; repeatable.",
 )
 @dry_run
 @socket_option
@@ -107,10 +112,13 @@ def rotate_command(
     dry_run: bool,
     path: Path,
 ) -> int:
-    """Change the key of the whole cluster: add a new one to FILE on all nodes, use it, and remove the old one.
+    """Change the key of the whole cluster.
 
-    Run it on a node, as root; FILE has the same path on all of them. Each step is done on every node before the next, so none is cut
-    off. It stops at a node that cannot be reached, and shows how to resume. Nodes also reload the rest of their configuration.
+    The command adds a new key to FILE on all nodes, switches them to it, and removes the old key. Run it as root on one node.
+    FILE must have the same path on all nodes.
+
+    Each step finishes on every node before the next begins, so no node is cut off. If a node cannot be reached, the command
+    stops and shows how to resume. The nodes also reload the rest of their configuration.
     """
     if "{name}" not in via and "{address}" not in via:
         raise click.UsageError("--via must contain {name} or {address}")
@@ -135,7 +143,7 @@ def rotate_command(
             err(f"the nodes can still read each other; to resume: {shlex.join(words)}")
             raise
         if gone := rotation.left_out():
-            err(f"cut off until they have {file} of this node: {', '.join(gone)}")
+            err(f"these nodes are cut off until they get this node's {file}: {', '.join(gone)}")
     return exit_codes.OK
 
 
@@ -155,7 +163,7 @@ class _Rotation:
     def check(self, key_id: bytes | None) -> None:
         """Check that the rotation can start or resume. Changes nothing."""
         if not Path(self.file).is_absolute() or shlex.quote(self.file) != self.file:  # for the shell at the other end of ssh
-            raise Stopped(f"{self.file}: give its absolute path, which is the same on all nodes and has no blanks")
+            raise Stopped(f"{self.file}: give its absolute path, which must be the same on all nodes and contain no spaces")
         with key_file_errors(self.file):
             own = tuple(str(entry.key) for entry in load_key_entries(self.file))
         if key_id is not None:
@@ -167,10 +175,13 @@ class _Rotation:
         if not any(set(own) & set(node.keys) for node in nodes if node.is_local):
             raise Stopped(f"the daemon of this node uses none of the keys in {self.file}: see 'minuteman keys status'")
         if key_id is None and (len(own) > 1 or any(node.keys != own for node in nodes)):
-            msg = "an earlier rotation has not ended: see 'minuteman keys status', and name the key that is to stay by --to ID"
+            msg = "an earlier rotation has not finished: see 'minuteman keys status', and name the key to keep with --to ID"
             raise Stopped(msg)
         if away := [str(node) for node in nodes if node.is_away]:
-            msg = f"{', '.join(away)}: unreachable, and would be cut off. Wait until it is back, or leave it out by --without. Nothing was changed"
+            msg = (
+                f"{', '.join(away)}: unreachable, and would be cut off. Wait until it is back, or skip it with --without. "
+                "Nothing was changed"
+            )
             raise Stopped(msg)
         others = [node for node in nodes if not node.is_local]
         if failed := self._on_each(others, lambda node: self._command(node, "keys", "list", self.file)):

@@ -22,9 +22,9 @@ from pyminuteman.strings import counted
 @socket_option
 @output("table", "json")
 def status_command(*, path: Path, form: str) -> None:
-    """Show the ids of the key that each node encrypts with, and of the others that it holds to decrypt.
+    """Show the id of the key that each node encrypts with, and the ids of the other keys that it can decrypt with.
 
-    Unreachable nodes: as last reported.
+    For a node that is unreachable, the command shows what it last reported.
     """
     try:
         with DaemonClient(path) as client:

@@ -98,7 +98,9 @@ def _names(*, docker: bool) -> dict[str, Any]:
     # Containers of every bridge network reach the gateway of the default one, which is the same on nearly all hosts.
     gateway = next((one.address for one in global_addresses() if one.device == "docker0"), None)
     if gateway is None:
-        raise Stopped("Docker has no bridge docker0, at which containers could ask for names. Start Docker, and run this again")
+        raise Stopped(
+            "Docker has no docker0 bridge, which containers need to look up the names of VIPs. Start Docker, and run this again"
+        )
     return {"names.dns_bind": gateway, "names.forward": True}
 
 

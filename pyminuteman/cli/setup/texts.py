@@ -17,9 +17,9 @@ _SECTIONS: Final = ("node", "cluster", "ipvs", "names")
 _COMMENTS: Final = {
     "node.bind": "This host's address on the network that the members share.",
     "cluster.contacts": "Members to join through.",
-    "ipvs.managed": "The addresses that VIPs may have. The same on all nodes.",
-    "names.ipv4_range": "Those that VIPs with a name get. The same on all nodes.",
-    "names.dns_bind": "Where this node answers for the names of VIPs.",
+    "ipvs.managed": "The networks that VIP addresses may be in. This must be the same on all nodes.",
+    "names.ipv4_range": "The addresses that are given to named VIPs. This must be the same on all nodes.",
+    "names.dns_bind": "The address at which this node answers DNS queries for the names of VIPs.",
     "names.forward": "Containers' other queries go to this host's resolver.",
 }
 

@@ -32,12 +32,12 @@ from pyminuteman.routes import address_towards, is_own, outward_addresses
 _DEVICE: Final = "minuteman"
 _TOKEN_MAX_BYTES: Final = 1 << 20
 _RANGE_BITS: Final = range(8, 25)
-_WARNING: Final = "The token is a secret: whoever has it can join, and can redirect the connections of every member."
+_WARNING: Final = "The token is a secret: anyone who has it can join the cluster and redirect the connections of every member."
 
 _address = click.option(
     "--address",
     type=AddressType(),
-    help="This host's address on the network that the members share. By default it is found out.",
+    help="This host's address on the network that the members share. By default it is detected.",
 )
 _timeout = click.option(
     "--timeout",
@@ -45,7 +45,7 @@ _timeout = click.option(
     default=60.0,
     show_default=True,
     metavar="SECONDS",
-    help="How long to wait for the node.",
+    help="How long to wait for the node to start.",
 )
 
 
@@ -57,20 +57,24 @@ def _vip_range(_context: click.Context, _parameter: click.Parameter, text: str |
 
 
 @click.command("init", epilog=examples("minuteman init --docker", "minuteman init --address 10.0.0.1"))
-@click.option("--docker", is_flag=True, help="Make VIPs of Docker's containers that have labels, and answer for their names.")
+@click.option(
+    "--docker", is_flag=True, help="Turn labelled Docker containers into VIPs, and answer DNS queries for their names."
+)
 @_address
 @click.option(
     "--vip-range",
     callback=_vip_range,
     metavar="NETWORK",
-    help="The addresses of VIPs. By default 198.18.0.0/15, or another range if this host has a route to that one.",
+    help="The network that VIP addresses come from. The default is 198.18.0.0/15, or another range if this host already has "
+    "a route to that one.",
 )
 @_timeout
 @config_options.config_file
 def init_command(*, docker: bool, address: str | None, vip_range: IPv4Network | None, timeout: float, path: Path) -> None:
-    """Begin a new cluster on this host, and print the line with which other hosts join.
+    """Create a new cluster on this host, and print the command that other hosts run to join it.
 
-    It makes a key, writes a short configuration, starts the service, and waits for it. An existing set-up is never overwritten.
+    The command generates a key, writes a short configuration, starts the service and waits for it. It never overwrites an
+    existing set-up.
     """
     _require_root(path)
     config = installation.existing(path)
@@ -95,16 +99,17 @@ def init_command(*, docker: bool, address: str | None, vip_range: IPv4Network | 
 @click.option(
     "--docker/--no-docker",
     default=None,
-    help="Whether containers become VIPs. By default, if the cluster uses Docker and it is here.",
+    help="Whether to turn labelled containers into VIPs. This is on by default if the cluster uses Docker and this host "
+    "runs it.",
 )
 @_address
 @_timeout
 @config_options.config_file
 def join_command(*, token: str | None, docker: bool | None, address: str | None, timeout: float, path: Path) -> None:
-    """Join the cluster whose token 'minuteman init' or 'minuteman token' has printed.
+    """Join a cluster with the token that 'minuteman init' or 'minuteman token' printed.
 
-    TOKEN is the token or a file that holds it. Without it, or with -, it is read from standard input, which keeps it out of the
-    shell's history. An existing set-up is never overwritten.
+    TOKEN is the token itself or a file that contains it. If TOKEN is missing or is -, the token is read from standard input,
+    which keeps it out of the shell's history. The command never overwrites an existing set-up.
     """
     given = read_token(_text_of(token))
     _require_root(path)
@@ -131,13 +136,13 @@ def join_command(*, token: str | None, docker: bool | None, address: str | None,
 @click.command("token", epilog=examples("minuteman token"))
 @config_options.config_file
 def token_command(*, path: Path) -> None:
-    """Print the token with which other hosts join this cluster. It holds the cluster's key, so keep it secret."""
+    """Print the token that other hosts need to join this cluster. It contains the cluster's key, so keep it secret."""
     config = config_options.load(path, {})
     out(installation.token_of(config).text)
     err(_WARNING)
     etcd = config.store.etcd
     if config.store.engine == "etcd" and any((etcd.ca, etcd.cert, etcd.password_file, etcd.token_file)):
-        err("It does not hold the files and credentials of [store.etcd]. Add those on each host that joins.")
+        err("The token does not contain the files and credentials of [store.etcd]. Add those on each host that joins.")
 
 
 def _require_root(path: Path) -> None:
@@ -160,7 +165,9 @@ def _keep(
         ),
     ):
         if is_lacking:
-            raise Stopped(f"{path} exists already, and nothing was changed. For what you ask, {change}, and restart the daemon")
+            raise Stopped(
+                f"{path} exists already, and nothing was changed. To apply these options, {change}, and restart the daemon"
+            )
     say(f"{path} exists already, and stays as it is.")
 
 
@@ -198,7 +205,7 @@ def _free_range(given: IPv4Network | None) -> IPv4Network:
         if route is None or given is not None:
             say(f"VIPs get their addresses from {candidate}.")
             return candidate
-    raise Stopped("all usual ranges for VIPs are in use here; name a network that nobody uses with --vip-range")
+    raise Stopped("all usual ranges for VIPs are in use here; name an unused network with --vip-range")
 
 
 def _addresses_of(token: Token) -> Iterator[str]:

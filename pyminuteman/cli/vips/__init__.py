@@ -11,10 +11,10 @@ from pyminuteman.cli.groups import LazyGroup
 from pyminuteman.cli.options import netns as netns_option
 
 VERBS: Final = {
-    "list": ("pyminuteman.cli.vips.list", "The VIPs that the daemon balances."),
-    "check": ("pyminuteman.cli.vips.check", "Whether a VIP has a working backend, as an exit code."),
-    "show": ("pyminuteman.cli.vips.show", "The VIPs that sources define, and the resulting services."),
-    "apply": ("pyminuteman.cli.vips.apply", "Make the kernel's table equal to them; with --watch, keep it so."),
+    "list": ("pyminuteman.cli.vips.list", "List the VIPs that the daemon balances."),
+    "check": ("pyminuteman.cli.vips.check", "Test whether a VIP has a working backend."),
+    "show": ("pyminuteman.cli.vips.show", "Show the VIPs that sources define, without a daemon."),
+    "apply": ("pyminuteman.cli.vips.apply", "Make the kernel's table match sources, without a daemon."),
 }
 
 
@@ -22,5 +22,5 @@ VERBS: Final = {
 @netns_option
 @pass_application
 def group(application: Application, *, netns: str | None) -> None:
-    """VIPs of the daemon (listed without a command), and of this host alone."""
+    """List the daemon's VIPs, or show and apply VIPs on this host without a daemon. Without a subcommand, this lists them."""
     application.netns = netns

@@ -36,7 +36,7 @@ _KEPT_SHOWN: Final = 10
 _HELP: Final = f"""{options.examples("minuteman vips apply --source file:web.toml --watch --check syn")}
 \b
 Signals, with --watch:
-  TERM, INT   end; the table stays as it is
+  TERM, INT   exit, and leave the table as it is
   HUP         recheck the table, and retry failing sources
   USR1        apply held-back changes
 """
@@ -47,13 +47,13 @@ Signals, with --watch:
 @vips_options.timeout
 @vips_options.own_addresses
 @ipvs_options.scope()
-@click.option("--watch", is_flag=True, help="Keep the table equal to the sources, until SIGTERM or Ctrl-C.")
+@click.option("--watch", is_flag=True, help="Keep the table in line with the sources until SIGTERM or Ctrl-C.")
 @click.option(
     "--audit",
     "audit_seconds",
     type=Seconds(1),
     metavar="SECONDS",
-    help="With --watch: how often to check the whole table for others' changes; 60 by default.",
+    help="With --watch, how often to check the whole table for changes by other programs. The default is 60 seconds.",
 )
 @click.option(
     "--max-loss",
@@ -62,7 +62,7 @@ Signals, with --watch:
     default=50.0,
     show_default=True,
     metavar="PERCENT",
-    help="Hold back changes that remove a larger share of working destinations, unless --yes.",
+    help="Hold back a change that would remove more than this share of the working destinations, unless --yes is given.",
 )
 @click.option(
     "--drain",
@@ -70,7 +70,7 @@ Signals, with --watch:
     type=Seconds(0, 86400),
     default=0.0,
     metavar="SECONDS",
-    help="Drain time of destinations whose service no source names any more.",
+    help="How long to drain the destinations of a service that is no longer in any source.",
 )
 @vips_options.check
 @vips_options.check_interval
@@ -95,18 +95,18 @@ def apply_command(
     yes: bool,
     form: str,
 ) -> int:
-    """Make the kernel's table, in scope, equal to the sources.
+    """Make the services in scope match the VIPs that the sources define.
 
-    Nothing is changed before every source has been read. Every backend counts as reachable. Without --scope only services that the sources
-    name, or have named since the start, are touched.
+    Nothing is changed until every source has been read. Every backend is assumed to be reachable. Without --scope, the command
+    changes only services that the sources name now or have named since it started.
     """
     if watch and dry_run:
-        raise click.UsageError("--dry-run shows what would be done once: it does not go with --watch")
+        raise click.UsageError("--dry-run cannot be combined with --watch, because it shows a single run")
     for name, value in (("--audit", audit_seconds), ("--check", check)):
         if value is not None and not watch:
-            raise click.UsageError(f"{name} goes with --watch")
+            raise click.UsageError(f"{name} requires --watch")
     if check_interval is not None and check is None:
-        raise click.UsageError("--check-interval goes with --check")
+        raise click.UsageError("--check-interval requires --check")
     table = DesiredTable(own_addresses=addresses or outward_addresses())
     source_set = SourceSet(factories, table.set_unknown)
     scope = parse_scope(scope_words) if scope_words else None
@@ -175,7 +175,7 @@ def _once(
         table = open_table(shuffle=Random())  # noqa: S311 - no secret
         err([*outside, f"scope: {given or 'just the services that the sources name: no other can be removed'}"])
         if kept:
-            err(f"kept, since a source may still want it: {abbreviate(kept, _KEPT_SHOWN)}")
+            err(f"kept, because a source may still define it: {abbreviate(kept, _KEPT_SHOWN)}")
         preview_plan(plan, form, dry_run=dry_run)
         code = exit_codes.PARTIAL if outside else exit_codes.OK
         if loss.exceeds(max_loss_percent):

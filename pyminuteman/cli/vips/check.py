@@ -23,9 +23,10 @@ from pyminuteman.strings import counted
 )
 @socket_option
 def check_command(*, vip: str, at_least: int, path: Path) -> int:
-    """Exit with 0 if a VIP has a working backend on this host, and with 1 if it has none or there is no such VIP.
+    """Test whether a VIP has a working backend on this host.
 
-    A backend that is used only because all of them fail does not count. If the name fits several VIPs, each must pass.
+    The exit code is 0 if it has one, and 1 if it has none or the VIP does not exist. A backend that is in use only because all
+    backends are failing does not count. If the name matches several VIPs, each of them must pass.
     """
 
     def view(answer: Any) -> list[tuple[str, int]]:

@@ -21,9 +21,10 @@ from pyminuteman.cli.terminal import out
 @output("table", "wide", "json")
 @pass_application
 def list_command(application: Application, *, path: Path, form: str) -> None:
-    """Show the daemon's VIPs: how many backends are in, held and out, and which sources want them.
+    """List the daemon's VIPs, how many of their backends are in, held and out, and which sources define them.
 
-    'minuteman backends' shows each backend, and why it is out. -o wide also shows schedulers, and the nodes that claim the VIPs.
+    -o wide also shows the schedulers and the nodes that publish each VIP. To see each backend and why it is out, use 'minuteman
+    backends'.
     """
     if application.netns is not None:
         raise click.UsageError("--netns is for show and apply: the daemon has the same VIPs in all network namespaces")

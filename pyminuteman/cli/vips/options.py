@@ -81,7 +81,7 @@ def timeout(verb: Verb) -> Verb:
         default=10.0,
         show_default=True,
         metavar="SECONDS",
-        help="Without --watch: how long to wait for every source's first complete state.",
+        help="Without --watch, how long to wait until every source has been read completely.",
     )(verb)
 
 
@@ -92,7 +92,8 @@ def own_addresses(verb: Verb) -> Verb:
         "addresses",
         type=AddressType(),
         multiple=True,
-        help="An address of this host; its backends are reached without port mapping. For apply, by default the host's outbound addresses.",
+        help="An address of this host. Backends at this address are reached without port mapping. For apply, the default is "
+        "the host's outbound addresses.",
     )(verb)
 
 
@@ -101,8 +102,8 @@ def check(verb: Verb) -> Verb:
     return click.option(
         "--check",
         type=CheckType(),
-        help=f"With --watch: the health check of VIPs that have none of their own: {SHORT_FORMS}. Backends that fail get "
-        "weight 0, unless all of a VIP fail.",
+        help=f"With --watch, the health check for VIPs that define none: {SHORT_FORMS}. A backend that fails gets weight 0, "
+        "unless all backends of its VIP fail.",
     )(verb)
 
 
@@ -112,5 +113,5 @@ def check_interval(verb: Verb) -> Verb:
         "--check-interval",
         type=Seconds(0.05, 3600),
         metavar="SECONDS",
-        help="Time between checks of a backend; 2 by default.",
+        help="The time between two checks of a backend. The default is 2 seconds.",
     )(verb)

@@ -24,9 +24,9 @@ from pyminuteman.vips.desired import DesiredTable
 @vips_options.own_addresses
 @options.output("table", "json", "ipvsadm")
 def show_command(*, factories: tuple[Callable[[], Source], ...], timeout: float, addresses: tuple[str, ...], form: str) -> int:
-    """Show the VIPs that sources want, as if every backend were reachable.
+    """Show the VIPs that the sources define, as if every backend were reachable.
 
-    Skipped entries are explained on standard error. -o ipvsadm prints the kernel's table for them.
+    Entries that are skipped are explained on standard error. -o ipvsadm prints the IPVS table that these VIPs would produce.
     """
     source_set = SourceSet(factories)
     trio.run(first_states, source_set, timeout)

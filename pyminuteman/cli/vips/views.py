@@ -65,7 +65,7 @@ def _local_only_warnings(state: DesiredState) -> Iterator[str]:
         for backend in resolution.vip.backends:
             if kind := forbidden_kind(backend.address):
                 where = f"{resolution.vip.key}: backend {backend.key} ({kind})"
-                yield f"{where} works on this host alone, and the daemon refuses it: use the host's own address"
+                yield f"{where} works only on this host, so the daemon refuses it: use the host's own address"
 
 
 def in_scope(state: DesiredState, scope: Scope | None) -> tuple[Mapping[Service, tuple[Destination, ...]], list[str]]:

@@ -20,7 +20,9 @@ from pyminuteman.host.second_chance.listener import Listener
 from pyminuteman.host.second_chance.rules import SLOTS, STEP
 from pyminuteman.host.tools import run
 
-_WHY: Final = "without it a connection that meets a dead backend fails, until a health check takes that backend out"
+_WHY: Final = (
+    "without the second chance, connections that are sent to a dead backend fail until a health check takes that backend out"
+)
 _TRIAL: Final = frozenset({("192.0.2.1", 9)})
 """TEST-NET-1 (RFC 5737), so never a real VIP."""
 

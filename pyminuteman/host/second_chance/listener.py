@@ -61,7 +61,7 @@ class Listener:
             self.slot = slot
             return
         numbers = f"{queue_number(SLOTS[0])} to {queue_number(SLOTS[-1])}"
-        hint = "it needs CAP_NET_ADMIN, and one number that no other program uses"
+        hint = "it needs CAP_NET_ADMIN, and a queue number that no other program uses"
         raise HostSetupError(STEP, f"none of the netfilter queues {numbers} may be used", hint)
 
     def fileno(self) -> int:

@@ -15,8 +15,8 @@ from pyminuteman.host.trace.station import Station
 from pyminuteman.ipvs import IPVSTable, IPVSUnavailableError, NotPermitted, Scope
 
 _WHY: Final = (
-    "packets for a VIP pass INPUT when they come from a container or another machine, then OUTPUT on their way to the backend, "
-    "and the replies pass FORWARD or INPUT; `minuteman trace VIP --from CONTAINER` tries it"
+    "packets from a container or another machine to a VIP pass through INPUT, and then through OUTPUT on their way to "
+    "the backend. The replies pass through FORWARD or INPUT. To test this, run `minuteman trace VIP --from CONTAINER`"
 )
 _DEFAULT_NETWORK: Final = "11.0.0.0/8"
 _ELSEWHERE: Final = {4: "192.0.2.1", 6: "2001:db8::1"}

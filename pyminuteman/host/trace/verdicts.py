@@ -63,7 +63,7 @@ def judge(attempt: Attempt, rows: Mapping[Endpoint, Destination] | None, *, back
     if attempt.balancer is not None and rows is None:
         answered = "" if attempt.error else ", and something else answered"
         what = f"IPVS has no service {attempt.protocol}://{attempt.target}{answered}"
-        return Verdict(Step.IPVS, what, "minuteman vips list  # shows the VIPs that there are")
+        return Verdict(Step.IPVS, what, "minuteman vips list  # shows which VIPs exist")
     verdict = _Judge(attempt, rows or {}, backend_answers=backend_answers).verdict()
     if attempt.rescuer:
         return verdict._replace(what=f"{verdict.what}; the second chance then took it to {attempt.rescuer}")
@@ -201,7 +201,9 @@ class _Judge:
             what = f"{station.name} has no route to {address}"
             if self._is_before_ipvs(station):
                 return self._no_route(what)
-            return Verdict(Step.ROUTE, what, f"add a route to {address}, or give the backend an address that has one")
+            return Verdict(
+                Step.ROUTE, what, f"add a route to {address}, or give the backend an address that this host can reach"
+            )
         if station is not attempt.balancer and (verdict := self._not_forwarded(station, Step.ROUTE)):
             return verdict
         if station not in attempt.passed:
@@ -305,5 +307,8 @@ class _Judge:
         replies = self.attempt.replies(station, leaving=False)
         if not replies or ":" in self.server.address or replies[-1].device == station.device_to(replies[-1].source.address):
             return None
-        what = f"the reply came in on {replies[-1].device}, which is not the way to the backend, so a strict rp_filter drops it"
+        what = (
+            f"the reply came in on {replies[-1].device}, but the route to the backend uses another device, so a strict "
+            "rp_filter drops it"
+        )
         return Verdict(Step.WAY_BACK, what, station.command("sysctl -w net.ipv4.conf.all.rp_filter=2"))
