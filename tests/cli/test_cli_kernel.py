@@ -17,6 +17,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.waiting import PATIENCE_SECONDS
+
 pytestmark = pytest.mark.kernel
 
 EVERYTHING = """\
@@ -45,7 +47,7 @@ EVERYTHING = """\
 
 
 def run(*words: str, stdin: str = "", **extra: object) -> subprocess.CompletedProcess[str]:
-    return subprocess.run(words, input=stdin, capture_output=True, text=True, check=False, timeout=60, **extra)  # type: ignore[call-overload,no-any-return]
+    return subprocess.run(words, input=stdin, capture_output=True, text=True, check=False, timeout=PATIENCE_SECONDS, **extra)  # type: ignore[call-overload,no-any-return]
 
 
 def ipvsadm(*words: str, stdin: str = "") -> str:
@@ -168,7 +170,7 @@ def test_traffic_and_drain(tmp_path: Path, sockets: contextlib.ExitStack) -> Non
         seen += sum(rates) * sample["interval_seconds"]
     assert seen == pytest.approx(10, rel=0.01)
     watching.send_signal(signal.SIGINT)
-    assert watching.wait(10) == 0
+    assert watching.wait(PATIENCE_SECONDS) == 0
     watching.stdout.close()
 
     drained = minuteman("drain", "-t", "10.0.0.1:80", "-r", "10.1.0.2:8080", "--timeout", "0.2", "--keep", expect=5)
@@ -177,7 +179,8 @@ def test_traffic_and_drain(tmp_path: Path, sockets: contextlib.ExitStack) -> Non
     table.write_text(service + one)
     began = time.monotonic()  # noqa: TID251 - the kernel's time
     done = minuteman("apply", str(table), "--drain", "2")
-    assert 2 <= time.monotonic() - began < 8  # noqa: TID251
+    assert time.monotonic() - began >= 2  # noqa: TID251
+    assert max(map(int, re.findall(r"at most (-?\d+) s to go", done.stderr))) <= 2
     assert "draining: 1 destination, 7 connections" in done.stderr
     assert "10.1.0.2" not in ipvsadm("-Sn")
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import time
+import threading
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
@@ -10,9 +10,11 @@ from typing import Any
 
 import pytest
 
+from pyminuteman.api.client import DaemonClient
 from pyminuteman.cli import completion, main
 from tests.api.double import ME, record
 from tests.api.test_client import Running
+from tests.support.waiting import PATIENCE_SECONDS, until
 
 
 @pytest.fixture
@@ -25,6 +27,7 @@ def running(tmp_path: Path) -> Iterator[Running]:
 @pytest.fixture
 def complete(running: Running, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> Any:
     """What bash is told; it splits words at colons, and joins them by new lines."""
+    monkeypatch.setattr(completion, "_SECONDS", PATIENCE_SECONDS)
 
     def call(*pieces: str, shell: str = "bash") -> list[str]:
         monkeypatch.setenv("MINUTEMAN_SOCKET", str(running.path))
@@ -64,11 +67,29 @@ def test_no_completions_without_a_daemon(complete: Any, running: Running) -> Non
     assert complete("drain", "node", "t") == []
 
 
-def test_no_completions_after_a_timeout(complete: Any, running: Running) -> None:
+def test_no_completions_after_a_timeout(complete: Any, running: Running, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(completion, "_SECONDS", 0.05)
     running.double.stuck = True
-    before = time.perf_counter()
     assert complete("drain", "node", "t") == []
-    assert time.perf_counter() - before < 3 * completion._SECONDS
+
+
+def test_completion_does_not_wait_for_a_slow_answer(complete: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The client's own timeout applies to each read, so it would not end an answer that trickles in."""
+    released, asking = threading.Event(), list[threading.Thread]()
+
+    def answer_late(*_: object) -> dict[str, Any]:
+        asking.append(threading.current_thread())
+        released.wait(PATIENCE_SECONDS)
+        return {"members": []}
+
+    monkeypatch.setattr(completion, "_SECONDS", 0.05)
+    monkeypatch.setattr(DaemonClient, "get", answer_late)
+    assert complete("drain", "node", "t") == []
+    until(lambda: asking, "the daemon is asked")
+    assert asking[0] is not threading.current_thread()
+    assert asking[0].is_alive(), "completion ended before the answer came"
+    released.set()
+    asking[0].join()
 
 
 def test_names_with_shell_metacharacters_are_not_completed(complete: Any, running: Running) -> None:

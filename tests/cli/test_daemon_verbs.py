@@ -30,6 +30,7 @@ from pyminuteman.ipvs.shrinkage import Shrinkage
 from tests.api.double import ME, ONE, OTHER, TWO, WALL, WEB, record
 from tests.api.test_client import OK, Running, answering
 from tests.cli.conftest import Console
+from tests.support.waiting import PATIENCE_SECONDS
 
 ROOT = Path(__file__).parents[2]
 
@@ -85,7 +86,8 @@ def test_status_on_a_terminal_says_how_to_open_the_web_page(running: Running) ->
                 said += piece
     assert done.returncode == 0
     assert re.search(
-        rf"web page: from your desk, ssh -L 8080:{running.path} \S+@\S+, then http://localhost:8080/\r\n", said.decode()
+        rf"web page: on your own computer, run ssh -L 8080:{running.path} \S+@\S+, then open http://localhost:8080/\r\n",
+        said.decode(),
     )
 
 
@@ -209,7 +211,7 @@ def test_backends_and_weights(verb: Any, running: Running) -> None:
 def test_taking_out_the_last_backend_needs_confirmation(verb: Any, running: Running) -> None:
     for words in (["drain", "backend", "10.0.0.1:8080"], ["weight", "10.0.0.1:8080", "0"]):
         refused = verb(*words, expect=2)
-        assert "tcp://11.0.0.1:80 -> 10.0.0.1:8080 (in): no other takes connections" in refused.stderr
+        assert "tcp://11.0.0.1:80 -> 10.0.0.1:8080 (in): no other backend takes connections" in refused.stderr
         assert running.double.done == []
         verb(*words, "--yes")
         running.double.done.clear()
@@ -319,7 +321,7 @@ def test_verbs_without_a_daemon(cli: Console, tmp_path: Path, words: list[str], 
 def test_a_daemon_of_another_release(cli: Console, tmp_path: Path, answer: bytes, said: str) -> None:
     thread = answering(tmp_path / "s", OK % (len(answer), answer))
     assert said in cli("backends", "--socket", str(tmp_path / "s"), group="", expect=69).stderr
-    thread.join(5)
+    thread.join(PATIENCE_SECONDS)
 
 
 def test_verbs_avoid_unneeded_imports() -> None:
@@ -356,7 +358,7 @@ class Watching:
         return self.process.stdout.readline()
 
     def end(self) -> tuple[int, str]:
-        _, said = self.process.communicate(timeout=30)
+        _, said = self.process.communicate(timeout=PATIENCE_SECONDS)
         return self.process.returncode, said
 
 

@@ -106,7 +106,7 @@ ROW = {"address": "10.0.0.5"}
         ({**TCP, "protocol": "quic"}, "service[0].protocol", "is none of tcp, udp, sctp"),
         ({**TCP, "scheduler": "wrrr"}, "service[0].scheduler", "no kernel has a scheduler 'wrrr'; did you mean 'wrr'?"),
         ({**TCP, "family": "ipv4"}, "service[0].family", "family is for fwmark services only"),
-        ({**TCP, "fwmark": 7}, "service[0].protocol", "a service by fwmark has no protocol"),
+        ({**TCP, "fwmark": 7}, "service[0].protocol", "a service with a fwmark has no protocol"),
         ({"fwmark": 0}, "service[0].fwmark", "from 1 to 4294967295"),
         ({"fwmark": 7, "family": "ip6"}, "service[0].family", "did you mean 'ipv6'?"),
         ({**TCP, "flags": ["sh-port"]}, "service[0].flags[0]", "none of those of scheduler wlc"),

@@ -131,7 +131,7 @@ def test_doctor_reads_the_default_configuration_if_it_exists(ask: Doctor, monkey
     assert ask.asked.pop() == USUAL
     assert "there is no configuration: the defaults are checked" in done.output
     for words in (["--config", "x"], ["--set", "node.name=x"]):
-        assert "--no-config goes with neither" in ask.run("--no-config", *words, expect=2).output
+        assert "--no-config cannot be combined with" in ask.run("--no-config", *words, expect=2).output
 
 
 def test_an_invalid_configuration_is_reported_and_blocks_repairs(ask: Doctor) -> None:

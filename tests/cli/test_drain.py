@@ -57,7 +57,7 @@ def test_drain(cli: Any) -> None:
 @pytest.mark.parametrize(
     ("act", "code", "said"),
     [
-        ("interrupt", 130, "stays at weight 0: drain it again to go on, or with --undo --weight 2 to put it back"),
+        ("interrupt", 130, "stays at weight 0. Drain it again to continue, or add --undo --weight 2 to put it back"),
         ("remove", 0, "is gone: another program removed it"),
         ("flush", 0, "is gone: another program removed it"),
         ("raise", 1, "another program gave tcp 11.0.0.1:80 -> 10.0.0.5:80 weight 9 while it was draining"),

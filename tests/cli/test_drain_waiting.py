@@ -101,7 +101,7 @@ def test_a_failing_command_leaves_the_backend_drained(
 def test_the_command_is_not_run_before_the_drain_finishes(drain: Any, tmp_path: Path) -> None:
     stop = (sys.executable, "-c", f"open({str(tmp_path / 'stopped')!r}, 'x')")
     drain("backend", BACKEND, "--wait", "1s", "--", *stop, expect=exit_codes.TIME_UP)
-    assert "a COMMAND goes with --wait" in drain("backend", BACKEND, "--", *stop, expect=exit_codes.USAGE).stderr
+    assert "a COMMAND requires --wait" in drain("backend", BACKEND, "--", *stop, expect=exit_codes.USAGE).stderr
     assert not (tmp_path / "stopped").exists()
 
 

@@ -1,10 +1,11 @@
-"""``minuteman dump``: what is in the archive, and what becomes of parts that cannot be had."""
+"""``minuteman dump``: what is in the archive, and what happens to parts that cannot be collected."""
 
 from __future__ import annotations
 
 import json
 import tarfile
 import threading
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -12,11 +13,14 @@ import pytest
 
 from pyminuteman.addresses import Endpoint
 from pyminuteman.cli import dump, dump_parts
-from pyminuteman.cli.dump_collector import MAX_PART_BYTES, Absent, Part, collect, limited, scrubbed
+from pyminuteman.cli.dump_collector import MAX_PART_BYTES, Absent, Part, PartResult, collect, limited, scrubbed
 from pyminuteman.host.diagnosis import HostCheckOptions
 from pyminuteman.ipvs import NotPermitted
 from tests.api.test_client import Running
 from tests.cli.conftest import Console
+from tests.support.waiting import PATIENCE_SECONDS
+
+DUMP = ("dump", "--timeout", f"{PATIENCE_SECONDS:g}")
 
 
 def contents(path: Path) -> tuple[dict[str, str], dict[str, Any]]:
@@ -50,7 +54,7 @@ def test_dump_contains_all_parts(cli: Console, tmp_path: Path) -> None:
     try:
         running.double.events.add("sync", "an event")
         done = cli(
-            "dump", "--output", str(tmp_path / "d.tar.gz"), "--connections", "5", "--socket", str(running.path),
+            *DUMP, "--output", str(tmp_path / "d.tar.gz"), "--connections", "5", "--socket", str(running.path),
             "--config", str(config), group="",
         )  # fmt: skip
     finally:
@@ -96,7 +100,7 @@ def test_dump_runs_doctor_with_the_configuration(cli: Console, tmp_path: Path, a
         '[cluster]\nname = "east"\ninsecure = true\n[node]\nbind = "127.0.0.1:7000"\nstate_directory = "/var/lib/other"\n'
         '[host]\ndevice = "vips0"\nmasquerade = "nft"\n[api]\nsocket = "/run/other.sock"\n'
     )
-    words = ("dump", "--config", str(config), "--timeout", "5")
+    words = (*DUMP, "--config", str(config))
     cli(*words, "--output", str(tmp_path / "1"), group="", expect=4)
     (check_options,) = asked
     assert (check_options.host.device, check_options.host.masquerade, check_options.cluster) == ("vips0", "nft", "east")
@@ -120,7 +124,7 @@ def test_dump_reports_an_invalid_configuration_and_checks_defaults(
         if text is not None:
             config.write_text(text)
         target = tmp_path / f"{number}.tar.gz"
-        cli("dump", "--output", str(target), "--socket", str(tmp_path / "none"), group="", expect=4)
+        cli(*DUMP, "--output", str(target), "--socket", str(tmp_path / "none"), group="", expect=4)
         found += json.loads(contents(target)[0]["doctor.json"])["findings"]
     assert [(one["id"], one["severity"]) for one in found] == [("config", "info"), ("config", "error")]
     usual = HostCheckOptions(state_directory=Path("/var/lib/minuteman"), api_socket=tmp_path / "none")
@@ -130,7 +134,7 @@ def test_dump_reports_an_invalid_configuration_and_checks_defaults(
 @pytest.mark.usefixtures("quick")
 def test_dump_works_without_the_daemon(cli: Console, tmp_path: Path) -> None:
     target = tmp_path / "d.tar.gz"
-    done = cli("dump", "--output", str(target), "--socket", str(tmp_path / "none"), group="", expect=4)
+    done = cli(*DUMP, "--output", str(target), "--socket", str(tmp_path / "none"), group="", expect=4)
     assert "without the daemon's part: no daemon runs here" in done.stderr
     files, manifest = contents(target)
     assert not manifest["daemon"]["answers"]
@@ -146,7 +150,7 @@ def test_dump_reports_permission_errors(cli: Console, tmp_path: Path, monkeypatc
 
     monkeypatch.setattr(cli, "_open", refuse)
     target = tmp_path / "d.tar.gz"
-    done = cli("dump", "--output", str(target), "--socket", str(tmp_path / "none"), group="", expect=4)
+    done = cli(*DUMP, "--output", str(target), "--socket", str(tmp_path / "none"), group="", expect=4)
     assert "ipvs/rules.txt: " in done.stderr
     assert contents(target)[1]["parts"]["ipvs/rules.txt"]["reason"] == str(NotPermitted(1, "GET_INFO"))
 
@@ -156,18 +160,18 @@ def test_dump_overwrites_nothing(cli: Console, tmp_path: Path) -> None:
     target.write_text("mine")
     (tmp_path / "link").symlink_to(tmp_path / "elsewhere")
     for path in (target, tmp_path / "link", tmp_path / "no/such"):
-        assert "name another with --output" in cli("dump", "--output", str(path), group="", expect=78).stderr
+        assert "name another with --output" in cli(*DUMP, "--output", str(path), group="", expect=78).stderr
     assert target.read_text() == "mine"
     assert not (tmp_path / "elsewhere").exists()
 
 
 def test_a_timed_out_part_does_not_block_the_dump(cli: Console, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     never = threading.Event()
-    parts = [Part("slow.txt", lambda: str(never.wait()), 0.05), Part("fast.txt", lambda: "x")]
+    parts = [Part("slow.txt", lambda: str(never.wait()), 0.05), Part("fast.txt", lambda: "x", PATIENCE_SECONDS)]
     monkeypatch.setattr(dump, "host_parts", lambda *_, **__: parts)
     monkeypatch.setattr(dump, "api_parts", lambda *_: [])
     try:
-        done = cli("dump", "--output", str(tmp_path / "d"), group="", expect=4)
+        done = cli(*DUMP, "--output", str(tmp_path / "d"), group="", expect=4)
     finally:
         never.set()
     assert "slow.txt: not done within 0.05 s" in done.stderr
@@ -175,15 +179,19 @@ def test_a_timed_out_part_does_not_block_the_dump(cli: Console, tmp_path: Path, 
     assert files["fast.txt"] == "x"
 
 
+def collected(read: Callable[[], str]) -> PartResult:
+    return collect(Part("a", read, PATIENCE_SECONDS))
+
+
 def test_collecting_dump_parts() -> None:
     def fail(error: Exception) -> str:
         raise error
 
-    assert collect(Part("a", lambda: fail(Absent("none here")))).state == "absent"
-    assert collect(Part("a", lambda: fail(FileNotFoundError(2, "No such file")))).state == "absent"
-    assert collect(Part("a", lambda: fail(PermissionError(13, "Permission denied")))).reason == "[Errno 13] Permission denied"
-    assert collect(Part("a", lambda: fail(KeyError("x")))).reason == "KeyError('x')"
-    cut = collect(Part("a", lambda: "x" * (MAX_PART_BYTES + 1)))
+    assert collected(lambda: fail(Absent("none here"))).state == "absent"
+    assert collected(lambda: fail(FileNotFoundError(2, "No such file"))).state == "absent"
+    assert collected(lambda: fail(PermissionError(13, "Permission denied"))).reason == "[Errno 13] Permission denied"
+    assert collected(lambda: fail(KeyError("x"))).reason == "KeyError('x')"
+    cut = collected(lambda: "x" * (MAX_PART_BYTES + 1))
     assert cut.truncated
     assert len(cut.content) == MAX_PART_BYTES
     assert list(limited(["a\n", "b\n"], 2)) == ["a\n", "b\n"]
@@ -208,4 +216,4 @@ def test_dump_keeps_the_tail_of_a_log(tmp_path: Path) -> None:
     assert rest.endswith("last \N{REPLACEMENT CHARACTER}\n")
     log.write_text("short\n")
     assert dump_parts._tail(log) == "short\n"
-    assert collect(Part("a", lambda: dump_parts._tail(tmp_path / "none"))).state == "absent"
+    assert collected(lambda: dump_parts._tail(tmp_path / "none")).state == "absent"

@@ -48,7 +48,7 @@ def test_a_key_file_is_not_overwritten_by_accident(cli: Console, path: Path) -> 
     cli("generate", "--output", str(path), "--force", group="keys")
     assert len(load_key_file(path)) == 1
     assert load_key_file(path) != [A]
-    assert "--force goes with --output" in cli("generate", "--force", group="keys", expect=2).stderr
+    assert "--force requires --output" in cli("generate", "--force", group="keys", expect=2).stderr
 
 
 def test_ids_are_listed_and_no_secret(cli: Console, path: Path) -> None:

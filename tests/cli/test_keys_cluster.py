@@ -154,7 +154,7 @@ def test_keys_status_shows_who_uses_and_lacks_each_key(keys: Any, cli: Console, 
 def test_no_key_is_used_that_a_node_lacks(keys: Any, cluster: Cluster) -> None:
     cluster.write(OLD, NEW, nodes=("one", "two"))
     use = ("use", str(cluster.file), str(NEW))
-    assert f"the key {NEW} is not on three, which could not read" in keys(*use, expect=exit_codes.FAILED).stderr
+    assert f"the key {NEW} is not on three, which could then no longer read" in keys(*use, expect=exit_codes.FAILED).stderr
     cluster.become("three", MemberStatus.DOWN)
     assert "three (down)" in keys(*use, expect=exit_codes.FAILED).stderr
     assert load_key_file(cluster.file) == [OLD, NEW]
@@ -167,7 +167,7 @@ def test_no_key_is_removed_that_a_node_uses(keys: Any, cluster: Cluster) -> None
     cluster.write(NEW, OLD)
     cluster.write(OLD, NEW, nodes=("two",))
     remove = ("remove", str(cluster.file), str(OLD))
-    assert f"the key {OLD} is used by two, which this node could not" in keys(*remove, expect=exit_codes.FAILED).stderr
+    assert f"the key {OLD} is used by two, whose messages this node" in keys(*remove, expect=exit_codes.FAILED).stderr
     keys(*remove, "--force")
     assert load_key_file(cluster.file) == [NEW]
 
@@ -201,7 +201,7 @@ def test_an_unreachable_node_stops_rotation_before_any_change(keys: Any, cluster
 
 def test_an_interrupted_rotation_can_be_resumed(keys: Any, cli: Console, cluster: Cluster) -> None:
     cluster.write(OLD, NEW, nodes=("one", "three"))
-    assert "an earlier rotation has not ended" in keys("rotate", expect=exit_codes.FAILED).stderr
+    assert "an earlier rotation has not finished" in keys("rotate", expect=exit_codes.FAILED).stderr
     assert set(cluster.held()["two"]) == {OLD}
 
     def interrupt() -> None:
@@ -223,7 +223,7 @@ def test_a_node_that_is_away_is_named_and_may_be_left_out(keys: Any, cluster: Cl
     assert cluster.all_hold([OLD])
     assert "there is no node tree" in keys("rotate", "--without", "tree", expect=exit_codes.FAILED).stderr
     said = keys("rotate", "--without", "three").stderr
-    assert f"cut off until they have {cluster.file} of this node: three (down)\n" in said
+    assert f"cut off until they get this node's {cluster.file}: three (down)\n" in said
     held = cluster.held()
     assert held["three"] == [OLD]
     assert held["one"] == held["two"] != [OLD]

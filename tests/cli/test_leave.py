@@ -33,7 +33,7 @@ def listening(path: str, on_signal: str) -> Iterator[subprocess.Popen[bytes]]:
         yield process
 
 
-@pytest.mark.parametrize("timeout", ["30", "1000h", "inf"])
+@pytest.mark.parametrize("timeout", ["60", "1000h", "inf"])
 def test_leave_ends_the_daemon_with_any_timeout(cli: Console, tmp_path: Path, timeout: str) -> None:
     path = str(tmp_path / "api")
     with listening(path, "SIG_DFL") as process:

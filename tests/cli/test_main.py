@@ -161,7 +161,7 @@ def test_without_a_configuration_there_is_a_minimal_one_to_begin_with(
 ) -> None:
     assert main([verb, "--config", str(tmp_path / "config.toml")]) == 78
     first, _, minimal = capsys.readouterr().err.partition("\n")
-    assert first.startswith(f"minuteman: {tmp_path}/config.toml: there is no such file; --config names another.")
+    assert first.startswith(f"minuteman: {tmp_path}/config.toml: there is no such file. Run 'minuteman init'")
     assert "man minuteman.toml" in first
     (tmp_path / "config.toml").write_text(minimal)
     assert main(["check-config", "--config", str(tmp_path / "config.toml")]) == 0

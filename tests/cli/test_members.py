@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import fcntl
 import json
 import os
 import re
+import select
 import signal
 import subprocess
 import sys
@@ -18,17 +20,35 @@ import pytest
 from pyminuteman.membership import Key, save_key_file
 from tests.support.members import COMMAND, NodeProcess
 from tests.support.tools import needs, root
+from tests.support.waiting import PATIENCE_SECONDS, until
 
 Start = Callable[..., NodeProcess]
+
+PATIENT_MAIN = f"""
+import dataclasses, sys
+from pyminuteman.cli import main
+from pyminuteman.membership import MembershipConfig
+names = ("timeout_min_seconds", "timeout_max_seconds", "timeout_stretched_max_seconds", "stall_seconds")
+config = dataclasses.replace(MembershipConfig(), **dict.fromkeys(names, {PATIENCE_SECONDS}))
+MembershipConfig.profile = lambda name: config
+sys.exit(main())
+"""
+
+
+def patient(command: list[str], **more: Any) -> subprocess.Popen[str]:
+    """Start the command with timeouts so long that a node which a busy machine stalls is not suspected."""
+    return subprocess.Popen([sys.executable, "-c", PATIENT_MAIN, *command[command.index("members") :]], **more)
 
 
 @pytest.fixture
 def start() -> Iterator[Start]:
     started: list[NodeProcess] = []
 
-    def make(*options: str, contact: NodeProcess | None = None, bind: str = "127.0.0.1:0", **more: Any) -> NodeProcess:
+    def make(*options: str, contact: NodeProcess | None = None, usual_timeouts: bool = False, **more: Any) -> NodeProcess:
         contacts = [] if contact is None else ["--contact", contact.me["address"]]
-        started.append(NodeProcess(["--bind", bind, *contacts, *options], **more))
+        started.append(
+            NodeProcess(["--bind", "127.0.0.1:0", *contacts, *options], subprocess.Popen if usual_timeouts else patient, **more)
+        )
         return started[-1]
 
     yield make
@@ -37,7 +57,7 @@ def start() -> Iterator[Start]:
 
 
 def run(*options: str, **more: Any) -> subprocess.CompletedProcess[str]:
-    return subprocess.run([*COMMAND, *options], capture_output=True, text=True, timeout=30, check=False, **more)
+    return subprocess.run([*COMMAND, *options], capture_output=True, text=True, timeout=PATIENCE_SECONDS, check=False, **more)
 
 
 def rss_mb(node: NodeProcess) -> float:
@@ -58,7 +78,7 @@ def test_a_node_prints_its_own_up_event_and_its_state(start: Start) -> None:
     up = one.wait_event("up", two.id)
     assert (up["name"], up["address"]) == ("two", two.me["address"])
     two.wait_event("up", one.id)
-    state = one.state()
+    state = one.wait_state(lambda state: state["active_view"])
     assert state["active_view"] == [two.id]
     assert state["passive_view"] == []
     assert state["members"] == {
@@ -74,15 +94,15 @@ def test_a_node_prints_its_own_up_event_and_its_state(start: Start) -> None:
 
 
 def test_a_killed_node_is_suspect_then_down(start: Start) -> None:
-    one = start("--name", "one")
-    two, three = (start("--name", name, contact=one) for name in ("two", "three"))
+    one = start("--name", "one", usual_timeouts=True)
+    two, three = (start("--name", name, contact=one, usual_timeouts=True) for name in ("two", "three"))
     for node in (one, two):
         node.wait_members(3)
     three.process.kill()
     for node in (one, two):
         node.wait_event("suspect", three.id)
         node.wait_event("down", three.id)
-    assert one.state()["members"][three.id]["status"] == "down"
+    one.wait_state(lambda state: state["members"][three.id]["status"] == "down")
 
 
 def test_two_nodes_with_one_name(start: Start) -> None:
@@ -102,7 +122,7 @@ def test_members_run_text_output(start: Start) -> None:
         assert process.stdout is not None
         lines = [process.stdout.readline() for _ in range(2)]
         process.terminate()
-        _, talk = process.communicate(timeout=20)
+        _, talk = process.communicate(timeout=PATIENCE_SECONDS)
     assert process.returncode == 0
     assert re.fullmatch(r"\d\d:\d\d:\d\d\.\d{3}  up        two  127\.0\.0\.1:\d+  [0-9a-f]{8}\n", lines[0])
     assert re.fullmatch(r"\d\d:\d\d:\d\d\.\d{3}  up        one  127\.0\.0\.1:\d+  [0-9a-f]{8}\n", lines[1])
@@ -121,12 +141,8 @@ def test_the_state_directory(start: Start, tmp_path: Path) -> None:
 
 
 def wait_talk(node: NodeProcess, text: str) -> None:
-    """Until the node has said so, for 20 s at most: what it says comes after what the others see of it."""
-    for _ in range(1000):
-        if text in node.talk:
-            return
-        time.sleep(0.02)
-    pytest.fail(f"not said: {text!r}, but {node.talk!r}")
+    """A node's messages arrive independently of its events, and of what the others see of it."""
+    until(lambda: text in node.talk, lambda: f"{text!r} in {node.talk!r}")
 
 
 def test_keys_are_read_again_and_rotated(start: Start, tmp_path: Path) -> None:
@@ -163,7 +179,6 @@ def test_keys_are_read_again_and_rotated(start: Start, tmp_path: Path) -> None:
     change_one(one, [newer])
     one.wait_members(2)
     one.process.send_signal(signal.SIGHUP)
-    save_key_file(paths[0], [Key.generate()])
     paths[0].write_text("nonsense")
     one.process.send_signal(signal.SIGHUP)
     wait_talk(one, "line 1: not a key")
@@ -178,8 +193,8 @@ def test_keys_are_read_again_and_rotated(start: Start, tmp_path: Path) -> None:
     one.wait_state(lambda state: refused(state) >= before + 2)
     assert len(stranger.state()["members"]) == 1
     stranger.process.send_signal(signal.SIGHUP)
+    wait_talk(stranger, "started without one")
     stranger.end()
-    assert "started without one" in stranger.talk
 
 
 def test_a_reader_that_goes_away_ends_the_node_in_good_order(start: Start) -> None:
@@ -189,26 +204,31 @@ def test_a_reader_that_goes_away_ends_the_node_in_good_order(start: Start) -> No
     os.close(write)
     up = one.wait_for(lambda event: event["name"] == "two", "two")
     os.close(read)
-    assert two.process.wait(20) == 141
+    assert two.process.wait(PATIENCE_SECONDS) == 141
     one.wait_event("left", up["node"])
 
 
-def fill(node: NodeProcess) -> None:
-    """Have it print more than a pipe holds."""
-    for _ in range(60):  # lines of 2 kB each
-        node.process.send_signal(signal.SIGUSR1)
-        time.sleep(0.02)
+def fill(node: NodeProcess, write: int) -> None:
+    """Make the node print more than its pipe holds, and close our copy of the pipe's writing end."""
+
+    def is_full() -> bool:
+        is_writable = select.select([], [write], [], 0)[1]
+        node.process.send_signal(signal.SIGUSR1)  # a line of 2 kB, and one more once the pipe is full
+        return not is_writable
+
+    fcntl.fcntl(write, fcntl.F_SETPIPE_SZ, 16384)
+    until(is_full, "the pipe is full")
+    os.close(write)
 
 
 def test_a_reader_may_go_away_in_the_middle_of_a_line(start: Start) -> None:
     one = start("--name", "one")
     read, write = os.pipe()
     two = start("--name", "two", contact=one, stdout=write)
-    os.close(write)
     up = one.wait_for(lambda event: event["name"] == "two", "two")
-    fill(two)
+    fill(two, write)
     os.close(read)
-    assert two.process.wait(20) == 141
+    assert two.process.wait(PATIENCE_SECONDS) == 141
     one.wait_event("left", up["node"])
 
 
@@ -216,32 +236,35 @@ def test_a_reader_that_sleeps_does_not_stop_the_node(start: Start) -> None:
     one = start("--name", "one")
     read, write = os.pipe()
     two = start("--name", "two", contact=one, stdout=write)
-    os.close(write)
     up = one.wait_for(lambda event: event["name"] == "two", "two")
-    fill(two)
-    # Heard of for longer than it takes to be suspect and then down: five heartbeats a second and their answers.
+    fill(two, write)
     before = one.state()["metrics"]["datagrams_received_total"]
     one.wait_state(lambda state: state["metrics"]["datagrams_received_total"] >= before + 20)
-    assert one.wait_members(2)
+    # Heartbeats come from a thread of their own. Only a join shows that the node's main loop still runs.
+    start("--name", "three", "--contact", up["address"]).wait_event("up", up["node"])
+    assert one.wait_members(3)
     assert [event["event"] for event in one.events if event["node"] == up["node"]] == ["up"]
     with os.fdopen(read) as stream:
         two.process.terminate()
         assert json.loads(stream.readline())["event"] == "up"
-        assert two.process.wait(20) == 0
+        assert two.process.wait(PATIENCE_SECONDS) == 0
 
 
 def test_a_second_signal_stops_the_node_at_once(start: Start) -> None:
     one = start()
+    one.process.send_signal(signal.SIGSTOP)  # or it could exit between the two signals
+    os.waitid(os.P_PID, one.process.pid, os.WSTOPPED)
     one.process.send_signal(signal.SIGTERM)
-    one.process.send_signal(signal.SIGINT)  # another one, for two of a kind may arrive as one
-    assert one.process.wait(10) == 130
+    one.process.send_signal(signal.SIGINT)  # a different signal, because two of a kind may arrive as one
+    one.process.send_signal(signal.SIGCONT)
+    assert one.process.wait(PATIENCE_SECONDS) == 130
 
 
 @pytest.mark.parametrize(
     ("options", "code", "words"),
     [
         ([], 2, "Missing option '--bind'"),
-        (["--bind", "nonsense"], 2, "'nonsense' is not an IP address; accepted are 10.0.0.1:61420"),
+        (["--bind", "nonsense"], 2, "'nonsense' is not an IP address; write it as 10.0.0.1:61420"),
         (["--bind", "127.0.0.1:70000"], 2, "'70000' is not a port (0 to 65535)"),
         (["--bind", "127.0.0.1:0", "--contact", "11.0.0.256:1"], 2, "neither ADDRESS:PORT nor NAME:PORT"),
         (["--bind", "127.0.0.1:0", "--tag", "zone"], 2, "'zone' is not NAME=VALUE, as in zone=east"),
@@ -285,7 +308,7 @@ def test_real_time_priority_or_a_reason(start: Start) -> None:
     ):
         assert one.talk == ""
     else:
-        assert "at normal priority, because real-time priority is" in one.talk
+        wait_talk(one, "at normal priority, because real-time priority is")
 
 
 @needs(root())  # else there is nothing to give up
@@ -300,7 +323,7 @@ def test_real_time_priority_refused() -> None:
 
 
 def test_a_node_has_a_small_footprint(start: Start) -> None:
-    one = start()
+    one = start(usual_timeouts=True)
     two = start(contact=one)
     one.wait_event("up", two.id)
     assert rss_mb(one) <= 45

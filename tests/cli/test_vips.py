@@ -9,8 +9,10 @@ from typing import Any
 import pytest
 
 from pyminuteman.cli.application import Application
+from pyminuteman.cli.vips.sources import SourceSet
 from pyminuteman.ipvs import Destination, ServiceKey
 from pyminuteman.sources.document import parse_document
+from tests.support.waiting import PATIENCE_SECONDS, until_async
 
 EXAMPLES = Path(__file__).parents[2] / "examples" / "vips.d"
 WEB = """
@@ -45,7 +47,8 @@ class Vips:
 
     def __call__(self, verb: str, *words: str, expect: int = 0, **files: str) -> Any:
         sources = [f"--source=file:{self.cli.file(f'{name}.toml', text)}" for name, text in files.items()]
-        return self.cli(verb, *sources, *words, group="vips", expect=expect)
+        patience = () if "--timeout" in words else ("--timeout", f"{PATIENCE_SECONDS:g}")
+        return self.cli(verb, *sources, *patience, *words, group="vips", expect=expect)
 
 
 @pytest.fixture
@@ -121,7 +124,15 @@ def test_a_backend_of_this_host_is_reached_past_its_port_mapping(vips: Vips) -> 
     assert "10.0.0" in vips("show", "--address", "10.0.0", web=MAPPED, expect=2).stderr
 
 
-def test_a_timeout_gives_the_reason_for_each_source(vips: Vips, tmp_path: Path) -> None:
+def test_a_timeout_gives_the_reason_for_each_source(vips: Vips, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    wait_for_change = SourceSet.wait_for_change
+
+    async def wait_for_all_readings(self: SourceSet, seconds: float) -> None:
+        """On a busy machine the timeout could pass before the files have been read."""
+        await until_async(lambda: self.states.count(None) == 1 and self.sources[self.states.index(None)].status.reason)
+        await wait_for_change(self, seconds)
+
+    monkeypatch.setattr(SourceSet, "wait_for_change", wait_for_all_readings)
     missing = tmp_path / "missing.toml"
     refused = vips("show", "--timeout", "0.6", f"--source=file:{missing}", expect=1, web=WEB, broken="[[vip\n")
     assert refused.stdout == ""
@@ -318,7 +329,7 @@ def test_valid_entries_apply_beside_invalid_ones(vips: Vips) -> None:
         "-a -t 11.0.0.3:80 -r 10.0.0.5:8083 -m -w 7",
         "-e -t 11.0.0.1:80 -r 10.0.0.5:8081 -m -w 0",
     ]
-    assert "kept, since a source may still want it: tcp 11.0.0.2:80\n" in applied.stderr
+    assert "kept, because a source may still define it: tcp 11.0.0.2:80\n" in applied.stderr
     many = [f"11.0.1.{n}:80" for n in range(1, 13)]
     vips.cli.load("".join(f"-A -t {place} -s rr\n" for place in many))
     assert f"{many[8]} and 3 more\n" in vips("apply", "--scope", "everything", web=text, expect=4).stderr
@@ -426,4 +437,4 @@ def test_options_are_passed_to_the_watch_command(vips: Vips, monkeypatch: pytest
 
 def test_a_backend_that_the_daemon_would_refuse_gets_a_warning(vips: Vips) -> None:
     said = vips("apply", web=WEB.replace("10.0.0.5", "127.0.0.1")).stderr
-    assert "backend 127.0.0.1:8080 (loopback) works on this host alone, and the daemon refuses it" in said
+    assert "backend 127.0.0.1:8080 (loopback) works only on this host, so the daemon refuses it" in said

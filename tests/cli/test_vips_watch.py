@@ -19,11 +19,13 @@ from typing import Any
 import click
 import pytest
 import trio
+import trio.testing
 
 from pyminuteman.cli.application import Application
 from pyminuteman.cli.vips.options import CheckType
 from pyminuteman.cli.vips.sources import SourceSet
 from pyminuteman.cli.vips.watch import WatchCommand
+from pyminuteman.controller.kernel.held_back import QUIET_SECONDS
 from pyminuteman.errors import ConfigurationError
 from pyminuteman.health.checks import Check, CommandCheck, HTTPCheck, TCPCheck
 from pyminuteman.health.options import SourceHealthConfig
@@ -37,6 +39,7 @@ from pyminuteman.vips.desired import DesiredTable
 from pyminuteman.vips.health_check import HealthCheck
 from pyminuteman.vips.model import VIP, Backend, VIPKey, VIPSettings
 from tests.controller.test_verdicts import by_file
+from tests.support.waiting import PATIENCE_SECONDS, until_async
 
 WEB, API = Service.tcp("11.0.0.1", 80), Service.tcp("11.0.0.2", 80)
 FOREIGN = ["-A -t 12.0.0.1:80 -s rr", "-a -t 12.0.0.1:80 -r 10.9.9.9:80 -m -w 1"]
@@ -120,7 +123,7 @@ class Setting:
         async def run() -> None:
             self.code = await watcher.run()
 
-        with trio.fail_after(30):
+        with trio.fail_after(4 * PATIENCE_SECONDS):  # longer than each wait within, which has the better message
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(run)
                 await self.until(lambda: "scope: " in self.talk)
@@ -136,14 +139,13 @@ class Setting:
         self.talk += err
 
     async def until(self, condition: Callable[[], bool]) -> None:
-        """For 20 s at most."""
-        with trio.move_on_after(20):
-            while True:
-                self.read()
-                if condition():
-                    return
-                await trio.sleep(0.01)
-        pytest.fail(f"not so within 20 s\n{self.rules}\n{self.talk}")
+        """Wait for a condition on the output so far, or on the kernel."""
+
+        def holds() -> bool:
+            self.read()
+            return condition()
+
+        await until_async(holds, lambda: f"{self.rules}\n{self.talk}")
 
     async def said(self, text: str) -> None:
         await self.until(lambda: text in self.talk)
@@ -181,9 +183,9 @@ async def test_the_kernel_follows_the_source_and_foreign_services_stay(setting: 
         await setting.becomes(*rows(WEB, 1, 2), *rows(API, 3, 4), *FOREIGN)
         source.say(vip(WEB, 2, 3, 4))
         await setting.becomes(*rows(WEB, 2, 3, 4), *FOREIGN)
+        await setting.until(lambda: "-D -t 11.0.0.2:80" in setting.data)
     assert setting.rules == [*rows(WEB, 2, 3, 4), *FOREIGN], "the end changes nothing"
     assert setting.data.splitlines()[:2] == rows(WEB, 1)
-    assert "-D -t 11.0.0.2:80" in setting.data
     assert "add 1 service, add 1 destination: 2 of 2 operations done in" in setting.talk
 
 
@@ -291,7 +293,7 @@ async def test_audits_come_however_often_the_sources_change(setting: Setting) ->
         source.say(vip(WEB, 1))
         await setting.becomes(*rows(WEB, 1))
         setting.load(API)
-        with trio.fail_after(20):
+        with trio.fail_after(PATIENCE_SECONDS):
             weight = 1
             while API.key.packed in setting.fake.services:
                 weight = 3 - weight
@@ -304,7 +306,8 @@ async def test_nothing_is_held_back_on_cached_state_alone(setting: Setting) -> N
     (source,) = setting.sources
     async with setting.running(audit_seconds=3600):
         source.say(vip(WEB, 1, 2, 3, 4, 5))
-        await setting.becomes(*rows(WEB, 1, 2, 3, 4, 5))
+        await setting.said("the table is as desired")
+        assert setting.rules == rows(WEB, 1, 2, 3, 4, 5)
         setting.load(WEB)
         source.say(vip(WEB, 1, 2, weight=7))
         await setting.becomes(*rows(WEB, 1, 2, weight=7))
@@ -340,13 +343,13 @@ async def test_what_would_lose_too_much_is_held_back_until_it_is_confirmed(setti
 @pytest.mark.trio
 @pytest.mark.parametrize("weight", [0, None])
 async def test_when_half_of_a_source_is_back_the_rest_stays_until_it_is_quiet(
-    setting: Setting, monkeypatch: pytest.MonkeyPatch, weight: int | None
+    setting: Setting, mock_clock: trio.testing.MockClock, weight: int | None
 ) -> None:
-    monkeypatch.setattr("pyminuteman.controller.kernel.held_back.QUIET_SECONDS", 1.0)
+    mock_clock.rate = 1
     (source,) = setting.sources
     new = Service.tcp("11.0.0.3", 80)
     out = () if weight is None else (vip(new, 1, weight=weight),)
-    async with setting.running():
+    async with setting.running(audit_seconds=3600):
         source.say(vip(WEB, 1), vip(API, 1), vip(new, 1))
         await setting.becomes(*rows(WEB, 1), *rows(API, 1), *rows(new, 1))
         source.say(*(() if weight is None else (vip(one, 1, weight=weight) for one in (WEB, API, new))))
@@ -354,6 +357,7 @@ async def test_when_half_of_a_source_is_back_the_rest_stays_until_it_is_quiet(
         source.say(vip(WEB, 1), vip(API, 1, 2), *out)
         await setting.said("held back: 1 of 3 destinations (33 %) would be lost, the rest of a larger loss")
         await setting.becomes(*rows(WEB, 1), *rows(API, 1, 2), *rows(new, 1))
+        mock_clock.jump(QUIET_SECONDS)
         await setting.becomes(*rows(WEB, 1), *rows(API, 1, 2), *([] if weight is None else rows(new, 1, weight=0)))
 
 
@@ -457,7 +461,7 @@ async def test_a_persistent_competing_writer_is_reported_and_outlasted(setting: 
     (source,) = setting.sources
     async with setting.running():
         source.say(vip(WEB, 1))
-        await setting.becomes(*rows(WEB, 1))
+        await setting.said("the table is as desired")
         for nth in range(3):
             setting.fake.fail(nth, ESRCH)
         source.say(vip(WEB, 1, 2))
@@ -552,7 +556,7 @@ async def test_watch_prints_a_json_line_per_change(setting: Setting) -> None:
 # -- health ------------------------------------------------------------------------------------------------------------
 
 QUICK = SourceHealthConfig(
-    check="tcp", interval_seconds=0.05, undecided_interval_seconds=0.05, timeout_seconds=5, rise=2, fall=2
+    check="tcp", interval_seconds=0.05, undecided_interval_seconds=0.05, timeout_seconds=PATIENCE_SECONDS, rise=2, fall=2
 )
 
 
@@ -588,13 +592,16 @@ async def test_a_backend_that_fails_its_check_gets_weight_0_and_its_weight_back(
             two.close()
             await setting.said("fails open")
             await setting.until(lambda: weights() == {first: 1, second: 1})
-            stack.enter_context(socket.create_server(("127.0.0.1", gone)))
+            stack.enter_context(socket.create_server(("127.0.0.1", gone), backlog=4096))
             await setting.said(f"127.0.0.1:{gone} is healthy again")
             await setting.until(lambda: weights()[gone] == 1 and sum(weights().values()) == 1)
 
 
 @pytest.mark.trio
-async def test_a_vips_own_check_decides_before_the_first_change_of_the_table(setting: Setting, tmp_path: Path) -> None:
+async def test_a_vips_own_check_decides_before_the_first_change_of_the_table(
+    setting: Setting, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("pyminuteman.cli.vips.watch._FIRST_CHECKS_SECONDS", 2 * PATIENCE_SECONDS)
     (source,) = setting.sources
     (tmp_path / "primary-10.0.0.1").touch()
     settings = by_file(tmp_path, "primary", when_all_fail="refuse", cut_connections=True)

@@ -350,7 +350,7 @@ WRONG = {
         "line 4 (policy.rule[0].vip_networks[1])",
         "10.0.0.5, which is an address of this node",
     ),
-    '[ipvs]\nmanaged = ["11.0.0.0/8"]\nexclude = ["10.0.0.0/7"]': ("line 3 (ipvs.exclude)", "no service could be ours"),
+    '[ipvs]\nmanaged = ["11.0.0.0/8"]\nexclude = ["10.0.0.0/7"]': ("line 3 (ipvs.exclude)", "could not create any service"),
     '[node]\naddresses = ["10.0.0.1", "x"]': ("line 2 (node.addresses[1])", "not an IP address"),
     '[node]\nname = "' + "é" * 40 + '"': ("line 2 (node.name)", "up to 64 bytes"),
     '[node]\nprofile = "wlan"': ("line 2 (node.profile)", "none of lan, wan, local; did you mean 'wan'"),
@@ -358,7 +358,7 @@ WRONG = {
     '[node]\nrealtime = "perhaps"': ("line 2 (node.realtime)", "true or false"),
     "[node]\ntags = { a = 1 }": ("line 2 (node.tags.a)", "not a string"),
     '[node]\ntags = { "" = "b" }': ("line 2 (node.tags)", "tags"),
-    '[cluster]\ninsecure = true\nkey_file = "/k"': ("line 2 (cluster.insecure)", "does not go with key_file"),
+    '[cluster]\ninsecure = true\nkey_file = "/k"': ("line 2 (cluster.insecure)", "cannot be combined with key_file"),
     '[node]\nbind = "10.0.0.1:1"\n[cluster]\nkey_file = ""': ("line 2 (node.bind)", "cluster.insecure = true"),
     '[node]\nbind = "127.0.0.1"\nadvertise = "10.0.0.1"\n[cluster]\nkey_file = ""': ("line 3 (node.advertise)", "no key"),
     '[store]\nengine = "etcd"': ("line 2 (store.engine)", "store.etcd.endpoints"),
@@ -542,8 +542,8 @@ ODD = {
     '[[source]]\nname = "a"\nplace = "https://e.org/?timeout=5"': ["source[0].place: timeout after ? go to the server"],
     '[[source]]\nname = "a"\nplace = "file:vips"': ["source[0].place: 'vips' is relative to the daemon's working directory"],
     FILES + '[ipvs]\nmanaged = ["11.0.0.0/9", "11.128.0.0/9", "fd01:c::/64"]': [],
-    FILES + '[ipvs]\nmanaged = ["11.0.0.0/9", "fd01:c::/64"]': ["ipvs.managed: it does not hold all of names.ipv4_range"],
-    FILES + '[ipvs]\nexclude = ["11.0.0.0/24"]': ["ipvs.exclude: it holds addresses of names.ipv4_range"],
+    FILES + '[ipvs]\nmanaged = ["11.0.0.0/9", "fd01:c::/64"]': ["ipvs.managed: it does not include all of names.ipv4_range"],
+    FILES + '[ipvs]\nexclude = ["11.0.0.0/24"]': ["ipvs.exclude: it includes addresses of names.ipv4_range"],
     FILES + '[ipvs]\nadopt = "everything"': ["ipvs.adopt: "],
     FILES + '[node]\nbind = "10.0.0.5"\n[ipvs]\nmanaged = ["10.0.0.0/8", "11.0.0.0/8", "fd01:c::/64"]': [
         "ipvs.managed: it holds 10.0.0.5"
@@ -564,7 +564,7 @@ ODD = {
     ],
     FILES + '[host]\nsetup = false\ndevice = "x"': ["host.setup: it is false, so device is ignored"],
     FILES + "[host]\nsetup = false": [],
-    FILES + "[host]\nsysctls = false": ["host.sysctls: connections are masqueraded only where"],
+    FILES + "[host]\nsysctls = false": ["host.sysctls: connections are masqueraded only if"],
     FILES + '[host]\nsysctls = false\nmasquerade = "none"\nannounce = "none"\nguard = false\nportmap_bypass = false': [
         "host.setup: nothing is left"
     ],

@@ -47,7 +47,7 @@ for _ in range(3):
 all_there = threading.Barrier(4)
 def allocate():
     block = c.malloc(1000)
-    all_there.wait(10)
+    all_there.wait()
     c.free(block)
 threads = [threading.Thread(target=allocate) for _ in range(4)]
 for thread in threads: thread.start()

@@ -12,6 +12,7 @@ import pytest
 import trio
 
 from pyminuteman.daemon.notify import Notifier
+from tests.support.waiting import until_async
 
 
 class Manager:
@@ -137,12 +138,10 @@ async def test_undelivered_states_are_retried(manager: Manager, notifier: Notifi
     assert (notifier.sent, notifier.failures) == (0, 3)
     assert "unavailable" in notifier.problem
     assert {"FILLER": "1"} in manager.heard()
-    with trio.fail_after(5):
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(notifier.keep)
-            while notifier.sent < 2:  # noqa: ASYNC110 - nobody tells
-                await trio.sleep(0.01)
-            nursery.cancel_scope.cancel()
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(notifier.keep)
+        await until_async(lambda: notifier.sent >= 2)
+        nursery.cancel_scope.cancel()
     first, second, *_ = manager.heard()
     assert first == {"READY": "1", "STATUS": "up", "WATCHDOG": "1"}
     assert second == {"WATCHDOG": "1"}
@@ -153,15 +152,11 @@ async def test_undelivered_states_are_retried(manager: Manager, notifier: Notifi
 async def test_a_loop_that_does_not_turn_does_not_beat(manager: Manager, notifier: Notifier) -> None:
     async with trio.open_nursery() as nursery:
         nursery.start_soon(notifier.keep)
-        with trio.fail_after(5):
-            while notifier.sent < 3:  # noqa: ASYNC110 - nobody tells
-                await trio.sleep(0.01)
+        await until_async(lambda: notifier.sent >= 3)
         assert manager.heard() == [{"WATCHDOG": "1"}] * notifier.sent
         time.sleep(0.4)  # noqa: ASYNC251 - four times what the manager waits
         assert manager.heard() == []
-        with trio.fail_after(5):
-            while not manager.heard():  # noqa: ASYNC110 - nobody tells
-                await trio.sleep(0.01)
+        await until_async(manager.heard)
         nursery.cancel_scope.cancel()
 
 

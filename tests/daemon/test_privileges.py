@@ -51,7 +51,7 @@ def test_with_other_threads_nothing_is_dropped() -> None:
     thread = threading.Thread(target=end.wait)
     thread.start()
     before = Privileges.now()
-    with pytest.raises(RightsMissing, match="threads: rights are to be dropped before others are started"):
+    with pytest.raises(RightsMissing, match="threads, but privileges must be dropped before a second thread starts"):
         drop(needed())
     assert Privileges.now() == before
     end.set()

@@ -22,6 +22,7 @@ from pyminuteman.node.node import parts_of
 from pyminuteman.sources.push import PushSource
 from pyminuteman.testing.fake_kernel import FakeKernel
 from pyminuteman.vips.model import VIP, Backend, VIPKey
+from tests.support.waiting import PATIENCE_SECONDS, until_async
 
 WEB = VIPKey.tcp("11.0.0.1", 80)
 
@@ -34,12 +35,6 @@ def log() -> Iterator[None]:
     yield
     log.handlers[:], log.propagate = before[:2]
     log.setLevel(before[2])
-
-
-async def until(true: Callable[[], bool], seconds: float = 30.0) -> None:
-    with trio.fail_after(seconds):
-        while not true():  # noqa: ASYNC110 - the kernel tells nobody
-            await trio.sleep(0.005)
 
 
 class Files:
@@ -96,11 +91,15 @@ class Bench:
             for row in snapshot.destinations(one.key)
         }
 
+    def publishes(self, address: str) -> bool:
+        """Whether the node's entries in the store mention this address."""
+        return any(address.encode() in value or address in key for key, value in self.node.store.own().items())
+
     async def looked(self) -> None:
         """The kernel's table was read once more, and all is as desired."""
         before = self.node.reconcilers[""].status.syncs_total
         self.node.resync()
-        await until(lambda: self.node.reconcilers[""].status.syncs_total > before)
+        await until_async(lambda: self.node.reconcilers[""].status.syncs_total > before)
 
 
 @asynccontextmanager
@@ -108,7 +107,7 @@ async def bench(files: Files) -> AsyncIterator[Bench]:
     kernel = FakeKernel()
     async with open_node(settings=files.load(), kernel=kernel) as node:
         one = Bench(files, Reloader(parts=parts_of(node), load=files.load), kernel)
-        with trio.fail_after(30):
+        with trio.fail_after(PATIENCE_SECONDS):
             await one.node.ready.wait()
         yield one
 
@@ -126,16 +125,18 @@ def files(tmp_path: Path) -> Files:
 
 @pytest.mark.trio
 async def test_reloads_that_change_nothing_write_nothing(files: Files) -> None:
-    files.source("more", 'publish = "all"\n[source.health]\ncheck = "tcp"\nfall = 9')
+    files.source("more", 'publish = "all"\n[source.health]\ncheck = "exec:/bin/true"\ntimeout_seconds = 60\nfall = 9')
     files.vips("more", VIPKey.tcp("11.0.0.2", 80), 1, 2)
     async with bench(files) as one:
-        await until(lambda: len(one.weights()) == 3)
+        await until_async(lambda: list(one.weights().values()) == [1, 1, 1])
+        await until_async(lambda: [health.confirmed for health in one.node.checks.of_backends().values()] == [True, True])
+        await until_async(lambda: one.publishes("11.0.0.1") and one.publishes("11.0.0.2"))
         operations, said = one.kernel.operations, dict(one.node.store.own())
         runners, version = list(one.node.runners), one.node.membership.me
         for _ in range(30):
             reads = one.kernel.reads
             assert await one.reload() == Reloaded()
-            await until(lambda reads=reads: one.kernel.reads > reads)  # type: ignore[misc]
+            await until_async(lambda reads=reads: one.kernel.reads > reads)  # type: ignore[misc]
         await one.looked()
         assert one.kernel.operations == operations
         assert dict(one.node.store.own()) == said
@@ -147,7 +148,7 @@ async def test_reloads_that_change_nothing_write_nothing(files: Files) -> None:
 @pytest.mark.trio
 async def test_an_invalid_reload_changes_nothing(files: Files) -> None:
     async with bench(files) as one:
-        await until(lambda: one.weights() == ALL)
+        await until_async(lambda: one.weights() == ALL)
         good = one.reloading.parts.configurator.config
         files.sections["ipvs"] += "\naudit_seconds = 0.1"
         files.source("more")
@@ -156,8 +157,8 @@ async def test_an_invalid_reload_changes_nothing(files: Files) -> None:
         ):
             await one.reload()
         assert (one.reloading.parts.configurator.config, [runner.name for runner in one.node.runners]) == (good, ["files"])
-        event = one.node.events.since(0)[-1]
-        assert (event.kind, "nothing was changed: " in event.text) == ("reload", True)
+        (event,) = (event for event in one.node.events.since(0) if event.kind == "reload")
+        assert "nothing was changed: " in event.text
         assert "ipvs.audit_seconds" in dict(one.reloading.problems())["reload"]
         files.sections["ipvs"] = files.sections["ipvs"].replace("audit_seconds = 0.1", "audit_seconds = 7")
         assert (await one.reload()).changes == ("source.more: added", "ipvs.audit_seconds: 60.0 -> 7.0")
@@ -186,21 +187,21 @@ async def test_a_pending_restart_is_reported_until_the_key_is_reverted(files: Fi
 @pytest.mark.trio
 async def test_sources_come_and_go_and_those_that_stay_are_not_opened_again(files: Files) -> None:
     async with bench(files) as one:
-        await until(lambda: one.weights() == ALL)
+        await until_async(lambda: one.weights() == ALL)
         first = one.node.runners[0]
         reader = first.source
         files.source("more")
         files.vips("more", VIPKey.tcp("11.0.0.2", 80), 1)
         assert (await one.reload()).changes == ("source.more: added",)
-        await until(lambda: one.weights() == {**ALL, "11.0.0.2:80 1": 1})
+        await until_async(lambda: one.weights() == {**ALL, "11.0.0.2:80 1": 1})
         assert (one.node.runners[0], one.node.runners[0].source) == (first, reader)
         del files.sources["more"]
         assert (await one.reload()).changes == ("source.more: removed",)
-        await until(lambda: one.weights() == ALL)
-        assert not any(b"11.0.0.2" in value or "11.0.0.2" in key for key, value in one.node.store.own().items())
+        await until_async(lambda: one.weights() == ALL)
+        await until_async(lambda: not one.publishes("11.0.0.2"))
         files.vips("more", VIPKey.tcp("11.0.0.2", 80), 2)  # nobody reads it any more
         files.vips("files", WEB, 8081)
-        await until(lambda: one.weights() == {"11.0.0.1:80 8081": 1})
+        await until_async(lambda: one.weights() == {"11.0.0.1:80 8081": 1})
         assert (one.node.runners[0], one.node.runners[0].source) == (first, reader)
         assert not one.node.events.counts.get("refused")
 
@@ -220,31 +221,31 @@ async def test_a_removed_source_loses_its_vips_while_the_store_hangs(
     files.source("more")
     files.vips("more", VIPKey.tcp("11.0.0.2", 80), 1)
     async with bench(files) as one:
-        await until(lambda: one.weights() == {**ALL, "11.0.0.2:80 1": 1})
+        await until_async(lambda: one.weights() == {**ALL, "11.0.0.2:80 1": 1})
         monkeypatch.setattr(one.node.publisher, "publish", hang)
         del files.sources["more"]
-        with trio.fail_after(30), client:
+        with trio.fail_after(PATIENCE_SECONDS), client:
             assert (await one.reload()).changes == ("source.more: removed",)
-        await until(lambda: one.weights() == ALL)
+        await until_async(lambda: one.weights() == ALL)
 
 
 @pytest.mark.trio
 async def test_a_moved_source_keeps_its_state_until_it_is_read(files: Files) -> None:
     async with bench(files) as one:
-        await until(lambda: one.weights() == ALL)
+        await until_async(lambda: one.weights() == ALL)
         operations = one.kernel.operations
         files.vips("other", None)
         files.source("files", place=files.place("other"))
         assert (await one.reload()).changes[0].startswith("source.files.place: ")
-        await until(lambda: one.node.runners[0].source.status.failures > 0)
+        await until_async(lambda: one.node.runners[0].source.status.failures > 0)
         await one.reload()
         await one.looked()
         assert (one.weights(), one.kernel.operations) == (ALL, operations), "it fails there: what was read before stands"
-        await until(lambda: one.node.events.counts["source_failing"] == 1)
+        await until_async(lambda: one.node.events.counts["source_failing"] == 1)
         files.vips("files", WEB, 1)  # where it was read before
         files.vips("other", WEB, 8080, 8081)
-        await until(lambda: one.weights() == {**ALL, "11.0.0.1:80 8081": 1})
-        await until(lambda: one.node.events.counts["source_good"] == 1)
+        await until_async(lambda: one.weights() == {**ALL, "11.0.0.1:80 8081": 1})
+        await until_async(lambda: one.node.events.counts["source_good"] == 1)
         files.source("files", place="push:")
         await one.reload()
         pushed = one.node.runners[0].source
@@ -252,20 +253,20 @@ async def test_a_moved_source_keeps_its_state_until_it_is_read(files: Files) -> 
         await one.looked()
         assert len(one.weights()) == 2
         pushed.push([VIP(WEB, (Backend("10.0.0.1", 5),))])
-        await until(lambda: one.weights() == {"11.0.0.1:80 5": 1})
+        await until_async(lambda: one.weights() == {"11.0.0.1:80 5": 1})
 
 
 @pytest.mark.trio
 async def test_a_reload_applies_publish_options(files: Files) -> None:
     async with bench(files) as one:
-        await until(lambda: bool(one.node.store.own()) and one.weights() == ALL)
+        await until_async(lambda: bool(one.node.store.own()) and one.weights() == ALL)
         operations = one.kernel.operations
         files.source("files", 'publish = "none"')
         assert (await one.reload()).changes == ('source.files.publish: "all" -> "none"',)
-        await until(lambda: not one.node.store.own())
+        await until_async(lambda: not one.node.store.own())
         files.source("files", 'publish = "own"')
         await one.reload()
-        await until(lambda: bool(one.node.store.own()))
+        await until_async(lambda: bool(one.node.store.own()))
         await one.looked()
         assert (one.weights(), one.kernel.operations) == (ALL, operations), "on this node it counted all the time"
         assert "vip_removed" not in one.node.events.counts
@@ -274,19 +275,19 @@ async def test_a_reload_applies_publish_options(files: Files) -> None:
 @pytest.mark.trio
 async def test_a_reload_applies_silence_settings(files: Files) -> None:
     async with bench(files) as one:
-        await until(lambda: one.weights() == ALL)
+        await until_async(lambda: one.weights() == ALL)
         files.vips("files", None)
-        await until(lambda: one.node.runners[0].source.status.failures > 0)
+        await until_async(lambda: one.node.runners[0].source.status.failures > 0)
         await trio.sleep(1.1)
         files.source("files", 'on_silence = "withdraw"\nsilence_seconds = 1')
         assert len((await one.reload()).changes) == 2
-        await until(lambda: one.weights() == {})
+        await until_async(lambda: one.weights() == {})
         files.source("files")
         await one.reload()
-        await until(lambda: one.weights() == ALL)
+        await until_async(lambda: one.weights() == ALL)
         files.source("files", 'on_silence = "withdraw"\nsilence_seconds = 1')
         await one.reload()
-        await until(lambda: one.weights() == {})
+        await until_async(lambda: one.weights() == {})
         files.vips("other", None)
         files.source("files", 'on_silence = "withdraw"\nsilence_seconds = 1', place=files.place("other"))
         await one.reload()
@@ -313,18 +314,18 @@ async def test_each_source_uses_its_own_health_check(files: Files) -> None:
     path = script(files.directory)
     for port in (8080, 1, 2):
         (files.directory / f"sick-{port}").touch()
-    files.sections["health"] = f'check = "exec:{path}"\ntimeout_seconds = 30\n{FAST}'
+    files.sections["health"] = f'check = "exec:{path}"\ntimeout_seconds = 60\n{FAST}'
     files.vips("files", WEB, 8080, 8082)
     files.source("more", '[source.health]\ncheck = ""')
     files.vips("more", VIPKey.tcp("11.0.0.2", 80), 1, 3)
     async with bench(files) as one:
         general = {"11.0.0.1:80 8080": 0, "11.0.0.1:80 8082": 1}
-        await until(lambda: one.weights() == {**general, "11.0.0.2:80 1": 1, "11.0.0.2:80 3": 1})
+        await until_async(lambda: one.weights() == {**general, "11.0.0.2:80 1": 1, "11.0.0.2:80 3": 1})
         assert len(one.node.monitor.known()) == 2
 
         files.source("more", "[source.health]\nfall = 2")
         await one.reload()
-        await until(lambda: one.weights() == {**general, "11.0.0.2:80 1": 0, "11.0.0.2:80 3": 1})
+        await until_async(lambda: one.weights() == {**general, "11.0.0.2:80 1": 0, "11.0.0.2:80 3": 1})
         files.sections["health"] = files.sections["health"].replace("fall = 1", "fall = 3")
         before = dict(one.node.monitor.known())
         assert (await one.reload()).changes == ("health.fall: 1 -> 3",)
@@ -332,32 +333,34 @@ async def test_each_source_uses_its_own_health_check(files: Files) -> None:
         after = one.node.monitor.known()
         assert {key: health.healthy for key, health in after.items()} == {key: health.healthy for key, health in before.items()}
         (files.directory / "sick-8080").unlink()
-        await until(lambda: one.weights()["11.0.0.1:80 8080"] == 1)
+        await until_async(lambda: one.weights()["11.0.0.1:80 8080"] == 1)
 
         files.sections["health"] = 'check = ""'
         files.source("more", '[source.health]\ncheck = ""')
         await one.reload()
-        await until(lambda: set(one.weights().values()) == {1})
-        assert not one.node.monitor.known()
-        assert not any(key.startswith("unhealthy/") for key in one.node.store.own())
+        await until_async(lambda: set(one.weights().values()) == {1})
+        await until_async(lambda: not one.node.monitor.known())
+        await until_async(lambda: not any(key.startswith("unhealthy/") for key in one.node.store.own()))
 
 
 @pytest.mark.trio
 async def test_of_two_sources_that_want_a_backend_the_first_that_has_it_checked_counts(files: Files) -> None:
     path = script(files.directory)
     files.vips("files", WEB, 8080)
-    files.source("second", f'[source.health]\ncheck = "exec:{path}"\n{FAST}\ntimeout_seconds = 30')
-    files.source("third", '[source.health]\ncheck = "exec:/bin/false"\ntimeout_seconds = 30')
+    files.source("second", f'[source.health]\ncheck = "exec:{path}"\n{FAST}\ntimeout_seconds = 60')
+    files.source("third", '[source.health]\ncheck = "exec:/bin/false"\ntimeout_seconds = 60')
     for name, address in (("second", "11.0.0.2"), ("third", "11.0.0.3")):
         files.vips(name, VIPKey.tcp(address, 80), 8080)
     async with bench(files) as one:
-        await until(lambda: len(one.weights()) == 3)
-        await until(
+        await until_async(lambda: len(one.weights()) == 3)
+        await until_async(
             lambda: [(health.healthy, health.confirmed) for health in one.node.checks.of_backends().values()] == [(True, True)]
         )
-        await until(lambda: [health.healthy for health in one.node.checks.of_vips().values()] == [False])  # the third's own
+        await until_async(
+            lambda: [health.healthy for health in one.node.checks.of_vips().values()] == [False]
+        )  # the third's own
         (files.directory / "sick-8080").touch()
-        await until(lambda: any(key.startswith("unhealthy/") for key in one.node.store.own()))
+        await until_async(lambda: any(key.startswith("unhealthy/") for key in one.node.store.own()))
 
 
 # -- policy, ipvs, log, api, keys ------------------------------------------------------------------------------------------
@@ -366,19 +369,19 @@ async def test_of_two_sources_that_want_a_backend_the_first_that_has_it_checked_
 @pytest.mark.trio
 async def test_a_reload_applies_the_policy(files: Files) -> None:
     async with bench(files) as one:
-        await until(lambda: one.weights() == ALL)
+        await until_async(lambda: one.weights() == ALL)
         files.sections["policy"] = 'denied = ["11.0.0.1"]'
         assert (await one.reload()).changes == ('policy.denied: [] -> ["11.0.0.1"]',)
-        await until(lambda: one.weights() == {})
+        await until_async(lambda: one.weights() == {})
         files.sections["policy"] = ""
         await one.reload()
-        await until(lambda: one.weights() == ALL)
+        await until_async(lambda: one.weights() == ALL)
 
 
 @pytest.mark.trio
 async def test_a_reload_applies_ipvs_options(files: Files) -> None:
     async with bench(files) as one:
-        await until(lambda: one.weights() == ALL)
+        await until_async(lambda: one.weights() == ALL)
         reconciler = one.node.reconcilers[""]
         base = 'managed = ["11.0.0.0/8", "12.0.0.0/8"]'
 
@@ -389,15 +392,15 @@ async def test_a_reload_applies_ipvs_options(files: Files) -> None:
 
         # max_loss_percent holds back, and lets go
         files.vips("files", WEB, 8080, 8081)
-        await until(lambda: len(one.weights()) == 2)
+        await until_async(lambda: len(one.weights()) == 2)
         files.sections["ipvs"] = base + "\nmax_loss_percent = 10\ndrain_seconds = 0"
         await one.reload()
         files.vips("files", WEB, 8081)
-        await until(lambda: reconciler.status.held is not None)
+        await until_async(lambda: reconciler.status.held is not None)
         assert len(one.weights()) == 2
         files.sections["ipvs"] = base + "\nmax_loss_percent = 100\ndrain_seconds = 0"
         await one.reload()
-        await until(lambda: one.weights() == {"11.0.0.1:80 8081": 1})
+        await until_async(lambda: one.weights() == {"11.0.0.1:80 8081": 1})
 
         # drain_seconds
         await ipvs("max_loss_percent = 100\ndrain_seconds = 600")
@@ -405,27 +408,27 @@ async def test_a_reload_applies_ipvs_options(files: Files) -> None:
         ((key, row),) = [(service.key, row) for service in snapshot for row in snapshot.destinations(service.key)]
         one.kernel.connect(key, row, active=1)
         files.vips("files", WEB, 8082)
-        await until(lambda: one.weights() == {"11.0.0.1:80 8081": 0, "11.0.0.1:80 8082": 1})
+        await until_async(lambda: one.weights() == {"11.0.0.1:80 8081": 0, "11.0.0.1:80 8082": 1})
         await one.looked()
         assert reconciler.status.draining == 1
         one.kernel.connect(key, row, active=0)
-        await until(lambda: one.weights() == {"11.0.0.1:80 8082": 1})
+        await until_async(lambda: one.weights() == {"11.0.0.1:80 8082": 1})
 
         # managed, exclude and adopt
         files.vips("files", VIPKey.tcp("12.0.0.1", 80), 1)
-        await until(lambda: "12.0.0.1:80 1" in one.weights())
+        await until_async(lambda: "12.0.0.1:80 1" in one.weights())
         await ipvs('max_loss_percent = 100\ndrain_seconds = 0\nexclude = ["12.0.0.0/8"]')
         files.vips("files", VIPKey.tcp("12.0.0.1", 80), 2)
         await one.looked()
         assert one.weights() == {"12.0.0.1:80 1": 1}, "somebody else's, come what may"
         await ipvs("max_loss_percent = 100\ndrain_seconds = 0")
-        await until(lambda: one.weights() == {"12.0.0.1:80 2": 1})
+        await until_async(lambda: one.weights() == {"12.0.0.1:80 2": 1})
 
 
 @pytest.mark.trio
 async def test_a_reload_applies_on_exit(files: Files) -> None:
     async with bench(files) as one:
-        await until(lambda: one.weights() == ALL)
+        await until_async(lambda: one.weights() == ALL)
         files.sections["ipvs"] += '\non_exit = "flush"'
         await one.reload()
         kernel = one.kernel
@@ -435,12 +438,12 @@ async def test_a_reload_applies_on_exit(files: Files) -> None:
 @pytest.mark.trio
 async def test_a_reload_applies_the_audit_interval(files: Files) -> None:
     async with bench(files) as one:
-        await until(lambda: one.weights() == ALL)
+        await until_async(lambda: one.weights() == ALL)
         files.sections["ipvs"] += "\naudit_seconds = 1"
         await one.reload()
         await one.looked()
         reads = one.kernel.reads
-        await until(lambda: one.kernel.reads >= reads + 3)  # with 60 s between two, this would not come
+        await until_async(lambda: one.kernel.reads >= reads + 3)  # with 60 s between two, this would not come
 
 
 @pytest.mark.trio
@@ -451,7 +454,7 @@ async def test_a_reload_applies_log_settings_and_logs_warnings(files: Files, cap
         done = await one.reload()
         assert logging.getLogger("pyminuteman").level == logging.WARNING
         (remark,) = done.remarks
-        assert remark.startswith("ipvs.adopt: services in the managed networks that no VIP wants are removed")
+        assert remark.startswith("ipvs.adopt: the daemon removes every service in the managed networks")
         assert f'"message": "configuration: {remark}"' in capsys.readouterr().err
 
 

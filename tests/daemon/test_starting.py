@@ -1,4 +1,4 @@
-"""What hinders a start is waited for, and told."""
+"""The daemon waits for whatever hinders its start, and reports it."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 import trio
@@ -17,11 +18,13 @@ import trio.testing
 from pyminuteman.addresses import Endpoint
 from pyminuteman.api import ApiOptions
 from pyminuteman.api.client import DaemonClient
+from pyminuteman.daemon import starting
 from pyminuteman.daemon.notify import Notifier
 from pyminuteman.daemon.starting import enter, serving
 from pyminuteman.errors import ConfigurationError
 from pyminuteman.membership import HostNotReady, open_membership
 from tests.api.double import Double
+from tests.support.waiting import PATIENCE_SECONDS, until_async
 
 
 @pytest.mark.trio
@@ -32,18 +35,19 @@ async def test_a_port_that_is_taken_is_waited_for(tmp_path: Path, caplog: pytest
         manager.bind(str(tmp_path / "notify"))
         notifier = Notifier(str(tmp_path / "notify"))
 
+        attempts = Mock(wraps=open_membership)
+
         async def start(place: Endpoint) -> None:
             async with AsyncExitStack() as stack:
-                await enter(stack, lambda: open_membership(name="a", bind=place, state_directory=state), notifier)
+                await enter(stack, lambda: attempts(name="a", bind=place, state_directory=state), notifier)
                 started.set()
 
         async with trio.open_nursery() as nursery:
             async with open_membership(name="a", bind=Endpoint("127.0.0.1", 0), state_directory=state) as before:
                 nursery.start_soon(start, before.me.endpoint)
-                await trio.sleep(0.6)
+                await until_async(lambda: attempts.call_count > 2, "two attempts have failed")
                 assert not started.is_set()
-            with trio.fail_after(20):
-                await started.wait()
+            await until_async(started.is_set)
         notifier.close()
         heard = manager.recv(4096).decode()
     told = [record.getMessage() for record in caplog.records if record.getMessage().startswith("waiting")]
@@ -95,18 +99,21 @@ def state(path: Path) -> str:
 
 
 @pytest.mark.trio
-async def test_a_socket_that_another_process_has_holds_up_nothing(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+async def test_a_socket_that_another_process_has_holds_up_nothing(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    attempts = Mock(wraps=starting.open_api)
+    monkeypatch.setattr(starting, "open_api", attempts)
+    monkeypatch.setattr(starting, "_API_PAUSE_SECONDS", 0.05)
     path, reloading = tmp_path / "api.sock", SimpleNamespace(api=None)
     with socket.socket(socket.AF_UNIX) as other:
         other.bind(str(path))
         other.listen()
         async with serving(Double(), ApiOptions(socket=path), reloading):  # type: ignore[arg-type]
             assert reloading.api is None
-            await trio.sleep(2.5)
+            await until_async(lambda: attempts.call_count > 2, "two attempts have failed")
             other.close()
-            with trio.fail_after(20):
-                while reloading.api is None:  # noqa: ASYNC110 - what is waited for knows no events
-                    await trio.sleep(0.05)
+            await until_async(lambda: reloading.api is not None)
             assert await trio.to_thread.run_sync(state, path) in {"running", "degraded", "starting"}
     assert not path.exists()
     said = [record.getMessage() for record in caplog.records if record.name == "pyminuteman.daemon"]
@@ -120,7 +127,7 @@ async def test_a_socket_that_another_process_has_holds_up_nothing(tmp_path: Path
 @pytest.mark.trio
 async def test_waiting_for_the_api_can_be_ended_and_permanent_errors_are_raised(tmp_path: Path) -> None:
     path, reloading = tmp_path / "api.sock", SimpleNamespace(api=None)
-    with trio.fail_after(20):
+    with trio.fail_after(PATIENCE_SECONDS):
         async with serving(Double(), ApiOptions(socket=tmp_path / "no/api.sock"), reloading):  # type: ignore[arg-type]
             pass
     path.write_text("")

@@ -7,7 +7,6 @@ import socket
 import stat
 import subprocess
 import threading
-import time
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 from pathlib import Path
@@ -17,7 +16,7 @@ import trio
 
 from pyminuteman.addresses import Endpoint, HostPort
 from pyminuteman.capabilities import Capability, Privileges
-from pyminuteman.host import clock, diagnosis, limits, network_settings
+from pyminuteman.host import clock, diagnosis, limits, network_settings, reach
 from pyminuteman.host.clock import ClockWatch, check_synchronised
 from pyminuteman.host.diagnosis import HostCheckOptions
 from pyminuteman.host.errors import HostSetupError
@@ -43,6 +42,7 @@ from tests.support.descriptors import nothing_left_open
 from tests.support.host_namespaces import Inside, own_namespace
 from tests.support.kernel import ip
 from tests.support.tools import tool
+from tests.support.waiting import PATIENCE_SECONDS, until
 
 OK, INFO, WARNING, ERROR = Severity.OK, Severity.INFO, Severity.WARNING, Severity.ERROR
 
@@ -122,11 +122,9 @@ def test_another_manager_of_ipvs_that_runs(tmp_path: Path, name: str, severity: 
 def test_a_manager_is_found_by_process_name(tmp_path: Path) -> None:
     program = tmp_path / "keepalived"
     program.symlink_to(tool("sleep"))
-    with subprocess.Popen([program, "60"]) as process:
+    with subprocess.Popen([program, "600"]) as process:
         try:
-            end = time.perf_counter() + 5
-            while Path(f"/proc/{process.pid}/comm").read_text() != "keepalived\n" and time.perf_counter() < end:
-                time.sleep(0.001)
+            until(lambda: Path(f"/proc/{process.pid}/comm").read_text() == "keepalived\n")
             assert "managers.keepalived" in [found.id for found in check_managers()]
         finally:
             process.kill()
@@ -175,7 +173,7 @@ def test_the_neighbour_table(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_descriptors_of_a_process() -> None:
-    with subprocess.Popen([tool("sleep"), "60"]) as process:
+    with subprocess.Popen([tool("sleep"), "600"]) as process:
         try:
             for most, severity in ((1024, WARNING), (4096, OK)):
                 resource.prlimit(process.pid, resource.RLIMIT_NOFILE, (most, resource.getrlimit(resource.RLIMIT_NOFILE)[1]))
@@ -300,9 +298,10 @@ def test_rights(monkeypatch: pytest.MonkeyPatch, held: Capability, expected: dic
 
 
 def test_a_clock_that_jumps(monkeypatch: pytest.MonkeyPatch) -> None:
-    watch = ClockWatch()
-    assert watch.check().severity == OK
+    assert ClockWatch().check().severity == OK
     offset = clock._offset()
+    monkeypatch.setattr(clock, "_offset", lambda: offset)  # two real readings differ if the process is stalled during one
+    watch = ClockWatch()
     monkeypatch.setattr(clock, "_offset", lambda: offset - 3.5)
     assert (watch.check().severity, "-3.500 s" in watch.check().what) == (WARNING, True)
 
@@ -356,8 +355,20 @@ def members(work: Callable[[Endpoint], object], *, ring: Ring, address: str = "1
     trio.run(main)
 
 
-def asked(contact: Endpoint, ring: Ring | None) -> dict[str, tuple[Severity, str]]:
-    return {found.id: (found.severity, found.what) for found in check_contact(contact, ring, timeout_seconds=0.3)}
+def asked(contact: Endpoint, ring: Ring | None, *, silent: str = "") -> dict[str, tuple[Severity, str]]:
+    """Check a contact. Only the ``silent`` probe (tcp, udp or mtu), which the test expects to time out, has a short timeout."""
+    tcp, udp = reach._tcp, reach.probe_udp
+
+    def seconds(probe: str) -> float:
+        return 0.3 if probe == silent else PATIENCE_SECONDS
+
+    def probe_udp(contact: Endpoint, ring: Ring, *, size: int, **_: float) -> reach.Reached:
+        return udp(contact, ring, size=size, timeout_seconds=seconds("mtu" if size else "udp"))
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(reach, "_tcp", lambda contact, _: tcp(contact, seconds("tcp")))
+        patch.setattr(reach, "probe_udp", probe_udp)
+        return {found.id: (found.severity, found.what) for found in check_contact(contact, ring)}
 
 
 @pytest.mark.parametrize("ring", [Keyring([KEY], cluster="minuteman"), PlainRing(cluster="minuteman")], ids=["sealed", "plain"])
@@ -374,8 +385,8 @@ def test_a_member_ignores_probes_with_a_wrong_key_or_cluster() -> None:
     found: list[dict[str, tuple[Severity, str]]] = []
 
     def work(contact: Endpoint) -> None:
-        found.append(asked(contact, Keyring([Key(b"x" * 32)], cluster="minuteman")))
-        found.append(asked(contact, Keyring([KEY], cluster="other")))
+        found.append(asked(contact, Keyring([Key(b"x" * 32)], cluster="minuteman"), silent="udp"))
+        found.append(asked(contact, Keyring([KEY], cluster="other"), silent="udp"))
         found.append(asked(contact, None))
 
     members(work, ring=Keyring([KEY], cluster="minuteman"))
@@ -392,7 +403,7 @@ def test_udp_and_tcp_failures_are_reported_separately() -> None:
         for protocol in ("udp", "tcp"):
             rule = ["INPUT", "-p", protocol, "--dport", str(contact.port), "-j", "DROP"]
             subprocess.run([tool("iptables-legacy", "iptables"), "-A", *rule], check=True)
-            found[protocol] = asked(contact, Keyring([KEY], cluster="minuteman"))
+            found[protocol] = asked(contact, Keyring([KEY], cluster="minuteman"), silent=protocol)
             subprocess.run([tool("iptables-legacy", "iptables"), "-D", *rule], check=True)
 
     members(work, ring=Keyring([KEY], cluster="minuteman"))
@@ -413,7 +424,7 @@ def test_a_path_that_drops_full_datagrams_is_reported() -> None:
     def work(contact: Endpoint) -> None:
         rule = ["INPUT", "-p", "udp", "--dport", str(contact.port), "-m", "length", "--length", "1000:65535", "-j", "DROP"]
         subprocess.run([tool("iptables-legacy", "iptables"), "-A", *rule], check=True)
-        found.update(asked(contact, Keyring([KEY], cluster="minuteman")))
+        found.update(asked(contact, Keyring([KEY], cluster="minuteman"), silent="mtu"))
 
     members(work, ring=Keyring([KEY], cluster="minuteman"))
     assert {key: severity for key, (severity, _) in found.items()} == {"gossip.tcp": OK, "gossip.udp": OK, "gossip.mtu": ERROR}

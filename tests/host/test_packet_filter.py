@@ -19,9 +19,11 @@ from pyminuteman.host.firewall import Engine, IPTablesEngine, NftEngine, VIPFire
 from pyminuteman.host.firewall_step import FirewallStep
 from pyminuteman.host.journal import Journal
 from pyminuteman.ipvs import ServiceKey
-from tests.support.host_namespaces import Greeter, greeting, own_namespace
+from tests.support import host_namespaces
+from tests.support.host_namespaces import Greeter, own_namespace
 from tests.support.kernel import ip
 from tests.support.tools import tool
+from tests.support.waiting import PATIENCE_SECONDS
 
 pytestmark = pytest.mark.any_kernel
 
@@ -29,6 +31,11 @@ VIP, VIP6, OTHER, CONTAINER = "11.0.0.1", "fd01::1", "10.9.0.1", "10.9.0.2"
 WEB, WEB6 = ServiceKey.tcp(VIP, 80), ServiceKey.tcp(VIP6, 80)
 PARTS = Parts(masquerade=False)  # iptables needs xt_ipvs for that, which only kernels with IPVS have
 ALL = Listed.of([], [WEB, WEB6])
+
+
+def greeting(address: str, port: int) -> str:
+    """What the server says, or the name of the error. No test here expects a timeout."""
+    return host_namespaces.greeting(address, port, PATIENCE_SECONDS)
 
 
 @pytest.fixture(autouse=True)
@@ -77,18 +84,18 @@ def test_the_guard_rejects_datagrams_and_lets_icmp_pass(firewall: VIPFirewall) -
     firewall.set_to(ALL)
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as server, socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as client:
         server.bind(("0.0.0.0", 161))  # noqa: S104 - likewise
-        client.settimeout(3)
+        client.settimeout(PATIENCE_SECONDS)
         client.connect((VIP, 161))
         client.send(b"x")
         with pytest.raises(ConnectionRefusedError):
             client.recv(1)
         firewall.set_to(Listed.of([], [WEB, ServiceKey.udp(VIP, 161)]))
         client.send(b"y")
-        server.settimeout(3)
+        server.settimeout(PATIENCE_SECONDS)
         assert server.recv(9) == b"y"
     ping = socket.socket(socket.AF_INET, socket.SOCK_RAW, socket.IPPROTO_ICMP)
     with ping:
-        ping.settimeout(3)
+        ping.settimeout(PATIENCE_SECONDS)
         ping.sendto(b"\x08\x00\xf7\xfe\x00\x01\x00\x00", (VIP, 0))  # an echo request, with its checksum
         kinds = {ping.recv(99)[20] for _ in range(2)}
     assert 0 in kinds  # the reply
@@ -98,10 +105,10 @@ def test_the_guard_keeps_established_connections(firewall: VIPFirewall) -> None:
     with socket.create_server((VIP, 22)) as server:
         # conntrack knows connections from the moment on that anything asks for it
         firewall.set_to(Listed.of([VIP], [ServiceKey.tcp(VIP, 22)]))
-        with socket.create_connection((VIP, 22), 3) as client, server.accept()[0] as ours:
+        with socket.create_connection((VIP, 22), PATIENCE_SECONDS) as client, server.accept()[0] as ours:
             firewall.set_to(ALL)
             client.sendall(b"more")
-            ours.settimeout(3)
+            ours.settimeout(PATIENCE_SECONDS)
             assert ours.recv(9) == b"more"
         assert greeting(VIP, 22) == "ConnectionRefusedError"
 

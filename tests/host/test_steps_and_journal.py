@@ -153,7 +153,7 @@ def test_an_unmovable_journal_falls_back_to_memory(tmp_path: Path) -> None:
 
 def test_an_unwritable_journal_raises(tmp_path: Path) -> None:
     journal = Journal(tmp_path / "missing")
-    with pytest.raises(HostSetupError, match=r"cannot be written: No such file.*make the state directory"):
+    with pytest.raises(HostSetupError, match=r"cannot be written: No such file.*create the state directory"):
         journal.remember("1", "device", {"minuteman": "absent"})
     assert journal.recall("1", "device") == {}
 
