@@ -46,7 +46,7 @@ def parse_address(text: Address) -> tuple[int, bytes]:
 def _text_of(value: object, what: str, *kinds: type) -> str:
     if not isinstance(value, kinds):
         names = ", ".join(kind.__name__ for kind in kinds)
-        msg = f"{value!r:.80} is not {what}: expected a text, or one of {names}"
+        msg = f"{value!r:.80} is not {what}: expected a string, or one of {names}"
         raise ValueError(msg)  # noqa: TRY004 - same error as for an invalid string
     return str(value)
 

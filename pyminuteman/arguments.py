@@ -15,4 +15,4 @@ def check_kind(what: str, value: object, kind: Any, expected: str) -> None:
 def check_list(what: str, value: object, example: str) -> None:
     """Raise TypeError for a string where a list of strings is expected: Python would iterate over its characters."""
     if isinstance(value, str):
-        raise TypeError(f"{what}: expected a list, such as [{example!r}], not one text")
+        raise TypeError(f"{what}: expected a list, such as [{example!r}], not a single string")

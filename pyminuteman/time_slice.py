@@ -1,4 +1,7 @@
-"""Time slicing for long computations: a blocked event loop sends no heartbeats, and the node is declared dead."""
+"""Time slicing for long computations, so that the API, health checks and kernel updates do not wait for them.
+
+A C thread keeps sending heartbeats while the event loop is blocked, but only for five seconds. Then the node is marked down.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +14,7 @@ from pyminuteman.pieces import Pieces
 T = TypeVar("T")
 
 SLICE_SECONDS: Final = 0.005
-"""A twentieth of the silence after which a neighbour probes this node, because several tasks may each use a slice.
+"""Short, because several tasks may each use a slice before a waiting task gets to run.
 
 Equals the default GIL switch interval.
 """

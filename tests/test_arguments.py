@@ -44,7 +44,7 @@ def test_addresses_are_parsed_from_objects() -> None:
     assert parse_address(SIX) == parse_address("fd00::1")
     assert parse_network(ip_network("11.0.0.0/8")) == parse_network("11.0.0.0/8")
     for parse in (parse_address, parse_network):
-        with pytest.raises(ValueError, match=r"5 is not an? .*: expected a text, or one of IPv4"):
+        with pytest.raises(ValueError, match=r"5 is not an? .*: expected a string, or one of IPv4"):
             parse(5)
 
 
@@ -119,7 +119,7 @@ async def test_a_membership_refuses_what_it_cannot_use(arguments: dict, error: t
     ],
 )
 def test_a_string_is_rejected_where_a_list_is_expected(give: Callable[[], object]) -> None:
-    with pytest.raises(TypeError, match=r"expected a list, such as \['[/.:\w]+'\], not one text$"):
+    with pytest.raises(TypeError, match=r"expected a list, such as \['[/.:\w]+'\], not a single string$"):
         give()
 
 

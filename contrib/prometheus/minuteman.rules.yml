@@ -1,5 +1,5 @@
-# Alert rules for pyminuteman. Load them with rule_files; each alert's runbook is the heading of its name in docs/operations.md.
-# Metrics: docs/reference/metrics.md. The job's label is not used, so that it may have any name.
+# Alert rules for pyminuteman. Load them with rule_files. docs/operations.md has a runbook section for each alert.
+# docs/reference/metrics.md lists the metrics. No rule uses the job label, so the job may have any name.
 groups:
   - name: minuteman.records
     interval: 30s
@@ -19,16 +19,16 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} holds back a change that would take away much of what works"
-          description: "A source lost a great part of its VIPs or backends at once. The kernel keeps what it has until somebody confirms."
+          summary: "{{ $labels.instance }} holds back a change that would remove many working VIPs or backends"
+          description: "A source lost a large share of its VIPs or backends at once. The kernel keeps its current table until an operator confirms the change."
           runbook: docs/operations.md#minutemanheldback
       - alert: MinutemanFailedOpen
         expr: sum by (instance, reason) (minuteman_failed_open) > 0
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} keeps backends of {{ $value }} services against better knowledge ({{ $labels.reason }})"
-          description: "No backend of these services is reachable or healthy. They are kept, since an empty service helps nobody."
+          summary: "On {{ $labels.instance }}, all backends of {{ $value }} services fail ({{ $labels.reason }})"
+          description: "No backend of these services is reachable and healthy. They stay in use, because a service without backends would refuse every connection."
           runbook: docs/operations.md#minutemanfailedopen
       - alert: MinutemanSyncErrors
         expr: sum by (instance, op, errno) (increase(minuteman_sync_errors_total[10m])) > 0
@@ -36,7 +36,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The kernel of {{ $labels.instance }} refuses {{ $labels.op }} with {{ $labels.errno }}"
-          description: "What is desired does not get into the kernel, again and again."
+          description: "The kernel keeps rejecting changes, so its IPVS table differs from the desired one."
           runbook: docs/operations.md#minutemansyncerrors
       - alert: MinutemanSyncStuck
         expr: >-
@@ -45,16 +45,16 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} has changes that its kernel does not get"
-          description: "Changes wait, and nothing was synced for {{ $value | humanizeDuration }}."
+          summary: "{{ $labels.instance }} has changes that have not reached its kernel"
+          description: "Changes are pending, and the last sync was {{ $value | humanizeDuration }} ago."
           runbook: docs/operations.md#minutemansyncstuck
       - alert: MinutemanProgrammingSlow
         expr: minuteman:programming_duration_seconds:p99_5m > 1
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "On {{ $labels.instance }} a change takes {{ $value | humanizeDuration }} to reach the kernel (99 %)"
-          description: "From the event to the kernel's acknowledgement; half a second is what to expect."
+          summary: "On {{ $labels.instance }} a change takes {{ $value | humanizeDuration }} to reach the kernel (99th percentile)"
+          description: "This is the time from an event to the kernel's acknowledgement. It is normally less than half a second."
           runbook: docs/operations.md#minutemanprogrammingslow
       - alert: MinutemanConnectionsFail
         expr: >-
@@ -64,7 +64,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $value | humanizePercentage }} of the connections from {{ $labels.instance }} to {{ $labels.service }} fail"
-          description: "Backends do not answer, their answers do not come back through this host, or a host died with its connections."
+          description: "Backends do not answer, their replies do not return through this host, or a host died while it had open connections."
           runbook: docs/operations.md#minutemanconnectionsfail
       - alert: MinutemanBackendsEjected
         expr: >-
@@ -74,7 +74,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} cannot connect to some backends, or they keep failing"
-          description: "No health check has noticed it. Clients get another backend, after a second."
+          description: "No health check has noticed the failure. Clients get another backend, after a delay of about a second."
           runbook: docs/operations.md#minutemanbackendsejected
       - alert: MinutemanSecondChanceFails
         expr: sum by (instance) (increase(minuteman_second_chance_passed_total[5m])) > 10
@@ -82,23 +82,23 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Clients of {{ $labels.instance }} are refused, because no other backend answers"
-          description: "{{ $value | humanize }} connections in five minutes could not be rescued."
+          description: "In five minutes, {{ $value | humanize }} connections could not be retried on another backend."
           runbook: docs/operations.md#minutemansecondchancefails
       - alert: MinutemanForeignServices
         expr: max by (instance, namespace) (minuteman_kernel_foreign_services) > 0
         for: 15m
         labels: {severity: info}
         annotations:
-          summary: "{{ $labels.instance }} has {{ $value }} services in our networks that are not ours"
-          description: "Another manager (ipvsadm, keepalived, kube-proxy) wrote them. They are left alone."
+          summary: "{{ $labels.instance }} has {{ $value }} IPVS services in the managed networks that pyminuteman did not create"
+          description: "Another program, such as ipvsadm, keepalived or kube-proxy, created them. They are left unchanged."
           runbook: docs/operations.md#minutemanforeignservices
       - alert: MinutemanHostSetupBroken
         expr: min by (instance, step) (minuteman_host_step_ok) == 0
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "On {{ $labels.instance }} the step {{ $labels.step }} of the host's set-up does not stand"
-          description: "VIPs may not be reachable from this host. minuteman doctor says why."
+          summary: "On {{ $labels.instance }} the host set-up step {{ $labels.step }} is not in effect"
+          description: "VIPs may not be reachable from this host. Run 'minuteman doctor' there to see why."
           runbook: docs/operations.md#minutemanhostsetupbroken
 
   - name: minuteman.sources
@@ -109,7 +109,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Source {{ $labels.source }} of {{ $labels.instance }} has been silent for too long"
-          description: "Its last good state stands, or is withdrawn, as on_silence says."
+          description: "Its last valid VIPs are kept or withdrawn, depending on the setting on_silence."
           runbook: docs/operations.md#minutemansourcestale
       - alert: MinutemanSourceFailing
         expr: min by (instance, source) (minuteman_source_up) == 0
@@ -117,23 +117,23 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Source {{ $labels.source }} of {{ $labels.instance }} cannot be read"
-          description: "Its last good state stands. minuteman status says why."
+          description: "Its last valid VIPs are kept. Run 'minuteman status' on that node to see why it fails."
           runbook: docs/operations.md#minutemansourcefailing
       - alert: MinutemanSourceProblems
         expr: max by (instance, source) (minuteman_source_problems) > 0
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value }} things that source {{ $labels.source }} of {{ $labels.instance }} says are left out"
-          description: "They are wrong in themselves, such as an address that is none. minuteman status lists them."
+          summary: "{{ $value }} entries of source {{ $labels.source }} on {{ $labels.instance }} are ignored"
+          description: "The entries are invalid, for example because of a malformed address. Run 'minuteman status' on that node to list them."
           runbook: docs/operations.md#minutemansourceproblems
       - alert: MinutemanClaimsRefused
         expr: sum by (instance, reason) (minuteman_refused_claims) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value }} claims do not count on {{ $labels.instance }}: {{ $labels.reason }}"
-          description: "Somebody claims a VIP that is another's, or that the policy does not let it have. It may be an attack."
+          summary: "{{ $labels.instance }} refuses {{ $value }} claims: {{ $labels.reason }}"
+          description: "A source claims a VIP that belongs to another claimant, or that the policy does not allow. This may be an attack."
           runbook: docs/operations.md#minutemanclaimsrefused
       - alert: MinutemanUnreadable
         expr: sum by (instance, kind) (minuteman_faults{kind=~"claim|mark"}) > 0
@@ -141,15 +141,15 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $value }} entries in the store cannot be read on {{ $labels.instance }}: {{ $labels.kind }}"
-          description: "What they say does not count there. As a rule a node of another release wrote them."
+          description: "This node ignores those entries. Usually they were written by a node that runs another release."
           runbook: docs/operations.md#minutemanunreadable
       - alert: MinutemanUntold
         expr: max by (instance) (minuteman_untold_vips) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} cannot tell the others of {{ $value }} VIPs"
-          description: "The store does not take them, or not all of their backends: a limit is reached."
+          summary: "{{ $labels.instance }} cannot publish {{ $value }} VIPs to the other nodes"
+          description: "The store has reached a limit, so it does not accept these VIPs, or accepts only some of their backends."
           runbook: docs/operations.md#minutemanuntold
 
   - name: minuteman.members
@@ -162,23 +162,23 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has a problem of the kind {{ $labels.kind }}"
-          description: "Something that was asked for does not work. 'minuteman status' there names the cause and the fix."
+          description: "Something that is configured does not work. Run 'minuteman status' on that node to see the cause and the fix."
           runbook: docs/operations.md#minutemanproblem
       - alert: MinutemanMembersDown
         expr: max by (instance) (minuteman_members{state="down"}) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} holds {{ $value }} members for down"
-          description: "Their backends are out of service. One that was taken away for good should have left."
+          summary: "{{ $labels.instance }} sees {{ $value }} members as down"
+          description: "Their backends are out of service. A node that is removed for good should leave the cluster first."
           runbook: docs/operations.md#minutemanmembersdown
       - alert: MinutemanIsolated
         expr: max by (instance) (minuteman_isolated) > 0
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} hears nobody of its cluster"
-          description: "It keeps what it has, and hears of no change. minuteman status says which contacts were tried, and what came instead."
+          summary: "{{ $labels.instance }} cannot reach any other node of its cluster"
+          description: "It keeps its current VIPs and backends, but receives no updates. Run 'minuteman status' there to see which contacts it tried, and the result."
           runbook: docs/operations.md#minutemanisolated
       - alert: MinutemanMembersDisagree
         expr: max(minuteman_members{state="alive"}) - min(minuteman_members{state="alive"}) > 0
@@ -186,7 +186,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Nodes disagree by {{ $value }} on how many members are alive"
-          description: "The cluster is parted, or scrapes reach several clusters: then add a label of the cluster to this rule."
+          description: "The cluster is partitioned, or Prometheus scrapes several clusters. In that case, add a cluster label to this rule."
           runbook: docs/operations.md#minutemanmembersdisagree
       - alert: MinutemanForgedDatagrams
         expr: sum by (instance, reason) (increase(minuteman_dropped_total{reason=~"forged|unknown_key|replayed|cluster"}[10m])) > 10
@@ -194,15 +194,15 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} drops datagrams: {{ $labels.reason }}"
-          description: "A node has other keys, or somebody else speaks to the port of the membership."
+          description: "A node uses different keys, or another program sends to the membership port."
           runbook: docs/operations.md#minutemanforgeddatagrams
       - alert: MinutemanStalls
         expr: increase(minuteman_stalls_total[10m]) > 3 or minuteman_health_score > 4
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "The daemon on {{ $labels.instance }} does not get to run in time"
-          description: "The host is overloaded, or its virtual machine is stopped now and then."
+          summary: "The daemon on {{ $labels.instance }} does not get processor time when it needs it"
+          description: "The host is overloaded, or its virtual machine is paused from time to time."
           runbook: docs/operations.md#minutemanstalls
       - alert: MinutemanStoreWriteFailures
         expr: increase(minuteman_store_write_failures_total[10m]) > 0 or increase(minuteman_state_write_failures_total[10m]) > 0
@@ -210,7 +210,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} cannot write its state directory"
-          description: "The store goes on in memory; after a restart what was written meanwhile has to come from the others."
+          description: "The store keeps working in memory. After a restart, the node must fetch the unsaved changes from the other nodes."
           runbook: docs/operations.md#minutemanstorewritefailures
       - alert: MinutemanInternalFaults
         expr: >-
@@ -219,6 +219,6 @@ groups:
           or increase(minuteman_api_failures_total[1h]) > 0
         labels: {severity: warning}
         annotations:
-          summary: "The daemon on {{ $labels.instance }} met an error of its own"
-          description: "It went on. The traceback is in its log; please report it."
+          summary: "The daemon on {{ $labels.instance }} had an internal error"
+          description: "It kept running. The traceback is in its log; please report it."
           runbook: docs/operations.md#minutemaninternalfaults

@@ -34,7 +34,7 @@ class Opening(Generic[T, BlockingT]):
 
     def _take(self) -> AbstractAsyncContextManager[T]:
         if not self._unopened:
-            raise RuntimeError("this was entered before; call the function again to open another")
+            raise RuntimeError("this context manager was entered before; call the function again to open another")
         return self._unopened.pop()
 
     async def __aenter__(self) -> T:

@@ -117,7 +117,7 @@ class Watch:
             # The final message of a member that lost its leader has no trailing newline.
             self._waiting.extend(self._lines.feed(b"\n" if piece is None else piece))
             if piece is None and not self._waiting:
-                raise EtcdUnavailable("the watch has broken off")
+                raise EtcdUnavailable("the watch was interrupted")
         message = read_watch(_decode(self._waiting.popleft()))
         if message.compact_revision:
             raise EtcdCompacted(f"history begins at revision {message.compact_revision}", message.compact_revision)

@@ -249,9 +249,9 @@ class CommandCheck:
             raise CheckFailed(f"{name} wrote more than {OUTPUT_MAX_BYTES} bytes")
         code = process.returncode
         if code < 0:
-            raise CheckFailed(f"{name} was ended by {_signal_name(-code)}{_shown(output)}")
+            raise CheckFailed(f"{name} was killed by {_signal_name(-code)}{_shown(output)}")
         if code not in self.exit_codes:
-            raise CheckFailed(f"{name} ended with {code}{_shown(output)}")
+            raise CheckFailed(f"{name} exited with status {code}{_shown(output)}")
 
     def _start(self, output: int) -> subprocess.Popen[bytes]:
         """Drop this thread's capabilities for good, and start the command."""
@@ -390,7 +390,7 @@ async def _status(stream: trio.abc.ReceiveStream, head: bytearray) -> int:
     while b"\n" not in head:
         piece = await stream.receive_some(_HEAD_MAX_BYTES)
         if not piece:
-            raise CheckFailed(f"the connection was closed {'within' if head else 'without'} an answer")
+            raise CheckFailed(f"the connection was closed {'in the middle of' if head else 'without'} an answer")
         head += piece
         if len(head) > _HEAD_MAX_BYTES:
             break

@@ -94,7 +94,7 @@ class DNSCheck:
         answered, flags, _, answers, _, _ = _HEADER.unpack_from(reply[len(length) :].ljust(_HEADER.size, b"\0"))
         place, code = format_endpoint(self.address, self.port), flags & _RCODE
         if answered != identity or not flags & _IS_RESPONSE:
-            raise CheckFailed(f"{place}: the reply is no DNS answer to our query")
+            raise CheckFailed(f"{place}: the reply is not a DNS answer to our query")
         if code or not (answers or flags & _IS_TRUNCATED):
             result = _RCODES.get(code, f"the error {code}") if code else "no record"
             raise CheckFailed(f"{place}: answered the query for {self.name} {self.type} with {result}")

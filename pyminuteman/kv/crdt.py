@@ -163,7 +163,9 @@ class _Writer:
                 ]
                 total = sum(mine) + operation.amount
                 if abs(total) > SUM_MAX:
-                    raise InvalidOperationError(f"a counter holds from -{SUM_MAX} to {SUM_MAX} of each node, not {total}")
+                    raise InvalidOperationError(
+                        f"each node's share of a counter must stay between -{SUM_MAX} and {SUM_MAX}, not {total}"
+                    )
                 return self.write(Item(where, total), lambda dot, item: dot.actor == self.actor and item.field == where)
             case Enable():
                 return self.write(Item(where, None), lambda _, item: item.field == where)

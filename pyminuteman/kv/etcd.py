@@ -80,7 +80,7 @@ class EtcdStore:
         self._ready = trio.Event()
         self._is_complete = False
         self._closed = False
-        self._reading_problem = "nothing was read from the etcd yet"
+        self._reading_problem = "nothing was read from etcd yet"
         self._reading_failures = 0
 
     # Reads
@@ -186,7 +186,7 @@ class EtcdStore:
             encoded = None if after is None else encode_value(after)
             if encoded is not None and len(encoded) > self._limits.shared_value_max_bytes:
                 raise ValueTooLarge(
-                    f"{key}: {len(encoded)} bytes; a shared value has at most {self._limits.shared_value_max_bytes}"
+                    f"{key}: {len(encoded)} bytes; a shared value may have at most {self._limits.shared_value_max_bytes}"
                 )
             if after is not None and before is None and self._index.shared_count >= self._limits.shared_keys_max:
                 raise TooManyKeys(f"there are {self._index.shared_count} shared values already, which is the limit")
@@ -220,7 +220,7 @@ class EtcdStore:
                     await self._mirror.follow(self._on_change)
                 except EtcdError as error:
                     self._reading_failures += 1
-                    self._reading_problem = f"what is read may be old: {error}"
+                    self._reading_problem = f"the data may be out of date: {error}"
                 await trio.sleep(self._rng.uniform(*_RETRY_SECONDS))
 
     def end(self) -> None:

@@ -68,7 +68,7 @@ class EtcdSession:
         on_commit: Callable[[Sequence[Event]], object],
     ) -> None:
         self.entries: dict[str, bytes] = {}
-        self.problem = "nothing was written to the etcd yet"
+        self.problem = "nothing was written to etcd yet"
         self.writes = self.failures = self.conflicts = self.losses = 0
         self._client = client
         self._keys = keys
@@ -199,10 +199,8 @@ class EtcdSession:
         self.problem = str(error)
         self._wake.set()
         if isinstance(error, EtcdUnavailable):
-            raise StoreUnavailable(
-                f"the etcd cannot be reached, so the change may or may not have been made: {error}"
-            ) from None
-        raise StoreUnavailable(f"the etcd refuses it: {error}") from None
+            raise StoreUnavailable(f"etcd cannot be reached, so the change may or may not have been made: {error}") from None
+        raise StoreUnavailable(f"etcd refused the change: {error}") from None
 
     # -- transactions --
 
@@ -258,7 +256,7 @@ class EtcdSession:
     def _fence(self) -> NoReturn:
         self._is_fenced = True
         self.problem = (
-            f"another process writes as node {self._owner}: this one writes no more; give each a state directory of its own"
+            f"another process writes as node {self._owner}, so this one stopped writing; give each its own state directory"
         )
         raise StoreUnavailable(f"nothing was changed: {self.problem}")
 

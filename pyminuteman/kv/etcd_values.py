@@ -53,7 +53,7 @@ def _applied(value: SharedValue | None, operation: Operation) -> SharedValue | N
         case Add(amount):
             total = (value if isinstance(value, int) else 0) + amount
             if abs(total) > COUNTER_MAX:
-                raise InvalidOperationError(f"a counter holds from -{COUNTER_MAX} to {COUNTER_MAX}, not {total}")
+                raise InvalidOperationError(f"a counter must stay between -{COUNTER_MAX} and {COUNTER_MAX}, not {total}")
             return total
         case Enable():
             return True

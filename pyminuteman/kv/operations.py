@@ -41,7 +41,7 @@ def check_key(key: str) -> None:
 def check_bytes(what: str, value: object) -> None:
     """Raise InvalidOperationError unless the value is ``bytes``."""
     if not isinstance(value, bytes):
-        raise InvalidOperationError(f"{what} is bytes, not {type(value).__name__}")
+        raise InvalidOperationError(f"{what} must be bytes, not {type(value).__name__}")
 
 
 class Kind(IntEnum):

@@ -157,7 +157,7 @@ class StoreDatabase:
         if version > SCHEMA_VERSION:
             raise StoreDatabaseError(
                 f"{self._path}: written by a later release (schema {version}; this one reads up to {SCHEMA_VERSION}): upgrade, or"
-                " move it away and learn everything from the other nodes"
+                " move the file away so that this node fetches the data from the other nodes"
             )
         connection.execute("PRAGMA journal_mode = WAL")
         connection.execute("PRAGMA synchronous = NORMAL")

@@ -34,7 +34,7 @@ from pyminuteman.kv.owners import OwnerTable, Refusal
 from pyminuteman.kv.shared import SharedTable
 
 PART_BYTES: Final = 48 * 1024
-"""Approximate bytes of keys and values per message. Each is processed without yielding, which delays heartbeats."""
+"""Approximate bytes of keys and values per message. Each is processed without yielding, which delays all other tasks."""
 READY: Final = 2
 _ANSWER_BYTES: Final = 16 * 1024 * 1024
 """Reply budget between refills. The excess is left to the next comparison."""

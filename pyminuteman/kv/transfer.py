@@ -206,7 +206,7 @@ def _list(value: object, where: str) -> list[Any]:
 
 def _bytes(value: object, where: str) -> bytes:
     if not isinstance(value, str):
-        raise ConfigurationError(None, where, "not a text of base64")
+        raise ConfigurationError(None, where, "not a base64 string")
     try:
         return base64.b64decode(value, validate=True)
     except (binascii.Error, ValueError):

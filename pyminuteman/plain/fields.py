@@ -61,7 +61,7 @@ def as_table(value: object, place: Place, keys: Collection[str]) -> Mapping[str,
     for key in value:
         if key not in keys:
             close = closest(str(key), keys)
-            hint = f"did you mean {close!r}?" if close else f"there are {', '.join(sorted(keys))}"
+            hint = f"did you mean {close!r}?" if close else f"valid keys are {', '.join(sorted(keys))}"
             raise Invalid((*place, key), f"unknown key {short(key)}; {hint}")
     return value
 

@@ -54,7 +54,7 @@ def check_port(forward: ForwardingMethod | int, port: int, of_service: int, plac
     """Raise Invalid if a routed or tunnelled port differs from the service's: those methods do not rewrite packets."""
     if port != of_service and forward in {ForwardingMethod.ROUTE, ForwardingMethod.TUNNEL}:
         word = ForwardingMethod(forward).name.lower()
-        raise Invalid((*place, "port"), f"forward = {word!r} cannot change the port: it is {of_service}, that of the service")
+        raise Invalid((*place, "port"), f"forward = {word!r} cannot change the port: use the service's port, {of_service}")
 
 
 def read_flags(row: Mapping[str, Any], place: Place, scheduler: str) -> ServiceFlags:
@@ -64,7 +64,9 @@ def read_flags(row: Mapping[str, Any], place: Place, scheduler: str) -> ServiceF
     for at, flag in enumerate(get(row, "flags", place, list, [])):
         name = typed.word(flag) if isinstance(flag, str) else flag
         if not isinstance(name, str) or name not in known:
-            raise Invalid((*place, "flags", at), f"flag {name!r} is none of those of scheduler {scheduler}: {', '.join(known)}")
+            raise Invalid(
+                (*place, "flags", at), f"flag {name!r} is not one of the flags of scheduler {scheduler}: {', '.join(known)}"
+            )
         flags |= known[name]
     return flags
 

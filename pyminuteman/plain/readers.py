@@ -53,7 +53,7 @@ def check_pair(options: object, first: str, second: str) -> None:
     """Raise ConfigurationError if only one of the two settings is set."""
     for given, missing in ((first, second), (second, first)):
         if getattr(options, given) and not getattr(options, missing):
-            raise ConfigurationError(None, given, f"does not go without {missing}")
+            raise ConfigurationError(None, given, f"also requires {missing}")
 
 
 def _name(place: Place) -> str:
@@ -269,7 +269,7 @@ def many(reader: Reader, container: Callable[[Iterable[Any]], Any] = tuple) -> R
     def read(value: Any, place: Place) -> Any:
         rows: list[Any] = _typed(value, place, list)
         if len(rows) > _LIST_MAX:
-            raise Invalid(place, f"{_name(place)} has {len(rows)} elements; it has at most {_LIST_MAX}")
+            raise Invalid(place, f"{_name(place)} has {len(rows)} elements; the limit is {_LIST_MAX}")
         return container(reader.read(row, (*place, index)) for index, row in enumerate(rows))
 
     def plain(raw: str) -> object:
@@ -280,7 +280,7 @@ def many(reader: Reader, container: Callable[[Iterable[Any]], Any] = tuple) -> R
 
 def _strings(value: Any, place: Place) -> tuple[tuple[str, str], ...]:
     if isinstance(value, _BadlySeparated):
-        raise Invalid(place, f"{short(value)} looks like several {_name(place)} in one: they are separated by commas")
+        raise Invalid(place, f"{short(value)} looks like several {_name(place)} in one: separate them with commas")
     table: dict[str, Any] = _typed(value, place, dict)
     return tuple(sorted((name, _typed(text, (*place, name), str)) for name, text in table.items()))
 

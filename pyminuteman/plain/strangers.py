@@ -8,7 +8,7 @@ from typing import Final
 _FORMAT_HINTS: Final = (
     (
         re.compile(r"^[ \t]*(global_defs|vrrp_instance|virtual_server(_group)?)\b.*\{", re.MULTILINE),
-        "this is keepalived's configuration, which is not read here: see docs/how-to/migrate-from-keepalived.md",
+        "this is keepalived's configuration, which pyminuteman cannot read: see docs/how-to/migrate-from-keepalived.md",
     ),
     (
         re.compile(r"^(IP Virtual Server version|Prot LocalAddress:Port)", re.MULTILINE),
@@ -16,18 +16,18 @@ _FORMAT_HINTS: Final = (
     ),
     (
         re.compile(r"^(---\s*$|[ \t]*(- )?[A-Za-z_][\w-]*:(\s|$))", re.MULTILINE),
-        "this looks like YAML, which is not read here: write TOML or JSON",
+        "this looks like YAML, which is not supported: write TOML or JSON",
     ),
 )
 _VALUE: Final = r"(?:^|[=:,\[])\s*"
 """What comes before a value: its key, the start of a list, or the element before it."""
 _LINE_HINTS: Final = (
     (re.compile("[\u2018\u2019\u201a\u201c\u201d\u201e\u00ab\u00bb]"), "there are typographic quotes in it: write \" or '"),
-    (re.compile("\u00a0"), "there is a no-break space in it, as web pages have: write a plain one"),
-    (re.compile(r"[=:]\s*(True|False|None)\b"), "write true and false in small letters, and leave out what has no value"),
+    (re.compile("\u00a0"), "it contains a no-break space, perhaps copied from a web page: replace it with a plain space"),
+    (re.compile(r"[=:]\s*(True|False|None)\b"), "write true and false in lower case, and omit keys that have no value"),
     (re.compile(r"\r."), "its lines end in a carriage return alone: save it with Unix or Windows line ends"),
     (re.compile(r"^\s*```"), "the backticks of a Markdown page were copied too: remove that line"),
-    (re.compile(r"^\s*(//|/\*)"), "JSON has no comments; TOML has them behind #"),
+    (re.compile(r"^\s*(//|/\*)"), "JSON has no comments; in TOML, comments start with #"),
     (
         re.compile(_VALUE + r"(\d+\.\d+\.\d+\.\d|[0-9a-f:]{0,39}::|([0-9a-f]{1,4}:){4}|[a-z]{1,9}://)", re.IGNORECASE),
         'an address goes in quotes, as in "10.0.0.5" or "tcp://11.0.0.1:80"',
@@ -58,4 +58,4 @@ def recognised(text: str, line: int) -> str:
             return hint
     # Depending on its version, Python reports the line of the comma or of the bracket.
     around = before.rstrip()[-1:] + here + after.lstrip()[:1]
-    return "there is a comma before the end" if (_LAST_COMMA_OF_TOML if is_toml else _LAST_COMMA).search(around) else ""
+    return "there is a trailing comma" if (_LAST_COMMA_OF_TOML if is_toml else _LAST_COMMA).search(around) else ""

@@ -89,7 +89,7 @@ def _parse_json(text: str, shown: str) -> Any:
         reason = _with_hint(f"read as JSON: {error.msg}", text, error.lineno)
         raise ConfigurationError(shown, f"line {error.lineno}, column {error.colno}", reason) from error
     except _DuplicateKeyError as error:
-        raise ConfigurationError(shown, "", f"the key {error.args[0]!r} is there twice in one object") from None
+        raise ConfigurationError(shown, "", f"the key {error.args[0]!r} appears twice in one object") from None
 
 
 _PARSERS: Final[Mapping[str, Callable[[str, str], Any]]] = {"toml": _parse_toml, "json": _parse_json}

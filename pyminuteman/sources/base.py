@@ -69,7 +69,7 @@ class SourceState:
         """Build a state from VIPs in any order. For a duplicate key the first wins, and the other is reported as a problem."""
         kept: dict[VIPKey, VIP] = {}
         all_problems = list(problems)
-        reason = "it is described twice; the first description is used"
+        reason = "it is defined twice; the first definition is used"
         all_problems += [SourceProblem(str(vip.key), reason) for vip in vips if kept.setdefault(vip.key, vip) is not vip]
         ordered = sorted(kept.values(), key=lambda vip: vip.key.sort_key)
         problems = tuple(sorted(all_problems))
@@ -89,7 +89,7 @@ class SourceState:
                 vips.append(vip)
             else:
                 all_unknown.add(None)  # one of the two may be meant for another VIP
-                reason = f"{vip.key} is described in {owner} too, which takes precedence; no VIP is removed until the duplicate is gone"
+                reason = f"{vip.key} is also defined in {owner}, which takes precedence; no VIP is removed until the duplicate is gone"
                 all_problems.append(SourceProblem(place, reason))
         return cls.of(vips, all_problems, all_unknown)
 

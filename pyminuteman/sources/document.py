@@ -161,10 +161,10 @@ def read_document(document: object, require_files: Callable[[HealthCheck], None]
     top = as_table(document, (), KEYS[""])
     version = get(top, "version", (), int, 1)
     if version != 1:
-        raise Invalid(("version",), f"version {version} is not known here; this reads version 1")
+        raise Invalid(("version",), f"version {version} is not supported; this release reads version 1")
     rows = get(top, "vip", (), list, [])
     if len(rows) > VIPS_MAX:
-        raise Invalid(("vip",), f"there are {len(rows)} VIPs; a document has at most {VIPS_MAX}")
+        raise Invalid(("vip",), f"there are {len(rows)} VIPs; a document may have at most {VIPS_MAX}")
     vips: dict[VIPKey, VIP] = {}
     first: dict[VIPKey, int] = {}
     faults: list[Fault] = []
@@ -175,7 +175,7 @@ def read_document(document: object, require_files: Callable[[HealthCheck], None]
             if key is not None and (at := first.setdefault(key, index)) != index:
                 if item != rows[at]:
                     vips.pop(key, None)  # either one may be a typo for another VIP
-                twice, key = f"{key} is described twice, first as vip[{at}]", None
+                twice, key = f"{key} is defined twice, first as vip[{at}]", None
                 raise Invalid(place, twice)
             row = as_table(item, place, KEYS["vip"])
             key = key or _key(row, place)  # raises with the reason
@@ -252,7 +252,9 @@ def _key_by_name(row: Mapping[str, Any], place: Place) -> VIPKey:
     port = number(row, "port", place, _PORTS)
     name, _, digits = label.rpartition(":")
     if name and digits.isdigit():
-        raise Invalid((*place, "name"), f"name {short(label)} has a port; that goes into port, and the name is {short(name)}")
+        raise Invalid(
+            (*place, "name"), f"name {short(label)} includes a port; write name = {short(name)} and set port separately"
+        )
     try:
         return VIPKey(protocol, read_name(label, framework), port)
     except InvalidVIPError as error:
@@ -263,16 +265,16 @@ def _key_by_address(listen: str) -> VIPKey:
     scheme, _, rest = trim_url(listen).partition("://")
     protocol = PROTOCOLS.get(typed.word(scheme))
     if protocol is None or not rest:
-        raise ValueError(f"is not written as {_LISTEN}")
+        raise ValueError(f"does not have the form {_LISTEN}")
     try:
         address, port = parse_endpoint(rest.strip())
     except ValueError as error:
-        hint = "" if _ADDRESS_SIGNS.issuperset(rest) else "; a VIP by name has name and port instead"
+        hint = "" if _ADDRESS_SIGNS.issuperset(rest) else "; for a named VIP, set name and port instead of listen"
         raise ValueError(f"is invalid: {error}{hint}") from None
     if port is None:
-        raise ValueError("has no port (one after an IPv6 address needs that in brackets)")
+        raise ValueError("has no port (write ADDRESS:PORT, with an IPv6 address in brackets)")
     if address in WILDCARDS:
-        raise ValueError(f"means every address, and IPVS balances one: give that in place of {address}")
+        raise ValueError(f"means every address, but a VIP needs a specific one: replace {address} with the VIP's address")
     return VIPKey(protocol, address, port)
 
 
@@ -280,12 +282,12 @@ def _vip(row: Mapping[str, Any], key: VIPKey, place: Place, require_files: Calla
     settings = _settings(row, key, place, _check(row.get("check"), (*place, "check"), require_files))
     rows = get(row, "backend", place, list, [])
     if len(rows) > BACKENDS_MAX:
-        raise Invalid((*place, "backend"), f"there are {len(rows)} backends; a VIP has at most {BACKENDS_MAX}")
+        raise Invalid((*place, "backend"), f"there are {len(rows)} backends; a VIP may have at most {BACKENDS_MAX}")
     backends: dict[BackendKey, Backend] = {}
     for index, item in enumerate(rows):
         here: Place = (*place, "backend", index)
         if isinstance(item, str):
-            raise Invalid(here, f'a backend is written {{ address = "10.0.0.5", port = 8080 }}, and not {short(item)}')
+            raise Invalid(here, f'write a backend as {{ address = "10.0.0.5", port = 8080 }}, not as {short(item)}')
         backend = _backend(as_table(item, here, KEYS["backend"]), key, settings.forward, here)
         if backends.setdefault(backend.key, backend) is not backend:
             raise Invalid(here, f"{key} has backend {backend.key} twice")
@@ -370,13 +372,15 @@ def _backend(row: Mapping[str, Any], key: VIPKey, forward: ForwardingMethod, pla
         raise Invalid((*place, "address"), refusal)
     check_port(forward, port, key.port, place)
     if isinstance(key.host, str) and forward is not ForwardingMethod.TUNNEL and (":" in address) != (":" in key.host):
-        raise Invalid((*place, "address"), f"{key} reaches {address}, of the other address family, only by a tunnel")
+        raise Invalid(
+            (*place, "address"), f"{key} and {address} are in different address families, which needs forward = 'tunnel'"
+        )
     agent = ip_address(row, "agent", place, "")
     try:
         if agent:
             parse_address(agent)
     except ValueError as error:
-        raise Invalid((*place, "agent"), f"agent {error}; it is the address of the host that the backend runs on") from None
+        raise Invalid((*place, "agent"), f"agent {error}; agent must be the address of the backend's host") from None
     return Backend(address, port, weight, agent, _local(row, place), backup=get(row, "backup", place, bool, default=False))
 
 

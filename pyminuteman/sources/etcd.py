@@ -111,7 +111,7 @@ def from_spec(spec: SourceSpec) -> Source:
     host, slash, prefix = rest.partition("/")
     user, password_file = spec.text("user"), spec.path("password-file")
     if bool(user) != (password_file is not None):
-        raise spec.fail("user", "user and password-file go together")
+        raise spec.fail("user", "user and password-file must be set together")
     credentials = None if password_file is None else EtcdCredentials(user, password_file)
     endpoints = [url for url in (*others, f"{scheme}://{host}") if url]
     return EtcdSource(endpoints, unquote(slash + prefix), spec.http(token_scheme=""), credentials)

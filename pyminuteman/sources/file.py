@@ -275,7 +275,7 @@ class FileSource:
                 contents[key] = replace(previous[key], stamp=(), missing_since=now if since is None else since)
                 next_scan = min(next_scan, _VANISH_SECONDS - gone)
         if (count := sum(len(content.vips) for content in contents.values())) > VIPS_MAX:
-            raise SourceError(f"{self.path}: there are {count} VIPs; at most {VIPS_MAX} are taken")
+            raise SourceError(f"{self.path}: there are {count} VIPs; the limit is {VIPS_MAX}")
         ordered = dict(sorted(contents.items()))
         same = again and list(map(id, ordered.values())) == list(map(id, previous.values()))
         return _Scan(ordered, next_scan, unsettled, files_read, None if same else _merge(ordered))
@@ -302,14 +302,14 @@ class FileSource:
         except OSError as error:
             raise SourceError(f"{directory}: cannot be read: {error.strerror}") from None
         if len(names) > FILES_MAX:
-            raise SourceError(f"{directory}: there are {len(names)} files; at most {FILES_MAX} are taken")
+            raise SourceError(f"{directory}: there are {len(names)} files; the limit is {FILES_MAX}")
         return [directory / name for name in names], odd
 
     def _is_included(self, name: str) -> bool:
         return not name.startswith(".") and Path(name).suffix.lower() in self._suffixes
 
     def _ignored(self, path: str) -> _Content:
-        reason = f"it is passed over: file names in this directory must end in {' or '.join(sorted(self._suffixes))}"
+        reason = f"this file is ignored: file names in this directory must end in {' or '.join(sorted(self._suffixes))}"
         return _Content(problems=(SourceProblem(path, reason),), ever_good=True)
 
     def _read(self, path: Path, old: _Content) -> _Content:
@@ -322,7 +322,9 @@ class FileSource:
                 return replace(old, stamp=stamp)
             text = decode(raw, str(path))
             if not text.strip():  # typical of a full disk or a failed command
-                raise ConfigurationError(path, "", "it is empty; for a file without VIPs write {} in JSON, else a comment")
+                raise ConfigurationError(
+                    path, "", "it is empty; a file without VIPs must contain {} (JSON) or a comment (other formats)"
+                )
             reading = self._interpret(text, path)
         except ConfigurationError as error:
             reason = ": ".join(filter(None, (error.key, error.reason)))
@@ -359,7 +361,7 @@ def _read_bytes(path: Path) -> tuple[tuple[int, ...], bytes]:
         if not stat.S_ISREG(status.st_mode):
             raise ConfigurationError(path, "", "is not a file")
         if status.st_size > FILE_MAX_BYTES:
-            raise ConfigurationError(path, "", f"it has {status.st_size} bytes; at most {FILE_MAX_BYTES} are read")
+            raise ConfigurationError(path, "", f"it has {status.st_size} bytes; the limit is {FILE_MAX_BYTES}")
         raw = file.read(status.st_size + 1)
         if len(raw) != status.st_size or _stamp(os.fstat(descriptor)) != _stamp(status):
             raise _UnsettledError

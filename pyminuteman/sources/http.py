@@ -126,7 +126,9 @@ class _Poller:
                 return None
             if error.location:
                 moved = without_secrets(error.location)
-                raise SourceError(f"{error} (it has moved to {moved}: redirects are not followed, name that URL)") from None
+                raise SourceError(
+                    f"{error} (it has moved to {moved}: redirects are not followed, so configure that URL)"
+                ) from None
             raise
         source.status.counters["bytes"] += len(body)
         previous = self._last.vips if self._last else ()

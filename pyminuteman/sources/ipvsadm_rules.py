@@ -61,27 +61,27 @@ def _lines(text: str) -> dict[ServiceKey, int]:
 def _key(service: Service) -> VIPKey:
     key = service.key
     if key.protocol is None:
-        raise InvalidVIPError("a firewall mark is not a VIP, which is an address and a port")
+        raise InvalidVIPError("a firewall mark cannot be a VIP: a VIP needs an address and a port")
     if key.port == 0:
-        raise InvalidVIPError("every port (0) is not a VIP, which has one port")
+        raise InvalidVIPError("port 0 (all ports) is not supported: a VIP has exactly one port")
     return VIPKey(key.protocol, key.address, key.port)
 
 
 def _vip(key: VIPKey, service: Service, rows: list[Destination]) -> VIP:
     if service.persistence_engine:
-        raise InvalidVIPError(f"a VIP has no persistence engine (--pe {service.persistence_engine})")
+        raise InvalidVIPError(f"a VIP cannot have a persistence engine (--pe {service.persistence_engine})")
     methods = {row.forward for row in rows}
     if len(methods) > 1:
         raise InvalidVIPError("its destinations use different forwarding methods; a VIP has only one (-m, -g or -i)")
     for row in rows:
         if row.family != service.key.family and row.forward is not ForwardingMethod.TUNNEL:
-            raise InvalidVIPError(f"{row}, of the other address family, is reached only by a tunnel (-i)")
+            raise InvalidVIPError(f"{row} is in another address family than its service, which needs a tunnel (-i)")
         if row.upper_threshold or row.lower_threshold:
             raise InvalidVIPError(f"{row} has thresholds (-x, -y), which backends do not support")
         if row.tunnel not in {None, Tunnel()}:
-            raise InvalidVIPError(f"{row} is reached by a tunnel that is not plain ipip")
+            raise InvalidVIPError(f"{row} uses a tunnel other than plain ipip, which backends do not support")
         if row.weight > WEIGHT_MAX:
-            raise InvalidVIPError(f"{row} has weight {row.weight}; a backend has at most {WEIGHT_MAX}")
+            raise InvalidVIPError(f"{row} has weight {row.weight}; the maximum for a backend is {WEIGHT_MAX}")
     forward = methods.pop() if methods else ForwardingMethod.MASQUERADE
     settings = VIPSettings(service.scheduler, service.flags, service.persistence, forward)
     return VIP(key, tuple(Backend(row.address, row.port, row.weight) for row in rows), settings)

@@ -164,7 +164,7 @@ class SourceSpec:
         for name in self.options:
             if name not in self._taken:
                 close = closest(name, self._taken)
-                known = f"there are {', '.join(sorted(self._taken))}" if self._taken else "there are none"
+                known = f"valid options are {', '.join(sorted(self._taken))}" if self._taken else "this source takes no options"
                 raise self.fail(f"option {short(name)}", f"did you mean {close!r}?" if close else known)
 
 
@@ -209,7 +209,7 @@ def _options(kind: str, text: str) -> dict[str, str]:
     for pair in filter(None, text.split("&")):
         name, equals, value = pair.partition("=")
         if not equals or not name:
-            raise ConfigurationError(None, f"source {kind}: option {short(pair)}", "is not written NAME=VALUE")
+            raise ConfigurationError(None, f"source {kind}: option {short(pair)}", "does not have the form NAME=VALUE")
         if name in options:
             raise ConfigurationError(None, f"source {kind}: option {short(name)}", "is given twice")
         options[name] = unquote(value)

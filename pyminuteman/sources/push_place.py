@@ -28,17 +28,17 @@ def parse_place(place: str, name: str) -> Path | tuple[str, int]:
     if place.startswith("unix:"):
         path = place.removeprefix("unix:")
         if not 0 < len(os.fsencode(path)) <= _PATH_MAX_BYTES:
-            raise ConfigurationError(None, name, f"the path of a socket has 1 to {_PATH_MAX_BYTES} bytes")
+            raise ConfigurationError(None, name, f"the path of a socket must be 1 to {_PATH_MAX_BYTES} bytes long")
         return Path(path)
     try:
         address, port = parse_endpoint(trim_url(place))
     except ValueError as error:
-        raise ConfigurationError(None, name, f"{error}; expected unix:/PATH, or as in 127.0.0.1:61422") from None
+        raise ConfigurationError(None, name, f"{error}; expected unix:/PATH or ADDRESS:PORT, such as 127.0.0.1:61422") from None
     if not port:
-        raise ConfigurationError(None, name, "it has no port, as in 127.0.0.1:61422 or [::1]:61422")
+        raise ConfigurationError(None, name, "it has no port; add one, as in 127.0.0.1:61422 or [::1]:61422")
     if not ip_address(address).is_loopback:
-        reason = "only loopback addresses are listened on (127.0.0.1, [::1]), because the traffic is not encrypted"
-        raise ConfigurationError(None, name, f"{reason}; put a TLS proxy before it for other hosts")
+        reason = "a push source listens only on loopback addresses (127.0.0.1, [::1]), because the traffic is not encrypted"
+        raise ConfigurationError(None, name, f"{reason}; to accept other hosts, put a TLS proxy in front of it")
     return address, port
 
 

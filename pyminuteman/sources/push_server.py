@@ -97,7 +97,9 @@ class PushServer:
         self.held_bytes = 0
         self.place = parse_place(place, self.name)
         if token_file is None and not isinstance(self.place, Path):
-            raise ConfigurationError(None, self.name, "on TCP every user of this host could push: name a token-file")
+            raise ConfigurationError(
+                None, self.name, "on TCP every user of this host could push, so the option token-file is required"
+            )
         self._token_file = None if token_file is None else Path(token_file)
         self._backoff = backoff or Backoff()
         self._random = Random(os.urandom(16))  # noqa: S311 - for jitter
@@ -160,7 +162,7 @@ class PushServer:
 
     def _check(self, scope: Message, headers: dict[bytes, bytes]) -> None:
         if b"origin" in headers:
-            raise _Refusal(403, "pages in browsers may not push (the request has an Origin)")
+            raise _Refusal(403, "web pages may not push (the request has an Origin header)")
         if not isinstance(self.place, Path) and not is_for_loopback(headers.get(b"host", b"").decode("latin-1")):
             raise _Refusal(403, "the Host of the request is neither localhost nor a loopback address")
         try:
@@ -172,7 +174,7 @@ class PushServer:
             self.status.counters["unauthorized"] += 1
             raise _Refusal(401, "the token is missing or wrong", www_authenticate="Bearer")
         if scope["raw_path"] != b"/" or scope["query_string"]:
-            raise _Refusal(404, "there is only /")
+            raise _Refusal(404, "the only valid path is /")
         if scope["method"] not in {"GET", "PUT"}:
             raise _Refusal(405, "only GET and PUT are allowed", allow="GET, PUT")
 
@@ -184,7 +186,7 @@ class PushServer:
                 if len(body) + len(piece) > self.limits.document_bytes:
                     raise self._too_large()
                 if self.held_bytes + len(piece) > self.limits.held_bytes:
-                    raise _Refusal(503, "too much is being pushed at a time", retry_after="1")
+                    raise _Refusal(503, "too much data is being pushed at once; try again later", retry_after="1")
                 body += piece
                 self.held_bytes += len(piece)
                 self.status.counters["bytes"] += len(piece)
@@ -195,7 +197,7 @@ class PushServer:
             self.held_bytes -= len(body)
 
     def _too_large(self) -> _Refusal:
-        return _Refusal(413, f"a document has at most {self.limits.document_bytes} bytes")
+        return _Refusal(413, f"a document may have at most {self.limits.document_bytes} bytes")
 
     def token(self) -> bytes | None:
         """Read the required token, if one is configured; raise SourceError if its file is unreadable or invalid."""
@@ -223,7 +225,7 @@ class PushServer:
             try:
                 state = await trio.to_thread.run_sync(read_json, body, self.name, previous, abandon_on_cancel=True)
                 if state.problems and not state.vips:
-                    raise SourceError(f"none of its VIPs is valid; the first: {state.problems[0]}")
+                    raise SourceError(f"none of its VIPs is valid; the first problem: {state.problems[0]}")
             except SourceError as error:
                 counters["broken"] += 1
                 self.status.failed(trio.current_time(), str(error))

@@ -55,7 +55,7 @@ def claimed_key(tag: str) -> VIPKey:
     """Return the key of the VIP that a tag claims; raise SourceError if the tag is invalid."""
     name, _, value = tag.partition("=")
     if name != "vip":
-        raise SourceError("it is not written minuteman.vip=tcp://ADDRESS:PORT")
+        raise SourceError("it does not have the form minuteman.vip=tcp://ADDRESS:PORT")
     return parse_vip(vip_document(value), "").key
 
 

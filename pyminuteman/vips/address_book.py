@@ -26,7 +26,9 @@ class AddressBook:
         self._allocations: dict[int, Allocation] = {}
         for addresses in ranges:
             if addresses.family in self._allocations:
-                raise InvalidVIPError("two ranges of one family: names take their addresses from one")
+                raise InvalidVIPError(
+                    "two ranges of one family were given; names can use only one range for each address family"
+                )
             self._allocations[addresses.family] = Allocation(addresses)
         self._dns_names: dict[VIPName, str] = {}
         self._nameless: dict[VIPName, str] = {}
@@ -128,7 +130,7 @@ class AddressBook:
         if dns is None:
             return self._nameless.get(name, f"{name} is not in the address book")
         if (owner := self._owner(dns)) != name:
-            return f"{owner} has the DNS name {dns}, too, and comes first"
+            return f"{owner} also has the DNS name {dns}, and takes precedence"
         if family not in self._allocations:
             return "no range of addresses of this family was given"
         return "" if self._allocations[family].address(dns) else f"the range of addresses is too full for {dns}"

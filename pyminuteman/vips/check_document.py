@@ -29,7 +29,7 @@ def read_check(value: object, place: Place) -> HealthCheck:
         Invalid: It is wrong. The place is that of the wrong key.
     """
     if not isinstance(value, str | dict):
-        raise Invalid(place, 'check is not a table or a text such as "http:/health"; "" is no check')
+        raise Invalid(place, 'check is not a table or a string such as "http:/health"; use "" for no check')
     values = _of_text(value, place) if isinstance(value, str) else _of_table(as_table(value, place, CHECK_KEYS), place)
     try:
         return HealthCheck(**values)
@@ -49,7 +49,9 @@ def _of_text(text: str, place: Place) -> dict[str, Any]:
     kind, colon, rest = text.strip().partition(":")
     kind = kind.strip().lower()
     if kind.startswith("{"):
-        raise Invalid(place, 'check is not a valid table, such as { kind = "http", path = "/health" }; texts in it need quotes')
+        raise Invalid(
+            place, 'check is not a valid table, such as { kind = "http", path = "/health" }; strings in it need quotes'
+        )
     if kind in {"http", "https"}:
         if rest.startswith("//"):
             raise Invalid(place, f"the check names a host; each backend is checked at its own address, so write {kind}:/PATH")
@@ -59,7 +61,7 @@ def _of_text(text: str, place: Place) -> dict[str, Any]:
     if kind == "exec":
         return {"kind": kind, "command": (rest, "{address}", "{port}")}
     if colon or kind not in {"", "syn", "tcp", "udp"}:
-        raise Invalid(place, f'{_shown(text)} is not a check: {SHORT_FORMS}; "" is no check')
+        raise Invalid(place, f'{_shown(text)} is not a check: expected {SHORT_FORMS}, or "" for no check')
     return {"kind": kind}
 
 

@@ -61,12 +61,14 @@ class Conflict:
 
     def __str__(self) -> str:
         loser, winner = describe_claimant(*self.passed_over), describe_claimant(*self.kept)
-        return f"{self.vip}: {self.what}: {loser} disagrees with {winner}, which stands"
+        return f"{self.vip}: {self.what}: {loser} disagrees with {winner}, which takes precedence"
 
 
 def describe_claimant(principal: str, source: str, node: str) -> str:
     """The origin of a claim, for messages."""
-    return f"{principal or 'nobody in particular'} (source {source or '?'}, node {node or '?'})"
+    if principal:
+        return f"{principal} (source {source or '?'}, node {node or '?'})"
+    return f"source {source or '?'} (node {node or '?'})"
 
 
 def order_of_new_claim(standing: Iterable[Claim], claimant: tuple[str, str]) -> int:

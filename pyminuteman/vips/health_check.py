@@ -122,7 +122,7 @@ class HealthCheck:
         for key, value in given.items():
             if key not in FIELDS_OF_KINDS[self.kind]:
                 kinds = ", ".join(kind for kind, keys in FIELDS_OF_KINDS.items() if key in keys)
-                raise InvalidHealthCheck(key, f"has no effect on a check of the kind {self.kind!r}; it goes with {kinds}")
+                raise InvalidHealthCheck(key, f"has no effect on a check of the kind {self.kind!r}; it applies to {kinds}")
             convert, accepted = _RULES[key]
             try:
                 object.__setattr__(self, key, convert(value))
@@ -131,7 +131,7 @@ class HealthCheck:
                 raise InvalidHealthCheck(key, f"{shown}is not {accepted}") from None
         for key, is_wrong, reason in (
             ("command", self.kind == "exec" and not self.command, "is missing"),
-            ("name", self.kind == "dns" and not self.name, "is missing: a DNS check asks for a name"),
+            ("name", self.kind == "dns" and not self.name, "is missing: a DNS check needs a name to look up"),
             ("ca_file", self.ca_file and not self.verify, "has no effect when verify is false"),
             ("expect", self.expect and self.method == "HEAD", "cannot be found, since the answer to HEAD has no body"),
         ):
@@ -207,7 +207,7 @@ def _switch(value: Any) -> bool:
 
 _TIME: Final = _number(*SECONDS_RANGE, int, float), "a time from {:g} to {:g} seconds".format(*SECONDS_RANGE)
 _COUNT: Final = _number(1, COUNT_MAX, int), f"a whole number from 1 to {COUNT_MAX}"
-_PAYLOAD: Final = _payload, f"a text of at most {PAYLOAD_MAX_BYTES} bytes"
+_PAYLOAD: Final = _payload, f"a string of at most {PAYLOAD_MAX_BYTES} bytes"
 _RULES: Final[Mapping[str, tuple[Callable[[Any], Any], str]]] = {
     "port": (_number(1, PORT_MAX, int), f"a port (1 to {PORT_MAX})"),
     "interval_seconds": _TIME,

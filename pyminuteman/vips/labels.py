@@ -156,7 +156,9 @@ def parse_port_value(value: str, *, legacy: bool = False) -> LabelVIP:
         InvalidLabelError: The text has another form.
     """
     if "://" in value:
-        raise InvalidLabelError(f"{_shown(value)} has a scheme; the protocol is the port's, so write only HOST:PORT")
+        raise InvalidLabelError(
+            f"{_shown(value)} has a scheme; the protocol comes from the port's definition, so write only HOST:PORT"
+        )
     return _parse(value, legacy=legacy)
 
 
@@ -171,7 +173,7 @@ def parse_task_value(value: str, *, legacy: bool = False) -> tuple[Protocol, Lab
         raise InvalidLabelError(f"{_shown(value)} is not tcp://HOST:PORT or udp://HOST:PORT")
     vip = _parse(rest, legacy=legacy)
     if legacy and vip.named:
-        raise InvalidLabelError(f"{_shown(value)}: by the legacy rules a task's label takes an IPv4 address, no name")
+        raise InvalidLabelError(f"{_shown(value)}: under the legacy rules, a task's label must be an IPv4 address, not a name")
     return _PROTOCOLS[scheme.lower()], vip
 
 
@@ -183,7 +185,7 @@ def parse_protocol(text: str) -> Protocol:
     """
     protocol = _PROTOCOLS.get(text.lower() or "tcp")
     if protocol is None:
-        raise InvalidLabelError(f"{_shown(text)} is not a protocol that is balanced (tcp or udp)")
+        raise InvalidLabelError(f"{_shown(text)} is not a supported protocol (tcp or udp)")
     return protocol
 
 
@@ -217,7 +219,7 @@ def _current(value: str, host: str, port: int) -> LabelVIP:
     if bracketed and ":" not in text:
         raise InvalidLabelError(f"{_shown(value)}: only an IPv6 address goes in brackets")
     if ":" in text and not bracketed:
-        return LabelVIP(address, port, warning=f"{_shown(value)} is taken for [{address}]:{port}; write it with brackets")
+        return LabelVIP(address, port, warning=f"{_shown(value)} is read as [{address}]:{port}; write it with brackets")
     return LabelVIP(address, port)
 
 

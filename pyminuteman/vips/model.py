@@ -243,7 +243,7 @@ class VIPSettings:
             if isinstance(seconds, bool) or not isinstance(seconds, int | float) or not 0 <= seconds <= maximum:
                 raise InvalidVIPError(f"{seconds!r} is not a time {what} (0 to {maximum} seconds)")
         if self.forward not in ForwardingMethod._value2member_map_:
-            raise InvalidVIPError(f"{self.forward!r} is not a way to forward packets")
+            raise InvalidVIPError(f"{self.forward!r} is not a forwarding method")
         for name, value, kind, accepted in (
             ("second_chance", self.second_chance, bool, "True or False"),
             ("cut_connections", self.cut_connections, bool, "True or False"),

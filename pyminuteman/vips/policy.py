@@ -214,7 +214,8 @@ class Policy:
                 if claim.claimant == owner:
                     accepted.append(self._without_refused_backends(claim, hosts, refusals))
                 else:
-                    detail = f"{place} is {owner[1] or 'nobody in particular'}'s (source {owner[0] or '?'})"
+                    source = f"source {owner[0] or '?'}"
+                    detail = f"{place} belongs to " + (f"{owner[1]} ({source})" if owner[1] else source)
                     refusals.append(_refusal(claim, RefusalReason.QUARANTINED, detail))
         return Judgement(tuple(accepted), tuple(refusals))
 

@@ -295,7 +295,7 @@ async def test_a_server_that_is_not_etcd_is_reported_with_its_url(
 @pytest.mark.parametrize(
     ("body", "text"),
     [
-        (b"", "broken off"),
+        (b"", "interrupted"),
         (b"{", "not JSON"),
         (b'{"error":{"grpc_code":14,"message":"etcdserver: no leader"}}', "no leader"),
         (b"{\n", "not JSON"),

@@ -216,7 +216,7 @@ async def test_statuses_that_are_named_pass_and_no_others() -> None:
     ("answer", "reason"),
     [
         (b"HTTP/1.1 500 Oops\r\n\r\n", "answered 500"),
-        (b"HTTP/1.1 20", "closed within an answer"),
+        (b"HTTP/1.1 20", "closed in the middle of an answer"),
         (b"", "closed without an answer"),
         (b"SSH-2.0-OpenSSH_9.2\r\n", "is not HTTP/1: SSH-2.0-OpenSSH_9.2"),
         (b"HTTP/1.1 2000 OK\r\n", "is not HTTP/1"),
@@ -328,12 +328,12 @@ async def test_a_command_that_ends_with_0_passes() -> None:
 @pytest.mark.parametrize(
     ("text", "reason"),
     [
-        ("exit 7", "/bin/sh ended with 7"),
-        ("echo 'disk full'; echo more; exit 1", "/bin/sh ended with 1: disk full"),
-        ("echo 'no route' >&2; exit 1", "/bin/sh ended with 1: no route"),
-        (r"printf '\033[31mred\n'; exit 1", "/bin/sh ended with 1:  [31mred"),
-        ("kill -SEGV $$", "/bin/sh was ended by SIGSEGV"),
-        ("kill -40 $$", "/bin/sh was ended by signal 40"),
+        ("exit 7", "/bin/sh exited with status 7"),
+        ("echo 'disk full'; echo more; exit 1", "/bin/sh exited with status 1: disk full"),
+        ("echo 'no route' >&2; exit 1", "/bin/sh exited with status 1: no route"),
+        (r"printf '\033[31mred\n'; exit 1", "/bin/sh exited with status 1:  [31mred"),
+        ("kill -SEGV $$", "/bin/sh was killed by SIGSEGV"),
+        ("kill -40 $$", "/bin/sh was killed by signal 40"),
     ],
 )
 @pytest.mark.trio
@@ -355,7 +355,7 @@ async def test_no_shell_reads_the_arguments_and_the_environment_is_clean(monkeyp
     monkeypatch.setenv("SECRET", "of ours")
     check = "import os, sys; print(sys.argv[1:], sorted(os.environ), os.getcwd(), sys.stdin.read()); sys.exit(1)"
     said = await failure(CommandCheck((sys.executable, "-c", check, "$HOME; reboot"), environment=(("PORT", "80"),)))
-    assert said.replace("'LC_CTYPE', ", "").endswith("ended with 1: ['$HOME; reboot'] ['LANG', 'PATH', 'PORT'] /")
+    assert said.replace("'LC_CTYPE', ", "").endswith("exited with status 1: ['$HOME; reboot'] ['LANG', 'PATH', 'PORT'] /")
     assert "SECRET" not in said
 
 
@@ -365,7 +365,7 @@ async def test_a_command_has_no_capability_and_gets_none() -> None:
     before = Privileges.now()
     said = await failure(script("grep -E '^(Cap(Inh|Prm|Eff|Amb)|NoNewPrivs)' /proc/self/status | tr -s '\\n\\t ' ,; exit 1"))
     none = "0" * 16
-    assert said.endswith(f"ended with 1: CapInh:,{none},CapPrm:,{none},CapEff:,{none},CapAmb:,{none},NoNewPrivs:,1,")
+    assert said.endswith(f"exited with status 1: CapInh:,{none},CapPrm:,{none},CapEff:,{none},CapAmb:,{none},NoNewPrivs:,1,")
     assert Privileges.now() == before, "which is the command's affair alone"
 
 

@@ -250,7 +250,7 @@ async def test_a_command_gets_its_arguments_without_a_shell(tmp_path):
     (tmp_path / "10.0.0.5 $HOME 8008").touch()
     check = {"kind": "exec", "command": [tool("test"), "-e", f"{tmp_path}/{{address}} $HOME {{port}}"]}
     assert await failure(check, 8008, "10.0.0.5", Protocol.SCTP) == await failure(check | {"port": 8008}, 1, "10.0.0.5") == ""
-    assert (await failure(check, 8008, "10.0.0.6")).endswith("ended with 1")
+    assert (await failure(check, 8008, "10.0.0.6")).endswith("exited with status 1")
 
 
 # Servers of Debian
@@ -293,7 +293,7 @@ def test_dns_asks_unbound_over_the_vips_protocol(tmp_path):
 @pytest.mark.trio
 async def test_dns_is_not_satisfied_by_another_service():
     async with stream_server("127.0.0.1", b"220 mail.test ESMTP\r\n") as (port, _):
-        assert "no DNS answer" in await failure("dns:db.test", port)
+        assert "not a DNS answer" in await failure("dns:db.test", port)
 
 
 # Where checks go

@@ -135,7 +135,7 @@ def test_a_counter_keeps_within_its_range() -> None:
     one = Writer(1, Kind.COUNTER)
     for _ in range(SUM_MAX // AMOUNT_MAX):
         one.does(Add(AMOUNT_MAX))
-    with pytest.raises(InvalidOperationError, match="a counter holds from"):
+    with pytest.raises(InvalidOperationError, match="a counter must stay between"):
         one.does(Add(1))
     assert one.value == SUM_MAX
     for amount in (AMOUNT_MAX + 1, 1.5, True):
@@ -236,10 +236,10 @@ def test_an_operation_that_the_kind_does_not_know_is_refused() -> None:
         InMap(SharedKey.register("r"), Enable())
     with pytest.raises(InvalidOperationError, match="no maps"):
         InMap(SharedKey.map("m"), Remove())
-    with pytest.raises(InvalidOperationError, match="a register is bytes, not str"):
+    with pytest.raises(InvalidOperationError, match="a register must be bytes, not str"):
         Assign("text")  # type: ignore[arg-type]
     for kind in (AddElement, RemoveElement):
-        with pytest.raises(InvalidOperationError, match="an element is bytes, not int"):
+        with pytest.raises(InvalidOperationError, match="an element must be bytes, not int"):
             kind(3)  # type: ignore[arg-type]
 
 

@@ -105,7 +105,7 @@ async def test_reads_are_cached_and_a_problem_is_reported_while_etcd_is_down(own
         await one.update(COUNTER, Add(5))
         await eventually(lambda: seen(other) == {"a": b"1"} and other.read(COUNTER) == 5)
         own_etcd.kill()
-        await eventually(lambda: "may be old" in other.problem)
+        await eventually(lambda: "may be out of date" in other.problem)
         assert other.is_complete
         assert seen(other) == {"a": b"1"}
         assert other.read(COUNTER) == 5
@@ -292,7 +292,7 @@ async def test_a_write_refused_by_etcd_gives_the_reason_and_is_not_retried(monke
         await store.put_own("a", b"1")
         faults = Faults(store, monkeypatch)
         faults.plan = ["is refused", "is refused"]
-        with pytest.raises(StoreUnavailable, match=r"refuses it: .*database space exceeded"):
+        with pytest.raises(StoreUnavailable, match=r"refused the change: .*database space exceeded"):
             await store.put_own("a", b"2")
         assert store.own() == {"a": b"1"}
         await eventually(lambda: not faults.plan and store.problem == "")

@@ -391,7 +391,7 @@ def test_a_write_beyond_a_limit_raises_and_changes_nothing() -> None:
     refused: list[tuple[dict[Any, Any], type[Exception], str]] = [
         ({"y": bytes(11)}, ValueTooLarge, "y: 11 bytes; the limit is 10"),
         ({"y": b"", "": b""}, InvalidKeyError, "is not a key"),
-        ({"y": "text"}, InvalidOperationError, "the value of y is bytes, not str"),
+        ({"y": "text"}, InvalidOperationError, "the value of y must be bytes, not str"),
         ({"p": b"", "q": b"", "r": b""}, TooManyKeys, "this node would have 4 keys; the limit is 3"),
         ({"p": b"", "q": b""}, TooManyKeys, "there would be 5 entries in all; the limit is 4"),
     ]

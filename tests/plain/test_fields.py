@@ -43,7 +43,7 @@ def test_tables_have_known_keys() -> None:
     with pytest.raises(Invalid) as caught:
         as_table({"weigth": 1}, (), {"weight", "port"})
     assert (caught.value.place, caught.value.reason) == (("weigth",), "unknown key 'weigth'; did you mean 'weight'?")
-    with pytest.raises(Invalid, match=r"unknown key 'zzz'; there are port, weight"):
+    with pytest.raises(Invalid, match=r"unknown key 'zzz'; valid keys are port, weight"):
         as_table({"zzz": 1}, (), {"weight", "port"})
 
 
@@ -122,7 +122,7 @@ def test_invalid_flags_are_rejected(flag: object) -> None:
     with pytest.raises(Invalid) as caught:
         read_flags({"flags": ["ops", flag]}, HERE, "wlc")
     assert caught.value.place == (*HERE, "flags", 1)
-    assert "none of those of scheduler wlc: ops, flag-1, flag-2, flag-3" in caught.value.reason
+    assert "not one of the flags of scheduler wlc: ops, flag-1, flag-2, flag-3" in caught.value.reason
 
 
 @pytest.mark.parametrize(

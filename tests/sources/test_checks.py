@@ -113,8 +113,8 @@ def test_a_disagreement_is_reported_without_its_secrets():
     ("lines", "words"),
     [
         ('[vip.check]\nkind = "http"\nport = 0', "line 5 (vip[0].check.port): port 0 is not a port"),
-        ('check = "exec:/bin/true -q"', "line 3 (vip[0].check): command '/bin/true -q' is no program that can be run; arg"),
-        ('check = { kind = "https", ca_file = "/no/such" }', "line 3 (vip[0].check.ca_file): ca_file '/no/such' is no file"),
+        ('check = "exec:/bin/true -q"', "line 3 (vip[0].check): command '/bin/true -q' is not an executable program; arg"),
+        ('check = { kind = "https", ca_file = "/no/such" }', "line 3 (vip[0].check.ca_file): ca_file '/no/such' is not a file"),
         ('check = { kind = "https", ca_file = "/bin/true" }', "line 3 (vip[0].check.ca_file): ca_file '/bin/true' cannot be"),
         ('scheduler = "mh"\nslow_start = 5', "line 4 (vip[0].slow_start): a slow start works with"),
         (f'prefer = "{"x" * 300}"', "line 3 (vip[0].prefer)"),
@@ -138,6 +138,6 @@ async def test_a_program_that_is_installed_after_the_file_is_noticed(tmp_path, m
     monkeypatch.setattr("pyminuteman.sources.file._RESCAN_SECONDS", 0.1)
     write(tmp_path / "vips.toml", f'[[vip]]\nlisten = "{LISTEN}"\ncheck = "exec:{tmp_path}/up"\n')
     async with reading(FileSource(tmp_path / "vips.toml")) as states:
-        assert "is no program" in docker.reasons(await anext(states))
+        assert "is not an executable program" in docker.reasons(await anext(states))
         (tmp_path / "up").touch(0o755)
         assert (await settled(states, lambda state: bool(state.vips))).problems == ()

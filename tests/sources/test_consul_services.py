@@ -279,7 +279,7 @@ def test_an_unknown_tag_is_reported_and_ignored() -> None:
     state = tagged(instance(1, "vip=tcp://11.0.0.1:80", "schedular=rr"))
     assert len(state.vips) == 1
     assert (
-        "unknown tag 'minuteman.schedular=rr'; there are backup, check, cut_connections, drain, flags, forward, persistence, "
+        "unknown tag 'minuteman.schedular=rr'; valid tags are backup, check, cut_connections, drain, flags, forward, persistence, "
         in reasons(state)
     )
 
@@ -379,9 +379,9 @@ def test_an_invalid_setting_keeps_the_previous_settings(tag: str) -> None:
 def test_an_invalid_setting_makes_a_new_vip_unknown() -> None:
     state = tagged(instance(1, VIP, "drain=soon", "forward=up"))
     assert (state.vips, state.unknown) == ((), {KEY})
-    assert [problem.reason.endswith("until it is fixed, tcp://11.0.0.1:80 is not touched") for problem in state.problems] == [
-        True
-    ] * 2
+    assert [
+        problem.reason.endswith("until it is fixed, tcp://11.0.0.1:80 is left unchanged") for problem in state.problems
+    ] == [True] * 2
 
 
 @pytest.mark.parametrize(

@@ -489,13 +489,13 @@ def test_docker_specs_are_parsed(text: str, name: str) -> None:
 @pytest.mark.parametrize(
     ("text", "said"),
     [
-        ("docker:tcp://host:2375", "'tcp://host:2375' is none of unix:/PATH and https://HOST:PORT"),
-        ("docker:unix:d.sock", "'unix:d.sock' is none of unix:/PATH"),
+        ("docker:tcp://host:2375", "'tcp://host:2375' is neither unix:/PATH nor https://HOST:PORT"),
+        ("docker:unix:d.sock", "'unix:d.sock' is neither unix:/PATH"),
         ("docker:?agent=me", "'me' is not an IP address"),
-        ("docker:?agent=10.0.0.5,10.0.0.6", "'10.0.0.6' is not an IP address, or the second of its family"),
+        ("docker:?agent=10.0.0.5,10.0.0.6", "'10.0.0.6' is not an IP address, or is a second address of the same family"),
         ("docker:?clients=all", "'all' is none of everywhere, here"),
         ("docker:https://host:2376?ca=/nowhere", "/nowhere: TLS"),
-        ("docker:?socket=/x", "socket: goes into the place, as in docker:unix:/var/run/docker.sock"),
+        ("docker:?socket=/x", "socket: write the socket's path after the kind, as in docker:unix:/var/run/docker.sock"),
     ],
 )
 def test_invalid_docker_specs_are_rejected(text: str, said: str) -> None:

@@ -166,22 +166,22 @@ def test_containers_become_backends(labels: dict[str, str], options: dict[str, A
     [
         (VIP, {"published": {}, "exposed": ["80/tcp"]}, "minuteman.port: other hosts cannot reach 172.17.0.2:80: publish the port (docker run -p 80/tcp)"),
         (VIP, {"published": {"80/tcp": [{"HostIp": "127.0.0.1", "HostPort": "80"}]}}, "publish the port"),
-        (VIP, {"published": {}}, "minuteman.port: no suitable port is published: publish the one that answers, as in docker run -p 80"),
+        (VIP, {"published": {}}, "minuteman.port: no suitable port is published: publish the server's port, as in docker run -p 80"),
         ({"minuteman.vip": "udp://11.0.0.1:53"}, {}, "as in docker run -p 53/udp"),
         ({"VIP_0": "web:80"}, {"published": {}}, "no suitable port is published"),
-        (VIP, HOST_NETWORK, "minuteman.port: no suitable port is known: set this label to the one that answers, as in 80"),
+        (VIP, HOST_NETWORK, "minuteman.port: no suitable port is known: set this label to the server's port, as in 80"),
         (VIP, MACVLAN, "no suitable port is known"),
         (VIP, {"published": {}, "exposed": ["1/tcp", "2/tcp"]}, "minuteman.port: it has ports 1, 2: set this label to one of them"),
         (VIP | {"minuteman.port": "web"}, {}, "'web' is not a container port, such as 80 or 53/udp"),
         (VIP | {"minuteman.port": "80/ip"}, {}, "'80/ip' is not a container port"),
         (VIP | {"minuteman.port": "80/udp"}, {}, "80/udp needs a udp VIP"),
-        (VIP | {"minuteman.port": "80"}, {"mode": "container:0123456789abcdef"}, "network of container 0123456789ab: put the labels there"),
-        (VIP | {"minuteman.port": "80"}, {"mode": "none", "networks": {}, "published": {}}, "it has no network"),
-        ({"minuteman.vip": "tcp://[fd00::1]:80"}, {}, "needs an IPv6 address, and it is reached at 10.0.0.5"),
+        (VIP | {"minuteman.port": "80"}, {"mode": "container:0123456789abcdef"}, "network of container 0123456789ab: put the labels on that container"),
+        (VIP | {"minuteman.port": "80"}, {"mode": "none", "networks": {}, "published": {}}, "the container has no network"),
+        ({"minuteman.vip": "tcp://[fd00::1]:80"}, {}, "needs an IPv6 address, but the container is only reachable at 10.0.0.5"),
         (VIP | {"minuteman.weight": "much"}, {}, "container web: "),
         (VIP | {"minuteman.drain": "soon"}, {}, "minuteman.drain: "),
         ({"minuteman.port": "80"}, {}, "minuteman.port: it belongs to no VIP: add minuteman.vip=tcp://ADDRESS:PORT"),
-        (VIP | {"minuteman.colour": "red"}, {}, "minuteman.colour: there is no such label; there are minuteman.vip, minuteman.name"),
+        (VIP | {"minuteman.colour": "red"}, {}, "minuteman.colour: there is no such label; valid labels are minuteman.vip, minuteman.name"),
         ({"minuteman.vip": "tcp://11.0.0.1"}, {}, "until it is fixed, no VIP that it may refer to is removed"),
         ({"minuteman.name": "11.0.0.1:80"}, {}, "minuteman.name: "),
         ({"VIP_0": "tcp://web:80"}, {}, "VIP_0: 'tcp://web:80' has a scheme"),
@@ -270,7 +270,7 @@ def test_a_valid_vip_counts_under_any_key_that_begins_with_vip() -> None:
 def test_without_the_address_of_the_host_it_is_asked_for() -> None:
     nowhere = HostNetwork((), DRIVERS)
     for one in (container(), container(labels=VIP | {"minuteman.port": "80"}, **HOST_NETWORK)):
-        assert "read this source with agent=ADDRESS" in reasons(state_of(one, surroundings=nowhere))
+        assert "add the option agent=ADDRESS to this source" in reasons(state_of(one, surroundings=nowhere))
     only_ipv6 = container(published={"80/tcp": [{"HostIp": "::", "HostPort": "2"}]})
     assert "agent=ADDRESS" in reasons(state_of(only_ipv6, surroundings=HostNetwork(("10.0.0.5",), DRIVERS)))
     bound = container(published={"80/tcp": [{"HostIp": "10.0.0.6", "HostPort": "2"}]})
@@ -410,8 +410,8 @@ def test_an_uninspected_container_removes_no_vip() -> None:
         ({"ApiVersion": "1.41", "MinAPIVersion": "1.12"}, "1.41"),
         ({"ApiVersion": "1.24"}, "1.24"),
         ({"ApiVersion": "1.99", "MinAPIVersion": "1.44"}, "1.56"),
-        ({"ApiVersion": "1.99", "MinAPIVersion": "1.90"}, "the engine speaks versions 1.90 to 1.99 of its API, and this knows 1.24 to 1.56"),
-        ({"ApiVersion": "1.18", "MinAPIVersion": "1.12"}, "the engine speaks versions 1.12 to 1.18"),
+        ({"ApiVersion": "1.99", "MinAPIVersion": "1.90"}, "the engine supports API versions 1.90 to 1.99, but pyminuteman supports 1.24 to 1.56"),
+        ({"ApiVersion": "1.18", "MinAPIVersion": "1.12"}, "the engine supports API versions 1.12 to 1.18"),
         ({"ApiVersion": "new"}, "this is not a container engine"),
         ([], "this is not a container engine"),
     ],

@@ -103,24 +103,24 @@ def test_the_example_of_the_documentation_says_what_it_should() -> None:
         (None, "", "it is something else; expected a table"),
         ({}, "", "has neither listen (as in"),
         ({**WEB, "schedular": "rr"}, "schedular", "unknown key 'schedular'; did you mean 'scheduler'?"),
-        ({**WEB, "zzzz": 1}, "zzzz", "unknown key 'zzzz'; there are backend, check, "),
+        ({**WEB, "zzzz": 1}, "zzzz", "unknown key 'zzzz'; valid keys are backend, check, "),
         ({**WEB, "\x1b[31m": 1}, "'\\x1b[31m'", "unknown key '\\x1b[31m'"),
         ({"listen": 80}, "listen", "listen 80 is not a string"),
-        ({"listen": "11.0.0.1:80"}, "listen", "is not written as tcp://11.0.0.1:80, udp://[fd00::1]:53"),
-        ({"listen": "http://11.0.0.1:80"}, "listen", "is not written as"),
-        ({"listen": "tcp://"}, "listen", "is not written as"),
+        ({"listen": "11.0.0.1:80"}, "listen", "does not have the form tcp://11.0.0.1:80, udp://[fd00::1]:53"),
+        ({"listen": "http://11.0.0.1:80"}, "listen", "does not have the form"),
+        ({"listen": "tcp://"}, "listen", "does not have the form"),
         ({"listen": "tcp://11.0.0.1"}, "listen", "has no port"),
-        ({"listen": "tcp://fd00::1:80"}, "listen", "needs that in brackets"),
+        ({"listen": "tcp://fd00::1:80"}, "listen", "with an IPv6 address in brackets"),
         ({"listen": "tcp://11.0.0.1:0"}, "listen", "0 is not a port (1 to 65535)"),
         ({"listen": "tcp://11.0.0.1:65536"}, "listen", "'65536' is not a port"),
         ({"listen": "tcp://11.0.0.1:" + "1" * 5000}, "listen", "listen 'tcp://11.0.0.1:1111"),
-        ({"listen": "tcp://web:80"}, "listen", "a VIP by name has name and port instead"),
+        ({"listen": "tcp://web:80"}, "listen", "for a named VIP, set name and port instead of listen"),
         ({"listen": "tcp://11.0.0.1.2:80"}, "listen", "'11.0.0.1.2' is not an IP address"),
         ({**WEB, "port": 80}, "port", "port cannot be combined with listen"),
         ({**WEB, "name": "/web"}, "name", "name cannot be combined with listen"),
         ({**NAMED, "protocol": "quic"}, "protocol", "is none of tcp, udp, sctp"),
-        ({**NAMED, "name": "/web:80"}, "name", "has a port; that goes into port, and the name is '/web'"),
-        ({"listen": "tcp://0.0.0.0:80"}, "listen", "means every address, and IPVS balances one"),
+        ({**NAMED, "name": "/web:80"}, "name", "includes a port; write name = '/web' and set port separately"),
+        ({"listen": "tcp://0.0.0.0:80"}, "listen", "means every address, but a VIP needs a specific one"),
         ({**WEB, "scheduler": "round-robin"}, "scheduler", "no kernel has a scheduler 'round-robin'; did you mean 'rr'?"),
         ({"name": "/web"}, "", "port is missing"),
         ({**NAMED, "port": True}, "port", "port True is not a whole number from 1 to 65535"),
@@ -133,8 +133,8 @@ def test_the_example_of_the_documentation_says_what_it_should() -> None:
         ({**WEB, "scheduler": "a b"}, "", "is not a name"),
         ({**WEB, "scheduler": 5}, "scheduler", "is not a string"),
         ({**WEB, "flags": "ops"}, "flags", "is not a list"),
-        ({**WEB, "flags": ["mh-port"]}, "flags[0]", "none of those of scheduler wlc: ops, flag-1, flag-2, flag-3"),
-        ({**WEB, "flags": [[]]}, "flags[0]", "none of those of scheduler wlc"),
+        ({**WEB, "flags": ["mh-port"]}, "flags[0]", "not one of the flags of scheduler wlc: ops, flag-1, flag-2, flag-3"),
+        ({**WEB, "flags": [[]]}, "flags[0]", "not one of the flags of scheduler wlc"),
         ({**WEB, "flags": ["ops"]}, "", "one-packet scheduling is for UDP"),
         ({**NAMED, "flags": ["ops"]}, "", "one-packet scheduling is for UDP"),
         ({**WEB, "persistence": True}, "persistence", "expected a table"),
@@ -152,7 +152,7 @@ def test_the_example_of_the_documentation_says_what_it_should() -> None:
         ({**WEB, "drain": float("nan")}, "drain", "is not a time"),
         ({**WEB, "drain": 1 << 100_000}, "drain", "drain (too long to show) is not a time"),
         ({**WEB, "backend": {}}, "backend", "is not a list"),
-        ({**WEB, "backend": ["10.0.0.5:80"]}, "backend[0]", "a backend is written { address ="),
+        ({**WEB, "backend": ["10.0.0.5:80"]}, "backend[0]", "write a backend as { address ="),
         ({**WEB, "backend": [{}]}, "backend[0]", "address is missing"),
         ({**WEB, "backend": [BACKEND, {**BACKEND, "weigth": 3}]}, "backend[1].weigth", "did you mean 'weight'?"),
         (
@@ -164,13 +164,13 @@ def test_the_example_of_the_documentation_says_what_it_should() -> None:
         ({**WEB, "backend": [{**BACKEND, "port": 0}]}, "backend[0].port", "from 1 to 65535"),
         ({**WEB, "backend": [{"address": "db1"}]}, "backend[0].address", "'db1' is not an IP address"),
         ({**WEB, "backend": [{"address": "224.0.0.1"}]}, "backend[0].address", "is not a unicast address"),
-        ({**WEB, "backend": [{"address": "fd00::5"}]}, "backend[0].address", "of the other address family, only by a tunnel"),
+        ({**WEB, "backend": [{"address": "fd00::5"}]}, "backend[0].address", "different address families, which needs forward"),
         ({**WEB, "forward": "route", "backend": [BACKEND]}, "backend[0].port", "forward = 'route' cannot change the port"),
         ({**WEB, "backend": [BACKEND, BACKEND]}, "backend[1]", "tcp://11.0.0.1:80 has backend 10.0.0.5:8080 twice"),
         (
             {**WEB, "backend": [{**BACKEND, "agent": "node7"}]},
             "backend[0].agent",
-            "agent 'node7' is not an IP address; it is the",
+            "agent 'node7' is not an IP address; agent must be the",
         ),
         ({**WEB, "backend": [{**BACKEND, "local": "172.17.0.2"}]}, "backend[0].local", "is not ADDRESS:PORT"),
         ({**WEB, "backend": [{**BACKEND, "local": "172.17.0.2:0"}]}, "backend[0].local", "is not ADDRESS:PORT"),
@@ -192,7 +192,7 @@ def test_invalid_vips_are_rejected(row: object, place: str, reason: str) -> None
     [
         ([], "x: it is a list; expected a table"),
         ({"vips": []}, "x: vips: unknown key 'vips'; did you mean 'vip'?"),
-        ({"version": 2}, "x: version: version 2 is not known here; this reads version 1"),
+        ({"version": 2}, "x: version: version 2 is not supported; this release reads version 1"),
         ({"vip": {}}, "x: vip: vip {} is not a list"),
     ],
 )
@@ -231,7 +231,7 @@ def test_duplicate_descriptions_are_ambiguous() -> None:
     for rows in ([WEB, other], [other, WEB], [{**WEB, "drain": -1}, WEB], [WEB, {**WEB, "drain": -1}], [WEB, other, WEB]):
         twice = read_document({"vip": rows})
         assert twice.vips == ()
-        assert twice.faults[-1] == Fault(("vip", len(rows) - 1), f"{key} is described twice, first as vip[0]", None)
+        assert twice.faults[-1] == Fault(("vip", len(rows) - 1), f"{key} is defined twice, first as vip[0]", None)
     same = read_document({"vip": [WEB, WEB]})
     assert same.vips == (VIP(key),)
     assert [fault.key for fault in same.faults] == [None]
@@ -276,9 +276,9 @@ def test_null_is_as_good_as_absent() -> None:
 def test_vip_and_backend_counts_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "VIPS_MAX", 2)
     monkeypatch.setattr(module, "BACKENDS_MAX", 1)
-    with pytest.raises(SourceError, match="there are 3 VIPs; a document has at most 2"):
+    with pytest.raises(SourceError, match="there are 3 VIPs; a document may have at most 2"):
         parse_document({"vip": [WEB, NAMED, {}]}, "x")
-    with pytest.raises(SourceError, match="there are 2 backends; a VIP has at most 1"):
+    with pytest.raises(SourceError, match="there are 2 backends; a VIP may have at most 1"):
         parse_vip({**WEB, "backend": [BACKEND, {**BACKEND, "port": 1}]}, "x")
 
 

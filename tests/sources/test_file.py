@@ -89,7 +89,7 @@ async def test_of_two_files_that_claim_a_vip_the_first_by_name_counts_until_it_g
         state = await anext(states)
         assert schedulers(state) == {"11.0.0.1:80": "rr", "11.0.0.2:80": "rr"}
         assert [str(problem) for problem in state.problems] == [
-            f"{tmp_path}/c.toml: tcp://11.0.0.1:80 is described in {tmp_path}/b.toml too, which takes precedence; {UNTIL_ONE}"
+            f"{tmp_path}/c.toml: tcp://11.0.0.1:80 is also defined in {tmp_path}/b.toml, which takes precedence; {UNTIL_ONE}"
         ]
         assert state.unknown == {None}  # c.toml may have meant another one
         write(tmp_path / "a.toml", toml("11.0.0.1", scheduler="sed"))
@@ -388,11 +388,11 @@ async def test_file_size_file_count_and_vip_count_are_limited(tmp_path: Path, mo
         monkeypatch.setattr(module, "FILE_MAX_BYTES", size)
         write(tmp_path / "b.toml", toml("11.0.0.2") + "#")
         state = await anext(states)
-        assert state.problems[0].reason.startswith(f"it has {size + 1} bytes; at most {size} are read; ")
+        assert state.problems[0].reason.startswith(f"it has {size + 1} bytes; the limit is {size}; ")
         assert keys(state) == ["11.0.0.1:80"]
         monkeypatch.setattr(module, "FILES_MAX", 2)
         write(tmp_path / "c.toml", "")
-        await until(lambda: source.status.reason == f"{tmp_path}: there are 3 files; at most 2 are taken")
+        await until(lambda: source.status.reason == f"{tmp_path}: there are 3 files; the limit is 2")
         (tmp_path / "c.toml").unlink()
         await until(lambda: "b.toml" in source.status.reason)
         monkeypatch.setattr(module, "VIPS_MAX", 2)
@@ -400,7 +400,7 @@ async def test_file_size_file_count_and_vip_count_are_limited(tmp_path: Path, mo
         assert keys(await settled(states, lambda state: not state.problems)) == ["11.0.0.1:80", "11.0.0.3:80"]
         monkeypatch.setattr(module, "VIPS_MAX", 1)
         write(tmp_path / "b.toml", toml("11.0.0.4"))
-        await until(lambda: source.status.reason == f"{tmp_path}: there are 2 VIPs; at most 1 are taken")
+        await until(lambda: source.status.reason == f"{tmp_path}: there are 2 VIPs; the limit is 1")
 
 
 @pytest.fixture

@@ -48,9 +48,13 @@ def test_rules_become_vips() -> None:
 @pytest.mark.parametrize(
     ("rules", "said", "wrong"),
     [
-        ("-A -f 7 -s rr", "fwmark 7: a firewall mark is not a VIP", set()),
-        ("-A -t 11.0.0.9:0 -s rr -p", "tcp 11.0.0.9:0: every port (0) is not a VIP", {None}),
-        ("-A -u 11.0.0.9:5060 -s rr -p 60 --pe sip", "no persistence engine (--pe sip)", {VIPKey.udp("11.0.0.9", 5060)}),
+        ("-A -f 7 -s rr", "fwmark 7: a firewall mark cannot be a VIP", set()),
+        ("-A -t 11.0.0.9:0 -s rr -p", "tcp 11.0.0.9:0: port 0 (all ports) is not supported", {None}),
+        (
+            "-A -u 11.0.0.9:5060 -s rr -p 60 --pe sip",
+            "cannot have a persistence engine (--pe sip)",
+            {VIPKey.udp("11.0.0.9", 5060)},
+        ),
         (
             "-A -t 11.0.0.9:80\n-a -t 11.0.0.9:80 -r 10.0.0.5:80 -m\n-a -t 11.0.0.9:80 -r 10.0.0.6:80 -g",
             "use different forwarding methods",
@@ -63,17 +67,17 @@ def test_rules_become_vips() -> None:
         ),
         (
             "-A -t 11.0.0.9:80\n-a -t 11.0.0.9:80 -r 10.0.0.5:80 -i --tun-type gre",
-            "a tunnel that is not plain ipip",
+            "a tunnel other than plain ipip",
             {VIPKey.tcp("11.0.0.9", 80)},
         ),
         (
             "-A -t 11.0.0.9:80\n-a -t 11.0.0.9:80 -r 10.0.0.5:80 -m -w 65536",
-            "has weight 65536; a backend has at most 65535",
+            "has weight 65536; the maximum for a backend is 65535",
             {VIPKey.tcp("11.0.0.9", 80)},
         ),
         (
             "-A -t 11.0.0.9:80\n-a -t 11.0.0.9:80 -r [fd00::5]:80 -m",
-            "of the other address family",
+            "is in another address family",
             {VIPKey.tcp("11.0.0.9", 80)},
         ),
         ("-A -t 11.0.0.9:80\n-a -t 11.0.0.9:80 -r 10.0.0.5:0 -m", "0 is not a port", {VIPKey.tcp("11.0.0.9", 80)}),

@@ -79,7 +79,7 @@ def test_of_two_keys_for_one_vip_the_first_has_it_until_it_is_gone() -> None:
     keyed.change({b"/b": raw(WEB), b"/c": raw(other)})
     state = keyed.state()
     assert state.vips == (parse_vip(WEB, ""),)
-    reason = "tcp://11.0.0.1:80 is described in /b too, which takes precedence; no VIP is removed until the duplicate is gone"
+    reason = "tcp://11.0.0.1:80 is also defined in /b, which takes precedence; no VIP is removed until the duplicate is gone"
     assert state.problems == (SourceProblem("/c", reason),)
     assert state.unknown == {None}  # /c may have meant another one
     keyed.change({b"/b": None})

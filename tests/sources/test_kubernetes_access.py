@@ -116,7 +116,7 @@ async def test_a_kubeconfig_is_read_anew_for_each_connection(tmp_path: Path) -> 
         (lambda path: path.write_text("a: 2020-13-45"), "config: is not a kubeconfig: it is not YAML"),
         (
             lambda path: path.write_text("contexts: [{name: a}]"),
-            "has no current-context, so set one or name a context with the option context; there are: 'a'",
+            "has no current-context, so set one or name a context with the option context; available: 'a'",
         ),
         (lambda path: path.write_text("{contexts: [{name: a}], current-context: a}"), "cluster: the context names no cluster"),
         (lambda path: path.write_text("[]"), "config: context: the file has no current-context"),
@@ -144,7 +144,7 @@ def test_an_invalid_kubeconfig_is_rejected_at_once(tmp_path: Path, change: Calla
 def test_a_context_has_to_be_there(tmp_path: Path) -> None:
     path = kubeconfig(tmp_path / "config", "http://h")
     for context, said in (
-        ("there", "context: there is no 'there'; there are: 'here', 'nobody', 'lost'"),
+        ("there", "context: there is no 'there'; available: 'here', 'nobody', 'lost'"),
         ("lost", "cluster: "),
     ):
         with pytest.raises(ConfigurationError, match=said):

@@ -167,7 +167,7 @@ async def test_a_response_that_is_not_an_event_stream_is_rejected() -> None:
         (Fault(cut_after=20), "RemoteProtocolError"),
         (Fault(status=200, body=b'{"message":"x"}'), "is not a list of Marathon apps"),
         (Fault(piece=1, pause_seconds=0.02), "no complete answer within 1 s"),
-        (Fault(status=307, headers={"location": "http://10.9.9.9:8080/v2/apps"}), "says that 10.9.9.9:8080 leads"),
+        (Fault(status=307, headers={"location": "http://10.9.9.9:8080/v2/apps"}), "says that 10.9.9.9:8080 is the leader"),
     ],
 )
 async def test_marathon_failures_are_reported_and_keep_the_last_state(fault: Fault, reason: str) -> None:
@@ -287,5 +287,5 @@ async def test_names_are_those_of_its_framework_and_agents_may_be_chosen(caplog:
             (vip,) = (await following()).vips
             assert vip.key.host == VIPName("/a", "marathon")
     assert [record.message.partition(": task")[2] for record in caplog.records if record.levelname == "WARNING"] == [
-        " mom/web.2: VIP_0: 'fd00::1:80' is taken for [fd00::1]:80; write it with brackets"
+        " mom/web.2: VIP_0: 'fd00::1:80' is read as [fd00::1]:80; write it with brackets"
     ]

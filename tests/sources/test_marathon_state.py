@@ -139,7 +139,9 @@ def test_before_marathon_1_5_the_ports_of_an_address_are_those_to_be_discovered(
     }
     found = vips(app(task(ports=[], **IN_CONTAINER), ipAddress={"networkName": "dcos", "discovery": discovery}))
     assert told(found) == {"tcp:///a@marathon:80": [f"{CONTAINER}:80"]}
-    assert [problem.reason for problem in found.problems] == ["the task has no number for it: its VIPs lead nowhere"]
+    assert [problem.reason for problem in found.problems] == [
+        "the task has no number for this port, so it is not a backend of the port's VIPs"
+    ]
     user = {"type": "DOCKER", "docker": {"network": "USER", "portMappings": [mapping("/a:80", hostPort=None)]}}
     assert told(vips(app(task(ports=[], **IN_CONTAINER), container=user))) == {"tcp:///a@marathon:80": [f"{CONTAINER}:80"]}
 

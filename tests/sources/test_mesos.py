@@ -170,7 +170,7 @@ WHOLE = json.dumps(NAMED).encode()
         (Fault(status=200, body=b'{"frameworks": [], "pid": 1}'), "is not the /state"),
         (
             Fault(status=307, headers={"location": "//10.9.9.9:5050/state"}),
-            "says that 10.9.9.9:5050 leads, which is none of the configured",
+            "says that 10.9.9.9:5050 is the leader, but that is not one of the configured",
         ),
         (Fault(status=307), "answered 307"),
     ],
@@ -297,7 +297,7 @@ async def test_redirects_in_a_circle_end_with_a_reason() -> None:
         source = MesosSource(options(one.url, other.url))
         async with source.states():
             await comes_about(lambda: source.status.failures > 1, "failures")
-            assert source.status.reason == "each of the 2 servers says that another one leads"
+            assert source.status.reason == "each of the 2 servers says that another one is the leader"
 
 
 async def test_a_master_that_fails_gives_way_to_the_next() -> None:
@@ -542,7 +542,7 @@ async def test_a_second_beginning_within_a_stream_is_refused() -> None:
             await comes_about(lambda: source.status.counters.get("states"), "a state")
             await double.tell(subscribed()[0])
             await comes_about(lambda: source.status.failures, "a refusal")
-            assert "begins a second time" in source.status.reason
+            assert "a second SUBSCRIBED event" in source.status.reason
 
 
 @pytest.mark.parametrize("first", [{"type": "HEARTBEAT"}, {"type": "SUBSCRIBED"}, {"type": "SUBSCRIBED", "subscribed": {}}, []])
@@ -610,7 +610,7 @@ async def test_a_label_that_should_be_written_otherwise_is_logged_once(caplog: p
             await comes_about(lambda: source.status.counters["fetches"] > 3, "three more polls")
         assert source.status.counters["warnings"] == 1
     (record,) = [record for record in caplog.records if record.levelname == "WARNING"]
-    assert "'fd01:d::1:80' is taken for [fd01:d::1]:80; write it with brackets" in record.message
+    assert "'fd01:d::1:80' is read as [fd01:d::1]:80; write it with brackets" in record.message
 
 
 async def test_a_stream_finds_agents_by_name_too() -> None:

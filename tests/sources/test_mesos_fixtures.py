@@ -192,7 +192,7 @@ def test_an_ipv6_vip_takes_ipv6_backends_only_as_later_dcos_net_has_it() -> None
     found = state_vips("dcos-net-1.11.x", "state2_ipv6.json")
     assert rows(found) == [[protocol, host, port, [backend for backend in backends if ":" in backend[1]]]]
     assert [warning.reason for warning in found.warnings] == [
-        "'fd01:d::1:80' is taken for [fd01:d::1]:80; write it with brackets"
+        "'fd01:d::1:80' is read as [fd01:d::1]:80; write it with brackets"
     ]
 
 

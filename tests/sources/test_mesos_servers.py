@@ -30,10 +30,10 @@ async def get(servers: Servers) -> Any:
 @pytest.mark.parametrize(
     ("location", "reason"),
     [
-        ("/state", "each of the 2 servers says that another one leads"),  # a path: here
-        ("//127.0.0.1:1/state", "says that 127.0.0.1:1 leads, which is none of the configured servers"),
-        ("https://127.0.0.1/state", "says that 127.0.0.1:443 leads"),
-        ("http://[::1]:5050/state", r"says that \[::1\]:5050 leads"),
+        ("/state", "each of the 2 servers says that another one is the leader"),  # a path: here
+        ("//127.0.0.1:1/state", "says that 127.0.0.1:1 is the leader, but that is not one of the configured servers"),
+        ("https://127.0.0.1/state", "says that 127.0.0.1:443 is the leader"),
+        ("http://[::1]:5050/state", r"says that \[::1\]:5050 is the leader"),
         ("//127.0.0.1:99999/state", "redirects to '//127.0.0.1:99999/state', which is not a URL"),
         ("http://[::1/state", "which is not a URL"),
     ],

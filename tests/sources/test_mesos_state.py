@@ -216,7 +216,7 @@ def test_heartbeats_and_what_is_not_known_change_nothing() -> None:
         assert not state.apply(odd)
     assert state.odd == {"unknown event": 5}
     assert names(state) == ["t"]
-    with pytest.raises(SourceError, match="a second time"):
+    with pytest.raises(SourceError, match="a second SUBSCRIBED event"):
         state.apply(event("SUBSCRIBED", get_state={}))
 
 

@@ -63,19 +63,22 @@ async def test_a_source_that_was_written_down_gives_states(tmp_path: Path) -> No
         ("file:", "source file: place: there is nothing after file:"),
         ("file:?format=toml", "there is nothing after file:"),
         ("file:/x\x00", "is not printable text"),
-        ("file:/x?format", "source file: option 'format': is not written NAME=VALUE"),
-        ("file:/x?=toml", "is not written NAME=VALUE"),
+        ("file:/x?format", "source file: option 'format': does not have the form NAME=VALUE"),
+        ("file:/x?=toml", "does not have the form NAME=VALUE"),
         ("file:/x?format=toml&format=json", "option 'format': is given twice"),
         ("consul:http://h:8500#tags=no", "options go after ?, not after #"),
         ("file:/x?format=yaml", "source file: format: 'yaml' is none of toml, json"),
         ("file:/x?fromat=toml", "source file: option 'fromat': did you mean 'format'?"),
-        ("ipvsadm:/x?format=toml", "source ipvsadm: option 'format': there are none"),
+        ("ipvsadm:/x?format=toml", "source ipvsadm: option 'format': this source takes no options"),
         ("http://h/#interval=0", "source http: interval: '0' is not a number of seconds from 0.1 to 86400"),
         ("http://h/#interval=soon", "'soon' is not a number of seconds"),
         ("http://h/#interval=nan", "'nan' is not a number of seconds"),
         ("http://h/#insecure=perhaps", "insecure: 'perhaps' is neither yes nor no"),
         ("http://h/#token-file=%00", "token-file: '\\x00' is not printable text"),
-        ("http://h/#zzz=1", "option 'zzz': there are ca, cert, deadline, insecure, interval, key, socket, timeout, token-file"),
+        (
+            "http://h/#zzz=1",
+            "option 'zzz': valid options are ca, cert, deadline, insecure, interval, key, socket, timeout, token-file",
+        ),
         ("https://h/#ca=/nowhere", "/nowhere: TLS: cannot load the CA certificates: No such file"),
         ("http://", "is not a URL such as"),
         ("http:", "source http: place: there is nothing after http:"),
@@ -151,7 +154,7 @@ def test_kinds_of_others_are_found_by_their_dotted_names(monkeypatch: pytest.Mon
     monkeypatch.setitem(sys.modules, "kinds_of_others", sys.modules[__name__])
     register("ours", "kinds_of_others:factory")
     assert parse_source("ours:there?a=b%26c&n=3").name == "ours:there+b&c+3"
-    with pytest.raises(ConfigurationError, match="option 'b': there are a, n"):
+    with pytest.raises(ConfigurationError, match="option 'b': valid options are a, n"):
         parse_source("ours:there?b=1")
     for kind in ("ours", "file", "Two", "a-b", ""):
         with pytest.raises(ConfigurationError, match="is not a valid new kind of source"):

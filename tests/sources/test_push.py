@@ -38,7 +38,7 @@ async def test_a_push_reaches_current_and_later_readers() -> None:
 async def test_two_vips_with_one_key_are_refused_and_change_nothing() -> None:
     source = PushSource("push:api")
     source.push([ONE])
-    with pytest.raises(SourceError, match=r"push:api tcp://11.0.0.1:1: it is described twice"):
+    with pytest.raises(SourceError, match=r"push:api tcp://11.0.0.1:1: it is defined twice"):
         source.push([ONE, VIP(ONE.key, settings=VIPSettings("rr"))])
     async with reading(source) as states:
         assert await anext(states) == SourceState((ONE,))

@@ -62,7 +62,7 @@ def test_of_two_names_with_one_dns_name_the_lesser_has_it_and_the_other_is_repor
         book.add(name)
     assert (book.dns_name(UPPER), book.dns_name(FOO)) == ("foo.marathon", None)  # an upper case letter is less
     assert book.address(FOO, IPV4) is None
-    assert book.reason(FOO, IPV4) == "/Foo@marathon has the DNS name foo.marathon, too, and comes first"
+    assert book.reason(FOO, IPV4) == "/Foo@marathon also has the DNS name foo.marathon, and takes precedence"
     assert dict(book.shadowed) == {FOO: UPPER}
     book.take_changed()
     book.remove(UPPER)

@@ -49,8 +49,8 @@ def test_a_check_is_read_and_written_back(written, check, shown):
 @pytest.mark.parametrize(
     ("written", "key", "words"),
     [
-        (True, None, "is not a table or a text"),
-        ("icmp", None, "is not a check: syn, tcp"),
+        (True, None, "is not a table or a string"),
+        ("icmp", None, "is not a check: expected syn, tcp"),
         ("tcp:80", None, "is not a check"),
         ("http:health", None, "path is not a slash"),
         ("http://10.0.0.5/health", None, "write http:/PATH"),
@@ -60,7 +60,7 @@ def test_a_check_is_read_and_written_back(written, check, shown):
         ({"kind": "exec"}, None, "command is missing"),
         ({"kind": "ping"}, "kind", "is none of syn, tcp"),
         (HTTP | {"paht": "/"}, "paht", "did you mean 'path'"),
-        (HTTP | {"sni": "a.test"}, "sni", "it goes with https"),
+        (HTTP | {"sni": "a.test"}, "sni", "it applies to https"),
         (HTTP | {"port": 0}, "port", "is not a port"),
         (HTTP | {"interval": "1ms"}, "interval", "from 0.05 to 3600"),
         (HTTP | {"timeout": "soon"}, "timeout", "'soon' is not a time"),

@@ -43,7 +43,7 @@ def test_in_any_order_the_settings_of_the_lowest_principal_stand_and_the_others_
         assert (vip.settings.scheduler, vip.principal) == ("rr", "a")
         assert (conflict.what, conflict.kept, conflict.passed_over) == ("settings", ("a", "mesos", "n3"), ("b", "mesos", "n1"))
         assert str(conflict) == (
-            "tcp://11.0.0.1:80: settings: b (source mesos, node n1) disagrees with a (source mesos, node n3), which stands"
+            "tcp://11.0.0.1:80: settings: b (source mesos, node n1) disagrees with a (source mesos, node n3), which takes precedence"
         )
 
 
@@ -58,7 +58,7 @@ def test_the_first_claim_wins_a_backend_conflict() -> None:
 def test_conflict_text_without_a_principal() -> None:
     claims = [Claim(VIP(WEB)), Claim(VIP(WEB, settings=VIPSettings("rr")), "file")]
     _, (conflict,) = join(claims)
-    assert "nobody in particular (source file, node ?) disagrees with nobody in particular (source ?, node ?)" in str(conflict)
+    assert "source file (node ?) disagrees with source ? (node ?)" in str(conflict)
 
 
 @pytest.mark.parametrize("claims", [[], [claim("n1"), Claim(VIP(VIPKey.tcp("11.0.0.1", 81)))]])

@@ -84,7 +84,7 @@ def test_a_value_is_an_address_or_a_name_and_a_port(value: str, vip: LabelVIP) -
 def test_a_bare_ipv6_address_is_taken_up_to_the_last_colon_with_a_warning() -> None:
     vip = parse_port_value("fd01:d::1:80")
     assert (vip.host, vip.port, vip.named) == ("fd01:d::1", 80, False)
-    assert vip.warning == "'fd01:d::1:80' is taken for [fd01:d::1]:80; write it with brackets"
+    assert vip.warning == "'fd01:d::1:80' is read as [fd01:d::1]:80; write it with brackets"
 
 
 @pytest.mark.parametrize(
@@ -154,7 +154,7 @@ def test_a_task_label_without_a_known_scheme_is_refused(value: str) -> None:
 
 def test_by_the_legacy_rules_a_task_label_takes_no_name() -> None:
     assert parse_task_value("tcp://1.2.3.4:80", legacy=True) == (Protocol.TCP, LabelVIP("1.2.3.4", 80))
-    with pytest.raises(InvalidLabelError, match="takes an IPv4 address, no name"):
+    with pytest.raises(InvalidLabelError, match="must be an IPv4 address, not a name"):
         parse_task_value("tcp://def:80", legacy=True)
 
 
@@ -165,7 +165,7 @@ def test_protocols_are_tcp_and_udp_in_any_case_and_tcp_when_nothing_is_set() -> 
         Protocol.UDP,
         Protocol.TCP,
     ]
-    with pytest.raises(InvalidLabelError, match="'udp,tcp' is not a protocol"):
+    with pytest.raises(InvalidLabelError, match="'udp,tcp' is not a supported protocol"):
         parse_protocol("udp,tcp")
 
 

@@ -194,7 +194,7 @@ def test_a_time_to_drain_is_at_most_a_day(seconds: Any) -> None:
 
 
 def test_a_way_to_forward_is_one_of_the_kernels() -> None:
-    with pytest.raises(InvalidVIPError, match="9 is not a way to forward"):
+    with pytest.raises(InvalidVIPError, match="9 is not a forwarding method"):
         VIPSettings(forward=9)  # type: ignore[arg-type]
     assert VIPSettings(forward=ForwardingMethod.ROUTE).forward is ForwardingMethod.ROUTE
 

@@ -210,7 +210,7 @@ def test_a_second_claimant_waits_until_the_first_is_gone() -> None:
         assert judgement.accepted == (first,)
         assert str(judgement.refusals[0]) == (
             "tcp://11.0.0.1:80, claimed by evil (source mesos, node n9): the place belongs to another claimant "
-            "(tcp://11.0.0.1:80 is marathon's (source mesos))"
+            "(tcp://11.0.0.1:80 belongs to marathon (source mesos))"
         )
     assert OPEN.judge([second]).accepted == (second,)
 
@@ -271,8 +271,8 @@ def test_refusal_text_without_a_principal() -> None:
     claims = [Claim(VIP(VIPKey.tcp("11.0.0.1", 80))), claim(principal="", source="", node="", order=1), claim(order=2)]
     judgement = OPEN.judge(claims)
     assert len(judgement.accepted) == 2
-    assert judgement.refusals[0].detail == "tcp://11.0.0.1:80 is nobody in particular's (source ?)"
-    assert "claimed by nobody in particular (source ?, node ?)" in str(Policy().judge(claims[:1]).refusals[0])
+    assert judgement.refusals[0].detail == "tcp://11.0.0.1:80 belongs to source ?"
+    assert "claimed by source ? (node ?)" in str(Policy().judge(claims[:1]).refusals[0])
 
 
 def test_places_are_keys_of_addresses_and_dns_names_of_names() -> None:

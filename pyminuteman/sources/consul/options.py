@@ -62,7 +62,9 @@ class ConsulOptions:
             known = ", ".join(CONSISTENCIES)
             raise ConfigurationError(None, "consul consistency", f"{self.consistency!r:.40} is none of {known}")
         if not self.services and not self.tags:
-            raise ConfigurationError(None, "consul", "asks for no service: name some, or let them claim VIPs by tags")
+            raise ConfigurationError(
+                None, "consul", "no service is selected: list services, or allow services to claim VIPs by tags"
+            )
 
     @property
     def worst_state(self) -> str:

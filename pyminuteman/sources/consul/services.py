@@ -150,7 +150,7 @@ class _ServiceTags:
         if not wrong:
             return document | {name: setting(name, value) for name, value in settings.items()}
         before = self._before.get(key)
-        outcome = f"the settings of {key} stay as they were" if before else f"{key} is not touched"
+        outcome = f"the settings of {key} stay as they were" if before else f"{key} is left unchanged"
         for name, reason in wrong.items():
             claims.problem(
                 self._service,
@@ -182,7 +182,7 @@ class _ServiceTags:
                 candidates.setdefault(name, []).append(value)
             elif not is_claim(tag) and name != _BACKUP:
                 known = ", ".join(sorted({*SETTINGS, _BACKUP, "vip"}))
-                claims.problem(self._service, f"unknown tag {TAG_PREFIX + without_secrets(tag)!r:.60}; there are {known}")
+                claims.problem(self._service, f"unknown tag {TAG_PREFIX + without_secrets(tag)!r:.60}; valid tags are {known}")
         settings: dict[str, str] = {}
         for name, values in candidates.items():
             chosen = values[0]

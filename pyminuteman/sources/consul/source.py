@@ -98,7 +98,7 @@ def from_spec(spec: SourceSpec) -> Source:
     for text in filter(None, map(str.strip, spec.text("services").split(","))):
         name, equals, vip = map(str.strip, text.partition("="))
         if not (name and equals and vip) or name in services:
-            raise spec.fail("services", f"{text!r:.60} is not written NAME=tcp://ADDRESS:PORT, or is there twice")
+            raise spec.fail("services", f"{text!r:.60} does not have the form NAME=tcp://ADDRESS:PORT, or repeats a name")
         services[name] = vip
     options = ConsulOptions(
         services=services,
@@ -291,7 +291,7 @@ class _Run:
             hidden={name for name, service in seen.items() if not service.is_whole},
         )
         problems = [*state.problems, *(problem for service in seen.values() for problem in service.problems)]
-        reason = f"only {SERVICES_MAX} services are watched, those mapped and then the first by name"
+        reason = f"only {SERVICES_MAX} services are watched: first those in the option services, then others in name order"
         problems += [SourceProblem(f"service {name}", reason) for name in self._left_out]
         problems += [SourceProblem(what, reason) for what, reason in self._partial.items()]
         return SourceState.of(state.vips, problems, state.unknown | ({None} if _CATALOG in self._lost else set()))

@@ -134,7 +134,7 @@ def common_version(answer: object) -> str:
     version = min(newest, NEWEST)
     if version < max(oldest, OLDEST):
         theirs, ours = (f"{_shown(low)} to {_shown(high)}" for low, high in ((oldest, newest), (OLDEST, NEWEST)))
-        raise SourceError(f"the engine speaks versions {theirs} of its API, and this knows {ours}")
+        raise SourceError(f"the engine supports API versions {theirs}, but pyminuteman supports {ours}")
     return _shown(version)
 
 

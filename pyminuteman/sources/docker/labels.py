@@ -145,7 +145,9 @@ class _Reader:
         self.valid: list[tuple[LabelPlace, str]] = []
 
     def unknown(self, key: str, word: str, value: str) -> None:
-        self.problems.append((key, f"there is no such label; there are {', '.join(TAG_PREFIX + known for known in _WORDS)}"))
+        self.problems.append(
+            (key, f"there is no such label; valid labels are {', '.join(TAG_PREFIX + known for known in _WORDS)}")
+        )
         self.is_unclear |= is_claim(f"{word}={value}")
 
     def group(self, prefix: str, values: Mapping[str, str], listens: list[Listen]) -> LabelGroup:

@@ -168,18 +168,18 @@ def from_spec(spec: SourceSpec) -> Source:
     """
     place, http = spec.place or f"unix:{SOCKET}", spec.http()
     if http.unix_socket is not None:
-        raise spec.fail("socket", f"goes into the place, as in docker:unix:{SOCKET}")
+        raise spec.fail("socket", f"write the socket's path after the kind, as in docker:unix:{SOCKET}")
     hosts: list[str] = []
     for text in filter(None, map(str.strip, spec.text("agent").split(","))):
         parsed = address(text)
         if parsed is None or any((":" in parsed) == (":" in host) for host in hosts):
-            raise spec.fail("agent", f"{text!r:.60} is not an IP address, or the second of its family")
+            raise spec.fail("agent", f"{text!r:.60} is not an IP address, or is a second address of the same family")
         hosts.append(parsed)
     url, path = place, place.removeprefix("unix:")
     if path.startswith("/"):  # or ///, as in URLs
         url, http = "http://docker", replace(http, unix_socket=Path("/" + path.lstrip("/")))
     elif not place.startswith(("http://", "https://")):
-        raise spec.fail("place", f"{masked(place)!r:.60} is none of unix:/PATH and https://HOST:PORT")
+        raise spec.fail("place", f"{masked(place)!r:.60} is neither unix:/PATH nor https://HOST:PORT")
     here = spec.choice("clients", ("everywhere", "here")) == "here"
     return DockerSource(DockerOptions(url=url, http=http, hosts=tuple(hosts), only_here=here))
 

@@ -39,7 +39,7 @@ _BRIDGES: Final = frozenset({"", "bridge"})
 """Podman lists its default network under another name than its containers do, so that its driver is not known."""
 _INSIDE: Final = _BRIDGES | frozenset({"closed", "overlay", "host", "null", "none"})
 """Network drivers whose addresses other hosts cannot reach, unlike macvlan, ipvlan and routed networks."""
-_NO_HOST: Final = "no suitable address of its host is known: read this source with agent=ADDRESS"
+_NO_HOST: Final = "no suitable address of its host is known: add the option agent=ADDRESS to this source"
 _LABELS_KEPT: Final = 10_000
 
 
@@ -181,7 +181,7 @@ class _Claims:
             wrong = wrong_settings(document, settings)
             document |= {name: setting(name, value) for name, value in settings.items()}
             if wrong:
-                outcome = f"the settings of {key} stay as they were" if key in before else f"{key} is not touched"
+                outcome = f"the settings of {key} stay as they were" if key in before else f"{key} is left unchanged"
                 for name, reason in wrong.items():
                     self._problems.append(SourceProblem(claim.settings[name][1], f"{reason}; until it is fixed, {outcome}"))
                 if key not in before:
@@ -201,7 +201,7 @@ class _Claims:
 def _unchecked(vip: VIP, proxied: Iterable[Container]) -> list[SourceProblem]:
     """Report the containers whose check cannot reach its port. It is made at that port of the host."""
     port = 0 if vip.settings.check is None else vip.settings.check.port
-    reason = f"a rootless container is checked from outside: publish the check's port as -p {port}:{port}, or leave it out"
+    reason = f"a rootless container is checked from outside: publish the check's port as -p {port}:{port}, or omit that port"
     return [
         SourceProblem(_where(container, "check"), reason)
         for container in (proxied if port else ())
@@ -237,8 +237,8 @@ def container_port(container: Container, wanted: str, listen: Listen, host_netwo
     if not fitting:
         example = f"{listen.port or 80}{'' if listen.protocol in {None, Protocol.TCP} else f'/{listen.protocol.name.lower()}'}"
         if _is_to_publish(container, host_network):
-            raise SourceError(f"no suitable port is published: publish the one that answers, as in docker run -p {example}")
-        raise SourceError(f"no suitable port is known: set this label to the one that answers, as in {example}")
+            raise SourceError(f"no suitable port is published: publish the server's port, as in docker run -p {example}")
+        raise SourceError(f"no suitable port is known: set this label to the server's port, as in {example}")
     numbers = ", ".join(str(number) for _, number in fitting)
     raise SourceError(f"it has ports {numbers}: set this label to one of them")
 
@@ -275,7 +275,9 @@ def backends(container: Container, place: PortKey, key: VIPKey, host_network: Ho
         family = ":" in key.host
         if family not in by_family:
             at = ", ".join(str(row["address"]) for row in by_family.values())
-            raise SourceError(f"{key} needs an {'IPv6' if family else 'IPv4'} address, and it is reached at {at}")
+            raise SourceError(
+                f"{key} needs an {'IPv6' if family else 'IPv4'} address, but the container is only reachable at {at}"
+            )
         return [by_family[family]]
     return list(by_family.values())
 
@@ -286,7 +288,7 @@ def _reached(container: Container, place: PortKey, host_network: HostNetwork) ->
         return [_row(host, number, host) for host in _known(hosts)]
     published = container.ports.get(place, ())
     if mode.startswith("container:") and not host_network.is_podman:
-        raise SourceError(f"it has the network of container {mode.partition(':')[2][:12]}: put the labels there")
+        raise SourceError(f"it shares the network of container {mode.partition(':')[2][:12]}: put the labels on that container")
     agent = hosts[0] if hosts else ""
     inside = host_network.addresses(container, _INSIDE)
     routed = host_network.addresses(container, set(host_network.drivers.values()) - _INSIDE)
@@ -302,13 +304,13 @@ def _reached(container: Container, place: PortKey, host_network: HostNetwork) ->
     if routed:
         return [_row(address, number, agent) for address in routed]
     fix = f"publish the port (docker run -p {number}/{place[0].name.lower()})"
-    otherwise = "" if host_network.is_rootless else ", or read this source with clients=here"
+    otherwise = "" if host_network.is_rootless else ", or add the option clients=here to this source"
     if published:
         where = "loopback" if is_loopback(published[0].address) else "a bridge of the engine"
         at = format_endpoint(*published[0])
         raise SourceError(f"other hosts cannot reach {at}, which is on {where}: {fix} without that address{otherwise}")
     if not inside:
-        raise SourceError("it has no network: nobody can reach it")
+        raise SourceError("the container has no network, so it cannot be reached")
     raise SourceError(f"other hosts cannot reach {format_endpoint(inside[0], number)}: {fix}{otherwise}")
 
 

@@ -148,7 +148,7 @@ class KubeconfigAccess:
                 return _with_paths(table(row.get(kind)), path.parent)
         known = ", ".join(short(text(row.get("name"))) for _, row in listed[:10])
         problem = f"there is no {short(name)}" if name else _UNNAMED[kind]
-        raise ConfigurationError(self.path, kind, f"{problem}; there are: {known or 'none'}")
+        raise ConfigurationError(self.path, kind, f"{problem}; available: {known or 'none'}")
 
     def _file(self, row: Mapping[str, Any], key: str, files: ExitStack) -> Path | None:
         """The file for a key; embedded ``-data`` takes precedence."""

@@ -166,7 +166,7 @@ def from_spec(spec: SourceSpec) -> Source:
     if spec.place.startswith(("http://", "https://")):
         access = ServerAccess(spec.place, spec.http())
     elif "://" in spec.place:
-        raise spec.fail("place", f"{masked(spec.place)!r:.60} is none of /PATH and https://HOST:PORT")
+        raise spec.fail("place", f"{masked(spec.place)!r:.60} is neither /PATH nor https://HOST:PORT")
     else:
         timeout = spec.seconds("timeout", HttpOptions().timeout_seconds, 0.1, 600)
         context = spec.text("context")

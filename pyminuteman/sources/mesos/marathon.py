@@ -63,7 +63,7 @@ class MarathonOptions(TaskSourceOptions):
 
     def __post_init__(self) -> None:
         if not self.framework:
-            raise ConfigurationError(None, "framework", "is empty: the name that Marathon has in Mesos")
+            raise ConfigurationError(None, "framework", "is empty; set it to Marathon's framework name in Mesos")
         self._validate(first_retry="unattached_poll_seconds")
 
 

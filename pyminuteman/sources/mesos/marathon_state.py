@@ -299,7 +299,7 @@ def _task_ports(app: _App, numbers: Sequence[int | None]) -> tuple[tuple[TaskPor
             inside = host_port  # containerPort 0 is the same number as the host's
         if (host_port if entry.on_host else inside) is None:
             if entry.vips:
-                reason = "the task has no number for it: its VIPs lead nowhere"
+                reason = "the task has no number for this port, so it is not a backend of the port's VIPs"
                 problems.append(LabelProblem(f"port {at}", reason, lost=lost(entry.vips, entry.protocols)))
             continue
         ports += [TaskPort(protocol, inside, host_port, entry.name, entry.vips) for protocol in entry.protocols]

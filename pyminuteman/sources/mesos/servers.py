@@ -75,7 +75,7 @@ class Servers:
                     raise
                 self._follow(error.location)
         self.try_next()
-        raise SourceError(f"each of the {len(self._clients)} servers says that another one leads")
+        raise SourceError(f"each of the {len(self._clients)} servers says that another one is the leader")
 
     async def json(self, method: str, path: str, *, deadline_seconds: float, **request: Any) -> Any:
         """Like :meth:`stream`, but parse the body. Also raises SourceError on a timeout or invalid JSON."""
@@ -106,7 +106,7 @@ class Servers:
         if place not in self._places:
             here, there = str(self), format_endpoint(*place)
             self.try_next()
-            raise SourceError(f"{here} says that {there} leads, which is none of the configured servers")
+            raise SourceError(f"{here} says that {there} is the leader, but that is not one of the configured servers")
         self._at = self._places.index(place)
 
 

@@ -216,7 +216,7 @@ class MesosState:
                 self._agents.pop(gone, None)  # its tasks are parked: they end one by one, or it comes back with them
                 self.recovering.discard(gone)
             case "SUBSCRIBED":
-                raise SourceError("the stream begins a second time without an end of the first")
+                raise SourceError("the server sent a second SUBSCRIBED event on the same stream")
             case _:
                 self._count("unknown event")
                 return False

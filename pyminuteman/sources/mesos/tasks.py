@@ -237,7 +237,7 @@ def _discovery_ports(
         if value is None:
             if parsed.vips:
                 shown = row.get("number")
-                reason = f"{shown!r:.40} is not a port (1 to 65535): its VIPs lead nowhere"
+                reason = f"{shown!r:.40} is not a port (1 to 65535), so the task is not a backend of the port's VIPs"
                 problems.append(LabelProblem("number", reason, lost=lost(parsed.vips)))
             continue
         try:

@@ -133,7 +133,7 @@ def _backends(task: Task, entry: TaskPort, label: LabelVIP, *, ipv6: bool) -> li
     elif entry.port is not None and task.addresses:
         backends = [Backend(address, entry.port, task.weight, task.agent) for address in task.addresses]
     else:
-        raise _UnknownPlaceError("the container's address is unknown: its status has none")
+        raise _UnknownPlaceError("the container's address is unknown: the task's status does not include it")
     fitting = [backend for backend in backends if ipv6 or not _is_ipv6(backend.address)]
     if not label.named:
         if _is_ipv6(label.host) and not ipv6:
