@@ -25,6 +25,7 @@ from pyminuteman.node.node import parts_of
 from pyminuteman.nurseries import open_background
 from pyminuteman.sources.push import PushSource
 from pyminuteman.testing.fake_kernel import FakeKernel
+from tests.support.waiting import until, until_async
 
 WEB = VIP.tcp("198.18.0.1", 80, [Backend("10.0.0.5", 8080)])
 
@@ -83,12 +84,6 @@ except asyncio.CancelledError:
 CODES = {"ctrl-c": 130, "exit": 3, "error": 4, "cancel": 5}
 
 
-async def until(true):
-    with trio.fail_after(60):
-        while not true():  # noqa: ASYNC110 - what is waited for knows no events
-            await trio.sleep(0.01)
-
-
 @pytest.mark.slow
 @pytest.mark.trio
 @pytest.mark.parametrize("what", ["node", "membership"])
@@ -105,7 +100,7 @@ async def test_however_a_program_ends_it_says_goodbye_and_keeps_its_exception(wh
         try:
             with trio.fail_after(120):
                 assert await child.stdout.receive_some()
-                await until(lambda: [one.status for one in runner.members().values()] == [MemberStatus.ALIVE])
+                await until_async(lambda: [one.status for one in runner.members().values()] == [MemberStatus.ALIVE])
                 await child.stdin.send_all(b"\n")
                 if how == "ctrl-c":
                     while b"waiting" not in await child.stdout.receive_some():
@@ -119,9 +114,9 @@ async def test_however_a_program_ends_it_says_goodbye_and_keeps_its_exception(wh
                 await pipe.aclose()
             await child.wait()
         if what == "node":
-            await until(lambda: runner.store.get_all(RESTARTING))
+            await until_async(lambda: runner.store.get_all(RESTARTING))
         else:
-            await until(lambda: [one.status for one in runner.members().values()] == [MemberStatus.LEFT])
+            await until_async(lambda: [one.status for one in runner.members().values()] == [MemberStatus.LEFT])
 
 
 @pytest.mark.slow
@@ -219,8 +214,7 @@ def test_the_failure_of_a_part_reaches_a_blocking_caller_and_the_log(caplog):
             part.break_it()
             with pytest.raises(NotNow):
                 part.wait()
-            while not caplog.records:
-                time.sleep(0.01)
+            until(lambda: caplog.records, "a line in the log")
 
     with pytest.raises(ZeroDivisionError):
         main()

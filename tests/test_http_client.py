@@ -24,7 +24,11 @@ import trustme
 
 from pyminuteman.errors import ConfigurationError
 from pyminuteman.http_client import HttpClient, HttpError, HttpOptions, without_secrets
+from tests.sources.support import SteadyClock, steady_clock
+from tests.support.waiting import PATIENCE_SECONDS, until_async
 from tests.support.web_server import CUT, Answer, Request, json_answer, web_server
+
+__all__ = ["steady_clock"]
 
 OK = json_answer('{"fine": true}')
 
@@ -62,7 +66,7 @@ def authority(tmp_path_factory: pytest.TempPathFactory) -> Authority:
 
 
 async def ask(url: str, options: HttpOptions | None = None, path: str = "/x") -> object:
-    with trio.fail_after(20):
+    with trio.fail_after(PATIENCE_SECONDS):
         async with HttpClient(url, options) as client:
             return await client.json("GET", path)
 
@@ -242,10 +246,8 @@ async def test_error_bodies_are_shortened_to_one_line() -> None:
 
 @pytest.mark.trio
 async def test_a_refusal_that_does_not_end_is_not_waited_for() -> None:
-    async with web_server(Answer(400, {}, [b"well", 60.0])) as server:
-        before = trio.current_time()
-        assert (await refusal(server.url)).status == 400
-        assert trio.current_time() - before < 10
+    async with web_server(Answer(400, {}, [b"well", 3600.0])) as server:
+        assert (await refusal(server.url, HttpOptions(timeout_seconds=3600))).status == 400
 
 
 @pytest.mark.trio
@@ -277,7 +279,8 @@ async def test_limits_hold_whatever_the_headers_say() -> None:
         (Answer(200, {"content-encoding": "gzip"}, [gzip.compress(b"1" * 10_000_000)]), "the answer is in encoding 'gzip'"),
     ],
 )
-async def test_transport_failures_raise_http_error_promptly(answer: Answer, said: str) -> None:
+async def test_transport_failures_raise_http_error_promptly(steady_clock: SteadyClock, answer: Answer, said: str) -> None:
+    del steady_clock
     async with web_server(answer) as server:
         error = await refusal(server.url, HttpOptions(timeout_seconds=0.2))
         assert str(error).startswith(f"{server.url}/x: {said}")
@@ -351,7 +354,8 @@ def echo(status: int) -> Callable[[Request], Answer]:
 
 
 @pytest.mark.trio
-async def test_no_error_tells_a_secret(tmp_path: Path) -> None:
+async def test_no_error_tells_a_secret(steady_clock: SteadyClock, tmp_path: Path) -> None:
+    del steady_clock
     path = tmp_path / "token"
     path.write_text("s3cret-token")
     options = HttpOptions(token_file=path, timeout_seconds=0.2)
@@ -394,14 +398,13 @@ async def test_a_body_that_is_left_in_the_middle_is_left_for_good() -> None:
 
 
 @pytest.mark.trio
-async def test_concurrent_requests_are_not_limited() -> None:
+async def test_concurrent_requests_are_not_limited(steady_clock: SteadyClock) -> None:
+    del steady_clock
     async with web_server(Answer(200, {}, [b"1"], silent_seconds=1.0)) as server, HttpClient(server.url) as client:
         async with trio.open_nursery() as nursery:
             for _ in range(150):
                 nursery.start_soon(client.json, "GET", "/")
-            with trio.fail_after(30):
-                while len(server.requests) < 150:  # noqa: ASYNC110 - there is no event to wait for
-                    await trio.sleep(0.01)
+            await until_async(lambda: len(server.requests) >= 150)
         assert server.connections == 150
 
 

@@ -23,7 +23,11 @@ from pyminuteman.api.auth import GuardLimits
 from pyminuteman.errors import ConfigurationError
 from pyminuteman.http_server import HttpServer, ServerLimits
 from tests.api.double import Double, observation
-from tests.api.wire import answered, http, read_until, until
+from tests.api.wire import answered, http, read_until
+from tests.sources.support import SteadyClock, steady_clock
+from tests.support.waiting import PATIENCE_SECONDS, until_async
+
+__all__ = ["steady_clock"]
 
 SOON = ServerLimits(
     head_seconds=0.2, idle_seconds=0.2, body_seconds=0.2, send_seconds=0.2, end_seconds=0.2, linger_seconds=0.05, connections=4
@@ -159,7 +163,7 @@ async def test_an_evicted_connection_answers_the_request_that_comes_too_late(tmp
         await read_until(first, b"ok\n")
         await wait_all_tasks_blocked()
         async with await trio.open_unix_socket(str(path)):
-            await until(lambda: api.metrics()["idle_closed_total"] == 1)
+            await until_async(lambda: api.metrics()["idle_closed_total"] == 1)
             await first.send_all(http("GET", "/healthz"))
             assert await code(first) == (503, "busy")
 
@@ -171,12 +175,13 @@ async def test_a_request_that_has_begun_is_answered_at_shutdown(tmp_path: Path) 
         async with opened(tmp_path, limits=limits) as (path, api):
             stream = await stack.enter_async_context(await trio.open_unix_socket(str(path)))
             await stream.send_all(b"GET /healthz HT")
-            await until(lambda: api.metrics()["connections_open"] == 1)
+            await until_async(lambda: api.metrics()["connections_open"] == 1)
         assert await code(stream) == (503, "busy")
 
 
 @pytest.mark.trio
-async def test_bodies_have_a_limit_however_they_are_sent(tmp_path: Path) -> None:
+async def test_bodies_have_a_limit_however_they_are_sent(steady_clock: SteadyClock, tmp_path: Path) -> None:
+    del steady_clock
     double = Double()
     async with opened(tmp_path, double, limits=SOON, guard=GuardLimits(body_bytes=100, pushed_bytes=1000)) as (path, _):
         for target, size in (("POST /v1/drain", 101), ("PUT /v1/sources/pushed", 1001)):
@@ -191,12 +196,13 @@ async def test_bodies_have_a_limit_however_they_are_sent(tmp_path: Path) -> None
 
 
 @pytest.mark.trio
-async def test_idle_connections_time_out(tmp_path: Path) -> None:
+async def test_idle_connections_time_out(steady_clock: SteadyClock, tmp_path: Path) -> None:
+    del steady_clock
     async with opened(tmp_path, limits=SOON) as (path, _):
         for sent in (b"", b"GET /v1/status HT", http("GET", "/healthz", Connection="keep-alive")):
             async with await trio.open_unix_socket(str(path)) as stream:
                 await stream.send_all(sent)
-                with trio.fail_after(3):
+                with trio.fail_after(PATIENCE_SECONDS):
                     while await stream.receive_some():
                         pass
         async with await trio.open_unix_socket(str(path)) as stream:
@@ -207,7 +213,8 @@ async def test_idle_connections_time_out(tmp_path: Path) -> None:
 
 
 @pytest.mark.trio
-async def test_slow_requests_time_out(tmp_path: Path) -> None:
+async def test_slow_requests_time_out(steady_clock: SteadyClock, tmp_path: Path) -> None:
+    del steady_clock
     double = Double(stuck=True)
     async with opened(tmp_path, double, guard=GuardLimits(seconds=0.1, at_once=1)) as (path, _):
         async with await trio.open_unix_socket(str(path)) as stream, await trio.open_unix_socket(str(path)) as other:
@@ -235,7 +242,7 @@ async def test_connections_have_a_limit(tmp_path: Path) -> None:
             assert await code(beyond) == (503, "busy")
         assert api.metrics()["refused_connections_total"] == 1
         await streams.pop().aclose()
-        await until(lambda: api.metrics()["connections_open"] == 2)
+        await until_async(lambda: api.metrics()["connections_open"] == 2)
         async with await trio.open_unix_socket(str(path)) as again:
             await again.send_all(http("GET", "/healthz"))
             assert (await answered(again))[0] == 200
@@ -260,7 +267,7 @@ async def test_clients_that_say_nothing_keep_nobody_out(tmp_path: Path, limits: 
         for number in range(1, 9):
             silent.append(await trio.open_tcp_stream(*api.tcp))
             now = number, min(number, 3)
-            await until(lambda now=now: opened_and_open(api) == now)
+            await until_async(lambda now=now: opened_and_open(api) == now)
         async with await trio.open_tcp_stream(*api.tcp) as stream:
             await stream.send_all(http("GET", "/v1/status", Host=str(api.tcp), Authorization="Bearer " + "t" * 40))
             assert (await answered(stream))[0] == 200
@@ -287,7 +294,7 @@ async def test_the_peer_with_most_idle_connections_loses_one(tmp_path: Path) -> 
             stream = await trio.open_tcp_stream(*api.tcp, local_address=source)
             streams.append(await stack.enter_async_context(stream))
             now = number, min(number, 4)
-            await until(lambda now=now: opened_and_open(api) == now)
+            await until_async(lambda now=now: opened_and_open(api) == now)
         assert await code(streams[1]) == (503, "busy")
         for stream in (streams[0], streams[4]):
             await stream.send_all(http("GET", "/healthz", Host=str(api.tcp)))
@@ -295,19 +302,20 @@ async def test_the_peer_with_most_idle_connections_loses_one(tmp_path: Path) -> 
 
 
 @pytest.mark.trio
-async def test_a_client_that_takes_nothing_is_cut_and_counted(tmp_path: Path) -> None:
+async def test_a_client_that_takes_nothing_is_cut_and_counted(steady_clock: SteadyClock, tmp_path: Path) -> None:
+    del steady_clock
     big = observation()
     big = observation(desired=type(big.desired)(conflicts=("x" * 8_000_000,)))  # type: ignore[arg-type]
     async with opened(tmp_path, Double(big), limits=SOON) as (path, api), await trio.open_unix_socket(str(path)) as stream:
         await stream.send_all(http("GET", "/v1/backends"))
-        await until(lambda: api.metrics()["slow_readers_total"] and not api.metrics()["connections_open"])
+        await until_async(lambda: api.metrics()["slow_readers_total"] and not api.metrics()["connections_open"])
 
 
 @pytest.mark.trio
 async def test_the_end_does_not_wait_for_a_client_that_takes_nothing(tmp_path: Path) -> None:
     big = observation(cluster="x" * 8_000_000)
     limits = ServerLimits(send_seconds=3600, end_seconds=0.2)
-    with trio.fail_after(5):
+    with trio.fail_after(PATIENCE_SECONDS):
         async with opened(tmp_path, Double(big), limits=limits) as (path, api):
             stream = await trio.open_unix_socket(str(path))
             await stream.send_all(http("GET", "/v1/status"))
@@ -360,7 +368,8 @@ async def test_a_body_may_wait_to_be_asked_for(tmp_path: Path) -> None:
 
 
 @pytest.mark.trio
-async def test_an_answer_before_the_end_of_a_body_is_not_lost(tmp_path: Path) -> None:
+async def test_an_answer_before_the_end_of_a_body_is_not_lost(steady_clock: SteadyClock, tmp_path: Path) -> None:
+    del steady_clock
     async with opened(tmp_path, limits=ServerLimits(linger_seconds=0.2)) as (path, _):
         head = (
             b"PUT /v1/sources/unknown HTTP/1.1\r\nHost: x\r\nContent-Type: application/json\r\nContent-Length: 500000\r\n\r\n"
@@ -370,7 +379,7 @@ async def test_an_answer_before_the_end_of_a_body_is_not_lost(tmp_path: Path) ->
                 await stream.send_all(head)
                 await read_until(stream, b"no_such_source")
                 await stream.send_all(rest)  # to a connection that was closed already this would fail
-                with trio.fail_after(5):
+                with trio.fail_after(PATIENCE_SECONDS):
                     while await stream.receive_some():
                         pass
 
@@ -390,7 +399,8 @@ async def test_a_client_that_keeps_sending_too_much_still_gets_the_response(tmp_
 
 
 @pytest.mark.trio
-async def test_a_further_request_has_its_own_time(tmp_path: Path) -> None:
+async def test_a_further_request_has_its_own_time(steady_clock: SteadyClock, tmp_path: Path) -> None:
+    del steady_clock
     limits = ServerLimits(head_seconds=0.1, idle_seconds=3600)
     async with opened(tmp_path, limits=limits) as (path, _), await trio.open_unix_socket(str(path)) as stream:
         await stream.send_all(http("GET", "/healthz", Connection="keep-alive"))
@@ -445,7 +455,7 @@ async def test_a_trouble_with_a_peer_is_not_the_end_of_the_server(
 
             monkeypatch.setattr("pyminuteman.http_server.peer_of", unknown)
             async with await trio.open_unix_socket(str(path)) as stream:
-                with trio.fail_after(5):
+                with trio.fail_after(PATIENCE_SECONDS):
                     assert await stream.receive_some() == b""
             monkeypatch.undo()
         assert api.metrics()["failures_total"] == 1
@@ -501,7 +511,7 @@ def test_arbitrary_bytes_do_not_crash_the_server(sent: list[bytes]) -> None:
             async with opened(Path(directory), double, limits=SOON) as (path, api):
                 async with await trio.open_unix_socket(str(path)) as stream:
                     found = b""
-                    with suppress(trio.BrokenResourceError), trio.fail_after(5):
+                    with suppress(trio.BrokenResourceError), trio.fail_after(PATIENCE_SECONDS):
                         for piece in sent:
                             await stream.send_all(piece)
                         await stream.send_eof()
@@ -514,4 +524,4 @@ def test_arbitrary_bytes_do_not_crash_the_server(sent: list[bytes]) -> None:
                 assert not re.search(rb"(?m)^HTTP/1\.1 500", found), found
                 assert double.done == []
 
-    trio.run(talk)
+    trio.run(talk, clock=SteadyClock())

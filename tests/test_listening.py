@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from pyminuteman.listening import SocketProbeError, listening_tcp, listening_unix
+from tests.support.waiting import PATIENCE_SECONDS
 
 
 def test_a_dead_processes_socket_is_replaced(tmp_path: Path) -> None:
@@ -83,5 +84,5 @@ def test_a_port_cannot_be_bound_twice(address: str) -> None:
         port = listener.getsockname()[1]
         with pytest.raises(OSError, match="in use"), listening_tcp(address, port):
             pass
-        with socket.create_connection((address, port), timeout=5):
+        with socket.create_connection((address, port), timeout=PATIENCE_SECONDS):
             listener.accept()[0].close()

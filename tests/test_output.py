@@ -14,6 +14,7 @@ import pytest
 import trio
 
 from pyminuteman.output import QueuedOutput
+from tests.support.waiting import PATIENCE_SECONDS, until
 
 PROGRAM = """
 import logging, signal, sys, threading, warnings
@@ -51,11 +52,8 @@ def begin(lines: int, told: Path, **streams: int) -> subprocess.Popen[bytes]:
 
 
 def dropped_when_all_is_written(told: Path) -> int:
-    for _ in range(1200):
-        if told.exists() and told.read_text().endswith("lines"):
-            return int(told.read_text().split()[0])
-        time.sleep(0.05)
-    pytest.fail("the loop stands still")
+    until(lambda: told.exists() and told.read_text().endswith("lines"), "the loop has written all lines")
+    return int(told.read_text().split()[0])
 
 
 def test_a_reader_that_hangs_holds_up_neither_the_loop_nor_the_end(tmp_path: Path) -> None:
@@ -66,7 +64,7 @@ def test_a_reader_that_hangs_holds_up_neither_the_loop_nor_the_end(tmp_path: Pat
             dropped = dropped_when_all_is_written(told)
             assert (dropped > 10_000) is (hanging == "stderr")
             process.send_signal(signal.SIGTERM)
-            assert process.wait(10) == 0
+            assert process.wait(PATIENCE_SECONDS) == 0
         finally:
             process.kill()
             process.communicate()
@@ -83,7 +81,7 @@ def test_dropped_lines_are_reported_when_the_reader_resumes(tmp_path: Path) -> N
             assert more, "it has ended"
             text += more
         process.send_signal(signal.SIGTERM)
-        text += process.communicate(timeout=20)[0] or b""
+        text += process.communicate(timeout=PATIENCE_SECONDS)[0] or b""
     finally:
         process.kill()
     lines = text.decode().splitlines()
@@ -106,7 +104,7 @@ def test_a_reader_that_reads_gets_every_line_in_order(tmp_path: Path, *, blockin
                 text += os.read(pipe.fileno(), 1 << 16)
             process.send_signal(signal.SIGTERM)
             lines = (text + pipe.read()).decode().splitlines()
-        assert process.wait(20) == 0
+        assert process.wait(PATIENCE_SECONDS) == 0
     finally:
         process.kill()
     numbers = [int(line.split(" line ")[1].split()[0]) for line in lines if " line " in line]
@@ -132,4 +130,4 @@ def test_failed_writes_are_reported_only_once_writing_works(monkeypatch: pytest.
     monkeypatch.setattr("pyminuteman.output._log.warning", lambda _text, lost: stderr.write(b"%d missing\n" % lost))
     trio.run(begin_writing)
     for expected in (b"first\n", b"second\n", b"1 missing\n"):
-        assert attempts.get(timeout=30) == expected
+        assert attempts.get(timeout=PATIENCE_SECONDS) == expected

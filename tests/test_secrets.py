@@ -20,6 +20,7 @@ from pyminuteman.health.hysteresis import InvalidCheckError
 from pyminuteman.http_client import HttpClient, HttpError, HttpOptions
 from pyminuteman.sources.kubernetes.access import ServerAccess
 from pyminuteman.sources.options import SourceSpec, parse_source
+from tests.support.waiting import until_async
 from tests.support.web_server import Answer, Request, json_answer, web_server
 
 SECRET = "hush-hush"  # noqa: S105 - made up
@@ -87,10 +88,8 @@ async def test_a_source_tells_no_secret(place: str, tmp_path: Path, caplog: pyte
         }
         kubeconfig.write_text(json.dumps(document))
         source = parse_source(place.format(secret=SECRET, host=f"127.0.0.1:{server.port}", token=token, kubeconfig=kubeconfig))
-        with trio.fail_after(120):
-            async with source.states():
-                while not (server.requests and source.status.reason):  # noqa: ASYNC110 - there is no event to wait for
-                    await trio.sleep(0.01)
+        async with source.states():
+            await until_async(lambda: server.requests and source.status.reason, "a request that has failed")
     sent = server.requests[0]
     assert SECRET in repr(sent) or sent.headers["authorization"].startswith("Basic ")
     assert "httpcore2" in caplog.text, "the program's logging is left as it is"

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import partial
 from http.server import BaseHTTPRequestHandler, HTTPServer
+from math import inf
 from pathlib import Path
 from threading import Thread
 
@@ -14,6 +15,7 @@ import pytest
 import trio
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import rsa
+from trio.testing import MockClock
 
 from pyminuteman.errors import ConfigurationError
 from pyminuteman.etcd.client import EtcdClient, EtcdCredentials, Watch
@@ -30,6 +32,7 @@ from pyminuteman.etcd.messages import Compare, Delete, Get, Put, prefix_end
 from pyminuteman.http_client import HttpOptions
 from pyminuteman.testing.etcd_server import EtcdCluster, EtcdMember
 from tests.support.etcd import QUICK, add_user, compact, delete, enable_users, eventually_does, needs_etcd, put, tls_files
+from tests.support.waiting import PATIENCE_SECONDS
 
 pytestmark = needs_etcd
 LIMITS = {"most_keys": 100, "most_bytes": 10_000}
@@ -229,11 +232,12 @@ async def test_when_none_answers_the_error_says_what_each_did() -> None:
 
 
 @pytest.mark.trio
-async def test_a_frozen_member_costs_only_its_timeouts(own_etcd: EtcdMember) -> None:
+async def test_a_frozen_member_costs_only_its_timeouts(mock_clock: MockClock, own_etcd: EtcdMember) -> None:
     options = HttpOptions(timeout_seconds=0.5)
     async with EtcdClient([own_etcd.url], options) as client:
         await put(client, b"k", b"v")
         own_etcd.pause()
+        mock_clock.autojump_threshold = 0.05  # the clock stood still until now, and from here on counts only waits
         begun = trio.current_time()
         with pytest.raises(EtcdUnavailable):
             await client.range(b"k")
@@ -241,6 +245,7 @@ async def test_a_frozen_member_costs_only_its_timeouts(own_etcd: EtcdMember) -> 
             async with client.watch(b"k", 1):
                 pass
         assert trio.current_time() - begun < 10
+        mock_clock.autojump_threshold, mock_clock.rate = inf, 1
         own_etcd.resume()
         await eventually_does(partial(client.range, b"k"), EtcdUnavailable)
 
@@ -328,7 +333,7 @@ async def test_a_watch_tells_each_change_once_and_in_order_from_its_revision_on(
     first = await put(client, prefix + b"a", b"1")
     await put(client, prefix + b"a", b"2")
     told = []
-    with trio.fail_after(10):
+    with trio.fail_after(PATIENCE_SECONDS):
         async with client.watch(prefix, first + 1) as (watch, begun):
             assert begun.created
             await delete(client, prefix + b"a")
@@ -397,7 +402,7 @@ async def test_a_cluster_serves_while_it_has_a_majority_and_without_one_says_so(
             await eventually_does(partial(client.range, prefix + b"a"), EtcdUnavailable)
             assert client.endpoint != cluster.urls[0]
             await eventually_does(partial(put, client, prefix + b"a", b"2"), EtcdUnavailable)
-            with trio.fail_after(30):
+            with trio.fail_after(PATIENCE_SECONDS):
                 async with client.watch(prefix, revision + 1) as (watch, _):
                     other = next(member for member in cluster.members[1:] if member.url != watch.endpoint)
                     other.kill()

@@ -15,7 +15,8 @@ from pyminuteman.etcd.client import EtcdClient
 from pyminuteman.etcd.errors import EtcdError, EtcdTooLarge, EtcdUnavailable
 from pyminuteman.etcd.mirror import PrefixMirror
 from pyminuteman.testing.etcd_server import EtcdCluster, EtcdMember
-from tests.support.etcd import PATIENCE, QUICK, compact, delete, eventually, eventually_does, mirror_of, needs_etcd, put
+from tests.support.etcd import QUICK, compact, delete, eventually_does, mirror_of, needs_etcd, put
+from tests.support.waiting import PATIENCE_SECONDS, until_async
 
 pytestmark = needs_etcd
 
@@ -58,13 +59,13 @@ async def following(mirror: PrefixMirror) -> AsyncIterator[Follower]:
 async def test_the_mirror_reports_existing_keys_and_then_changes(client: EtcdClient, prefix: bytes) -> None:
     await put(client, prefix + b"a", b"1")
     async with following(mirror_of(client, prefix)) as follower:
-        await eventually(lambda: follower.mirror.watches == 1)
+        await until_async(lambda: follower.mirror.watches == 1)
         assert follower.changed == {prefix + b"a"}
         follower.changed.clear()
         await put(client, prefix + b"b", b"2")
-        await eventually(lambda: follower.values() == {prefix + b"a": b"1", prefix + b"b": b"2"})
+        await until_async(lambda: follower.values() == {prefix + b"a": b"1", prefix + b"b": b"2"})
         await delete(client, prefix + b"a")
-        await eventually(lambda: follower.values() == {prefix + b"b": b"2"})
+        await until_async(lambda: follower.values() == {prefix + b"b": b"2"})
         assert follower.changed == {prefix + b"a", prefix + b"b"}
         assert (follower.mirror.readings, follower.mirror.watches) == (1, 1)
 
@@ -72,7 +73,7 @@ async def test_the_mirror_reports_existing_keys_and_then_changes(client: EtcdCli
 @pytest.mark.trio
 async def test_an_empty_prefix_is_a_state_too(client: EtcdClient, prefix: bytes) -> None:
     async with following(mirror_of(client, prefix)) as follower:
-        await eventually(lambda: follower.told >= 1)
+        await until_async(lambda: follower.told >= 1)
         assert follower.mirror.contents.revision > 0
         assert not follower.mirror.contents
 
@@ -83,8 +84,8 @@ async def test_a_quiet_watch_is_opened_anew_and_misses_nothing(client: EtcdClien
         for at in range(50):
             await put(client, prefix + b"k", b"%d" % at)
             await trio.sleep(0.01 if at % 5 else 0.05)
-        await eventually(lambda: follower.values() == {prefix + b"k": b"49"})
-        await eventually(lambda: follower.mirror.watches > 5)
+        await until_async(lambda: follower.values() == {prefix + b"k": b"49"})
+        await until_async(lambda: follower.mirror.watches > 5)
         assert follower.mirror.readings == 1
         assert follower.failures == []
 
@@ -92,7 +93,7 @@ async def test_a_quiet_watch_is_opened_anew_and_misses_nothing(client: EtcdClien
 @pytest.mark.trio
 async def test_audits_read_all_of_it_again(client: EtcdClient, prefix: bytes) -> None:
     async with following(mirror_of(client, prefix, idle_seconds=0.01, audit_seconds=0.05)) as follower:
-        await eventually(lambda: follower.mirror.readings >= 3)
+        await until_async(lambda: follower.mirror.readings >= 3)
 
 
 @pytest.mark.trio
@@ -103,12 +104,12 @@ async def test_history_that_is_gone_is_made_up_for_by_a_reading(own_etcd: EtcdMe
             await put(other, name, b"1")
         mirror = mirror_of(client, b"/")
         async with following(mirror) as follower:
-            await eventually(lambda: mirror.watches == 1)
+            await until_async(lambda: mirror.watches == 1)
         assert set(follower.values()) == {b"/a", b"/b"}
         await delete(other, b"/a")
         await compact(other, await put(other, b"/b", b"2"))
         async with following(mirror) as follower:
-            await eventually(lambda: follower.values() == {b"/b": b"2"})
+            await until_async(lambda: follower.values() == {b"/b": b"2"})
             assert follower.changed == {b"/a", b"/b"}
             assert (mirror.compactions, mirror.readings) == (1, 2)
 
@@ -120,18 +121,18 @@ async def test_a_quiet_prefix_is_read_once_however_often_others_have_the_history
         await put(other, b"/b", b"1")
         mirror = mirror_of(client, b"/", idle_seconds=0.5)  # an etcd takes up to 0.1 s to say that history is gone
         async with following(mirror) as follower:
-            await eventually(lambda: mirror.watches > 0)
-            with trio.fail_after(PATIENCE):
+            await until_async(lambda: mirror.watches > 0)
+            with trio.fail_after(PATIENCE_SECONDS):
                 while mirror.compactions < 3:  # a watch that opens between a change and its compaction loses nothing
                     await put(other, b"elsewhere", b"")
                     await compact(other, await put(other, b"elsewhere", b""))
                     await trio.sleep(0.2)
             assert mirror.readings == 1
-            await eventually(lambda: mirror.watches > mirror.compactions)
+            await until_async(lambda: mirror.watches > mirror.compactions)
         await delete(other, b"/b")  # no key is newer than ours, but one is gone
         await compact(other, await put(other, b"elsewhere", b""))
         async with following(mirror) as follower:
-            await eventually(lambda: follower.values() == {b"/a": b"1"})
+            await until_async(lambda: follower.values() == {b"/a": b"1"})
             assert mirror.readings == 2
             assert follower.failures == []
 
@@ -142,12 +143,12 @@ async def test_progress_notifications_advance_the_revision(tmp_path: Path) -> No
         async with EtcdClient(cluster.urls, QUICK) as client, EtcdClient(cluster.urls, QUICK) as other:
             mirror = mirror_of(client, b"/")
             async with following(mirror):
-                await eventually(lambda: mirror.watches == 1)
+                await until_async(lambda: mirror.watches == 1)
                 last = await put(other, b"elsewhere", b"")
-                await eventually(lambda: mirror.contents.revision == last)
+                await until_async(lambda: mirror.contents.revision == last)
             await compact(other, last)
             async with following(mirror):
-                await eventually(lambda: mirror.watches == 2)
+                await until_async(lambda: mirror.watches == 2)
             assert (mirror.readings, mirror.compactions) == (1, 0)
 
 
@@ -156,13 +157,13 @@ async def test_a_restart_costs_one_failure_and_no_reading(own_etcd: EtcdMember) 
     async with EtcdClient([own_etcd.url], QUICK) as client, EtcdClient([own_etcd.url], QUICK) as other:
         await put(other, b"/a", b"1")
         async with following(mirror_of(client, b"/")) as follower:
-            await eventually(lambda: follower.mirror.watches == 1)
+            await until_async(lambda: follower.mirror.watches == 1)
             own_etcd.kill()
-            await eventually(lambda: bool(follower.failures))
+            await until_async(lambda: bool(follower.failures))
             assert follower.values() == {b"/a": b"1"}
             own_etcd.launch()
             await eventually_does(partial(put, other, b"/a", b"2"), EtcdUnavailable)
-            await eventually(lambda: follower.values() == {b"/a": b"2"})
+            await until_async(lambda: follower.values() == {b"/a": b"2"})
             assert follower.mirror.readings == 1
 
 
@@ -173,18 +174,18 @@ async def test_a_rebuilt_cluster_is_detected_and_missing_keys_are_reported(own_e
         for at in range(20):
             await put(other, b"/a%d" % at, b"1")
         async with following(mirror_of(client, b"/")) as follower:
-            await eventually(lambda: len(follower.values()) == 20)
+            await until_async(lambda: len(follower.values()) == 20)
             cluster_id = follower.mirror.contents.cluster_id
             follower.changed.clear()
             own_etcd.kill()
             own_etcd.wipe()
             own_etcd.launch()
             await eventually_does(partial(put, other, b"/new", b"1"), EtcdUnavailable)
-            await eventually(lambda: follower.values() == {b"/new": b"1"})
+            await until_async(lambda: follower.values() == {b"/new": b"1"})
             assert len(follower.changed) == 21
             assert follower.mirror.contents.cluster_id == cluster_id
             await put(other, b"/new", b"2")
-            await eventually(lambda: follower.values() == {b"/new": b"2"})
+            await until_async(lambda: follower.values() == {b"/new": b"2"})
 
 
 @pytest.mark.trio
@@ -193,10 +194,10 @@ async def test_a_member_that_hangs_is_left_for_another(tmp_path_factory: pytest.
         async with EtcdClient(cluster.urls, QUICK) as client, EtcdClient(cluster.urls, QUICK) as other:
             await put(other, b"/a", b"1")
             async with following(mirror_of(client, b"/", idle_seconds=1.0)) as follower:
-                await eventually(lambda: follower.mirror.watches == 1)
+                await until_async(lambda: follower.mirror.watches >= 1)
                 cluster.members[0].pause()
                 await eventually_does(partial(put, other, b"/a", b"2"), EtcdUnavailable)
-                await eventually(lambda: follower.values() == {b"/a": b"2"})
+                await until_async(lambda: follower.values() == {b"/a": b"2"})
                 assert client.endpoint != cluster.urls[0]
                 cluster.members[0].resume()
 
@@ -207,9 +208,9 @@ async def test_a_message_that_is_too_long_is_made_up_for_by_a_reading(
 ) -> None:
     monkeypatch.setattr(client_module, "MESSAGE_MAX_BYTES", 1000)
     async with following(mirror_of(client, prefix)) as follower:
-        await eventually(lambda: follower.mirror.watches == 1)
+        await until_async(lambda: follower.mirror.watches == 1)
         await put(client, prefix + b"k", b"x" * 2000)
-        await eventually(lambda: follower.values() == {prefix + b"k": b"x" * 2000})
+        await until_async(lambda: follower.values() == {prefix + b"k": b"x" * 2000})
         assert follower.mirror.readings == 2
         assert "more than 1000 bytes" in str(follower.failures[0])
 

@@ -1,6 +1,6 @@
 """Checks against real sockets and real processes."""
 
-# ruff: noqa: ASYNC110, ASYNC240 - processes tell by files what they do, and nobody can be woken by that
+# ruff: noqa: ASYNC240 - processes tell by files what they do, and nobody can be woken by that
 from __future__ import annotations
 
 import os
@@ -37,6 +37,7 @@ from pyminuteman.health.checks import (
 from pyminuteman.health.hysteresis import InvalidCheckError
 from tests.support.descriptors import nothing_left_open
 from tests.support.host_namespaces import own_namespace
+from tests.support.waiting import PATIENCE_SECONDS, until_async
 
 OK = b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n"
 
@@ -83,7 +84,7 @@ def says(answer: bytes, heard: list[bytes] | None = None) -> Callable[[trio.abc.
     return handle
 
 
-async def failure(check: Check, seconds: float = 10) -> str:
+async def failure(check: Check, seconds: float = PATIENCE_SECONDS) -> str:
     """Why the check does not pass; it has to answer within so many seconds."""
     with trio.fail_after(seconds), pytest.raises(CheckFailed) as caught:
         await check.run()
@@ -402,17 +403,18 @@ def children() -> set[str]:
 
 
 async def gone(pid: int) -> None:
-    """Wait until there is no such process, for 10 s at most."""
-    with trio.fail_after(10):
-        while Path(f"/proc/{pid}").exists() and ") Z " not in Path(f"/proc/{pid}/stat").read_text():
-            await trio.sleep(0.01)
+    def has_ended() -> bool:
+        try:
+            return ") Z " in Path(f"/proc/{pid}/stat").read_text()
+        except (FileNotFoundError, ProcessLookupError):
+            return True
+
+    await until_async(has_ended, f"the end of process {pid}")
 
 
 async def pid_in(path: Path) -> int:
-    """The number that a process writes there, for 10 s at most."""
-    with trio.fail_after(10):
-        while not (path.exists() and path.read_text().endswith("\n")):
-            await trio.sleep(0.01)
+    """The number that a process writes there."""
+    await until_async(lambda: path.exists() and path.read_text().endswith("\n"), f"a line in {path}")
     return int(path.read_text())
 
 
@@ -420,15 +422,15 @@ async def pid_in(path: Path) -> int:
 async def test_at_its_deadline_a_command_is_killed_with_its_children_though_they_ignore_signals(tmp_path: Path) -> None:
     pids = [tmp_path / name for name in ("leader", "child")]
     text = (
-        f"trap '' TERM INT HUP; echo $$ >{pids[0]}; (trap '' TERM; echo $BASHPID >{pids[1]}; while :; do sleep 1; done) & wait"
+        f"trap ': >{tmp_path}/asked' TERM INT HUP; echo $$ >{pids[0]}; "
+        f"(trap '' TERM INT HUP; echo $BASHPID >{pids[1]}; while :; do sleep 1; done) & while :; do wait; done"
     )
     check = CommandCheck(("/bin/bash", "-c", text))
     async with trio.open_nursery() as nursery:
         nursery.start_soon(check.run)
         found = [await pid_in(path) for path in pids]
-        before = trio.current_time()
         nursery.cancel_scope.cancel()
-    assert trio.current_time() - before < 2
+    assert not (tmp_path / "asked").exists(), "it is killed at once, without a period of grace"
     assert not Path(f"/proc/{found[0]}").exists(), "reaped, and no zombie"
     await gone(found[1])
 
@@ -436,7 +438,7 @@ async def test_at_its_deadline_a_command_is_killed_with_its_children_though_they
 @pytest.mark.trio
 async def test_children_that_stay_behind_are_killed_and_do_not_hold_the_check_up(tmp_path: Path) -> None:
     path = tmp_path / "child"
-    with trio.fail_after(10):
+    with trio.fail_after(PATIENCE_SECONDS):
         await CommandCheck(
             ("/bin/bash", "-c", f"(echo $BASHPID >{path}; exec sleep 1000) & while ! test -s {path}; do :; done")
         ).run()
@@ -454,9 +456,10 @@ async def test_a_stopped_command_is_killed_too() -> None:
 async def test_checks_leave_no_descriptor_and_no_child_behind() -> None:
     others = children()  # other tests' kernels, for one
     with nothing_left_open():
-        for text in ("exit 0", "exit 1", "sleep 9"):
-            with trio.move_on_after(0.2), pytest.raises(CheckFailed) if text == "exit 1" else trio.CancelScope():
-                await script(text).run()
+        await script("exit 0").run()
+        await failure(script("exit 1"))
+        with trio.move_on_after(0.2):
+            await script("sleep 1000").run()
     assert children() <= others
 
 

@@ -23,12 +23,12 @@ from pyminuteman.vips.check_document import read_check
 from pyminuteman.vips.model import Backend, BackendKey
 from tests.support.host_namespaces import own_namespace
 from tests.support.tools import tool
-from tests.support.waiting import until
+from tests.support.waiting import PATIENCE_SECONDS, until
 from tests.support.web_server import CUT, Answer, web_server
 
 pytestmark = pytest.mark.slow
 
-PATIENT = CheckPolicy(timeout_seconds=30)
+PATIENT = CheckPolicy(timeout_seconds=PATIENCE_SECONDS)
 
 
 def target(check, port, address="127.0.0.1", protocol=Protocol.TCP):
@@ -202,7 +202,7 @@ async def test_tcp_sends_and_expects(address):
     async with stream_server(address, b"+PO", b"NG\r\n") as (port, lines):
         for more in ({"expect": "+PONG"}, {"expect_hex": "0d 0a"}, {"expect": ""}, {}):
             assert await failure(ping | more, port, address) == ""
-            with trio.fail_after(30):
+            with trio.fail_after(PATIENCE_SECONDS):
                 assert await lines.receive() == b"PING\r\n"
         assert (await failure(ping | {"expect": "+OK"}, port, address)).endswith("the reply does not contain '+OK'")
         assert await failure("syn", port, address) == await failure("tcp", port, address) == ""

@@ -1,10 +1,9 @@
 """Many checks at once: with scripted checks on a clock of the test's, and with real ones."""
 
-# ruff: noqa: S311, ASYNC110, ASYNC240 - dice that a seed replays; what a process does is seen in files
+# ruff: noqa: S311, ASYNC240 - dice that a seed replays; what a process does is seen in files
 from __future__ import annotations
 
 import socket
-from collections.abc import Callable
 from itertools import pairwise
 from pathlib import Path
 from random import Random
@@ -18,6 +17,7 @@ from pyminuteman.health.checks import CheckFailed, CommandCheck, TCPCheck
 from pyminuteman.health.hysteresis import CheckPolicy, InvalidCheckError
 from pyminuteman.health.monitor import Changes, Health, Monitor, Target, open_monitor
 from pyminuteman.vips.model import VIP, Backend, VIPKey
+from tests.support.waiting import PATIENCE_SECONDS, until_async
 
 POLICY = CheckPolicy(interval_seconds=10, undecided_interval_seconds=1, timeout_seconds=1, rise=2, fall=3, jitter=0.1)
 
@@ -53,13 +53,6 @@ def known(monitor: Monitor[str], key: str) -> Health:
     found = monitor.health(key)
     assert found is not None
     return found
-
-
-async def until(condition: Callable[[], bool]) -> None:
-    """Let checks be made until it holds, for 60 s of whichever clock at most."""
-    with trio.fail_after(60):
-        while not condition():
-            await trio.sleep(0.01)
 
 
 @pytest.mark.trio
@@ -139,7 +132,7 @@ async def test_hung_checks_do_not_delay_others(autojump_clock: MockClock) -> Non
         assert metrics["waiting"] > 50
         assert all(not known(monitor, key).healthy for key in targets)
         bad[0].answer = "+"
-        await until(lambda: known(monitor, "bad0").healthy)
+        await until_async(lambda: known(monitor, "bad0").healthy)
     del autojump_clock
 
 
@@ -299,7 +292,7 @@ async def test_a_concurrency_out_of_range_is_refused(concurrency: int) -> None:
 
 # -- real ones ---------------------------------------------------------------------------------------------------------
 
-QUICK = CheckPolicy(interval_seconds=0.05, undecided_interval_seconds=0.05, timeout_seconds=2, rise=2, fall=2)
+QUICK = CheckPolicy(interval_seconds=0.05, undecided_interval_seconds=0.05, timeout_seconds=PATIENCE_SECONDS, rise=2, fall=2)
 
 
 @pytest.mark.trio
@@ -308,12 +301,12 @@ async def test_a_real_server_that_goes_and_comes_back() -> None:
         with socket.create_server(("127.0.0.1", 0)) as server:
             address, port = server.getsockname()
             monitor.watch({"web": Target(TCPCheck(address, port), QUICK)})
-            await until(lambda: known(monitor, "web").confirmed)
+            await until_async(lambda: known(monitor, "web").confirmed)
             assert known(monitor, "web").healthy
-        await until(lambda: not known(monitor, "web").healthy)
+        await until_async(lambda: not known(monitor, "web").healthy)
         assert "Connection refused" in known(monitor, "web").reason
         with socket.create_server((address, port)):
-            await until(lambda: known(monitor, "web").healthy)
+            await until_async(lambda: known(monitor, "web").healthy)
         assert monitor.metrics()["became_healthy_total"] == 1
 
 
@@ -323,7 +316,7 @@ async def test_when_the_monitor_ends_so_do_the_commands_that_it_runs(tmp_path: P
     text = f"trap '' TERM; echo $$ >{path}; exec sleep 1000"
     async with open_monitor() as monitor:
         monitor.watch({"web": Target(CommandCheck(("/bin/sh", "-c", text)), CheckPolicy(timeout_seconds=60))})
-        await until(lambda: path.exists() and path.read_text().endswith("\n"))
+        await until_async(lambda: path.exists() and path.read_text().endswith("\n"))
     assert not Path(f"/proc/{path.read_text().strip()}").exists()
 
 
@@ -335,7 +328,6 @@ async def test_failing_lists_the_unhealthy_backends_of_tcp_vips() -> None:
         vips = [VIP(key, (backend,)) for key in (VIPKey.tcp("11.0.0.1", 53), VIPKey.udp("11.0.0.1", 53))]
         async with open_monitor() as monitor:
             monitor.watch(targets(vips, parse_check("tcp"), CheckPolicy(fall=1, interval_seconds=0.05)))
-            with trio.fail_after(30):
-                while not (found := failing(vips, monitor)):
-                    await trio.sleep(0.01)
+            await until_async(lambda: failing(vips, monitor))
+            found = failing(vips, monitor)
     assert found == {(vips[0].key, backend.key)}

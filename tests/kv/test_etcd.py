@@ -4,11 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from functools import partial
+from math import inf
 from pathlib import Path
 from typing import Any
 
 import pytest
 import trio
+from trio.testing import MockClock, wait_all_tasks_blocked
 
 from pyminuteman.addresses import NodeId
 from pyminuteman.errors import ConfigurationError
@@ -21,8 +23,9 @@ from pyminuteman.kv.etcd import EtcdStore, open_etcd_store
 from pyminuteman.kv.operations import Add, AddElement, Assign, Enable, Remove, SharedKey
 from pyminuteman.kv.store import Changes, StoreLimits
 from pyminuteman.testing.etcd_server import EtcdCluster, EtcdMember
-from tests.support.etcd import QUICK, eventually, eventually_does, needs_etcd, own_etcd, put
+from tests.support.etcd import QUICK, eventually_does, needs_etcd, own_etcd, put
 from tests.support.etcd_stores import etcd_nodes, lasting_etcd
+from tests.support.waiting import PATIENCE_SECONDS, until_async
 
 __all__ = ["own_etcd"]
 pytestmark = [needs_etcd, pytest.mark.trio]
@@ -32,6 +35,12 @@ COUNTER = SharedKey.counter("c")
 
 def shortly(seconds: float) -> StoreLimits:
     return StoreLimits(lease_seconds=seconds)
+
+
+def renewed_often(monkeypatch: pytest.MonkeyPatch) -> StoreLimits:
+    """A lease that is renewed twice a second, but is too long for a stall of the machine to end it."""
+    monkeypatch.setattr("pyminuteman.kv.etcd_session._KEEP_ALIVES_PER_LEASE", 1200)
+    return shortly(600)
 
 
 def seen(store: EtcdStore) -> dict[str, bytes]:
@@ -90,11 +99,11 @@ async def test_a_store_opens_without_its_etcd_and_is_ready_when_that_comes(own_e
         assert store.own() == {}
         assert not store.is_complete, "empty, for nothing was read: not because there is nothing"
         own_etcd.launch()
-        with trio.fail_after(30):
+        with trio.fail_after(PATIENCE_SECONDS):
             await store.wait_ready()
         assert store.is_complete
         await eventually_does(partial(store.put_own, "a", b"1"), StoreUnavailable)
-        await eventually(lambda: store.problem == "")
+        await until_async(lambda: store.problem == "")
         assert seen(store) == {"a": b"1"}
 
 
@@ -103,9 +112,9 @@ async def test_reads_are_cached_and_a_problem_is_reported_while_etcd_is_down(own
         one, other = await nodes.add(), await nodes.add()
         await one.put_own("a", b"1")
         await one.update(COUNTER, Add(5))
-        await eventually(lambda: seen(other) == {"a": b"1"} and other.read(COUNTER) == 5)
+        await until_async(lambda: seen(other) == {"a": b"1"} and other.read(COUNTER) == 5)
         own_etcd.kill()
-        await eventually(lambda: "may be out of date" in other.problem)
+        await until_async(lambda: "may be out of date" in other.problem)
         assert other.is_complete
         assert seen(other) == {"a": b"1"}
         assert other.read(COUNTER) == 5
@@ -117,26 +126,27 @@ async def test_reads_are_cached_and_a_problem_is_reported_while_etcd_is_down(own
         own_etcd.launch()
         await eventually_does(partial(one.put_own, "a", b"3"), StoreUnavailable)
         await eventually_does(partial(other.update, COUNTER, Add(1)), StoreUnavailable)
-        await eventually(lambda: seen(other) == {"a": b"3"} and one.read(COUNTER) == 6)
-        await eventually(lambda: one.problem == other.problem == "")
+        await until_async(lambda: seen(other) == {"a": b"3"} and one.read(COUNTER) == 6)
+        await until_async(lambda: one.problem == other.problem == "")
 
 
 async def test_a_read_only_node_notices_that_etcd_is_down(own_etcd: EtcdMember) -> None:
     async with etcd_nodes([own_etcd.url], limits=shortly(2)) as nodes:
         store = await nodes.add()
         assert store.limits == shortly(2)
-        await eventually(lambda: store.problem == "")
+        await until_async(lambda: store.problem == "")
         own_etcd.kill()
-        await eventually(lambda: store.metrics()["store_etcd_write_failures_total"] >= 2)
+        await until_async(lambda: store.metrics()["store_etcd_write_failures_total"] >= 2)
         assert store.metrics()["store_etcd_reading_failures_total"] >= 1
         own_etcd.launch()
-        await eventually(lambda: store.problem == "")
+        await until_async(lambda: store.problem == "")
 
 
-async def test_writes_queued_on_a_frozen_etcd_fail_together(own_etcd: EtcdMember) -> None:
+async def test_writes_queued_on_a_frozen_etcd_fail_together(mock_clock: MockClock, own_etcd: EtcdMember) -> None:
+    mock_clock.rate = 1
     async with etcd_nodes([own_etcd.url], options=IMPATIENT) as nodes:
         store = await nodes.add()
-        await store.put_own("a", b"1")
+        await eventually_does(partial(store.put_own, "a", b"1"), StoreUnavailable)
         own_etcd.pause()
         failures = 0
 
@@ -146,12 +156,14 @@ async def test_writes_queued_on_a_frozen_etcd_fail_together(own_etcd: EtcdMember
                 await store.put_own(f"k{number}", b"")
             failures += 1
 
+        mock_clock.rate, mock_clock.autojump_threshold = 0, 0.05  # the clock counts only waits
         begun = trio.current_time()
         async with trio.open_nursery() as nursery:
             for number in range(30):
                 nursery.start_soon(write, number)
         assert trio.current_time() - begun < 10
         assert failures == 30
+        mock_clock.autojump_threshold, mock_clock.rate = inf, 1
         own_etcd.resume()
         await eventually_does(partial(store.put_own, "b", b"2"), StoreUnavailable)
         assert seen(store) == {"a": b"1", "b": b"2"}
@@ -162,14 +174,14 @@ async def test_entries_are_rewritten_to_a_recreated_etcd(own_etcd: EtcdMember) -
         one, other = await nodes.add(), await nodes.add()
         await one.change_own({f"k{number}": b"1" for number in range(300)})
         await one.update(COUNTER, Add(5))
-        await eventually(lambda: len(other.entries()) == 300)
+        await until_async(lambda: len(other.entries()) == 300)
         own_etcd.kill()
         own_etcd.wipe()
         own_etcd.launch()
-        await eventually(lambda: one.metrics()["store_etcd_leases_lost_total"] >= 1)
-        await eventually(lambda: len(other.entries()) == 300 and other.read(COUNTER) is None)
+        await until_async(lambda: one.metrics()["store_etcd_leases_lost_total"] >= 1)
+        await until_async(lambda: len(other.entries()) == 300 and other.read(COUNTER) is None)
         await one.put_own("more", b"")
-        await eventually(lambda: len(other.entries()) == 301)
+        await until_async(lambda: len(other.entries()) == 301)
 
 
 async def test_without_a_leader_writes_fail_and_with_one_all_is_well_again(tmp_path: Path) -> None:
@@ -179,15 +191,15 @@ async def test_without_a_leader_writes_fail_and_with_one_all_is_well_again(tmp_p
             await one.put_own("a", b"1")
             cluster.members[0].kill()
             await eventually_does(partial(one.put_own, "a", b"2"), StoreUnavailable)
-            await eventually(lambda: seen(other) == {"a": b"2"})
+            await until_async(lambda: seen(other) == {"a": b"2"})
             cluster.members[1].kill()
-            await eventually(lambda: bool(other.problem) and bool(one.problem))
+            await until_async(lambda: bool(other.problem) and bool(one.problem))
             with pytest.raises(StoreUnavailable):
                 await one.put_own("a", b"3")
             assert seen(other) == {"a": b"2"}
             cluster.members[1].launch()
             await eventually_does(partial(one.put_own, "a", b"4"), StoreUnavailable)
-            await eventually(lambda: seen(other) == {"a": b"4"} and other.problem == "")
+            await until_async(lambda: seen(other) == {"a": b"4"} and other.problem == "")
 
 
 # -- exactly once -------------------------------------------------------------------------------------------------------------
@@ -217,9 +229,9 @@ async def test_an_entry_whose_write_failed_is_taken_back_although_it_had_come_th
         with pytest.raises(StoreUnavailable, match="may or may not"):
             await store.change_own({"a": b"2", "b": None, "c": b"2"})
         assert store.own() == {"a": b"1", "b": b"1"}
-        await eventually(lambda: store.problem == "" and seen(other) == seen(store) == {"a": b"1", "b": b"1"})
+        await until_async(lambda: store.problem == "" and seen(other) == seen(store) == {"a": b"1", "b": b"1"})
         await store.put_own("c", b"3")
-        await eventually(lambda: seen(other) == {"a": b"1", "b": b"1", "c": b"3"})
+        await until_async(lambda: seen(other) == {"a": b"1", "b": b"1", "c": b"3"})
 
 
 async def test_a_shared_change_whose_answer_is_lost_is_told_as_such_and_made_once(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -230,7 +242,7 @@ async def test_a_shared_change_whose_answer_is_lost_is_told_as_such_and_made_onc
         faults.plan = ["answer is lost"]
         with pytest.raises(StoreUnavailable):
             await store.update(COUNTER, Add(10))
-        await eventually(lambda: store.read(COUNTER) == 11)
+        await until_async(lambda: store.read(COUNTER) == 11)
         assert await store.update(COUNTER, Add(100)) == 111
 
 
@@ -245,7 +257,7 @@ async def test_a_delayed_transaction_is_not_applied(monkeypatch: pytest.MonkeyPa
         await store.put_own("a", b"2")
         assert not (await faults.held[0]()).succeeded
         await store.put_own("b", b"")
-        await eventually(lambda: seen(other) == {"a": b"2", "b": b""})
+        await until_async(lambda: seen(other) == {"a": b"2", "b": b""})
 
 
 async def test_a_write_that_lands_during_reconciliation_is_undone(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -268,7 +280,7 @@ async def test_a_write_that_lands_during_reconciliation_is_undone(monkeypatch: p
             await store.put_own("a", b"old")
         await store.put_own("b", b"2")
         assert store.own() == {"a": b"1", "b": b"2"}
-        await eventually(lambda: seen(store) == {"a": b"1", "b": b"2"})
+        await until_async(lambda: seen(store) == {"a": b"1", "b": b"2"})
 
 
 async def test_a_cancelled_write_is_undone(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -277,13 +289,15 @@ async def test_a_cancelled_write_is_undone(monkeypatch: pytest.MonkeyPatch) -> N
         await store.put_own("a", b"1")
         faults = Faults(store, monkeypatch)
         faults.plan = ["hangs after it was done"]
-        with trio.move_on_after(0.2):
-            await store.put_own("a", b"2")
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(store.put_own, "a", b"2")
+            await until_async(lambda: seen(other) == {"a": b"2"})
+            nursery.cancel_scope.cancel()
         assert store.own() == {"a": b"1"}
-        await eventually(lambda: store.metrics()["store_etcd_writes_total"] >= 3)
-        await eventually(lambda: seen(other) == {"a": b"1"})
+        await until_async(lambda: store.metrics()["store_etcd_writes_total"] >= 3)
+        await until_async(lambda: seen(other) == {"a": b"1"})
         await store.put_own("b", b"")
-        await eventually(lambda: seen(other) == {"a": b"1", "b": b""})
+        await until_async(lambda: seen(other) == {"a": b"1", "b": b""})
 
 
 async def test_a_write_refused_by_etcd_gives_the_reason_and_is_not_retried(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -295,7 +309,7 @@ async def test_a_write_refused_by_etcd_gives_the_reason_and_is_not_retried(monke
         with pytest.raises(StoreUnavailable, match=r"refused the change: .*database space exceeded"):
             await store.put_own("a", b"2")
         assert store.own() == {"a": b"1"}
-        await eventually(lambda: not faults.plan and store.problem == "")
+        await until_async(lambda: not faults.plan and store.problem == "")
 
 
 async def test_concurrent_counter_updates_all_count() -> None:
@@ -305,7 +319,7 @@ async def test_concurrent_counter_updates_all_count() -> None:
             for _ in range(20):
                 for store in stores:
                     nursery.start_soon(partial(store.update, COUNTER, Add(1)))
-        await eventually(lambda: all(store.read(COUNTER) == 60 for store in stores))
+        await until_async(lambda: all(store.read(COUNTER) == 60 for store in stores))
         assert sum(store.metrics()["store_etcd_conflicts_total"] for store in stores) > 0
 
 
@@ -326,74 +340,89 @@ async def test_endless_update_conflicts_raise(monkeypatch: pytest.MonkeyPatch) -
 
 
 async def test_a_restart_within_the_lease_is_seen_by_nobody() -> None:
-    async with etcd_nodes(limits=shortly(30)) as nodes:
+    async with etcd_nodes(limits=shortly(600)) as nodes:
         one, other = await nodes.add(1), await nodes.add()
         await one.change_own({"a": b"1", "b": b"2"})
-        await eventually(lambda: len(other.entries()) == 2)
+        await until_async(lambda: len(other.entries()) == 2)
         await nodes.close(one)
         async with other.watch() as watch:
             assert (await anext(watch)).everything
             again = await nodes.add(1)
-            await eventually(lambda: again.own() == {"a": b"1", "b": b"2"})
+            await until_async(lambda: again.own() == {"a": b"1", "b": b"2"})
             await again.change_own({"a": b"1", "b": b"3"})
             assert await anext(watch) == Changes(own=frozenset({"b"}))
 
 
 async def test_a_restart_with_another_lease_takes_its_entries_along() -> None:
-    async with etcd_nodes(limits=shortly(3)) as nodes:
+    async with etcd_nodes(limits=shortly(300)) as nodes:
         one, other = await nodes.add(1), await nodes.add()
         await one.put_own("a", b"1")
         first = one._session._lease
         await nodes.close(one)
-        nodes._options["limits"] = shortly(30)
+        nodes._options["limits"] = shortly(600)
         again = await nodes.add(1)
-        await eventually(lambda: again.own() == {"a": b"1"} and again._session._lease != first)
+        await until_async(lambda: again.own() == {"a": b"1"} and again._session._lease != first)
         async with EtcdClient(lasting_etcd().urls, QUICK) as client:
             await client.revoke(first)
         await again.put_own("b", b"2")
-        await eventually(lambda: seen(other) == {"a": b"1", "b": b"2"})
+        await until_async(lambda: seen(other) == {"a": b"1", "b": b"2"})
 
 
 async def test_entries_of_a_dead_node_expire_with_its_lease() -> None:
     async with etcd_nodes(limits=shortly(0)) as nodes:
         one, other = await nodes.add(), await nodes.add()
         await one.put_own("a", b"1")
-        await eventually(lambda: seen(other) == {"a": b"1"})
+        await until_async(lambda: seen(other) == {"a": b"1"})
         await nodes.close(one)
-        assert seen(other) == {"a": b"1"}
-        await eventually(lambda: seen(other) == {})
+        assert one.own() == {"a": b"1"}, "closing withdraws nothing"
+        await until_async(lambda: seen(other) == {})
 
 
-async def test_a_lease_is_kept_alive_beyond_its_time() -> None:
-    async with etcd_nodes(limits=shortly(1)) as nodes:
+async def test_a_lease_is_kept_alive_beyond_its_time(mock_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The lease is too long for a stall to end it. Whenever half of it has passed on the node's clock, etcd must renew it."""
+    mock_clock.rate = 1
+    async with etcd_nodes(limits=shortly(3600)) as nodes:
         one, other = await nodes.add(), await nodes.add()
         await one.put_own("a", b"1")
-        with trio.move_on_after(5):
-            await eventually(lambda: one.metrics()["store_etcd_leases_lost_total"] > 0 or "a" not in seen(one))
-        assert seen(other) == seen(one) == {"a": b"1"}
+        lease, plain = one._session._lease, one._client.keep_alive
+        renewals: list[tuple[int, int]] = []
+
+        async def keep_alive(which: int) -> int:
+            renewals.append((which, await plain(which)))
+            return renewals[-1][1]
+
+        monkeypatch.setattr(one._client, "keep_alive", keep_alive)
+        for _ in range(3):
+            await until_async(lambda: not one._session._lock.locked())
+            await wait_all_tasks_blocked()
+            renewals.clear()
+            mock_clock.jump(1800)
+            await until_async(lambda: renewals)
+            assert set(renewals) == {(lease, 3600)}
+        await until_async(lambda: seen(other) == seen(one) == {"a": b"1"})
         assert one.metrics()["store_etcd_leases_lost_total"] == 0
 
 
 @pytest.mark.parametrize("way", ["writing", "waiting"])
-async def test_a_lost_lease_is_replaced_and_entries_are_rewritten(way: str) -> None:
-    async with etcd_nodes(limits=shortly(2 if way == "waiting" else 60)) as nodes:
+async def test_a_lost_lease_is_replaced_and_entries_are_rewritten(monkeypatch: pytest.MonkeyPatch, way: str) -> None:
+    async with etcd_nodes(limits=renewed_often(monkeypatch) if way == "waiting" else shortly(3600)) as nodes:
         one, other = await nodes.add(), await nodes.add()
         await one.change_own({f"k{number}": b"1" for number in range(200)})
-        await eventually(lambda: len(other.entries()) == 200)
+        await until_async(lambda: len(other.entries()) == 200)
         async with EtcdClient(lasting_etcd().urls, QUICK) as client:
             await client.revoke(one._session._lease)
-        await eventually(lambda: len(other.entries()) == 0 or way == "waiting")
+        await until_async(lambda: len(other.entries()) == 0 or way == "waiting")
         if way == "writing":
             await one.put_own("k0", b"2")
             assert seen(one)["k0"] == b"2"
-        await eventually(lambda: one.metrics()["store_etcd_leases_lost_total"] == 1)  # else all may still look as before
-        await eventually(lambda: one.own() == seen(other))
+        await until_async(lambda: one.metrics()["store_etcd_leases_lost_total"] == 1)  # else all may still look as before
+        await until_async(lambda: one.own() == seen(other))
         assert one.metrics()["store_etcd_leases_lost_total"] == 1
         assert len(one.own()) == 200
 
 
-async def test_the_later_process_of_a_node_fences_the_earlier() -> None:
-    async with etcd_nodes(limits=shortly(2)) as nodes:
+async def test_the_later_process_of_a_node_fences_the_earlier(monkeypatch: pytest.MonkeyPatch) -> None:
+    async with etcd_nodes(limits=renewed_often(monkeypatch)) as nodes:
         first = await nodes.add(1)
         await first.put_own("a", b"1")
         second, other = await nodes.add(1), await nodes.add()
@@ -405,20 +434,20 @@ async def test_the_later_process_of_a_node_fences_the_earlier() -> None:
         assert "another process" in first.problem
         await first.leave()
         await second.put_own("b", b"2")
-        await eventually(lambda: seen(other) == {"a": b"2", "b": b"2"})
+        await until_async(lambda: seen(other) == {"a": b"2", "b": b"2"})
         third = await nodes.add(1)
         await third.put_own("c", b"3")
-        await eventually(lambda: "another process" in second.problem)  # it notices without writing
+        await until_async(lambda: "another process" in second.problem)  # it notices without writing
 
 
 async def test_leaving_takes_everything_back_and_says_so_when_it_cannot(own_etcd: EtcdMember) -> None:
-    async with etcd_nodes([own_etcd.url], options=IMPATIENT) as nodes:
+    async with etcd_nodes([own_etcd.url]) as nodes:
         one, two, other = [await nodes.add() for _ in range(3)]
         await one.put_own("a", b"1")
         await two.put_own("b", b"1")
-        await eventually(lambda: len(other.entries()) == 2)
+        await until_async(lambda: len(other.entries()) == 2)
         await one.leave()
-        await eventually(lambda: seen(other) == {"b": b"1"})
+        await until_async(lambda: seen(other) == {"b": b"1"})
         assert one.own() == {}
         with pytest.raises(StoreClosed):
             await one.leave()
@@ -449,7 +478,7 @@ async def test_leaving_succeeds_if_the_lease_expires_meanwhile(monkeypatch: pyte
 
         monkeypatch.setattr(store._client, "transact", transact)
         await store.leave()
-        await eventually(lambda: seen(other) == {})
+        await until_async(lambda: seen(other) == {})
 
 
 async def test_leaving_right_after_a_write_that_failed_takes_that_back_too(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -460,7 +489,7 @@ async def test_leaving_right_after_a_write_that_failed_takes_that_back_too(monke
         with pytest.raises(StoreUnavailable):
             await store.put_own("b", b"1")
         await store.leave()
-        await eventually(lambda: seen(other) == {})
+        await until_async(lambda: seen(other) == {})
 
 
 async def test_another_process_is_not_made_to_leave(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -472,7 +501,7 @@ async def test_another_process_is_not_made_to_leave(monkeypatch: pytest.MonkeyPa
         await second.put_own("b", b"2")
         await first.leave()
         await second.put_own("c", b"3")
-        await eventually(lambda: seen(other) == {"a": b"1", "b": b"2", "c": b"3"})
+        await until_async(lambda: seen(other) == {"a": b"1", "b": b"2", "c": b"3"})
 
 
 async def never(_lease: int) -> int:
@@ -489,16 +518,16 @@ async def test_writes_continue_after_the_token_is_restored_from_a_backup(monkeyp
         faults = Faults(store, monkeypatch)
         faults.plan = ["life is set back"]
         await store.put_own("b", b"2")
-        await eventually(lambda: seen(other) == {"a": b"1", "b": b"2"})
+        await until_async(lambda: seen(other) == {"a": b"1", "b": b"2"})
         faults.plan = ["life is set back", "", "life is set back"]
         with pytest.raises(StoreUnavailable, match="repeated write conflicts or lease losses"):
             await store.put_own("c", b"3")
         faults.plan = ["life is set back"] * 4
         with pytest.raises(StoreUnavailable, match="repeated write conflicts or lease losses"):
             await store.put_own("c", b"3")
-        await eventually(lambda: store.problem == "")
+        await until_async(lambda: store.problem == "")
         await store.put_own("c", b"3")
-        await eventually(lambda: seen(other) == {"a": b"1", "b": b"2", "c": b"3"})
+        await until_async(lambda: seen(other) == {"a": b"1", "b": b"2", "c": b"3"})
 
 
 async def test_a_lease_that_is_lost_twice_is_replaced_twice(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -510,9 +539,9 @@ async def test_a_lease_that_is_lost_twice_is_replaced_twice(monkeypatch: pytest.
         await store.put_own("b", b"2")
         assert store.metrics()["store_etcd_leases_lost_total"] == 2
         faults.plan = ["lease is lost", "", "is refused"]
-        with pytest.raises(StoreUnavailable, match="refuses"):
+        with pytest.raises(StoreUnavailable, match="refused the change"):
             await store.put_own("c", b"3")
-        await eventually(lambda: seen(other) == {"a": b"1", "b": b"2"})
+        await until_async(lambda: seen(other) == {"a": b"1", "b": b"2"})
 
 
 # -- sizes, strangers, settings -------------------------------------------------------------------------------------------------
@@ -522,19 +551,19 @@ async def test_a_large_write_is_split_into_transactions() -> None:
     async with etcd_nodes() as nodes:
         one, other = await nodes.add(), await nodes.add()
         await one.change_own({f"k{number}": bytes(4096) for number in range(600)})
-        await eventually(lambda: len(other.entries()) == 600)
+        await until_async(lambda: len(other.entries()) == 600)
         writes = one.metrics()["store_etcd_writes_total"]
         await one.change_own({f"k{number}": bytes(4096) for number in range(600)})
         assert one.metrics()["store_etcd_writes_total"] == writes, "what is as it was costs nothing"
         await one.change_own(dict.fromkeys([f"k{number}" for number in range(600)]))
-        await eventually(lambda: len(other.entries()) == 0)
+        await until_async(lambda: len(other.entries()) == 0)
 
 
 async def test_total_entries_are_limited() -> None:
     async with etcd_nodes(limits=StoreLimits(entries_max=3)) as nodes:
         one, other = await nodes.add(), await nodes.add()
         await one.change_own({"a": b"", "b": b""})
-        await eventually(lambda: len(other.entries()) == 2)
+        await until_async(lambda: len(other.entries()) == 2)
         with pytest.raises(TooManyKeys):
             await other.change_own({"a": b"", "b": b""})
         await other.put_own("a", b"")
@@ -547,7 +576,7 @@ async def test_foreign_etcd_data_is_ignored_and_overwritten() -> None:
         async with EtcdClient(lasting_etcd().urls, QUICK) as client:
             await put(client, prefix + b"README", b"do not touch")
             await put(client, store._keys.shared(COUNTER), b"many")
-            await eventually(lambda: store.metrics()["store_invalid_total"] == 2)
+            await until_async(lambda: store.metrics()["store_invalid_total"] == 2)
             assert store.read(COUNTER) is None
             assert await store.update(COUNTER, Add(1)) == 1
             await store.leave()
@@ -560,7 +589,7 @@ async def test_removing_a_missing_key_is_no_error() -> None:
         assert await store.update(COUNTER, Remove()) is None
         await other.update(SharedKey.set("s"), AddElement(b"x"))
         assert await store.update(SharedKey.set("s"), Remove()) is None
-        await eventually(lambda: other.shared() == {})
+        await until_async(lambda: other.shared() == {})
 
 
 async def test_invalid_arguments_are_rejected_on_opening() -> None:

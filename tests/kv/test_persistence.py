@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import cProfile
 import os
 import random
 import signal
@@ -271,28 +272,33 @@ def test_a_writer_that_is_killed_leaves_its_last_whole_batch(path: Path) -> None
 # -- size --------------------------------------------------------------------------------------------------------------
 
 
-def test_a_hundred_thousand_entries_are_loaded_in_two_seconds(path: Path) -> None:
+def calls_to_load(path: Path, nodes: int) -> int:
+    """Stores 200 entries and two counters for each node, and counts the function calls that loading them takes."""
     logs = []
-    for number in range(500):
+    for number in range(nodes):
         puts = tuple(
             (f"vips/tcp:11.{number >> 8}.{number & 255}.{key}:80", key + 2, b"10.0.0.5:8080 w=1") for key in range(200)
         )
         logs.append(StoredLog(node(number), EPOCH, 201, 201, True, puts, ()))
     states = [
         (SharedKey.counter(f"c{number}"), pack_state(change(State(), [Add(1)], actor=actor(1), floor=0, now=1e9)))
-        for number in range(1000)
+        for number in range(2 * nodes)
     ]
     with StoreDatabase(path) as database:
         database.write(Batch(logs, states))
-    began = time.process_time()
-    table = OwnerTable(keys_max=1000, entries_max=1_000_000)
-    with StoreDatabase(path) as database:
-        loaded = database.load()
-    for log in loaded.logs:
-        assert isinstance(log, Log)
-        table.restore(log)
-    entries = table.entries("")
-    took = time.process_time() - began
-    print(f"{len(entries)} entries and {len(loaded.states)} values loaded in {took:.2f} s", file=sys.stderr)  # noqa: T201
-    assert len(entries) == 100_000
-    assert took < (2.0 if sys.gettrace() is None else 10.0)  # coverage takes its share
+    with cProfile.Profile() as profile:
+        table = OwnerTable(keys_max=1000, entries_max=1_000_000)
+        with StoreDatabase(path) as database:
+            loaded = database.load()
+        for log in loaded.logs:
+            assert isinstance(log, Log)
+            table.restore(log)
+        entries = table.entries("")
+    assert (len(entries), len(loaded.states)) == (200 * nodes, 2 * nodes)
+    return sum(function.callcount for function in profile.getstats())
+
+
+def test_loading_a_hundred_thousand_entries_takes_a_few_calls_for_each(tmp_path: Path) -> None:
+    few, many = calls_to_load(tmp_path / "few.db", 50), calls_to_load(tmp_path / "many.db", 500)
+    assert many < 11 * few, "ten times the entries take ten times the work"
+    assert many < 30 * 100_000

@@ -7,6 +7,7 @@ import time
 from collections.abc import AsyncIterator, Callable, Coroutine
 from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial, wraps
+from math import inf
 from pathlib import Path
 from typing import Any
 
@@ -27,6 +28,7 @@ from pyminuteman.kv.trio_driver import TOPIC, GossipStore, open_store, presence_
 from pyminuteman.membership import EpochTaken, Membership, MemberStatus, PartitionSuspected, open_membership
 from pyminuteman.testing.memory_transport import MemoryNetwork
 from tests.kv.support import EPOCH, node
+from tests.support.waiting import PATIENCE_SECONDS, until_async
 
 CONTACT = Endpoint("127.0.0.1", 1)
 FLAG = SharedKey.flag("drain")
@@ -76,33 +78,25 @@ class Cluster:
             )
         )
         if number > 1:
-            await self.memberships[-1].wait_joined(10)
+            await self.memberships[-1].wait_joined(PATIENCE_SECONDS)
         store = await stack.enter_async_context(
             open_store(self.memberships[-1], rng=random.Random(number), **more)  # noqa: S311
         )
         self.stores.append(store)
-        with trio.fail_after(20):
+        with trio.fail_after(PATIENCE_SECONDS):
             await store.wait_ready()
         return store
 
     async def everywhere(self, *entries: Entry) -> None:
         for store in self.stores:
-            await until(lambda store=store: store.entries() == sorted(entries))  # type: ignore[misc]
-
-
-async def until(condition: Callable[[], object], seconds: float = 30.0) -> None:
-    with trio.fail_after(seconds):
-        while not condition():  # noqa: ASYNC110 - what is waited for knows no events
-            await trio.sleep(0.01)
+            await until_async(lambda store=store: store.entries() == sorted(entries))  # type: ignore[misc]
 
 
 async def really(condition: Callable[[], object]) -> None:
-    """As :func:`until`, for what a thread does: it takes time that does not jump."""
-    for _ in range(400):
-        if condition():
-            return
-        await trio.to_thread.run_sync(time.sleep, 0.02)
-    raise TimeoutError
+    """Waits for what a thread does. The deadline is in real time, because the run's clock jumps meanwhile."""
+    deadline = time.perf_counter() + PATIENCE_SECONDS
+    await until_async(lambda: condition() or time.perf_counter() > deadline, seconds=inf)
+    assert condition()
 
 
 @asynccontextmanager
@@ -143,16 +137,16 @@ async def test_what_the_network_loses_is_repaired() -> None:
             await store.update(FLAG, Enable())
         await cluster.everywhere(*(Entry(f"k{number}", cluster.stores[number % 4].me, b"") for number in range(30)))
         for store in cluster.stores:
-            await until(lambda store=store: store.shared() == {SharedKey.counter("n"): 30, FLAG: True})  # type: ignore[misc]
+            await until_async(lambda store=store: store.shared() == {SharedKey.counter("n"): 30, FLAG: True})  # type: ignore[misc]
 
 
 @in_jumping_time
 async def test_a_large_write_goes_over_in_parts() -> None:
     async with a_cluster(3) as cluster:
         await cluster.stores[0].change_own({f"k{number:04}": bytes(100) for number in range(3000)})
-        await until(lambda: all(len(store.entries()) == 3000 for store in cluster.stores))
+        await until_async(lambda: all(len(store.entries()) == 3000 for store in cluster.stores))
         late = await cluster.add()
-        await until(lambda: len(late.entries()) == 3000)
+        await until_async(lambda: len(late.entries()) == 3000)
 
 
 @in_jumping_time
@@ -162,14 +156,14 @@ async def test_a_node_cut_off_from_all_keeps_what_it_has_and_says_why_it_may_be_
         await one.put_own("k", b"1")
         await cluster.everywhere(Entry("k", one.me, b"1"))
         cluster.network.isolate(cluster.memberships[2].me.endpoint)
-        await until(lambda: three.problem)
+        await until_async(lambda: three.problem)
         assert three.problem == "no neighbour is reachable"
         await one.delete_own("k")
         await two.put_own("k", b"2")
         await trio.sleep(100)
         assert three.get(one.me, "k") == b"1", "to hear nobody does not mean that everybody is dead"
         cluster.network.mend()
-        await until(lambda: three.entries() == [Entry("k", two.me, b"2")], seconds=300)
+        await until_async(lambda: three.entries() == [Entry("k", two.me, b"2")], seconds=300)
         assert three.problem == ""
 
 
@@ -226,7 +220,7 @@ async def test_a_lone_node_loads_the_others_entries_from_disk(tmp_path: Path) ->
         await trio.sleep(7)
         assert store.entries() == [Entry("k", node(7), b"7")], "who hears nobody keeps what it has"
         await cluster.add()
-        await until(lambda: store.entries() == [])
+        await until_async(lambda: store.entries() == [])
         await really(lambda: node(7) not in _logs(tmp_path / "store.db"))
 
 
@@ -275,10 +269,10 @@ async def test_odd_bytes_are_counted_and_dropped() -> None:
         await sender.unicast(two.me, TOPIC, b"\x01\x91\x63")
         forged = LogPart(node(9), EPOCH, 1, 0, 1, 1, (Change(1, "k", b""),))
         await sender.multicast(TOPIC, encode(forged))
-        await until(lambda: two.metrics()["store_payloads_malformed_total"] == 2)
-        await until(lambda: two.metrics()["store_messages_unknown_total"] == 1)
+        await until_async(lambda: two.metrics()["store_payloads_malformed_total"] == 2)
+        await until_async(lambda: two.metrics()["store_messages_unknown_total"] == 1)
         await one.put_own("k", b"1")
-        await until(lambda: two.get(one.me, "k") == b"1")
+        await until_async(lambda: two.get(one.me, "k") == b"1")
         assert all(isinstance(value, int | float) for value in two.metrics().values())
 
 
@@ -289,9 +283,9 @@ async def test_a_fault_of_ours_ends_no_node(monkeypatch: pytest.MonkeyPatch, cap
         with monkeypatch.context() as broken:
             broken.setattr(Log, "receive", lambda *_: 1 // 0)
             await one.put_own("k", b"1")
-            await until(lambda: two.metrics()["store_internal_faults_total"])
+            await until_async(lambda: two.metrics()["store_internal_faults_total"])
         assert "a fault in pyminuteman" in caplog.text
-        await until(lambda: two.get(one.me, "k") == b"1")
+        await until_async(lambda: two.get(one.me, "k") == b"1")
 
 
 @in_jumping_time
@@ -299,7 +293,7 @@ async def test_a_new_epoch_republishes_all_entries() -> None:
     async with a_cluster(2) as cluster:
         one, two = cluster.stores
         await one.put_own("k", b"1")
-        await until(lambda: two.get(one.me, "k") == b"1")
+        await until_async(lambda: two.get(one.me, "k") == b"1")
         epoch = cluster.memberships[0].me.epoch
         assert one._replica.on_membership(PartitionSuspected(1, 1), trio.current_time()) == []
         await one._perform(one._replica.on_membership(EpochTaken(epoch + 3), trio.current_time()))
@@ -316,7 +310,7 @@ async def test_the_store_forgets_members_that_the_membership_forgets(monkeypatch
         monkeypatch.setattr(cluster.memberships[1], "members", dict)
         await trio.sleep(61)
         await one.put_own("k", b"1")
-        await until(lambda: two.metrics()["store_parts_of_unknown_lives_total"])
+        await until_async(lambda: two.metrics()["store_parts_of_unknown_lives_total"])
         assert two.get(one.me, "k") is None
 
 
@@ -358,4 +352,4 @@ async def test_unicasts_that_mean_nothing_now_do_no_harm() -> None:
         one, two = cluster.stores
         await cluster.memberships[0].unicast(two.me, TOPIC, encode(Same()))
         await one.put_own("k", b"1")
-        await until(lambda: two.get(one.me, "k") == b"1")
+        await until_async(lambda: two.get(one.me, "k") == b"1")

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from functools import partial
 from random import Random
 from typing import Any
 
@@ -16,9 +15,9 @@ from pyminuteman.sources.backoff import Backoff
 from pyminuteman.sources.base import SourceState
 from pyminuteman.sources.consul.source import ConsulOptions, ConsulSource
 from pyminuteman.testing.consul_double import ConsulDouble
-from tests.sources.support import until
+from tests.support.waiting import PATIENCE_SECONDS, until_async
 
-PATIENCE = 30.0
+PATIENCE = PATIENCE_SECONDS
 TAG = "minuteman.vip=tcp://11.0.0.1:80"
 QUICK: dict[str, Any] = {"pause_seconds": 0.01, "settle_seconds": 0.0}
 
@@ -30,7 +29,7 @@ async def consul() -> AsyncIterator[ConsulDouble]:
 
 
 def source_of(consul: ConsulDouble, http: HttpOptions | None = None, **options: Any) -> ConsulSource:
-    http = HttpOptions(timeout_seconds=2.0) if http is None else http
+    http = HttpOptions(timeout_seconds=PATIENCE) if http is None else http
     return ConsulSource(consul.url, ConsulOptions(**(QUICK | options)), http, random=Random(1), backoff=Backoff(0.02, 0.1))  # noqa: S311
 
 
@@ -43,13 +42,10 @@ async def following(states: AsyncIterator[SourceState]) -> dict[str, list[str]]:
         return shown(await anext(states))
 
 
-eventually = partial(until, seconds=PATIENCE)
-
-
 @asynccontextmanager
 async def settled(consul: ConsulDouble, source: ConsulSource, queries: int) -> AsyncIterator[AsyncIterator[SourceState]]:
     """Its first state was read, and so many blocking queries are open."""
     async with source.states() as states:
         await following(states)
-        await eventually(lambda: consul.waiting == queries)
+        await until_async(lambda: consul.waiting == queries)
         yield states

@@ -17,6 +17,7 @@ from pyminuteman.errors import MinutemanError
 from pyminuteman.sources.backoff import Backoff
 from pyminuteman.sources.base import LatestState, SourceError, SourceProblem, SourceState, SourceStatus, feeding, poll
 from pyminuteman.vips.model import VIP, VIPKey, VIPSettings
+from tests.support.waiting import PATIENCE_SECONDS
 
 
 def state(*ports: int) -> SourceState:
@@ -108,7 +109,7 @@ async def test_feeding_ends_with_the_block_and_does_not_wrap_its_error() -> None
             assert await anext(states) == state(1)
             raise SourceError("x")
 
-    with trio.fail_after(5), pytest.raises(SourceError, match="x"):
+    with trio.fail_after(PATIENCE_SECONDS), pytest.raises(SourceError, match="x"):
         await read()
     assert ended.is_set()
 
@@ -121,7 +122,7 @@ async def test_feeding_may_finish_and_propagates_its_errors() -> None:
     async def wrong(_latest: LatestState) -> None:
         raise ZeroDivisionError
 
-    with trio.fail_after(5):
+    with trio.fail_after(PATIENCE_SECONDS):
         async with feeding(done) as states:
             assert [seen async for seen in states] == [state(1)]
         with pytest.raises(ZeroDivisionError):
@@ -218,5 +219,5 @@ async def test_poll_honours_retry_after_up_to_a_limit(
 
 @pytest.mark.trio
 async def test_poll_propagates_unexpected_exceptions() -> None:
-    with trio.fail_after(5), pytest.raises(ZeroDivisionError):
+    with trio.fail_after(PATIENCE_SECONDS), pytest.raises(ZeroDivisionError):
         await Fetches(ZeroDivisionError()).poll(4)

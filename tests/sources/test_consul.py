@@ -17,9 +17,11 @@ from pyminuteman.sources.consul.source import ConsulOptions, ConsulSource
 from pyminuteman.sources.options import parse_source
 from pyminuteman.testing import consul_double
 from pyminuteman.testing.consul_double import ConsulDouble
-from tests.sources.consul_sources import PATIENCE, TAG, consul, eventually, following, settled, shown, source_of
+from tests.sources.consul_sources import PATIENCE, TAG, consul, following, settled, shown, source_of
+from tests.sources.support import SteadyClock, steady_clock
+from tests.support.waiting import until_async
 
-__all__ = ["consul"]
+__all__ = ["consul", "steady_clock"]
 
 
 @pytest.mark.trio
@@ -90,7 +92,7 @@ async def test_queries_block_and_quiet_costs_nothing(consul: ConsulDouble) -> No
     async with settled(consul, source_of(consul), 2):
         asked = len(consul.requests)
         with trio.move_on_after(0.3):
-            await eventually(lambda: len(consul.requests) > asked)
+            await until_async(lambda: len(consul.requests) > asked)
         assert len(consul.requests) == asked
         assert all(query["wait"] == "300s" for _, query in consul.requests if "index" in query)
 
@@ -104,9 +106,9 @@ async def test_unchanged_responses_yield_no_state(consul: ConsulDouble) -> None:
         for _ in range(3):
             seen = source.status.counters["unchanged"]
             consul.stir()
-            await eventually(lambda seen=seen: source.status.counters["unchanged"] >= seen + 2)
+            await until_async(lambda seen=seen: source.status.counters["unchanged"] >= seen + 2)
         asked = len(consul.requests)
-        await eventually(lambda: len(consul.requests) >= asked + 4)
+        await until_async(lambda: len(consul.requests) >= asked + 4)
         assert source.status.counters["states"] == 1
         assert source.status.counters["index_resets"] == 0
         consul.register("web", "10.0.0.2", tags=(TAG,))
@@ -119,8 +121,8 @@ async def test_an_index_that_goes_back_is_begun_anew(consul: ConsulDouble) -> No
     source = source_of(consul)
     async with settled(consul, source, 2) as states:
         consul.restore(3)
-        await eventually(lambda: source.status.counters["index_resets"] == 2)
-        await eventually(lambda: consul.waiting == 2)
+        await until_async(lambda: source.status.counters["index_resets"] == 2)
+        await until_async(lambda: consul.waiting == 2)
         consul.register("web", "10.0.0.2", tags=(TAG,))
         assert await following(states) == {"tcp://11.0.0.1:80": ["10.0.0.1*1", "10.0.0.2*1"]}
 
@@ -139,20 +141,18 @@ async def test_an_index_of_0_blocks_too(consul: ConsulDouble) -> None:
 
 
 @pytest.mark.trio
-async def test_one_change_arrives_at_once_and_churn_is_rate_limited(consul: ConsulDouble) -> None:
+async def test_one_change_arrives_at_once_and_churn_is_rate_limited(steady_clock: SteadyClock, consul: ConsulDouble) -> None:
+    del steady_clock
     consul.register("web", "10.0.0.1")
-    source = source_of(consul, services={"web": "tcp://11.0.0.1:80"}, tags=False, pause_seconds=0.5)
+    source = source_of(consul, services={"web": "tcp://11.0.0.1:80"}, tags=False, pause_seconds=60)
     async with source.states() as states:
         await following(states)
-        begun = trio.current_time()
-        await eventually(lambda: consul.waiting == 1)
-        assert trio.current_time() - begun < 0.35, "no pause after an answer"
+        await until_async(lambda: consul.waiting == 1, "a query without a pause, which lasts 45 s or more", seconds=40)
         asked = len(consul.requests)
-        with trio.move_on_after(1.5):
-            while True:
-                consul.stir()
-                await trio.sleep(0.01)
-        assert len(consul.requests) <= asked + 6, "two at once, and then one in 0.375 s at most"
+        for _ in range(50):
+            consul.stir()
+            await trio.sleep(0.01)
+        assert len(consul.requests) <= asked + 1, "two at once, and then a pause"
 
 
 @pytest.mark.parametrize("filters", [True, False])
@@ -169,7 +169,7 @@ async def test_sidecars_do_not_claim_what_their_service_does(consul: ConsulDoubl
             state = await anext(states)
         assert shown(state) == {"tcp://11.0.0.1:80": ["10.0.0.1*1"], "tcp://11.0.0.2:80": ["10.0.0.2*1"]}
         assert state.problems == ()
-        await eventually(lambda: consul.waiting == 3)
+        await until_async(lambda: consul.waiting == 3)
         assert source.status.counters["services"] == 2
     async with source_of(consul, services={"a-proxy": "tcp://11.0.0.3:80"}, tags=False).states() as states:
         assert await following(states) == {"tcp://11.0.0.3:80": ["10.0.0.1*1"]}, "whoever names it wants it"
@@ -186,12 +186,13 @@ async def test_a_sidecar_that_fails_claims_nothing_either(consul: ConsulDouble) 
             state = await anext(states)
         assert shown(state) == {"tcp://11.0.0.1:80": ["10.0.0.1*1"]}
         assert state.problems == ()
-        await eventually(lambda: consul.waiting == 2)
+        await until_async(lambda: consul.waiting == 2)
         assert all("passing" in query for path, query in consul.requests if path.endswith("/web") and "index" in query)
 
 
 @pytest.mark.trio
-async def test_without_an_index_consul_is_polled_slowly(consul: ConsulDouble) -> None:
+async def test_without_an_index_consul_is_polled_slowly(steady_clock: SteadyClock, consul: ConsulDouble) -> None:
+    del steady_clock
     consul.sends_index = False
     consul.register("web", "10.0.0.1", tags=(TAG,))
     source = source_of(consul)
@@ -199,7 +200,7 @@ async def test_without_an_index_consul_is_polled_slowly(consul: ConsulDouble) ->
         await following(states)
         begun = len(consul.requests)
         with trio.move_on_after(0.7):
-            await eventually(lambda: len(consul.requests) > begun + 2)
+            await until_async(lambda: len(consul.requests) > begun + 2)
         assert len(consul.requests) <= begun + 2
         consul.register("web", "10.0.0.2", tags=(TAG,))
         assert await following(states) == {"tcp://11.0.0.1:80": ["10.0.0.1*1", "10.0.0.2*1"]}
@@ -213,13 +214,14 @@ async def test_consul_errors_keep_the_last_state_and_are_reported(consul: Consul
     consul.register("web", "10.0.0.1", tags=(TAG,))
     source = source_of(consul)
     async with settled(consul, source, 2) as states:
-        consul.refusal, consul.broken = refusal, 8
+        consul.refusal, consul.broken = refusal, 10**6
         consul.stir()
-        await eventually(lambda: source.status.failures >= 2)
+        await until_async(lambda: source.status.failures >= 2)
         assert f"answered {refusal[0]}" in source.status.reason
         assert refusal[1] in source.status.reason
-        await eventually(lambda: consul.broken == 0)
-        await eventually(lambda: source.status.failures == 0)
+        await until_async(lambda: source.status.counters["failures"] >= 8)
+        consul.broken = 0
+        await until_async(lambda: source.status.failures == 0)
         assert source.status.counters["states"] == 1
         consul.register("web", "10.0.0.2", tags=(TAG,))
         assert len((await following(states))["tcp://11.0.0.1:80"]) == 2
@@ -247,7 +249,8 @@ async def test_an_answer_that_breaks_off_is_no_answer(consul: ConsulDouble) -> N
 
 
 @pytest.mark.trio
-async def test_a_slow_body_is_read_and_one_that_is_too_slow_given_up(consul: ConsulDouble) -> None:
+async def test_a_slow_body_is_read_and_one_that_is_too_slow_given_up(steady_clock: SteadyClock, consul: ConsulDouble) -> None:
+    del steady_clock
     consul.register("web", "10.0.0.1", tags=(TAG,))
     consul.chunk_seconds = 0.01
     async with source_of(consul).states() as states:
@@ -255,7 +258,7 @@ async def test_a_slow_body_is_read_and_one_that_is_too_slow_given_up(consul: Con
     consul.chunk_seconds = 0.15
     source = source_of(consul, HttpOptions(timeout_seconds=0.2))
     async with source.states():
-        await eventually(lambda: source.status.failures >= 1)
+        await until_async(lambda: source.status.failures >= 1)
         assert "no complete answer in time" in source.status.reason
 
 
@@ -264,11 +267,11 @@ async def test_malformed_consul_responses_are_reported(consul: ConsulDouble, mon
     monkeypatch.setattr(consul, "_catalog", lambda: ["surprise"])
     source = source_of(consul)
     async with source.states():
-        await eventually(lambda: source.status.failures >= 2)
+        await until_async(lambda: source.status.failures >= 2)
         assert source.status.reason == "catalog: the catalog is not a JSON object; is this a Consul server?"
         monkeypatch.setattr(consul, "_catalog", lambda: None)
         monkeypatch.setattr(consul_double.json, "dumps", lambda _data: "{")
-        await eventually(lambda: "not JSON:" in source.status.reason)
+        await until_async(lambda: "not JSON:" in source.status.reason)
 
 
 @pytest.mark.trio
@@ -277,9 +280,9 @@ async def test_a_token_is_shown_and_renewed(consul: ConsulDouble, tmp_path: Path
     consul.token = "right"  # noqa: S105
     token = tmp_path / "token"
     token.write_text("wrong\n")
-    source = source_of(consul, HttpOptions(token_file=token, timeout_seconds=2.0))
+    source = source_of(consul, HttpOptions(token_file=token, timeout_seconds=PATIENCE))
     async with source.states() as states:
-        await eventually(lambda: source.status.failures >= 2)
+        await until_async(lambda: source.status.failures >= 2)
         assert "answered 403: ACL not found" in source.status.reason
         assert "wrong" not in source.status.reason
         token.write_text("right\n")
@@ -296,13 +299,13 @@ async def test_a_service_that_comes_later_and_cannot_be_read_holds_up_no_others(
     monkeypatch.setattr(consul, "_health", lambda name, *, passing: {} if name == "api" else plain(name, passing=passing))
     async with settled(consul, source, 2) as states:
         consul.register("api", "10.0.0.2", tags=("minuteman.vip=tcp://11.0.0.2:80",))
-        await eventually(lambda: "service api" in source.status.reason)
+        await until_async(lambda: "service api" in source.status.reason)
         consul.register("web", "10.0.0.3", tags=(TAG,))
         assert await following(states) == {"tcp://11.0.0.1:80": ["10.0.0.1*1", "10.0.0.3*1"]}
         assert source.status.failures > 0
         monkeypatch.undo()
         assert set(await following(states)) == {"tcp://11.0.0.1:80", "tcp://11.0.0.2:80"}
-        await eventually(lambda: source.status.failures == 0)
+        await until_async(lambda: source.status.failures == 0)
 
 
 @pytest.mark.trio
@@ -316,7 +319,7 @@ async def test_any_server_may_answer_so_that_no_leader_is_needed(consul: ConsulD
         consul.requests.clear()
         source = source_of(consul, consistency=consistency)
         async with source.states() as states:
-            await eventually(lambda source=source: "No cluster leader" in source.status.reason)
+            await until_async(lambda source=source: "No cluster leader" in source.status.reason)
             consul.has_leader = True
             assert await following(states) == {"tcp://11.0.0.1:80": ["10.0.0.1*1"]}
         assert all(
@@ -333,12 +336,12 @@ async def test_a_server_that_is_behind_is_not_believed_and_the_leader_asked(cons
     async with settled(consul, source, 2) as states:
         consul.register("web", "10.0.0.2", tags=(TAG,))
         assert len((await following(states))["tcp://11.0.0.1:80"]) == 2
-        await eventually(lambda: consul.waiting == 2)
+        await until_async(lambda: consul.waiting == 2)
         consul.behind, consul.has_leader, consul.broken = old, False, 2
         consul.restore(100)  # has open queries answer, which one that is behind does not do by itself
-        await eventually(lambda: "No cluster leader" in source.status.reason)
+        await until_async(lambda: "No cluster leader" in source.status.reason)
         consul.has_leader = True
-        await eventually(lambda: source.status.reason == "")
+        await until_async(lambda: source.status.reason == "")
         assert source.status.counters["states"] == 2
         consul.register("web", "10.0.0.3", tags=(TAG,))
         consul.behind = None

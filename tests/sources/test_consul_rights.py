@@ -10,7 +10,8 @@ import trio
 from pyminuteman.sources.base import SourceState
 from pyminuteman.testing.consul_double import ConsulDouble
 from pyminuteman.vips.model import VIPKey
-from tests.sources.consul_sources import PATIENCE, TAG, consul, eventually, following, settled, shown, source_of
+from tests.sources.consul_sources import PATIENCE, TAG, consul, following, settled, shown, source_of
+from tests.support.waiting import until_async
 
 __all__ = ["consul"]
 
@@ -28,7 +29,7 @@ async def test_what_the_token_may_no_longer_see_stays(consul: ConsulDouble, stre
             consul.hide(*hidden)
             asked = len(consul.requests)
             consul.stir()
-            await eventually(lambda asked=asked: len(consul.requests) > asked + 3 and consul.waiting == 2)
+            await until_async(lambda asked=asked: len(consul.requests) > asked + 3 and consul.waiting == 2)
             assert "service web: the token may not see all of its instances" in source.status.reason
             assert source.status.counters["states"] <= 2, "the same VIP, and a problem"
         consul.register("web", "10.0.0.4", tags=(TAG,), node="n4")
@@ -40,7 +41,7 @@ async def test_what_the_token_may_no_longer_see_stays(consul: ConsulDouble, stre
         consul.deregister("web", "web-10.0.0.2-8080")
         consul.hide()
         assert await last(states, 2) == {"tcp://11.0.0.1:80": ["10.0.0.1*1", "10.0.0.4*1"]}
-        await eventually(lambda: source.status.reason == "")
+        await until_async(lambda: source.status.reason == "")
 
 
 async def last(states: AsyncIterator[SourceState], backends: int) -> dict[str, list[str]]:
@@ -60,7 +61,7 @@ async def test_deleted_services_are_distinguished_from_hidden_ones(consul: Consu
     async with settled(consul, source, 3) as states:
         assert source.status.reason == ""
         consul.hide("consul", "api")
-        await eventually(lambda: "service api: the token may not see" in source.status.reason)
+        await until_async(lambda: "service api: the token may not see" in source.status.reason)
         consul.deregister("web", at)
         while (found := await following(states)) != {"tcp://11.0.0.2:80": ["10.0.0.2*1"]}:
             assert found["tcp://11.0.0.2:80"] == ["10.0.0.2*1"]
@@ -90,7 +91,7 @@ async def test_a_token_that_was_always_restricted_is_not_a_failure(consul: Consu
     source = source_of(consul)
     async with source.states() as states:
         assert await following(states) == {"tcp://11.0.0.1:80": ["10.0.0.1*1", "10.0.0.2*1"]}
-        await eventually(lambda: source.status.last_good_at is not None)
+        await until_async(lambda: source.status.last_good_at is not None)
         consul.deregister("web", at)
         with trio.fail_after(PATIENCE):
             state = await anext(states)

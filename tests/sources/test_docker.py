@@ -24,8 +24,11 @@ from pyminuteman.sources.docker.source import DockerOptions, DockerSource
 from pyminuteman.sources.options import parse_source
 from pyminuteman.testing.docker_engine import Dockerd, open_dockerd, why_no_dockerd
 from pyminuteman.testing.http_double import Fault
-from tests.sources.support import reading, settled, until
+from tests.sources.support import SteadyClock, reading, record_failures, settled, steady_clock
 from tests.support.container_engines import Engine, EngineDouble, RealEngine
+from tests.support.waiting import PATIENCE_SECONDS, until_async
+
+__all__ = ["steady_clock"]
 
 VIP = {"minuteman.vip": "tcp://11.0.0.1:80"}
 KEY = "tcp://11.0.0.1:80"
@@ -67,7 +70,7 @@ def engine(request: pytest.FixtureRequest) -> Any:
 
 
 def source_of(engine: Engine, **options: Any) -> DockerSource:
-    http = HttpOptions(unix_socket=engine.socket, timeout_seconds=options.pop("timeout_seconds", 10.0))
+    http = HttpOptions(unix_socket=engine.socket, timeout_seconds=options.pop("timeout_seconds", PATIENCE_SECONDS))
     backoff = options.pop("backoff", Backoff(0.02, 0.2))
     options = {"hosts": ("10.0.0.5",), **options}
     return DockerSource(DockerOptions(http=http, **options), random=Random(1), backoff=backoff)  # noqa: S311
@@ -153,13 +156,13 @@ async def test_an_engine_outage_keeps_the_last_state(engine: Engine) -> None:
     source = source_of(engine)
     async with reading(source, LONG) as states:
         before = await comes(states, {KEY: ["10.0.0.5:8081*1"]})
-        await until(lambda: source._memory.has_live_restore, 20)
+        await until_async(lambda: source._memory.has_live_restore)
         await engine.go_away()
         away = await anext(states)
         (own,) = away.own_ports
         assert replace(away, own_ports=()) == before
         assert (str(own.key), own.backends[0].key) == ("tcp://10.0.0.5:8081", before.vips[0].backends[0].local)
-        await until(lambda: source.status.failures >= 1, 20)
+        await until_async(lambda: source.status.failures >= 1)
         await engine.come_back()
         assert await anext(states) == before, "the engine leads there again"
         assert source.status.counters["lists"] == 2
@@ -175,10 +178,10 @@ async def test_ports_are_not_forwarded_without_live_restore(double: EngineDouble
     source = source_of(double)
     async with reading(source, LONG) as states:
         before = await comes(states, {KEY: ["10.0.0.5:8081*1"]})
-        await until(lambda: "/v1.41/info" in double.requests)
+        await until_async(lambda: "/v1.41/info" in double.requests)
         await trio.sleep(0.1)  # for the answer
         await double.go_away()
-        await until(lambda: source.status.failures >= 1, 20)
+        await until_async(lambda: source.status.failures >= 1)
         await double.come_back()
         await double.run("web2", VIP, port=8082)
         after = await anext(states)
@@ -278,8 +281,8 @@ async def test_an_engine_that_is_back_is_noticed_soon(double: EngineDouble, monk
     monkeypatch.setattr(module, "_RECONNECT_SECONDS", 0.1)
     await double.go_away()
     source = source_of(double, backoff=Backoff(1000, 1000))
-    async with reading(source, 20) as states:
-        await until(lambda: source.status.failures >= 2)
+    async with reading(source) as states:
+        await until_async(lambda: source.status.failures >= 2)
         await double.come_back()
         await comes(states, {})
 
@@ -293,12 +296,12 @@ async def test_a_new_source_tries_an_engine_whose_pid_file_is_gone(double: Engin
         await comes(states, {})
         await double.go_away()
         pid_file.unlink()
-        await until(lambda: source.status.failures == 1)
+        await until_async(lambda: source.status.failures == 1)
         await double.come_back()
         await trio.sleep(1)  # in which it would have tried fifty times
         assert source.status.counters["lists"] == 1
     async with reading(source):
-        await until(lambda: source.status.counters["lists"] == 2)
+        await until_async(lambda: source.status.counters["lists"] == 2)
 
 
 @pytest.mark.trio
@@ -308,7 +311,7 @@ async def test_a_signal_other_than_stop_changes_nothing(double: EngineDouble) ->
     async with reading(source) as states:
         await comes(states, {KEY: ["10.0.0.5:8081*1"]})
         await double.do("kill", "--signal", "HUP", "web1")
-        await until(lambda: source.status.counters["events"] == 1)
+        await until_async(lambda: source.status.counters["events"] == 1)
         await double.do("kill", "--signal", "TERM", "web1")
         await comes(states, {KEY: ["10.0.0.5:8081*0"]})
         assert source.status.counters["states"] == 2
@@ -323,7 +326,7 @@ async def test_a_container_that_outlives_its_signal_returns(double: EngineDouble
     async with reading(source) as states:
         await comes(states, {KEY: ["10.0.0.5:8081*1"]})
         await double.do("kill", "--signal", "TERM", "web1")
-        await until(lambda: source.status.counters["events"] == 1)
+        await until_async(lambda: source.status.counters["events"] == 1)
         await double.run("web2", VIP, port=8082)
         await comes(states, {KEY: ["10.0.0.5:8081*1", "10.0.0.5:8082*1"]})
 
@@ -392,7 +395,11 @@ async def test_containers_over_the_limit_are_reported(double: EngineDouble, monk
 
 
 @pytest.mark.trio
-async def test_quiet_costs_nothing_and_after_long_silence_all_is_read_again(double: EngineDouble) -> None:
+async def test_quiet_costs_nothing_and_after_long_silence_all_is_read_again(
+    steady_clock: SteadyClock,
+    double: EngineDouble,
+) -> None:
+    del steady_clock
     await double.run("web1", VIP, port=8081)
     source = source_of(double, silence_seconds=0.5)
     async with reading(source) as states:
@@ -400,12 +407,13 @@ async def test_quiet_costs_nothing_and_after_long_silence_all_is_read_again(doub
         asked = len(double.requests)
         await trio.sleep(0.3)
         assert len(double.requests) == asked
-        await until(lambda: source.status.counters["lists"] == 2)
+        await until_async(lambda: source.status.counters["lists"] >= 2)
     assert (source.status.counters["failures"], source.status.counters["states"]) == (0, 1)
 
 
 @pytest.mark.trio
-async def test_a_container_that_cannot_be_looked_at_holds_up_no_others(double: EngineDouble) -> None:
+async def test_a_container_that_cannot_be_looked_at_holds_up_no_others(steady_clock: SteadyClock, double: EngineDouble) -> None:
+    del steady_clock
     await double.run("web1", VIP, port=8081)
     await double.run("web2", {"minuteman.vip": "tcp://11.0.0.2:80"}, port=8082)
     double.faults["/web2-id/json"] = deque([Fault(hang=True), Fault(status=500, body=b'{"message": "it is stuck"}')])
@@ -416,7 +424,7 @@ async def test_a_container_that_cannot_be_looked_at_holds_up_no_others(double: E
         assert [str(key) for key in state.unknown] == ["tcp://11.0.0.2:80"]
         assert source.status.failures > 0
         await comes(states, {KEY: ["10.0.0.5:8081*1"], "tcp://11.0.0.2:80": ["10.0.0.5:8082*1"]})
-        await until(lambda: source.status.failures == 0)
+        await until_async(lambda: source.status.failures == 0)
 
 
 @pytest.mark.parametrize(
@@ -432,40 +440,42 @@ async def test_a_container_that_cannot_be_looked_at_holds_up_no_others(double: E
     ],
 )
 @pytest.mark.trio
-async def test_engine_failures_are_reported_and_retried(double: EngineDouble, path: str, fault: Fault, said: str) -> None:
+async def test_engine_failures_are_reported_and_retried(
+    steady_clock: SteadyClock,
+    monkeypatch: pytest.MonkeyPatch,
+    double: EngineDouble,
+    *,
+    path: str,
+    fault: Fault,
+    said: str,
+) -> None:
+    del steady_clock
+    reasons = record_failures(monkeypatch)
     await double.run("web1", VIP, port=8081)
     double.faults[path] = deque([fault])
     source = source_of(double, timeout_seconds=0.3)
-    reasons = set()
-    async with reading(source) as states, trio.open_nursery() as nursery:
-
-        async def watch() -> None:
-            while True:
-                reasons.add(source.status.reason)
-                await trio.sleep(0.002)
-
-        nursery.start_soon(watch)
+    async with reading(source) as states:
         await comes(states, {KEY: ["10.0.0.5:8081*1"]})
-        nursery.cancel_scope.cancel()
     assert said in "\n".join(reasons)
 
 
 @pytest.mark.trio
 async def test_answers_and_events_have_limits(double: EngineDouble, monkeypatch: pytest.MonkeyPatch) -> None:
+    reasons = record_failures(monkeypatch)
     await double.run("web1", VIP, port=8081)
     source = source_of(double)
     async with reading(source) as states:
         await comes(states, {KEY: ["10.0.0.5:8081*1"]})
-        monkeypatch.setattr(module, "ANSWER_MAX_BYTES", 10)
-        double.tell_bytes(b"x" * (module.EVENT_MAX_BYTES + 1))
-        await until(lambda: "more than 10 bytes" in source.status.reason)
-        assert source.status.counters["too_large"] >= 2
-        monkeypatch.undo()
-        await until(lambda: source.status.failures == 0)
+        with monkeypatch.context() as small:
+            small.setattr(module, "ANSWER_MAX_BYTES", 10)
+            double.tell_bytes(b"x" * (module.EVENT_MAX_BYTES + 1))
+            await until_async(lambda: "more than 10 bytes" in source.status.reason)
+            assert source.status.counters["too_large"] >= 2
+        await until_async(lambda: source.status.failures == 0)
         double.tell_bytes(b"{}\n")
-        await until(lambda: "contains a malformed event" in source.status.reason)
+        await until_async(lambda: any("contains a malformed event" in reason for reason in reasons))
         double.tell_bytes(None)
-        await until(lambda: source.status.failures == 0)
+        await until_async(lambda: source.status.failures == 0)
     assert source.status.counters["states"] == 1
 
 

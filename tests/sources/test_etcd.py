@@ -30,7 +30,6 @@ from tests.support.etcd import (
     client,
     compact,
     delete,
-    eventually,
     eventually_does,
     needs_etcd,
     own_etcd,
@@ -40,6 +39,7 @@ from tests.support.etcd import (
     tls_files,
 )
 from tests.support.tools import tool
+from tests.support.waiting import PATIENCE_SECONDS, until_async
 
 __all__ = ["client", "own_etcd", "prefix", "shared_etcd"]
 pytestmark = needs_etcd
@@ -59,7 +59,7 @@ def shown(state: SourceState) -> dict[str, list[str]]:
 
 
 async def following(states: AsyncIterator[SourceState]) -> SourceState:
-    with trio.fail_after(30):
+    with trio.fail_after(PATIENCE_SECONDS):
         return await anext(states)
 
 
@@ -143,7 +143,7 @@ async def test_an_etcd_outage_keeps_the_last_state_and_is_reported(own_etcd: Etc
         await put(client, b"/vips/a", web(1))
         await state_with(states, {"tcp://11.0.0.1:80": []})
         own_etcd.kill()
-        await eventually(lambda: source.status.failures >= 3)
+        await until_async(lambda: source.status.failures >= 3)
         assert own_etcd.url in source.status.reason
         assert source.status.failing_since is not None
         with trio.move_on_after(0.2) as waited:
@@ -162,7 +162,7 @@ async def test_the_source_waits_for_etcd_to_start(own_etcd: EtcdMember) -> None:
     own_etcd.kill()
     source = source_of(own_etcd.url, b"/vips/")
     async with source.states() as states:
-        await eventually(lambda: source.status.failures >= 2)
+        await until_async(lambda: source.status.failures >= 2)
         own_etcd.launch()
         assert await following(states) == SourceState()
 
@@ -173,7 +173,7 @@ async def test_history_compacted_while_it_was_away_is_made_up_for(own_etcd: Etcd
     async with EtcdClient([own_etcd.url], QUICK) as client, source.states() as states:
         await put(client, b"/vips/a", web(1))
         await state_with(states, {"tcp://11.0.0.1:80": []})
-        await eventually(lambda: source.status.counters["watches"] > 0)
+        await until_async(lambda: source.status.counters["watches"] > 0)
         own_etcd.pause()
         own_etcd.kill()
         own_etcd.start()
@@ -192,7 +192,7 @@ async def test_over_tls_with_a_certificate(tmp_path: Path) -> None:
             assert shown(await following(states)) == {"tcp://11.0.0.1:80": []}
         source = source_of(cluster.urls[0], b"/vips/", HttpOptions(ca_file=tls.ca_file, timeout_seconds=2))
         async with source.states():
-            await eventually(lambda: source.status.failures > 0)
+            await until_async(lambda: source.status.failures > 0)
 
 
 def test_invalid_etcd_arguments_are_rejected_at_construction() -> None:

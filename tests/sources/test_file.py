@@ -22,10 +22,17 @@ from pyminuteman.sources.base import SourceError, SourceState
 from pyminuteman.sources.file import FileSource, read_text_as
 from pyminuteman.sources.inotify import Changes
 from pyminuteman.vips.model import VIPKey
-from tests.sources.support import keys, reading, settled, until, write
+from tests.sources.support import keys, reading, settled, write
+from tests.support.waiting import PATIENCE_SECONDS, until_async
 
 UNTIL_ONE = "no VIP is removed until the duplicate is gone"
 ANY_VIP = "it is not clear which VIP is meant, so none is removed until this is corrected"
+
+
+@pytest.fixture(autouse=True)
+def _no_rescans(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Otherwise the periodic scan would find, within a test's patience, a change that the watch has missed."""
+    monkeypatch.setattr("pyminuteman.sources.file._RESCAN_SECONDS", 3600.0)
 
 
 def toml(*addresses: str, port: int = 80, scheduler: str = "wlc") -> str:
@@ -106,7 +113,7 @@ async def test_of_two_files_that_claim_a_vip_the_first_by_name_counts_until_it_g
     ("text", "said"),
     [
         ("[[vip]\n", "line 1"),
-        ("x = 1\n", "line 1 (x): unknown key 'x'; there are version, vip"),
+        ("x = 1\n", "line 1 (x): unknown key 'x'; valid keys are version, vip"),
         (b"\n\xff\xfe", "line 2: this is not UTF-8 text"),
         (b"\0", "line 1: this is not text: it has a zero byte"),
         ("a = " + "[" * 50_000, "nested too deeply"),
@@ -240,7 +247,7 @@ async def test_a_file_that_is_moved_away_to_be_written_anew_is_not_gone(
         await anext(states)
         looks = source.status.counters["looks"]
         path.unlink()
-        await until(lambda: source.status.counters["looks"] > looks)  # it was seen to be missing
+        await until_async(lambda: source.status.counters["looks"] > looks)  # it was seen to be missing
         path.write_text(toml("11.0.0.2"))
         assert keys(await anext(states)) == ["11.0.0.2:80"]
 
@@ -250,7 +257,7 @@ async def test_a_directory_that_is_missing_is_waited_for_and_its_state_stands_wh
     directory = tmp_path / "vips.d"
     source = FileSource(directory)
     async with reading(source) as states:
-        await until(lambda: source.status.failures > 0)
+        await until_async(lambda: source.status.failures > 0)
         assert source.status.reason == f"{directory}: there is no such file or directory"
         (tmp_path / "new").mkdir()
         write(tmp_path / "new" / "a.toml", toml("11.0.0.1"))
@@ -260,7 +267,7 @@ async def test_a_directory_that_is_missing_is_waited_for_and_its_state_stands_wh
         (tmp_path / "other").mkdir()
         write(tmp_path / "other" / "b.toml", toml("11.0.0.2"))
         directory.rename(tmp_path / "old")
-        await until(lambda: source.status.failures > 0)
+        await until_async(lambda: source.status.failures > 0)
         assert source.status.reason == f"{directory}: there is no such file or directory"
         with trio.move_on_after(0.3) as scope:
             await anext(states)
@@ -293,7 +300,7 @@ async def test_an_inaccessible_path_is_reported_and_retried(tmp_path: Path, monk
     source = FileSource(path)
     async with reading(source) as states:
         with somebody_else():
-            await until(lambda: source.status.failures > 1)
+            await until_async(lambda: source.status.failures > 1)
         assert source.status.reason.endswith("cannot be read: Permission denied")
         path.parent.chmod(0o700)
         assert keys(await anext(states)) == ["11.0.0.1:80"]
@@ -334,7 +341,7 @@ async def test_files_are_polled_without_inotify(tmp_path: Path, monkeypatch: pyt
         write(tmp_path / "a.toml", toml("11.0.0.2"))
         assert keys(await anext(states)) == ["11.0.0.2:80"]
         monkeypatch.undo()
-        await until(lambda: source.status.counters["watched"] == 1)
+        await until_async(lambda: source.status.counters["watched"] == 1)
 
 
 @pytest.mark.trio
@@ -348,9 +355,9 @@ async def test_the_same_text_written_again_is_no_news(tmp_path: Path) -> None:
         for _ in range(3):
             before = counters["files_read"]
             write(path, toml("11.0.0.1"))
-            await until(lambda before=before: counters["files_read"] > before)  # type: ignore[misc]
+            await until_async(lambda before=before: counters["files_read"] > before)  # type: ignore[misc]
         write(path, toml("11.0.0.1") + "# a remark\n")
-        await until(lambda: counters["files_read"] == 5)
+        await until_async(lambda: counters["files_read"] == 5)
         assert counters["states"] == 1
 
 
@@ -392,15 +399,15 @@ async def test_file_size_file_count_and_vip_count_are_limited(tmp_path: Path, mo
         assert keys(state) == ["11.0.0.1:80"]
         monkeypatch.setattr(module, "FILES_MAX", 2)
         write(tmp_path / "c.toml", "")
-        await until(lambda: source.status.reason == f"{tmp_path}: there are 3 files; the limit is 2")
+        await until_async(lambda: source.status.reason == f"{tmp_path}: there are 3 files; the limit is 2")
         (tmp_path / "c.toml").unlink()
-        await until(lambda: "b.toml" in source.status.reason)
+        await until_async(lambda: "b.toml" in source.status.reason)
         monkeypatch.setattr(module, "VIPS_MAX", 2)
         write(tmp_path / "b.toml", toml("11.0.0.3")[:-1])
         assert keys(await settled(states, lambda state: not state.problems)) == ["11.0.0.1:80", "11.0.0.3:80"]
         monkeypatch.setattr(module, "VIPS_MAX", 1)
         write(tmp_path / "b.toml", toml("11.0.0.4"))
-        await until(lambda: source.status.reason == f"{tmp_path}: there are 2 VIPs; the limit is 1")
+        await until_async(lambda: source.status.reason == f"{tmp_path}: there are 2 VIPs; the limit is 1")
 
 
 @pytest.fixture
@@ -492,9 +499,9 @@ async def test_a_file_becomes_a_directory_and_a_file_again(tmp_path: Path) -> No
 async def test_the_reader_ends_it_at_once_even_in_the_middle_of_a_large_file(tmp_path: Path) -> None:
     write(tmp_path / "a.toml", toml(*(f"11.0.{high}.{low}" for high in range(20) for low in range(250))))
     source = FileSource(tmp_path)
-    with trio.fail_after(10):
+    with trio.fail_after(PATIENCE_SECONDS):
         async with source.states():
-            await until(lambda: True)
+            pass
         with pytest.raises(ZeroDivisionError):  # and what goes wrong in the block comes out as it is
             async with source.states():
                 _ = 1 // 0

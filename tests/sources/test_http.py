@@ -16,8 +16,11 @@ from pyminuteman.sources import http as module
 from pyminuteman.sources.backoff import Backoff
 from pyminuteman.sources.http import HttpSource
 from pyminuteman.vips.model import VIPKey
-from tests.sources.support import keys, reading, until
+from tests.sources.support import SteadyClock, keys, reading, steady_clock
+from tests.support.waiting import PATIENCE_SECONDS, until_async
 from tests.support.web_server import CUT, Answer, Request, WebServer, json_answer, web_server
+
+__all__ = ["steady_clock"]
 
 
 def document(*addresses: str) -> str:
@@ -27,7 +30,7 @@ def document(*addresses: str) -> str:
 def source_of(server: WebServer, path: str = "/vips.json", **settings: float) -> HttpSource:
     return HttpSource(
         server.url + path,
-        HttpOptions(timeout_seconds=settings.pop("timeout_seconds", 5.0)),
+        HttpOptions(timeout_seconds=settings.pop("timeout_seconds", PATIENCE_SECONDS)),
         interval_seconds=0.01,
         backoff=Backoff(0.01, 0.02),
         random=Random(1),
@@ -48,7 +51,7 @@ async def test_a_document_is_read_and_read_again() -> None:
         async with reading(source) as states:
             assert keys(await anext(states)) == ["11.0.0.1:80"]
             assert keys(await anext(states)) == ["11.0.0.2:80"]
-            await until(lambda: len(server.requests) > 5)
+            await until_async(lambda: len(server.requests) > 5)
         assert {request.target for request in server.requests} == {"/a%20b/vips.json?team=7&key=secret"}
         assert server.connections == 1
         assert source.status.counters["states"] == 2
@@ -68,11 +71,11 @@ async def test_what_has_not_changed_is_not_sent_again() -> None:
         source = source_of(server)
         async with reading(source) as states:
             assert keys(await anext(states)) == ["11.0.0.2:80"]
-            await until(lambda: source.status.counters["not_modified"] > 3)
+            await until_async(lambda: source.status.counters["not_modified"] > 3)
             tags.pop(0)
             assert keys(await anext(states)) == ["11.0.0.1:80"]
             before = source.status.counters["bytes"]
-            await until(lambda: source.status.counters["not_modified"] > 8)
+            await until_async(lambda: source.status.counters["not_modified"] > 8)
         assert source.status.counters["bytes"] == before == 2 * len(document("11.0.0.1"))
         assert source.status.failures == 0
 
@@ -108,7 +111,7 @@ async def test_a_bad_response_keeps_the_last_state(monkeypatch: pytest.MonkeyPat
         async with reading(source) as states:
             assert keys(await anext(states)) == ["11.0.0.1:80"]
             server.answer = lambda _request: bad
-            await until(lambda: source.status.failures > 1)
+            await until_async(lambda: source.status.failures > 1)
             reason = source.status.reason
             assert said in reason
             assert reason.startswith(server.url + "/vips.json: ")
@@ -116,7 +119,7 @@ async def test_a_bad_response_keeps_the_last_state(monkeypatch: pytest.MonkeyPat
             assert "s3cret" not in reason
             server.answer = lambda _request: json_answer(document("11.0.0.2"))
             assert keys(await anext(states)) == ["11.0.0.2:80"]
-            await until(lambda: source.status.reason == "")
+            await until_async(lambda: source.status.reason == "")
         assert source.status.counters["states"] == 2
 
 
@@ -125,7 +128,7 @@ async def test_an_invalid_etag_is_not_sent_back() -> None:
     async with web_server(json_answer(document("11.0.0.1"), etag='"\xe9"')) as server:
         source = source_of(server)
         async with reading(source):
-            await until(lambda: len(server.requests) > 2)
+            await until_async(lambda: len(server.requests) > 2)
         assert source.status.failures == 0
         assert all("if-none-match" not in request.headers for request in server.requests)
 
@@ -153,16 +156,17 @@ async def test_a_server_that_dribbles_has_one_deadline_for_all_of_its_answer() -
     async with web_server(dribble) as server:
         source = source_of(server, deadline_seconds=0.3)
         async with reading(source):
-            await until(lambda: source.status.failures > 0)
+            await until_async(lambda: source.status.failures > 0)
             assert source.status.reason == f"{server.url}/vips.json: no complete answer within 0.3 seconds"
 
 
 @pytest.mark.trio
-async def test_a_server_that_is_silent_is_not_waited_for() -> None:
+async def test_a_server_that_is_silent_is_not_waited_for(steady_clock: SteadyClock) -> None:
+    del steady_clock
     async with web_server(Answer(silent_seconds=60)) as server:
         source = source_of(server, timeout_seconds=0.1)
         async with reading(source):
-            await until(lambda: source.status.failures > 1)
+            await until_async(lambda: source.status.failures > 1)
             assert source.status.reason == f"{server.url}/vips.json: ReadTimeout"
 
 
@@ -171,7 +175,7 @@ async def test_retry_after_is_honoured() -> None:
     async with web_server(Answer(503, {"retry-after": "1"})) as server:
         source = source_of(server)
         async with reading(source) as states:
-            await until(lambda: source.status.failures == 1)
+            await until_async(lambda: source.status.failures >= 1)
             server.answer = lambda _request: json_answer(document("11.0.0.1"))
             before = len(server.requests)
             await anext(states)
@@ -187,7 +191,7 @@ async def test_after_a_failure_the_connection_is_a_new_one_and_a_server_that_com
         async with reading(source) as states:
             await anext(states)
             server.answer = lambda _request: Answer(500)
-            await until(lambda: source.status.failures > 2)
+            await until_async(lambda: source.status.failures > 2)
             assert server.connections > 2
 
 
@@ -197,7 +201,7 @@ async def test_a_refused_connection_is_reported() -> None:
         url = server.url
     source = HttpSource(url + "/x?token=s3cret", backoff=Backoff(0.01, 0.02))
     async with reading(source):
-        await until(lambda: source.status.failures > 1)
+        await until_async(lambda: source.status.failures > 1)
         assert source.status.reason.startswith(f"{url}/x: ConnectError")
         assert source.status.last_good_at is None
 

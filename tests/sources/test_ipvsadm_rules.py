@@ -11,8 +11,9 @@ from pyminuteman.errors import ConfigurationError
 from pyminuteman.ipvs import Destination, ForwardingMethod, Persistence, Service, ServiceFlags, format_table, parse_table
 from pyminuteman.sources.ipvsadm_rules import ipvsadm_rules_source, read_rules
 from pyminuteman.vips.model import VIP, Backend, VIPKey, VIPSettings
-from tests.sources.support import keys, reading, until, write
+from tests.sources.support import keys, reading, write
 from tests.support.strategies import tables
+from tests.support.waiting import until_async
 
 PATH = Path("/etc/ipvsadm.rules")
 
@@ -131,7 +132,7 @@ async def test_the_file_is_followed_and_a_bad_line_changes_nothing(tmp_path: Pat
         write(path, "-A -t 11.0.0.2:80\n-A -t 11.0.0.3:80 -s rr\n")
         assert keys(await anext(states)) == ["11.0.0.2:80", "11.0.0.3:80"]
         write(path, "-A -t 11.0.0.2:80\n-A -f 7\n")  # a mark takes nothing else with it
-        await until(lambda: source.status.reason == "")
+        await until_async(lambda: source.status.reason == "")
         assert keys(await anext(states)) == ["11.0.0.2:80"]
     write(path, "-A -t 11.0.0.1:80\n-a -t 11.0.0.1:80 -r 10.0.0.5:80 -m -x 1000\n-A -t 11.0.0.2:80\n")
     async with reading(ipvsadm_rules_source(path)) as states:

@@ -28,10 +28,13 @@ from pyminuteman.sources.kubernetes.source import KubernetesOptions, KubernetesS
 from pyminuteman.sources.options import parse_source
 from pyminuteman.testing.http_double import Fault
 from pyminuteman.testing.kubernetes_server import ADMIN, KubernetesServer, why_no_kubernetes
-from tests.sources.support import reading, settled, until
+from tests.sources.support import SteadyClock, reading, record_failures, settled, steady_clock
 from tests.support.documents import typed
 from tests.support.gate import open_gate
 from tests.support.kubernetes_clusters import PAGE, Cluster, DoubleCluster, Hand, Json, RealCluster, block, endpoints, service
+from tests.support.waiting import until_async
+
+__all__ = ["steady_clock"]
 
 KEY = "tcp://10.96.1.1:80"
 
@@ -131,7 +134,7 @@ async def test_endpoints_come_and_go(cluster: Cluster) -> None:
     hand = Hand(cluster)
     await hand.write(WEB)
     source = source_of(cluster)
-    async with reading(source, 60) as states:
+    async with reading(source) as states:
         await comes(states, {KEY: []})
         for how, weight in (("ready", 1), ("unready", 0), ("ready", 1), ("terminating", 0), ("ready", 1)):
             await hand.write(endpoints("web", {"10.244.0.5": how, "10.244.0.6": "ready"}))
@@ -161,14 +164,14 @@ async def test_an_api_server_outage_keeps_the_last_state(cluster: Cluster) -> No
     hand = Hand(cluster)
     await hand.write(WEB, endpoints("web", READY))
     source = source_of(cluster)
-    async with reading(source, 90) as states:
+    async with reading(source) as states:
         await comes(states, {KEY: BACKEND})
         told = source.status.counters["states"]
         await cluster.go_away()
-        await until(lambda: source.status.failures >= 2, 20)
+        await until_async(lambda: source.status.failures >= 2)
         assert source.status.counters["states"] == told
         await cluster.come_back()
-        await until(lambda: source.status.failures == 0, 20)
+        await until_async(lambda: source.status.failures == 0)
         await hand.write(endpoints("web", {"10.244.0.5": "unready"}))
         await comes(states, {KEY: ["10.244.0.5:8080*0"]})
 
@@ -180,8 +183,9 @@ async def test_an_expired_watch_causes_a_new_list(cluster: Cluster) -> None:
     cluster.http = replace(cluster.http, timeout_seconds=60)  # for as long as the gate is closed
     async with open_gate(cluster.url) as gate:
         source = source_of(cluster, gate.url)
-        async with reading(source, 90) as states:
+        async with reading(source) as states:
             await comes(states, {KEY: BACKEND})
+            await until_async(lambda: source.status.counters["watches"] >= 2)
             await trio.sleep(1.1)  # a watch that ends sooner is a failure, after which all is listed anyway
             gate.close()
             await hand.write(endpoints("web", {"10.244.0.5": "unready"}))
@@ -195,18 +199,19 @@ async def test_an_expired_watch_causes_a_new_list(cluster: Cluster) -> None:
 
 
 @pytest.mark.trio
-async def test_a_watch_goes_on_from_its_bookmark(cluster: Cluster) -> None:
+async def test_a_watch_goes_on_from_its_bookmark(steady_clock: SteadyClock, cluster: Cluster) -> None:
     """Where all that changes is nobody's business here, the version would grow old, and be gone one day."""
+    del steady_clock
     hand = Hand(cluster)
     await hand.write(WEB, endpoints("web", READY))
     source = source_of(cluster, watch_seconds=cluster.watch_seconds)
-    async with reading(source, 60) as states:
+    async with reading(source) as states:
         await comes(states, {KEY: BACKEND})
-        await until(lambda: source.status.counters["watches"] == 2)
+        await until_async(lambda: source.status.counters["watches"] >= 2)
         hidden = endpoints("other", READY)
         hidden["metadata"]["labels"]["service.kubernetes.io/headless"] = ""
         await hand.write(hidden)
-        await until(lambda: source.status.counters["bookmarks"] >= 1 and source.status.counters["watches"] >= 4, 30)
+        await until_async(lambda: source.status.counters["bookmarks"] >= 1 and source.status.counters["watches"] >= 4)
         assert source.status.counters["events"] == 0
         await hand.write(endpoints("web", {"10.244.0.5": "unready"}))
         await comes(states, {KEY: ["10.244.0.5:8080*0"]})
@@ -214,24 +219,22 @@ async def test_a_watch_goes_on_from_its_bookmark(cluster: Cluster) -> None:
 
 
 @pytest.mark.trio
-async def test_a_token_may_lose_its_rights(cluster: Cluster) -> None:
+async def test_a_token_may_lose_its_rights(monkeypatch: pytest.MonkeyPatch, cluster: Cluster) -> None:
+    reasons = record_failures(monkeypatch)
     hand = Hand(cluster)
     await hand.write(WEB, endpoints("web", READY))
     source = source_of(cluster, watch_seconds=1)
-    async with reading(source, 90) as states:
+    async with reading(source) as states:
         await comes(states, {KEY: BACKEND})
         told = source.status.counters["states"]
         await cluster.let_in(may_read=False)
-        refused: set[str] = set()
-        while refused != {"services", "endpointslices"}:
-            await until(lambda: 'is forbidden: User "minuteman" cannot' in source.status.reason, 30)
-            refused.add(source.status.reason.partition(":")[0])
-            await trio.sleep(0.005)
+        forbidden, both = 'is forbidden: User "minuteman" cannot', {"services", "endpointslices"}
+        await until_async(lambda: {reason.partition(":")[0] for reason in reasons if forbidden in reason} == both)
         await hand.write(endpoints("web", {"10.244.0.5": "unready"}))
         assert source.status.counters["states"] == told
         await cluster.let_in(may_read=True)
         await comes(states, {KEY: ["10.244.0.5:8080*0"]})
-        await until(lambda: source.status.failures == 0, 20)
+        await until_async(lambda: source.status.failures == 0)
 
 
 @pytest.mark.trio
@@ -260,7 +263,7 @@ async def test_the_version_of_slices_that_the_server_has_is_read_also_when_it_ch
         double.groups["endpointslices"] = "/apis/discovery.k8s.io/v1"
         await double.fill(endpoints("web", {"10.244.0.5": "unready"}))
         await comes(states, {KEY: ["10.244.0.5:8080*0"]})
-        await until(lambda: source.status.failures == 0)
+        await until_async(lambda: source.status.failures == 0)
 
 
 @pytest.mark.trio
@@ -290,23 +293,24 @@ async def test_lists_come_in_parts(double: DoubleCluster) -> None:
     ],
 )
 @pytest.mark.trio
-async def test_api_server_failures_are_reported_and_retried(double: DoubleCluster, path: str, fault: Fault, said: str) -> None:
+async def test_api_server_failures_are_reported_and_retried(
+    steady_clock: SteadyClock,
+    monkeypatch: pytest.MonkeyPatch,
+    double: DoubleCluster,
+    *,
+    path: str,
+    fault: Fault,
+    said: str,
+) -> None:
+    del steady_clock
+    reasons = record_failures(monkeypatch)
     await double.fill(WEB, endpoints("web", READY))
     double.faults[path] = deque([fault])
     double.http = replace(double.http, timeout_seconds=0.3)
     source = source_of(double)
-    reasons = set()
-    async with reading(source) as states, trio.open_nursery() as nursery:
-
-        async def watch() -> None:
-            while True:
-                reasons.add(source.status.reason)
-                await trio.sleep(0.002)
-
-        nursery.start_soon(watch)
+    async with reading(source) as states:
         await comes(states, {KEY: BACKEND})
-        await until(lambda: source.status.counters["failures"] > 0 and source.status.failures == 0)
-        nursery.cancel_scope.cancel()
+        await until_async(lambda: source.status.counters["failures"] > 0 and source.status.failures == 0)
     assert said in "\n".join(reasons)
     assert source.status.counters["states"] == 1
 
@@ -330,12 +334,12 @@ async def test_lists_and_events_have_limits(double: DoubleCluster, monkeypatch: 
         monkeypatch.setattr(watching, "OBJECTS_MAX", 1)
         await double.go_away()
         await double.come_back()
-        await until(lambda: source.status.failures == 0)
+        await until_async(lambda: source.status.failures == 0)
         await double.fill(service("other"))
-        await until(lambda: "services: there are more than 1" in source.status.reason)
+        await until_async(lambda: "services: there are more than 1" in source.status.reason)
         assert source.status.counters["states"] == 1
         monkeypatch.undo()
-        await until(lambda: source.status.failures == 0)
+        await until_async(lambda: source.status.failures == 0)
         assert len((await anext(states)).vips) == 2
 
 

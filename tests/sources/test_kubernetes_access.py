@@ -17,6 +17,7 @@ from pyminuteman.errors import ConfigurationError
 from pyminuteman.sources.kubernetes import access
 from pyminuteman.sources.kubernetes.access import KubeconfigAccess, connected
 from pyminuteman.sources.options import parse_source
+from tests.support.waiting import PATIENCE_SECONDS
 from tests.support.web_server import WebServer, json_answer, web_server
 
 OK = json_answer("{}")
@@ -54,7 +55,7 @@ def kubeconfig(path: Path, server: str, *, cluster: dict[str, Any] | None = None
 
 
 async def ask(found: access.Access) -> None:
-    with trio.fail_after(20):
+    with trio.fail_after(PATIENCE_SECONDS):
         async with connected(found) as client:
             assert await client.json("GET", "/x") == {}
 

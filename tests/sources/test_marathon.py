@@ -17,7 +17,10 @@ from pyminuteman.sources.sse import EventDecoder
 from pyminuteman.testing.http_double import Fault
 from pyminuteman.testing.marathon_double import MarathonDouble, open_marathon_double
 from pyminuteman.vips.model import VIPName
-from tests.sources.support import SOON, comes_about, states_of
+from tests.sources.support import SOON, SteadyClock, states_of, steady_clock
+from tests.support.waiting import until_async
+
+__all__ = ["steady_clock"]
 
 pytestmark = pytest.mark.trio
 
@@ -26,7 +29,7 @@ NO_EVENTS = [Fault(status=404)] * 10_000
 
 def options(*doubles: MarathonDouble, **changes: Any) -> MarathonOptions:
     """Polls that are far apart while there are events, and quick without."""
-    fast = {"poll_seconds": 3600.0, "unattached_poll_seconds": 0.02, "retry_most_seconds": 0.1, "deadline_seconds": 5.0}
+    fast = {"poll_seconds": 3600.0, "unattached_poll_seconds": 0.02, "retry_most_seconds": 0.1, "deadline_seconds": SOON}
     return MarathonOptions(**{"urls": tuple(double.server.url for double in doubles)} | fast | changes)
 
 
@@ -46,7 +49,7 @@ async def test_an_event_brings_what_has_changed_and_nothing_is_read_without_one(
         assert source.name == f"marathon:{double.server.url}"
         async with states_of(source) as following:
             assert keys(await following()) == ["tcp:///a@marathon:80"]
-            await comes_about(lambda: double.listeners == 1, "a stream of events")
+            await until_async(lambda: double.listeners == 1, "a stream of events")
             double.apps = {"apps": [app("/b:80")]}
             await double.tell("status_update_event", taskStatus="TASK_RUNNING")
             assert keys(await following()) == ["tcp:///b@marathon:80"]
@@ -67,11 +70,11 @@ async def test_a_node_that_attaches_makes_no_other_read(filters: bool) -> None:
         first = MarathonSource(options(double))
         following = await stack.enter_async_context(states_of(first))
         await following()
-        await comes_about(lambda: first.status.counters["fetches"] == 2, "the reading after it has attached")
+        await until_async(lambda: first.status.counters["fetches"] == 2, "the reading after it has attached")
         for number in range(2, 5):
             other = await stack.enter_async_context(states_of(MarathonSource(options(double))))
             await other()
-            await comes_about(lambda number=number: double.listeners == number, "another stream of events")
+            await until_async(lambda number=number: double.listeners == number, "another stream of events")
         for kind in ("event_stream_detached", "failed_health_check_event", "framework_message_event"):
             await double.tell(kind)
         double.apps = {"apps": [app("/b:80")]}
@@ -88,7 +91,7 @@ async def test_an_event_that_is_too_long_asks_for_a_reading_too(monkeypatch: pyt
         source = MarathonSource(options(double))
         async with states_of(source) as following:
             await following()
-            await comes_about(lambda: source.status.counters["fetches"] == 2, "the reading after it has attached")
+            await until_async(lambda: source.status.counters["fetches"] == 2, "the reading after it has attached")
             double.apps = {"apps": [app("/b:80")]}
             await double.tell("deployment_success", plan="x" * 2000)
             assert keys(await following()) == ["tcp:///b@marathon:80"]
@@ -103,7 +106,7 @@ async def test_answers_that_take_long_are_asked_for_less_often() -> None:
         async with states_of(source) as following:
             await following()
             asked = lambda: [request.at for request in double.server.requests if request.path == "/v2/apps"]  # noqa: E731
-            await comes_about(lambda: len(asked()) > 1, "the reading after it has attached")
+            await until_async(lambda: len(asked()) > 1, "the reading after it has attached")
         first, second = asked()[:2]
         assert second - first > 1.0, "0.2 s or more for the answer, and four times that for a rest"
 
@@ -114,13 +117,13 @@ async def test_a_storm_of_events_is_read_five_times_a_second_at_most() -> None:
         source = MarathonSource(options(double))
         async with states_of(source) as following:
             await following()
-            await comes_about(lambda: double.listeners == 1, "a stream of events")
+            await until_async(lambda: double.listeners == 1, "a stream of events")
             read, begun = source.status.counters["fetches"], trio.current_time()
             double.apps = {"apps": [app("/b:80")]}
             for number in range(200):
                 await double.tell("status_update_event", number=number)
             assert keys(await following()) == ["tcp:///b@marathon:80"]
-            await comes_about(lambda: source.status.counters["events"] >= 200, "all events")
+            await until_async(lambda: source.status.counters["events"] >= 200, "all events")
             assert source.status.counters["fetches"] <= read + 3 + (trio.current_time() - begun) / 0.2
 
 
@@ -139,11 +142,11 @@ async def test_a_stream_that_ends_is_opened_again_and_what_happened_meanwhile_is
         source = MarathonSource(options(double))
         async with states_of(source) as following:
             await following()
-            await comes_about(lambda: double.listeners == 1, "a stream of events")
+            await until_async(lambda: double.listeners == 1, "a stream of events")
             double.apps = {"apps": [app("/b:80")]}
             await double.tell_bytes(None)
             assert keys(await following()) == ["tcp:///b@marathon:80"]
-            await comes_about(lambda: source.status.counters["streams"] == 2, "another stream")
+            await until_async(lambda: source.status.counters["streams"] == 2, "another stream")
             assert source.status.counters["stream_failures"] == 1
             assert source.status.failures == 0
 
@@ -155,8 +158,8 @@ async def test_a_response_that_is_not_an_event_stream_is_rejected() -> None:
         source = MarathonSource(options(double))
         async with states_of(source) as following:
             await following()
-            await comes_about(lambda: source.status.counters["stream_failures"] >= 3, "failures")
-            await comes_about(lambda: source.status.counters["streams"] == 1, "a stream at last")
+            await until_async(lambda: source.status.counters["stream_failures"] >= 3, "failures")
+            await until_async(lambda: source.status.counters["streams"] == 1, "a stream at last")
 
 
 @pytest.mark.parametrize(
@@ -174,13 +177,14 @@ async def test_marathon_failures_are_reported_and_keep_the_last_state(fault: Fau
     double = MarathonDouble(app("/a:80"))
     double.events_faults.extend(NO_EVENTS)
     async with open_marathon_double(double):
-        source = MarathonSource(options(double, deadline_seconds=1.0))
+        source = MarathonSource(options(double, deadline_seconds=1.0 if "within 1 s" in reason else SOON))
         async with states_of(source) as following:
             assert keys(await following()) == ["tcp:///a@marathon:80"]
-            double.faults.extend([fault, fault])
-            await comes_about(lambda: source.status.failures >= 2, "two failures in a row")
+            double.faults.extend([fault] * 10_000)  # until the test has seen them, however late it looks
+            await until_async(lambda: source.status.failures >= 2, "two failures in a row")
             assert reason in source.status.reason
-            await comes_about(lambda: not source.status.failures, "a good answer")
+            double.faults.clear()
+            await until_async(lambda: not source.status.failures, "a good answer")
             double.apps = {"apps": [app("/b:80")]}
             assert keys(await following()) == ["tcp:///b@marathon:80"]
 
@@ -188,13 +192,13 @@ async def test_marathon_failures_are_reported_and_keep_the_last_state(fault: Fau
 async def test_events_do_not_hurry_a_server_that_fails() -> None:
     double = MarathonDouble(app("/a:80"))
     async with open_marathon_double(double):
-        source = MarathonSource(options(double, unattached_poll_seconds=4.0, retry_most_seconds=4.0))
+        source = MarathonSource(options(double, unattached_poll_seconds=3600.0, retry_most_seconds=3600.0))
         async with states_of(source) as following:
             await following()
-            await comes_about(lambda: double.listeners == 1, "a stream of events")
+            await until_async(lambda: double.listeners == 1, "a stream of events")
             double.faults.extend([Fault(status=500)] * 100)
             await double.tell("status_update_event")
-            await comes_about(lambda: source.status.failures == 1, "a failure")
+            await until_async(lambda: source.status.failures == 1, "a failure")
             begun = trio.current_time()
             while trio.current_time() < begun + 0.5:
                 await double.tell("status_update_event")
@@ -202,7 +206,8 @@ async def test_events_do_not_hurry_a_server_that_fails() -> None:
             assert source.status.failures == 1
 
 
-async def test_an_outage_withdraws_everything_after_the_time_that_was_set() -> None:
+async def test_an_outage_withdraws_everything_after_the_time_that_was_set(steady_clock: SteadyClock) -> None:
+    del steady_clock
     double = MarathonDouble(app("/a:80"))
     double.events_faults.extend(NO_EVENTS)
     async with open_marathon_double(double):
@@ -210,7 +215,7 @@ async def test_an_outage_withdraws_everything_after_the_time_that_was_set() -> N
         async with states_of(source) as following:
             assert keys(await following()) == ["tcp:///a@marathon:80"]
             double.faults.extend([Fault(status=500)] * 1000)
-            with trio.fail_after(SOON):  # where the machine stalls, it may be withdrawn, and back, once more in between
+            with trio.fail_after(SOON):
                 while await following() != SourceState():
                     pass
             assert source.status.reason.startswith("all VIPs are withdrawn: no valid answer for 0.3 s; ")
@@ -226,7 +231,7 @@ async def test_the_leader_is_followed_among_the_instances_that_were_named() -> N
         follower.leader = leader.server.url
         async with states_of(MarathonSource(options(follower, leader))) as following:
             assert keys(await following()) == ["tcp:///a@marathon:80"]
-            await comes_about(lambda: leader.listeners == 1, "a stream of the leader's events")
+            await until_async(lambda: leader.listeners == 1, "a stream of the leader's events")
 
 
 async def test_a_new_leader_who_has_no_results_yet_changes_nothing_and_a_new_task_waits() -> None:

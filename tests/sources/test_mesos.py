@@ -19,7 +19,10 @@ from pyminuteman.sources.mesos.state import MesosState
 from pyminuteman.testing.http_double import Fault
 from pyminuteman.testing.mesos_double import MesosDouble, open_mesos_double
 from pyminuteman.vips.model import VIPKey, VIPName
-from tests.sources.support import SOON, comes_about, states_of
+from tests.sources.support import SOON, SteadyClock, record_failures, states_of, steady_clock
+from tests.support.waiting import until_async
+
+__all__ = ["steady_clock"]
 
 DATA = Path(__file__).parents[1] / "data"
 NAMED = json.loads((DATA / "minuteman" / "named-base-vips.json").read_text())
@@ -33,7 +36,7 @@ pytestmark = pytest.mark.trio
 
 
 def options(*urls: str, **changes: Any) -> MesosOptions:
-    return MesosOptions(**{"urls": urls, "poll_seconds": 0.02, "retry_most_seconds": 0.1, "deadline_seconds": 5.0} | changes)
+    return MesosOptions(**{"urls": urls, "poll_seconds": 0.02, "retry_most_seconds": 0.1, "deadline_seconds": SOON} | changes)
 
 
 def keys(state: SourceState) -> list[str]:
@@ -61,7 +64,7 @@ async def test_the_state_of_the_local_agent_is_polled_and_told_when_it_changes()
         async with states_of(source) as following:
             assert keys(await following()) == ["tcp://merp@marathon:5000"]
             asked = len(double.requests)
-            await comes_about(lambda: len(double.requests) > asked + 3, "three more polls")
+            await until_async(lambda: len(double.requests) > asked + 3, "three more polls")
             double.state = running("other:5001")
             assert keys(await following()) == ["tcp://other@marathon:5001"]
             double.state = running("other:5001", state="TASK_KILLING")
@@ -110,7 +113,7 @@ async def test_an_unregistered_agent_yields_no_state() -> None:
         async with states_of(source) as following:
             assert keys(await following()) == ["tcp://merp@marathon:5000"]
             double.state = running("merp:5000") | {"id": "", "frameworks": []}
-            await comes_about(lambda: source.status.counters.get("unregistered", 0) > 2, "an agent without id")
+            await until_async(lambda: source.status.counters.get("unregistered", 0) > 2, "an agent without id")
             double.state = running("other:1")
             assert keys(await following()) == ["tcp://other@marathon:1"]
 
@@ -143,7 +146,7 @@ async def test_the_token_is_read_from_its_file_at_each_request(tmp_path: Path) -
         async with states_of(source) as following:
             assert keys(await following()) == [str(MERP)]
             double.token, double.state = "token=second", running("other:1")
-            await comes_about(lambda: source.status.failures, "a refusal")
+            await until_async(lambda: source.status.failures, "a refusal")
             assert "answered 401" in source.status.reason
             assert "first" not in source.status.reason
             token.write_text("second\n")
@@ -175,7 +178,12 @@ WHOLE = json.dumps(NAMED).encode()
         (Fault(status=307), "answered 307"),
     ],
 )
-async def test_mesos_failures_are_reported_and_keep_the_last_state(fault: Fault, reason: str) -> None:
+async def test_mesos_failures_are_reported_and_keep_the_last_state(
+    steady_clock: SteadyClock,
+    fault: Fault,
+    reason: str,
+) -> None:
+    del steady_clock
     double = MesosDouble()
     double.state = NAMED
     async with open_mesos_double(double):
@@ -183,11 +191,11 @@ async def test_mesos_failures_are_reported_and_keep_the_last_state(fault: Fault,
         async with states_of(source) as following:
             assert keys(await following()) == [str(MERP)]
             double.faults.extend([fault] * 10_000)  # until the test has seen them, however late it looks
-            await comes_about(lambda: source.status.failures >= 2, "two failures in a row")
+            await until_async(lambda: source.status.failures >= 2, "two failures in a row")
             assert reason in source.status.reason
             assert source.status.failing_since is not None
             double.faults.clear()
-            await comes_about(lambda: not source.status.failures, "a good answer")
+            await until_async(lambda: not source.status.failures, "a good answer")
             assert source.status.reason == ""
             double.state = running("other:1")
             assert keys(await following()) == ["tcp://other@marathon:1"]  # nothing was told in between
@@ -208,7 +216,7 @@ async def test_an_unreachable_server_is_reported_and_retried() -> None:
         port = double.server.port
     source = MesosSource(options(double.url))
     async with states_of(source) as following:
-        await comes_about(lambda: source.status.failures > 1, "two failures")
+        await until_async(lambda: source.status.failures > 1, "two failures")
         assert "ConnectError" in source.status.reason
         assert f"127.0.0.1:{port}" in source.status.reason
         async with open_mesos_double(double, port=port):
@@ -241,13 +249,14 @@ async def test_an_outage_keeps_everything_unless_told_otherwise() -> None:
         async with source.states() as states:
             assert keys(await anext(states)) == [str(MERP)]
             double.faults.extend([Fault(status=500)] * 1000)
+            await until_async(lambda: source.status.failures > 2, "three failures in a row")
             with trio.move_on_after(0.5):
                 pytest.fail(f"{await anext(states)} was told during an outage")
-            assert source.status.failures > 2
 
 
 @pytest.mark.parametrize("fault", [Fault(status=500), Fault(hang=True)])
-async def test_an_outage_withdraws_everything_after_the_time_that_was_set(fault: Fault) -> None:
+async def test_an_outage_withdraws_everything_after_the_time_that_was_set(steady_clock: SteadyClock, fault: Fault) -> None:
+    del steady_clock
     double = MesosDouble()
     double.state = NAMED
     async with open_mesos_double(double):
@@ -261,7 +270,7 @@ async def test_an_outage_withdraws_everything_after_the_time_that_was_set(fault:
             assert source.status.last_good_at is not None
             assert trio.current_time() - source.status.last_good_at >= 0.4
             assert source.status.reason.startswith("all VIPs are withdrawn: no valid answer for 0.4 s; ")
-            await comes_about(lambda: source.status.failures > 1, "another failure")
+            await until_async(lambda: source.status.failures > 1, "another failure")
             assert source.status.reason.startswith("all VIPs are withdrawn")
             assert source.status.counters["withdrawals"] == 1
             double.faults.clear()
@@ -286,7 +295,7 @@ async def test_a_redirect_to_a_configured_master_is_followed() -> None:
         follower.leader = leader.url.removeprefix("http:")  # as Mesos writes it: //127.0.0.1:5050/state
         async with states_of(MesosSource(options(follower.url, leader.url))) as following:
             assert len((await following()).vips) == 1
-            await comes_about(lambda: len(leader.requests) > 3, "polls of the leader")
+            await until_async(lambda: len(leader.requests) > 3, "polls of the leader")
         assert len(follower.requests) == 1
 
 
@@ -296,7 +305,7 @@ async def test_redirects_in_a_circle_end_with_a_reason() -> None:
         one.leader, other.leader = other.url, one.url
         source = MesosSource(options(one.url, other.url))
         async with source.states():
-            await comes_about(lambda: source.status.failures > 1, "failures")
+            await until_async(lambda: source.status.failures > 1, "failures")
             assert source.status.reason == "each of the 2 servers says that another one is the leader"
 
 
@@ -315,7 +324,7 @@ async def test_a_master_that_is_polled_is_not_believed_before_its_agents_are_bac
     double = MesosDouble()
     double.state, double.get_state = OVERLAY, AGENT_STATE
     async with open_mesos_double(double):
-        source = MesosSource(options(double.url, mode=mode, agents_seconds=SOON, tasks_seconds=0.05))
+        source = MesosSource(options(double.url, mode=mode, agents_seconds=3600.0, tasks_seconds=0.05))
         async with source.states() as states:
             with trio.fail_after(SOON):
                 told = len((await anext(states)).vips)
@@ -323,7 +332,7 @@ async def test_a_master_that_is_polled_is_not_believed_before_its_agents_are_bac
             remembered = {"id": {"value": "S9"}, "hostname": "10.0.0.9"}
             double.state = OVERLAY | {"frameworks": [], "slaves": [], "recovered_slaves": [{"id": "S9"}]}
             double.get_state = {"type": "GET_STATE", "get_state": {"get_agents": {"recovered_agents": [remembered]}}}
-            await comes_about(lambda: source.status.counters.get("recovering", 0) > 5, "polls of a new leader")
+            await until_async(lambda: source.status.counters.get("recovering", 0) > 5, "polls of a new leader")
             double.state = OVERLAY | {"frameworks": []}
             double.get_state = {"type": "GET_STATE", "get_state": {"get_agents": {}}}
             with trio.fail_after(SOON):
@@ -331,7 +340,8 @@ async def test_a_master_that_is_polled_is_not_believed_before_its_agents_are_bac
             assert source.status.failures == 0
 
 
-async def test_a_master_that_is_polled_waits_for_its_agents_no_longer_than_their_time() -> None:
+async def test_a_master_that_is_polled_waits_for_its_agents_no_longer_than_their_time(steady_clock: SteadyClock) -> None:
+    del steady_clock
     double = MesosDouble()
     double.state = OVERLAY | {"recovered_slaves": [{"id": "S9"}]}
     async with open_mesos_double(double):
@@ -361,7 +371,7 @@ async def test_missing_task_fields_keep_their_previous_values() -> None:
             assert [(backend.address, backend.weight) for backend in first.vips[0].backends] == [("9.0.0.7", 1)]
             double.state = said(first.vips[0].backends[0].agent)
             asked = len(double.requests)
-            await comes_about(lambda: len(double.requests) > asked + 3, "three more polls")
+            await until_async(lambda: len(double.requests) > asked + 3, "three more polls")
             assert source.status.counters["states"] == 1
 
 
@@ -369,7 +379,7 @@ async def test_missing_task_fields_keep_their_previous_values() -> None:
 
 
 def subscribe(*urls: str, **changes: Any) -> MesosOptions:
-    return options(*urls, mode=MesosMode.SUBSCRIBE, **{"agents_seconds": SOON, "tasks_seconds": 0.05} | changes)
+    return options(*urls, mode=MesosMode.SUBSCRIBE, **{"agents_seconds": 3600.0, "tasks_seconds": 0.05} | changes)
 
 
 def subscribed(heartbeat_seconds: float = 15.0) -> list[Any]:
@@ -410,11 +420,13 @@ async def test_stream_events_are_applied_regardless_of_chunking(piece: int) -> N
     assert request.headers["accept"] == "application/json"
 
 
-async def test_nothing_is_published_before_agents_reregister() -> None:
+async def test_nothing_is_published_before_agents_reregister(steady_clock: SteadyClock) -> None:
+    del steady_clock
     double = MesosDouble.master(RECOVERY[:2])
     async with open_mesos_double(double):
         source = MesosSource(subscribe(double.url, tasks_seconds=1.0))
         async with source.states() as states:
+            await until_async(lambda: source.status.reason, "a reason to wait")
             with trio.move_on_after(0.3):
                 pytest.fail(f"{await anext(states)} was told too early")
             assert source.status.reason == "waiting for agents to come back"
@@ -424,7 +436,8 @@ async def test_nothing_is_published_before_agents_reregister() -> None:
             assert source.status.reason == ""
 
 
-async def test_a_leader_that_waits_for_its_agents_is_not_silent() -> None:
+async def test_a_leader_that_waits_for_its_agents_is_not_silent(steady_clock: SteadyClock) -> None:
+    del steady_clock
     double = MesosDouble.master(subscribed())
     double.heartbeat_seconds = 0.05
     async with open_mesos_double(double):
@@ -435,7 +448,7 @@ async def test_a_leader_that_waits_for_its_agents_is_not_silent() -> None:
                     pass
             double.history = RECOVERY[:2]  # another leader
             await double.tell_bytes(None)
-            await comes_about(lambda: source.status.counters["streams"] == 2, "another stream")
+            await until_async(lambda: source.status.counters["streams"] == 2, "another stream")
             with trio.move_on_after(1.8):
                 pytest.fail(f"{await anext(states)} was told while the leader waits for its agents")
             double.heartbeat_seconds = None
@@ -451,7 +464,8 @@ async def test_agents_that_do_not_come_back_are_waited_for_no_longer_than_their_
         assert await following() == SourceState()
 
 
-async def test_a_stream_without_heartbeats_is_opened_again_and_the_state_stands() -> None:
+async def test_a_stream_without_heartbeats_is_opened_again_and_the_state_stands(steady_clock: SteadyClock) -> None:
+    del steady_clock
     double = MesosDouble.master(subscribed(heartbeat_seconds=0.1))
     async with open_mesos_double(double):
         source = MesosSource(subscribe(double.url))
@@ -459,7 +473,7 @@ async def test_a_stream_without_heartbeats_is_opened_again_and_the_state_stands(
             with trio.fail_after(SOON):
                 while not (state := await anext(states)).vips:
                     pass
-            await comes_about(lambda: source.status.counters["streams"] > 2, "a third stream")
+            await until_async(lambda: source.status.counters["streams"] > 2, "a third stream")
             assert source.status.counters["failures"] > 1
             assert keys(state) == [str(WEB)]
             with trio.move_on_after(0.2):
@@ -484,13 +498,14 @@ async def test_an_idle_stream_publishes_when_a_health_result_is_overdue() -> Non
                 pass
 
 
-async def test_heartbeats_keep_a_stream_open() -> None:
+async def test_heartbeats_keep_a_stream_open(steady_clock: SteadyClock) -> None:
+    del steady_clock
     double = MesosDouble.master(subscribed(heartbeat_seconds=0.5))
     double.heartbeat_seconds = 0.05
     async with open_mesos_double(double):
         source = MesosSource(subscribe(double.url))
         async with source.states():
-            await comes_about(
+            await until_async(
                 lambda: source.status.counters.get("records", 0) > 40,
                 "forty records, which take longer than the watchdog has patience",
             )
@@ -498,7 +513,7 @@ async def test_heartbeats_keep_a_stream_open() -> None:
             assert source.status.failures == 0
             double.heartbeat_seconds = None
             await double.tell({"type": "HEARTBEAT"})  # the one under way may still come; then silence
-            await comes_about(lambda: source.status.counters["streams"] > 1, "the watchdog")
+            await until_async(lambda: source.status.counters["streams"] > 1, "the watchdog")
 
 
 @pytest.mark.parametrize(
@@ -513,36 +528,38 @@ async def test_heartbeats_keep_a_stream_open() -> None:
         (b"2\n[]", ""),
     ],
 )
-async def test_a_stream_that_breaks_is_opened_again_with_a_reason(data: bytes | None, reason: str) -> None:
+async def test_a_stream_that_breaks_is_opened_again_with_a_reason(
+    monkeypatch: pytest.MonkeyPatch, data: bytes | None, reason: str
+) -> None:
+    reasons = record_failures(monkeypatch)
     double = MesosDouble.master(subscribed())
     async with open_mesos_double(double):
         source = MesosSource(subscribe(double.url))
-        reasons: set[str] = set()
         async with source.states():
-            await comes_about(lambda: source.status.counters.get("states"), "a state")
+            await until_async(lambda: source.status.counters.get("states"), "a state")
             if data is not None:
                 await double.tell_bytes(data)
             if not reason:  # odd, but no reason to hang up
-                await comes_about(lambda: source.status.counters["records"] > len(double.history), "the odd record")
+                await until_async(lambda: source.status.counters["records"] > len(double.history), "the odd record")
                 assert source.status.counters["streams"] == 1
                 return
             if reason.startswith("the stream has ended"):
                 await double.tell_bytes(None)
-            await comes_about(lambda: source.status.failures, "the end of the stream")
-            reasons.add(source.status.reason)
-            await comes_about(lambda: source.status.counters["streams"] > 1, "another stream")
+            await until_async(lambda: reasons, "the end of the stream")
+            await until_async(lambda: source.status.counters["streams"] > 1, "another stream")
         assert all(reason in found for found in reasons)
 
 
-async def test_a_second_beginning_within_a_stream_is_refused() -> None:
+async def test_a_second_beginning_within_a_stream_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+    reasons = record_failures(monkeypatch)
     double = MesosDouble.master(subscribed())
     async with open_mesos_double(double):
         source = MesosSource(subscribe(double.url))
         async with source.states():
-            await comes_about(lambda: source.status.counters.get("states"), "a state")
+            await until_async(lambda: source.status.counters.get("states"), "a state")
             await double.tell(subscribed()[0])
-            await comes_about(lambda: source.status.failures, "a refusal")
-            assert "a second SUBSCRIBED event" in source.status.reason
+            await until_async(lambda: reasons, "a refusal")
+            assert "a second SUBSCRIBED event" in reasons[0]
 
 
 @pytest.mark.parametrize("first", [{"type": "HEARTBEAT"}, {"type": "SUBSCRIBED"}, {"type": "SUBSCRIBED", "subscribed": {}}, []])
@@ -551,7 +568,7 @@ async def test_a_stream_without_an_initial_state_is_rejected(first: Any) -> None
     async with open_mesos_double(double):
         source = MesosSource(subscribe(double.url))
         async with source.states() as states:
-            await comes_about(lambda: source.status.failures > 1, "failures")
+            await until_async(lambda: source.status.failures > 1, "failures")
             assert "is not a SUBSCRIBED" in source.status.reason or "begins without a state" in source.status.reason
             with trio.move_on_after(0.1):
                 pytest.fail(f"{await anext(states)} came of it")
@@ -578,7 +595,7 @@ async def test_an_agent_has_no_stream_of_events() -> None:
     async with open_mesos_double(double):
         source = MesosSource(subscribe(double.url))
         async with source.states():
-            await comes_about(lambda: source.status.failures, "a refusal")
+            await until_async(lambda: source.status.failures, "a refusal")
             assert "answered 501" in source.status.reason
 
 
@@ -587,8 +604,8 @@ async def test_leaving_the_block_closes_the_stream() -> None:
     double.heartbeat_seconds = 0.02
     async with open_mesos_double(double):
         async with MesosSource(subscribe(double.url)).states():
-            await comes_about(lambda: double.subscribers == 1, "a subscriber")
-        await comes_about(lambda: double.subscribers == 0, "its end")
+            await until_async(lambda: double.subscribers == 1, "a subscriber")
+        await until_async(lambda: double.subscribers == 0, "its end")
 
 
 async def test_an_error_of_the_reader_comes_out_as_it_is() -> None:
@@ -607,7 +624,7 @@ async def test_a_label_that_should_be_written_otherwise_is_logged_once(caplog: p
         source = MesosSource(options(double.url))
         async with states_of(source) as following:
             assert keys(await following()) == ["tcp://[fd01:d::1]:80"]
-            await comes_about(lambda: source.status.counters["fetches"] > 3, "three more polls")
+            await until_async(lambda: source.status.counters["fetches"] > 3, "three more polls")
         assert source.status.counters["warnings"] == 1
     (record,) = [record for record in caplog.records if record.levelname == "WARNING"]
     assert "'fd01:d::1:80' is read as [fd01:d::1]:80; write it with brackets" in record.message
@@ -624,7 +641,11 @@ async def test_a_stream_finds_agents_by_name_too() -> None:
         assert [backend.agent for vip in state.vips for backend in vip.backends] == ["127.0.0.1"]
 
 
-async def test_a_state_that_takes_long_to_read_is_no_silence_of_the_server(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_state_that_takes_long_to_read_is_no_silence_of_the_server(
+    steady_clock: SteadyClock,
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    del steady_clock
     read = MesosState.of_stream
 
     def slowly(*args: Any, **kwargs: Any) -> MesosState:

@@ -16,6 +16,7 @@ from pyminuteman.sources.mesos.servers import Servers
 from pyminuteman.testing.http_double import Fault
 from pyminuteman.testing.mesos_double import MesosDouble, open_mesos_double
 from pyminuteman.vips.model import VIP, VIPKey
+from tests.support.waiting import PATIENCE_SECONDS
 
 pytestmark = pytest.mark.trio
 
@@ -23,8 +24,8 @@ STATE = SourceState((VIP(VIPKey.tcp("11.0.0.1", 80)),))
 
 
 async def get(servers: Servers) -> Any:
-    with trio.fail_after(10):
-        return await servers.json("GET", "/state", deadline_seconds=5)
+    with trio.fail_after(2 * PATIENCE_SECONDS):
+        return await servers.json("GET", "/state", deadline_seconds=PATIENCE_SECONDS)
 
 
 @pytest.mark.parametrize(

@@ -19,7 +19,10 @@ from pyminuteman.sources.base import SourceError
 from pyminuteman.sources.options import parse_source
 from pyminuteman.sources.push_server import PushLimits, PushServer
 from pyminuteman.vips.model import VIPKey
-from tests.sources.support import keys, reading, until
+from tests.sources.support import SteadyClock, keys, reading, steady_clock
+from tests.support.waiting import PATIENCE_SECONDS, until_async
+
+__all__ = ["steady_clock"]
 
 HOST, JSON = ("Host", "localhost"), ("Content-Type", "application/json")
 TOKEN = ("Authorization", "Bearer s3cret")
@@ -45,7 +48,7 @@ class Client:
         return event
 
     async def answer(self) -> tuple[int, dict[str, object]]:
-        with trio.fail_after(20):
+        with trio.fail_after(PATIENCE_SECONDS):
             response = await self.event()
             assert isinstance(response, h11.Response), response
             body = b""
@@ -64,14 +67,14 @@ class Client:
         return await self.answer()
 
     async def is_closed(self) -> bool:
-        with trio.fail_after(20):
+        with trio.fail_after(PATIENCE_SECONDS):
             return await self.stream.receive_some(1) == b""
 
 
 @asynccontextmanager
 async def client_of(source: PushServer) -> AsyncIterator[Client]:
-    await until(lambda: not source.status.failures)
-    with trio.fail_after(20):
+    await until_async(lambda: not source.status.failures)
+    with trio.fail_after(PATIENCE_SECONDS):
         while True:
             try:
                 if isinstance(source.place, Path):
@@ -100,7 +103,7 @@ def tcp_server(path: Path, address: str = "127.0.0.1") -> PushServer:
 
 @pytest.mark.trio
 async def test_a_push_replaces_the_state_and_closing_removes_the_socket(tmp_path: Path) -> None:
-    source = server(tmp_path)
+    source, begun = server(tmp_path), trio.current_time()
     async with reading(source) as states, client_of(source) as client:
         assert stat.S_IMODE((tmp_path / "push").stat().st_mode) == 0o660
         assert await client.ask("GET") == (200, {"vips": 0, "age_seconds": None})
@@ -115,7 +118,7 @@ async def test_a_push_replaces_the_state_and_closing_removes_the_socket(tmp_path
         assert keys(await anext(states)) == ["11.0.0.3:80"]
         status, told = await client.ask("GET")
         assert (status, told["vips"]) == (200, 1)
-        assert 0 <= told["age_seconds"] < 30
+        assert 0 <= told["age_seconds"] <= trio.current_time() - begun + 1  # it may be rounded
         assert await client.ask("PUT", body=b"{}") == (200, {**good, "vips": 0})
         assert keys(await anext(states)) == []
     assert not (tmp_path / "push").exists()
@@ -242,7 +245,7 @@ async def test_chunked_bodies_and_100_continue_are_supported(tmp_path: Path) -> 
     async with reading(source) as states:
         async with client_of(source) as client:
             await client.head("PUT", HOST, ("Transfer-Encoding", "chunked"), ("Expect", "100-continue"))
-            with trio.fail_after(20):
+            with trio.fail_after(PATIENCE_SECONDS):
                 event = await client.event()
             assert isinstance(event, h11.InformationalResponse)
             assert event.status_code == 100
@@ -266,7 +269,7 @@ async def test_pushes_over_the_memory_limit_are_asked_to_retry(tmp_path: Path) -
     async with reading(source), client_of(source) as one, client_of(source) as two:
         await one.head("PUT", HOST, ("Content-Length", "90"))
         await one.stream.send_all(b" " * 80)
-        await until(lambda: source.held_bytes == 80)
+        await until_async(lambda: source.held_bytes == 80)
         assert (await two.ask("PUT", body=b"{" + b" " * 30 + b"}"))[0] == 503
         await one.stream.send_all(b"{}" + b" " * 8)
         assert (await one.answer())[0] == 200
@@ -275,8 +278,13 @@ async def test_pushes_over_the_memory_limit_are_asked_to_retry(tmp_path: Path) -
 
 @pytest.mark.trio
 @pytest.mark.parametrize("sent", [b"", b"PUT / HT", b"PUT / HTTP/1.1\r\nHost: localhost\r\nContent-Length: 10\r\n\r\n{"])
-async def test_half_a_request_and_then_silence_ends_at_the_deadline(tmp_path: Path, sent: bytes) -> None:
-    source = server(tmp_path, header_seconds=1, request_seconds=1)  # the second client must make it on a busy machine
+async def test_half_a_request_and_then_silence_ends_at_the_deadline(
+    steady_clock: SteadyClock,
+    tmp_path: Path,
+    sent: bytes,
+) -> None:
+    del steady_clock
+    source = server(tmp_path, header_seconds=1, request_seconds=1)
     async with reading(source), client_of(source) as client:
         await client.stream.send_all(sent)
         assert (await client.stream.receive_some(12)) == b"HTTP/1.1 408"
@@ -287,14 +295,15 @@ async def test_half_a_request_and_then_silence_ends_at_the_deadline(tmp_path: Pa
 
 
 @pytest.mark.trio
-async def test_idle_clients_are_closed_and_aborted_requests_are_harmless(tmp_path: Path) -> None:
+async def test_idle_clients_are_closed_and_aborted_requests_are_harmless(steady_clock: SteadyClock, tmp_path: Path) -> None:
+    del steady_clock
     source = server(tmp_path, idle_seconds=0.05)
     async with reading(source), client_of(source) as client:
         assert (await client.ask("GET"))[0] == 200
         assert await client.is_closed()
         async with client_of(source) as gone:
             await gone.head("PUT", HOST, ("Content-Length", "10"))
-        await until(lambda: source.status.counters["refused"] == 1)
+        await until_async(lambda: source.status.counters["refused"] == 1)
         async with client_of(source) as other:
             await other.stream.send_all(b"nonsense\r\n\r\n")
             assert (await other.stream.receive_some(12)) == b"HTTP/1.1 400"
@@ -312,7 +321,7 @@ async def test_connections_above_the_limit_are_turned_away(tmp_path: Path) -> No
                 assert (await third.answer())[0] == 503
                 assert source.status.counters["turned_away"] == 1
             assert (await client.ask("GET"))[0] == 200
-        await until(lambda: source.connections == 0)  # those two have gone
+        await until_async(lambda: source.connections == 0)  # those two have gone
         async with client_of(source) as client:
             assert (await client.ask("GET"))[0] == 200
 
@@ -327,13 +336,13 @@ async def test_a_socket_that_nobody_answers_on_is_replaced_and_anything_else_is_
         assert (await client.ask("GET"))[0] == 200
         other = server(tmp_path)
         async with reading(other):
-            await until(lambda: other.status.failures > 1)
+            await until_async(lambda: other.status.failures > 1)
             assert other.status.reason == f"another process listens on {path}"
         assert (await client.ask("GET"))[0] == 200
         assert path.exists()
     path.write_text("mine")
     async with reading(source) as _:
-        await until(lambda: source.status.failures > 1)
+        await until_async(lambda: source.status.failures > 1)
         assert source.status.reason.startswith(f"{path} exists and is not a socket: it is left alone")
         assert path.read_text() == "mine"
         path.unlink()
@@ -349,13 +358,13 @@ async def test_a_socket_that_nobody_answers_on_is_replaced_and_anything_else_is_
 async def test_listen_failures_are_reported(tmp_path: Path) -> None:
     source = server(tmp_path / "absent")
     async with reading(source):
-        await until(lambda: source.status.failures > 0)
+        await until_async(lambda: source.status.failures > 0)
         assert source.status.reason == "it cannot listen: No such file or directory"
     for text, reason in (("", "is invalid"), ("a\nb", "is invalid"), (None, "cannot be read: No such file")):
         source = tcp_server(tmp_path)
         (tmp_path / "token").unlink() if text is None else (tmp_path / "token").write_text(text)
         async with reading(source):
-            await until(lambda: source.status.failures > 0)  # noqa: B023 - called here
+            await until_async(lambda: source.status.failures > 0)  # noqa: B023 - called here
             assert reason in source.status.reason
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import random
-import time
 from unittest import mock
 
 import pytest
@@ -174,15 +173,25 @@ def test_names_land_no_further_from_their_hash_than_a_search_goes(monkeypatch: p
     assert allocation.address("16") == IPV4_RANGE.address(7 + 15)
 
 
-def test_names_that_all_collide_come_and_go_in_little_time() -> None:
+def test_names_that_all_collide_come_and_go_with_little_work() -> None:
     """Anybody who may choose thousands of names may choose them so. A scan for each place that is left took seconds."""
     allocation = Allocation(IPV4_RANGE, lambda _name: 7)
-    names = [f"{number:04}" for number in range(1000)]
+    lookups = 0
+
+    class Name(str):
+        __slots__ = ()
+
+        def __hash__(self) -> int:
+            nonlocal lookups
+            lookups += 1
+            return super().__hash__()
+
+    names = [Name(f"{number:04}") for number in range(1000)]
     for name in names:
         allocation.add(name)
-    began = time.process_time()
+    lookups = 0
     allocation.remove(names[0])
-    assert time.process_time() - began < 0.3
+    assert len(names) <= lookups < 20 * len(names), "a few for each name that moves; a scan for each would make 500,000"
     assert [allocation.address(name) for name in names[1:]] == [IPV4_RANGE.address(7 + number) for number in range(999)]
 
 

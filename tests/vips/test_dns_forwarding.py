@@ -17,6 +17,7 @@ from pyminuteman.vips.desired import NameRecord
 from pyminuteman.vips.dns import Responder, ZoneConfig
 from pyminuteman.vips.dns_forwarder import Forwarder, may_forward
 from pyminuteman.vips.dns_server import DNSServer
+from tests.support.waiting import PATIENCE_SECONDS
 from tests.vips.test_dns_server import FOO, serving
 
 pytestmark = pytest.mark.trio
@@ -28,7 +29,7 @@ async def ask(server, name, *, at=None, source=CONTAINER, tcp=False):
     place, query = server.endpoints[0], dns.message.make_query(name, "A")
     send = dns.query.tcp if tcp else dns.query.udp
     answer = await trio.to_thread.run_sync(
-        partial(send, query, at or place.address, timeout=25, port=place.port, source=source)
+        partial(send, query, at or place.address, timeout=3 * PATIENCE_SECONDS, port=place.port, source=source)
     )
     return [str(record) for rrset in answer.answer for record in rrset] or dns.rcode.to_text(answer.rcode())
 
@@ -41,7 +42,7 @@ async def forwarding(tmp_path, *resolvers):
     (tmp_path / "resolv.conf").write_text("# by DHCP\nsearch lan\n" + "".join(f"nameserver {one}\n" for one in resolvers))
     async with serving() as server, trio.open_nursery() as nursery:
         (upstream,) = await nursery.start(DNSServer(outside, [Endpoint("127.0.0.9", 0)]).run)
-        server.forwarder = Forwarder(tmp_path / "resolv.conf", upstream.port, timeout_seconds=10)
+        server.forwarder = Forwarder(tmp_path / "resolv.conf", upstream.port, timeout_seconds=PATIENCE_SECONDS)
         yield server
         nursery.cancel_scope.cancel()
 

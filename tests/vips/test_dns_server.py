@@ -21,6 +21,7 @@ from pyminuteman.ipvs.service import Protocol
 from pyminuteman.vips.desired import NameRecord
 from pyminuteman.vips.dns import DEFAULT_ZONE, Responder
 from pyminuteman.vips.dns_server import DNSServer, ServerLimits
+from tests.support.waiting import PATIENCE_SECONDS, until_async
 
 FOO = f"foo.marathon.{DEFAULT_ZONE}"
 MANY = f"_vip._tcp.many.ports.{DEFAULT_ZONE}"
@@ -30,7 +31,7 @@ NAMES = {
 }
 HERE = Endpoint("127.0.0.1", 0)
 pytestmark = pytest.mark.trio
-SECONDS = 60.0
+SECONDS = PATIENCE_SECONDS
 """No test waits longer."""
 
 
@@ -44,12 +45,6 @@ async def serving(*endpoints: Endpoint, limits: ServerLimits | None = None) -> A
             assert await nursery.start(server.run) == server.endpoints
             yield server
             nursery.cancel_scope.cancel()
-
-
-async def until(condition: Callable[[], bool]) -> None:
-    with trio.fail_after(SECONDS):
-        while not condition():  # noqa: ASYNC110 - the server tells nobody when it counts
-            await trio.sleep(0.005)
 
 
 async def connect(server: DNSServer) -> trio.SocketStream:
@@ -104,7 +99,7 @@ async def test_a_name_is_found_by_datagram_and_by_stream() -> None:
         ):
             assert str(answer.answer[0][0]) == "11.0.0.35"
         assert (server.counters["datagrams"], server.counters["messages"]) == (1, 1)
-        await until(lambda: server.connections == 0)
+        await until_async(lambda: server.connections == 0)
 
 
 async def test_an_answer_truncated_over_udp_is_complete_over_tcp() -> None:
@@ -186,7 +181,7 @@ async def test_an_answer_that_cannot_be_sent_is_counted() -> None:
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(server._answer_datagrams, Deaf(), nursery)  # type: ignore[arg-type]
-            await until(lambda: server.counters["unsent"] == 1)
+            await until_async(lambda: server.counters["unsent"] == 1)
             nursery.cancel_scope.cancel()
         assert server.counters["receive_errors"] == 1
 
@@ -196,12 +191,11 @@ async def test_a_client_that_does_not_finish_its_message_is_cut_off(sent: bytes)
     async with serving(limits=ServerLimits(idle_seconds=0.1)) as server, await connect(server) as stream:
         await stream.send_all(sent)
         assert await is_closed(stream)
-        await until(lambda: server.counters["connections_timed_out"] == 1 and server.connections == 0)
+        await until_async(lambda: server.counters["connections_timed_out"] == 1 and server.connections == 0)
 
 
 async def test_trickling_bytes_does_not_reset_the_idle_timeout() -> None:
     async with serving(limits=ServerLimits(idle_seconds=0.2)) as server, await connect(server) as stream:
-        began = trio.current_time()
         query = framed(dns.message.make_query(FOO, "A"))
         try:
             for at in range(len(query)):
@@ -210,8 +204,8 @@ async def test_trickling_bytes_does_not_reset_the_idle_timeout() -> None:
         except trio.BrokenResourceError:
             pass
         assert await is_closed(stream)
-        await until(lambda: server.counters["connections_timed_out"] == 1)
-        assert trio.current_time() - began < 0.05 * len(query)
+        await until_async(lambda: server.counters["connections_timed_out"] == 1)
+        assert server.counters["messages"] == 0, "it was cut off before the message was complete"
 
 
 async def test_a_client_that_does_not_read_is_cut_off() -> None:
@@ -228,7 +222,7 @@ async def test_a_message_that_is_invalid_ends_its_connection(sent: bytes) -> Non
     async with serving() as server, await connect(server) as stream:
         await stream.send_all(sent)
         assert await is_closed(stream)
-        await until(lambda: server.connections == 0)
+        await until_async(lambda: server.connections == 0)
         assert server.counters["oversized"] == (sent[0] == 0x10)
 
 
@@ -237,18 +231,18 @@ async def test_a_client_that_leaves_in_the_middle_leaves_nothing_behind() -> Non
         for sent in (b"", b"\0", b"\0\x20\0"):
             async with await connect(server) as stream:
                 await stream.send_all(sent)
-        await until(lambda: server.counters["connections"] == 3 and server.connections == 0)
+        await until_async(lambda: server.counters["connections"] == 3 and server.connections == 0)
         with socket.socket() as rude:
             rude.connect(server.endpoints[0])
-            await until(lambda: server.connections == 1)
+            await until_async(lambda: server.connections == 1)
             rude.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, b"\1\0\0\0\0\0\0\0")
-        await until(lambda: server.counters["connections_broken"] == 1 and server.connections == 0)
+        await until_async(lambda: server.counters["connections_broken"] == 1 and server.connections == 0)
 
 
 @pytest.mark.parametrize("limits", [ServerLimits(connections_max=2), ServerLimits(connections_per_source_max=2)])
 async def test_connections_beyond_the_limit_are_closed_at_once_and_others_are_served(limits: ServerLimits) -> None:
     async with serving(limits=limits) as server, await connect(server), await connect(server) as second:
-        await until(lambda: server.connections == 2)
+        await until_async(lambda: server.connections == 2)
         async with await connect(server) as third:
             assert await is_closed(third)
         assert server.counters["connections_refused"] == 1
