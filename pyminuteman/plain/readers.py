@@ -53,7 +53,7 @@ def check_pair(options: object, first: str, second: str) -> None:
     """Raise ConfigurationError if only one of the two settings is set."""
     for given, missing in ((first, second), (second, first)):
         if getattr(options, given) and not getattr(options, missing):
-            raise ConfigurationError(None, given, f"also requires {missing}")
+            raise ConfigurationError(None, given, f"cannot be set without {missing}")
 
 
 def _name(place: Place) -> str:
