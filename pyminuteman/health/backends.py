@@ -20,7 +20,7 @@ def parse_check(text: str) -> MakeCheck:
     """Parse a check such as ``tcp``, ``http:/PATH`` or ``exec:/PROGRAM`` (called with address and port) into a factory of checks.
 
     Raises:
-        InvalidCheckError: It is no check for TCP backends.
+        InvalidCheckError: The text is not a check for TCP backends.
     """
     try:
         check = read_check(text, ())

@@ -100,7 +100,7 @@ def tls_context(ca_file: str, *, verify: bool) -> ssl.SSLContext:
 
     Raises:
         OSError: The CA file cannot be read, or holds no certificate.
-        InvalidCheckError: It is no regular file, and reading it might never end.
+        InvalidCheckError: It is not a regular file, so reading it might never end.
     """
     status = Path(ca_file).stat() if ca_file else None
     if status is not None and not S_ISREG(status.st_mode):

@@ -97,7 +97,7 @@ class Inotify:
         return _checked(libc().inotify_add_watch(self._descriptor, os.fsencode(path), ctypes.c_uint32(mask)), str(path))
 
     def remove(self, watch: int) -> None:
-        """Remove a watch. It is no error if the kernel has already removed it."""
+        """Remove a watch. It is not an error if the kernel has already removed it."""
         libc().inotify_rm_watch(self._descriptor, watch)
 
     async def read(self) -> list[Event]:
