@@ -164,7 +164,7 @@ class SourceSpec:
         for name in self.options:
             if name not in self._taken:
                 close = closest(name, self._taken)
-                known = f"valid options are {', '.join(sorted(self._taken))}" if self._taken else "this source takes no options"
+                known = f"there are {', '.join(sorted(self._taken))}" if self._taken else "this source takes no options"
                 raise self.fail(f"option {short(name)}", f"did you mean {close!r}?" if close else known)
 
 

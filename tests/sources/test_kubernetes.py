@@ -366,7 +366,7 @@ async def test_an_object_that_cannot_be_understood_costs_no_vip(double: DoubleCl
     [
         ("kubernetes:/nowhere/config", "/nowhere/config: cannot be read: No such file"),
         ("kubernetes:https://127.0.0.1:1?ca=/nowhere", "/nowhere: TLS"),
-        ("kubernetes:https://127.0.0.1:1?context=x", "option 'context': valid options are ca, cert"),
+        ("kubernetes:https://127.0.0.1:1?context=x", "option 'context': there are ca, cert"),
         ("kubernetes:https://127.0.0.1:1?scheduler=a%20b", "source kubernetes: scheduler: "),
         ("kubernetes:https://127.0.0.1:1?scheduler=wrrr", "did you mean 'wrr'"),
         ("kubernetes:https://127.0.0.1:1?flags=mh-port", "flags: flag 'mh-port' is not one of the flags of scheduler wlc"),

@@ -77,7 +77,7 @@ async def test_a_source_that_was_written_down_gives_states(tmp_path: Path) -> No
         ("http://h/#token-file=%00", "token-file: '\\x00' is not printable text"),
         (
             "http://h/#zzz=1",
-            "option 'zzz': valid options are ca, cert, deadline, insecure, interval, key, socket, timeout, token-file",
+            "option 'zzz': there are ca, cert, deadline, insecure, interval, key, socket, timeout, token-file",
         ),
         ("https://h/#ca=/nowhere", "/nowhere: TLS: cannot load the CA certificates: No such file"),
         ("http://", "is not a URL such as"),
@@ -154,7 +154,7 @@ def test_kinds_of_others_are_found_by_their_dotted_names(monkeypatch: pytest.Mon
     monkeypatch.setitem(sys.modules, "kinds_of_others", sys.modules[__name__])
     register("ours", "kinds_of_others:factory")
     assert parse_source("ours:there?a=b%26c&n=3").name == "ours:there+b&c+3"
-    with pytest.raises(ConfigurationError, match="option 'b': valid options are a, n"):
+    with pytest.raises(ConfigurationError, match="option 'b': there are a, n"):
         parse_source("ours:there?b=1")
     for kind in ("ours", "file", "Two", "a-b", ""):
         with pytest.raises(ConfigurationError, match="is not a valid new kind of source"):
