@@ -18,7 +18,7 @@ from starlette.responses import Response
 
 from pyminuteman.api.answers import ApiError, dump, json_response
 from pyminuteman.api.views import event_view, events_view, missed_view
-from pyminuteman.controller.event_log import EventLog
+from pyminuteman.controller.event_log import EventLog, EventRing
 from pyminuteman.http_server import PeerGone, Receive, Send
 from pyminuteman.strings import parse_digits
 
@@ -48,7 +48,10 @@ class EventStreams:
             raise ApiError(
                 400, "bad_parameter", f"invalid format {form[:40]!r}", "set format=json, or leave it out for a stream"
             )
-        events = self._events
+        brief = request.query_params.get("brief", "false")
+        if brief not in {"true", "false"}:
+            raise ApiError(400, "bad_parameter", f"invalid value {brief[:40]!r} for brief", "set brief=true, or leave it out")
+        events = self._events.brief if brief == "true" else self._events
         since = _number(request.query_params.get("since"), "since")
         life = _life(request.query_params.get("life"))
         if life not in {"", events.life}:
@@ -59,49 +62,38 @@ class EventStreams:
             return json_response(request, view)
         if request.method == "HEAD":
             return Response(media_type="text/event-stream")
-        last = self._parse_last_event_id(request.headers.get("last-event-id"))
+        last = _parse_last_event_id(request.headers.get("last-event-id"), events.life)
         if self.open >= self._max_streams:
             self.refused += 1
-            text = f"there are {self.open} streams of events already"
+            text = f"{self.open} event streams are already open"
             raise ApiError(503, "too_many_streams", text, "close one, or poll with format=json", {"retry-after": "5"})
         position = since if last is None else last
         if position is None:
             position = events.newest
         elif position > events.newest:  # an id from an earlier run of the daemon
             position = 0
-        return _Stream(self, position)
+        return _Stream(self, events, position)
 
-    def _parse_last_event_id(self, text: str | None) -> int | None:
-        """Parse ``LIFE-ID`` or a bare ``ID``."""
-        life, dash, number = (text or "").rpartition("-")
-        event_id = _number(number, "Last-Event-ID")
-        return 0 if dash and _life(life) != self._events.life else event_id
-
-    async def run(self, position: int, send: Callable[[bytes], Awaitable[None]]) -> None:
+    async def run(self, events: EventRing, position: int, send: Callable[[bytes], Awaitable[None]]) -> None:
         """Send one reader all events after ``position``, until shutdown."""
-        events = self._events
         hello = {"life": events.life, "id": position, "oldest": events.oldest, "newest": events.newest}
-        await send(f"retry: {_RETRY_MILLISECONDS}\n\n".encode() + self._frame("hello", dump(hello), position))
+        await send(f"retry: {_RETRY_MILLISECONDS}\n\n".encode() + _frame(events.life, "hello", dump(hello), position))
         while not self._closing.is_set():
             oldest = events.oldest
             if position and oldest > position + 1:
                 self.missed += oldest - position - 1
                 missed = missed_view(position + 1, oldest - 1, events.since(oldest - 1)[0].time)
-                await send(self._frame("missed", dump(missed), oldest - 1))
+                await send(_frame(events.life, "missed", dump(missed), oldest - 1))
                 position = oldest - 1
             batch = events.since(position)
             for event in batch:
-                await send(self._frame(event.kind, dump(event_view(event)), event.id))
+                await send(_frame(events.life, event.kind, dump(event_view(event)), event.id))
                 position = event.id
             if not batch:
-                await self._wait_or_keep_alive(position, send)
+                await self._wait_or_keep_alive(events, position, send)
         await send(b"event: bye\ndata: {}\n\n")
 
-    def _frame(self, kind: str, data: bytes, number: int) -> bytes:
-        """Format a server-sent event. The JSON is one line, so one ``data`` field is enough."""
-        return f"id: {self._events.life}-{number}\nevent: {kind}\n".encode() + b"data: " + data + b"\n"
-
-    async def _wait_or_keep_alive(self, position: int, send: Callable[[bytes], Awaitable[None]]) -> None:
+    async def _wait_or_keep_alive(self, events: EventRing, position: int, send: Callable[[bytes], Awaitable[None]]) -> None:
         woken = False
 
         async def until(wait: Callable[[], Awaitable[None]]) -> None:
@@ -112,7 +104,7 @@ class EventStreams:
 
         with trio.move_on_after(_KEEPALIVE_SECONDS):
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(until, lambda: self._events.wait_beyond(position))
+                nursery.start_soon(until, lambda: events.wait_beyond(position))
                 nursery.start_soon(until, self._closing.wait)
         if not woken:
             await send(b": still here\n\n")
@@ -123,10 +115,10 @@ class _Stream(Response):
 
     media_type = "text/event-stream"
 
-    def __init__(self, streams: EventStreams, position: int) -> None:
+    def __init__(self, streams: EventStreams, events: EventRing, position: int) -> None:
         super().__init__(headers={"cache-control": "no-store", "x-accel-buffering": "no"})
         del self.headers["content-length"]
-        self._streams, self._position = streams, position
+        self._streams, self._events, self._position = streams, events, position
 
     async def __call__(self, _scope: object, receive: Receive, send: Send) -> None:
         async def piece(body: bytes) -> None:
@@ -144,7 +136,7 @@ class _Stream(Response):
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(listen)
                 try:
-                    await self._streams.run(self._position, piece)
+                    await self._streams.run(self._events, self._position, piece)
                     await send({"type": "http.response.body", "body": b"", "more_body": False})
                 except PeerGone as error:  # re-raised below, outside an exception group
                     failure = error
@@ -153,6 +145,18 @@ class _Stream(Response):
             self._streams.open -= 1
         if failure is not None:
             raise failure
+
+
+def _frame(life: str, kind: str, data: bytes, number: int) -> bytes:
+    """Format a server-sent event. The JSON is one line, so one ``data`` field is enough."""
+    return f"id: {life}-{number}\nevent: {kind}\n".encode() + b"data: " + data + b"\n"
+
+
+def _parse_last_event_id(text: str | None, present_life: str) -> int | None:
+    """Parse ``LIFE-ID`` or a bare ``ID``."""
+    life, dash, number = (text or "").rpartition("-")
+    event_id = _number(number, "Last-Event-ID")
+    return 0 if dash and _life(life) != present_life else event_id
 
 
 def _life(text: str | None) -> str:

@@ -56,7 +56,7 @@ class ConfirmRequest(Struct, forbid_unknown_fields=True):
             "held_back.id of the namespace in /v1/status. 409 if the plan has changed since.", pattern=schema.DIGEST
         ),
     ]
-    namespace: Annotated[str, schema.described("Empty, the default, is the host's own.")] = ""
+    namespace: Annotated[str, schema.described("Leave it empty for the host's own network namespace.")] = ""
 
 
 class ForgetRequest(Struct, forbid_unknown_fields=True):
@@ -210,10 +210,10 @@ def _events() -> Plain:
             "operationId": "events",
             "summary": "Stream or list events",
             "description": (
-                "Each event has id (life and number, as Last-Event-ID takes it), event (its kind) and data (JSON as in the schema "
-                "Event). The first, `hello`, has {life, id, oldest, newest}: the run of the daemon, and the number after which the "
-                "stream begins. With Last-Event-ID or since that is the number given, and 0 if it is of another life; without, the "
-                "newest. An event `missed` has data {from, to}: numbers no longer retained; `bye` announces shutdown. "
+                "Each event has the fields id (the life and a number, for Last-Event-ID), event (its kind) and data (JSON, see the schema "
+                "Event). The first event is `hello`, with {life, id, oldest, newest}. Its life identifies the run of the daemon, and the "
+                "stream begins after its id. That id is the number from Last-Event-ID or since, 0 if that belongs to another life, or the "
+                "newest if neither is given. `missed` has {from, to}, the numbers that are no longer kept. `bye` announces a shutdown. "
                 "A keepalive comment is sent every 15 s."
             ),
             "parameters": [
@@ -222,6 +222,15 @@ def _events() -> Plain:
                     "in": "query",
                     "schema": {"type": "string", "enum": ["stream", "json"], "default": "stream"},
                 },
+                {
+                    "name": "brief",
+                    "in": "query",
+                    "schema": {"type": "string", "enum": ["true", "false"], "default": "false"},
+                    "description": (
+                        "Return the events that the log and the web page show: one for a host's death or return, instead of "
+                        "those for each of its backends. They have their own ids and their own life."
+                    ),
+                },
                 {"name": "since", "in": "query", "schema": number, "description": "Only events with a higher id."},
                 {
                     "name": "life",
@@ -229,7 +238,12 @@ def _events() -> Plain:
                     "schema": life,
                     "description": "The run of the daemon that `since` belongs to.",
                 },
-                {"name": "Last-Event-ID", "in": "header", "schema": place, "description": "As browsers send it."},
+                {
+                    "name": "Last-Event-ID",
+                    "in": "header",
+                    "schema": place,
+                    "description": "The id of the last event received. Browsers send it when they reconnect.",
+                },
             ],
             "responses": {
                 "200": answer,
@@ -268,7 +282,7 @@ def document() -> Plain:
         "info": {
             "title": "minuteman",
             "version": "1",
-            "description": "The daemon of pyminuteman: the cluster and this node's part in it. See docs/reference/api.md.",
+            "description": "The API of the pyminuteman daemon shows and changes the state of this node and its cluster. See docs/reference/api.md.",
             "license": {"name": "Apache-2.0", "identifier": "Apache-2.0"},
         },
         "servers": [{"url": "/"}],
@@ -291,7 +305,7 @@ def document() -> Plain:
             "/v1/openapi.json": _get("openapi", "This document", "OpenAPI"),
             "/v1/drain": _post("drain", "Take a node or a backend out of service, on all nodes", "DrainRequest"),
             "/v1/undrain": _post("undrain", "Undo a drain", "DrainRequest"),
-            "/v1/weight": _post("weight", "Set a backend's weight, or leave it to its source", "WeightRequest"),
+            "/v1/weight": _post("weight", "Set a backend's weight, or restore the weight from its source", "WeightRequest"),
             "/v1/forget": _post("forget", "Forget a dead member and its claims, on all nodes", "ForgetRequest"),
             "/v1/reload": _reload(),
             "/v1/confirm": _post("confirm", "Apply a held-back plan", "ConfirmRequest"),
@@ -300,7 +314,11 @@ def document() -> Plain:
         "components": {
             "schemas": _schemas(),
             "securitySchemes": {
-                "token": {"type": "http", "scheme": "bearer", "description": "Over TCP; on a unix socket the caller is known."}
+                "token": {
+                    "type": "http",
+                    "scheme": "bearer",
+                    "description": "Needed over TCP only. On a unix socket the kernel identifies the caller.",
+                }
             },
         },
     }

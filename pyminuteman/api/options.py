@@ -125,7 +125,7 @@ def _read_private(path: Path) -> str:
             if not stat.S_ISREG(status.st_mode):
                 raise ConfigurationError(path, "", "is not a regular file")
             if status.st_mode & 0o077:
-                raise ConfigurationError(path, "", f"can be read or written by others; do: chmod 600 {path}")
+                raise ConfigurationError(path, "", f"can be read or written by others; run: chmod 600 {path}")
             if status.st_size > _MAX_FILE_BYTES:  # a token cut at the limit would be accepted
                 raise ConfigurationError(path, "", f"is larger than {_MAX_FILE_BYTES >> 10} KiB")
             return decode(os.read(descriptor, _MAX_FILE_BYTES))

@@ -167,12 +167,13 @@ def natural(text: str) -> list[tuple[int, int | str]]:
 
 def _format_counts(numbers: object, *names: str) -> str:
     """``3 alive, 1 down``, omitting zeros."""
-    return ", ".join(f"{getattr(numbers, name)} {name.rstrip('_')}" for name in names if getattr(numbers, name))
+    return ", ".join(f"{getattr(numbers, name)} {name}" for name in names if getattr(numbers, name))
 
 
 def counted(counts: schema.BackendCounts) -> str:
-    """Format backend counts: ``3 in, 1 out``."""
-    return _format_counts(counts, "in_", "held", "out") or "no backends"
+    """Format backend counts: ``3 of 4 backends in use``; mirrors ``counted`` in web/vips.js."""
+    total = counts.in_ + counts.held + counts.out
+    return f"{counts.in_} of {total} backend{'' if total == 1 else 's'} in use" if total else "no backends"
 
 
 def _endpoint(backend: schema.Backend) -> str:
@@ -196,7 +197,7 @@ def _source_problems(source: schema.Source) -> str:
 
 
 def _table_problems(kernel: schema.Kernel) -> str:
-    foreign = f"not ours, left alone: {', '.join(kernel.foreign)}" if kernel.foreign else ""
+    foreign = f"services of another program are left alone: {', '.join(kernel.foreign)}" if kernel.foreign else ""
     return "; ".join(filter(None, [kernel.error, kernel.held_back.text if kernel.held_back else "", foreign]))
 
 
@@ -212,8 +213,8 @@ _VALUES: Final[Mapping[type, Mapping[str, Callable[[Any], object]]]] = {
         "reason": _source_problems,
     },
     schema.Kernel: {
-        "namespace": lambda row: row.namespace or "the host's own",
-        "state": lambda row: "failed" if row.error else "held" if row.held_back else "done",
+        "namespace": lambda row: row.namespace or "host",
+        "state": lambda row: "failed" if row.error else "held" if row.held_back else "synced",
         "last_sync_seconds": lambda row: duration(row.last_sync_seconds),
         "error": _table_problems,
     },

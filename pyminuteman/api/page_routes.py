@@ -31,7 +31,7 @@ def page_routes(node: NodeAPI, page: WebPage) -> list[Route]:
 
     async def observe() -> _PageData:
         observation = await node.observe(statistics=True)
-        events = node.events
+        events = node.events.brief
         return observation, events.since(max(0, events.newest - _EVENTS_SHOWN)), events.oldest, events.newest
 
     def render(data: _PageData) -> Iterator[bytes]:
@@ -41,11 +41,11 @@ def page_routes(node: NodeAPI, page: WebPage) -> list[Route]:
             members=members_view(observation),
             backends=backends_view(observation),
             topology=topology_view(observation),
-            events=events_view(events, life=node.events.life, oldest=oldest, newest=newest),
+            events=events_view(events, life=node.events.brief.life, oldest=oldest, newest=newest),
             at=datetime.fromtimestamp(observation.moment.wall, UTC),
         ).encode(errors="replace")
 
-    rendered = CachedBody(observe, render, version=lambda: node.events.newest)
+    rendered = CachedBody(observe, render, version=lambda: node.events.newest + node.events.brief.newest)
 
     async def document(request: Request) -> Response:
         return response_with_tag(request, await rendered.get(), "text/html; charset=utf-8")

@@ -97,7 +97,7 @@ async def read_weight(request: Request, observation: Observation) -> WeightReque
     """Parse the body of ``/v1/weight``."""
     row = await _row(request, {"backend", "vip", "weight", "reason"})
     if "weight" not in row:
-        raise _bad("weight is missing", "give a number, or null to leave it to the source")
+        raise _bad("weight is missing", "give a number, or null to restore the weight from the source")
     weight = None if row["weight"] is None else _checked(lambda: number(row, "weight", (), (0, WEIGHT_MAX)))
     return WeightRequest(_target(row, observation), weight, _reason(row))
 

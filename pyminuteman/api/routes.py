@@ -183,8 +183,8 @@ class Routes:
         problems = [{"where": problem.where.removeprefix(": "), "reason": problem.reason} for problem in state.problems]
         if problems:  # unlike a file, a client can be given the error and fix it at once
             places = abbreviate([f"{problem['where']}: {problem['reason']}" for problem in problems], _MAX_PROBLEMS, "; ")
-            text = f"{len(problems)} {'is' if len(problems) == 1 else 'are'} wrong: {places}"
-            raise ApiError(422, "no_vips", text, "nothing was changed; correct all of it")
+            text = f"the document has {len(problems)} {'error' if len(problems) == 1 else 'errors'}: {places}"
+            raise ApiError(422, "no_vips", text, "nothing was changed; correct every error and send it again")
         return _done(schema.Pushed(changed=self._push_now(name, state), vips=len(state.vips)))
 
     def _push_now(self, name: str, state: SourceState) -> bool:

@@ -29,7 +29,7 @@ Label = Annotated[str, described("A node's display name: its name, plus the firs
 MemberState = Annotated[str, described(enum=["alive", "suspect", "down", "left", "unheard"])]
 Cause = Annotated[str, described("Machine-readable reason, as in events and metrics; more values may be added.")]
 BackendText = Annotated[str, described("Address and port.", examples=["10.0.0.5:8080", "[fd00::5]:8080"])]
-VIPText = Annotated[str, described("Behind this VIP only; null for all.", examples=["tcp://11.0.0.1:80"])]
+VIPText = Annotated[str, described("The VIP that this applies to; null for all VIPs.", examples=["tcp://11.0.0.1:80"])]
 
 
 class Answer(Struct, kw_only=True):
@@ -116,7 +116,7 @@ class HeldBack(Struct):
 class Kernel(Struct):
     """The IPVS table of one network namespace."""
 
-    namespace: Annotated[str, described("Empty for the host's own.")]
+    namespace: Annotated[str, described("Empty for the host's own network namespace.")]
     services: Count
     destinations: Count
     last_sync_at: Time | None
@@ -169,7 +169,7 @@ class Finding(Struct):
             enum=["down", "suspect", "unheard", "out", "degraded", "problem", "drained", "more"],
         ),
     ]
-    text: Annotated[str, described("Human-readable.", examples=["n3 down", "web: 4 of 5 backends"])]
+    text: Annotated[str, described("Human-readable.", examples=["n3 down", "web: 4 of 5 backends in use"])]
     since: Time | None
     node: Label | None
     vip: VIPText | None
@@ -185,8 +185,8 @@ class Summary(Struct):
             enum=["good", "degraded", "bad", "unknown"],
         ),
     ] = "unknown"
-    text: Annotated[str, described("In a sentence.", examples=["All is well: 12 VIPs, 5 nodes"])] = ""
-    findings: Annotated[list[Finding], described("The worst first.")] = field(default_factory=list)
+    text: Annotated[str, described("The summary as one line of text.", examples=["All is well: 12 VIPs, 5 nodes"])] = ""
+    findings: Annotated[list[Finding], described("The findings, ordered from worst to least.")] = field(default_factory=list)
     drained: Annotated[list[Finding], described("Drains, which do not count as problems.")] = field(default_factory=list)
 
 
@@ -208,7 +208,7 @@ class Status(Answer, kw_only=True):
     state: Annotated[
         str,
         described(
-            "waiting for the first sync; held: a plan is held back that would remove too much; degraded: see problems",
+            "waiting: before the first sync; held: a change that would remove too much needs confirmation; degraded: see problems",
             enum=["waiting", "running", "held", "degraded"],
         ),
     ]
@@ -284,7 +284,9 @@ class Drain(Struct):
     connected: Annotated[list[Label], described("Nodes that have connections to it.")]
     unknown: Annotated[
         list[Label],
-        described("Nodes that have not reported yet. Nodes of the first release never report, and none does after a day."),
+        described(
+            "Nodes that have not reported yet. Nodes of the first release never report, and all nodes stop reporting after a day."
+        ),
     ]
 
 
@@ -347,14 +349,15 @@ class Backend(Struct, kw_only=True):
     agent: Annotated[str, described("Address of the host that it runs on.")]
     node: Label
     weight: Annotated[Weight, described("The source's weight.")]
-    effective_weight: Annotated[Count, described("In the kernel.")]
+    effective_weight: Annotated[Count, described("The weight in the kernel.")]
     state: Annotated[
         str,
         described(
-            "in: it takes connections; held: it keeps those it has; out: it is not in the kernel", enum=["in", "held", "out"]
+            "in: it takes connections; held: it keeps its open connections and gets no new ones; out: it is not in the kernel",
+            enum=["in", "held", "out"],
         ),
     ]
-    reason: Annotated[str, described("Why it is not in. Human-readable; the wording may change.")]
+    reason: Annotated[str, described("Why it takes no new connections. Human-readable; the wording may change.")]
     cause: Cause = ""
     detail: str
     health: Health | None
@@ -366,7 +369,7 @@ class Backend(Struct, kw_only=True):
     last_check: LastCheck | None = None
     ejections: Annotated[Count, described("How often this node has taken it out because connections to it failed.")] = 0
     retried: Annotated[
-        Count, described("Connections through this host that it failed and that got a second chance, behind any VIP.")
+        Count, described("Connections through this host, for any VIP, that failed at this backend and were retried at another.")
     ] = 0
 
 
@@ -396,8 +399,8 @@ class VIP(Struct):
     state: Annotated[
         str,
         described(
-            "in: all backends are in; partial: some are out on purpose (drained, weight 0); degraded: some fail; out: none is in; empty: its "
-            "source gives none",
+            "in: all backends are in use; partial: some are out on purpose (drained, weight 0); degraded: some fail; out: none is in use; empty: its "
+            "source lists no backends",
             enum=["in", "partial", "degraded", "out", "empty", ""],
         ),
     ] = ""
@@ -430,8 +433,11 @@ class Backends(Answer, kw_only=True):
     refused: list[Refusal]
     conflicts: list[str]
     at: Annotated[str, described("Send it as since to get only what has changed.")] = ""
-    since: Annotated[str, described("Only VIPs that have changed since are listed; null: all are.")] | None = None
-    gone: Annotated[list[str], described("VIPs that have gone since.")] = field(default_factory=list)
+    since: (
+        Annotated[str, described("Only VIPs that changed after this position are listed. If it is null, all VIPs are listed.")]
+        | None
+    ) = None
+    gone: Annotated[list[str], described("VIPs that were removed after that position.")] = field(default_factory=list)
 
 
 # Traffic
@@ -497,7 +503,7 @@ class History(Answer, kw_only=True):
 
     times: Annotated[list[Time], described("Sample times, oldest first.")]
     vips: list[Curve]
-    left_out: Annotated[Count, described("Services that are beyond the limit, and have no curve.")]
+    left_out: Annotated[Count, described("The number of services that have no history, because there are too many.")]
 
 
 # Events and results of changes

@@ -27,7 +27,7 @@ _FAILED_OPEN_TEXTS: Final = {
     Reason.UNHEALTHY: "all backends fail their health checks, and are kept in use",
     Reason.EJECTED: "connections from this host to all backends fail, and they are kept in use",
     Reason.DOWN: "all backends are on unreachable hosts, and are kept in use",
-    Reason.SUSPECT: "all backends are on hosts that have fallen silent, and are kept in use",
+    Reason.SUSPECT: "all backends are on hosts that have stopped answering, and are kept in use",
 }
 
 
@@ -94,7 +94,7 @@ def _vips(observation: Observation) -> tuple[list[schema.Finding], bool]:
 
 def _vip(observation: Observation, state: str, key: VIPKey, resolution: Resolution) -> schema.Finding:
     total = len(resolution.vip.backends)
-    text = f"{total - len(resolution.exclusions) or 'none'} of {_counted(total, 'backend')}"
+    text = f"{total - len(resolution.exclusions) or 'none'} of {_counted(total, 'backend')} in use"
     if resolution.failed_open:
         text = _FAILED_OPEN_TEXTS[resolution.failed_open[0].reason]
     return schema.Finding(state, f"{vip_name(key) or key}: {text}", _since(observation, key, resolution), None, str(key))

@@ -46,7 +46,7 @@ OUTCOMES: Final[Sequence[Metric[Callable[[Outcome], int]]]] = (
 LATENCY: Final[Metric[Callable[[Outcome], Latency | None]]] = Metric(
     "minuteman_connection_latency_seconds",
     HISTOGRAM,
-    "Estimated latency of new connections: round trip and three deviations.",
+    "Estimated latency of new connections: the round-trip time plus three times its deviation.",
     lambda outcome: outcome.latency,
 )
 

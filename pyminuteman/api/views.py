@@ -236,5 +236,5 @@ def events_view(events: Sequence[Event], *, life: str, oldest: int, newest: int)
 
 def missed_view(first: int, last: int, at: float) -> schema.Event:
     """The event that stands in for dropped events. ``at`` is the Unix time of the first retained one."""
-    text = f"event {first} is not kept any more" if first == last else f"events {first} to {last} are not kept any more"
+    text = f"event {first} is no longer kept" if first == last else f"events {first} to {last} are no longer kept"
     return schema.Event(id=last, time=rfc3339(at), kind="missed", text=text, data={"from": first, "to": last})

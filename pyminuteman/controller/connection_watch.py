@@ -25,7 +25,7 @@ from pyminuteman.ipvs.tcp_metrics import TCPMetric
 _log = logging.getLogger("pyminuteman.daemon")
 
 _FAST_POLL_SECONDS: Final = 1.5
-"""Duration of fast polling: long enough for a silent host to be marked down and its backends removed."""
+"""How long readings follow each other quickly after a backend is taken out."""
 _FAST_INTERVAL_SECONDS: Final = 0.2
 _PAUSE_FACTOR: Final = 4
 """Pause after a reading, as a multiple of its duration: a long table costs at most a fifth of a core."""
@@ -135,21 +135,29 @@ class ConnectionWatch:
     async def follow(self, events: EventLog) -> NoReturn:
         """Poll faster while backends are being removed, until cancelled.
 
-        The kernel drops a backend's connections along with it, so the next regular reading would miss them.
+        The kernel drops a backend's connections along with it, so the next regular reading would miss them. That
+        ends early when the table has no connections: a backend that is out gets no new ones.
         """
-        newest, fast_until, until = events.newest, -math.inf, -math.inf
+        newest, taken_out, fast_until, until = events.newest, events.counts["backend_out"], -math.inf, -math.inf
         while True:
             with trio.move_on_after(_FOLLOW_UP_SECONDS if trio.current_time() < until else math.inf):
                 await events.wait_beyond(newest)
-            fresh, newest = events.since(newest), events.newest
-            if any(event.kind == "backend_out" for event in fresh):
+            newest, before, taken_out = events.newest, taken_out, events.counts["backend_out"]
+            if taken_out > before:
                 fast_until, until = trio.current_time() + _FAST_POLL_SECONDS, trio.current_time() + _FOLLOWED_SECONDS
             if trio.current_time() >= until:
                 continue
             await self.look()
-            while trio.current_time() < fast_until:
+            while trio.current_time() < fast_until and not self._is_idle():
                 await trio.sleep(max(_FAST_INTERVAL_SECONDS, _PAUSE_FACTOR * self._status.took_seconds))
                 await self.look()
+            if self._is_idle():
+                until = -math.inf
+
+    def _is_idle(self) -> bool:
+        """Whether the last reading found no connection, and no outcome is still open."""
+        metrics = self._reading.metrics
+        return not (self._status.reason or metrics["connections"] or metrics["connections_undecided"])
 
     async def look(self) -> OutcomesReading:
         """Read once, now. Errors go to :attr:`status`, and are logged when new."""
@@ -204,4 +212,4 @@ class ConnectionWatch:
         if status.reason and status.reason != before.reason:
             _log.warning("outcomes of connections are not counted: %s", status.reason)
         if status.latency_reason and status.latency_reason != before.latency_reason:
-            _log.warning("outcomes of connections come without latencies: %s", status.latency_reason)
+            _log.warning("latencies of connections are not available: %s", status.latency_reason)

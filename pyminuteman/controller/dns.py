@@ -49,13 +49,13 @@ class NameServer:
         self._published = state.names
         now = set(self._responder.publish(state.names))
         for name in sorted(now - self._too_long)[:_MAX_REPORTED]:
-            text = f"{name}.{self._zone} is longer than a DNS name may be: it cannot be resolved"
+            text = f"{name}.{self._zone} is too long for a DNS name, so it cannot be resolved"
             self._emit("refused", text, {"name": name, "reason": "too long"})
         self._too_long = now
 
     def problems(self) -> Iterator[tuple[str, str]]:
         if self._not_listening:
-            yield "dns", f"names are not answered: {self._not_listening}"
+            yield "dns", f"DNS queries are not answered: {self._not_listening}"
         if self._too_long:
             yield "dns", f"{abbreviate(sorted(self._too_long))} is too long for DNS. Shorten the name, or names.zone"
 
@@ -72,7 +72,7 @@ class NameServer:
         except ConfigurationError as error:
             # The server does not know the daemon's name for the setting.
             reason = self._not_listening = f"names.dns_bind: {error.reason}"
-            self._emit("host", f"names are not answered yet: {reason}", {"reason": reason})
+            self._emit("host", f"DNS queries are not answered yet: {reason}", {"reason": reason})
         task_status.started(())
         async with trio.open_nursery() as nursery:
             while self._not_listening:

@@ -1,4 +1,4 @@
-"""The event log: a ring of numbered events for the API, the page and the log.
+"""The event log: numbered events for programs, and a briefer version of them for the log and the web page.
 
 Emitting never blocks. A slow reader can see from the numbers what it missed.
 """
@@ -55,6 +55,8 @@ KINDS: Final = (
 
 Emit = Callable[[str, str, Mapping[str, Any]], object]
 """An event callback: kind, text, data."""
+Describe = Callable[[], tuple[str, Mapping[str, Any]]]
+"""Returns the text and the data of an event."""
 
 _log = logging.getLogger("pyminuteman.daemon")
 
@@ -70,10 +72,60 @@ class Event:
     data: Mapping[str, Any] = field(default_factory=dict)
 
 
-class EventLog:
+class EventRing:
     """A ring buffer of the last ``kept`` events, at least 1. For use in one trio loop.
 
-    ``life`` identifies this run of the process, so that clients can detect event numbers from an earlier one.
+    ``life`` identifies this ring in this run of the process, so that clients can detect event numbers from another one.
+    """
+
+    def __init__(self, kept: int, life: str = "") -> None:
+        self.life = life or secrets.token_hex(8)
+        self._entries: deque[tuple[float, str, Describe]] = deque(maxlen=kept)
+        self._newest = 0
+        self._waiting = trio.lowlevel.ParkingLot()
+        self.counts: Counter[str] = Counter()
+
+    @property
+    def oldest(self) -> int:
+        """Number of the oldest event that is kept; 0 when there is none."""
+        return self._newest - len(self._entries) + 1 if self._entries else 0
+
+    @property
+    def newest(self) -> int:
+        """Number of the newest event; 0 when there was none yet."""
+        return self._newest
+
+    def add(self, kind: str, describe: Describe, at: float) -> None:
+        """Add an event to this ring alone. Its text and data are built only when somebody reads it."""
+        if kind not in KINDS:
+            raise ValueError(f"{kind!r} is not an event kind")
+        self._newest += 1
+        self._entries.append((at, kind, describe))
+        self.counts[kind] += 1
+        if self._waiting:
+            self._waiting.unpark_all()
+
+    def since(self, number: int) -> list[Event]:
+        """The kept events with a higher number, oldest first."""
+        entries = islice(enumerate(self._entries, self.oldest), max(0, number - self.oldest + 1), None)
+        return [Event(position, at, kind, *describe()) for position, (at, kind, describe) in entries]
+
+    def wake_readers(self) -> None:
+        """Make waiting readers evaluate their ``until`` again."""
+        self._waiting.unpark_all()
+
+    async def wait_beyond(self, number: int, until: Callable[[], bool] = lambda: False) -> None:
+        await trio.lowlevel.checkpoint()
+        while self._newest <= number and not until():
+            await self._waiting.park()
+
+
+class EventLog(EventRing):
+    """A node's events, as programs read them.
+
+    Attributes:
+        brief: The events for people, which the log and the web page show. It has one event for a host's death or return in
+            place of those for each of the host's backends, and so it has numbers of its own.
     """
 
     def __init__(
@@ -83,46 +135,18 @@ class EventLog:
         clock: Callable[[], float] = time.time,  # noqa: TID251 - shown to people
         life: str = "",
     ) -> None:
-        self.life = life or secrets.token_hex(8)
-        self._events: deque[Event] = deque(maxlen=kept)
+        super().__init__(kept, life)
+        self.brief = EventRing(kept)
         self._clock = clock
-        self._newest = 0
-        self._waiting = trio.lowlevel.ParkingLot()
-        self.counts: Counter[str] = Counter()
-
-    @property
-    def oldest(self) -> int:
-        """Number of the oldest event that is kept; 0 when there is none."""
-        return self._events[0].id if self._events else 0
-
-    @property
-    def newest(self) -> int:
-        """Number of the newest event; 0 when there was none yet."""
-        return self._newest
 
     def emit(self, kind: str, text: str, data: Mapping[str, Any] | None = None, at: float | None = None) -> Event:
-        """Add an event. ``at`` is in seconds of the epoch; None means now."""
-        if kind not in KINDS:
-            raise ValueError(f"{kind!r} is not an event kind")
-        assert not self._events or self._events[-1].id == self._newest, "numbers have no gaps: readers find their place by them"
-        self._newest += 1
-        event = Event(self._newest, self._clock() if at is None else at, kind, text, dict(data or {}))
-        self._events.append(event)
-        self.counts[kind] += 1
-        self._waiting.unpark_all()
-        _log.info("%s: %s", kind, text, extra={"event": kind})
+        """Add an event for both programs and people. ``at`` is in seconds of the epoch; None means now."""
+        event = Event(self.newest + 1, self._clock() if at is None else at, kind, text, dict(data or {}))
+        self.add(kind, lambda: (text, event.data), event.time)
+        self.emit_brief(kind, text, event.data, event.time)
         return event
 
-    def since(self, number: int) -> list[Event]:
-        """The kept events with a higher number, oldest first."""
-        skip = max(0, number - self.oldest + 1) if self._events else 0
-        return list(islice(self._events, skip, None))
-
-    def wake_readers(self) -> None:
-        """Have those who wait ask their ``until`` again."""
-        self._waiting.unpark_all()
-
-    async def wait_beyond(self, number: int, until: Callable[[], bool] = lambda: False) -> None:
-        await trio.lowlevel.checkpoint()
-        while self._newest <= number and not until():
-            await self._waiting.park()
+    def emit_brief(self, kind: str, text: str, data: Mapping[str, Any], at: float) -> None:
+        """Add an event for people alone."""
+        self.brief.add(kind, lambda: (text, data), at)
+        _log.info("%s: %s", kind, text, extra={"event": kind})

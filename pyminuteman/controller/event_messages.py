@@ -22,7 +22,7 @@ from pyminuteman.membership import (
 )
 from pyminuteman.strings import counted
 from pyminuteman.vips.desired import DesiredState
-from pyminuteman.vips.model import BackendKey
+from pyminuteman.vips.model import BackendKey, VIPKey
 from pyminuteman.vips.resolution import Exclusion, Resolution
 from pyminuteman.vips.sorted_map import differing
 
@@ -32,9 +32,9 @@ EventMessage = tuple[str, str, dict[str, Any]]
 _MIN_REPORTED_STALL_SECONDS: Final = 1.0
 
 _MEMBER_EVENTS: Final[dict[type[Any], tuple[str, str]]] = {
-    MemberUp: ("member_up", "is there"),
+    MemberUp: ("member_up", "is up"),
     MemberSuspect: ("member_suspect", "is suspected: its backends get no new connections until its host answers a probe"),
-    MemberUnheard: ("member_unheard", "is not heard, nor is any other member: its host is probed"),
+    MemberUnheard: ("member_unheard", "does not answer, nor does any other member: this node is probing its host"),
     MemberDown: ("member_down", "is marked down: its backends are removed if its host stays silent"),
     MemberLeft: ("member_left", "has left"),
     MemberUpdated: ("member_updated", "was updated"),
@@ -44,8 +44,33 @@ _MEMBER_EVENTS: Final[dict[type[Any], tuple[str, str]]] = {
 _EMPTY: dict[BackendKey, Exclusion] = {}
 
 
-def vip_events(before: DesiredState, after: DesiredState) -> Iterator[EventMessage]:
-    """Events for the differences between two states, in VIP order. Shared parts cost nothing."""
+class BackendChange(NamedTuple):
+    """A backend that was taken out, or put back if ``exclusion`` is None."""
+
+    vip: VIPKey
+    backend: BackendKey
+    exclusion: Exclusion | None
+
+    @property
+    def kind(self) -> str:
+        return "backend_in" if self.exclusion is None else "backend_out"
+
+    def describe(self) -> tuple[str, dict[str, Any]]:
+        """The text and the data of its event."""
+        vip, backend, exclusion = self
+        data: dict[str, Any] = {"vip": str(vip), "backend": str(backend)}
+        if exclusion is None:
+            return f"{vip}: {backend} takes connections again", data
+        return str(exclusion), data | {"reason": exclusion.reason.name.lower(), "held": exclusion.held}
+
+
+def vip_events(
+    before: DesiredState, after: DesiredState, defer: Callable[[BackendChange], bool] = lambda _change: False
+) -> Iterator[EventMessage]:
+    """Events for the differences between two states, in VIP order. Shared parts cost nothing.
+
+    Each change of a backend is offered to ``defer`` first. If that takes it and returns true, no event is built here.
+    """
     were, are = differing(before.resolutions, after.resolutions)
     for key in were:
         if key not in are:
@@ -55,7 +80,7 @@ def vip_events(before: DesiredState, after: DesiredState) -> Iterator[EventMessa
         if old is None:
             count = len(resolution.vip.backends)
             yield "vip_added", f"{key}, with {counted(count, 'backend')}", {"vip": str(key), "backends": count}
-        yield from _backend_events(old, resolution)
+        yield from ((change.kind, *change.describe()) for change in _backend_changes(old, resolution) if not defer(change))
         known = set() if old is None else {(failed.service, failed.reason) for failed in old.failed_open}
         for failed in resolution.failed_open:
             if (failed.service, failed.reason) not in known:
@@ -63,23 +88,16 @@ def vip_events(before: DesiredState, after: DesiredState) -> Iterator[EventMessa
                 yield "failed_open", str(failed), data
 
 
-def _backend_events(old: Resolution | None, new: Resolution) -> Iterator[EventMessage]:
-    """Events for backends taken out or put back; none for a backend that is no longer claimed."""
+def _backend_changes(old: Resolution | None, new: Resolution) -> Iterator[BackendChange]:
+    """The backends that were taken out or put back; not those that are no longer claimed."""
     out = {exclusion.backend: exclusion for exclusion in new.exclusions}
     was = _EMPTY if old is None else {exclusion.backend: exclusion for exclusion in old.exclusions}
     for backend, exclusion in out.items():
-        if backend not in was or was[backend].reason is not exclusion.reason:
-            data = {
-                "vip": str(exclusion.vip),
-                "backend": str(backend),
-                "reason": exclusion.reason.name.lower(),
-                "held": exclusion.held,
-            }
-            yield "backend_out", str(exclusion), data
+        if (known := was.get(backend)) is None or known.reason is not exclusion.reason:
+            yield BackendChange(new.vip.key, backend, exclusion)
     back = was.keys() - out.keys()
     for backend in sorted(back & {one.key for one in new.vip.backends}) if back else ():
-        data = {"vip": str(new.vip.key), "backend": str(backend)}
-        yield "backend_in", f"{new.vip.key}: {backend} takes connections again", data
+        yield BackendChange(new.vip.key, backend, None)
 
 
 class _Record(NamedTuple):

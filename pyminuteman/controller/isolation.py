@@ -20,10 +20,10 @@ _MAX_NAMES: Final = 5
 _DAY_SECONDS: Final = 86_400
 _CLUES: Final = (
     ("datagrams_epoch_ahead_total", "were from more than a day in the future: compare the clocks of the hosts"),
-    ("refused_unknown_key_total", "were sealed with a key that this node lacks: compare cluster.key_file"),
-    ("refused_cluster_total", "were of another cluster: compare cluster.name"),
-    ("refused_forged_total", "could not be opened: compare cluster.key_file and cluster.name"),
-    ("refused_format_total", "were not sealed as this node seals them: is cluster.key_file set on all nodes?"),
+    ("refused_unknown_key_total", "were encrypted with a key that this node does not have: compare cluster.key_file"),
+    ("refused_cluster_total", "belonged to another cluster: compare cluster.name"),
+    ("refused_forged_total", "could not be decrypted: compare cluster.key_file and cluster.name"),
+    ("refused_format_total", "were not encrypted the way this node expects: is cluster.key_file set on all nodes?"),
 )
 
 
@@ -51,17 +51,19 @@ def isolation(
     tried = [str(contact) for contact in dict.fromkeys(contacts) if contact != me.endpoint and contact not in left]
     if not lost and not tried:
         return ""
-    parts = [f"none of {len(lost)} other members is heard: {abbreviate(lost, _MAX_NAMES)}" if lost else "no other node answers"]
+    parts = [
+        f"none of the {len(lost)} other members answers: {abbreviate(lost, _MAX_NAMES)}" if lost else "no other node answers"
+    ]
     if tried:
         parts.append(f"contacts that were tried: {abbreviate(tried, _MAX_NAMES)}")
-    clues = [f"{metrics[name]:.0f} datagrams came that {text}" for name, text in _CLUES if metrics.get(name)]
+    clues = [f"{metrics[name]:.0f} received datagrams {text}" for name, text in _CLUES if metrics.get(name)]
     if me.epoch > wall + _DAY_SECONDS:
         clues.append(
             "this node once ran with a clock that was more than a day ahead of today's, and the others ignore such a node. "
             "If the clock is right now, stop the node, remove identity.json from node.state_directory, and start it again"
         )
     silence = (
-        "nothing came from other clusters or with other keys: look at addresses, ports and firewalls "
-        f"(UDP and TCP port {me.endpoint.port} must be open here), and at this host's clock"
+        "nothing has arrived from another cluster or with another key, so check addresses, ports and firewalls "
+        f"(UDP and TCP port {me.endpoint.port} must be open here), and this host's clock"
     )
     return "; ".join([*parts, *(clues or [silence])])

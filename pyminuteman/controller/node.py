@@ -25,6 +25,7 @@ from pyminuteman.controller.backends import reports, verdicts
 from pyminuteman.controller.backends.check_targets import CheckTargets
 from pyminuteman.controller.backends.own_checks import CheckKey, OwnChecks
 from pyminuteman.controller.backends.prober import Prober
+from pyminuteman.controller.backends.reachability import addresses_of
 from pyminuteman.controller.change_events import ChangeEvents
 from pyminuteman.controller.claims.entries import PREFIXES
 from pyminuteman.controller.claims.faults import gather
@@ -118,7 +119,7 @@ class NodeRunner:
             parts.store, parts.events.emit, (*PREFIXES, *reports.PREFIXES, verdicts.PREFIX, ORPHANS, drain_reports.PREFIX)
         )
         self._own_reconcilers = tuple(parts.reconcilers.values())
-        self._change_events = ChangeEvents(parts.events.emit, lambda: self._own_reconcilers, parts.clock)
+        self._change_events = ChangeEvents(parts.events, lambda: self._own_reconcilers, parts.clock, self._host_names)
         self._has_refreshed = False
         self._wake = trio.Event()
         self._woken_at: float | None = None
@@ -154,6 +155,11 @@ class NodeRunner:
     def members(self) -> dict[NodeId, Member]:
         """The other members, without those that an operator has forgotten."""
         return self._controller.members()
+
+    def _host_names(self) -> dict[str, str]:
+        records = [member.record for member in self.members().values()]
+        names = Names([self.membership.me, *records])
+        return {address: names(record.id) for record in records for address in addresses_of(record)}
 
     def drain_progress(self) -> Mapping[OverrideTarget, DrainProgress]:
         drains = self.overrides.drains
@@ -239,7 +245,7 @@ class NodeRunner:
         if node == self.store.me or (member is not None and member.status not in {MemberStatus.DOWN, MemberStatus.LEFT}):
             status = MemberStatus.ALIVE if member is None else member.status
             raise NotNow(
-                f"this member is {status.value}, not down; a node that runs is removed by 'minuteman leave' on its host"
+                f"this member is {status.value}, not down; to remove a running node, run 'minuteman leave' on its host"
             )
         await self._write_override(forgotten.forget(self.store, node, at=now))
         await self.undrain(node, by=by, reason="the member was forgotten")
@@ -278,7 +284,7 @@ class NodeRunner:
             raise NotNow(f"nothing is held back in {where}")
         if not reconciler.confirm(identity):
             raise NotNow(
-                f"the held change in {where} is now {held.identity}, and would take away {held}: review it and confirm again"
+                f"the held change in {where} is now {held.identity}, and would remove {held}: review it and confirm again"
             )
         await trio.lowlevel.checkpoint()
 
@@ -537,5 +543,5 @@ class NodeRunner:
             self.publish()  # also starts and ends health checks
         for reconciler in self.reconcilers.values():
             reconciler.want(state, since=since)
-        self._change_events.note(before, state, self._builder.take_refusals())
+        self._change_events.note(before, state, self._builder.take_refusals(), states.reach)
         self._has_refreshed = True

@@ -230,7 +230,7 @@ class Outcomes:
         if not (
             interval_seconds > 0 and jitter_seconds >= 0 and idle_seconds >= 0 and connections_max > 0 and backends_max > 0
         ):
-            raise ValueError("the interval and the limits have to be more than 0, and no number negative")
+            raise ValueError("the interval and the limits must be more than 0, and no number may be negative")
         self.window_seconds: Final = interval_seconds + jitter_seconds
         self._connections_max = connections_max
         self._backends_max = backends_max

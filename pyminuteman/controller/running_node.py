@@ -95,7 +95,7 @@ class RunningNode(NodeOperations):
             await trio.sleep_until(floor(trio.current_time()) + _POLL_SECONDS)
             why = self.isolation()
             if why and not reported:
-                self.node.events.emit("isolated", f"this node hears nobody: {why}")
+                self.node.events.emit("isolated", f"this node cannot reach any other node: {why}")
             reported = bool(why)
 
     def plain_config(self) -> Mapping[str, Any]:

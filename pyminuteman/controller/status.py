@@ -1,7 +1,7 @@
 """A snapshot of a node's status, from which the API, the page and the metrics are made. Pure.
 
 It is taken in the node's loop, from references and small copies. :mod:`~pyminuteman.api.views` and
-:mod:`~pyminuteman.api.metrics` can then render it in a thread, where ten thousand backends delay no heartbeat.
+:mod:`~pyminuteman.api.metrics` can then render it in a thread, so that ten thousand backends do not hold up the node's loop.
 """
 
 from __future__ import annotations

@@ -65,7 +65,7 @@ def read_arguments(
         if value is not None:
             table = _table(document, section)
             if key in table:
-                raise _error(argument, f"{section}.{key} is in settings, too; remove one of the two")
+                raise _error(argument, f"{section}.{key} is also given in settings; remove one of the two")
             table[key] = _plain(_absolute(value) if argument in {"state_directory", "key_file"} else value)
     node, cluster = _table(document, "node"), _table(document, "cluster")
     is_single = not ({"bind", "advertise"} & node.keys() or any(map(cluster.get, ("contacts", "key_file", "insecure"))))
@@ -142,7 +142,7 @@ def _add_sources(document: dict[str, Any], sources: Mapping[str, Source | str | 
         else:
             raise TypeError(f"sources[{name!r}]: expected a Source, a place or a path, not {type(source).__name__}")
     if PROGRAM in (*readers, *(row.get("name") for row in rows)):
-        raise _error("sources", f"the name {PROGRAM!r} is that of the VIPs of set_vips; choose another")
+        raise _error("sources", f"the name {PROGRAM!r} is reserved for the VIPs of set_vips; choose another")
     if any(str(row.get("place", "")).startswith("push:") for row in rows):
         raise _error("sources", "a program has no API to push to; call set_vips, or pass a PushSource")
     rows += [{"name": name, "place": "push:"} for name in (*readers, PROGRAM)]

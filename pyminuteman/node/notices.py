@@ -28,7 +28,7 @@ _COUNTED: Final = {
     ),
     "state_write_failures_total": (
         "state",
-        "this node's identity or its members cannot be stored. Look at the free space and the owner of node.state_directory",
+        "this node's identity or its members cannot be stored. Check the free space and the owner of node.state_directory",
     ),
 }
 

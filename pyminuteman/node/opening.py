@@ -186,7 +186,7 @@ async def _open_parts(request: Request, kernel: TableBackend | None, stack: Asyn
 async def _join(config: Configuration, membership: Membership) -> None:
     """Log if real-time priority was refused, and wait briefly to join if there are contacts."""
     if config.node.realtime and not membership.priority.granted:  # not an error: the unit decides
-        _log.info("ordinary priority, because real-time priority is %s", membership.priority.reason)
+        _log.info("heartbeats run at ordinary priority, because real-time priority is %s", membership.priority.reason)
     if config.cluster.contacts:
         with trio.move_on_after(_JOIN_SECONDS):
             await membership.wait_joined()

@@ -46,7 +46,7 @@ async def watch_traffic(
         try:
             rates = await trio.to_thread.run_sync(reader.rates)
         except IPVSError as error:
-            _log.debug("no rates: %s", error)
+            _log.debug("traffic rates cannot be read: %s", error)
         else:
             history.add(rates, clock())
             table.compare(rates.keys(), served)

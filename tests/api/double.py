@@ -40,6 +40,7 @@ from pyminuteman.vips.desired import DesiredTable
 from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey, VIPName
 from pyminuteman.vips.policy import Networks, Policy, Rule
 from pyminuteman.vips.resolution import Adjustments, Reach
+from tests.support.waiting import PATIENCE_SECONDS
 
 WALL, CLOCK = 1_795_839_480.123, 1000.0
 NOW = Moment(WALL, CLOCK)
@@ -150,6 +151,7 @@ class Log:
         self.count = 0
         self.counts: Counter[str] = Counter()
         self.keep = keep
+        self.brief = self
         self._lot = trio.lowlevel.ParkingLot()
 
     @property
@@ -245,6 +247,6 @@ async def unix_api(tmp_path: Path, double: Double, **besides: Any) -> AsyncItera
     options = {name: besides.pop(name) for name in list(besides) if not name.endswith("_limits") and name != "page"}
     async with (
         open_api(double, ApiOptions(socket=path, **options), **besides) as api,
-        HttpClient("http://minuteman", HttpOptions(unix_socket=path, timeout_seconds=5)) as client,
+        HttpClient("http://minuteman", HttpOptions(unix_socket=path, timeout_seconds=PATIENCE_SECONDS)) as client,
     ):
         yield client, api

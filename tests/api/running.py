@@ -14,6 +14,7 @@ import trio
 from pyminuteman.api import Api, ApiOptions, open_api
 from pyminuteman.http_server import ServerLimits
 from tests.api.double import Double, Log
+from tests.support.waiting import PATIENCE_SECONDS
 
 OK = b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n%b"
 
@@ -31,7 +32,7 @@ class Running:
         self._started: Queue[tuple[Api, trio.lowlevel.TrioToken, trio.Event]] = Queue()
         self.thread = threading.Thread(target=trio.run, args=(self._serve,))
         self.thread.start()
-        self.api, self.token, self._end = self._started.get(timeout=10)
+        self.api, self.token, self._end = self._started.get(timeout=PATIENCE_SECONDS)
 
     async def _serve(self) -> None:
         async with open_api(self.double, ApiOptions(socket=self.path), server_limits=self._limits) as api:
@@ -45,7 +46,7 @@ class Running:
     def end(self) -> None:
         if self.thread.is_alive():
             self.token.run_sync_soon(self._end.set)
-        self.thread.join(timeout=10)
+        self.thread.join(timeout=PATIENCE_SECONDS)
         assert not self.thread.is_alive()
 
 

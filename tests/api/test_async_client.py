@@ -18,6 +18,7 @@ from pyminuteman.api.client_errors import DaemonForbidden, DaemonRefused, Daemon
 from tests.api.double import OTHER, TWO, WEB
 from tests.api.running import OK, Running, answering
 from tests.conftest import ROOT
+from tests.support.waiting import PATIENCE_SECONDS
 
 Run = Callable[[Callable[[], Awaitable[None]]], None]
 LIFE = "0" * 16
@@ -163,13 +164,13 @@ def test_async_client_rejects_malformed_responses(
     run: Run, tmp_path: Path, answer: bytes, error: type[Exception], said: str
 ) -> None:
     async def main() -> None:
-        async with AsyncDaemonClient(tmp_path / "s", timeout_seconds=2) as client:
+        async with AsyncDaemonClient(tmp_path / "s", timeout_seconds=PATIENCE_SECONDS) as client:
             with pytest.raises(error, match=said):
                 await client.status()
 
     thread = answering(tmp_path / "s", answer)
     run(main)
-    thread.join(5)
+    thread.join(PATIENCE_SECONDS)
 
 
 @pytest.mark.parametrize(
@@ -178,14 +179,14 @@ def test_async_client_rejects_malformed_responses(
 )
 def test_async_client_raises_for_a_broken_stream(run: Run, tmp_path: Path, rest: bytes, said: str) -> None:
     async def main() -> None:
-        async with AsyncDaemonClient(tmp_path / "s", timeout_seconds=2) as client, client.events() as events:
+        async with AsyncDaemonClient(tmp_path / "s", timeout_seconds=PATIENCE_SECONDS) as client, client.events() as events:
             assert (events.life, events.last) == ("a", 7)
             with pytest.raises(DaemonUnreachable, match=said):
                 await anext(events)
 
     thread = answering(tmp_path / "s", CHUNKS % (len(HELLO), HELLO) + rest)
     run(main)
-    thread.join(5)
+    thread.join(PATIENCE_SECONDS)
 
 
 def test_async_client_rejects_another_api_version(run: Run, tmp_path: Path) -> None:
@@ -197,7 +198,7 @@ def test_async_client_rejects_another_api_version(run: Run, tmp_path: Path) -> N
     body = b'{"version": 2, "drains": []}'
     thread = answering(tmp_path / "s", OK % (len(body), body))
     run(main)
-    thread.join(5)
+    thread.join(PATIENCE_SECONDS)
 
 
 @pytest.mark.parametrize("library", ["asyncio", "trio"])
@@ -213,7 +214,7 @@ def test_documented_async_client_example(running: Running, library: str) -> None
         assert program.stdout is not None
         lines = [program.stdout.readline() for _ in range(3)]
         running.end()  # and with it the example
-        assert program.wait(10) == 0
+        assert program.wait(PATIENCE_SECONDS) == 0
     assert lines[:2] == [
         "10.0.0.2:8080 is held: it fails its health check\n",
         "10.0.0.3:8080 is out: its host is out of reach\n",

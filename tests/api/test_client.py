@@ -5,7 +5,6 @@ from __future__ import annotations
 import socket
 import subprocess
 import sys
-import threading
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -17,6 +16,7 @@ from pyminuteman.cli.exit_codes import FAILED, NOT_PERMITTED, UNAVAILABLE, code_
 from pyminuteman.http_server import ServerLimits
 from tests.api.double import OTHER
 from tests.api.running import OK, Running, answering
+from tests.support.waiting import PATIENCE_SECONDS, until
 
 
 @pytest.fixture
@@ -66,8 +66,7 @@ def test_client_reopens_a_closed_connection(tmp_path: Path) -> None:
     try:
         with DaemonClient(running.path) as client:
             client.get("/v1/status")
-            while running.api.metrics()["connections_open"]:
-                threading.Event().wait(0.01)
+            until(lambda: not running.api.metrics()["connections_open"])
             assert client.get("/v1/status")["version"] == 1
     finally:
         running.end()
@@ -98,20 +97,20 @@ def test_client_without_a_daemon(tmp_path: Path) -> None:
 )
 def test_client_rejects_malformed_responses(tmp_path: Path, answer: bytes, error: type[Exception], said: str) -> None:
     thread = answering(tmp_path / "s", answer)
-    with DaemonClient(tmp_path / "s", timeout_seconds=2) as client, pytest.raises(error, match=said):
+    with DaemonClient(tmp_path / "s", timeout_seconds=PATIENCE_SECONDS) as client, pytest.raises(error, match=said):
         client.get("/v1/status")
-    thread.join(5)
+    thread.join(PATIENCE_SECONDS)
 
 
 def test_a_change_is_not_made_twice(tmp_path: Path) -> None:
     thread = answering(tmp_path / "s", OK % (2, b"{}") + b"", b"")
-    with DaemonClient(tmp_path / "s", timeout_seconds=2) as client:
+    with DaemonClient(tmp_path / "s", timeout_seconds=PATIENCE_SECONDS) as client:
         client.get("/v1/status")
         with pytest.raises(DaemonUnreachable, match="the change may have been made"):
             client.post("/v1/reload")
         with pytest.raises(DaemonUnreachable, match="retry, and check its log"):
             client.get("/v1/status")
-    thread.join(5)
+    thread.join(PATIENCE_SECONDS)
 
 
 def test_permission_denied_differs_from_unreachable(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -143,19 +142,19 @@ def test_client_raises_for_a_broken_stream(tmp_path: Path) -> None:
     ):
         path = tmp_path / f"s{number}"
         thread = answering(path, head + b"%x\r\n%b\r\n" % (len(chunk), chunk) + rest)
-        with DaemonClient(path, timeout_seconds=2) as client:
+        with DaemonClient(path, timeout_seconds=PATIENCE_SECONDS) as client:
             found = client.events()
             assert next(found)["kind"] == "sync"
             with pytest.raises(DaemonUnreachable, match=said):
                 next(found)
-        thread.join(5)
+        thread.join(PATIENCE_SECONDS)
 
 
 def test_an_answer_of_unknown_length_is_not_read(tmp_path: Path) -> None:
     thread = answering(tmp_path / "s", b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n1\r\n1\r\n0\r\n\r\n")
     with (
-        DaemonClient(tmp_path / "s", timeout_seconds=2) as client,
+        DaemonClient(tmp_path / "s", timeout_seconds=PATIENCE_SECONDS) as client,
         pytest.raises(DaemonUnreachable, match="Content-Length is missing"),
     ):
         client.get("/v1/status")
-    thread.join(5)
+    thread.join(PATIENCE_SECONDS)

@@ -13,7 +13,8 @@ from pyminuteman.api import ApiOptions, open_api
 from pyminuteman.http_client import HttpError
 from pyminuteman.http_server import ServerLimits
 from tests.api.double import Double, Log, unix_api
-from tests.api.wire import http, read_until, until
+from tests.api.wire import http, read_until
+from tests.support.waiting import PATIENCE_SECONDS, until_async
 
 LIFE = "00000000000000aa"
 
@@ -96,7 +97,7 @@ async def test_a_reconnecting_reader_gets_missed_events(tmp_path: Path) -> None:
                 "id": 5,
                 "time": "2026-11-28T04:18:00.123Z",
                 "kind": "missed",
-                "text": "events 3 to 5 are not kept any more",
+                "text": "events 3 to 5 are no longer kept",
                 "data": {"from": 3, "to": 5},
             },
         )
@@ -142,7 +143,9 @@ async def test_a_stream_position_belongs_to_one_daemon_run(tmp_path: Path) -> No
 
 
 @pytest.mark.trio
-@pytest.mark.parametrize("query", ["since=-1", "since=x", "since=99999999999999999999", "since=²", "format=xml", "life=1"])
+@pytest.mark.parametrize(
+    "query", ["since=-1", "since=x", "since=99999999999999999999", "since=²", "format=xml", "life=1", "brief=1"]
+)
 async def test_invalid_event_ids_are_rejected(tmp_path: Path, query: str) -> None:
     async with unix_api(tmp_path, Double()) as (client, _):
         with pytest.raises(HttpError) as caught:
@@ -153,8 +156,8 @@ async def test_invalid_event_ids_are_rejected(tmp_path: Path, query: str) -> Non
 @pytest.mark.trio
 async def test_streams_send_bye_at_shutdown(tmp_path: Path) -> None:
     path = tmp_path / "api.sock"
-    with trio.fail_after(5):
-        async with open_api(Double(), ApiOptions(socket=path)) as api:
+    with trio.fail_after(PATIENCE_SECONDS):
+        async with open_api(Double(), ApiOptions(socket=path), server_limits=ServerLimits(end_seconds=3600)) as api:
             streams = [await opened(path) for _ in range(3)]
             assert api.metrics()["streams_open"] == 3
         for stream in streams:
@@ -174,7 +177,7 @@ async def test_the_number_of_streams_is_limited(tmp_path: Path) -> None:
         assert (caught.value.status, caught.value.retry_after_seconds) == (503, 5)
         assert (await client.json("GET", "/v1/events?format=json"))["events"] == []  # a list is always to be had
         await streams.pop().aclose()
-        await until(lambda: api.metrics()["streams_open"] < 2)
+        await until_async(lambda: api.metrics()["streams_open"] < 2)
         streams.append(await opened(tmp_path / "api.sock"))
         for stream in streams:
             await stream.aclose()
@@ -188,7 +191,7 @@ async def test_a_stalled_reader_is_disconnected(tmp_path: Path) -> None:
         text: dict[str, Any] = {"text": "x" * 60_000}
         for _ in range(40):
             double.events.add("sync", **text)
-        await until(lambda: api.metrics()["slow_readers_total"] and not api.metrics()["streams_open"])
+        await until_async(lambda: api.metrics()["slow_readers_total"] and not api.metrics()["streams_open"])
         await stream.aclose()
 
 

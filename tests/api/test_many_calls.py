@@ -17,7 +17,7 @@ from pyminuteman.api.client import DaemonClient
 from pyminuteman.api.client_errors import DaemonRefused, DaemonUnreachable, is_busy, no_connection, no_turn, pause_seconds
 from pyminuteman.http_server import ServerLimits
 from tests.api.running import Running
-from tests.support.waiting import until
+from tests.support.waiting import PATIENCE_SECONDS, until
 
 LONG = 300.0
 each_loop = pytest.mark.parametrize("loop", ["trio", "asyncio"])
@@ -163,7 +163,7 @@ def test_a_refusal_that_arrives_with_the_answer_before_it_is_not_lost(tmp_path: 
                 connection.sendall(answers)
 
     with socket.create_server(str(tmp_path / "api.sock"), family=socket.AF_UNIX) as listener, ThreadPoolExecutor(1) as pool:
-        listener.settimeout(60)
+        listener.settimeout(PATIENCE_SECONDS)
         pool.submit(serve, listener)
         with DaemonClient(tmp_path / "api.sock", timeout_seconds=LONG) as client:
             assert [client.post("/v1/drain"), client.post("/v1/drain")] == [{"done": True}] * 2

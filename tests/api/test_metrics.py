@@ -12,13 +12,13 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-import trio
 import yaml
 from hypothesis import given
 from hypothesis import strategies as st
 from prometheus_client.metrics_core import Metric
 from prometheus_client.openmetrics.parser import text_string_to_metric_families as open_metrics_families
 from prometheus_client.parser import text_string_to_metric_families as families
+from trio.testing import MockClock
 
 from pyminuteman.addresses import Endpoint
 from pyminuteman.api import metrics
@@ -319,7 +319,7 @@ def test_names_that_the_sources_of_this_package_count_are_known() -> None:
 
 
 @pytest.mark.trio
-async def test_scrapes_are_cached_for_a_second(tmp_path: Path) -> None:
+async def test_scrapes_are_cached_for_a_second(tmp_path: Path, mock_clock: MockClock) -> None:
     double = Double()
     async with unix_api(tmp_path, double) as (client, _):
         for accept, expected in (("*/*", "text/plain; version=0.0.4"), (metrics.OPEN_METRICS, metrics.OPEN_METRICS)):
@@ -327,7 +327,7 @@ async def test_scrapes_are_cached_for_a_second(tmp_path: Path) -> None:
                 assert response.headers["content-type"].startswith(expected)
                 assert read(await response.read()) if accept == "*/*" else (await response.read()).endswith(b"# EOF\n")
         assert double.looks == 1
-        await trio.sleep(1.0)
+        mock_clock.jump(1.0)
         async with client.stream("GET", "/metrics") as response:
             await response.read()
         assert double.looks == 2

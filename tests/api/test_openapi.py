@@ -26,6 +26,7 @@ from pyminuteman.addresses import Endpoint
 from pyminuteman.api import ApiOptions, open_api
 from pyminuteman.api.openapi import document
 from tests.api.double import Double, unix_api
+from tests.support.waiting import PATIENCE_SECONDS
 
 TOKEN = "schemathesis-is-in-here"  # noqa: S105
 CHECKS = [
@@ -77,10 +78,10 @@ def served(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 
     thread = threading.Thread(target=trio.run, args=(serve,))
     thread.start()
-    at, token, end = answers.get(timeout=10)
+    at, token, end = answers.get(timeout=PATIENCE_SECONDS)
     yield f"http://{at}"
     token.run_sync_soon(end.set)
-    thread.join(timeout=10)
+    thread.join(timeout=PATIENCE_SECONDS)
     assert not thread.is_alive()
 
 
@@ -91,11 +92,13 @@ schema = schemathesis.openapi.from_dict(document()).exclude(path="/v1/events")
 @settings(max_examples=20, deadline=None, phases=[Phase.explicit, Phase.generate], suppress_health_check=list(HealthCheck))
 def test_the_server_does_as_the_document_says(case: schemathesis.Case, served: str) -> None:
     headers = {"Authorization": f"Bearer {TOKEN}", "X-Minuteman": "1"}
-    case.call_and_validate(base_url=served, headers=headers, checks=CHECKS, timeout=5)
+    case.call_and_validate(base_url=served, headers=headers, checks=CHECKS, timeout=PATIENCE_SECONDS)
 
 
 @pytest.mark.parametrize("query", [{"format": "json"}, {"format": "json", "since": 0}, {"format": "json", "since": 2**63 - 1}])
 def test_the_list_of_events_is_as_the_document_says(query: dict[str, object], served: str) -> None:
     """The stream has no end, so that schemathesis would wait for one."""
     case = schemathesis.openapi.from_dict(document())["/v1/events"]["GET"].Case(query=query)
-    case.call_and_validate(base_url=served, headers={"Authorization": f"Bearer {TOKEN}"}, checks=CHECKS[:-2], timeout=5)
+    case.call_and_validate(
+        base_url=served, headers={"Authorization": f"Bearer {TOKEN}"}, checks=CHECKS[:-2], timeout=PATIENCE_SECONDS
+    )

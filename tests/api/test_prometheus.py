@@ -18,6 +18,7 @@ from pyminuteman.http_client import HttpClient, HttpError
 from tests.api.double import Double
 from tests.conftest import ROOT
 from tests.support.tools import tool
+from tests.support.waiting import PATIENCE_SECONDS
 
 TOKEN = "0123456789abcdef-read"  # noqa: S105 - of this test
 
@@ -46,7 +47,7 @@ async def test_prometheus_scrapes_as_the_reference_says(tmp_path: Path) -> None:
         options = (f"--config.file={config}", f"--storage.tsdb.path={tmp_path / 'data'}", f"--web.listen-address={address}")
         async with trio.open_nursery() as nursery, HttpClient(f"http://{address}") as client:
             await nursery.start(partial(trio.run_process, [tool("prometheus"), *options], stderr=subprocess.DEVNULL))
-            with trio.fail_after(60):
+            with trio.fail_after(PATIENCE_SECONDS):
                 while not (found := await asked(client, "minuteman_events_total or up == 0")):  # noqa: ASYNC110 - it tells nobody
                     await trio.sleep(0.2)
             nursery.cancel_scope.cancel()

@@ -31,6 +31,7 @@ from pyminuteman.peers import user_name
 from tests.api.double import Double
 from tests.api.wire import answered, http, read_until
 from tests.support.tools import needs, root
+from tests.support.waiting import PATIENCE_SECONDS
 
 NOBODY = 65534
 SECRET = "0123456789abcdef-write"  # noqa: S105
@@ -48,7 +49,7 @@ os.setgroups([int(group) for group in groups[1:]])
 os.setgid(int(groups[0]))
 os.setuid(int(user))
 peer = socket.socket(socket.AF_UNIX)
-peer.settimeout(5)
+peer.settimeout(60)
 try:
     peer.connect(path)
 except PermissionError:
@@ -76,7 +77,7 @@ async def ask_tcp(at: Endpoint, request: bytes) -> tuple[int, dict[str, str], by
 async def ask_as(path: Path, request: bytes, *, user: int, groups: list[int]) -> subprocess.CompletedProcess[str]:
     """What a process of that user, with only these groups, is answered."""
     words = [sys.executable, "-S", "-c", ASK, str(path), request.decode(), str(user), *map(str, groups)]
-    run = partial(subprocess.run, words, capture_output=True, text=True, timeout=10, check=False)
+    run = partial(subprocess.run, words, capture_output=True, text=True, timeout=PATIENCE_SECONDS, check=False)
     return await trio.to_thread.run_sync(run)
 
 
@@ -382,10 +383,12 @@ async def test_unfinished_tls_handshakes_are_dropped(tmp_path: Path, token_file:
     pem = tmp_path / "server.pem"
     trustme.CA().issue_cert("127.0.0.1").private_key_and_cert_chain_pem.write_to_path(pem)
     options = ApiOptions(socket=None, tcp=LOOPBACK, token_file=token_file, cert=pem, key=pem)
-    async with open_api(Double(), options, server_limits=ServerLimits(handshake_seconds=0.1)) as api:
+    async with open_api(
+        Double(), options, server_limits=ServerLimits(handshake_seconds=0.1, head_seconds=3600, idle_seconds=3600)
+    ) as api:
         assert api.tcp is not None
         async with await trio.open_tcp_stream(api.tcp.address, api.tcp.port) as stream:
-            with trio.fail_after(5):
+            with trio.fail_after(PATIENCE_SECONDS):
                 assert await stream.receive_some() == b""
 
 

@@ -70,7 +70,7 @@ def test_summary_names_a_down_node_and_affected_vips() -> None:
     found = summary(
         seen({"two": MemberStatus.ALIVE, "three": MemberStatus.DOWN}, desired=desired(down="10.0.0.3"), state_times=times)
     )
-    assert (found.verdict, found.text) == ("degraded", "three down; web.marathon: 2 of 3 backends")
+    assert (found.verdict, found.text) == ("degraded", "three down; web.marathon: 2 of 3 backends in use")
     node, vip = found.findings
     assert (node.state, node.node, node.vip, node.since) == ("down", "three", None, "2026-11-28T04:17:00.123Z")
     assert (vip.state, vip.node, vip.vip, vip.since) == ("degraded", None, str(WEB), "2026-11-28T04:17:01.123Z")
@@ -79,7 +79,10 @@ def test_summary_names_a_down_node_and_affected_vips() -> None:
 def test_a_vip_without_any_backend_comes_before_one_that_lacks_some() -> None:
     everything_drained = {(API, ONE)}
     found = summary(seen(desired=desired(unhealthy={(None, THREE)}, drained=everything_drained)))
-    assert (found.verdict, found.text) == ("bad", "tcp://11.0.0.2:80: none of 1 backend; web.marathon: 2 of 3 backends")
+    assert (found.verdict, found.text) == (
+        "bad",
+        "tcp://11.0.0.2:80: none of 1 backend in use; web.marathon: 2 of 3 backends in use",
+    )
 
 
 def test_a_drain_is_listed_apart() -> None:
@@ -100,7 +103,7 @@ def test_a_drain_is_listed_apart() -> None:
 def test_unknown_is_neither_good_nor_bad() -> None:
     alone = seen(dict.fromkeys(UP, MemberStatus.UNHEARD), isolation="no contact answers")
     found = summary(alone)
-    assert (found.verdict, found.text) == ("unknown", "this node hears nobody: no contact answers")
+    assert (found.verdict, found.text) == ("unknown", "this node cannot reach any other node: no contact answers")
     assert (found.findings[0].state, found.findings[0].since) == ("unheard", "2026-11-28T04:17:00.123Z")
     starting = summary(seen(kernels=()))
     assert (starting.verdict, starting.text) == ("unknown", "Starting: the kernel's table is not up to date yet")

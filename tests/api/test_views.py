@@ -135,7 +135,7 @@ def test_everything_that_does_not_work_is_in_the_one_list() -> None:
         ({"skews": {OTHER: -3 * 3600.0, DEAD: 50.0}}, "clock", "3 hours ahead of that of"),
         ({"notices": (("dns", "no port"),)}, "dns", "no port"),
         ({"unmanaged": ("tcp 10.200.0.1:80",)}, "unmanaged", "ipvs.managed"),
-        ({"store_metrics": {"store_internal_faults_total": 2}}, "internal", "2 messages met a fault"),
+        ({"store_metrics": {"store_internal_faults_total": 2}}, "internal", "2 messages caused an internal error"),
         (
             {"health": {BackendKey("10.0.0.1", 1): Health(True, False, 0.0, f"{NOT_MADE}: no descriptor")}},
             "check",
@@ -190,7 +190,7 @@ def test_status_reports_held_back_plans() -> None:
     }
     assert (
         problems(seen)[0].text
-        == "namespace ns: held back: the plan would remove 7 of 10 destinations (70 %). If that is meant, type: minuteman confirm --namespace ns"
+        == "namespace ns: held back: the plan would remove 7 of 10 destinations (70 %). If that is intended, type: minuteman confirm --namespace ns"
     )
 
 
@@ -214,8 +214,8 @@ def test_status_reports_unreadable_entries_and_unpublished_vips() -> None:
     assert (len(told["untold"]), told["untold"][0]) == (100, {"vip": "tcp://11.0.0.0:80", "reason": "no room"})
     found = [one.text for one in problems(seen) if one.kind in {"unreadable", "untold"}]
     assert found == [
-        "7 claims cannot be read, such as vip/1 of two: no VIP. Bring all nodes to one release",
-        "1 marks cannot be read, such as drain/x: no mark. Bring all nodes to one release",
+        "7 claims cannot be read, such as vip/1 of two: no VIP. Upgrade all nodes to the same release",
+        "1 marks cannot be read, such as drain/x: no mark. Upgrade all nodes to the same release",
         "120 VIPs are not published completely, such as tcp://11.0.0.0:80: no room. See store.limits",
     ]
     assert problems(observation(faults=Faults({"health": 2}, faults.shown[2:]))) == problems(observation())
@@ -486,7 +486,7 @@ def test_events_view() -> None:
         "oldest": 1,
         "newest": 3,
     }
-    assert missed_view(7, 7, WALL).text == "event 7 is not kept any more"
+    assert missed_view(7, 7, WALL).text == "event 7 is no longer kept"
 
 
 def test_the_history_of_a_vip_is_that_of_its_services() -> None:

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
 import trio
-from trio.testing import wait_all_tasks_blocked
+
+from tests.support.waiting import PATIENCE_SECONDS
 
 
 def http(method: str, path: str, body: bytes = b"", **headers: str) -> bytes:
@@ -19,7 +18,7 @@ def http(method: str, path: str, body: bytes = b"", **headers: str) -> bytes:
 async def answered(stream: trio.abc.Stream) -> tuple[int, dict[str, str], bytes]:
     """All of one answer, until the other end closes. EOFError when there is none."""
     found = bytearray()
-    with trio.fail_after(5):
+    with trio.fail_after(PATIENCE_SECONDS):
         while piece := await stream.receive_some(65536):
             found += piece
     if not found:
@@ -33,17 +32,10 @@ async def answered(stream: trio.abc.Stream) -> tuple[int, dict[str, str], bytes]
 async def read_until(stream: trio.abc.Stream, end: bytes) -> bytes:
     """Read on until that was among it."""
     found = bytearray()
-    with trio.fail_after(5):
+    with trio.fail_after(PATIENCE_SECONDS):
         while end not in found:
             piece = await stream.receive_some(65536)
             if not piece:
                 raise EOFError(bytes(found))
             found += piece
     return bytes(found)
-
-
-async def until(holds: Callable[[], object]) -> None:
-    """Return when it holds."""
-    with trio.fail_after(5):
-        while not holds():
-            await wait_all_tasks_blocked(0.01)

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 import pytest
 import trio
 from trio.testing import MockClock, wait_all_tasks_blocked
 
 from pyminuteman.controller.change_events import KERNEL_SECONDS, ChangeEvents
+from pyminuteman.controller.event_log import EventLog
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.desired import DesiredState, DesiredTable
 from pyminuteman.vips.model import VIP, Backend, VIPKey
@@ -34,14 +33,15 @@ class Listener:
 
     def __init__(self) -> None:
         self.kernel = Kernel()
-        self.told: list[tuple[str, float]] = []
+        self.events = EventLog()
         self.now = 100.0
-        self.news = ChangeEvents(self._hear, lambda: [self.kernel], lambda: self.now)
+        self.news = ChangeEvents(self.events, lambda: [self.kernel], lambda: self.now)
 
-    def _hear(self, kind: str, text: str, data: dict[str, Any], at: float) -> None:
-        assert text
-        assert data
-        self.told.append((kind, at))
+    @property
+    def told(self) -> list[tuple[str, float]]:
+        events = self.events.since(0)
+        assert all(event.text and event.data for event in events)
+        return [(event.kind, event.time) for event in events]
 
 
 def states(backends: int = 40) -> list[DesiredState]:
@@ -103,7 +103,7 @@ async def test_no_change_emits_no_event(nursery: trio.Nursery) -> None:
 
 async def test_other_tasks_run_between_batches_of_events(nursery: trio.Nursery) -> None:
     listener = Listener()
-    _, up, suspect, _ = states()
+    _, up, *_ = states()
     listener.kernel.has_caught_up.set()
     turns: list[int] = []
 
@@ -113,7 +113,7 @@ async def test_other_tasks_run_between_batches_of_events(nursery: trio.Nursery) 
             await trio.lowlevel.checkpoint()
 
     nursery.start_soon(listener.news.run)
-    listener.news.note(up, suspect, [])
+    listener.news.note(up, up, [REFUSAL] * 40)
     nursery.start_soon(other)
     await wait_all_tasks_blocked()
     assert any(0 < turn < 40 for turn in turns)

@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 import gc
-import time
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager
 
 import pytest
-import trio
 
 from pyminuteman.addresses import Endpoint
 from pyminuteman.controller.claims.entries import ClaimTable, encode
@@ -20,6 +18,7 @@ from pyminuteman.pieces import at_once as finish
 from pyminuteman.time_slice import in_slices
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.model import VIP, Backend, VIPKey
+from tests.support.waiting import until_async
 
 EVERYTHING = Changes(everything=True)
 
@@ -43,9 +42,7 @@ async def stores() -> AsyncIterator[tuple[Store, Store]]:
 
 
 async def until_known(store: Store, entries: int) -> None:
-    with trio.fail_after(20):
-        while len(store.entries("vip/")) != entries:  # noqa: ASYNC110 - what others say comes when it comes
-            await trio.sleep(0.01)
+    await until_async(lambda: len(store.entries("vip/")) == entries)
 
 
 def places(table: ClaimTable) -> dict[str, set[str]]:
@@ -105,32 +102,15 @@ async def test_local_claims_mask_store_entries() -> None:
 
 
 @pytest.mark.trio
-@pytest.mark.usefixtures("no_collection")
 async def test_a_large_update_yields_and_repeating_it_decodes_nothing() -> None:
     async with stores() as (one, _):
         table = ClaimTable()
         reader = ClaimReader(one, table)
         await one.change_own(encode([claim(number, *(f"10.0.0.{row}" for row in range(1, 10))) for number in range(1000)]))
-        longest, turns = 0.0, 0
-
-        async def watch(task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-            nonlocal longest, turns
-            task_status.started()
-            last = time.thread_time()
-            while True:
-                await trio.lowlevel.checkpoint()
-                now = time.thread_time()
-                longest, last, turns = max(longest, now - last), now, turns + 1
-
-        async with trio.open_nursery() as nursery:
-            await nursery.start(watch)
-            began = time.thread_time()
-            await in_slices(reader.update(EVERYTHING))
-            first = time.thread_time() - began
-            assert len(table.take_touched()) == 1000
-            await in_slices(reader.update(EVERYTHING))
-            nursery.cancel_scope.cancel()
+        touched = [len(table.take_touched()) for _ in reader.update(EVERYTHING)]
+        touched.append(len(table.take_touched()))
         assert len(table) == 1000
-        assert longest < first / 2, "seconds of the processor, however fast it is"
-        assert turns > 10
+        assert sum(touched) >= 1000
+        assert max(touched) <= 100, "it pauses after a small part of the work"
+        await in_slices(reader.update(EVERYTHING))
         assert table.take_touched() == set()

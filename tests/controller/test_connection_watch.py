@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import math
 import threading
 import time
 from collections.abc import Iterable, Iterator, Mapping
@@ -15,10 +16,12 @@ from trio.testing import MockClock, wait_all_tasks_blocked
 
 from pyminuteman.controller.connection_watch import ConnectionWatch
 from pyminuteman.controller.event_log import EventLog
+from pyminuteman.controller.outcomes import OutcomesReading
 from pyminuteman.ipvs.errors import KernelError, kernel_error
 from pyminuteman.ipvs.service import ServiceKey
 from pyminuteman.ipvs.tcp_metrics import TCPMetric
 from pyminuteman.vips.model import BackendKey
+from tests.support.waiting import PATIENCE_SECONDS
 
 HEADING = "Pro FromIP   FPrt ToIP     TPrt DestIP   DPrt State       Expires PEName PEData\n"
 WEB = ServiceKey.tcp("11.0.0.1", 80)
@@ -91,7 +94,7 @@ async def test_readings_are_an_interval_and_up_to_the_jitter_apart(mock_clock: M
 
     async def until_read(times: int) -> None:
         """The thread that reads lives by another clock."""
-        end = time.perf_counter() + 10
+        end = time.perf_counter() + PATIENCE_SECONDS
         while watch.reading.metrics.get("readings_total", 0) < times and time.perf_counter() < end:
             await trio.lowlevel.checkpoint()
         await wait_all_tasks_blocked()
@@ -163,7 +166,7 @@ async def test_missing_tcp_metrics_omit_latency_and_are_logged_once(
     assert watch.status.reason == ""
     assert "tcp_metrics" in watch.status.latency_reason
     assert [record.levelno for record in caplog.records] == [logging.WARNING]
-    assert "come without latencies" in caplog.text
+    assert "latencies of connections are not available" in caplog.text
     reader.metrics = {ONE.address: TCPMetric(0.02, 0.01, 0.0)}
     await watch.look()
     assert watch.status.latency_reason == ""
@@ -183,7 +186,7 @@ async def test_a_failed_reading_does_not_forget_that_latencies_are_missing(caplo
     await watch.look()
     reader.lines = []
     await watch.look()
-    assert sum("without latencies" in record.message for record in caplog.records) == 1
+    assert sum("latencies of connections" in record.message for record in caplog.records) == 1
 
 
 @pytest.mark.trio
@@ -212,7 +215,7 @@ async def test_cancellation_takes_at_most_a_thousand_lines() -> None:
 
     reader = Endless()
     watch = ConnectionWatch(reader, lines_max=1_000_000_000)
-    with trio.fail_after(20):
+    with trio.fail_after(PATIENCE_SECONDS):
         async with trio.open_nursery() as nursery:
             nursery.start_soon(watch.run)
             await trio.to_thread.run_sync(under_way.wait)
@@ -238,26 +241,47 @@ def test_invalid_watch_parameters_are_refused(wrong: dict[str, float]) -> None:
         ConnectionWatch(Scripted(), **wrong)  # type: ignore[arg-type]
 
 
-@pytest.mark.trio
-async def test_removing_a_backend_starts_fast_polling() -> None:
-    reader, events = Scripted(line(1), line(2, "SYN_RECV", 59)), EventLog()
-    watch = ConnectionWatch(reader)
+async def readings_after_a_removal(*later: str) -> tuple[list[float], ConnectionWatch]:
+    """When the table is read after a backend was taken out. From the second reading on it has the ``later`` lines."""
+    reader, events, times = Scripted(line(1), line(2, "SYN_RECV", 59)), EventLog(), list[float]()
+
+    class Watch(ConnectionWatch):
+        async def look(self) -> OutcomesReading:
+            times.append(trio.current_time() - began)
+            clock = trio.lowlevel.current_clock()
+            assert isinstance(clock, MockClock)
+            clock.autojump_threshold = math.inf  # virtual time stands still while a thread reads
+            reading = await super().look()
+            clock.autojump_threshold = 0
+            reader.lines = list(later)
+            return reading
+
+    watch = Watch(reader)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(watch.follow, events)
         await wait_all_tasks_blocked()
+        began = trio.current_time() + 30
         events.emit("source_good", "this is no reason")
-        await trio.sleep(0.3)
-        assert not reader.asked
+        await trio.sleep_until(began)
+        assert not times
         events.emit("backend_out", "10.0.0.5:8080 takes no new connections")
-        with trio.fail_after(20):
-            while counts(watch) != (1, 0, 1):  # noqa: ASYNC110 - readings tell nobody
-                await trio.sleep(0.01)
-            reader.lines.clear()
-            while counts(watch) != (1, 2, 0):  # noqa: ASYNC110 - readings tell nobody
-                await trio.sleep(0.01)
-            await trio.sleep_until(reader.asked[0] + 11)
-        times = [at - reader.asked[0] for at in reader.asked]
-        assert len([at for at in times if at < 2]) >= 3
-        assert 4 <= len(times) < 16
-        assert times[-1] < 12
+        await trio.sleep(60)
         nursery.cancel_scope.cancel()
+    return times, watch
+
+
+@pytest.mark.trio
+@pytest.mark.usefixtures("autojump_clock")
+async def test_removing_a_backend_starts_fast_polling() -> None:
+    times, _ = await readings_after_a_removal(line(1))
+    assert len([at for at in times if at < 2]) >= 3
+    assert 4 <= len(times) < 16
+    assert 7 < times[-1] < 12
+
+
+@pytest.mark.trio
+@pytest.mark.usefixtures("autojump_clock")
+async def test_fast_polling_counts_the_dropped_connections_and_then_ends() -> None:
+    times, watch = await readings_after_a_removal()
+    assert counts(watch) == (1, 2, 0)
+    assert 5 < times[-1] < 7, "the half-open connection is decided after 5 s, and then nothing is left to follow"

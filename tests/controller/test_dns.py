@@ -20,6 +20,7 @@ from pyminuteman.controller.dns import open_names
 from pyminuteman.vips.desired import DesiredState, NameRecord
 from tests.conftest import ROOT
 from tests.support.tools import tool
+from tests.support.waiting import PATIENCE_SECONDS
 
 ADDRESS = "127.0.53.1"
 """Of its own: ports that others take for a moment are no trouble."""
@@ -49,7 +50,7 @@ remote-control:
 """
 
 
-async def _asked(name: str, port: int, seconds: float = 10) -> list[str]:
+async def _asked(name: str, port: int, seconds: float = PATIENCE_SECONDS) -> list[str]:
     """Addresses of a name; none when there is no answer in time."""
     with trio.socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as client, trio.move_on_after(seconds):
         await client.sendto(dns.message.make_query(name, "A").to_wire(), (ADDRESS, port))
@@ -76,7 +77,7 @@ async def test_an_overlong_dns_name_is_reported_once_and_blocks_no_other() -> No
         assert await _asked("foo.marathon.l4lb.example", port) == ["11.0.0.1"]
         counted = names.metrics()
         assert (counted["queries_noerror_total"], counted["queries_nxdomain_total"], counted["datagrams_total"]) == (1, 0, 1)
-        assert told == [("refused", f"{long}.l4lb.example is longer than a DNS name may be: it cannot be resolved")]
+        assert told == [("refused", f"{long}.l4lb.example is too long for a DNS name, so it cannot be resolved")]
         names.publish(DesiredState())
         names.publish(DesiredState(names={long: NameRecord(("11.0.0.2",))}))
         assert len(told) == 2
@@ -107,9 +108,9 @@ async def test_a_busy_dns_port_is_retried_without_blocking() -> None:
             names.publish(DesiredState(names={"foo": NameRecord(("11.0.0.1",))}))
             assert [kind for kind, _ in told] == ["host"]
             assert "Address already in use" in told[0][1]
-            assert told[0][1].startswith(f"names are not answered yet: names.dns_bind: {ADDRESS}:{port} ")
+            assert told[0][1].startswith(f"DNS queries are not answered yet: names.dns_bind: {ADDRESS}:{port} ")
             other.close()
-            with trio.fail_after(20):
+            with trio.fail_after(PATIENCE_SECONDS):
                 while True:
                     with trio.move_on_after(0.5):
                         assert await _asked("foo.l4lb.example", port) == ["11.0.0.1"]
@@ -139,7 +140,7 @@ async def test_a_resolver_that_forwards_the_zone_and_validates_has_the_names(tmp
         names.publish(DesiredState(names={"foo.marathon": NameRecord(("11.0.0.1",))}))
         async with trio.open_nursery() as nursery:
             await nursery.start(partial(trio.run_process, [tool("unbound"), "-d", "-c", config], stderr=subprocess.DEVNULL))
-            with trio.fail_after(20):
+            with trio.fail_after(PATIENCE_SECONDS):
                 while not (found := await _asked("foo.marathon.l4lb.minuteman.internal", at, seconds=1)):
                     pass
             nursery.cancel_scope.cancel()

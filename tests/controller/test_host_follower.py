@@ -13,6 +13,7 @@ import trio
 from pyminuteman.controller.kernel.host_follower import HostFollower
 from pyminuteman.host.errors import HostSetupError
 from pyminuteman.ipvs import ServiceKey
+from tests.support.waiting import PATIENCE_SECONDS, until_async
 
 WEB, API, MARK = ServiceKey.tcp("11.0.0.1", 80), ServiceKey.tcp("11.0.0.2", 80), ServiceKey.fwmark(7)
 
@@ -28,7 +29,7 @@ class Host:
 
     def _call(self, name: str, addresses: Iterable[str], services: Iterable[ServiceKey]) -> None:
         self.calls.append((name, set(addresses), list(services)))
-        assert self.free.wait(30)
+        assert self.free.wait(PATIENCE_SECONDS)
         if name in self.failing:
             raise HostSetupError("firewall", f"{name} fails")
 
@@ -48,7 +49,7 @@ async def following(host: Host, told: list[tuple[str, ...]]) -> AsyncIterator[Ho
     one = HostFollower(host, on_errors=told.append, limiter=None, rng=Random(1))  # noqa: S311 - of a test
     async with trio.open_nursery() as nursery:
         nursery.start_soon(one.run)
-        with trio.fail_after(20):
+        with trio.fail_after(PATIENCE_SECONDS):
             yield one
         nursery.cancel_scope.cancel()
 
@@ -81,8 +82,7 @@ async def test_the_newest_host_update_wins_and_keeps_a_pending_audit() -> None:
         host.free.clear()
         try:
             one.follow(frozenset({WEB}), audit=False, then=lambda: then.append(1))
-            while len(host.calls) < 3:  # noqa: ASYNC110 - the double tells nobody
-                await trio.sleep(0.002)
+            await until_async(lambda: len(host.calls) >= 3)
             one.follow(frozenset(), audit=True, then=lambda: then.append(2))
             assert one.announced() == (frozenset(), {WEB}, frozenset())
             one.follow(frozenset({API}), audit=False, then=lambda: then.append(4))
@@ -106,8 +106,7 @@ async def test_a_failed_host_update_is_reported_and_retried() -> None:
         assert told == [("firewall: before fails", "firewall: after fails")]
         assert then == [1], "names do not wait for what may never be"
         host.failing = {"after"}
-        while len(told) < 2:  # noqa: ASYNC110 - the double tells nobody
-            await trio.sleep(0.01)
+        await until_async(lambda: len(told) >= 2)
         host.failing = set()
         one.follow(frozenset({WEB}), audit=False, then=lambda: then.append(2))  # and at once when something is to follow
         await one.caught_up()

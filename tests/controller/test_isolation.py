@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 import trio
+from trio.testing import MockClock
 
 from pyminuteman.addresses import Endpoint, NodeId
 from pyminuteman.api.problems import problems
@@ -17,6 +18,7 @@ from pyminuteman.controller.status import StoreSummary
 from pyminuteman.kv import open_store
 from pyminuteman.membership import Key, Keyring, Member, Membership, MemberStatus, open_membership
 from tests.api.double import observation, record
+from tests.support.waiting import until_async
 
 ME = record(NodeId(b"\1" * 16), "web1", "10.0.0.1")
 CONTACT = Endpoint("10.0.0.2", 61420)
@@ -34,7 +36,7 @@ def test_a_node_is_alone_when_there_should_be_others() -> None:
     assert told() == told(contacts=(ME.endpoint,)) == "", "the first node of a cluster"
     assert told(contacts=(CONTACT,), now=GRACE_SECONDS - 0.1) == "", "it has just begun"
     assert told(contacts=(CONTACT, ME.endpoint, CONTACT)).startswith(
-        f"no other node answers; contacts that were tried: {CONTACT}; nothing came"
+        f"no other node answers; contacts that were tried: {CONTACT}; nothing has arrived"
     )
     for status, alone in (("alive", False), ("suspect", False), ("unheard", True), ("down", True), ("left", False)):
         assert bool(told(member(2, MemberStatus(status)))) is alone, status
@@ -46,18 +48,22 @@ def test_isolation_names_lost_members_after_the_grace_period() -> None:
     lost = [member(number, MemberStatus.UNHEARD, 98.0) for number in range(2, 9)]
     assert told(*lost) == ""
     text = told(*lost, now=105.0)
-    assert text.startswith("none of 7 other members is heard: web2, web3, web4, web5, web6 and 2 more; nothing came")
+    assert text.startswith("none of the 7 other members answers: web2, web3, web4, web5, web6 and 2 more; nothing has arrived")
 
 
 @pytest.mark.parametrize(
     ("count", "clue"),
-    [("unknown_key", "a key that this node lacks"), ("cluster", "of another cluster"), ("forged", "could not be opened")],
+    [
+        ("unknown_key", "a key that this node does not have"),
+        ("cluster", "belonged to another cluster"),
+        ("forged", "could not be decrypted"),
+    ],
 )
 def test_refused_datagrams_are_a_clue_to_isolation(count: str, clue: str) -> None:
     text = told(contacts=(CONTACT,), **{f"refused_{count}_total": 3})
-    assert "; 3 datagrams came that " in text
+    assert "; 3 received datagrams " in text
     assert clue in text
-    assert "nothing came" not in text
+    assert "nothing has arrived" not in text
 
 
 def test_isolation_is_a_membership_problem_and_not_a_store_problem() -> None:
@@ -81,20 +87,19 @@ async def test_nodes_with_different_keys_report_the_mismatch() -> None:
         contacts = [one.me.endpoint]
         async with (
             open_membership(name="two", bind=bind, contacts=contacts, keyring=Keyring([Key.generate()], cluster="a")) as two,
-            open_store(two, alone_seconds=60) as store,
+            open_store(two, alone_seconds=3600) as store,
         ):
-            with trio.fail_after(20):
-                while not one.metrics()["refused_unknown_key_total"]:  # noqa: ASYNC110 - nobody tells of it
-                    await trio.sleep(0.05)
+            await until_async(lambda: one.metrics()["refused_unknown_key_total"])
             assert alone(one, []) == "", "it has no contacts"
             assert f"tried: {contacts[0]}" in alone(two, contacts)
-            assert "sealed with a key" in alone(one, [two.me.endpoint])
+            assert "encrypted with a key" in alone(one, [two.me.endpoint])
             seen = StoreSummary("gossip", ready=False, problem=store.problem)
             assert "store" not in {one.kind for one in problems(observation(isolation="no", store=seen))}
 
 
 @pytest.mark.trio
-async def test_isolation_is_reported_once_per_occurrence() -> None:
+async def test_isolation_is_reported_once_per_occurrence(autojump_clock: MockClock) -> None:
+    autojump_clock.jump(1000)  # the members have been unheard for a long time
     events, members = EventLog(), [member(2, MemberStatus.UNHEARD)]
     membership = SimpleNamespace(me=ME, contacts=(), members=lambda: dict(enumerate(members)), metrics=dict)
     node: Any = SimpleNamespace(membership=membership, members=membership.members, events=events, started_at=0.0)

@@ -22,9 +22,10 @@ from pyminuteman.host.findings import Severity
 from pyminuteman.host.namespace_directory import DIRECTORY, Look, check_namespaces, look
 from pyminuteman.ipvs import DrainPolicy, IPVSTable, IPVSUnavailableError, Scope
 from pyminuteman.vips.desired import DesiredState
-from tests.controller.test_reconciler import MANAGED, WEB, Kernel, state, until, vip
+from tests.controller.test_reconciler import MANAGED, WEB, Kernel, state, vip
 from tests.support.descriptors import nothing_left_open, open_descriptors
 from tests.support.host_namespaces import Inside
+from tests.support.waiting import until_async
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="not root: it takes CAP_SYS_ADMIN to make network namespaces")
 
@@ -250,19 +251,19 @@ async def test_namespaces_that_come_get_the_table_and_those_that_go_keep_theirs(
 ) -> None:
     (directory / "blue").write_text(blue.path)
     async with bench(directory, on_exit="flush", forget_seconds=0.3) as one:
-        await until(lambda: one.has(blue))
+        await until_async(lambda: one.has(blue))
         (directory / "red").write_text(red.path)
-        await until(lambda: one.has(red))
+        await until_async(lambda: one.has(red))
         assert one.node.reconcilers.keys() == {"blue", "red"}
         assert {path.name for path in one.ledgers.iterdir()} == {f"{inode(blue)}.json", f"{inode(red)}.json"}
         (directory / "blue").unlink()
-        await until(lambda: one.node.reconcilers.keys() == {"red"})
+        await until_async(lambda: one.node.reconcilers.keys() == {"red"})
         assert one.has(blue), "nothing is taken away in there"
-        assert "blue: it has gone, and its table is left as it is" in one.texts()
+        assert "blue: the namespace is no longer listed, and its IPVS table is left as it is" in one.texts()
         assert one.texts("sync_failed") == []
-        await until(lambda: {path.name for path in one.ledgers.iterdir()} == {f"{inode(red)}.json"})
+        await until_async(lambda: {path.name for path in one.ledgers.iterdir()} == {f"{inode(red)}.json"})
         one.node.reconcilers["red"].want(state(vip(1)))
-        await until(lambda: one.node.reconcilers["red"].status.destinations == 1)
+        await until_async(lambda: one.node.reconcilers["red"].status.destinations == 1)
         open_before = len(open_descriptors())
     assert not one.has(red), "at its own end the daemon does with them as on_exit says"
     assert len(open_descriptors()) < open_before
@@ -274,17 +275,17 @@ async def test_another_namespace_of_the_same_name_starts_anew_and_the_same_one_g
 ) -> None:
     (directory / "one").write_text(blue.path)
     async with bench(directory) as one:
-        await until(lambda: one.has(blue))
+        await until_async(lambda: one.has(blue))
         first = one.node.reconcilers["one"]
         (directory / "new").write_text(red.path)
         (directory / "new").replace(directory / "one")
-        await until(lambda: one.has(red))
+        await until_async(lambda: one.has(red))
         assert one.node.reconcilers["one"] is not first
         assert "new" not in one.node.reconcilers
         (directory / "one").unlink()
-        await until(lambda: not one.node.reconcilers)
+        await until_async(lambda: not one.node.reconcilers)
         (directory / "one").write_text(red.path)
-        await until(lambda: "one" in one.node.reconcilers and one.node.reconcilers["one"].status.syncs_total > 0)
+        await until_async(lambda: "one" in one.node.reconcilers and one.node.reconcilers["one"].status.syncs_total > 0)
         assert one.node.reconcilers["one"].status.foreign == (), "by its ledger it knows what is its own"
 
 
@@ -295,7 +296,7 @@ async def test_each_namespace_holds_back_its_losses_and_keeps_unsettled_services
     (directory / "blue").write_text(blue.path)
     (directory / "red").write_text(red.path)
     async with bench(directory, max_loss_percent=50.0) as one:
-        await until(lambda: one.has(blue) and one.has(red))
+        await until_async(lambda: one.has(blue) and one.has(red))
         two = one.node.reconcilers["blue"], one.node.reconcilers["red"]
         for reconciler in two:
             reconciler.want(replace(state(), unknown=frozenset({WEB})))
@@ -306,7 +307,7 @@ async def test_each_namespace_holds_back_its_losses_and_keeps_unsettled_services
             assert reconciler.status.held is not None
         assert two[0].status.held is not None
         assert two[0].confirm(two[0].status.held.identity)
-        await until(lambda: not one.has(blue))
+        await until_async(lambda: not one.has(blue))
         assert one.has(red)
 
 
@@ -315,17 +316,17 @@ async def test_a_damaged_namespace_ledger_is_set_aside_and_its_services_recovere
     entry, name = directory / "blue", f"{inode(blue)}.json"
     entry.write_text(blue.path)
     async with bench(directory, forget_seconds=0.1) as one:
-        await until(lambda: one.has(blue))
+        await until_async(lambda: one.has(blue))
         entry.unlink()
-        await until(lambda: not one.node.reconcilers)
+        await until_async(lambda: not one.node.reconcilers)
         (one.ledgers / name).write_text("")
         entry.write_text(blue.path)
-        await until(lambda: "blue" in one.node.reconcilers and one.node.reconcilers["blue"].status.syncs_total > 0)
+        await until_async(lambda: "blue" in one.node.reconcilers and one.node.reconcilers["blue"].status.syncs_total > 0)
         assert one.node.reconcilers["blue"].status.foreign == ()
         await trio.sleep(0.3)
         assert {path.name for path in one.ledgers.iterdir()} == {name, f"{name}.damaged"}
         entry.unlink()
-        await until(lambda: not list(one.ledgers.iterdir()))
+        await until_async(lambda: not list(one.ledgers.iterdir()))
 
 
 @pytest.mark.trio
@@ -333,21 +334,20 @@ async def test_a_bad_entry_is_reported_once_and_retried(directory: Path, blue: I
     entry = directory / "blue"
     async with bench(directory) as one:
         entry.write_text("/no/such")
-        await until(lambda: "blue: /no/such: No such file or directory" in one.texts())
+        await until_async(lambda: "blue: /no/such: No such file or directory" in one.texts())
         await trio.sleep(0.3)
         assert len(one.texts()) == 1
         (step,) = one.namespaces.status()
         assert (step.step, step.ok, step.reason) == ("namespaces", False, "blue: /no/such: No such file or directory")
         entry.write_text(blue.path)
-        await until(lambda: one.has(blue))
-        assert one.namespaces.status()[0].ok
+        await until_async(lambda: one.has(blue) and one.namespaces.status()[0].ok)
         first = one.node.reconcilers["blue"]
         entry.write_text("")
         entry.write_text(blue.path)
         await trio.sleep(0.3)
         assert one.node.reconcilers["blue"] is first, "what is wrong for a moment ends nothing"
         entry.write_text("")
-        await until(lambda: not one.node.reconcilers)
+        await until_async(lambda: not one.node.reconcilers)
 
 
 @pytest.mark.trio
@@ -356,16 +356,16 @@ async def test_a_directory_that_comes_later_is_found_and_one_that_cannot_be_read
 ) -> None:
     directory.rmdir()  # noqa: ASYNC240 - in memory, as all of this directory
     async with bench(directory) as one:
-        await until(lambda: any("cannot be read: No such file" in text for text in one.texts()))
+        await until_async(lambda: any("cannot be read: No such file" in text for text in one.texts()))
         directory.mkdir(mode=0o755)  # noqa: ASYNC240
         (directory / "blue").write_text(blue.path)
-        await until(lambda: one.has(blue))
+        await until_async(lambda: one.has(blue))
         directory.rename(directory.with_name("away"))  # noqa: ASYNC240
-        await until(lambda: not one.namespaces.status()[0].ok)
+        await until_async(lambda: not one.namespaces.status()[0].ok)
         await trio.sleep(0.2)
         assert one.node.reconcilers.keys() == {"blue"}
         directory.with_name("away").rename(directory)
-        await until(lambda: one.namespaces.status()[0].ok)
+        await until_async(lambda: one.namespaces.status()[0].ok)
 
 
 @pytest.mark.trio
@@ -374,9 +374,9 @@ async def test_a_reconciler_that_cannot_be_built_is_reported_and_retried(directo
     (directory / "red").write_text(red.path)
     async with bench(directory) as one:
         one.unmade.add("blue")
-        await until(lambda: one.has(red) and "blue: no memory" in one.texts("sync_failed"))
+        await until_async(lambda: one.has(red) and "blue: no memory" in one.texts("sync_failed"))
         one.unmade.clear()
-        await until(lambda: one.has(blue))
+        await until_async(lambda: one.has(blue))
 
 
 @pytest.mark.trio
@@ -384,22 +384,22 @@ async def test_a_stuck_or_broken_namespace_delays_no_other(directory: Path, blue
     (directory / "blue").write_text(blue.path)
     async with bench(directory) as one:
         one.stuck["blue"] = threading.Event()
-        await until(lambda: "blue" in one.opened)
+        await until_async(lambda: "blue" in one.opened)
         (directory / "red").write_text(red.path)
-        await until(lambda: one.has(red))
+        await until_async(lambda: one.has(red))
         assert not one.has(blue)
         (directory / "blue").unlink()
-        await until(lambda: any(text.startswith("blue: it has gone") for text in one.texts()))
+        await until_async(lambda: any(text.startswith("blue: the namespace is no longer listed") for text in one.texts()))
         one.stuck.pop("blue").set()
-        await until(lambda: "blue" not in one.node.reconcilers)
+        await until_async(lambda: "blue" not in one.node.reconcilers)
         one.broken.add("third")
         with Inside() as third:
             (directory / "third").write_text(third.path)
-            await until(lambda: one.opened.count("third") > 1)
-            assert "there is no IPVS in there" in one.node.reconcilers["third"].status.error
+            await until_async(lambda: one.opened.count("third") > 1)
+            await until_async(lambda: "there is no IPVS in there" in one.node.reconcilers["third"].status.error)
             assert len(one.texts("sync_failed")) == 1
             one.broken.clear()
-            await until(lambda: one.has(third))
-            await until(lambda: one.node.reconcilers["third"].status.error == "")
+            await until_async(lambda: one.has(third))
+            await until_async(lambda: one.node.reconcilers["third"].status.error == "")
             (directory / "third").unlink()
-            await until(lambda: "third" not in one.node.reconcilers)
+            await until_async(lambda: "third" not in one.node.reconcilers)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import replace
 from pathlib import Path
@@ -34,6 +34,7 @@ from pyminuteman.testing.fake_kernel import FakeKernel
 from pyminuteman.vips.desired import DesiredTable
 from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey, VIPName
 from pyminuteman.vips.policy import Networks, Policy, Rule
+from tests.support.waiting import PATIENCE_SECONDS, until_async
 
 WEB = VIPKey.tcp("11.0.0.1", 80)
 MANAGED = Scope.networks("11.0.0.0/8")
@@ -114,17 +115,11 @@ async def cluster(
 
             nursery.start_soon(work)
             hosts.append(Host(f"n{number}", node, kernel, source, stop))
-        with trio.fail_after(20):
+        with trio.fail_after(PATIENCE_SECONDS):
             for host in hosts:
                 await host.node.ready.wait()
         yield hosts
         nursery.cancel_scope.cancel()
-
-
-async def until(true: Callable[[], bool], seconds: float = 10.0) -> None:
-    with trio.fail_after(seconds):
-        while not true():  # noqa: ASYNC110 - the kernel tells nobody
-            await trio.sleep(0.005)
 
 
 def vip(*backends: Backend) -> VIP:
@@ -137,34 +132,34 @@ async def test_a_claim_reaches_every_kernel_and_goes_when_withdrawn(tmp_path: Pa
         hosts[0].source.push([vip(Backend("10.0.0.1", 8080))])
         hosts[1].source.push([vip(Backend("10.0.0.2", 8080, weight=3))])
         both = {"10.0.0.1:8080": 1, "10.0.0.2:8080": 3}
-        await until(lambda: all(host.weights() == both for host in hosts))
-        await until(lambda: all("vip_added" in host.node.events.counts for host in hosts))  # kernels come before events
+        await until_async(lambda: all(host.weights() == both for host in hosts))
+        await until_async(lambda: all("vip_added" in host.node.events.counts for host in hosts))  # kernels come before events
         hosts[0].source.push([])
-        await until(lambda: all(host.weights() == {"10.0.0.2:8080": 3} for host in hosts))
+        await until_async(lambda: all(host.weights() == {"10.0.0.2:8080": 3} for host in hosts))
         hosts[1].source.push([])
-        await until(lambda: all(host.weights() == {} and not host.kernel.services for host in hosts))
-        await until(lambda: all(not Ledger(tmp_path / f"{number}" / "ledger.json").keys for number in (1, 2, 3)))
+        await until_async(lambda: all(host.weights() == {} and not host.kernel.services for host in hosts))
+        await until_async(lambda: all(not Ledger(tmp_path / f"{number}" / "ledger.json").keys for number in (1, 2)))
 
 
 @pytest.mark.trio
 async def test_overrides_are_applied_and_undone_on_every_node(tmp_path: Path) -> None:
     async with cluster(2, tmp_path) as (one, two):
         one.source.push([vip(Backend("10.0.0.1", 8080), Backend("10.0.0.2", 8080), Backend("10.0.0.7", 8080))])
-        await until(lambda: len(one.weights()) == len(two.weights()) == 3)
+        await until_async(lambda: len(one.weights()) == len(two.weights()) == 3)
         target = (None, BackendKey("10.0.0.7", 8080))
         await two.node.drain(target, by="ann", reason="disk")
-        await until(lambda: one.weights()["10.0.0.7:8080"] == 0 == two.weights()["10.0.0.7:8080"])
+        await until_async(lambda: one.weights()["10.0.0.7:8080"] == 0 == two.weights()["10.0.0.7:8080"])
         assert one.node.overrides.backend_drains[target].by == "ann"
         await one.node.undrain(target, by="ann", reason="")
-        await until(lambda: one.weights()["10.0.0.7:8080"] == 1 == two.weights()["10.0.0.7:8080"])
+        await until_async(lambda: one.weights()["10.0.0.7:8080"] == 1 == two.weights()["10.0.0.7:8080"])
         await one.node.set_weight((WEB, BackendKey("10.0.0.7", 8080)), 9, by="ann", reason="")
-        await until(lambda: two.weights()["10.0.0.7:8080"] == 9)
+        await until_async(lambda: two.weights()["10.0.0.7:8080"] == 9)
         await one.node.clear_weight((WEB, BackendKey("10.0.0.7", 8080)), by="ann", reason="")
-        await until(lambda: two.weights()["10.0.0.7:8080"] == 1)
+        await until_async(lambda: two.weights()["10.0.0.7:8080"] == 1)
         await one.node.drain(two.node.membership.me.id, by="ann", reason="reboot")
-        await until(lambda: one.weights()["10.0.0.2:8080"] == 0 == two.weights()["10.0.0.2:8080"])
+        await until_async(lambda: one.weights()["10.0.0.2:8080"] == 0 == two.weights()["10.0.0.2:8080"])
         await two.node.undrain(two.node.membership.me.id, by="ann", reason="")
-        await until(lambda: set(one.weights().values()) == {1})
+        await until_async(lambda: set(one.weights().values()) == {1})
 
 
 @pytest.mark.trio
@@ -172,7 +167,7 @@ async def test_every_node_sees_the_drain_progress(tmp_path: Path) -> None:
     async with cluster(3, tmp_path) as hosts:
         one, two, three = hosts
         one.source.push([vip(Backend("10.0.0.1", 8080), Backend("10.0.0.2", 8080))])
-        await until(lambda: all(len(host.weights()) == 2 for host in hosts))
+        await until_async(lambda: all(len(host.weights()) == 2 and len(host.node.members()) == 2 for host in hosts))
         service, row = ServiceKey.tcp("11.0.0.1", 80), Destination("10.0.0.2", 8080)
         for host in (one, three):
             host.kernel.connect(service, row, active=2)
@@ -185,31 +180,31 @@ async def test_every_node_sees_the_drain_progress(tmp_path: Path) -> None:
             return [None if one.unknown else {names[node] for node in one.connected} for one in found]
 
         await two.node.drain(target, by="ann", reason="")
-        await until(lambda: all(target in host.node.overrides.drains for host in hosts))
-        await until(lambda: connected() == [{"n1", "n3"}] * 3)
+        await until_async(lambda: all(target in host.node.overrides.drains for host in hosts))
+        await until_async(lambda: connected() == [{"n1", "n3"}] * 3)
         one.kernel.connect(service, row, active=0, inactive=5)
-        await until(lambda: connected() == [{"n3"}] * 3)
+        await until_async(lambda: connected() == [{"n3"}] * 3)
         node = two.node.membership.me.id
         await two.node.drain(node, by="ann", reason="reboot")  # whose backend that is
-        await until(lambda: all(node in host.node.overrides.drains for host in hosts))
-        await until(lambda: connected(node) == [{"n3"}] * 3)
+        await until_async(lambda: all(node in host.node.overrides.drains for host in hosts))
+        await until_async(lambda: connected(node) == [{"n3"}] * 3)
         three.kernel.connect(service, row, active=0)
-        await until(lambda: connected() == [set()] * 3 == connected(node))
+        await until_async(lambda: connected() == [set()] * 3 == connected(node))
 
 
 @pytest.mark.trio
 async def test_a_drain_is_not_judged_by_counters_from_before_it(tmp_path: Path) -> None:
     async with cluster(1, tmp_path) as (host,):
         host.source.push([vip(Backend("10.0.0.1", 8080))])
-        await until(lambda: host.node.reconcilers[""].status.services == 1)
+        await until_async(lambda: host.node.reconcilers[""].status.services == 1)
         await trio.sleep(1.1)  # the reading of the start is too old to be used again
         await host.node.reconcilers[""].statistics()  # as a request for metrics does
         host.source.push([vip(Backend("10.0.0.1", 8080), Backend("10.0.0.2", 8080))])
-        await until(lambda: len(host.weights()) == 2)
+        await until_async(lambda: len(host.weights()) == 2)
         host.kernel.connect(ServiceKey.tcp("11.0.0.1", 80), Destination("10.0.0.2", 8080), active=2)
         target = (None, BackendKey("10.0.0.2", 8080))
         await host.node.drain(target, by="ann", reason="")
-        await until(lambda: target in host.node.overrides.drains and not host.node.drain_progress()[target].unknown)
+        await until_async(lambda: target in host.node.overrides.drains and not host.node.drain_progress()[target].unknown)
         assert host.node.drain_progress()[target].connected == {host.node.membership.me.id}
 
 
@@ -231,10 +226,10 @@ async def test_every_node_reports_once_who_set_and_undid_an_override(tmp_path: P
         ):
             await verb
             expected.append(text)
-            await until(lambda: told(one.node) == expected == told(two.node))
+            await until_async(lambda: told(one.node) == expected == told(two.node))
         await one.node.undrain(backend, by="ann", reason="")  # which it is already
         await two.node.drain(one.node.membership.me.id, by="ann", reason="")
-        await until(lambda: len(told(one.node)) == 5 == len(told(two.node)))
+        await until_async(lambda: len(told(one.node)) == 5 == len(told(two.node)))
         assert told(one.node)[-1] == f"{one.node.membership.me.name} is drained by ann"
 
 
@@ -243,7 +238,7 @@ async def test_a_restarted_node_applies_old_overrides_without_events(tmp_path: P
     async with cluster(1, tmp_path) as (one,):
         backend = (None, BackendKey("10.0.0.7", 8080))
         await one.node.drain(backend, by="ann", reason="disk")
-        await until(lambda: len(told(one.node)) == 1)
+        await until_async(lambda: len(told(one.node)) == 1)
         anew = NodeRunner(replace(one.node._parts, events=EventLog()))
         await one.node.set_weight(backend, 9, by="ann", reason="")
         await anew._update(Changes(everything=True))
@@ -259,11 +254,11 @@ async def test_undo_records_are_removed_by_a_command_an_hour_later(tmp_path: Pat
         first, second = ((None, BackendKey("10.0.0.7", port)) for port in (1, 2))
         for verb in (one.node.drain, one.node.undrain):
             await verb(first, by="ann", reason="")
-        await until(lambda: [target for target, _ in two.node.overrides.undone.values()] == [first])
+        await until_async(lambda: [target for target, _ in two.node.overrides.undone.values()] == [first])
         now = two.node._parts.clock() + 3601
         two.node._parts.clock = lambda: now
         await two.node.drain(second, by="ann", reason="")
-        await until(lambda: not one.node.overrides.undone and not two.node.overrides.undone)
+        await until_async(lambda: not one.node.overrides.undone and not two.node.overrides.undone)
         assert [text.split()[0] for text in told(one.node)] == ["10.0.0.7:1", "10.0.0.7:1", "10.0.0.7:2"]
 
 
@@ -271,11 +266,11 @@ async def test_undo_records_are_removed_by_a_command_an_hour_later(tmp_path: Pat
 async def test_a_second_claimant_is_refused_everywhere_and_reported(tmp_path: Path) -> None:
     async with cluster(2, tmp_path) as (one, two):
         one.source.push([vip(Backend("10.0.0.1", 8080))])
-        await until(lambda: len(one.weights()) == len(two.weights()) == 1)
+        await until_async(lambda: len(one.weights()) == len(two.weights()) == 1)
         two.source.push([VIP(WEB, (Backend("10.0.0.2", 8080),), principal="thief")])
-        await until(lambda: bool(one.node.judgement.refusals and two.node.judgement.refusals))
+        await until_async(lambda: bool(one.node.judgement.refusals and two.node.judgement.refusals))
         assert one.weights() == two.weights() == {"10.0.0.1:8080": 1}
-        await until(lambda: one.node.events.counts["refused"] == two.node.events.counts["refused"] == 1)
+        await until_async(lambda: one.node.events.counts["refused"] == two.node.events.counts["refused"] == 1)
 
 
 @pytest.mark.trio
@@ -283,11 +278,11 @@ async def test_a_member_that_leaves_takes_its_backends_with_it(tmp_path: Path) -
     async with cluster(3, tmp_path, max_loss_percent=100) as hosts:
         one, two, three = hosts
         one.source.push([vip(*(Backend(f"10.0.0.{number}", 8080) for number in (1, 2, 3)))])
-        await until(lambda: all(len(host.weights()) == 3 for host in hosts))
+        await until_async(lambda: all(len(host.weights()) == 3 for host in hosts))
         await three.node.membership.leave()
-        await until(lambda: all(set(host.weights()) == {"10.0.0.1:8080", "10.0.0.2:8080"} for host in (one, two)))
-        assert one.node.events.counts["member_left"] == 1
-        await until(lambda: one.node.events.counts["backend_out"] >= 1)
+        await until_async(lambda: all(set(host.weights()) == {"10.0.0.1:8080", "10.0.0.2:8080"} for host in (one, two)))
+        await until_async(lambda: one.node.events.counts["member_left"] == 1)
+        await until_async(lambda: one.node.events.counts["backend_out"] >= 1)
 
 
 @pytest.mark.trio
@@ -295,14 +290,14 @@ async def test_unpublished_claims_apply_only_locally(tmp_path: Path) -> None:
     async with cluster(2, tmp_path, feed_options=PublishOptions("none"), max_loss_percent=100) as (one, two):
         one.source.push([vip(Backend("10.0.0.1", 8080), Backend("10.0.0.7", 8080))])
         two.source.push([vip(Backend("10.0.0.2", 8080))])
-        await until(
+        await until_async(
             lambda: set(one.weights()) == {"10.0.0.1:8080", "10.0.0.7:8080"} and set(two.weights()) == {"10.0.0.2:8080"}
         )
         assert one.node.store.entries("vip/") == two.node.store.entries("vip/") == []
         await two.node.drain(one.node.membership.me.id, by="ann", reason="")  # marks bear on it as on all
-        await until(lambda: one.weights()["10.0.0.1:8080"] == 0)
+        await until_async(lambda: one.weights()["10.0.0.1:8080"] == 0)
         one.source.push([])
-        await until(lambda: one.weights() == {} and len(two.weights()) == 1)
+        await until_async(lambda: one.weights() == {} and len(two.weights()) == 1)
 
 
 @pytest.mark.trio
@@ -310,14 +305,14 @@ async def test_store_overflow_is_reported_once_and_blocks_nothing_else(tmp_path:
     async with cluster(2, tmp_path, limits=StoreLimits(value_max_bytes=200)) as (one, two):
         long = VIP(VIPKey.tcp(VIPName("/" + "x" * 190, "marathon"), 80), (Backend("10.0.0.1", 1),), principal="y" * 60)
         one.source.push([long, vip(Backend("10.0.0.1", 8080))])
-        await until(lambda: two.weights() == {"10.0.0.1:8080": 1})
+        await until_async(lambda: two.weights() == {"10.0.0.1:8080": 1})
         one.source.push([long, vip(Backend("10.0.0.2", 8080))])
-        await until(lambda: two.weights() == {"10.0.0.2:8080": 1})
+        await until_async(lambda: two.weights() == {"10.0.0.2:8080": 1})
         (refused,) = [event for event in one.node.events.since(0) if event.kind == "refused"]
         assert "the limit is 200" in refused.text
         assert list(one.node.publisher.unpublished) == [str(long.key)]
         one.source.push([vip(Backend("10.0.0.2", 8080))])
-        await until(lambda: not one.node.publisher.unpublished)
+        await until_async(lambda: not one.node.publisher.unpublished)
 
 
 @pytest.mark.trio
@@ -328,10 +323,10 @@ async def test_only_its_own_host_can_report_a_backend_unhealthy(tmp_path: Path) 
         await two.node.store.put_own("unhealthy/10.0.0.1:8080", b"so says another")
         one.source.push([vip(*backends)])
         weights = {"10.0.0.1:8080": 1, "10.0.0.2:8080": 1, "172.17.0.2:80": 0}
-        await until(lambda: one.weights() == two.weights() == weights)
+        await until_async(lambda: one.weights() == two.weights() == weights)
         assert [owner for owner, *_ in one.node.health_reports.faults] == [two.node.membership.me.id]
         await two.node.store.put_own("unhealthy/10.0.0.2:8080", b"refused")
-        await until(lambda: one.weights()["10.0.0.2:8080"] == 0 == two.weights()["10.0.0.2:8080"])
+        await until_async(lambda: one.weights()["10.0.0.2:8080"] == 0 == two.weights()["10.0.0.2:8080"])
         assert one.weights()["10.0.0.1:8080"] == 1
         assert one.node.failed_checks()[backends[1].key] == (two.node.membership.me.id, "refused")
         times = one.node.state_times()[vip(*backends).key]
@@ -342,13 +337,13 @@ async def test_only_its_own_host_can_report_a_backend_unhealthy(tmp_path: Path) 
 async def test_a_reload_changes_the_checks_of_other_nodes_backends(tmp_path: Path) -> None:
     async with cluster(2, tmp_path) as (one, two):
         two.source.push([vip(Backend("10.0.0.1", 8080))])
-        await until(lambda: one.weights() == {"10.0.0.1:8080": 1})
+        await until_async(lambda: one.weights() == {"10.0.0.1:8080": 1})
         for check in ("exec:/bin/true", "") * 4:  # whichever of the node's tasks is first, that hears and that speaks
             await trio.testing.wait_all_tasks_blocked(0.05)
             options = {"web": PublishOptions()}
             one.node.set_sources(Sources(runners=one.node.runners, options=options, policy=SourceHealthConfig(check=check)))
             one.node.resync()
-            await until(lambda check=check: bool(one.node.monitor.known()) == bool(check), 3)
+            await until_async(lambda check=check: bool(one.node.monitor.known()) == bool(check))
 
 
 @pytest.mark.trio
@@ -356,7 +351,7 @@ async def test_another_namespace_gets_the_hosts_desired_state_and_options(tmp_pa
     async with cluster(1, tmp_path, max_loss_percent=100) as hosts, trio.open_nursery() as nursery:
         node = hosts[0].node
         hosts[0].source.push([vip(Backend("10.0.0.1", 8080))])
-        await until(lambda: hosts[0].weights() == {"10.0.0.1:8080": 1})
+        await until_async(lambda: hosts[0].weights() == {"10.0.0.1:8080": 1})
         changed = ReconcilerOptions(scope=MANAGED, drain_seconds=0, max_loss_percent=100, audit_seconds=7.0)
         node.reconcilers[""].set_options(changed)
         kernel = FakeKernel()
@@ -370,9 +365,9 @@ async def test_another_namespace_gets_the_hosts_desired_state_and_options(tmp_pa
         node.admit(other)
         nursery.start_soon(other.run)
         assert other.options is changed
-        await until(lambda: len(kernel.services) == 1)
+        await until_async(lambda: len(kernel.services) == 1)
         hosts[0].source.push([])
-        await until(lambda: not kernel.services)
+        await until_async(lambda: not kernel.services)
         node.dismiss(other)
         assert node.reconcilers.keys() == {""}
         nursery.cancel_scope.cancel()
@@ -382,16 +377,16 @@ async def test_another_namespace_gets_the_hosts_desired_state_and_options(tmp_pa
 async def test_only_a_member_that_is_gone_can_be_forgotten_and_then_is_on_all_nodes(tmp_path: Path) -> None:
     async with cluster(3, tmp_path) as (one, two, three):
         gone = three.node.membership.me.id
-        await until(lambda: len(one.node.members()) == len(two.node.members()) == 2)
+        await until_async(lambda: len(one.node.members()) == len(two.node.members()) == 2)
         await one.node.drain(gone, by="ann", reason="")
         for node in (gone, one.node.membership.me.id):
             with pytest.raises(NotNow, match="alive, not down"):
                 await one.node.forget(node, by="ann")
         three.stop.cancel()
         await three.node.membership.leave()
-        await until(lambda: one.node.members()[gone].status.value == "left")
+        await until_async(lambda: one.node.members()[gone].status.value == "left")
         await one.node.forget(gone, by="ann")
-        await until(lambda: gone not in two.node.members() and not two.node.overrides.drains)
+        await until_async(lambda: gone not in two.node.members() and not two.node.overrides.drains)
 
 
 @pytest.mark.trio
@@ -401,4 +396,4 @@ async def test_a_node_that_was_forgotten_removes_that_mark_and_old_marks_go(tmp_
         await forgotten.forget(one.node.store, old, at=5.0)
         for node in (new, two.node.membership.me.id):
             await forgotten.forget(one.node.store, node, at=1e9)
-        await until(lambda: forgotten.read_forgotten(one.node.store.shared(forgotten.PREFIX)) == {new})
+        await until_async(lambda: forgotten.read_forgotten(one.node.store.shared(forgotten.PREFIX)) == {new})

@@ -15,6 +15,7 @@ from pyminuteman.ipvs import IPVSTable, Scope, ServiceKey
 from pyminuteman.sources.base import SourceState
 from pyminuteman.testing.fake_kernel import FakeKernel
 from pyminuteman.vips.model import VIP, Backend, VIPKey
+from tests.support.waiting import until_async
 
 PORT = VIP(VIPKey.tcp("10.0.0.5", 32768), (Backend("172.17.0.2", 80),))
 AWAY, BACK = SourceState(own_ports=(PORT,)), SourceState()
@@ -40,9 +41,7 @@ def made(kernel: FakeKernel, path: Path) -> OwnPorts:
 
 
 async def leads(kernel: FakeKernel, *keys: ServiceKey) -> None:
-    with trio.fail_after(10):
-        while {service.key for service in kernel.read()} != set(keys):  # noqa: ASYNC110 - the double tells nobody
-            await trio.sleep(0.002)
+    await until_async(lambda: {service.key for service in kernel.read()} == set(keys))
 
 
 @pytest.mark.trio

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import gc
-import time
 from collections.abc import AsyncIterator, Iterator, Mapping
 from contextlib import asynccontextmanager
+from itertools import pairwise
 from typing import Any
 
 import pytest
@@ -88,7 +88,7 @@ async def test_a_full_store_keeps_earlier_claims_and_still_updates_them() -> Non
         assert set(store.own()) == set(list(encode([first, second]))[:10])
         assert set(one.unpublished) == {str(second.vip.key), str(third.vip.key)}
         reason = "this node would have 11 keys; the limit is 10 (store.limits.own_keys_max)"
-        assert log.texts == [f"2 VIPs, {second.vip.key} first, are not published, or not completely: {reason}"]
+        assert log.texts == [f"2 VIPs, such as {second.vip.key}, are not published, or not completely: {reason}"]
         heavier = VIP(first.vip.key, tuple(Backend(row.address, 80, 7) for row in first.vip.backends))
         assert await one.publish(claim_entries([Claim(heavier, "file"), second, third]), {}) is None
         assert encode([Claim(heavier, "file")]).items() <= store.own().items()
@@ -131,7 +131,6 @@ async def test_publishing_is_retried_when_others_may_make_room() -> None:
 
 
 @pytest.mark.trio
-@pytest.mark.usefixtures("no_collection")
 async def test_a_long_change_lets_others_run_and_takes_no_backend_away_before_the_new_ones_are_there() -> None:
     async with publisher(own_keys_max=30_000) as (one, store, _):
         first = [claim(number, 5) for number in range(3000)]
@@ -140,27 +139,23 @@ async def test_a_long_change_lets_others_run_and_takes_no_backend_away_before_th
         await one.publish(said[0], {})
         assert store.own() == encode(first)
         rows = [key for key in {**encode(first[-1:]), **encode(other[-1:])} if key.count("/") > 1]
-        longest, turns = 0.0, 0
+        new = [key for key in encode(other) if key.count("/") > 1]
+        written = [0]
 
         async def watch(task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-            nonlocal longest, turns
             task_status.started()
-            last = time.thread_time()
             while True:
                 await trio.lowlevel.checkpoint()
-                now = time.thread_time()
-                longest, last, turns = max(longest, now - last), now, turns + 1
+                written.append(len(store.own().keys() & new))
                 assert any(store.get(store.me, key) for key in rows), "the last VIP has backends all the time"
 
         async with trio.open_nursery() as nursery:
             await nursery.start(watch)
-            began = time.thread_time()
             await one.publish(said[1], {})
-            whole = time.thread_time() - began
             nursery.cancel_scope.cancel()
         assert store.own() == encode(other)
-        assert longest < whole / 3, "seconds of the processor, however fast it is"
-        assert turns > 10
+        steps = [after - before for before, after in pairwise([*written, len(new)])]
+        assert max(steps) < len(new) / 3, "other tasks run after a small part of the writes"
 
 
 @pytest.mark.trio

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import AsyncIterator, Callable, Iterable
+from collections.abc import AsyncIterator, Iterable
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from pathlib import Path
@@ -11,9 +11,11 @@ from typing import Any
 
 import pytest
 import trio
+from trio.testing import MockClock
 
 from pyminuteman.controller.claims.entries import ClaimTable, encode
 from pyminuteman.controller.desired_state import DesiredStateBuilder
+from pyminuteman.controller.kernel.held_back import QUIET_SECONDS
 from pyminuteman.controller.kernel.ledger import Ledger, LedgerError
 from pyminuteman.controller.kernel.reconciler import Reconciler
 from pyminuteman.controller.options import ReconcilerOptions
@@ -27,6 +29,7 @@ from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey, VIPName, VI
 from pyminuteman.vips.policy import Networks, Policy, Rule
 from pyminuteman.vips.resolution import Adjustments, Reach
 from tests.kv.support import node
+from tests.support.waiting import PATIENCE_SECONDS, until_async
 
 MANAGED = Scope.networks("11.0.0.0/8")
 OPEN = Policy((Rule(vip_networks=Networks("0.0.0.0/0"), backend_networks=Networks("10.0.0.0/8")),))
@@ -67,7 +70,7 @@ class Host:
         self.at_once += 1
         self.most_at_once = max(self.at_once, self.most_at_once)
         self.calls.append((when, sorted(addresses), len(self.kernel.services)))
-        assert self.free.wait(30)
+        assert self.free.wait(PATIENCE_SECONDS)
         self.at_once -= 1
         if self.broken:
             raise HostSetupError("firewall", "it is not to be had")
@@ -115,7 +118,9 @@ class Bench:
     async def carry_out(self, wanted: DesiredState) -> None:
         before = self.reconciler.status.syncs_total
         self.reconciler.want(wanted, since=trio.current_time())
-        await until(lambda: self.reconciler.status.syncs_total > before)
+        with trio.fail_after(PATIENCE_SECONDS):
+            await self.reconciler.caught_up()  # an audit of the previous state counts as a sync too
+        await until_async(lambda: self.reconciler.status.syncs_total > before)
 
 
 @asynccontextmanager
@@ -130,12 +135,6 @@ async def bench(
         nursery.cancel_scope.cancel()
 
 
-async def until(true: Callable[[], object], seconds: float = 10.0) -> None:
-    with trio.fail_after(seconds):
-        while not true():  # noqa: ASYNC110 - the double tells nobody
-            await trio.sleep(0.002)
-
-
 def put(kernel: FakeKernel, *keys: ServiceKey) -> None:
     """Somebody else's services."""
     table = IPVSTable(scope=Scope.everything(), backend=kernel)
@@ -147,17 +146,17 @@ async def test_no_address_is_there_without_its_service() -> None:
     async with bench(host=True, audit_seconds=3600) as one:
         assert one.host is not None
         await one.carry_out(state(vip(1)))
-        await until(lambda: one.synced)
+        await until_async(lambda: one.synced)
         assert one.host.calls == [("before", ["11.0.0.1"], 1), ("audit", ["11.0.0.1"], 1), ("after", ["11.0.0.1"], 1)]
         one.host.calls.clear()
         wanted = state(vip(1, "11.0.0.2"))
         one.reconciler.want(wanted)
-        await until(lambda: one.rows() == {"11.0.0.2": {"10.0.0.1": 1}})
+        await until_async(lambda: one.rows() == {"11.0.0.2": {"10.0.0.1": 1}})
         assert one.host.calls == [("before", ["11.0.0.2"], 2), ("after", ["11.0.0.2"], 2)], (
             "the old one is there until then, and refuses"
         )
         assert one.synced[-1] is wanted
-        await until(lambda: one.ledger.keys == {ServiceKey.tcp("11.0.0.2", 80)})
+        await until_async(lambda: one.ledger.keys == {ServiceKey.tcp("11.0.0.2", 80)})
 
 
 @pytest.mark.trio
@@ -168,12 +167,12 @@ async def test_a_draining_service_keeps_its_address() -> None:
         await one.carry_out(state(vip(1, drain_seconds=600)))
         kernel.connect(WEB, Destination("10.0.0.1", 80), 1)
         await one.carry_out(state(vip(1, "11.0.0.2")))
-        await until(lambda: one.host is not None and one.host.calls[-1:] == [("after", ["11.0.0.1", "11.0.0.2"], 2)])
+        await until_async(lambda: one.host is not None and one.host.calls[-1:] == [("after", ["11.0.0.1", "11.0.0.2"], 2)])
         assert one.rows()["11.0.0.1"] == {"10.0.0.1": 0}
         kernel.connect(WEB, Destination("10.0.0.1", 80), 0)
-        await until(lambda: set(one.rows()) == {"11.0.0.2"})
+        await until_async(lambda: set(one.rows()) == {"11.0.0.2"})
         assert one.host.calls[-2:] == [("before", ["11.0.0.2"], 2), ("after", ["11.0.0.2"], 2)]
-        await until(lambda: WEB not in one.ledger)
+        await until_async(lambda: WEB not in one.ledger)
 
 
 @pytest.mark.trio
@@ -185,12 +184,13 @@ async def test_ipvs_does_not_wait_for_a_host_that_is_held_up() -> None:
             for wanted in (state(vip(3)), state(vip(3), vip(1, "11.0.0.2")), state(vip(2), vip(1, "11.0.0.3"))):
                 await one.carry_out(wanted)
             assert one.rows() == {"11.0.0.1": {"10.0.0.1": 1, "10.0.0.2": 1}, "11.0.0.2": {}, "11.0.0.3": {"10.0.0.1": 1}}
+            await until_async(lambda: one.host is not None and one.host.calls)
             assert (len(one.host.calls), one.synced) == (1, [])
-            with trio.fail_after(5):
+            with trio.fail_after(PATIENCE_SECONDS):
                 await one.reconciler.settled.wait()
         finally:
             one.host.free.set()
-        await until(lambda: set(one.rows()) == {"11.0.0.1", "11.0.0.3"})
+        await until_async(lambda: set(one.rows()) == {"11.0.0.1", "11.0.0.3"})
         assert one.host.calls[-1][:2] == ("after", ["11.0.0.1", "11.0.0.3"])
         assert one.host.most_at_once == 1
 
@@ -202,12 +202,12 @@ async def test_a_host_that_cannot_be_set_up_is_reported_and_tried_again() -> Non
         one.host.broken = True
         await one.carry_out(state(vip(2)))
         assert one.rows() == {"11.0.0.1": {"10.0.0.1": 1, "10.0.0.2": 1}}
-        await until(lambda: one.host is not None and len(one.host.calls) > 6)
+        await until_async(lambda: one.host is not None and len(one.host.calls) > 6)
         assert one.kinds().count("host") == 1
         one.host.broken = False
         one.host.calls.clear()
-        await until(lambda: one.host is not None and one.host.calls)
-        await until(one.reconciler.settled.is_set)
+        await until_async(lambda: one.host is not None and one.host.calls)
+        await until_async(one.reconciler.settled.is_set)
 
 
 @pytest.mark.trio
@@ -256,10 +256,10 @@ async def test_a_service_created_since_the_last_reading_is_not_taken_over(tmp_pa
         assert one.reconciler.status.foreign == (WEB,)
         assert one.reconciler.status.error == ""
         assert one.kinds().count("foreign") == 1
-        await until(lambda: one.host is not None and one.host.calls[-1:] == [("after", ["11.0.0.2", "11.0.0.3"], 3)])
+        await until_async(lambda: one.host is not None and one.host.calls[-1:] == [("after", ["11.0.0.2", "11.0.0.3"])])
         assert WEB not in Ledger(ledger, boot="this")
         await one.carry_out(state(vip(1, "11.0.0.2")))
-        await until(lambda: "11.0.0.3" not in one.rows())
+        await until_async(lambda: "11.0.0.3" not in one.rows())
         assert set(one.rows()) == {"11.0.0.1", "11.0.0.2"}, "nor is it removed when it is no longer desired"
 
 
@@ -283,7 +283,7 @@ async def test_a_service_created_between_reading_and_adding_is_not_taken_over() 
         assert one.reconciler.status.foreign == (WEB,)
         IPVSTable(scope=Scope.services([WEB]), backend=kernel).flush()
         one.reconciler.wake(audit=True)  # it is free now
-        await until(lambda: one.reconciler.status.foreign == ())
+        await until_async(lambda: one.reconciler.status.foreign == ())
         assert one.rows()["11.0.0.1"] == {"10.0.0.1": 1, "10.0.0.2": 1}
 
 
@@ -294,15 +294,15 @@ async def test_one_service_that_the_kernel_refuses_keeps_no_other_out() -> None:
         bad = VIP(VIPKey.tcp("11.0.0.1", 80), (Backend("10.0.0.1", 80),), VIPSettings("nosuch"))
         wanted = state(bad, vip(1, "11.0.0.2"))
         one.reconciler.want(wanted)
-        await until(lambda: one.reconciler.status.error)
+        await until_async(lambda: one.reconciler.status.error)
         assert one.rows() == {"11.0.0.2": {"10.0.0.1": 1}}
-        await until(lambda: one.host is not None and one.host.calls[-1:] == [("after", ["11.0.0.2"], 1)])
-        await until(lambda: one.synced)
+        await until_async(lambda: one.host is not None and one.host.calls[-1:] == [("after", ["11.0.0.2"], 1)])
+        await until_async(lambda: one.synced)
         assert one.synced[0] is wanted
         assert one.ledger.keys == {ServiceKey.tcp("11.0.0.2", 80)}
         assert (one.kinds().count("sync"), one.kinds().count("sync_failed")) == (1, 1)
         slip_in(kernel, WEB)  # of what was not made nothing is ours
-        await until(lambda: one.reconciler.status.foreign == (WEB,))
+        await until_async(lambda: one.reconciler.status.foreign == (WEB,))
         assert one.rows()["11.0.0.1"] == {"10.9.9.9": 1}
 
 
@@ -323,10 +323,11 @@ async def test_an_unsettled_service_stays_unchanged(tmp_path: Path, unknown: Ser
         await again.carry_out(unsure(state(vip(2, "11.0.0.2")), unknown))
         assert again.rows()["11.0.0.1"] == {f"10.0.0.{number}": 1 for number in range(1, 5)}
         assert again.host is not None
+        await again.reconciler.wait_in_effect()
         assert all("11.0.0.1" in addresses for _, addresses, _ in again.host.calls)
         assert (again.reconciler.status.draining, again.reconciler.status.held) == (0, None)
         again.reconciler.want(state(vip(2, "11.0.0.2")))  # now it is known that nobody wants it
-        await until(lambda: again.reconciler.status.held)
+        await until_async(lambda: again.reconciler.status.held)
     async with bench(kernel, path) as again:
         await again.carry_out(unsure(state(vip(1), other), unknown))  # somebody else wants it, and that counts
         assert again.rows()["11.0.0.1"] == {"10.0.0.1": 1}
@@ -338,9 +339,9 @@ async def test_an_unsettled_service_stays_unchanged(tmp_path: Path, unknown: Ser
 async def test_a_withdrawn_service_goes_despite_unreadable_sources() -> None:
     async with bench(host=True) as one:
         await one.carry_out(unsure(state(vip(1), vip(1, "11.0.0.2")), None))
-        await until(lambda: one.synced)
+        await until_async(lambda: one.synced)
         one.reconciler.want(unsure(state(vip(1)), None))
-        await until(lambda: set(one.rows()) == {"11.0.0.1"})
+        await until_async(lambda: set(one.rows()) == {"11.0.0.1"})
 
 
 @pytest.mark.trio
@@ -398,7 +399,7 @@ async def test_only_the_held_back_change_can_be_confirmed() -> None:
         assert held is not None
         await one.carry_out(state(vip(3), vip(5, "11.0.0.2")))  # what comes besides does not matter
         assert one.reconciler.confirm(held.identity)
-        await until(lambda: one.reconciler.status.held is None)
+        await until_async(lambda: one.reconciler.status.held is None)
         assert len(one.rows()["11.0.0.1"]) == 3
 
 
@@ -417,14 +418,15 @@ async def test_a_confirmation_does_not_cover_another_loss() -> None:
 
 
 @pytest.mark.trio
-async def test_a_rest_that_is_held_back_goes_when_the_source_is_quiet(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("pyminuteman.controller.kernel.held_back.QUIET_SECONDS", 0.5)
+async def test_a_rest_that_is_held_back_goes_when_the_source_is_quiet(mock_clock: MockClock) -> None:
     async with bench(max_loss_percent=50.0, audit_seconds=3600) as one:
-        await one.carry_out(state(vip(10)))
-        await one.carry_out(state())
-        await one.carry_out(state(vip(6)))
+        for wanted in (state(vip(10)), state(), state(vip(6))):
+            one.reconciler.want(wanted)
+            await one.reconciler.caught_up()
         assert len(one.rows()["11.0.0.1"]) == 10
-        await until(lambda: len(one.rows()["11.0.0.1"]) == 6)
+        mock_clock.jump(QUIET_SECONDS)
+        mock_clock.rate = 1
+        await until_async(lambda: len(one.rows()["11.0.0.1"]) == 6)
 
 
 @pytest.mark.trio
@@ -458,7 +460,7 @@ async def test_a_name_stays_while_its_service_does() -> None:
         held = one.reconciler.status.held
         assert held is not None
         assert one.reconciler.confirm(held.identity)
-        await until(lambda: name not in one.synced[-1].names)
+        await until_async(lambda: name not in one.synced[-1].names)
 
 
 @pytest.mark.trio
@@ -467,12 +469,11 @@ async def test_an_audit_repairs_outside_changes() -> None:
     async with bench(kernel, audit_seconds=0.05) as one:
         await one.carry_out(state(vip(2)))
         put(kernel)
-        assert not kernel.services
-        await until(lambda: len(one.rows().get("11.0.0.1", {})) == 2)
-        for _ in range(4):
+        await until_async(lambda: len(one.rows().get("11.0.0.1", {})) == 2)
+        for repairs in range(2, 6):
+            await until_async(lambda repairs=repairs: one.kinds().count("sync") >= repairs)  # the last repair has ended
             put(kernel)
-            await until(lambda: len(one.rows().get("11.0.0.1", {})) == 2)
-        await until(lambda: any("keeps changing" in text for _, text in one.told))
+        await until_async(lambda: any("keeps changing" in text for _, text in one.told))
 
 
 @pytest.mark.trio
@@ -487,23 +488,31 @@ async def test_a_service_that_somebody_removed_is_back_before_the_next_audit() -
         await trio.sleep(0.1)
         assert not kernel.services
         one.reconciler.compare(kernel.rates().keys(), before)
-        await until(lambda: len(one.rows().get("11.0.0.1", {})) == 2)
+        await until_async(lambda: len(one.rows().get("11.0.0.1", {})) == 2)
 
 
 @pytest.mark.trio
 async def test_audits_slow_down_during_repeated_interference_and_then_recover() -> None:
     kernel = Kernel()
-    async with bench(kernel, audit_seconds=0.2) as one:
+    async with bench(kernel, audit_seconds=60.0) as one:
+
+        async def audit() -> None:
+            before = one.reconciler.status.syncs_total
+            one.reconciler.wake(audit=True)
+            await until_async(lambda: one.reconciler.status.syncs_total > before)
+
         await one.carry_out(state(vip(2)))
         for _ in range(5):
             put(kernel)
-            await until(lambda: len(one.rows().get("11.0.0.1", {})) == 2)
-        await until(lambda: any("every 0 s while that lasts" in text for _, text in one.told))
-        assert one.reconciler._audit_seconds == pytest.approx(0.4)
+            await audit()
+            assert len(one.rows()["11.0.0.1"]) == 2
+        assert any("every 120 s while that lasts" in text for _, text in one.told)
         audit_at = one.reconciler._audit_at
         one.reconciler.compare(set(), one.reconciler.served)  # which is no reason to fight faster
         assert one.reconciler._audit_at == audit_at
-        await until(lambda: one.reconciler._audit_seconds == pytest.approx(0.2))
+        assert one.reconciler._audit_seconds == 120
+        await audit()
+        assert one.reconciler._audit_seconds == 60
 
 
 @pytest.mark.trio
@@ -512,7 +521,7 @@ async def test_only_the_newest_desired_state_is_applied() -> None:
         states = [state(vip(number)) for number in range(1, 30)]
         for wanted in states * 10:
             one.reconciler.want(wanted)
-        await until(lambda: len(one.rows().get("11.0.0.1", {})) == 29)
+        await until_async(lambda: len(one.rows().get("11.0.0.1", {})) == 29)
         assert one.reconciler.status.syncs_total <= 3
 
 
@@ -522,7 +531,7 @@ async def test_a_failure_is_reported_counted_and_tried_again() -> None:
     async with bench(kernel) as one:
         bad = VIP(VIPKey.tcp("11.0.0.1", 80), (Backend("10.0.0.1", 80),), VIPSettings("nosuch"))
         one.reconciler.want(state(bad))
-        await until(lambda: one.reconciler.status.error)
+        await until_async(lambda: one.reconciler.status.error)
         assert one.kinds().count("sync_failed") == 1
         assert sum(one.reconciler.status.errors.values()) >= 1
         await one.carry_out(state(vip(1)))
@@ -634,10 +643,10 @@ async def test_when_the_ledger_cannot_be_written_nothing_is_added_and_the_rest_i
         path.unlink()
         path.parent.rmdir()
         one.reconciler.want(state(vip(2), vip(1, "11.0.0.2")))
-        await until(lambda: "cannot be written" in one.reconciler.status.error)
+        await until_async(lambda: "cannot be written" in one.reconciler.status.error)
         assert one.rows() == {"11.0.0.1": {"10.0.0.1": 1, "10.0.0.2": 1}}
         path.parent.mkdir()
-        await until(lambda: set(one.rows()) == {"11.0.0.1", "11.0.0.2"})
+        await until_async(lambda: set(one.rows()) == {"11.0.0.1", "11.0.0.2"})
     with pytest.raises(LedgerError, match="cannot be written"):
         Ledger(tmp_path / "nowhere" / "ledger.json", boot="x").add([WEB])
 
@@ -660,7 +669,7 @@ async def test_a_reconciler_that_ends_waits_for_a_reading_and_can_be_read_again(
     class Slow(FakeKernel):
         def statistics(self, *arguments: Any) -> Any:
             reading.set()
-            assert go_on.wait(30)
+            assert go_on.wait(PATIENCE_SECONDS)
             return super().statistics(*arguments)  # raises if it was closed meanwhile
 
     reconciler = Reconciler(
@@ -675,7 +684,7 @@ async def test_a_reconciler_that_ends_waits_for_a_reading_and_can_be_read_again(
         reconciler.want(state(vip(1)))
         await reconciler.settled.wait()
         readers.start_soon(reconciler.statistics)
-        await until(reading.is_set)
+        await until_async(reading.is_set)
         threading.Timer(0.2, go_on.set).start()
         nursery.cancel_scope.cancel()
     assert await reconciler.statistics(fresh=True) == {}

@@ -103,7 +103,7 @@ def test_a_hold_is_reported_when_it_begins_and_changes() -> None:
     assert told.events[0][1].startswith(
         "held back: 10 of 19 destinations (53 %) would be lost, more than 50 %; they stay until "
     )
-    assert told.events[1][1].endswith("or nothing else has been asked for in 60 s")
+    assert told.events[1][1].endswith("or their VIPs have not changed for 60 s")
     assert told.data[0] == {"namespace": "", "id": loss.identity, "services": ["tcp 11.0.0.1:80"]}
 
 

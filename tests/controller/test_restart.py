@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import random
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
 import pytest
@@ -16,6 +16,7 @@ from pyminuteman.controller.restart import announce_exit, clear_restart
 from pyminuteman.kv import GossipStore, StoreUnavailable, open_store
 from pyminuteman.membership import Membership, MemberStatus, open_membership
 from pyminuteman.testing.memory_transport import MemoryNetwork
+from tests.support.waiting import until_async
 
 
 @asynccontextmanager
@@ -33,12 +34,6 @@ async def node(network: MemoryNetwork, number: int) -> AsyncIterator[tuple[Membe
             yield membership, store
 
 
-async def until(condition: Callable[[], object]) -> None:
-    with trio.fail_after(20):
-        while not condition():  # noqa: ASYNC110 - what is waited for knows no events
-            await trio.sleep(0.01)
-
-
 @pytest.mark.trio
 async def test_a_restart_is_announced_in_time_and_differs_from_leaving() -> None:
     network = MemoryNetwork(delay_seconds=(0.0002, 0.001))
@@ -47,17 +42,17 @@ async def test_a_restart_is_announced_in_time_and_differs_from_leaving() -> None
             await store.put_own("vip/a", b"1")
             async with announce_exit(third, store, lambda: False):
                 assert seen.get(store.me, KEY) is None
-            await until(lambda: seen.get(store.me, KEY) == b"")
+            await until_async(lambda: seen.get(store.me, KEY) == b"")
             assert first.members()[store.me].status is MemberStatus.ALIVE
-        await until(lambda: first.members()[store.me].status is MemberStatus.DOWN)
+        await until_async(lambda: first.members()[store.me].status is MemberStatus.DOWN)
         assert seen.get(store.me, "vip/a") == b"1"
 
         async with node(network, 4) as (fourth, store):
             await store.put_own("vip/a", b"1")
-            await until(lambda: seen.get(store.me, "vip/a"))
+            await until_async(lambda: seen.get(store.me, "vip/a"))
             async with announce_exit(fourth, store, lambda: True):
                 pass
-            await until(lambda: first.members()[store.me].status is MemberStatus.LEFT)
+            await until_async(lambda: first.members()[store.me].status is MemberStatus.LEFT)
             assert seen.get_all("vip/a").keys() == {third.me.id}
 
 
@@ -68,7 +63,7 @@ async def test_an_end_by_an_error_is_a_restart_too() -> None:
         with pytest.raises(ZeroDivisionError):
             async with announce_exit(second, store, lambda: False):
                 raise ZeroDivisionError
-        await until(lambda: seen.get(store.me, KEY) == b"")
+        await until_async(lambda: seen.get(store.me, KEY) == b"")
 
 
 class Refusing:
@@ -93,6 +88,6 @@ def test_the_restart_announcement_is_withdrawn_despite_store_errors() -> None:
             await trio.sleep(10)
             assert store.own() == {KEY: b""}
             ready.set()
-            await until(lambda: not store.own())
+            await until_async(lambda: not store.own())
 
     trio.run(run, clock=trio.testing.MockClock(autojump_threshold=0))

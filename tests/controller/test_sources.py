@@ -51,7 +51,7 @@ async def test_a_source_fails_then_is_stale_and_only_then_withdrawn(autojump_clo
         assert runner.stale
         assert runner.state == (SourceState() if withdraws else STATE)
         assert events.since(0)[-1].text == "web: not read for 300 s: no route; " + (
-            "its VIPs are withdrawn" if withdraws else "it stays as it was last read"
+            "its VIPs are withdrawn" if withdraws else "its VIPs stay as they were last read"
         )
         reader.status.good(autojump_clock.current_time())
         await trio.sleep(1)

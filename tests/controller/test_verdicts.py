@@ -29,9 +29,10 @@ from pyminuteman.vips.resolution import Reach
 from tests.controller import backends
 from tests.controller.test_check_targets import OWN, runner, targets
 from tests.controller.test_controller import Node
-from tests.controller.test_node import cluster, until
+from tests.controller.test_node import cluster
 from tests.controller.test_reachability import ALIVE, members, record
 from tests.support.tools import tool
+from tests.support.waiting import until_async
 
 ME, A, B, STRANGER = (NodeId(bytes([number]) * 16) for number in range(1, 5))
 PRIMARY, REPLICA = VIPKey.tcp("11.0.0.1", 80), VIPKey.tcp("11.0.0.2", 80)
@@ -258,7 +259,7 @@ async def test_a_primary_and_a_replica_vip_share_servers_through_a_failover(tmp_
             snapshot = host.kernel.read()
             return tuple({row.address: row.weight for row in snapshot.destinations(one.key)} for one in snapshot)
 
-        await until(lambda: all(table_of(host) == tables for host in hosts), 60)
+        await until_async(lambda: all(table_of(host) == tables for host in hosts))
 
     (tmp_path / "primary-10.0.0.5").touch()
     (tmp_path / "replica-10.0.0.6").touch()
@@ -274,7 +275,7 @@ async def test_a_primary_and_a_replica_vip_share_servers_through_a_failover(tmp_
         assert hosts[1].node.monitor.known() == {}, "only a node whose source names a program runs it"
         hosts[0].source.push([replace(vip, settings=VIPSettings(check=HealthCheck(""))) for vip in vips])
         await become({"10.0.0.5": 1, "10.0.0.6": 1}, {"10.0.0.5": 1, "10.0.0.6": 1})
-        await until(lambda: not any(key.startswith("verdict/") for key in hosts[0].node.store.own()), 60)
+        await until_async(lambda: not any(key.startswith("verdict/") for key in hosts[0].node.store.own()))
 
 
 @pytest.mark.trio
@@ -288,8 +289,8 @@ async def test_a_node_ends_a_slow_start_without_any_news(tmp_path):
     async with cluster(1, tmp_path) as (host,):
         for seconds in (0, 3600):  # the first backend is in use before the VIP gets its slow start
             host.source.push([vip(seconds, 5)])
-            await until(lambda: has_slow_start(seconds), 60)  # noqa: B023 - awaited at once
+            await until_async(lambda: has_slow_start(seconds))  # noqa: B023 - awaited at once
         host.source.push([vip(3600, 5, 6)])
-        await until(lambda: host.weights() == {"10.0.0.5:80": 10, "10.0.0.6:80": 1}, 60)
+        await until_async(lambda: host.weights() == {"10.0.0.5:80": 10, "10.0.0.6:80": 1})
         host.source.push([vip(1, 5, 6)])
-        await until(lambda: host.weights() == {"10.0.0.5:80": 3, "10.0.0.6:80": 3}, 60)
+        await until_async(lambda: host.weights() == {"10.0.0.5:80": 3, "10.0.0.6:80": 3})

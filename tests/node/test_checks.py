@@ -20,9 +20,10 @@ from pyminuteman.vips.model import VIPSettings
 from tests.cli.conftest import Console
 from tests.cli.test_dump import contents, quick  # noqa: F401 - a fixture
 from tests.controller.test_verdicts import by_file
-from tests.node.test_node import ONE, TWO, member, rows, until
+from tests.node.test_node import ONE, TWO, member, rows
 from tests.node.test_problems import problem
 from tests.support.host_namespaces import own_namespace
+from tests.support.waiting import until_async
 
 pytestmark = pytest.mark.trio
 
@@ -50,7 +51,7 @@ async def test_vips_check_fails_when_the_vip_only_fails_open(tmp_path):
     async with open_node(kernel=kernel) as node, serving(node, tmp_path):
         await node.set_vips([VIP.tcp("198.18.0.1", 80, [ONE, TWO], by_file(tmp_path, "up"))])
         assert "ended with 1" in await problem(node, "backends")
-        await until(lambda: rows(kernel) == {"198.18.0.1:80": {"10.0.0.5": 1, "10.0.0.6": 0}})
+        await until_async(lambda: rows(kernel) == {"198.18.0.1:80": {"10.0.0.5": 1, "10.0.0.6": 0}})
         assert await check() == await check("--at-least", "2", expect=1) == "tcp://198.18.0.1:80: 1 working backend\n"
         (tmp_path / "up-10.0.0.5").unlink()
         assert "ended with 1" in await problem(node, "failed_open")
@@ -69,7 +70,7 @@ async def test_a_replica_is_no_problem_until_it_has_no_role_at_all(tmp_path):
 
     async with open_node(kernel=FakeKernel()) as node:
         await node.set_vips([primary, replicas])
-        await until(lambda: in_other_roles() == 2)
+        await until_async(lambda: in_other_roles() == 2)
         assert [one.text for one in (await node.status()).problems] == []
         (tmp_path / "replica-10.0.0.6").unlink()
         assert "10.0.0.6" in await problem(node, "backends")
@@ -101,7 +102,7 @@ async def test_no_secret_of_a_check_is_shown_or_leaves_its_node(tmp_path, caplog
         member("b", FakeKernel(), a, settings={"health": {"check": "http:/up?key=hush"}}) as b,
     ):
         await a.set_vips([VIP.tcp("198.18.0.1", 80, [Backend("10.0.0.5", 80)], settings)])
-        await until(lambda: any("unreachable" in one.reason for one in parts_of(b).running.node.vip_verdicts.values()))
+        await until_async(lambda: any("unreachable" in one.reason for one in parts_of(b).running.node.vip_verdicts.values()))
         assert b"hush" not in b"".join(parts_of(a).running.node.store.own().values())
         for name, node in (("a", a), ("b", b)):
             async with serving(node, tmp_path):

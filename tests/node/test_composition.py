@@ -29,6 +29,7 @@ from pyminuteman.sources.docker.source import DockerSource
 from pyminuteman.testing.etcd_server import EtcdMember
 from pyminuteman.vips.policy import GUARDED_PORTS, Networks, Policy, Rule
 from tests.support.etcd import PATIENCE, QUICK, enable_users, needs_etcd, own_etcd
+from tests.support.waiting import PATIENCE_SECONDS
 
 __all__ = ["own_etcd"]
 
@@ -160,5 +161,5 @@ async def test_an_unresponsive_etcd_times_out_as_documented(tmp_path: Path, monk
     with socket.create_server(("127.0.0.1", 0)) as mute:
         text = f'[store]\nengine = "etcd"\n[store.etcd]\nendpoints = ["http://127.0.0.1:{mute.getsockname()[1]}"]\n'
         async with store_of(configured(tmp_path / "c.toml", text), cast("Membership", member)) as store:
-            with trio.fail_after(5), pytest.raises(StoreUnavailable):
+            with trio.fail_after(PATIENCE_SECONDS), pytest.raises(StoreUnavailable, match=r"0\.1 s"):
                 await store.put_own("k", b"v")

@@ -18,6 +18,7 @@ from pyminuteman.sources.base import SourceError
 from pyminuteman.sources.push import PushSource
 from pyminuteman.testing.fake_kernel import FakeKernel
 from pyminuteman.vips.model import VIPName, VIPSettings
+from tests.support.waiting import until_async
 
 pytestmark = pytest.mark.trio
 
@@ -32,12 +33,6 @@ def rows(kernel):
         f"{service.key.address}:{service.key.port}": {row.address: row.weight for row in snapshot.destinations(service.key)}
         for service in snapshot
     }
-
-
-async def until(true):
-    with trio.fail_after(60):
-        while not true():  # noqa: ASYNC110 - the kernel tells nobody
-            await trio.sleep(0.01)
 
 
 def member(name, kernel, *contacts, **more):
@@ -115,7 +110,7 @@ async def test_a_kernel_that_refuses_is_an_error_and_the_node_keeps_trying():
             await node.set_vips([WEB])
         assert caught.value.problems[0].kind == "sync_failed"
         kernel.denied = False
-        await until(lambda: rows(kernel) == BOTH)
+        await until_async(lambda: rows(kernel) == BOTH)
         for nth in range(50):
             kernel.fail(nth, errno.ENOMEM)
         with pytest.raises(NotBalanced, match="not completely"):
@@ -148,7 +143,7 @@ async def test_a_large_removal_is_returned_and_can_be_confirmed():
         assert (held.services, rows(kernel)) == (["tcp 198.18.0.1:80"], BOTH)
         await node.confirm(held)
         assert not any(rows(kernel).get("198.18.0.1:80", {}).values()), "they drain, or are gone"
-        await until(lambda: rows(kernel) == {})
+        await until_async(lambda: rows(kernel) == {})
         with pytest.raises(NotNow, match="nothing is held back"):
             await node.confirm(held)
 
@@ -160,7 +155,7 @@ async def test_backends_that_were_halted_are_not_held_back():
         halted = [Backend(backend.address, backend.port, weight=0, is_halted=True) for backend in WEB.backends]
         assert await node.set_vips([WEB.with_backends(halted)]) is None
         assert await node.set_vips([]) is None
-        await until(lambda: rows(kernel) == {})
+        await until_async(lambda: rows(kernel) == {})
 
 
 async def test_a_wait_has_a_deadline():
@@ -287,8 +282,8 @@ async def test_a_vip_has_the_backends_of_all_nodes_until_one_leaves():
         await a.set_vips([WEB.with_backends([ONE])])
         async with member("b", second, a, leave_at_end=True) as b:
             await b.set_vips([WEB.with_backends([TWO])])
-            await until(lambda: rows(first) == rows(second) == BOTH)
-        await until(lambda: rows(first) == {"198.18.0.1:80": {"10.0.0.5": 1}})
+            await until_async(lambda: rows(first) == rows(second) == BOTH)
+        await until_async(lambda: rows(first) == {"198.18.0.1:80": {"10.0.0.5": 1}})
 
 
 async def test_a_restart_writes_nothing_to_any_kernel(tmp_path):
@@ -297,7 +292,7 @@ async def test_a_restart_writes_nothing_to_any_kernel(tmp_path):
         await a.set_vips([VIP.tcp("198.18.0.2", 80, [THREE])])
         async with member("b", second, a, state_directory=tmp_path) as b:
             await b.set_vips([WEB])
-            await until(lambda: len(rows(first)) == len(rows(second)) == 2)
+            await until_async(lambda: len(rows(first)) == len(rows(second)) == 2)
         before = first.operations, second.operations
         async with member("b", second, a, state_directory=tmp_path) as b:
             await b.wait_balanced()  # the program takes its time
@@ -311,10 +306,10 @@ async def test_a_node_that_only_follows_drops_what_went_while_it_was_away(tmp_pa
     async with member("a", first) as a:
         await a.set_vips([WEB, VIP.tcp("198.18.0.2", 80, [THREE])])
         async with member("b", second, a, state_directory=tmp_path):
-            await until(lambda: len(rows(second)) == 2)
+            await until_async(lambda: len(rows(second)) == 2)
         await a.set_vips([WEB])
         async with member("b", second, a, state_directory=tmp_path):
-            await until(lambda: rows(second) == BOTH)
+            await until_async(lambda: rows(second) == BOTH)
 
 
 async def test_programs_and_daemons_serve_each_others_vips_with_default_policies(tmp_path):
@@ -331,11 +326,10 @@ async def test_programs_and_daemons_serve_each_others_vips_with_default_policies
     labels.push([VIP.tcp("11.0.0.3", 80, [THREE])])
     async with open_node(settings=config, kernel=of_daemon) as daemon, member("program", of_program, daemon) as program:
         await program.set_vips([VIP.tcp("11.0.0.2", 80, [TWO])])
-        await until(lambda: rows(of_daemon).keys() == rows(of_program).keys() == {"11.0.0.1:80", "11.0.0.2:80"})
+        await until_async(lambda: rows(of_daemon).keys() == rows(of_program).keys() == {"11.0.0.1:80", "11.0.0.2:80"})
         async with member("labels", FakeKernel(), daemon, sources={"containers": labels}):
-            with trio.fail_after(60):
-                while not (await program.backends()).refused:  # noqa: ASYNC110 - until the claim has arrived
-                    await trio.sleep(0.01)
+            await until_async(lambda: parts_of(program).running.node.judgement.refusals)
+            assert (await program.backends()).refused
             assert "11.0.0.3:80" not in rows(of_program)
 
 
@@ -360,7 +354,7 @@ async def test_a_revoked_key_is_dropped_although_its_thief_is_a_live_member(tmp_
             name="thief", bind="127.0.0.1:0", contacts=[node.endpoint], keyring=Keyring([old], cluster="minuteman")
         ) as thief,
     ):
-        await until(lambda: thief.me.id in parts_of(node).running.node.membership.reachable)
+        await until_async(lambda: thief.me.id in parts_of(node).running.node.membership.reachable)
         membership = parts_of(node).running.node.membership
         save_key_file(path, [new])
         assert f"keys remove {path} {old} --force" in (await node.reload_keys())[-1]
@@ -383,7 +377,7 @@ async def test_a_revoked_key_is_dropped_although_its_thief_is_a_live_member(tmp_
         ({"contacts": ["10.0.0.1"]}, ConfigurationError, "there is no key"),
         ({"bind": "nonsense"}, ConfigurationError, "open_node: bind: "),
         ({"networks": ["10.200.0.1/16"]}, ConfigurationError, r"10\.200\.0\.1/16"),
-        ({"name": "a", "settings": {"node": {"name": "b"}}}, ConfigurationError, "in settings, too"),
+        ({"name": "a", "settings": {"node": {"name": "b"}}}, ConfigurationError, "also given in settings"),
         ({"settings": {"helth": {}}}, ConfigurationError, "health"),
         ({"settings": {"ipvs": 1}}, ConfigurationError, "expected a mapping"),
         ({"settings": {"source": {}}}, ConfigurationError, "expected a list"),

@@ -18,7 +18,8 @@ from pyminuteman.membership.contacts import Contacts
 from pyminuteman.node import NotBalanced
 from pyminuteman.node.node import parts_of
 from pyminuteman.testing.fake_kernel import FakeKernel
-from tests.node.test_node import ONE, WEB, member, rows, until
+from tests.node.test_node import ONE, WEB, member, rows
+from tests.support.waiting import until_async
 
 pytestmark = pytest.mark.trio
 
@@ -60,7 +61,7 @@ async def test_a_vip_that_the_policy_allows_outside_the_managed_networks():
 async def test_a_dead_member_is_named_until_it_is_forgotten():
     async with member("a", FakeKernel()) as a, member("witness", FakeKernel(), a):
         async with member("b", FakeKernel(), a):
-            await until(lambda: len(parts_of(a).running.node.members()) == 2)
+            await until_async(lambda: len(parts_of(a).running.node.members()) == 2)
         with trio.fail_after(90):
             while not re.search(r"(?m)^b at .* is down", await problem(a, "member")):  # noqa: ASYNC110 - it is suspect first
                 await trio.sleep(0.05)
@@ -134,7 +135,7 @@ async def test_a_key_that_has_left_the_file_and_is_still_accepted(tmp_path):
             name="b", bind="127.0.0.1:0", contacts=[node.endpoint], keyring=Keyring([old], cluster="minuteman")
         ) as b,
     ):
-        await until(lambda: b.me.id in parts_of(node).running.node.membership.reachable)
+        await until_async(lambda: b.me.id in parts_of(node).running.node.membership.reachable)
         save_key_file(path, [Key.generate()])
         await node.reload_keys()
         assert "--force" in await problem(node, "key")
@@ -147,6 +148,6 @@ async def test_a_backend_that_fails_its_check_is_named_with_the_error(tmp_path):
     async with open_node(kernel=kernel, settings={"health": {"check": f"exec:{script}"}}) as node:
         await node.set_vips([WEB])
         text = await problem(node, "backends")
-        await until(lambda: rows(kernel)["198.18.0.1:80"] == {"10.0.0.5": 0, "10.0.0.6": 1})
+        await until_async(lambda: rows(kernel)["198.18.0.1:80"] == {"10.0.0.5": 0, "10.0.0.6": 1})
     assert text.startswith("tcp://198.18.0.1:80: 1 of 2 backends in use. 10.0.0.5:8080: it fails its health check (")
     assert "no database" in text

@@ -28,7 +28,7 @@ def troubled_members(observation: Observation) -> list[Member]:
 def of_this_member(observation: Observation) -> Found:
     """What keeps this node from its cluster."""
     if observation.isolation:
-        yield "isolated", f"this node hears nobody: {observation.isolation}"
+        yield "isolated", f"this node cannot reach any other node: {observation.isolation}"
     for clone in observation.clones[:LISTED_MAX]:
         text = (
             f"two hosts, {' and '.join(clone.endpoints)}, have the identity of {clone.name} and push each other out of the cluster. "
@@ -47,7 +47,7 @@ def _clocks(observation: Observation) -> Found:
     text = (
         f"this host's clock is {abs(skew) / size:.0f} {unit} {'behind' if skew > 0 else 'ahead of'} that of {names(node)}"
         + (f", and also differs from {abbreviate(others)}" if others else "")
-        + ". A later drain or weight may lose against an earlier one. On the host whose clock is wrong, type: timedatectl set-ntp true"
+        + ". A new drain or weight may be overridden by an older one. On the host whose clock is wrong, type: timedatectl set-ntp true"
     )
     yield "clock", text
 

@@ -39,13 +39,13 @@ def of_kernels(observation: Observation) -> Found:
         where = f"namespace {kernel.namespace}: " if kernel.namespace else ""
         if kernel.held:
             command = "minuteman confirm" + (f" --namespace {shlex.quote(kernel.namespace)}" if kernel.namespace else "")
-            yield "held_back", f"{where}held back: the plan would remove {kernel.held}. If that is meant, type: {command}"
+            yield "held_back", f"{where}held back: the plan would remove {kernel.held}. If that is intended, type: {command}"
         if kernel.error:
             yield "sync_failed", f"{where}{kernel.error}"
         if kernel.foreign:
             text = (
                 f"{where}the kernel has {abbreviate(list(map(str, kernel.foreign)))} from another program, or from before the state "
-                'directory was lost, so this node does not manage that. Stop the other program, and set ipvs.adopt = "desired"'
+                'directory was lost, so this node leaves that alone. Stop the other program, and set ipvs.adopt = "desired"'
             )
             yield "foreign", text
     yield from rest("sync_failed", len(troubled), "network namespaces fail, or hold changes back")
@@ -67,5 +67,5 @@ def of_parts(observation: Observation) -> Found:
     yield from observation.notices
     faults = observation.membership_metrics.get("internal_faults_total", 0)
     if faults := int(faults + observation.store_metrics.get("store_internal_faults_total", 0)):
-        text = f"{counted(faults, 'message')} met a fault in this program. The log has the cause; report it with 'minuteman dump', and restart"
+        text = f"{counted(faults, 'message')} caused an internal error. The log has the cause; report it with 'minuteman dump', and restart"
         yield "internal", text

@@ -73,7 +73,7 @@ def of_claims(observation: Observation) -> Found:
         yield "unmanaged", text
     if conflicts := observation.desired.conflicts:
         more = f", and there are {len(conflicts) - 1:,} more conflicts" if len(conflicts) > 1 else ""
-        yield "conflict", f"{conflicts[0]}{more}. Describe the VIP alike on all nodes"
+        yield "conflict", f"{conflicts[0]}{more}. Give the VIP the same settings on all nodes"
     for name, why in list(observation.desired.unaddressed.items())[:LISTED_MAX]:
         yield "unaddressed", f"{name} has no address: {why}. See names.ipv4_range and names.ipv6_range"
     yield from _missing_tags(observation)
@@ -128,8 +128,8 @@ def _ejections(observation: Observation) -> Found:
         return
     if ejected := sorted({one.backend for one in observation.desired.exclusions if one.reason is Reason.EJECTED}):
         text = (
-            f"this host cannot connect to {abbreviate(ejected)}, and no health check reports that. Look at the server, and at firewalls "
-            "and routes on the way; 'minuteman backends --out' has the errors"
+            f"this host cannot connect to {abbreviate(ejected)}, although no health check fails. Check the server, and the firewalls "
+            "and routes on the way; 'minuteman backends --out' shows the errors"
         )
         yield "ejected", text
 
@@ -142,8 +142,8 @@ def _orphans(observation: Observation) -> Found:
     names = observation.names()
     for node, vips in sorted(by_node.items()):
         text = (
-            f"{names(node)} is down, and no other node claims what it claimed of {abbreviate(sorted(vips))}. That is kept for as long "
-            f"as its backends answer. Claim it on another node, or remove it with: minuteman members forget {shlex.quote(names(node))}"
+            f"{names(node)} is down, and no other node lists its backends for {abbreviate(sorted(vips))}. They stay in use for as long "
+            f"as they answer. List them on another node, or remove them with: minuteman members forget {shlex.quote(names(node))}"
         )
         yield "orphaned", text
 
@@ -156,7 +156,7 @@ def _publishing(observation: Observation) -> Found:
         if first is not None:
             whose = f" of {names(first.node)}" if first.node else ""
             text = f"{faults.counts[kind]} {kind}s cannot be read, such as {first.key}{whose}: {first.reason}"
-            yield "unreadable", f"{text}. Bring all nodes to one release"
+            yield "unreadable", f"{text}. Upgrade all nodes to the same release"
     if faults.unpublished:
         vip, reason = next(iter(faults.unpublished.items()))
         text = f"{len(faults.unpublished)} VIPs are not published completely, such as {vip}: {reason}"

@@ -25,7 +25,7 @@ async function answer(url) {
     throw new Error(said ? `${response.status}, ${said}` : `status ${response.status}`);
   }
   const body = await response.json();
-  if (body.version !== VERSION) throw new Error(`version ${body.version} of the API is none that this page knows: load it again`);
+  if (body.version !== VERSION) throw new Error(`version ${body.version} of the API is unknown to this page: reload the page`);
   return body;
 }
 

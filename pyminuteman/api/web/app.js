@@ -91,16 +91,16 @@ function showConnection() {
   if (broken) {
     [word, text] = [
       "down",
-      times.length ? `connection lost, showing data of ${clock(Math.max(...times))}` : `no answer: ${failing[0].error}`,
+      times.length ? `connection lost, showing data from ${clock(Math.max(...times))}` : `no answer: ${failing[0].error}`,
     ];
   } else if (failing.length) {
     const oldest = failing.map((feed) => (feed.goodAt === null ? "never" : clock(feed.goodAt))).sort()[0];
     [word, text] = [
       "suspect",
-      `no answer: ${failing.map((feed) => `${feed.name} (${feed.error})`).join(", ")}; showing its data of ${oldest}`,
+      `no answer: ${failing.map((feed) => `${feed.name} (${feed.error})`).join(", ")}; showing its data from ${oldest}`,
     ];
   } else if (times.length < all.length) [word, text] = ["waiting", "connecting"];
-  else if (!events.open) [word, text] = ["suspect", "events: connecting again"];
+  else if (!events.open) [word, text] = ["suspect", "reconnecting to the event stream"];
   setMark(connection, word, text);
   document.documentElement.classList.toggle("stale", broken);
   overview.summary.setLost(broken);

@@ -1,6 +1,6 @@
-// What happened, as it happens. Every event has a number; none is shown twice, none is missed while the daemon still has it: whenever the
-// stream is open anew, what came after the last number is fetched as well. If the daemon has dropped some by then, that is said; so is that
-// it was started anew, which its `life` tells: numbers are of one life.
+// The list of events. It reads the brief stream, which has one event for a host's death instead of one for each of its backends.
+// Whenever the stream is reopened, the events after the last known number are fetched too, so none is missed or shown twice. A note says so
+// if the daemon has dropped some by then, or has restarted: its `life` changes then, and its numbers begin again.
 
 import { answer } from "./api.js";
 import { EVENTS, MEANT, h, keyed, mark, set, setText, takeOver, tools } from "./dom.js";
@@ -33,7 +33,7 @@ export class Events {
     this.series = 0; // a restarted daemon counts anew
     this.list = h("ol", { class: "events", tabindex: 0, "aria-label": "Events, the newest first" });
     this.none = h("p", { class: "empty" }, "None yet.");
-    this.filter = h("select", { "aria-label": "Which events" }, ...GROUPS.map(([value, title]) => h("option", { value }, title)));
+    this.filter = h("select", { "aria-label": "Filter events" }, ...GROUPS.map(([value, title]) => h("option", { value }, title)));
     this.filter.addEventListener("change", () => this.show());
     this.frame = 0;
     this.fresh = false; // what is there when the page is opened is not news
@@ -46,7 +46,7 @@ export class Events {
   connect() {
     this.source?.close();
     clearTimeout(this.timer);
-    const source = new EventSource("v1/events");
+    const source = new EventSource("v1/events?brief=true");
     this.source = source;
     source.onopen = () => {
       this.failures = 0;
@@ -88,16 +88,16 @@ export class Events {
   async catchUp(source) {
     try {
       const known = this.newest;
-      const body = await answer(`v1/events?format=json&since=${known ?? this.first}&life=${this.life}`);
+      const body = await answer(`v1/events?brief=true&format=json&since=${known ?? this.first}&life=${this.life}`);
       if (body.life !== this.life) {
         this.life = body.life; // and these are all events that it has
         if (known !== null) {
           this.series += 1;
           this.newest = null;
-          this.note("The daemon has started anew.", 0, body.events[0]);
+          this.note("The daemon has restarted.", 0, body.events[0]);
         }
       } else if (known !== null && body.oldest > known + 1) {
-        this.note(`${plural(body.oldest - known - 1, "event")} dropped before being shown here.`, known, body.events[0]);
+        this.note(`${plural(body.oldest - known - 1, "event")} dropped before this page could fetch them.`, known, body.events[0]);
       }
       if (source !== this.source || source.readyState !== EventSource.OPEN) return;
       const again = this.fresh;
@@ -151,7 +151,7 @@ export class Events {
     );
     this.list.hidden = latest.length === 0;
     this.none.hidden = latest.length > 0;
-    setText(this.none, group ? "None of these." : "None yet.");
+    setText(this.none, group ? "No events of this kind." : "None yet.");
   }
 
   make(event) {

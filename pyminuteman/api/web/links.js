@@ -35,7 +35,7 @@ export class Links {
   look(isComplete) {
     const found = this.wanted ? this.shown[this.wanted[0]](this.wanted[1], !this.arrived) : undefined;
     this.notice.hidden = found !== null;
-    if (found === null) setText(this.notice, `There is no ${this.wanted.join(" ")} here, or not any more.`.replace(" vip ", " VIP "));
+    if (found === null) setText(this.notice, `There is no ${this.wanted.join(" ")}. It may have been removed.`.replace(" vip ", " VIP "));
     if (found !== this.marked) {
       this.marked?.classList.remove("target");
       found?.classList.add("target");

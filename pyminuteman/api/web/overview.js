@@ -18,10 +18,10 @@ const SOURCE = {
   },
 };
 const TABLE = {
-  namespace: (row) => row.namespace || "the host's own",
-  state: (row) => (row.error ? "failed" : row.held_back ? "held" : "done"),
+  namespace: (row) => row.namespace || "host",
+  state: (row) => (row.error ? "failed" : row.held_back ? "held" : "synced"),
   last_sync_seconds: (row) => duration(row.last_sync_seconds ?? NaN),
-  error: (row) => said(row.error, row.held_back?.text, row.foreign.length ? `not ours, left alone: ${row.foreign.join(", ")}` : ""),
+  error: (row) => said(row.error, row.held_back?.text, row.foreign.length ? `services of another program are left alone: ${row.foreign.join(", ")}` : ""),
 };
 
 export class Overview {

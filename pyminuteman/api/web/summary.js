@@ -42,7 +42,7 @@ export class Summary {
       shape(now),
       findings.length
         ? h("ul", { class: "findings", "aria-label": "What is wrong" }, ...findings.map(finding))
-        : h("p", { class: "findings" }, this.lost ? `Not known now; before: ${text}` : text),
+        : h("p", { class: "findings" }, this.lost ? `The current state is unknown. Last known: ${text}` : text),
       ...(drained.length ? [h("ul", { class: "drained", "aria-label": "Drained" }, ...drained.map(finding))] : []),
     );
     document.title = (now === "good" ? "" : "! ") + this.title;

@@ -18,10 +18,10 @@ const STATES = ["in", "held", "out"];
 const TROUBLED = ["out", "degraded"];
 const BACKEND = [...COLUMNS.backends, ...COLUMNS.live];
 
-const counted = (numbers) =>
-  STATES.filter((name) => numbers[name])
-    .map((name) => `${numbers[name]} ${name}`)
-    .join(", ") || "no backends";
+function counted(numbers) {
+  const total = numbers.in + numbers.held + numbers.out;
+  return total ? `${numbers.in} of ${plural(total, "backend")} in use` : "no backends";
+}
 
 export const reason = (backend) => {
   const parts = [backend.drain && backend.cause === "drained" ? "" : backend.reason];
@@ -40,7 +40,7 @@ class Traffic {
   }
 
   tell(rates) {
-    setText(this.rates[0], rates ? `${count(rates.connections)}/s` : "-");
+    setText(this.rates[0], rates ? `${count(rates.connections)} conn/s` : "-");
     setText(this.rates[1], rates ? `${bytes(rates.in_bytes + rates.out_bytes)}/s` : "-");
     if (rates) set(this.rates[1], "title", `in ${bytes(rates.in_bytes)}/s, out ${bytes(rates.out_bytes)}/s`);
   }
@@ -116,7 +116,7 @@ class Line {
     const rank = (row) => STATES.indexOf(row.state);
     const first = troubled.sort((one, other) => rank(other) - rank(one) || natural(addressOf(one), addressOf(other)))[0];
     const said = vip.failed_open.length
-      ? `failed open: ${vip.failed_open.join(", ")}`
+      ? `no backend works, so failing ones stay in use: ${vip.failed_open.join(", ")}`
       : first
         ? `${addressOf(first)} ${first.state}: ${reason(first)}`
         : "";
@@ -160,13 +160,13 @@ export class VIPs {
     this.search = h("input", { type: "search", placeholder: "Filter VIPs and backends", "aria-label": "Filter VIPs and backends" });
     const options = [
       ["", "All states"],
-      ["in", "In"],
-      ["held", "Held"],
+      ["in", "In use"],
+      ["held", "Held at weight 0"],
       ["out", "Out"],
     ];
     this.state = h(
       "select",
-      { "aria-label": "Backends in which state" },
+      { "aria-label": "Filter backends by state" },
       ...options.map(([value, title]) => h("option", { value }, title)),
     );
     this.toggle = h("button", { type: "button", class: "quiet" }, "Open all");
@@ -178,7 +178,7 @@ export class VIPs {
     this.state.addEventListener("change", filter);
     this.toggle.addEventListener("click", () => this.toggleAll());
     this.all = new Traffic();
-    this.top = h("div", { class: "top" }, h("span", {}, "All, with the last 15 minutes"), ...this.all.cells);
+    this.top = h("div", { class: "top" }, h("span", {}, "Traffic of all VIPs now, with charts of the last 15 minutes"), ...this.all.cells);
     this.list = h("div", {});
     this.list.addEventListener("toggle", () => this.tellToggle(), true); // it does not bubble
     this.none = h("p", { class: "empty" });
@@ -239,7 +239,7 @@ export class VIPs {
     this.opening = false;
     this.tellToggle();
     this.none.hidden = matching.length > 0;
-    setText(this.none, this.filtered ? "No VIP, and no backend, matches." : "None yet.");
+    setText(this.none, this.filtered ? "No VIP or backend matches." : "None yet.");
     this.more.hidden = shown.length === matching.length;
     setText(this.more, `Show more of ${matching.length} VIPs`);
   }

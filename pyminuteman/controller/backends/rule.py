@@ -12,7 +12,7 @@ What this host sees for itself has the last word for this host's kernel. Gossip 
  it has ignored our probes for :data:`DEAD_SECONDS`                       is removed without a drain
  it ignores our probe                                                     has weight 0
  there is no result yet, and its member is suspected or down              has weight 0
- there is no result yet, and it restarts or this node hears nobody        see below
+ there is no result yet, and it restarts or this node is isolated         see below
  **Of itself** (:func:`backend_state`); every row that fits counts
  our probe cannot connect                                                 is ejected
  it fails our check, or answers our probe with a bad status               is unhealthy

@@ -153,7 +153,7 @@ class BackendStates:
             verdict, has_lasted = Verdict.UNKNOWN, False
             if gossip is not Gossip.LEFT and self._has_or_had_backends(address, now):
                 placed = list(self.table.backends_on(address))
-                probes = self.probes.host(BackendKey(address, port), sorted(_probeable(placed)), now)
+                probes = self.probes.host(BackendKey(address, port), _probeable(placed), now)
                 probes.seen.update(backend.key for _, backend in placed)
                 self._probed_hosts.add(address)
                 verdict, has_lasted = probes.verdict, probes.has_lasted
@@ -378,8 +378,10 @@ def _is_routed(vip: VIP) -> bool:
     return vip.settings.forward is not ForwardingMethod.MASQUERADE
 
 
-def _probeable(placed: Iterable[tuple[VIP, Backend]]) -> set[BackendKey]:
-    return {backend.key for vip, backend in placed if vip.key.protocol is Protocol.TCP}
+def _probeable(placed: Iterable[tuple[VIP, Backend]]) -> list[BackendKey]:
+    """The TCP backends, each once and in order. Plain tuples are hashed and compared several times faster than keys."""
+    keys = {(backend.address, backend.port): backend.key for vip, backend in placed if vip.key.protocol is Protocol.TCP}
+    return [keys[place] for place in sorted(keys)]
 
 
 def _backend(vip: VIP, key: BackendKey) -> Backend:

@@ -134,7 +134,7 @@ class Verdicts:
 def _of_health(health: Health | None) -> VIPVerdict | None:
     if health is None or not health.confirmed:
         return None
-    return VIPVerdict(health.verdict, "" if health.healthy else health.reason or "it has not passed often enough")
+    return VIPVerdict(health.verdict, "" if health.healthy else health.reason or "it has not passed enough checks in a row")
 
 
 def _of_nodes(

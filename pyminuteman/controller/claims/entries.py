@@ -160,7 +160,7 @@ def decode_head(value: bytes) -> _Head:
     if not isinstance(principal, str) or not isinstance(source, str) or isinstance(order, bool) or not isinstance(order, int):
         raise ValueError("invalid principal, source or order")  # noqa: TRY004 - any malformed entry is a ValueError
     if not source.isprintable() or len(source.encode()) > _SOURCE_MAX_BYTES:
-        raise ValueError(f"the source is not {_SOURCE_MAX_BYTES} bytes of printable text at most")
+        raise ValueError(f"the source's name must be printable text of at most {_SOURCE_MAX_BYTES} bytes")
     if not 0 <= order <= _ORDER_MAX:
         raise ValueError(f"order {order} is not from 0 to {_ORDER_MAX}")
     key, known = parse_key(protocol, host, port), _settings(settings)
@@ -218,7 +218,7 @@ def _decode_extra(key: str, value: bytes) -> Any:
     if not key.startswith((OPTIONS, BACKUP)):
         return True
     if len(value) > ENTRY_MAX_BYTES:
-        raise ValueError(f"{len(value)} bytes: {ENTRY_MAX_BYTES} are read at most")
+        raise ValueError(f"the entry has {len(value)} bytes, and the limit is {ENTRY_MAX_BYTES}")
     plain = msgpack.unpackb(value, max_array_len=FIELDS_MAX, **_CAPS_WITH_MAPS)
     if key.startswith(BACKUP):
         return Backend("192.0.2.1", 1, plain).weight
@@ -240,7 +240,7 @@ def _with_extras(backend: Backend, place: str, extras: Mapping[str, Any]) -> Bac
 
 def _unpack(value: bytes, min_fields: int) -> list[Any]:
     if len(value) > ENTRY_MAX_BYTES:
-        raise ValueError(f"{len(value)} bytes: {ENTRY_MAX_BYTES} are read at most")
+        raise ValueError(f"the entry has {len(value)} bytes, and the limit is {ENTRY_MAX_BYTES}")
     plain = msgpack.unpackb(value, max_array_len=FIELDS_MAX, **MSGPACK_CAPS)
     if not isinstance(plain, list) or len(plain) < min_fields:
         raise ValueError(f"fewer than {min_fields} fields")

@@ -1,6 +1,6 @@
 """Publishes this node's claims and health reports, as far as the store accepts them.
 
-1. A change is one write. A large one is split so that heartbeats can run, additions first; if the store is full, deletions
+1. A change is one write. A large one is split so that other tasks can run in between, additions first; if the store is full, deletions
    first.
 2. A refused VIP does not block others. If its head is refused and the store has no earlier one, its backends are not written.
 3. When the store fills up, earlier sources win, and a VIP gets as many backends as fit. Further new entries are not tried.
@@ -151,7 +151,7 @@ class Publisher:
         fresh = {what: reason for what, reason in unpublished.items() if what not in self.unpublished}
         self.unpublished = unpublished
         if overflow := [what for what, reason in fresh.items() if reason == self._full]:
-            whose = f"{overflow[0]} is" if len(overflow) == 1 else f"{len(overflow)} VIPs, {overflow[0]} first, are"
+            whose = f"{overflow[0]} is" if len(overflow) == 1 else f"{len(overflow)} VIPs, such as {overflow[0]}, are"
             text = f"{whose} not published, or not completely: {self._full} (store.limits.{limit})"
             self._emit("refused", text, {"vip": overflow[0], "reason": self._full, "count": len(overflow)})
         others = [(what, reason) for what, reason in fresh.items() if reason != self._full]

@@ -129,7 +129,7 @@ class SourceRunner:
         silent = 0.0 if since is None else trio.current_time() - since
         if silent > _REPORT_AFTER_SECONDS and not self._is_reported:
             self._is_reported = True
-            stands = "it has never been read" if self.last is None else "what was last read stands"
+            stands = "it has never been read" if self.last is None else "the VIPs that were last read stay in use"
             self._emit("source_failing", f"{status.reason}; {stands}")
         elif since is None and self._is_reported:
             self._is_reported = False
@@ -138,7 +138,7 @@ class SourceRunner:
         self.stale = stale
         withdrawn = stale and self._withdraws
         if stale and not before:
-            what = "its VIPs are withdrawn" if withdrawn else "it stays as it was last read"
+            what = "its VIPs are withdrawn" if withdrawn else "its VIPs stay as they were last read"
             self._emit("source_stale", f"not read for {self._silence_seconds:g} s: {status.reason}; {what}")
         if withdrawn != self.withdrawn:
             self.withdrawn = withdrawn

@@ -143,10 +143,10 @@ def with_names_of(before: DesiredState, state: DesiredState, kept: Collection[Se
 def describe_loss(loss: Shrinkage, max_percent: float) -> str:
     """The event text for a held-back loss."""
     if loss.exceeds(max_percent):
-        return f"held back: {loss} would be lost, more than {max_percent:g} %; they stay until that is confirmed, or they are wanted again"
+        return f"held back: {loss} would be lost, more than {max_percent:g} %; they stay until that is confirmed, or a source lists them again"
     return (
-        f"held back: {loss} would be lost, the rest of a larger loss; they stay until that is confirmed, or they are wanted again, or nothing else "
-        f"has been asked for in {QUIET_SECONDS:g} s"
+        f"held back: {loss} would be lost, the rest of a larger loss; they stay until that is confirmed, a source lists them "
+        f"again, or their VIPs have not changed for {QUIET_SECONDS:g} s"
     )
 
 
@@ -174,10 +174,11 @@ def known_out(state: DesiredState) -> KnownOut:
 def packed_places(resolution: Resolution, exclusions: Iterable[Exclusion]) -> frozenset[bytes]:
     """The packed endpoints of these backends, including their host-local ones."""
     out = {exclusion.backend for exclusion in exclusions}
+    addresses = {key.address for key in out}
     places = [
         place
         for backend in resolution.vip.backends
-        if backend.key in out
+        if backend.address in addresses and backend.key in out  # a string's hash is cached, and a key's is not
         for place in (backend.key, backend.local)
         if place is not None
     ]

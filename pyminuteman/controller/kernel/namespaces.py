@@ -176,7 +176,11 @@ class Namespaces:
                 if served.managed is not None:
                     served.managed.reconciler.keep_on_exit()
                 served.scope.cancel()
-                self._emit("namespace", f"{name}: it has gone, and its table is left as it is", {"namespace": name})
+                self._emit(
+                    "namespace",
+                    f"{name}: the namespace is no longer listed, and its IPVS table is left as it is",
+                    {"namespace": name},
+                )
         for name, entry in scan.entries.items():
             if entry.descriptor is None:
                 again |= (

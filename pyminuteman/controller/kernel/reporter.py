@@ -129,4 +129,6 @@ def _describe_foreign(foreign: tuple[ServiceKey, ...]) -> tuple[str, dict[str, A
     if not foreign:
         return "", {}
     shown = abbreviate(foreign, 5)
-    return f"not ours, and left alone: {shown} (ipvs.adopt takes them over)", {"services": [str(key) for key in foreign[:100]]}
+    return f"services of another program are left alone: {shown} (set ipvs.adopt to take them over)", {
+        "services": [str(key) for key in foreign[:100]]
+    }

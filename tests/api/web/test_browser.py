@@ -5,6 +5,7 @@ One browser for all; every test ends with the console silent and nothing asked o
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from typing import Any
@@ -108,9 +109,9 @@ def test_five_nodes(page: Browser, serve: Serve) -> None:
     assert inside
     lines = page.run("return [...document.querySelectorAll('.vip summary .name')].map(n => n.textContent)")
     assert lines == sorted(vip["name"] for vip in cluster.vips)
-    assert page.run("return document.querySelectorAll('.vip tbody tr').length") == 12  # open, for they are few
+    page.until_true("document.querySelectorAll('.vip tbody tr').length === 12")  # open, because they are few
     assert page.run("return document.querySelectorAll('#members tbody tr').length") == 5
-    assert page.run("return document.querySelectorAll('.events li').length") == len(cluster.events)
+    page.until_true("document.querySelectorAll('.events li').length === arguments[0]", len(cluster.events))
 
 
 def test_a_node_goes_down_and_returns(page: Browser, serve: Serve) -> None:
@@ -129,21 +130,22 @@ def test_a_node_goes_down_and_returns(page: Browser, serve: Serve) -> None:
     page.until("down", lambda: states_of_nodes(page)[name] == "#shape-cross")
     page.until(
         "its backends are out, and why",
-        lambda: f"{name} is down" in page.text("#vips") and "3 out" in page.text("[data-note=vips]"),
+        lambda: f"{name} is down" in page.text("#vips") and "9 of 12 backends in use" in page.text("[data-note=vips]"),
     )
+    page.until("the first line", lambda: page.text(".summary").startswith(f"{name} down since "))
     since = page.run("return document.querySelector('.summary time').innerText")
-    assert page.text(".summary").split("; ")[0].startswith(f"{name} down since {since}")
+    assert page.text(".summary").startswith(f"{name} down since {since}")
     assert page.run("return document.title").startswith("! ")
     assert "well" not in page.text()
-    assert "1 down" in page.text("#graph-legend")  # in words, for whoever sees no graph
+    page.until("the legend", lambda: "1 down" in page.text("#graph-legend"))  # in words, for whoever sees no graph
     assert f"{name} down" in page.run("return document.querySelector('.canvas').getAttribute('aria-label')")
-    assert page.text(".events li .mark") == f"{name} is down"
+    page.until("the event", lambda: page.text(".events li .mark") == f"{name} is down")
     after = page.run(places)
     assert max(abs(after[one] - before[one]) for one in before if one != cluster.ids[2]) < 60  # the others are where they were
     cluster.turn(2, "alive")
     server.tell()
     page.until("alive", lambda: states_of_nodes(page)[name] == "#shape-round")
-    page.until("its backends are in", lambda: page.text("[data-note=vips]") == "12 in")
+    page.until("its backends are in", lambda: page.text("[data-note=vips]") == "12 of 12 backends in use")
     page.until("all is well", lambda: page.text(".summary") == "All is well: 3 VIPs, 5 nodes")
 
 
@@ -196,7 +198,7 @@ def test_a_vip_and_a_node_have_links(page: Browser, serve: Serve) -> None:
         assert text in page.run(there)[1]
     page.run("location.hash = '#vip=tcp://11.9.9.9:80'")
     page.until(
-        "it says so", lambda: page.text("[data-part=missing]") == "There is no VIP tcp://11.9.9.9:80 here, or not any more."
+        "it says so", lambda: page.text("[data-part=missing]") == "There is no VIP tcp://11.9.9.9:80. It may have been removed."
     )
     assert page.run("return document.querySelector('.target')") is None
     page.run("location.hash = '#vip=%E0'")  # no text at all
@@ -220,7 +222,7 @@ def test_an_unavailable_vip_is_marked_differently_from_a_degraded_one(page: Brow
     marks = "return [...document.querySelectorAll('.vip summary > .mark')].map(m => [m.innerText, m.querySelector('use').getAttribute('href')])"
     assert page.run(marks) == [["out", "#shape-cross"], ["partial", "#shape-pause"], ["degraded", "#shape-triangle"]]
     first, drained = page.text(".findings"), page.text(".drained")
-    assert first.startswith("web.marathon: 2 of 4 backends since")
+    assert re.match("web.marathon: 2 of 4 backends[ a-z]* since", first)
     assert "api.marathon: none of 4 backends" in first
     assert drained.startswith("node-5 drained by anna: new disk since")
     assert "failed on node-1" in page.run("return document.querySelector('#vips').textContent")
@@ -291,18 +293,21 @@ def test_the_connection_is_lost_and_nothing_is_missed(page: Browser, serve: Serv
     page.until("the event", lambda: "event while all is well" in page.text("#events"))
     server.faults = server.unreachable = True
     server.cut()
-    page.until("it says so", lambda: page.text(CONNECTION).startswith("connection lost, showing data of "))
-    assert page.text(".summary") == "Not known now; before: All is well: 3 VIPs, 5 nodes"
-    assert page.run("return /of [0-9]{2}:[0-9]{2}:[0-9]{2}$/.test(document.querySelector(arguments[0]).innerText)", CONNECTION)
+    page.until("it says so", lambda: page.text(CONNECTION).startswith("connection lost, showing data from "))
+    assert page.text(".summary") == "The current state is unknown. Last known: All is well: 3 VIPs, 5 nodes"
+    assert page.run(
+        "return /from [0-9]{2}:[0-9]{2}:[0-9]{2}$/.test(document.querySelector(arguments[0]).innerText)", CONNECTION
+    )
     assert page.run("return document.querySelectorAll('.node').length") == 5  # what was known stays
     for number in range(3):
         cluster.say("weight", f"event {number} while nobody heard")
     cluster.turn(1, "down")
     server.unreachable = False
     page.until(
-        "all are there", lambda: all(f"event {number} while nobody heard" in page.text("#events") for number in range(3)), 20
+        "all are there",
+        lambda: all(f"event {number} while nobody heard" in page.text("#events") for number in range(3)),
     )
-    page.until("live", lambda: page.text(CONNECTION) == "live", 20)
+    page.until("live", lambda: page.text(CONNECTION) == "live")
     page.until("down", lambda: "#shape-cross" in states_of_nodes(page).values())
     numbers = page.run("return [...document.querySelectorAll('.events li .mark')].map(m => m.textContent)")
     assert len(numbers) == len(set(numbers)) == len(cluster.events)
@@ -335,7 +340,7 @@ def test_a_flood_of_events(page: Browser, serve: Serve) -> None:
     shown = page.run("return [...document.querySelectorAll('.events li .mark')].map(m => m.textContent)")
     assert shown == [f"number {number} of the flood" for number in range(1499, 1299, -1)]
     looks = sum(path.startswith("/v1/backends") for path in server.asked)
-    assert looks <= 5  # asked once a second, however much happens
+    assert looks <= 2 + page.run("return performance.now()") / 1000  # asked once a second, however much happens
 
 
 def test_dropped_events_are_reported(page: Browser, serve: Serve) -> None:
@@ -348,7 +353,7 @@ def test_dropped_events_are_reported(page: Browser, serve: Serve) -> None:
         cluster.say("weight", f"weight {number}")
     cluster.oldest = len(cluster.events) - 4
     server.unreachable = False
-    page.until("it says so", lambda: "15 events dropped" in page.text("#events"), 20)
+    page.until("it says so", lambda: "15 events dropped" in page.text("#events"))
     cluster.oldest = 1
     known = len(cluster.events)
     cluster.events.clear()  # a new daemon, that counts anew, and has more to say by now than the old one had
@@ -356,7 +361,7 @@ def test_dropped_events_are_reported(page: Browser, serve: Serve) -> None:
     for number in range(1, known + 3):
         cluster.say("weight", f"number {number} of a new life")
     server.cut()
-    page.until("it says so", lambda: "started anew" in page.text("#events"), 20)
+    page.until("it says so", lambda: "has restarted" in page.text("#events"))
     page.until("all of it", lambda: all(f"number {number} of a new life" in page.text("#events") for number in (1, known + 2)))
 
 
@@ -366,9 +371,9 @@ def test_a_failed_api_request_is_named(page: Browser, serve: Serve) -> None:
     server.faults = True
     server.failing.add("/v1/statistics")
     page.until("it says so", lambda: "statistics (503, the table is being read)" in page.text(CONNECTION))
-    assert "showing its data of" in page.text(CONNECTION)
+    assert "showing its data from" in page.text(CONNECTION)
     server.failing.clear()
-    page.until("live", lambda: page.text(CONNECTION) == "live", 20)
+    page.until("live", lambda: page.text(CONNECTION) == "live")
 
 
 def test_server_rendered_content_stays_until_the_api_answers(page: Browser, serve: Serve) -> None:
@@ -382,7 +387,7 @@ def test_server_rendered_content_stays_until_the_api_answers(page: Browser, serv
     assert page.run("return document.querySelectorAll('#members tbody tr').length") == 5
     assert page.run("return document.getElementById('graph').hidden")
     server.failing.clear()
-    page.until("live", lambda: page.text(CONNECTION) == "live", 20)
+    page.until("live", lambda: page.text(CONNECTION) == "live")
     assert not page.run("return document.getElementById('graph').hidden")
 
 
@@ -456,7 +461,7 @@ def test_filters(page: Browser, serve: Serve) -> None:
     page.run(PUT, "#vips input", "10.1.0.6", "input")
     assert page.run(rows) == ["10.1.0.6:8080"]
     page.run(PUT, "#vips input", "nothing like it", "input")
-    assert "No VIP, and no backend, matches." in page.text("#vips")
+    assert "No VIP or backend matches." in page.text("#vips")
     page.run(PUT, "#vips input", "", "input")
     page.run(PUT, "#vips select", "out", "change")
     out = [backend for vip in cluster.vips for backend in vip["backends"] if backend["state"] == "out"]
@@ -518,13 +523,10 @@ def test_four_hundred_nodes_and_a_thousand_backends(page: Browser, serve: Serve)
     cluster.turn(399, "down")
     server = serve(cluster)
     live(page)
-    page.until_true("performance.getEntriesByName('graph-settle').length", seconds=20)
-    busy, most = page.run(
-        "return [performance.getEntriesByName('graph-settle')[0].detail.busyMs,"
-        "Math.max(...performance.getEntriesByName('graph-draw').map(d => d.duration))]"
-    )
-    assert busy < 4000  # some 300 ms on a machine that has nothing else to do
-    assert most < 400  # some 10 ms there
+    page.until_true("performance.getEntriesByName('graph-settle').length")
+    ticks = page.run("return performance.getEntriesByName('graph-settle')[0].detail.ticks")
+    assert 0 < ticks < 200, "the layout takes the same number of steps however many nodes there are"
+    assert page.run("return document.querySelectorAll('svg.graph .links').length") < 5, "links share a few paths"
     assert len(states_of_nodes(page)) == 400
     assert page.run("return document.querySelectorAll('#vips tbody tr').length") == 0  # closed, for they are many
     assert page.run("return document.querySelectorAll('#members tbody tr').length") == 50

@@ -12,9 +12,10 @@ from pyminuteman.testing.pytest_kernel import require_guest
 from tests.support.browser import Browser, browser
 from tests.support.running_demo import running_demo
 from tests.support.tools import tool
+from tests.support.waiting import PATIENCE_SECONDS
 
 NAMES = [f"n{number}" for number in range(5)]
-SECONDS = 60.0  # for what a busy machine does
+SECONDS = PATIENCE_SECONDS
 STATES = """return Object.fromEntries([...document.querySelectorAll('.node')].map(
     n => [n.getAttribute('aria-label').split(',')[0], n.querySelector('.shape').getAttribute('href')]))"""
 ROWS = "return [...document.querySelectorAll('.vip tbody tr')].map(row => row.innerText)"
@@ -28,7 +29,7 @@ def kernel(request: pytest.FixtureRequest) -> None:
         require_guest(request.config)
 
 
-def until(page: Browser, what: str, script: str, expected: object) -> None:
+def shows_value(page: Browser, what: str, script: str, expected: object) -> None:
     page.until(f"{what}: {expected}", lambda: page.run(script) == expected, SECONDS)
 
 
@@ -60,13 +61,13 @@ def test_the_page_shows_what_the_cluster_does() -> None:
         url = demo.wait("web page, while it runs:")
         with demo.paused():  # three tasks
             opened(page, url)
-            until(page, "nodes", STATES, dict.fromkeys(NAMES, ROUND))
+            shows_value(page, "nodes", STATES, dict.fromkeys(NAMES, ROUND))
             assert page.text("[data-field=me]") == "n0"
             page.until("all alive", lambda: page.text("[data-note=members]") == "5 alive", SECONDS)
         with demo.paused():  # five
             page.until("a row for each task", lambda: sorted(rows(page)) == NAMES, SECONDS)
             assert page.text(".vip summary .name") == "tcp://11.0.0.1:80"
-            page.until("rates", lambda: float(page.text(".top .rate").removesuffix("/s")) > 10, SECONDS)
+            page.until("rates", lambda: float(page.text(".top .rate").removesuffix(" conn/s")) > 10, SECONDS)
         with demo.paused():  # n2 is drained
             shows(page, ROWS, "10.61.0.3:8000", "0 of 1", "held", "new disk")
         with demo.paused():  # the task of n1 is dead
@@ -75,18 +76,20 @@ def test_the_page_shows_what_the_cluster_does() -> None:
             shows(page, ROWS, "10.61.0.4:8000", "0 of 1", "out", "its host is out of reach")
             shows(page, LABELS, "n3, down")
         with demo.paused():  # and back
-            until(page, "nodes", STATES, dict.fromkeys(NAMES, ROUND))
-            page.until("all in", lambda: page.text("[data-note=vips]") == "5 in", SECONDS)
+            shows_value(page, "nodes", STATES, dict.fromkeys(NAMES, ROUND))
+            page.until("all in", lambda: page.text("[data-note=vips]") == "5 of 5 backends in use", SECONDS)
 
         demo.wait("all is said")
+        shows(page, "return [document.querySelector('.events').innerText]", "host n3 is reachable again")
         events = page.text(".events")  # the newest first
         told = [
-            "n3 is there",
+            "n3 is up",
             "n3 is marked down",
             "n3 is suspected",
             "an operator drains it",
             "tcp://11.0.0.1:80, with",
         ]
+        assert "host n3 is unreachable" in events
         places = [events.find(text) for text in told]
         assert -1 not in places, events
         assert places == sorted(places), events

@@ -93,7 +93,7 @@ def test_the_first_line_summarises_problems() -> None:
     assert summary["class"] == "summary is-degraded"
     said = " ".join(read.text[read.text.index("node-3 down") :].split())
     since = day_and_time(cluster.members()["members"][2]["since"])
-    assert said.startswith(f"node-3 down since {since} web.marathon: 3 of 4 backends api.marathon: ")
+    assert re.match(f"node-3 down since {since} web.marathon: 3 of 4 backends[ a-z]* api.marathon: ", said)
     assert "node-4 drained by anna: new disk since " in said
     assert "well" not in read.text
     assert {"#node=node-3", "#vip=tcp://11.0.0.1:443"} <= {one["href"] for one in read.having("a")}
@@ -206,17 +206,19 @@ def test_the_page_lists_problems() -> None:
     ]}  # fmt: skip
     read = Reader(rendered(cluster, status=status, backends=backends))
     for expected in (
-        "the source web is stale", "failed open: every backend is unhealthy", "tcp://11.0.0.9:80, claimed by web on node-2: denied (rule 1)",
+        "the source web is stale", "no backend works, so failing ones stay in use: every backend is unhealthy", "tcp://11.0.0.9:80, claimed by web on node-2: denied (rule 1)",
         "tcp://11.0.0.8:80, claimed by web on node-2: denied", "two schedulers for 11.0.0.1", "contradict each other: 3", "no module ip_vs",
     ):  # fmt: skip
         assert expected in read.text
     assert read.row("web")[2:] == ["stale", "1", "-", "no answer; line 3: no address"]
     assert read.row("mesos")[4] == "1 s"
-    assert read.row("the host's own")[-1] == "8 of 12 destinations would go; not ours, left alone: tcp://11.9.9.9:80"
+    assert (
+        read.row("host")[-1] == "8 of 12 destinations would go; services of another program are left alone: tcp://11.9.9.9:80"
+    )
     assert read.row("blue")[1] == "failed"
     assert read.row("blue")[-3:] == ["-", "1.3 ms", "not permitted"]
     assert "Host set-up: 1 of 5 steps failed" in read.text
-    assert read.row("green")[1] == "done"
+    assert read.row("green")[1] == "synced"
     assert read.row("node-2")[-1] == "by anna: new disk"
 
 
@@ -242,7 +244,7 @@ def test_long_lists_are_collapsed_and_excess_rows_counted() -> None:
     assert not any("open" in attributes for attributes in many.having("details"))
     assert "All 70 members" in many.text
     assert sum(row[0].endswith(":8080") for row in many.rows) == ROWS_MAX
-    assert "and 9 more, which the API has" in many.text
+    assert "and 9 more; the API lists them all" in many.text
 
 
 @pytest.mark.parametrize("hostile", [False, True])
@@ -305,7 +307,7 @@ def test_natural_order() -> None:
 
 def test_counts_and_marks() -> None:
     assert counted(schema.BackendCounts(in_=0, held=0, out=0)) == "no backends"
-    assert counted(schema.BackendCounts(in_=2, held=0, out=1)) == "2 in, 1 out"
+    assert counted(schema.BackendCounts(in_=2, held=0, out=1)) == "2 of 3 backends in use"
     cluster = PageCluster(3)
     vips = [{**vip, "state": "of a kind unknown"} for vip in cluster.backends()["vips"]]
     text = rendered(cluster, backends={**cluster.backends(), "vips": vips})

@@ -1,0 +1,88 @@
+"""Sums up what a host's death or return does to its backends, so that people read one line for the host. Pure.
+
+1. An outage is reported when it first takes backends out. Their later removal from the kernel is part of the same outage.
+2. Its end is reported when the host is reachable again and still has backends.
+3. A backend belongs to the outage until it takes connections again. On its way back it waits for a probe, and fails that probe
+   while its server is still starting. Any other reason, such as a drain or a failed health check, is the backend's own.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Container, Iterator, Mapping
+from typing import Final, NamedTuple
+
+from pyminuteman.controller.event_messages import EventMessage
+from pyminuteman.strings import counted
+from pyminuteman.vips.desired import DesiredState
+from pyminuteman.vips.model import BackendKey, VIPKey
+from pyminuteman.vips.resolution import Reason
+from pyminuteman.vips.sorted_map import differing
+
+_UNREACHABLE: Final = frozenset({Reason.SUSPECT, Reason.DOWN})
+_RETURNING: Final = frozenset({Reason.WAITING, Reason.EJECTED})
+
+
+class Summary(NamedTuple):
+    """The part of one change that is due to hosts.
+
+    Attributes:
+        messages: One for each host whose outage has begun or ended.
+        covered: For each VIP, the backends whose own events need no log line.
+    """
+
+    messages: list[EventMessage]
+    covered: Mapping[VIPKey, Container[BackendKey]]
+
+
+class HostOutages:
+    """The outages that are going on. ``names`` returns the members' names by the addresses of their hosts."""
+
+    def __init__(self, names: Callable[[], Mapping[str, str]]) -> None:
+        self._names = names
+        self._hosts: set[str] = set()
+        self._backends: dict[VIPKey, set[BackendKey]] = {}
+
+    def update(self, before: DesiredState, after: DesiredState, unreachable: Container[str]) -> Summary:
+        """Follow a change. ``unreachable`` holds the addresses of the hosts that are unreachable in ``after``."""
+        lost: dict[str, set[BackendKey]] = {}
+        back: dict[str, set[BackendKey]] = {host: set() for host in self._hosts if host not in unreachable}
+        covered: dict[VIPKey, set[BackendKey]] = {}
+        held = False
+        were, are = differing(before.resolutions, after.resolutions)
+        for key in were.keys() - are.keys():
+            self._backends.pop(key, None)
+        for key, resolution in are.items():
+            old, new = self._backends.pop(key, set()), set[BackendKey]()
+            for exclusion in resolution.exclusions:
+                if exclusion.reason in _UNREACHABLE:
+                    new.add(exclusion.backend)
+                    if exclusion.detail not in self._hosts:  # with these reasons, the detail is the host's address
+                        lost.setdefault(exclusion.detail, set()).add(exclusion.backend)
+                        held |= exclusion.held
+                elif exclusion.reason in _RETURNING and exclusion.backend in old:
+                    new.add(exclusion.backend)
+            if new:
+                self._backends[key] = new
+            covered[key] = new | old.difference(exclusion.backend for exclusion in resolution.exclusions)
+            for backend in resolution.vip.backends if back and old else ():
+                if backend.agent in back:
+                    back[backend.agent].add(backend.key)
+        self._hosts = (self._hosts - back.keys()) | lost.keys()
+        messages: list[EventMessage] = [
+            ("backend_out", f"host {name} is unreachable: new connections avoid its {count}", {"host": name, "held": held})
+            for name, count in self._by_name(lost)
+        ]
+        messages += (
+            ("backend_in", f"host {name} is reachable again: new connections can go to its {count}", {"host": name})
+            for name, count in self._by_name(back)
+        )
+        return Summary(messages, covered)
+
+    def _by_name(self, hosts: Mapping[str, set[BackendKey]]) -> Iterator[tuple[str, str]]:
+        """Each host's name and its number of backends, in words. A host with several addresses is still one host."""
+        names = self._names() if hosts else {}
+        totals: dict[str, int] = {}
+        for address, backends in hosts.items():
+            name = names.get(address, address)
+            totals[name] = totals.get(name, 0) + len(backends)
+        return ((name, counted(total, "backend")) for name, total in sorted(totals.items()) if total)
