@@ -162,7 +162,7 @@ async def test_a_push_is_all_or_nothing(tmp_path: Path) -> None:
         bad = [{**vip, "listen": f"tcp://11.0.0.{number}:0"} for number in range(1, 30)]
         status, error = await refused(client, "PUT", "/v1/sources/pushed", body={"vip": [vip, *bad]})
         assert status == 422
-        assert error["message"].startswith("29 are wrong: ")
+        assert error["message"].startswith("the document has 29 errors: ")
         assert all(f"vip[{number}].listen: " in error["message"] for number in range(1, 21))
         assert error["message"].endswith("; and 9 more")
         status, error = await refused(client, "PUT", "/v1/sources/other", body={})

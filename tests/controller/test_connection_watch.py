@@ -271,8 +271,8 @@ async def readings_after_a_removal(*later: str) -> tuple[list[float], Connection
 
 
 @pytest.mark.trio
-@pytest.mark.usefixtures("autojump_clock")
-async def test_removing_a_backend_starts_fast_polling() -> None:
+async def test_removing_a_backend_starts_fast_polling(autojump_clock: MockClock) -> None:
+    del autojump_clock  # pytest-trio installs a clock only if it is an argument
     times, _ = await readings_after_a_removal(line(1))
     assert len([at for at in times if at < 2]) >= 3
     assert 4 <= len(times) < 16
@@ -280,8 +280,8 @@ async def test_removing_a_backend_starts_fast_polling() -> None:
 
 
 @pytest.mark.trio
-@pytest.mark.usefixtures("autojump_clock")
-async def test_fast_polling_counts_the_dropped_connections_and_then_ends() -> None:
+async def test_fast_polling_counts_the_dropped_connections_and_then_ends(autojump_clock: MockClock) -> None:
+    del autojump_clock  # pytest-trio installs a clock only if it is an argument
     times, watch = await readings_after_a_removal()
     assert counts(watch) == (1, 2, 0)
     assert 5 < times[-1] < 7, "the half-open connection is decided after 5 s, and then nothing is left to follow"

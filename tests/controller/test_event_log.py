@@ -1,5 +1,6 @@
 import pytest
 import trio
+from trio.testing import MockClock
 
 from pyminuteman.controller.event_log import EventLog
 
@@ -32,8 +33,8 @@ def test_an_unknown_event_kind_is_refused() -> None:
 
 
 @pytest.mark.trio
-@pytest.mark.usefixtures("autojump_clock")
-async def test_a_waiter_is_woken_only_by_a_later_event() -> None:
+async def test_a_waiter_is_woken_only_by_a_later_event(autojump_clock: MockClock) -> None:
+    del autojump_clock  # pytest-trio installs a clock only if it is an argument
     log = EventLog()
     log.emit("sync", "before")
     woken: list[float] = []

@@ -138,7 +138,7 @@ async def test_a_claim_reaches_every_kernel_and_goes_when_withdrawn(tmp_path: Pa
         await until_async(lambda: all(host.weights() == {"10.0.0.2:8080": 3} for host in hosts))
         hosts[1].source.push([])
         await until_async(lambda: all(host.weights() == {} and not host.kernel.services for host in hosts))
-        await until_async(lambda: all(not Ledger(tmp_path / f"{number}" / "ledger.json").keys for number in (1, 2)))
+        await until_async(lambda: all(not Ledger(tmp_path / f"{number}" / "ledger.json").keys for number in (1, 2, 3)))
 
 
 @pytest.mark.trio

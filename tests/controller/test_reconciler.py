@@ -256,7 +256,7 @@ async def test_a_service_created_since_the_last_reading_is_not_taken_over(tmp_pa
         assert one.reconciler.status.foreign == (WEB,)
         assert one.reconciler.status.error == ""
         assert one.kinds().count("foreign") == 1
-        await until_async(lambda: one.host is not None and one.host.calls[-1:] == [("after", ["11.0.0.2", "11.0.0.3"])])
+        await until_async(lambda: one.host is not None and one.host.calls[-1:] == [("after", ["11.0.0.2", "11.0.0.3"], 3)])
         assert WEB not in Ledger(ledger, boot="this")
         await one.carry_out(state(vip(1, "11.0.0.2")))
         await until_async(lambda: "11.0.0.3" not in one.rows())

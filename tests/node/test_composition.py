@@ -7,7 +7,7 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
-from typing import cast
+from typing import Any, cast
 
 import pytest
 import trio
@@ -156,10 +156,18 @@ async def test_the_etcd_store_authenticates(own_etcd: EtcdMember, tmp_path: Path
 
 @pytest.mark.trio
 async def test_an_unresponsive_etcd_times_out_as_documented(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    timeouts = []
+
+    def client(endpoints: Any, options: Any, credentials: Any) -> EtcdClient:
+        timeouts.append(options.timeout_seconds)
+        return EtcdClient(endpoints, options, credentials)
+
     monkeypatch.setattr("pyminuteman.kv.etcd.TIMEOUT_SECONDS", 0.1)
+    monkeypatch.setattr("pyminuteman.kv.etcd.EtcdClient", client)
     member = SimpleNamespace(me=SimpleNamespace(id=NodeId.parse("11" * 16)))
     with socket.create_server(("127.0.0.1", 0)) as mute:
         text = f'[store]\nengine = "etcd"\n[store.etcd]\nendpoints = ["http://127.0.0.1:{mute.getsockname()[1]}"]\n'
         async with store_of(configured(tmp_path / "c.toml", text), cast("Membership", member)) as store:
-            with trio.fail_after(PATIENCE_SECONDS), pytest.raises(StoreUnavailable, match=r"0\.1 s"):
+            with trio.fail_after(PATIENCE_SECONDS), pytest.raises(StoreUnavailable, match="Timeout"):
                 await store.put_own("k", b"v")
+    assert timeouts == [0.1]
