@@ -25,7 +25,7 @@ from pyminuteman.testing.network_namespace import why_no_host_ipvs
 _HERE: Final = Path(__file__).resolve().parent
 _REPOSITORY: Final = _HERE.parent.parent
 _BROKEN, _NOWHERE = 1, 69  # 69: EX_UNAVAILABLE of sysexits.h
-_LIMIT_SECONDS: Final = 300.0
+_LIMIT_SECONDS: Final = 900.0
 _FEWEST: Final = 200
 _NODES: Final = ("n0", "n1", "n2", "n3", "n4")
 

@@ -52,7 +52,7 @@ class Channel:
         for line in lines:
             yield json.loads(line)
 
-    def wait(self, seconds: float | None = 10.0) -> Message:
+    def wait(self, seconds: float | None = 60.0) -> Message:
         """The next object; for dialogues where just one is due. None: however long that takes.
 
         Raises:

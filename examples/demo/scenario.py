@@ -17,7 +17,7 @@ from demo.tasks import PORT
 
 TOLERANCE: Final = 0.05
 """How far a share may be from an equal one: five percentage points."""
-CONVERGED_BOUND_SECONDS: Final = 20.0
+CONVERGED_BOUND_SECONDS: Final = 60.0
 ZERO_BOUND_SECONDS: Final = 8.0
 GONE_BOUND_SECONDS: Final = 15.0
 RETURN_BOUND_SECONDS: Final = 60.0
@@ -164,7 +164,7 @@ class Scenario:
         """Every request that was sent has ended, and the tasks counted as many as the client."""
         stage = self.stage
         stage.client.channel.send(stop=True)
-        stage.play(15, until=lambda: stage.sent is not None)
+        stage.play(CONVERGED_BOUND_SECONDS, until=lambda: stage.sent is not None)
         ended = len(stage.record.requests)
         stage.claim(stage.sent == ended, "every request that was sent has ended", f"{stage.sent} were sent, {ended} ended")
         counts = {name: stage.tasks.end(name) for node, name in enumerate(NAMES) if node not in self._lost}

@@ -37,8 +37,8 @@ _IPV4 = ipaddress.IPv4Network("10.61.0.0/16")
 _IPV6 = ipaddress.IPv6Network("fd61::/64")
 _MTU = 1500
 _MAX_NODES = 1000  # a bridge of Linux has at most 1023 ports
-_LINK_TIMEOUT_SECONDS = 10.0
-_END_TIMEOUT_SECONDS = 10.0
+_LINK_TIMEOUT_SECONDS = 60.0
+_END_TIMEOUT_SECONDS = 60.0
 
 
 class ClusterUnavailableError(Exception):

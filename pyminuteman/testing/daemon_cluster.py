@@ -32,8 +32,9 @@ from pyminuteman.api.client_errors import DaemonUnreachable
 from pyminuteman.ipvs import IPVSTable, NetlinkBackend, Scope
 from pyminuteman.testing.cluster_namespaces import ClusterNamespaces
 
-_START_SECONDS: Final = 60.0
-_END_SECONDS: Final = 30.0
+_START_SECONDS: Final = 120.0
+_END_SECONDS: Final = 60.0
+_ANSWER_SECONDS: Final = 60.0
 _POLL_SECONDS: Final = 0.01
 _CONTACTS: Final = 3
 _EXIT_SIGNALS: Final = frozenset({signal.SIGKILL, signal.SIGTERM, signal.SIGUSR2})
@@ -144,12 +145,12 @@ class DaemonCluster:
 
     def ask(self, node: int, path: str) -> Any:
         """GET a path from a node's API; DaemonError if the daemon is unreachable or returns an error."""
-        with DaemonClient(self.socket(node)) as client:
+        with DaemonClient(self.socket(node), timeout_seconds=_ANSWER_SECONDS) as client:
             return client.get(path)
 
     def post(self, node: int, path: str, body: Mapping[str, Any] | None = None) -> Any:
         """POST to a node's API; errors as for `ask`."""
-        with DaemonClient(self.socket(node)) as client:
+        with DaemonClient(self.socket(node), timeout_seconds=_ANSWER_SECONDS) as client:
             return client.post(path, body)
 
     def table(self, node: int) -> IPVSTable:

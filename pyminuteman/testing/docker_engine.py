@@ -24,8 +24,8 @@ from pathlib import Path
 from typing import Final
 
 INSTALL: Final = "apt-get install docker.io busybox-static"
-_READY_SECONDS: Final = 60.0
-_COMMAND_SECONDS: Final = 120.0
+_READY_SECONDS: Final = 240.0
+_COMMAND_SECONDS: Final = 240.0
 _LOG_TAIL_CHARS: Final = 2000
 _CGROUPS: Final = Path("/sys/fs/cgroup")
 _APPLETS: Final = ("sh", "hostname", "httpd", "kill", "mkdir", "sleep", "test", "wget")

@@ -20,9 +20,9 @@ from typing import Final, Self
 
 from pyminuteman.testing.processes import wait_or_kill
 
-_READY_SECONDS: Final = 30.0
+_READY_SECONDS: Final = 120.0
 _STOP_SECONDS: Final = 5.0
-_PAUSE_SECONDS: Final = 10.0
+_PAUSE_SECONDS: Final = 60.0
 _TRIES: Final = 5
 """Ports are free when they are chosen; another process may bind one before etcd does."""
 _LOG_TAIL_CHARS: Final = 2000
@@ -108,7 +108,7 @@ class EtcdMember:
         """SIGSTOP; returns when all of its threads have stopped. Connections stay open, and nothing answers.
 
         Raises:
-            TimeoutError: A thread is still running after 10 s.
+            TimeoutError: A thread is still running after a minute.
         """
         self._signal(signal.SIGSTOP)
         deadline = time.monotonic() + _PAUSE_SECONDS  # noqa: TID251 - a driver

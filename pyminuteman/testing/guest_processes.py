@@ -26,7 +26,7 @@ _MARKS = re.compile(f"(?:uml_dir|guest_dir)=(/[^ ]*/{_PREFIX}[^ ]*)".encode())
 # An unlocked directory without its init may be about to be locked by a process just starting.
 _BIRTH_SECONDS = 60.0
 # SIGKILL takes effect at once; this only bounds the wait for a process stuck in the host kernel.
-_END_SECONDS = 5.0
+_END_SECONDS = 60.0
 
 
 @contextlib.contextmanager

@@ -19,7 +19,7 @@ from pyminuteman.libc import CLONE_NEWNET, errno_error, libc
 from pyminuteman.testing.processes import search_path
 
 _TRIO_THREAD = "Trio thread"  # how the names of trio's threads begin
-_MOVE_SECONDS = 10.0
+_MOVE_SECONDS = 60.0
 _SIOCSIFFLAGS = 0x8914  # <linux/sockios.h>
 _IFF_UP = 1  # <linux/if.h>
 _IP_VS_SO_SET_ADD = 64 + 1024 + 64 + 2  # <linux/ip_vs.h>: IP_VS_BASE_CTL + 2

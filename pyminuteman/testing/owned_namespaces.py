@@ -22,7 +22,7 @@ from pyminuteman.testing.processes import search_path
 _NETNS = pathlib.Path("/run/netns")  # where iproute2 keeps the named ones
 _NAME = re.compile(r"(?P<stem>minuteman-(?P<owner>\d+)-(?P<start>\d+)-\d+)-\w+")
 _COMMAND_TIMEOUT_SECONDS = 60.0
-_END_TIMEOUT_SECONDS = 10.0
+_END_TIMEOUT_SECONDS = 60.0
 _numbers = itertools.count()
 
 

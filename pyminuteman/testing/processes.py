@@ -9,6 +9,7 @@ from typing import Final
 
 from pyminuteman.libc import errno_error, libc
 
+_KILLED_SECONDS: Final = 60.0
 _PR_SET_PDEATHSIG: Final = 1  # <linux/prctl.h>
 
 
@@ -26,7 +27,7 @@ def wait_or_kill(process: subprocess.Popen[bytes], seconds: float) -> None:
         process.wait(seconds)
     except subprocess.TimeoutExpired:
         process.kill()
-        process.wait(seconds)
+        process.wait(_KILLED_SECONDS)
 
 
 def search_path() -> str:

@@ -34,8 +34,7 @@ from pyminuteman.testing.pytest_kernel_conversation import PLAN, Carrier, Conver
 from pyminuteman.testing.pytest_kernel_inner import InnerRun
 
 _MAX_RESTARTS = 3
-_START_SECONDS = 120.0  # boot and collection; two or three are usual
-_GRACE_SECONDS = 1.0  # between a test's deadline and its end: its stack arrives meanwhile
+_START_SECONDS = 600.0  # boot and collection; two or three are usual
 _GUESTS = ("uml", "qemu")
 _PLACES = {"host": "on this kernel", "uml": "in a user-mode-linux guest", "qemu": "in a guest in QEMU"}
 
@@ -59,10 +58,10 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     group = parser.getgroup("kernel", "tests marked `kernel`")
     group.addoption("--kernel", choices=("auto", *_PLACES), default="auto",
                     help="where to run them; auto: the host if it has IPVS, else user-mode-linux")  # fmt: skip
-    group.addoption("--kernel-timeout", type=float, default=1200.0, metavar="SECONDS",
-                    help="for all of them together, boots included (default 1200)")  # fmt: skip
-    group.addoption("--kernel-test-timeout", type=float, default=120.0, metavar="SECONDS",
-                    help="for each, unless its mark says kernel(timeout=...) (default 120)")  # fmt: skip
+    group.addoption("--kernel-timeout", type=float, default=7200.0, metavar="SECONDS",
+                    help="for all of them together, boots included (default 7200)")  # fmt: skip
+    group.addoption("--kernel-test-timeout", type=float, default=600.0, metavar="SECONDS",
+                    help="for each, unless its mark says kernel(timeout=...) (default 600)")  # fmt: skip
     group.addoption("--kernel-mem", default="1G", help="memory of the guest (default 1G)")
     group.addoption("--kernel-rw", action="append", default=[], metavar="DIR",
                     help="another directory, beside the rootdir, that the guest may write")  # fmt: skip
@@ -162,10 +161,11 @@ class _OuterRun:
         inner.send(run=self._indexes[item.nodeid], next=next_index, seconds=limit)
         phase = "call"
         try:
-            for report in self._answers(inner, item, _now() + limit + _GRACE_SECONDS):
+            for report in self._answers(inner, item, _now() + limit):
                 phase = "teardown" if report.when == "call" else phase
                 yield report
         except queue.Empty:
+            inner.wait_for_stack()
             self._end(at_once=True)
             why = f"did not finish within {limit:g} s; it was ended with its {self._place}"
             yield _failure(item, phase, f"{item.nodeid} {why}\n{inner.remarks}\n{inner.last_words()}")

@@ -25,7 +25,8 @@ from pyminuteman.testing.guest_init import FILES
 
 PLAN = "PMM_KERNEL_PLAN"  # environment of the inner pytest: the path of its plan
 _PLAN_FILE = "plan.json"
-_QUIT_SECONDS = 10.0  # for the fixtures that a stopped run (-x) leaves to tear down
+_STACK_SECONDS = 30  # for a busy guest to say where a test hangs
+_QUIT_SECONDS = 60.0  # for the fixtures that a stopped run (-x) leaves to tear down
 _TAIL = 4000  # characters of console or output in a failure
 # Not `-m pytest`: an inner module search path equal to the outer one finds the same modules.
 _START = """\
@@ -149,6 +150,14 @@ class Conversation:
         """Send a message. If the inner pytest has ended, `receive` reports that."""
         with contextlib.suppress(BrokenPipeError):
             self._carrier.send(json.dumps(message).encode("ascii") + b"\n")
+
+    def wait_for_stack(self) -> None:
+        """Wait until the stack of a hung test has arrived in `remarks` and has stopped growing."""
+        for _ in range(_STACK_SECONDS):
+            before = self.remarks
+            self._thread.join(1)
+            if self.ended is not None or (before and self.remarks == before):
+                return
 
     def quit(self, *, at_once: bool) -> None:
         """End it and wait until nothing is left, gracefully unless `at_once`."""

@@ -3,11 +3,13 @@
     python -m pyminuteman.testing.standstill members run ...
 
 SIGUSR2 stops it for two seconds, SIGWINCH for a minute: a C call holds the GIL, so no thread runs Python.
+It writes a line to standard error when that begins.
 """
 
 from __future__ import annotations
 
 import ctypes
+import os
 import signal
 import sys
 from functools import partial
@@ -20,6 +22,7 @@ SECONDS = {signal.SIGUSR2: 2, signal.SIGWINCH: 60}
 
 
 def _stand_still(libc: ctypes.PyDLL, number: int, _frame: Any) -> None:
+    os.write(2, b"standing still\n")
     left = SECONDS[signal.Signals(number)]
     while left:  # a signal interrupts it, and it says how much is left
         left = libc.sleep(left)

@@ -34,9 +34,9 @@ from pyminuteman.kv.transfer import Imported, export_store, import_store
 from pyminuteman.kv.trio_driver import open_store
 from pyminuteman.membership import MembershipConfig, open_membership
 from tests.support.etcd_stores import etcd_nodes
+from tests.support.waiting import PATIENCE_SECONDS, until_async
 
-DEADLINE = 20.0
-LIMITS = StoreLimits(value_max_bytes=1000, own_keys_max=10, shared_keys_max=20, watch_keys_max=5, lease_seconds=5.0)
+LIMITS = StoreLimits(value_max_bytes=1000, own_keys_max=10, shared_keys_max=20, watch_keys_max=5, lease_seconds=600.0)
 
 
 class Nodes(Protocol):
@@ -62,7 +62,7 @@ class GossipNodes:
 
     async def add(self) -> Store:
         store: Store = await self._nursery.start(self._run)
-        with trio.fail_after(DEADLINE):
+        with trio.fail_after(PATIENCE_SECONDS):
             await store.wait_ready()
         return store
 
@@ -70,7 +70,7 @@ class GossipNodes:
         leave, left = self._leaving[store]
         await store.leave()
         leave.set()
-        with trio.fail_after(DEADLINE):
+        with trio.fail_after(PATIENCE_SECONDS):
             await left.wait()
 
     async def _run(self, task_status: trio.TaskStatus[Store]) -> None:
@@ -81,7 +81,7 @@ class GossipNodes:
         ) as membership:
             self._contacts.append(membership.me.endpoint)
             if number > 1:
-                await membership.wait_joined(DEADLINE)
+                await membership.wait_joined(PATIENCE_SECONDS)
             async with open_store(membership, limits=LIMITS, alone_seconds=0.2) as store:
                 self._leaving[store] = leave, left
                 task_status.started(store)
@@ -108,12 +108,6 @@ async def stores(engine: Engine, count: int) -> AsyncIterator[tuple[Nodes, list[
         yield nodes, [await nodes.add() for _ in range(count)]
 
 
-async def until(condition: Callable[[], object]) -> None:
-    with trio.fail_after(DEADLINE):
-        while not condition():  # noqa: ASYNC110 - what is waited for knows no events
-            await trio.sleep(0.01)
-
-
 # -- own entries -------------------------------------------------------------------------------------------------------
 
 
@@ -125,7 +119,7 @@ async def test_all_nodes_see_an_entry_with_its_owner(engine: Engine) -> None:
         await other.put_own("other/b", b"")
         expected = sorted([Entry("vips/a", one.me, b"1"), Entry("vips/a", other.me, b"2")])
         for store in (one, other):
-            await until(lambda store=store: len(store.entries()) == 3)  # type: ignore[misc]
+            await until_async(lambda store=store: len(store.entries()) == 3)  # type: ignore[misc]
             assert list(store.entries("vips/")) == expected
             assert list(store.get_all("vips/a").items()) == [(entry.owner, entry.value) for entry in expected]
             assert store.get(other.me, "other/b") == b""
@@ -140,7 +134,7 @@ async def test_many_entries_are_changed_in_one_call_and_all_or_none_of_them(engi
     async with stores(engine, 2) as (_, (one, other)):
         await one.change_own({"a": b"1", "b": b"1", "c": b"1"})
         await one.change_own({"a": b"2", "b": None, "none": None})
-        await until(lambda: [(entry.key, entry.value) for entry in other.entries()] == [("a", b"2"), ("c", b"1")])
+        await until_async(lambda: [(entry.key, entry.value) for entry in other.entries()] == [("a", b"2"), ("c", b"1")])
         with pytest.raises(ValueTooLarge):
             await one.change_own({"a": b"3", "z": bytes(LIMITS.value_max_bytes + 1)})
         with pytest.raises(InvalidKeyError):
@@ -154,13 +148,13 @@ async def test_many_entries_are_changed_in_one_call_and_all_or_none_of_them(engi
 async def test_a_deleted_entry_is_gone_everywhere(engine: Engine) -> None:
     async with stores(engine, 2) as (_, (one, other)):
         await one.put_own("a", b"1")
-        await until(other.entries)
+        await until_async(other.entries)
         assert await one.delete_own("a")
         assert not await one.delete_own("a")
         assert one.get(one.me, "a") is None
-        await until(lambda: not other.entries())
+        await until_async(lambda: not other.entries())
         await one.put_own("a", b"again")
-        await until(lambda: other.get(one.me, "a") == b"again")
+        await until_async(lambda: other.get(one.me, "a") == b"again")
 
 
 @engines
@@ -168,9 +162,9 @@ async def test_the_entries_of_a_node_that_leaves_go_and_its_store_has_ended(engi
     async with stores(engine, 3) as (nodes, (one, other, third)):
         await one.put_own("a", b"1")
         await third.put_own("a", b"3")
-        await until(lambda: len(other.entries()) == 2)
+        await until_async(lambda: len(other.entries()) == 2)
         await nodes.leave(one)
-        await until(lambda: list(other.get_all("a")) == [third.me])
+        await until_async(lambda: list(other.get_all("a")) == [third.me])
         with pytest.raises(StoreClosed):
             await one.put_own("b", b"")
         with pytest.raises(StoreClosed):
@@ -188,7 +182,7 @@ async def test_a_new_node_sees_earlier_entries(engine: Engine) -> None:
         await one.update(SharedKey.counter("c"), Add(5))
         late = await nodes.add()
         assert late.is_complete
-        await until(lambda: late.entries() == one.entries() and late.shared() == one.shared())
+        await until_async(lambda: late.entries() == one.entries() and late.shared() == one.shared())
         assert len(late.entries()) == 2
         assert late.read(SharedKey.counter("c")) == 5
 
@@ -212,12 +206,12 @@ async def test_a_value_of_each_kind_is_written_read_and_removed(engine: Engine) 
             assert await one.update(key, operation) == value
             assert one.read(key) == value
         expected = {key: value for key, _, value in WRITTEN}
-        await until(lambda: other.shared("v") == expected)
+        await until_async(lambda: other.shared("v") == expected)
         assert list(other.shared()) == sorted(expected)
         assert other.shared("w") == {}
         for key in expected:
             assert await other.update(key, Remove()) is None
-        await until(lambda: one.shared() == {})
+        await until_async(lambda: one.shared() == {})
 
 
 @engines
@@ -230,9 +224,9 @@ async def test_concurrent_changes_merge_by_the_rules_of_their_kind(engine: Engin
                 nursery.start_soon(partial(store.update, hosts, AddElement(b"%d" % number)))
         elements = frozenset(b"%d" % number for number in range(10))
         for store in (one, other):
-            await until(lambda store=store: store.shared() == {counter: 45, hosts: elements})  # type: ignore[misc]
+            await until_async(lambda store=store: store.shared() == {counter: 45, hosts: elements})  # type: ignore[misc]
         await one.update(hosts, *(RemoveElement(element) for element in elements))
-        await until(lambda: other.read(hosts) is None)
+        await until_async(lambda: other.read(hosts) is None)
 
 
 @engines
@@ -266,7 +260,7 @@ async def test_an_invalid_operation_on_a_shared_value_is_refused(engine: Engine)
 
 
 async def following(watch: AsyncIterator[Changes]) -> Changes:
-    with trio.fail_after(DEADLINE):
+    with trio.fail_after(PATIENCE_SECONDS):
         return await anext(watch)
 
 
@@ -292,7 +286,7 @@ async def test_unread_changes_are_coalesced_and_overflow_reports_everything(engi
         for value in (b"1", b"2", b"3"):
             await one.put_own("a", value)
         await one.put_own("b", b"")
-        await until(lambda: one.own().keys() == {"a", "b"})
+        await until_async(lambda: one.own().keys() == {"a", "b"})
         seen: set[str] = set()
         while seen != {"a", "b"}:
             seen |= (await following(watch)).own
@@ -325,7 +319,7 @@ async def test_an_export_is_imported_elsewhere_and_reads_the_same(engine: Engine
         for key, operation, _ in WRITTEN:
             await one.update(key, operation)
         await one.update(SharedKey.map("v"), InMap(SharedKey.set("s"), AddElement(b"e")), InMap(SharedKey.flag("f"), Enable()))
-        await until(lambda: len(one.entries()) == 3)
+        await until_async(lambda: len(one.entries()) == 3)
         text = export_store(one)
         document = json.loads(text)
         assert (document["format"], document["version"], len(document["shared"])) == ("pyminuteman-store", 1, 5)

@@ -19,6 +19,7 @@ from pyminuteman.membership.wire import Payload
 from tests.membership.support import make_node
 from tests.support.host_namespaces import own_namespace
 from tests.support.messages import node_id
+from tests.support.waiting import PATIENCE_SECONDS
 
 
 def test_a_ring_that_may_remember_no_sender_forgets_each_at_once() -> None:
@@ -42,7 +43,7 @@ def test_a_sender_with_an_invalid_endpoint_gets_no_reply(place: str) -> None:
             (payload,), _ = pack([Probe(5)], Peer(node_id(1), 7, Endpoint.parse(place)), limit=1100)
             with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as other:
                 other.sendto(PlainRing(cluster="test").seal(payload), transport.bound)
-            end = time.perf_counter() + 1
+            end = time.perf_counter() + PATIENCE_SECONDS
             while (event := pulse.take()) is None and time.perf_counter() < end:
                 time.sleep(0.002)
             assert isinstance(event, Payload)

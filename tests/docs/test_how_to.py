@@ -10,7 +10,7 @@ from tests.conftest import ROOT
 from tests.support.documents import Step, steps
 from tests.support.machines import Machines
 
-pytestmark = pytest.mark.kernel(timeout=400)
+pytestmark = pytest.mark.kernel(timeout=1200)
 
 TUTORIAL = ROOT / "docs/tutorial.md"
 WORDS = {"10.0.0.": "10.61.0."}

@@ -39,7 +39,7 @@ async def serve_api() -> None:
         await trio.sleep_forever()
 
 
-@pytest.mark.kernel(timeout=300)
+@pytest.mark.kernel
 def test_a_host_outside_the_cluster_reaches_a_service(tmp_path: Path) -> None:
     with Machines(["node", "host"], tmp_path, {"10.0.0.": "10.61.0."}) as machines:
         machines.prepare("node", POD)

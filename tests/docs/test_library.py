@@ -36,7 +36,7 @@ def run(code: str) -> str:
     return first + rest
 
 
-@pytest.mark.kernel(timeout=400)
+@pytest.mark.kernel
 def test_every_block_runs_as_pasted(tmp_path: Path, request: pytest.FixtureRequest) -> None:
     addresses = [f"address add 10.0.0.{number}/24 dev eth0" for number in (5, 6)]
     run_lines(["link add eth0 type dummy", *addresses, "link set eth0 up", "link set lo up"])

@@ -61,7 +61,7 @@ def move_from_dcos_net(directory: Path, system: Path | None = None) -> None:
             machines.carry_out(step)
 
 
-@pytest.mark.kernel(timeout=300)
+@pytest.mark.kernel
 def test_keepalived_hands_its_table_over(tmp_path: Path) -> None:
     tool("keepalived")
     move_from_keepalived(tmp_path)
@@ -73,7 +73,7 @@ def test_each_check_that_replaces_one_of_keepalived_is_valid() -> None:
     assert kinds == {"tcp", "udp", "http", "https", "dns", "exec"}
 
 
-@pytest.mark.kernel(timeout=300)
+@pytest.mark.kernel
 def test_state_left_by_dcos_net_is_taken_over(tmp_path: Path) -> None:
     tool("iptables-legacy", "iptables")
     move_from_dcos_net(tmp_path)

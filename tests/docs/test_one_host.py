@@ -94,7 +94,7 @@ def service(machines: Machines) -> None:
     machines.carry_out(Step(0, "", "web2", drain.replace("--wait", "--yes --wait"), ("...",)))
 
 
-@pytest.mark.kernel(timeout=300)
+@pytest.mark.kernel(timeout=1200)
 def test_the_documented_steps_work(tmp_path: Path) -> None:
     with Machines(["web1", "web2"], tmp_path, WORDS) as machines:
         one_host(machines)

@@ -14,9 +14,9 @@ from tests.conftest import ROOT
 from tests.support.documents import steps
 from tests.support.machines import Machines
 from tests.support.postgresql import Connection, DatabaseError, RoleEndpoint, programs
-from tests.support.waiting import until
+from tests.support.waiting import PATIENCE_SECONDS, until
 
-pytestmark = pytest.mark.kernel(timeout=400)
+pytestmark = pytest.mark.kernel(timeout=1200)
 
 PAGE = ROOT / "docs/how-to/postgresql.md"
 AFTER = "After a failover"
@@ -92,7 +92,7 @@ def writers(places: list[str], settings: str) -> Iterator[list[Client]]:
         for client in clients:
             client.is_over.set()
         for client in clients:
-            client.join(30)
+            client.join(PATIENCE_SECONDS)
 
 
 def fail_over(machines: Machines, netns: dict[str, str], roles: dict[str, RoleEndpoint], control: str) -> None:

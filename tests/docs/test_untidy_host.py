@@ -10,7 +10,7 @@ from tests.docs.test_how_to import WORDS, halves
 from tests.support.documents import Step
 from tests.support.machines import Machines
 
-pytestmark = pytest.mark.kernel(timeout=600)
+pytestmark = pytest.mark.kernel(timeout=1200)
 
 UNTIDY = """
 set -e
@@ -53,14 +53,14 @@ def test_the_tutorial_works_or_the_status_says_why_not(tmp_path: Path) -> None:
         shows("web2", f"{join} --timeout 5", "...", "...has not joined within 5 s...", "...")
         shows("web1", "minuteman status", "...: node web1 ..., at 10.0.0.1:61420", "...")  # it knows of nobody to miss
         shows("web2", "minuteman status", "degraded: node web2 ...", "...", "...firewall...61420...", "...")
-        machines.prepare("web2", "iptables-legacy -F INPUT")
-        machines.prepare("web1", "for p in tcp udp; do iptables-legacy -A INPUT -p $p --dport 61420 -j ACCEPT; done")
+        machines.prepare("web2", "iptables-legacy -w -F INPUT")
+        machines.prepare("web1", "for p in tcp udp; do iptables-legacy -w -A INPUT -p $p --dport 61420 -j ACCEPT; done")
         type_until("for i in")  # it begins with the same join, which now finishes
 
         # The firewall still keeps web2 from the server on web1. Its clients are served all the same.
         shows("web2", BOTH_ANSWER, "      4 web2")
         shows("web2", "minuteman status", "degraded: ...", "...", "...cannot connect to 10.0.0.1:8080...firewalls...", "...")
-        machines.prepare("web1", "iptables-legacy -A INPUT -p tcp --dport 8080 -j ACCEPT")
+        machines.prepare("web1", "iptables-legacy -w -A INPUT -p tcp --dport 8080 -j ACCEPT")
         type_until("the end")
         all_is_well()
 
@@ -69,7 +69,7 @@ def test_the_tutorial_works_or_the_status_says_why_not(tmp_path: Path) -> None:
         shows("web1", large, "300000")
 
         for save in (SAVE_THEIRS, "iptables-legacy-save > /srv/rules.v4"):
-            machines.prepare("web1", f"{save} && iptables-legacy-restore -w 20 < /srv/rules.v4")
+            machines.prepare("web1", f"{save} && iptables-legacy-restore -w 60 < /srv/rules.v4")
             all_is_well()
             shows("web1", large, "300000")
         shows("web1", "ipvsadm -Sn | grep 192.0.2.50", *FOREIGN)

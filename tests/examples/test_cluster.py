@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import contextlib
 import fcntl
 import importlib.util
+import itertools
 import os
 import pty
 import re
 import select
 import signal
+import socket
 import struct
 import subprocess
 import sys
@@ -18,6 +21,8 @@ from pathlib import Path
 from types import ModuleType
 
 import pytest
+
+from tests.support.waiting import PATIENCE_SECONDS
 
 EXAMPLE = Path(__file__).parents[2] / "examples" / "cluster.py"
 
@@ -40,11 +45,61 @@ def run(*options: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=120, check=False)
 
 
-def test_a_script_from_its_first_to_its_last_step() -> None:
-    script = "kill 3, wait 4, revive 3, settle, freeze 2, wait 3, thaw 2, settle, leave 1, wait 2"
-    done = run("--nodes", "5", "--port", "21500", "--script", script)
+@pytest.fixture
+def port() -> str:
+    """The first of ten free ports, below those that the kernel hands out. Runs side by side begin their search far apart."""
+    for step in range(1000):
+        first = 22000 + 10 * ((os.getpid() * 37 + step) % 1000)
+        with contextlib.suppress(OSError), contextlib.ExitStack() as stack:
+            for number, kind in itertools.product(range(first, first + 10), (socket.SOCK_STREAM, socket.SOCK_DGRAM)):
+                stack.enter_context(socket.socket(type=kind)).bind(("127.0.0.1", number))
+            return str(first)
+    raise AssertionError("no ports are free")
+
+
+class Said(example.Lines):
+    def __init__(self) -> None:
+        self.lines: list[str] = []
+
+    def say(self, text: str) -> None:
+        self.lines.append(text)
+
+
+class WaitFor:
+    """A step ``wait`` that lasts until something has been said."""
+
+    verb = "wait"
+
+    def __init__(self, screen: Said, words: str) -> None:
+        self._screen, self._words = screen, words
+
+    @property
+    def number(self) -> float:
+        return 0 if any(line.startswith(self._words) for line in self._screen.lines) else PATIENCE_SECONDS
+
+
+def test_a_script_on_the_command_line_ends_by_itself(port: str) -> None:
+    done = run("--nodes", "2", "--port", port, "--script", "wait 0.1, kill 1")
     assert done.returncode == 0, done
-    said = [line.split("  ", 1)[1] for line in done.stdout.splitlines()]
+    assert re.search(r"(?s)  all 2 see all, after .*  kill n1\n", done.stdout)
+    assert not running(port)
+
+
+def test_a_script_from_its_first_to_its_last_step(port: str) -> None:
+    cluster, screen, script = example.Cluster(5, int(port)), Said(), []
+    for steps, words in (
+        ("kill 3", "n3 is down: all 4"),
+        ("revive 3, settle, freeze 2", "n2 is down: all 4"),
+        ("thaw 2, settle, leave 1", "n1 is gone for good: all 4"),
+    ):
+        script += [*example.parse_script(steps, 5), WaitFor(screen, words)]
+    try:
+        for node in cluster.nodes:
+            cluster.start(node)
+        assert example.run(cluster, screen, script) == 0, screen.lines
+    finally:
+        cluster.close()
+    said = screen.lines
     wanted = [
         "all 5 see all, after ",
         "kill n3",
@@ -63,7 +118,7 @@ def test_a_script_from_its_first_to_its_last_step() -> None:
     rest = iter(said)
     for words in wanted:
         assert any(line.startswith(words) for line in rest), f"{words!r} is missing in {said}"
-    assert not running("21500")
+    assert not running(port)
 
 
 def test_steps() -> None:
@@ -92,25 +147,25 @@ def test_invalid_options_are_usage_errors(options: list[str], words: str) -> Non
     assert "Traceback" not in done.stderr
 
 
-def test_an_interrupted_example_stops_its_nodes() -> None:
-    command = [sys.executable, str(EXAMPLE), "--nodes", "3", "--port", "21520", "--script", "wait 600"]
+def test_an_interrupted_example_stops_its_nodes(port: str) -> None:
+    command = [sys.executable, str(EXAMPLE), "--nodes", "3", "--port", port, "--script", "wait 600"]
     with subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, text=True) as process:
         assert process.stdout is not None
         try:
             while "see all" not in process.stdout.readline():
                 assert process.poll() is None
-            assert len(running("21520")) == 3
+            assert len(running(port)) == 3
         finally:
             process.send_signal(signal.SIGTERM)
-            process.communicate(timeout=20)
+            process.communicate(timeout=PATIENCE_SECONDS)
     assert process.returncode == 143
-    assert not running("21520")
+    assert not running(port)
 
 
-def test_keys_and_picture_on_a_terminal() -> None:
+def test_keys_and_picture_on_a_terminal(port: str) -> None:
     master, slave = pty.openpty()
     fcntl.ioctl(slave, termios.TIOCSWINSZ, struct.pack("HHHH", 30, 110, 0, 0))
-    command = [sys.executable, str(EXAMPLE), "--nodes", "3", "--port", "21540"]
+    command = [sys.executable, str(EXAMPLE), "--nodes", "3", "--port", port]
     environment = {**os.environ, "TERM": "xterm", "COLUMNS": "110", "LINES": "30"}
     with subprocess.Popen(command, stdin=slave, stdout=slave, stderr=slave, env=environment, start_new_session=True) as process:
         os.close(slave)
@@ -127,11 +182,11 @@ def test_keys_and_picture_on_a_terminal() -> None:
             seen.wait("frozen")
             os.write(master, b"q")
             seen.drain()
-            assert process.wait(20) == 0
+            assert process.wait(PATIENCE_SECONDS) == 0
         finally:
             process.terminate()  # it takes its nodes along
     os.close(master)
-    assert not running("21540")
+    assert not running(port)
 
 
 class Terminal:
@@ -149,7 +204,7 @@ class Terminal:
         self.text += re.sub(r"\x1b\[[0-9;?]*[a-zA-Z]", "", data.decode(errors="replace"))
         return bool(data)
 
-    def wait(self, words: str, seconds: float = 60.0) -> None:
+    def wait(self, words: str, seconds: float = PATIENCE_SECONDS) -> None:
         """Until something is shown that was not when the last wait ended."""
         deadline = time.perf_counter() + seconds
         while words not in self.text:

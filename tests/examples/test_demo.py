@@ -29,6 +29,8 @@ from demo.relay import Relay
 from demo.streams import Frames, frame
 from rich.console import Console
 
+from tests.support.waiting import PATIENCE_SECONDS, until
+
 HARM = {"failed": 2, "cut": 0, "late": 3, "longest_seconds": 1.05, "begun_within_seconds": 0.31}
 STEP = {
     "number": 1,
@@ -294,7 +296,7 @@ def test_client_tells_a_reset_after_the_handshake_from_a_refusal(accepts: bool) 
         client = load.Client(50, server.getsockname())
         if accepts:
             client.start()
-            assert select.select([server], [], [], 30)[0]
+            assert select.select([server], [], [], PATIENCE_SECONDS)[0]
     if not accepts:
         client.start()
     client.stopping = True
@@ -307,9 +309,9 @@ def test_client_tells_a_reset_after_the_handshake_from_a_refusal(accepts: bool) 
 
 def test_client_gives_up(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(load, "DEADLINE_SECONDS", 0.3)
-    with socket.create_server(("127.0.0.1", 0)) as silent, socket.create_server(("127.0.0.1", 0)) as closed:
+    with socket.create_server(("127.0.0.1", 0)) as silent, socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))  # it does not listen, and nobody else can
         free = closed.getsockname()[1]
-        closed.close()
         for port, error in ((silent.getsockname()[1], "no answer in time"), (free, "Connection refused")):
             client = load.Client(50, ("127.0.0.1", port))
             client.stopping = True
@@ -405,7 +407,7 @@ def test_page_is_passed_on_byte_for_byte(way: tuple[PageServer, socket.socket]) 
 
     daemon = threading.Thread(target=answer)
     daemon.start()
-    reader = http.client.HTTPConnection("127.0.0.1", server.port, timeout=20)
+    reader = http.client.HTTPConnection("127.0.0.1", server.port, timeout=PATIENCE_SECONDS)
     reader.request("GET", "/n0/v1/status?x=1", headers={"If-None-Match": '"a"', "Cookie": "no"})
     assert reader.getresponse().read() == body
     reader.close()
@@ -417,11 +419,11 @@ def test_page_is_passed_on_byte_for_byte(way: tuple[PageServer, socket.socket]) 
 
 def test_a_stream_is_relayed_live_and_ends_with_its_reader(way: tuple[PageServer, socket.socket]) -> None:
     server, listener = way
-    reader = http.client.HTTPConnection("127.0.0.1", server.port, timeout=20)
+    reader = http.client.HTTPConnection("127.0.0.1", server.port, timeout=PATIENCE_SECONDS)
     reader.request("GET", "/n0/v1/events")
     connection, _ = listener.accept()
     with connection:
-        connection.settimeout(20)
+        connection.settimeout(PATIENCE_SECONDS)
         connection.recv(65536)
         connection.sendall(b"HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\n\r\n")
         response = reader.getresponse()
@@ -435,7 +437,7 @@ def test_a_stream_is_relayed_live_and_ends_with_its_reader(way: tuple[PageServer
 
 
 def _say_on(connection: socket.socket) -> None:
-    for _ in range(1000):
+    for _ in range(int(PATIENCE_SECONDS / 0.01)):
         connection.sendall(b"data: more\n")
         threading.Event().wait(0.01)
 
@@ -456,7 +458,7 @@ def test_requests_that_are_not_relayed(
     way: tuple[PageServer, socket.socket], method: str, path: str, host: str, status: int
 ) -> None:
     server, listener = way
-    connection = http.client.HTTPConnection("127.0.0.1", server.port, timeout=20)
+    connection = http.client.HTTPConnection("127.0.0.1", server.port, timeout=PATIENCE_SECONDS)
     connection.request(method, path, headers={"Host": host} if host else {})
     response = connection.getresponse()
     assert response.status == status
@@ -484,15 +486,14 @@ def test_on_this_kernel_the_inside_is_a_process_and_its_page_is_reached_likewise
     seen = []
 
     def ask() -> None:
-        while not show.page_url:
-            threading.Event().wait(0.01)
+        until(lambda: show.page_url)
         with socket.socket(socket.AF_UNIX) as listener:
             listener.bind(str(tmp_path / "n0"))
             listener.listen()
             daemon = threading.Thread(target=_answer_all, args=(listener, GOOD))
             daemon.start()
             port = int(show.page_url.rstrip("/").rpartition(":")[2])
-            reader = http.client.HTTPConnection("127.0.0.1", port, timeout=20)
+            reader = http.client.HTTPConnection("127.0.0.1", port, timeout=PATIENCE_SECONDS)
             reader.request("GET", "/n0/")
             seen.append(reader.getresponse().read())
             reader.close()

@@ -21,7 +21,7 @@ from tests.support.machines import Machines
 from tests.support.systemd import Systemd
 from tests.support.tools import needs, tool
 
-pytestmark = [needs(why_no_dockerd()), pytest.mark.kernel(timeout=600)]
+pytestmark = [needs(why_no_dockerd()), pytest.mark.kernel(timeout=1800)]
 
 UPLINK = """set -e
 ip link add uplink type dummy && ip link set uplink up
@@ -80,7 +80,7 @@ def test_init_gives_the_real_unit_the_rights_that_it_needs() -> None:
         assert systemd.control("is-enabled", "minuteman") == "enabled"
         pid = systemd.show("minuteman", "MainPID")
         assert "Uid:\t0" not in systemd.read(f"/proc/{pid}/status")
-        ask = "for i in $(seq 10); do timeout 3 wget -qO- http://web.docker.l4lb.minuteman.internal && break; sleep 1; done"
+        ask = "for i in $(seq 60); do timeout 3 wget -qO- http://web.docker.l4lb.minuteman.internal && break; sleep 1; done"
         assert made.docker("run", "--rm", "--dns", "172.17.0.1", "web", "sh", "-c", ask) == "server", systemd.said()
         systemd.until(lambda: systemd.run(*minuteman, "status", check=False).startswith("running"), "all works")
         systemd.run(*minuteman, "init", "--docker")

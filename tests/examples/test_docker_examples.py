@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import subprocess
 import sys
-import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -14,11 +13,14 @@ import pytest
 
 sys.path.insert(0, str(Path(__file__).parents[2] / "examples"))
 
+from functools import partial
+
 from demo.tasks import PORT, Containers
 
 from pyminuteman.testing.docker_engine import Dockerd, open_dockerd, why_no_dockerd
 from tests.support.documents import typed
 from tests.support.tools import needs, tool
+from tests.support.waiting import until
 
 pytestmark = needs(why_no_dockerd())
 
@@ -74,12 +76,6 @@ def test_haproxy(engine: Dockerd, tmp_path: Path) -> None:
     run(engine, tmp_path, *typed(EXAMPLES / "expose/haproxy/README.md"))
     assert vips(engine) == {"tcp://11.0.0.9:80": [(HOST, 80)]}
     for address in (HOST, PUBLIC):
-        for _ in range(100):
-            said = subprocess.run(
-                [*engine.inside, "busybox", "wget", "-O-", f"http://{address}/"], capture_output=True, text=True, check=False
-            ).stderr
-            if "503" in said:
-                break
-            time.sleep(0.1)
-        assert "503" in said, "no VIP answers here"
+        ask = partial(subprocess.run, [*engine.inside, "busybox", "wget", "-O-", f"http://{address}/"], capture_output=True)
+        until(lambda ask=ask: b"503" in ask().stderr, "HAProxy says that no VIP answers here")
     engine.remove_all()

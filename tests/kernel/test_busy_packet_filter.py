@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import fcntl
 import os
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
+from typing import Any
 
 import pytest
 import trio
@@ -15,6 +16,7 @@ import trio
 from pyminuteman.controller.kernel.ledger import Ledger
 from pyminuteman.controller.kernel.reconciler import Reconciler
 from pyminuteman.controller.options import ReconcilerOptions
+from pyminuteman.host import firewall, tools
 from pyminuteman.host.journal import Journal
 from pyminuteman.host.setup import HostSettings, HostSetup
 from pyminuteman.ipvs import IPVSTable
@@ -22,6 +24,7 @@ from pyminuteman.vips.model import VIP, Backend, VIPKey
 from tests.controller.test_reconciler import state
 from tests.support.host_namespaces import Greeter, greeting
 from tests.support.kernel import ip, ipvsadm
+from tests.support.waiting import until_async
 
 pytestmark = pytest.mark.kernel
 
@@ -35,12 +38,20 @@ def locked() -> Iterator[None]:
         yield
 
 
-async def until(true: Callable[[], object], seconds: float) -> None:
-    with trio.fail_after(seconds):
-        while not true():  # noqa: ASYNC110 - the kernel tells nobody
-            await trio.sleep(0.02)
+@pytest.fixture
+def _endless_wait_for_the_lock(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Otherwise iptables gives up after seconds, and a reconciler that waited for it would only be late."""
+
+    def run(command: list[str], **options: Any) -> tools.Answer:
+        if "-w" in command:
+            command[command.index("-w") + 1] = "3600"
+        return tools.run(command, **options)
+
+    monkeypatch.setattr(tools, "TIMEOUT_SECONDS", 3600.0)
+    monkeypatch.setattr(firewall, "run", run)
 
 
+@pytest.mark.usefixtures("_endless_wait_for_the_lock")
 @pytest.mark.trio
 async def test_ipvs_does_not_wait_for_a_busy_packet_filter_and_no_connection_ends_at_the_host(tmp_path: Path) -> None:
     ip("link set lo up", "addr add 10.1.0.1/32 dev lo", "addr add 10.1.0.2/32 dev lo")
@@ -67,18 +78,18 @@ async def test_ipvs_does_not_wait_for_a_busy_packet_filter_and_no_connection_end
         async with trio.open_nursery() as nursery:
             nursery.start_soon(one.run)
             one.want(state(vip(1, 2)))
-            await one.settled.wait()
+            await one.wait_in_effect()
             assert greet() == "backend"
             with locked():
                 one.want(state(vip(1), vip(2, host="11.0.0.2")))  # the host is busy with this one from now on
-                await until(
-                    lambda: "-a -t 11.0.0.2:80 -r 10.1.0.2:8080" in (rules := ipvsadm("-Sn")) and rules.count("-a") == 2, 3
+                await until_async(
+                    lambda: "-a -t 11.0.0.2:80 -r 10.1.0.2:8080" in (rules := ipvsadm("-Sn")) and rules.count("-a") == 2
                 )
                 assert greet() == "backend"
                 one.want(state(vip(2, host="11.0.0.2")))
-                await until(lambda: "10.1.0.1:8080" not in ipvsadm("-Sn"), 3)
+                await until_async(lambda: "10.1.0.1:8080" not in ipvsadm("-Sn"))
                 assert {greet() for _ in range(5)} == {"ConnectionRefusedError"}, "its address is still there"
-            await until(lambda: "11.0.0.1" not in ipvsadm("-Sn"), 30)
+            await until_async(lambda: "11.0.0.1" not in ipvsadm("-Sn"))
             assert setup.addresses is not None
             assert setup.addresses.present() == {"11.0.0.2"}
             assert greeting("11.0.0.2", 80) == "backend"

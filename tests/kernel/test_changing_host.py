@@ -11,7 +11,7 @@ from pyminuteman.testing.cluster_namespaces import ClusterNamespaces
 from pyminuteman.testing.owned_namespaces import run_lines
 from tests.kernel.test_embedded_node import Hosts
 
-pytestmark = pytest.mark.kernel(timeout=400)
+pytestmark = pytest.mark.kernel
 
 # The guest has one clock for all its hosts, so a program's wrong clock is one that a file shifts.
 PROGRAM = """

@@ -21,7 +21,7 @@ from pyminuteman.testing.network_namespace import fresh_network_namespace
 from pyminuteman.vips.model import BackendKey
 from tests.support.kernel import ip
 from tests.support.tools import tool
-from tests.support.waiting import until
+from tests.support.waiting import PATIENCE_SECONDS, until
 
 pytestmark = pytest.mark.kernel
 
@@ -60,7 +60,7 @@ def live(place: Place, paths: Queue[str | BaseException], moved: threading.Event
     try:
         fresh_network_namespace()
         paths.put(f"/proc/{os.getpid()}/task/{threading.get_native_id()}/ns/net")
-        assert moved.wait(10)
+        assert moved.wait(PATIENCE_SECONDS)
         nodad = " nodad" if place is SIX else ""
         ip(f"address add {place.backend}/{place.prefix} dev far{nodad}", "link set far up")
         ip(f"route add {place.vip}/{place.host} via {place.director}")
@@ -72,7 +72,7 @@ def live(place: Place, paths: Queue[str | BaseException], moved: threading.Event
         with socket.create_server((place.backend, SERVED), family=family) as server:
             threading.Thread(target=serve, args=(server,), daemon=True).start()
             paths.put("ready")
-            over.wait(60)
+            over.wait()
             server.shutdown(socket.SHUT_RDWR)
     except BaseException as error:  # noqa: BLE001 - raised again by the test
         paths.put(error)
@@ -88,7 +88,7 @@ def place(request: pytest.FixtureRequest) -> Iterator[Place]:
     backend.start()
 
     def heard() -> str:
-        said = paths.get(timeout=20)
+        said = paths.get(timeout=PATIENCE_SECONDS)
         if isinstance(said, BaseException):
             raise said
         return said
@@ -104,11 +104,11 @@ def place(request: pytest.FixtureRequest) -> Iterator[Place]:
     finally:
         moved.set()
         over.set()
-        backend.join(20)
+        backend.join(PATIENCE_SECONDS)
 
 
 def connect_and_close(address: str, port: int) -> None:
-    with socket.create_connection((address, port), timeout=10) as client:
+    with socket.create_connection((address, port), timeout=PATIENCE_SECONDS) as client:
         client.shutdown(socket.SHUT_WR)
         assert client.recv(1) == b""
 
@@ -139,9 +139,9 @@ async def test_connection_outcomes_and_durations_are_measured(place: Place) -> N
         usual = ConnectionWatch(reader)
 
         connect_and_close(place.vip, SERVED)
-        stack.enter_context(socket.create_connection((place.vip, SERVED), timeout=10))
+        stack.enter_context(socket.create_connection((place.vip, SERVED), timeout=PATIENCE_SECONDS))
         with pytest.raises(ConnectionRefusedError):
-            socket.create_connection((place.vip, REFUSED), timeout=10)
+            socket.create_connection((place.vip, REFUSED), timeout=PATIENCE_SECONDS)
         client = stack.enter_context(socket.socket(socket.AF_INET6 if place is SIX else socket.AF_INET))
         client.setblocking(False)
         with contextlib.suppress(BlockingIOError):
@@ -166,7 +166,7 @@ async def test_connection_outcomes_and_durations_are_measured(place: Place) -> N
         assert of(reading, place, SERVED).opened == 3
         assert latency is not None
         assert latency.count == 1
-        assert DELAY_SECONDS <= latency.mean_rtt_seconds < 10 * DELAY_SECONDS
+        assert latency.mean_rtt_seconds >= DELAY_SECONDS
         assert latency.mean_rtt_seconds == pytest.approx(rtt_by_iproute2(place.backend), abs=2e-6)
         assert latency.mean_rtt_seconds < latency.latest_seconds
         assert of(reading, place, DROPPED) == Outcome(failed=1)

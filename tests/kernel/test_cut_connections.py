@@ -9,9 +9,9 @@ import pytest
 
 from pyminuteman.testing.daemon_cluster import DaemonCluster
 from tests.support.balanced_host import CONTAINER, FIRST, HOST, OUTSIDE, SECOND, SIZE, VIPS, BalancedHost
-from tests.support.waiting import until
+from tests.support.waiting import PATIENCE_SECONDS, until
 
-pytestmark = pytest.mark.kernel(timeout=300)
+pytestmark = pytest.mark.kernel
 
 PORT, CHECK_PORT = 8000, 8008
 MORE = (
@@ -40,7 +40,7 @@ def test_waiting_clients_of_a_failing_backend_are_reset_and_no_others(tmp_path: 
         for node, version in places:
             for _ in both:
                 client = stack.enter_context(host.socket(node, version))
-                client.settimeout(30)
+                client.settimeout(PATIENCE_SECONDS)
                 client.connect((VIPS[version], PORT))
                 client.sendall(b"who")
                 clients[node, version, client.recv(99).decode()] = client

@@ -20,8 +20,9 @@ from pyminuteman.api.client_errors import DaemonUnreachable
 from pyminuteman.cli import exit_codes
 from pyminuteman.testing.daemon_cluster import DaemonCluster
 from tests.support.listeners import end_listener
+from tests.support.waiting import PATIENCE_SECONDS
 
-pytestmark = pytest.mark.kernel(timeout=180)
+pytestmark = pytest.mark.kernel
 
 SIZE = 3
 VIP = "11.0.0.1"
@@ -86,8 +87,7 @@ class Backend(threading.Thread):
 def get(cluster: DaemonCluster, node: int) -> str:
     """Who answers at the VIP, asked from a node."""
     with cluster.namespaces.inside(node):
-        connection = socket.create_connection((VIP, 80), timeout=5)
-    connection.settimeout(5)
+        connection = socket.create_connection((VIP, 80), timeout=PATIENCE_SECONDS)
     with connection:
         connection.sendall(b"GET / HTTP/1.0\r\n\r\n")
         response = http.client.HTTPResponse(connection)
@@ -98,7 +98,7 @@ def get(cluster: DaemonCluster, node: int) -> str:
 def announced(cluster: DaemonCluster, node: int) -> bool:
     """Whether the VIP is an address of the node."""
     command = cluster.namespaces.command_inside(node, ["ip", "-o", "address", "show", "to", VIP])
-    return VIP in subprocess.run(command, capture_output=True, text=True, check=True, timeout=30).stdout
+    return VIP in subprocess.run(command, capture_output=True, text=True, check=True, timeout=PATIENCE_SECONDS).stdout
 
 
 @pytest.fixture
@@ -148,7 +148,7 @@ def test_a_cluster_balances_repairs_itself_and_applies_commands(cluster: DaemonC
     row = next(row for vip in found for row in vip["backends"] if row["port"] == 8002)
     assert (row["drain"]["reason"], row["effective_weight"]) == ("disk", 0)
     assert "disk" in minuteman(cluster, 0, "backends", "--out")
-    assert json.loads(minuteman(cluster, 0, "status", "-o", "json"))["members"]["alive"] == SIZE
+    until(lambda: json.loads(minuteman(cluster, 0, "status", "-o", "json"))["members"]["alive"] == SIZE, "all are alive")
     minuteman(cluster, 0, "undrain", "node", "n2", "--reason", "new disk", "--yes")
     all_have_everybody(cluster)
     told = [("drained", "disk"), ("undrained", "new disk")]
@@ -179,5 +179,5 @@ def test_a_cluster_balances_repairs_itself_and_applies_commands(cluster: DaemonC
     cluster.signal(1, signal.SIGUSR2)
     assert cluster.wait_ended(1) == exit_codes.LEFT
     assert rows(cluster, 1) == before
-    until(lambda: key(cluster, 1) not in rows(cluster, 0), "who left is out", 90)  # after its drain
-    assert cluster.ask(0, "/v1/status")["members"]["left"] == 1
+    until(lambda: key(cluster, 1) not in rows(cluster, 0), "who left is out", 60 + PATIENCE_SECONDS)  # after its drain
+    until(lambda: cluster.ask(0, "/v1/status")["members"]["left"] == 1, "n0 knows that it has left")

@@ -22,9 +22,9 @@ from pyminuteman.host.setup import HostSettings, HostSetup
 from pyminuteman.host.sysctls import read_sysctl, write_sysctl
 from tests.support.host_namespaces import Greeter, greeting
 from tests.support.kernel import ip
-from tests.support.waiting import until
+from tests.support.waiting import PATIENCE_SECONDS, until
 
-pytestmark = pytest.mark.kernel(timeout=300)
+pytestmark = pytest.mark.kernel
 
 SYSCTLS = [f"net.ipv4.vs.{name}" for name in ("conntrack", "expire_nodest_conn", "expire_quiescent_template")]
 READ_ONLY = "mount --bind /proc/sys /proc/sys; mount -o remount,bind,ro /proc/sys"
@@ -64,9 +64,9 @@ def errors(host: Path) -> list[str]:
 
 
 def status_once_balancing(host: Path) -> Any:
-    until(lambda: greeting("11.0.0.1", 80) == "backend", (host / "log").read_text)
+    until(lambda: greeting("11.0.0.1", 80, 3) == "backend", (host / "log").read_text)
     until((host / "run/minuteman/api.sock").exists, (host / "log").read_text)
-    with DaemonClient(host / "run/minuteman/api.sock") as client:
+    with DaemonClient(host / "run/minuteman/api.sock", timeout_seconds=PATIENCE_SECONDS) as client:
         return client.get("/v1/status")
 
 
@@ -102,7 +102,7 @@ def test_outside_the_image_a_refused_sysctl_is_an_error_and_the_rest_is_set_up(h
     with daemon(host, READ_ONLY):
         steps = {step["step"]: step["ok"] for step in status_once_balancing(host)["host"]}
         with Greeter("0.0.0.0", 22, b"ssh"):  # noqa: S104 - what the packet filter must not expose at a VIP
-            until(lambda: greeting("11.0.0.1", 22) == "ConnectionRefusedError")
+            until(lambda: greeting("11.0.0.1", 22, 3) == "ConnectionRefusedError")
     assert [steps[f"sysctl {name}"] for name in SYSCTLS] == [True, False, False]
     (error,) = errors(host)
     assert f"sysctl -w {SYSCTLS[1]}=1" in error

@@ -20,11 +20,10 @@ from pyminuteman.host.namespaces import in_namespace
 from pyminuteman.host.sysctls import write_sysctl
 from pyminuteman.ipvs import IPVSTable, Scope
 from tests.support.kernel import ip
-from tests.support.waiting import until
+from tests.support.waiting import PATIENCE_SECONDS, until
 
-pytestmark = pytest.mark.kernel(timeout=120)
+pytestmark = pytest.mark.kernel
 
-DEADLINE_SECONDS = 60.0
 HOST, HOST6 = "10.9.0.1", "fd09::1"
 VIP, OWN, VIP6 = "11.0.0.1", "11.0.0.2", "fd01::1"
 CAP_SYS_ADMIN, PR_CAPBSET_DROP = 21, 24
@@ -151,11 +150,12 @@ group = ""
         command = [sys.executable, "-m", "pyminuteman", "run", "--config", str(self.directory / "config.toml")]
         with self.log.open("wb") as log:
             self.process = subprocess.Popen(command, stdout=log, stderr=log, **options)
+        until(self.socket.exists, self.log.read_text)
 
     def stop(self) -> int:
         assert self.process is not None
         self.process.send_signal(signal.SIGTERM)
-        return self.process.wait(30)
+        return self.process.wait(PATIENCE_SECONDS)
 
     def end(self) -> None:
         if self.process is not None and self.process.poll() is None:
@@ -163,7 +163,7 @@ group = ""
             self.process.wait()
 
     def get(self, path: str) -> Any:
-        with DaemonClient(self.socket) as client:
+        with DaemonClient(self.socket, timeout_seconds=PATIENCE_SECONDS) as client:
             return client.get(path)
 
     def kernels(self) -> dict[str, Any]:
@@ -220,7 +220,7 @@ def test_containers_reach_vips_from_inside(daemon: Daemon, containers: tuple[Con
     (daemon.entries / "broken").write_text("/run/netns/nothing")
     daemon.start()
     until(lambda: blue.ask(VIP) == ("host", blue.address), "connections come from the container's own address")
-    assert rows() == {f"{HOST}:8000"} == blue.rows()
+    until(lambda: rows() == {f"{HOST}:8000"} == blue.rows(), "the host has the same table")
     assert red.rows() == set()
 
     # One is mounted while the daemon runs. It is a backend itself, and reaches itself by a VIP.
@@ -234,9 +234,8 @@ def test_containers_reach_vips_from_inside(daemon: Daemon, containers: tuple[Con
         until(lambda: red.ask(OWN) == ("red", red.address), "it reaches itself")
         until(lambda: blue.ask(OWN) == ("red", blue.address), "and others reach it")
         until(lambda: {blue.ask(VIP6), red.ask(VIP6)} == {("host6", "fd09:1::2"), ("host6", "fd09:2::2")}, "IPv6 as well")
-        everything = rows()
-        assert blue.rows() == red.rows() == everything
-        assert len(everything) == len(wanted)
+        everything = {f"{HOST}:8000", f"{red.address}:8000", f"{HOST6}:8000"}
+        until(lambda: blue.rows() == red.rows() == rows() == everything, "all three tables have all backends")
 
         # It is shown.
         until(lambda: {one["services"] for one in daemon.kernels().values()} == {3}, "all are told to have all services")
@@ -256,6 +255,7 @@ def test_containers_reach_vips_from_inside(daemon: Daemon, containers: tuple[Con
         assert blue.rows() == rows() == everything
         daemon.vips(wanted)
         until(lambda: red.rows() == everything, "red has all again")
+        until(lambda: not any(one["held_back"] for one in daemon.kernels().values()), "nothing is held back any more")
 
         # One goes, and its table is let alone; so is what is left at the end.
         (daemon.entries / "blue").unlink()
@@ -284,7 +284,7 @@ def test_without_the_capability_the_daemon_names_the_fix_and_serves_the_host(
         ctypes.CDLL(None).prctl(PR_CAPBSET_DROP, CAP_SYS_ADMIN, 0, 0, 0)
 
     daemon.start(preexec_fn=drop)
-    until(lambda: daemon.socket.exists() and daemon.kernels()[""]["services"] == 1, "the host has its table")
+    until(lambda: daemon.kernels()[""]["services"] == 1, "the host has its table")
     assert rows() == {f"{HOST}:8000"}
     until(lambda: daemon.events("namespace"), "it is told")
     (text,) = daemon.events("namespace")

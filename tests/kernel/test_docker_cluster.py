@@ -32,8 +32,8 @@ from tests.support.waiting import until
 
 pytestmark = needs(why_no_dockerd())
 
-GRACEFUL = "trap 'sleep 1; exit' TERM; httpd -f -p 80 -h /www & wait"
-"""Goes on for a second after its signal, and so do most servers that finish what they have."""
+GRACEFUL = "trap '' TERM; exec httpd -f -p 80 -h /www"
+"""Goes on after its signal until the test kills it, like a server that finishes the requests that it has."""
 AT_ONCE = "trap exit TERM; httpd -f -p 80 -h /www & wait"
 CLIENT = 1
 RATE = 40
@@ -68,43 +68,61 @@ def minuteman(stage: DockerStage, *words: str) -> subprocess.CompletedProcess[st
     return subprocess.run(command, capture_output=True, text=True, check=False, timeout=120, env=environment)
 
 
+def end_load(stage: DockerStage, *names: str) -> set[str]:
+    """End the load once these containers have answered, and return all that have. No request may have failed."""
+    answered: set[str] = set()
+
+    def have_answered() -> bool:
+        found = stage.order(end=CLIENT)
+        assert found["failures"] == []
+        answered.update(found["answers"])
+        if is_missing := not answered.issuperset(names):
+            stage.order(begin=CLIENT, rate=RATE)
+        return not is_missing
+
+    until(have_answered, lambda: f"{names} answer, and not only {answered}")
+    return answered
+
+
 def test_a_rolling_replacement_fails_no_request(stage: DockerStage) -> None:
-    engine = stage.engines[0]
-    run(stage, "a0", "b0", "c0", command=GRACEFUL)
+    engine, places = stage.engines[0], run(stage, "a0", "b0", "c0", command=GRACEFUL)
     stage.order(begin=CLIENT, rate=RATE)
-    for name in "abc":
-        engine.run(f"{name}1", LABELS, "-p", "80", command=GRACEFUL)
-        engine.docker("stop", f"{name}0")
-        engine.docker("rm", f"{name}0")
-    stage.wait_for({stage.at(f"{name}1"): 1 for name in "abc"})
-    time.sleep(0.5)
-    found = stage.order(end=CLIENT)
-    assert found["failures"] == []
-    assert found["answers"].keys() == {"a0", "b0", "c0", "a1", "b1", "c1"}
+    for old, new in (("a0", "a1"), ("b0", "b1"), ("c0", "c1")):
+        end_load(stage, old)
+        stage.order(begin=CLIENT, rate=RATE)
+        engine.run(new, LABELS, "-p", "80", command=GRACEFUL)
+        leaving, places[new] = places.pop(old), stage.at(new)
+        with ThreadPoolExecutor() as pool:
+            pool.submit(engine.docker, "stop", "-t", "180", old)
+            stage.wait_for(dict.fromkeys(places.values(), 1) | {leaving: 0})
+            end_load(stage, new)  # so the old container has finished its requests
+            stage.order(begin=CLIENT, rate=RATE)
+            engine.docker("kill", old)
+        engine.docker("rm", old)
+    stage.wait_for(dict.fromkeys(places.values(), 1))
+    assert end_load(stage, *places) == {"a1", "b1", "c1"}
 
 
 def test_a_server_that_starts_slowly_refuses_nobody(stage: DockerStage) -> None:
     engine, places = stage.engines[0], run(stage, "web1", command=GRACEFUL)
     stage.order(begin=CLIENT, rate=RATE)
-    engine.run("web2", LABELS, "-p", "80", command=f"sleep 2; {GRACEFUL}")
+    engine.run("web2", LABELS, "-p", "80", command=f"until test -e /tmp/go; do sleep 0.1; done; {GRACEFUL}")
     stage.wait_for({places["web1"]: 1, stage.at("web2"): 0})
+    time.sleep(1)  # in which requests would meet it
+    engine.docker("exec", "web2", "/bin/sh", "-c", "> /tmp/go")
     stage.wait_for({places["web1"]: 1, stage.at("web2"): 1})
-    time.sleep(0.5)
-    found = stage.order(end=CLIENT)
-    assert found["failures"] == []
-    assert found["answers"].keys() == {"web1", "web2"}
+    assert end_load(stage, "web1", "web2") == {"web1", "web2"}
 
 
 def test_a_stopping_container_finishes_its_requests(stage: DockerStage) -> None:
-    places = run(stage, "web1", "web2", command="trap '' TERM; exec httpd -f -p 80 -h /www")
+    places = run(stage, "web1", "web2", command=GRACEFUL)
     stage.order(hold=CLIENT, count=4)
     with ThreadPoolExecutor() as pool:
-        pool.submit(stage.engines[0].docker, "stop", "-t", "60", "web1")
+        pool.submit(stage.engines[0].docker, "stop", "-t", "180", "web1")
         stage.wait_for({places["web1"]: 0, places["web2"]: 1})
         stage.order(begin=CLIENT, rate=RATE)
         time.sleep(0.5)
-        found = stage.order(end=CLIENT)
-        assert (found["answers"].keys(), found["failures"]) == ({"web2"}, [])
+        assert end_load(stage, "web2") == {"web2"}
         assert sorted(stage.order(finish=CLIENT)) == ["web1", "web1", "web2", "web2"]
         stage.engines[0].docker("kill", "web1")
     stage.wait_for({places["web2"]: 1})
@@ -135,8 +153,7 @@ def test_a_server_that_ends_at_once_is_drained_before(stage: DockerStage) -> Non
         assert "web1" in engine.docker("ps"), "it has connections"
         assert sorted(stage.order(finish=CLIENT)) == ["web1", "web1", "web2", "web2"]
         assert drained.result().returncode == 0, drained.result()
-    found = stage.order(end=CLIENT)
-    assert found["failures"] == []
+    end_load(stage)
     stage.wait_for({places["web2"]: 1})
     engine.docker("start", "web1")
     stage.wait_for({stage.at("web1"): 1, places["web2"]: 1})
@@ -161,7 +178,7 @@ def asked_from(engine: Dockerd, name: str) -> set[str]:
     return {in_namespace(f"{root}{sandbox.removeprefix('/var')}", ask) for _ in range(4)}
 
 
-@pytest.mark.kernel(timeout=600)
+@pytest.mark.kernel(timeout=1200)
 def test_containers_reach_a_vip_from_their_own_network_from_another_and_from_a_backend(tmp_path: Path) -> None:
     """Here the engine is in the guest too, so that replies meet its packet filter rules and its bridges."""
     subprocess.run(["modprobe", "br_netfilter"], check=True)
@@ -179,8 +196,10 @@ def test_containers_reach_a_vip_from_their_own_network_from_another_and_from_a_b
             until(lambda client=client: asked_from(engine, client) == {"web1", "web2"}, partial(cluster.log, 0), 120)  # type: ignore[misc]
         assert output("bridge", "-d", "link").count("hairpin on") == 2, "the port of the container without labels is left alone"
         with cluster.table(0) as table:
-            ports = {row.port for _, rows in table.snapshot().items() for row in rows}
-        assert ports == {80}, "Docker's proxy would accept connections for a dead container"
+            until(
+                lambda: {row.port for _, rows in table.snapshot().items() for row in rows} == {80},
+                "no published port is used, for Docker's proxy would accept connections for a dead container",
+            )
 
         for node in range(2):
             cluster.signal(node, signal.SIGTERM)

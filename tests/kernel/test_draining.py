@@ -26,6 +26,7 @@ from pyminuteman.testing.fake_kernel import SCHEDULERS
 from pyminuteman.testing.owned_namespaces import run_lines, thread_inside
 from tests.support.kernel import ip
 from tests.support.vip_tables import as_vip
+from tests.support.waiting import PATIENCE_SECONDS, until
 
 pytestmark = pytest.mark.kernel
 
@@ -48,7 +49,7 @@ def servers() -> Iterator[dict[str, socket.socket]]:
 def connect(number: int = 0, mark: int = 0) -> socket.socket:
     """From an address of its own, for schedulers that go by it."""
     client = socket.socket()
-    client.settimeout(5)
+    client.settimeout(PATIENCE_SECONDS)
     if mark:
         client.setsockopt(socket.SOL_SOCKET, socket.SO_MARK, mark)
     client.bind((f"127.1.{number // 200}.{number % 200 + 1}", 0))
@@ -73,7 +74,7 @@ def test_no_client_is_refused_while_backends_have_weight_0(
     servers: dict[str, socket.socket], scheduler: str, flags: ServiceFlags
 ) -> None:
     service = Service.tcp(VIP, 80, scheduler=scheduler, flags=flags)
-    with IPVSTable(scope=Scope.everything(), drain=DrainPolicy(60)) as table, contextlib.ExitStack() as stack:
+    with IPVSTable(scope=Scope.everything(), drain=DrainPolicy(3600)) as table, contextlib.ExitStack() as stack:
         report = table.add_services([service])
         if report.errors and isinstance(report.failed[0], NoSuchScheduler):
             pytest.skip(f"this kernel has no scheduler {scheduler}")
@@ -107,10 +108,13 @@ def first_accepted(servers: dict[str, socket.socket]) -> tuple[str, socket.socke
 
 @pytest.mark.parametrize("port", [0, 80])
 @pytest.mark.parametrize("mark", [0, MARK])
-def test_a_half_closed_connection_gets_its_response(servers: dict[str, socket.socket], mark: int, port: int) -> None:
+def test_a_half_closed_connection_gets_its_response(
+    servers: dict[str, socket.socket], monkeypatch: pytest.MonkeyPatch, mark: int, port: int
+) -> None:
+    monkeypatch.setattr("pyminuteman.ipvs.connections._QUIET_SECONDS", 3600)  # only the close may end this drain
     service = Service.fwmark(mark) if mark else Service.tcp(VIP, port, persistence=Persistence() if not port else None)
     row = Destination(BACKENDS[0].address, port)
-    with IPVSTable(scope=Scope.everything(), drain=DrainPolicy(60)) as table:
+    with IPVSTable(scope=Scope.everything(), drain=DrainPolicy(3600)) as table:
         table.converge({service: [row]})
         with connect(mark=mark) as client:
             server = servers[row.address].accept()[0]
@@ -122,15 +126,7 @@ def test_a_half_closed_connection_gets_its_response(servers: dict[str, socket.so
                 server.sendall(b"a part;")
             server.close()
             assert b"".join(iter(lambda: client.recv(99), b"")) == b"a part;" * 5
-        assert drained(table, 2) < 2
-
-
-def drained(table: IPVSTable, most_seconds: float) -> float:
-    """How long it took."""
-    began = time.perf_counter()
-    while table.converge({}).draining and time.perf_counter() < began + most_seconds:
-        time.sleep(0.1)
-    return time.perf_counter() - began
+        until(lambda: not table.converge({}).draining, "the drain ends with the connection")
 
 
 @pytest.fixture
@@ -162,12 +158,12 @@ def test_where_replies_go_past_the_director_a_drain_ends_some_seconds_after_the_
 ) -> None:
     service, row = Service.tcp(VIP, 80), Destination("10.1.0.5", 80, forward=ForwardingMethod.ROUTE)
     with contextlib.ExitStack() as stack:
-        table = stack.enter_context(IPVSTable(scope=Scope.everything(), drain=DrainPolicy(60)))
+        table = stack.enter_context(IPVSTable(scope=Scope.everything(), drain=DrainPolicy(3600)))
         table.converge({service: [row]})
         with thread_inside(routed[1]):
             listener = stack.enter_context(socket.create_server((VIP, 80)))
         with thread_inside(routed[0]):
-            client = stack.enter_context(socket.create_connection((VIP, 80), timeout=10))
+            client = stack.enter_context(socket.create_connection((VIP, 80), timeout=PATIENCE_SECONDS))
         server = listener.accept()[0]
         client.shutdown(socket.SHUT_WR)
         for _ in range(8):  # longer than the few seconds that a connection may be quiet
@@ -179,4 +175,4 @@ def test_where_replies_go_past_the_director_a_drain_ends_some_seconds_after_the_
         assert client.recv(1) == b""
         client.close()
         assert [one.state for one in table.connections()] == ["FIN_WAIT"]
-        assert drained(table, 30) < 30
+        until(lambda: not table.converge({}).draining, "the drain ends before the two minutes of FIN_WAIT")

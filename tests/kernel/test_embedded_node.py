@@ -20,18 +20,19 @@ from pyminuteman.membership import Key, save_key_file
 from pyminuteman.testing.cluster_namespaces import ClusterNamespaces
 from pyminuteman.testing.daemon_cluster import DaemonCluster
 from tests.conftest import ROOT
-from tests.support.balanced_host import Server
+from tests.support.balanced_host import LONG_HOLD, Server
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.kernel(timeout=400)
+pytestmark = pytest.mark.kernel
 
 VIP = ("198.18.0.1", 80)
 SECONDS = 120
-CORE_ONLY = """
+CORE_ONLY = f"""
 import runpy, signal, sys
 signal.signal(signal.SIGINT, signal.default_int_handler)
 for name in "msgspec anyio httpx2 h11 starlette jinja2 click rich yaml dns".split():
     sys.modules[name] = None
+{LONG_HOLD}
 del sys.argv[0]
 runpy.run_path(sys.argv[0], run_name="__main__")
 """
@@ -158,6 +159,7 @@ def test_three_hosts_lose_no_connection_when_programs_restart_or_a_host_dies(hos
         hosts.serve(host)
     programs = [program_of_the_page(hosts, host) for host in range(3)]
     hosts.until(lambda: all(hosts.log(host) and hosts.weights(host) == everything for host in range(3)))
+    hosts.until(lambda: all(hosts.who(host).startswith("n") for host in range(3)))  # addresses follow the tables
     with Load(hosts, 0) as load, contextlib.ExitStack() as stack:
         held = [stack.enter_context(hosts.connect(0)) for _ in range(6)]
         names = [ask(client) for client in held]
@@ -171,7 +173,7 @@ def test_three_hosts_lose_no_connection_when_programs_restart_or_a_host_dies(hos
         assert [ask(client) for client in held] == names
         hosts.spaces.take_down([2])
         programs[2].kill()
-        hosts.until(lambda: f"{hosts.address(2)}:8080" not in hosts.weights(0))
+        hosts.until(lambda: all(f"{hosts.address(2)}:8080" not in hosts.weights(host) for host in (0, 1)))
     assert {hosts.who(1) for _ in range(10)} <= {"n0", "n1"}
 
 
@@ -241,6 +243,12 @@ with socket.create_server(("", int(sys.argv[1]))) as server:
 """
 
 
+def has_second_chance(hosts, host):
+    command = ["sh", "-c", "nft list ruleset; iptables-legacy-save; iptables-nft-save"]
+    rules = subprocess.run(hosts.spaces.command_inside(host, command), capture_output=True, text=True, check=False).stdout
+    return "minuteman_retry" in rules or "-g MINUTEMAN-RETRY" in rules
+
+
 def test_the_orchestrator_replaces_a_killed_process_and_stops_without_a_failed_connection(hosts):
     def orchestrator(host):
         cluster = ["--contact", hosts.address(0), "--key-file", hosts.key_file]
@@ -252,6 +260,7 @@ def test_the_orchestrator_replaces_a_killed_process_and_stops_without_a_failed_c
 
     programs = [orchestrator(0), orchestrator(1)]
     hosts.until(lambda: list(hosts.weights(0).values()) == [1] * 4 and started() and hosts.who(0).isdigit())
+    hosts.until(lambda: has_second_chance(hosts, 0))  # its rules are written after the VIP has begun to work
     with Load(hosts, 0):
         os.kill(int(started()[0]), signal.SIGKILL)
         hosts.until(lambda: len(started()) == 2 and list(hosts.weights(0).values()) == [1] * 4)

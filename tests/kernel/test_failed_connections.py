@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import signal
 import socket
 import threading
 import time
@@ -11,13 +12,16 @@ import pytest
 
 from pyminuteman.testing.daemon_cluster import DaemonCluster
 from tests.kernel.test_daemon_cluster import VIP, Backend, announced, document, everybody, rows
+from tests.support.waiting import PATIENCE_SECONDS, until
 
-pytestmark = pytest.mark.kernel(timeout=180)
+pytestmark = pytest.mark.kernel
 
 SIZE, DARK = 3, 2
 PAUSE_SECONDS = 0.04
 DEADLINE_SECONDS = 0.9
 """Before TCP tries again: by then another backend may have its place."""
+ANSWER_SECONDS = 10.0
+"""The kernel makes a handshake at once, but the thread of a backend may have to wait for a processor."""
 IDLE = 9
 
 
@@ -59,13 +63,14 @@ class Clients(threading.Thread):
             client.close()
             self.answered.append(False)
         else:
+            client.settimeout(ANSWER_SECONDS)
             self.answered.append(asks(client))
 
     def end(self) -> None:
         self.ended.set()
-        self.join(10)
+        self.join(PATIENCE_SECONDS)
         for request in self.requests:
-            request.join(10)
+            request.join(PATIENCE_SECONDS)
 
 
 def failed(cluster: DaemonCluster) -> dict[int, int]:
@@ -83,16 +88,19 @@ def test_connections_lost_with_a_host_are_counted_as_clients_saw_them(tmp_path: 
         cluster.wait_until(lambda: rows(cluster, 0) == everybody(cluster) and announced(cluster, 0), "n0 has all backends")
         clients = Clients(cluster)
         clients.start()
-        time.sleep(2)
+        cluster.wait_until(lambda: len(clients.answered) >= 50, "clients are served")
+        cluster.signal(0, signal.SIGSTOP)  # or it might take the host out before any client has met it
         cluster.panic([DARK])
+        cluster.wait_until(lambda: False in clients.answered, "a client has met the dark host")
+        cluster.signal(0, signal.SIGCONT)
         cluster.wait_until(lambda: len(rows(cluster, 0)) == SIZE - 1, "the dark host is out")
         clients.end()
         lost = clients.answered.count(False)
-        assert lost > 0
         time.sleep(12)  # by then it is known whose clients got another backend
-        counted = failed(cluster)
-        print(f"{lost} of {len(clients.answered)} requests failed, counted were {counted}")  # noqa: T201 - shown with -s
-        assert sum(counted.values()) == pytest.approx(lost, abs=max(2, 0.2 * lost))
+        until(
+            lambda: sum(failed(cluster).values()) == pytest.approx(lost, abs=max(2, 0.2 * lost)),
+            lambda: f"{lost} of {len(clients.answered)} requests failed, and {failed(cluster)} were counted",
+        )
         for backend in backends:
             backend.listener.close()
 
@@ -112,7 +120,7 @@ def test_idle_connections_that_a_host_takes_with_it_are_counted(tmp_path: Path) 
         for client in idle:
             client.connect((VIP, 80))
         cluster.panic([DARK])
-        cluster.wait_until(lambda: failed(cluster)[8000 + DARK] == IDLE // SIZE, "the idle ones are counted", seconds=30)
+        cluster.wait_until(lambda: failed(cluster)[8000 + DARK] == IDLE // SIZE, "the idle ones are counted")
         assert sum(failed(cluster).values()) == IDLE // SIZE
         for one in [*idle, *listeners]:
             one.close()

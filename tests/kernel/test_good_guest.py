@@ -22,9 +22,9 @@ from pyminuteman.ipvs import Destination, IPVSTable, Scope, Service, ServiceKey
 from pyminuteman.testing.daemon_cluster import DaemonCluster
 from tests.support.balanced_host import CONTAINER, FIRST, HOST, OUTSIDE, REFUSED, SIZE, VIPS, BalancedHost
 from tests.support.listeners import end_listener
-from tests.support.waiting import until
+from tests.support.waiting import PATIENCE_SECONDS, until
 
-pytestmark = pytest.mark.kernel(timeout=300)
+pytestmark = pytest.mark.kernel
 
 HELD = {4: "11.0.0.2", 6: "fd01::2"}
 """Addresses that another program has put on the host's uplink."""
@@ -55,10 +55,10 @@ class Site(BalancedHost):
         threading.Thread(target=serve, daemon=True).start()
         self._stack.callback(end_listener, server)
 
-    def ask(self, node: int, address: str, port: int) -> tuple[str, int]:
+    def ask(self, node: int, address: str, port: int, seconds: float = PATIENCE_SECONDS) -> tuple[str, int]:
         try:
             with self.socket(node, 6 if ":" in address else 4) as client:
-                client.settimeout(3)
+                client.settimeout(seconds)
                 client.connect((address, port))
                 seen, mss = client.recv(99).decode().split()
         except OSError as error:
@@ -67,7 +67,7 @@ class Site(BalancedHost):
 
     def sees(self, address: str, port: int, expected: str) -> None:
         """Wait until the server of a connection from outside sees this address."""
-        until(lambda: self.ask(OUTSIDE, address, port)[0] == expected, lambda: f"{address} {port}\n{self.rules()}", 40)
+        until(lambda: self.ask(OUTSIDE, address, port, 3)[0] == expected, lambda: f"{address} {port}\n{self.rules()}")
 
     def table(self) -> IPVSTable:
         return IPVSTable(scope=Scope.everything(), netns=self.cluster.netns(HOST))
@@ -106,7 +106,7 @@ class Site(BalancedHost):
             self.run(HOST, "nft", "-f", str(path))
         else:
             path.write_text(text or "*nat\nCOMMIT\n*filter\nCOMMIT\n*mangle\nCOMMIT\n")
-            self.run(HOST, f"iptables{self.variant}-restore", "-w", "20", str(path))
+            self.run(HOST, f"iptables{self.variant}-restore", "-w", "60", str(path))
 
     def has_second_chance(self, port: int) -> bool:
         if self.engine == "nft":
@@ -138,6 +138,7 @@ def new_site(tmp_path: Path) -> Iterator[Callable[..., Site]]:
             if engine == "nft" and no_nft:
                 pytest.skip(f"this kernel has no nftables: {no_nft}")
             settings = {"host.masquerade": engine, "health.check": "", "ipvs.managed": "11.0.0.0/8,fd01::/16", **(more or {})}
+            settings["ipvs.audit_seconds"] = "3600"  # nothing here may have to wait for an audit
             site = Site(stack.enter_context(DaemonCluster(SIZE, tmp_path, settings=settings, ipv6=True)), stack)
             site.engine, site.variant = engine, "-legacy" if no_nft else ""
             site.mirror(FIRST, 8080)
@@ -172,7 +173,7 @@ def test_adoption_changes_nothing_at_an_address_of_others(new_site: Callable[...
     (site.cluster.directory(HOST) / "ledger.json").unlink()
     site.start()
     check(82)
-    assert "as before not masqueraded: tcp 11.0.0.2:80" in json.dumps(site.cluster.ask(HOST, "/v1/status")["host"])
+    until(lambda: "as before not masqueraded: tcp 11.0.0.2:80" in json.dumps(site.cluster.ask(HOST, "/v1/status")["host"]))
 
 
 @engines
@@ -195,7 +196,7 @@ def test_a_daemon_on_an_untidy_host(new_site: Callable[..., Site], engine: str) 
         for version, vip in VIPS.items():
             site.sees(vip, port, site.address(HOST, version))
             for client in (HOST, CONTAINER):
-                until(lambda: 1400 < site.ask(client, vip, port)[1] <= 1460, site.rules, 40)  # noqa: B023 - used at once
+                until(lambda: 1400 < site.ask(client, vip, port, 3)[1] <= 1460, site.rules)  # noqa: B023 - used at once
 
     check(80)
     assert site.ask(HOST, VIPS[4], 25)[0] == site.address(HOST, 4)
@@ -219,13 +220,13 @@ def test_a_daemon_on_an_untidy_host(new_site: Callable[..., Site], engine: str) 
     saved = site.rules()
     assert "restored" not in site.cluster.log(HOST)
     site.load("")
-    until(lambda: "restored those of" in site.cluster.log(HOST), seconds=30)
-    until(partial(site.has_second_chance, 80), seconds=30)
+    until(lambda: "restored those of" in site.cluster.log(HOST))
+    until(partial(site.has_second_chance, 80))
     check(80)
     site.want((VIPS[4], 81), (VIPS[6], 81))  # as many rules as before
     until(partial(site.has_second_chance, 81))
     site.load(saved)
-    until(partial(site.has_second_chance, 81), seconds=30)
+    until(partial(site.has_second_chance, 81))
     check(81)
 
 
@@ -273,7 +274,7 @@ def test_the_mss_is_clamped_in_a_managed_namespace(new_site: Callable[..., Site]
         for vip in VIPS.values():
             site.add_service(vip, 80)
         setup.after_ipvs(VIPS.values(), keys)
-        until(lambda: all(1400 < site.ask(HOST, vip, 80)[1] <= 1460 for vip in VIPS.values()), site.rules, 30)
+        until(lambda: all(1400 < site.ask(HOST, vip, 80, 3)[1] <= 1460 for vip in VIPS.values()), site.rules)
         assert (setup.restore_rules(), setup.shortcomings()) == (False, [])
         site.load("")
         assert site.ask(HOST, VIPS[4], 80)[1] > 1460

@@ -8,7 +8,6 @@ import struct
 import subprocess
 import sys
 import threading
-import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, suppress
 from dataclasses import replace
@@ -29,6 +28,7 @@ from tests.conftest import ROOT
 from tests.support.host_namespaces import Greeter, Inside, greeting
 from tests.support.kernel import ip
 from tests.support.tools import tool
+from tests.support.waiting import PATIENCE_SECONDS, until
 
 pytestmark = pytest.mark.kernel
 
@@ -145,7 +145,7 @@ def test_traffic_routed_to_a_backend_keeps_its_source_address(table: IPVSTable) 
         def listen() -> socket.socket:
             made = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
             made.bind((VIP, 53))
-            made.settimeout(5)
+            made.settimeout(PATIENCE_SECONDS)
             return made
 
         with backend.run(listen) as server, client.run(lambda: socket.socket(socket.AF_INET, socket.SOCK_DGRAM)) as asker:
@@ -212,7 +212,7 @@ def ask(table: IPVSTable) -> Iterator[Ask]:
         for name in ("net.ipv4.ip_forward", "net.ipv6.conf.all.forwarding", "net.ipv4.vs.conntrack"):
             write_sysctl(name, "1")
         table.converge(THEIRS)
-        yield lambda *vips: [client.run(partial(greeting, vip, 80, 10.0)) for vip in vips]
+        yield lambda *vips: [client.run(partial(greeting, vip, 80)) for vip in vips]
 
 
 @pytest.fixture(params=["auto", "iptables"])
@@ -367,12 +367,13 @@ def taught(device: str) -> list[str]:
 
 def hear(router: Inside, device: str) -> None:
     """Until an advertisement has come over: a new link does not carry them at once."""
-    until = time.monotonic() + 20  # noqa: TID251 - real time
-    while "default" not in taught(device):
-        assert time.monotonic() < until, "no advertisement is heard"  # noqa: TID251 - likewise
+
+    def is_heard() -> bool:
         with suppress(OSError):
             router.run(lambda: advertise("r1"))
-        time.sleep(0.1)
+        return "default" in taught(device)
+
+    until(is_heard, "an advertisement is heard")
 
 
 @pytest.mark.parametrize("device", ["up0", "Up0.5"])

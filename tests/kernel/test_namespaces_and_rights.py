@@ -26,6 +26,7 @@ from pyminuteman.ipvs import (
 from pyminuteman.testing.network_namespace import bring_idle_threads, fresh_network_namespace
 from tests.support.descriptors import nothing_left_open
 from tests.support.kernel import ipvsadm
+from tests.support.waiting import PATIENCE_SECONDS
 
 pytestmark = pytest.mark.kernel
 
@@ -62,7 +63,7 @@ def test_threads_that_trio_keeps_come_along_to_another_namespace() -> None:
         together, found = threading.Barrier(3), []
 
         async def one() -> None:
-            found.append(await trio.to_thread.run_sync(lambda: (together.wait(10), where())[1]))
+            found.append(await trio.to_thread.run_sync(lambda: (together.wait(PATIENCE_SECONDS), where())[1]))
 
         async with trio.open_nursery() as nursery:
             for _ in range(3):

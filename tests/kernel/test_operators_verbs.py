@@ -17,10 +17,12 @@ from typing import Any
 import pytest
 
 from pyminuteman.testing.daemon_cluster import DaemonCluster
+from tests.kernel.test_daemon_cluster import announced
 from tests.support.balanced_host import Server
 from tests.support.tools import tool
+from tests.support.waiting import PATIENCE_SECONDS
 
-pytestmark = pytest.mark.kernel(timeout=180)
+pytestmark = pytest.mark.kernel
 
 VIP, PORT = "11.0.0.1", 8080
 SECRET = "s3cr3t-of-this-test"  # noqa: S105
@@ -84,6 +86,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[DaemonCluster]
         made.start(range(2))
         for node in range(2):
             made.wait_until(lambda node=node: rows(made, node) == whole(made), f"n{node} has all backends")  # type: ignore[misc]
+        made.wait_until(lambda: announced(made, 0), "the address follows the table")
         yield made
 
 
@@ -127,7 +130,9 @@ def test_a_weight_override_applies_on_all_nodes_and_can_be_cleared(cluster: Daem
     settled(cluster)
     # The last one is not taken away without a word: nobody is there to be asked.
     minuteman(cluster, 0, "weight", f"{cluster.address(0)}:{PORT}", "0")
-    cluster.wait_until(lambda: rows(cluster, 0)[f"{VIP} {cluster.address(0)}:{PORT}"] == 0, "one is out")
+    cluster.wait_until(
+        lambda: all(rows(cluster, node)[f"{VIP} {cluster.address(0)}:{PORT}"] == 0 for node in range(2)), "one is out"
+    )
     refusal = minuteman(cluster, 0, "weight", backend, "0", expect=2).stderr
     assert "no other takes connections" in refusal
     assert "--yes" in refusal
@@ -137,12 +142,19 @@ def test_a_weight_override_applies_on_all_nodes_and_can_be_cleared(cluster: Daem
 
 
 def test_events_are_streamed_live(cluster: DaemonCluster) -> None:
-    last = cluster.ask(1, "/v1/events?format=json&since=0")["events"][-1]["id"]
+    def events() -> Any:
+        return cluster.ask(1, "/v1/events?format=json&since=0")["events"]
+
+    def all_are_in() -> bool:
+        return [one["kind"] for one in events() if one["kind"] in {"backend_out", "backend_in"}][-1:] != ["backend_out"]
+
+    cluster.wait_until(all_are_in, "the events of earlier tests, which follow the kernel's table, are out of the way")
+    last = events()[-1]["id"]
     words = ["watch", "--since", str(last), "--kind", "backend_out", "--kind", "backend_in", "--count", "2", "-o", "json"]
     command = cluster.namespaces.command_inside(1, [*COMMAND, *words, "--socket", str(cluster.socket(1))])
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as watch:
         assert watch.stdout is not None
-        killer = threading.Timer(90, watch.kill)  # a line that never comes
+        killer = threading.Timer(4 * PATIENCE_SECONDS, watch.kill)  # a line that never comes
         killer.start()
         minuteman(cluster, 0, "drain", "node", "n0", "--reason", "a new disk", "--yes")
         first = json.loads(watch.stdout.readline())
@@ -170,6 +182,8 @@ def test_a_reload_lists_changes_and_an_invalid_one_changes_nothing(cluster: Daem
     assert "policy.denied" in complaint
     assert "refused: " in minuteman(cluster, 1, "backends").stdout
     cluster.say(1, vips(cluster, 1, VIP))
+    # If the policy went first, the VIP would be added, and its removal held back.
+    cluster.wait_until(lambda: "refused: " not in minuteman(cluster, 1, "backends").stdout, "the file has been read again")
     file.write_text(good)
     assert "policy" in minuteman(cluster, 1, "reload").stdout
     settled(cluster)
@@ -179,7 +193,7 @@ def test_held_back_changes_are_shown(cluster: DaemonCluster) -> None:
     assert minuteman(cluster, 0, "confirm", "--yes").stderr == "nothing is held back\n"
     more = [f"11.0.0.{number}" for number in (2, 3)]
     cluster.say(0, vips(cluster, 0, VIP, *more))
-    cluster.wait_until(lambda: len(rows(cluster, 1)) == 4, "two more VIPs are there")
+    cluster.wait_until(lambda: len(rows(cluster, 0)) == len(rows(cluster, 1)) == 4, "two more VIPs are there")
     before = rows(cluster, 1)
     cluster.say(0, vips(cluster, 0, VIP))
     cluster.wait_until(lambda: asked(cluster, 1, "confirm", "--dry-run")["held_back"], "it is held back")
@@ -189,6 +203,7 @@ def test_held_back_changes_are_shown(cluster: DaemonCluster) -> None:
     assert "minuteman confirm" in minuteman(cluster, 1, "status").stdout
     minuteman(cluster, 1, "confirm", expect=2)  # nobody is there to be asked
     assert rows(cluster, 1) == before
+    cluster.wait_until(lambda: cluster.ask(0, "/v1/status")["kernel"][0]["held_back"], "n0 holds it back too")
     for node in range(2):
         minuteman(cluster, node, "confirm", "--yes")
     settled(cluster)
@@ -197,7 +212,7 @@ def test_held_back_changes_are_shown(cluster: DaemonCluster) -> None:
 def connected(cluster: DaemonCluster, node: int) -> socket.socket:
     """A connection to the VIP, which a backend of this node or of the other has taken."""
     with cluster.namespaces.inside(node):
-        return socket.create_connection((VIP, 80), timeout=20)
+        return socket.create_connection((VIP, 80), timeout=PATIENCE_SECONDS)
 
 
 def counted(cluster: DaemonCluster, node: int) -> int:
@@ -218,7 +233,7 @@ def test_the_archive_has_what_a_diagnosis_needs(cluster: DaemonCluster, tmp_path
     target = tmp_path / "dump.tar.gz"
     words = ["dump", "--output", str(target), "--log", str(cluster.directory(0) / "log"), "--timeout", "60"]
     with connected(cluster, 0):
-        cluster.wait_until(lambda: counted(cluster, 0) >= 1, "the kernel has counted the connection", 20)
+        cluster.wait_until(lambda: counted(cluster, 0) >= 1, "the kernel has counted the connection")
         minuteman(cluster, 0, *words)
     files, parts = contents(target)
     failed = {name: one["reason"] for name, one in parts.items() if one["state"] == "failed"}

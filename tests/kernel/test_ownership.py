@@ -15,6 +15,7 @@ from pyminuteman.controller.options import ReconcilerOptions
 from pyminuteman.ipvs import ApplyReport, IPVSTable, NetlinkBackend, Scope, Service, ServiceKey
 from tests.controller.test_reconciler import state, vip
 from tests.support.kernel import ipvsadm
+from tests.support.waiting import until_async
 
 pytestmark = pytest.mark.kernel
 
@@ -36,12 +37,6 @@ class Raced(IPVSTable):
         return super().add_services(services)
 
 
-async def _until(true: Callable[[], object]) -> None:
-    with trio.fail_after(30):
-        while not true():  # noqa: ASYNC110 - the kernel tells nobody
-            await trio.sleep(0.01)
-
-
 def _reconciler(ledger: Ledger, table: type[IPVSTable], told: list[str]) -> Reconciler:
     here = f"/proc/{os.getpid()}/ns/net"  # of this thread: a worker may be left over from a test in another namespace
     return Reconciler(
@@ -60,14 +55,14 @@ async def _race(path: Path, table: type[IPVSTable], between: Callable[[], object
     async with trio.open_nursery() as nursery:
         nursery.start_soon(one.run)
         one.want(state())
-        await _until(lambda: one.status.syncs_total == 1)
+        await until_async(lambda: one.status.syncs_total == 1)
         between()
         one.want(state(vip(2), vip(1, "11.0.0.2")))
-        await _until(lambda: one.status.syncs_total == 2)
+        await until_async(lambda: one.status.syncs_total == 2)
         assert ipvsadm("-Sn") == THEIRS + OURS, told
         assert one.status.foreign == (ServiceKey.tcp("11.0.0.1", 80),), told
         one.want(state())
-        await _until(lambda: one.status.syncs_total == 3)
+        await until_async(lambda: one.status.syncs_total == 3)
         assert ipvsadm("-Sn") == THEIRS, told
         assert ledger.keys == Ledger(path).keys == frozenset()
         nursery.cancel_scope.cancel()
@@ -91,11 +86,11 @@ async def test_a_flushed_table_is_restored_when_its_services_are_read(tmp_path: 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(one.run)
             one.want(state(vip(1, "11.0.0.2")))
-            await _until(lambda: one.served)
+            await until_async(lambda: one.served)
             one.compare(reader.rates().keys(), one.served)  # all is there
             ipvsadm("-C")
             one.compare(reader.rates().keys(), one.served)
-            await _until(lambda: one.status.syncs_total > 1)  # a sync is counted after its thread has written the table
+            await until_async(lambda: one.status.syncs_total > 1)  # a sync is counted after its thread has written the table
             assert (one.status.syncs_total, ipvsadm("-Sn")) == (2, OURS)
             nursery.cancel_scope.cancel()
     ipvsadm("-C")

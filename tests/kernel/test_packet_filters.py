@@ -117,7 +117,7 @@ def test_many_clients_at_once(asks: dict[str, Ask], served: IPVSTable, how: str)
     if reason := MASQUERADES[how]():
         pytest.skip(f"this kernel has no {how} masquerade: {reason}")
     with ThreadPoolExecutor(4) as pool:
-        answers = Counter(pool.map(lambda _: asks["here"](VIP, 80, 10.0), range(100)))
+        answers = Counter(pool.map(lambda _: asks["here"](VIP, 80), range(100)))
     assert answers == {"one": 50, "two": 50}
     kept = served.statistics(WEB.key)[WEB.key].destinations
     assert [kept[each].connections.active + kept[each].connections.inactive for each in BACKENDS] == [50, 50]

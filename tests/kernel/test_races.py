@@ -35,6 +35,7 @@ from pyminuteman.ipvs import (
 from pyminuteman.ipvs.plan import select
 from pyminuteman.testing.network_namespace import fresh_network_namespace
 from tests.support.kernel import ipvsadm, meddle
+from tests.support.waiting import PATIENCE_SECONDS, until
 
 pytestmark = pytest.mark.kernel
 
@@ -74,6 +75,11 @@ def mischief(dice: random.Random, count: int) -> str:
     return "\n".join(lines) + "\n"
 
 
+def goes_on(began: float, seconds: float, *, has_result: bool) -> bool:
+    """Whether a race goes on: for that many seconds, and longer if a busy machine has left it without a result."""
+    return time.perf_counter() < began + (seconds if has_result else PATIENCE_SECONDS)
+
+
 def in_scope(table: IPVSTable) -> Snapshot:
     snapshot = table.snapshot()
     return snapshot.restricted([service.key.packed for service in snapshot if service.key in OURS])
@@ -110,8 +116,8 @@ def test_the_table_converges_despite_concurrent_external_changes(seed: int) -> N
     beaten = calls = 0
     try:
         with IPVSTable(scope=OURS) as table:
-            end = time.perf_counter() + 2.5
-            while time.perf_counter() < end:
+            began = time.perf_counter()
+            while goes_on(began, 2.5, has_result=beaten < calls):
                 calls += 1
                 try:
                     table.converge(desired_by(dice))
@@ -185,8 +191,8 @@ def test_desired_rows_survive_concurrent_changes_to_their_service(count: int) ->
             add_and_remove(web)
         try:
             calls = theirs = 0
-            end = time.perf_counter() + 3
-            while time.perf_counter() < end:
+            began = time.perf_counter()
+            while goes_on(began, 3, has_result=theirs > 0):
                 try:
                     plan = table.converge({web: ours}).plan
                 except SnapshotUnstable:
@@ -238,11 +244,12 @@ def elsewhere() -> list[str]:
 
 def unload() -> None:
     """Wait while the kernel takes apart the namespaces of the tests before: their services hold the modules."""
-    end = time.perf_counter() + 90  # one after another, on a processor that others want as well
-    while found := modules():
-        assert time.perf_counter() < end, (found, elsewhere())
-        if subprocess.run(["rmmod", *found], capture_output=True, check=False).returncode:
-            time.sleep(0.2)
+
+    def are_gone() -> bool:
+        found = modules()
+        return not found or not subprocess.run(["rmmod", *found], capture_output=True, check=False).returncode
+
+    until(are_gone, lambda: f"{modules()} are held by {elsewhere()}", 2 * PATIENCE_SECONDS)
 
 
 @pytest.fixture

@@ -21,8 +21,9 @@ import pytest
 
 from pyminuteman.testing.daemon_cluster import DaemonCluster
 from tests.support.listeners import end_listener
+from tests.support.waiting import PATIENCE_SECONDS
 
-pytestmark = pytest.mark.kernel(timeout=300)
+pytestmark = pytest.mark.kernel
 
 VIP, OTHER_VIP = "11.0.0.1", "11.0.0.2"
 RELOADS = 10
@@ -65,7 +66,7 @@ class Traffic(threading.Thread):
                 time.sleep(0.01)
 
     def ask(self) -> str:
-        with socket.create_connection((VIP, 80), timeout=10) as connection:
+        with socket.create_connection((VIP, 80), timeout=PATIENCE_SECONDS) as connection:
             connection.sendall(b"GET / HTTP/1.0\r\n\r\n")
             response = http.client.HTTPResponse(connection)
             response.begin()
@@ -166,7 +167,8 @@ def test_reloads_under_traffic(site: Site) -> None:
     moved.write_text("nonsense")
     assert "source.files.place: " in site.reload(1, lambda text: text.replace(str(vips), str(moved)))
     cluster.wait_until(lambda: site.events(1, "source_failing"), "the broken place is told of")
-    moved.write_text(document(VIP, (two, 8000)))
+    moved.with_suffix(".new").write_text(document(VIP, (two, 8000)))
+    moved.with_suffix(".new").replace(moved)  # at once, since an empty file would take the backend away
     cluster.wait_until(lambda: site.events(1, "source_good"), "it is read there")
 
     # What does not read.
@@ -186,11 +188,11 @@ def test_reloads_under_traffic(site: Site) -> None:
     assert (done.stdout, done.returncode) == ("source.more: removed\n", 0), done.stderr
     site.until_rows(both, "what it said is gone")
 
+    cluster.wait_until(lambda: traffic.failures or traffic.answers.total() > RELOADS, "there has been traffic")
     traffic.ended.set()
-    traffic.join(30)
+    traffic.join(PATIENCE_SECONDS)
     assert not traffic.failures, traffic.failures[:5]
     assert traffic.answers.keys() == {"n0", "n1"}
-    assert traffic.answers.total() > RELOADS
 
     # The source's backends are checked from now on, and the one on this host has died.
     end_listener(site.listeners[1])

@@ -10,17 +10,20 @@ import sys
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 from pyminuteman.cli import exit_codes
 from pyminuteman.testing.daemon_cluster import DaemonCluster
 from tests.support.balanced_host import Server
-from tests.support.waiting import until
+from tests.support.waiting import PATIENCE_SECONDS, until
 
-pytestmark = pytest.mark.kernel(timeout=180)
+pytestmark = pytest.mark.kernel
 
 SIZE = 3
+ENDLESS_PAUSES = "from pyminuteman.daemon import starting; starting._PAUSES_SECONDS = [3600 for _ in starting._PAUSES_SECONDS]"
+ENDLESS_WAIT = "from pyminuteman.node import sole_node; sole_node.be_sole_node.__kwdefaults__['wait_seconds'] *= 100"
 # Whoever has no rights may have the name by which daemons know each other.
 SQUATTER = """
 import os, socket, time
@@ -82,11 +85,15 @@ def test_peers_keep_backends_on_a_restart_and_drop_them_on_a_leave(cluster: Daem
     backend = cluster.address(2)
     cluster.signal(0, signal.SIGTERM)
     assert cluster.wait_ended(0) == 0
-    away = time.perf_counter() + 4  # by then a node that is missed has long been held for down
+
+    def members() -> Any:
+        return cluster.ask(1, "/v1/status")["members"]
+
+    assert watched(cluster, 1, lambda: members()["down"]) == [{backend: 1}]
+    away = time.perf_counter() + 3  # in which the backend would be removed
     assert watched(cluster, 1, lambda: time.perf_counter() > away) == [{backend: 1}]
-    assert {one["status"] for one in cluster.ask(1, "/v1/members")["members"]} >= {"down"}
     cluster.start([0])
-    assert watched(cluster, 1, lambda: has_started(cluster, 0)) == [{backend: 1}]
+    assert watched(cluster, 1, lambda: has_started(cluster, 0) and members()["alive"] == SIZE) == [{backend: 1}]
 
     command = [sys.executable, "-m", "pyminuteman", "leave", "--socket", str(cluster.socket(0))]
     cluster.signal(0, signal.SIGHUP)  # changes nothing, and leaves time for a pid to be mistaken
@@ -94,7 +101,7 @@ def test_peers_keep_backends_on_a_restart_and_drop_them_on_a_leave(cluster: Daem
     done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=60)
     assert (done.returncode, done.stderr) == (0, "this node has left the cluster, and its daemon has ended\n")
     assert cluster.wait_ended(0) == exit_codes.LEFT
-    cluster.wait_until(lambda: rows(cluster, 1) == {}, "what it said is gone", 10)
+    cluster.wait_until(lambda: rows(cluster, 1) == {}, "what it said is gone")
     assert rows(cluster, 0) == {backend: 1}, "its own kernel keeps what it has"
     done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=60)
     assert done.returncode == exit_codes.UNAVAILABLE
@@ -121,12 +128,12 @@ def test_a_second_daemon_in_a_namespace_is_refused_but_a_name_squatter_is_ignore
         assert f"another daemon, process {first.pid}, programs IPVS in this network namespace: stop it" in said
 
         # The one before it may take its time to end.
-        with run(tmp_path / "two/config.toml") as second:
+        with run(tmp_path / "two/config.toml", ENDLESS_WAIT) as second:
             until_said(second, "another daemon programs IPVS")
             first.terminate()
             until((tmp_path / "two/api.sock").exists)
             second.terminate()
-            second.communicate(timeout=30)
+            second.communicate(timeout=PATIENCE_SECONDS)
         assert second.returncode == 0
 
     with subprocess.Popen([sys.executable, "-c", SQUATTER], stdout=subprocess.PIPE) as squatter:
@@ -135,7 +142,7 @@ def test_a_second_daemon_in_a_namespace_is_refused_but_a_name_squatter_is_ignore
         with run(tmp_path / "one/config.toml") as first:
             until((tmp_path / "one/api.sock").exists)
             first.terminate()
-            assert "is taken by another program" in first.communicate(timeout=30)[1]
+            assert "is taken by another program" in first.communicate(timeout=PATIENCE_SECONDS)[1]
         squatter.kill()
 
 
@@ -153,24 +160,23 @@ def test_startup_waits_out_transient_errors_and_can_be_interrupted(tmp_path: Pat
         subprocess.run(["mount", "-o", "remount,rw", str(disk)], check=True)
         until((tmp_path / "one/api.sock").exists)
         daemon.terminate()
-        daemon.communicate(timeout=30)
+        daemon.communicate(timeout=PATIENCE_SECONDS)
         assert daemon.returncode == 0
 
         subprocess.run(["rm", "-r", str(disk / "state")], check=True)
         subprocess.run(["mount", "-o", "remount,ro", str(disk)], check=True)
-        daemon = run(config)
+        daemon = run(config, ENDLESS_PAUSES)
         until_said(daemon, "Read-only file system")
-        began = time.perf_counter()
         daemon.terminate()
-        assert daemon.wait(30) == 0
-        assert time.perf_counter() - began < 3
+        assert daemon.wait(PATIENCE_SECONDS) == 0
         daemon.communicate()
     finally:
         subprocess.run(["umount", str(disk)], check=True)
 
 
-def run(config: Path) -> subprocess.Popen[str]:
-    command = [sys.executable, "-m", "pyminuteman", "run", "--config", str(config)]
+def run(config: Path, prelude: str = "") -> subprocess.Popen[str]:
+    program = f"{prelude}\nfrom pyminuteman.cli import main\nraise SystemExit(main())"
+    command = [sys.executable, "-c", program, "run", "--config", str(config)]
     return subprocess.Popen(command, stderr=subprocess.PIPE, text=True, env=os.environ | {"PYTHONUNBUFFERED": "1"})
 
 

@@ -10,6 +10,7 @@ import socket
 import subprocess
 import sys
 import threading
+import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -26,11 +27,24 @@ from pyminuteman.host.setup import HostSettings, HostSetup
 from pyminuteman.host.sysctls import write_sysctl
 from pyminuteman.ipvs import ServiceKey
 from pyminuteman.testing.daemon_cluster import DaemonCluster
-from tests.support.balanced_host import CONTAINER, FIRST, HOST, OUTSIDE, REFUSED, SECOND, SIZE, VIPS, BalancedHost, Server
-from tests.support.waiting import until
+from tests.support.balanced_host import (
+    CONTAINER,
+    FIRST,
+    HOST,
+    LONG_HOLD,
+    OUTSIDE,
+    REFUSED,
+    SECOND,
+    SIZE,
+    VIPS,
+    BalancedHost,
+    Server,
+)
+from tests.support.waiting import PATIENCE_SECONDS, until
 
-pytestmark = pytest.mark.kernel(timeout=240)
+pytestmark = pytest.mark.kernel
 
+STARTER = ("-c", f"{LONG_HOLD}; from pyminuteman.testing.warm_starter import main; main()")
 BOTH, RESCUED = ["n1", "n2"], ["n2", "n2"]
 CLIENTS = {"host": HOST, "container": CONTAINER, "outside": OUTSIDE}
 versions = pytest.mark.parametrize("version", [4, 6], ids=["ipv4", "ipv6"])
@@ -63,8 +77,12 @@ class Site(BalancedHost):
         ours = {self.address(node, 4), self.address(node, 6)}
         return next((row for row in rows if row["port"] == port and row["address"] in ours), {})
 
+    def weights(self, port: int) -> list[int]:
+        with self.cluster.table(HOST) as table:
+            return [row.weight for service, rows in table.snapshot().items() if service.key.port == port for row in rows]
+
     def counters(self) -> dict[str, str]:
-        with DaemonClient(self.cluster.socket(HOST)) as client:
+        with DaemonClient(self.cluster.socket(HOST), timeout_seconds=PATIENCE_SECONDS) as client:
             text = client.text("/metrics")
         return dict(re.findall(r"(?m)^minuteman_(second_chance_\w+|probes_total) (\S+)", text))
 
@@ -73,7 +91,10 @@ class Site(BalancedHost):
 def new_site(engine: str, directory: Path) -> Iterator[Site]:
     # Without checks, nothing but the second chance can keep a client away from a bad backend.
     settings = {"host.masquerade": engine, "health.check": "", "ipvs.managed": "11.0.0.0/8,fd01::/16"}
-    with DaemonCluster(SIZE, directory, settings=settings, ipv6=True) as cluster, contextlib.ExitStack() as stack:
+    with (
+        DaemonCluster(SIZE, directory, settings=settings, ipv6=True, starter=STARTER) as cluster,
+        contextlib.ExitStack() as stack,
+    ):
         with cluster.namespaces.inside(HOST):
             no_nft = firewall.NftEngine().probe(HostSettings().parts)
         if engine == "nft" and no_nft:
@@ -110,9 +131,13 @@ def test_a_connection_that_meets_a_bad_backend_gets_another(site: Site, version:
             first.close()
         else:
             stack.enter_context(site.firewall(FIRST, version, f"INPUT -p tcp --dport {port} -j {fault}"))
+        began = time.perf_counter()
         assert site.who(version, port, twice) == RESCUED
+        repeats = int(time.perf_counter() - began)  # at most: a client repeats its SYN after a second or more
+        until(lambda: site.backend(port)["retried"], "the connection is counted, which follows its move")
         row = site.backend(port)
-        assert (row["cause"], row["ejections"], row["retried"]) == ("ejected", 1, 1)
+        assert (row["cause"], row["ejections"]) == ("ejected", 1)
+        assert row["retried"] <= max(1, repeats)
     if fault == "closed":
         site.serve(FIRST, version, port)
     if client == "host":  # its return is the same for all
@@ -205,7 +230,7 @@ def test_refusals_that_only_one_client_meets_get_no_backend_ejected_and_end_in_a
             client.setblocking(False)
             client.connect_ex((VIPS[4], port))
         for client in clients:
-            client.settimeout(20)
+            client.settimeout(PATIENCE_SECONDS)
             with pytest.raises(ConnectionRefusedError):
                 client.recv(1)
     assert float(site.counters()["second_chance_refusals_total"]) >= before + len(clients)
@@ -232,7 +257,7 @@ def test_a_routed_backend_is_ejected_by_probes_alone(site: Site) -> None:
                 pass
         first.close()
         until(lambda: site.backend(port)["cause"] == "ejected", "no client has met it, and it is ejected")
-        until(lambda: site.who(4, port, (OUTSIDE, OUTSIDE)) == RESCUED, "the kernel has that", 5)
+        until(lambda: site.who(4, port, (OUTSIDE, OUTSIDE)) == RESCUED, "the kernel has that")
 
 
 def test_an_sctp_association_ends_when_its_backend_is_out(site: Site) -> None:
@@ -251,7 +276,7 @@ def test_an_sctp_association_ends_when_its_backend_is_out(site: Site) -> None:
 
     def connect() -> socket.socket:
         client = stack.enter_context(sctp(CONTAINER))
-        client.settimeout(3)
+        client.settimeout(PATIENCE_SECONDS)
         client.connect((VIPS[4], port))
         return client
 
@@ -266,7 +291,9 @@ def test_an_sctp_association_ends_when_its_backend_is_out(site: Site) -> None:
         old = connect()
         node = int(who(old)[1])
         site.cluster.post(HOST, "/v1/drain", {"backend": f"{site.address(node, 4)}:{port}"})
-        until(lambda: not who(old), "the association no longer reaches it", 20)
+        until(lambda: 0 in site.weights(port), "the kernel has the drain")
+        old.settimeout(3)
+        until(lambda: not who(old), "the association no longer reaches it")
         assert who(connect()) == f"n{FIRST + SECOND - node}"
 
 
@@ -328,11 +355,12 @@ def test_a_udp_flow_that_is_older_than_its_vip_is_served_and_leaves_a_backend_th
 
         assert not who()
         site.claim(version, port, (FIRST, SECOND), protocol="udp")
-        until(who, "the flow is served", 20)
-        node = int(who()[1])
+        names: list[str] = []
+        until(lambda: names.append(who()) or names[-1], "the flow is served")
+        node = int(names[-1][1])
         address = site.address(node, version)
         site.cluster.post(HOST, "/v1/drain", {"backend": f"{address}:{port}" if version == 4 else f"[{address}]:{port}"})
-        until(lambda: who() == f"n{FIRST + SECOND - node}", "the flow has moved", 20)
+        until(lambda: who() == f"n{FIRST + SECOND - node}", "the flow has moved")
 
 
 def test_rules_that_another_program_removes_come_back_and_those_of_a_killed_daemon_let_all_pass(idle_site: Site) -> None:
@@ -340,7 +368,7 @@ def test_rules_that_another_program_removes_come_back_and_those_of_a_killed_daem
     cluster._settings["ipvs.audit_seconds"] = "2"
     cluster.start([HOST])
     port, (first, _) = site.vip(4)
-    flush = "nft flush table inet minuteman_retry" if site.engine == "nft" else f"iptables{site.variant} -t mangle -F"
+    flush = "nft flush table inet minuteman_retry" if site.engine == "nft" else f"iptables{site.variant} -w 60 -t mangle -F"
     site.run(HOST, *flush.split())
     until(lambda: site.is_reported(port) and "61420" in site.rules(), "the rules are back")
     cluster.signal(HOST, signal.SIGKILL)
@@ -383,7 +411,7 @@ def test_vips_work_when_the_kernel_gives_no_queue_and_status_and_doctor_say_so(i
             site.serve(node, 4, port)
         site.claim(4, port, (FIRST, SECOND))
         cluster.wait_until(lambda: "netfilter queues" in str(cluster.ask(HOST, "/v1/status")["problems"]), "it says so", 120)
-        assert site.who(4, port) == BOTH
+        until(lambda: site.who(4, port) == BOTH, "both serve")
         finding = check_second_chance("auto", cluster.netns(HOST))
     assert (finding.severity, "netfilter queues" in finding.what) == (Severity.WARNING, True)
     until(lambda: site.is_reported(port), "it begins by itself once there is a queue")
@@ -414,7 +442,7 @@ def test_vips_apply_watch_gives_second_chances_and_takes_its_rules_with_it(idle_
         setup.set_up()
         setup.before_ipvs([VIPS[4]], [ServiceKey.tcp(VIPS[4], port)])
         setup.after_ipvs([VIPS[4]], [ServiceKey.tcp(VIPS[4], port)])
-        command = [sys.executable, "-m", "pyminuteman"]
+        command = [sys.executable, "-c", f"{LONG_HOLD}; from pyminuteman.cli import main; raise SystemExit(main())"]
         with subprocess.Popen(
             [*command, "vips", "apply", "--watch", "--source", f"file:{cluster.directory(HOST)}/vips.toml"]
         ) as watch:

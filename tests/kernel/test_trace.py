@@ -19,7 +19,7 @@ from tests.support.balanced_host import CONTAINER, FIRST, HOST, OUTSIDE, SECOND,
 from tests.support.traced_host import PLACES, PORT, TracedHost, host_without_daemon
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.kernel(timeout=240)
+pytestmark = pytest.mark.kernel
 
 TOOLS = {4: "iptables-legacy", 6: "ip6tables-legacy"}
 versions = pytest.mark.parametrize("version", [4, 6], ids=["ipv4", "ipv6"])

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import contextlib
 import socket
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 
 import pytest
 
 from pyminuteman.ipvs import Counters, Destination, DrainPolicy, ForwardingMethod, IPVSTable, Scope, Service
 from tests.support.kernel import ip
+from tests.support.waiting import PATIENCE_SECONDS, until
 
 pytestmark = pytest.mark.kernel
 
@@ -29,16 +29,9 @@ def listener() -> Iterator[socket.socket]:
 
 def connected(server: socket.socket, stack: contextlib.ExitStack) -> socket.socket:
     """A client's connection to the VIP; the server's end closes with the stack."""
-    client = stack.enter_context(socket.create_connection((VIP, 80), timeout=5))
+    client = stack.enter_context(socket.create_connection((VIP, 80), timeout=PATIENCE_SECONDS))
     stack.enter_context(server.accept()[0])
     return client
-
-
-def wait_for(condition: Callable[[], object]) -> None:
-    """The kernel adds its counters up every two seconds (estimation_timer in ip_vs_est.c)."""
-    end = time.perf_counter() + 6
-    while not condition() and time.perf_counter() < end:
-        time.sleep(0.05)
 
 
 def test_connections_are_counted_and_listed(listener: socket.socket) -> None:
@@ -46,12 +39,13 @@ def test_connections_are_counted_and_listed(listener: socket.socket) -> None:
         table.converge({WEB: [HERE]})
         clients = [connected(listener, stack) for _ in range(3)]
         clients[0].sendall(b"x" * 1000)
-        wait_for(lambda: table.statistics(WEB.key)[WEB.key].counters.connections)
+        # The kernel adds its counters up every two seconds (estimation_timer in ip_vs_est.c), perhaps between two packets.
+        until(lambda: table.statistics(WEB.key)[WEB.key].counters.in_bytes > 1000)
+        until(lambda: table.statistics(WEB.key)[WEB.key].destinations[HERE].counters.in_bytes > 1000)
         statistics = table.statistics(WEB.key)[WEB.key]
         found = statistics.destinations[HERE]
         assert (statistics.counters.connections, found.counters.connections) == (3, 3)
         assert statistics.counters.in_packets >= 7
-        assert statistics.counters.in_bytes > 1000
         assert found.connections.active + found.connections.inactive == 3
         listed = {(one.client_port, one.virtual, one.virtual_port, one.destination) for one in table.connections()}
         assert listed == {(client.getsockname()[1], VIP, 80, VIP) for client in clients}
@@ -87,6 +81,6 @@ def test_rates_are_the_kernels_estimate(listener: socket.socket) -> None:
             client.sendall(b"x" * 500)
             return table.statistics(WEB.key)[WEB.key].rates.in_packets
 
-        wait_for(busy)
+        until(busy)
         rates = table.statistics(WEB.key)[WEB.key].rates
         assert rates.in_bytes > rates.in_packets > 0

@@ -19,7 +19,7 @@ from pyminuteman.testing.owned_namespaces import run_lines
 from tests.support.kernel import ipvsadm
 from tests.support.systemd import ROOT, Systemd
 
-pytestmark = pytest.mark.kernel(timeout=90)
+pytestmark = pytest.mark.kernel
 
 SERVICE = f"{sys.executable} -m tests.support.confined"
 ALLOWED = {"drop", "converge", "device", "store", "listen", "read configuration", "watch", "seal", "certificates", "modules"}
@@ -58,11 +58,11 @@ def found(systemd: Systemd, directory: str = "minuteman") -> dict[str, str]:
 
 def confined(*words: str, settings: tuple[str, ...] = (), drop_ins: tuple[str, ...] = ()) -> Systemd:
     command = " ".join([SERVICE, *words])
-    return Systemd(command, drop_ins=drop_ins, settings=(f"WorkingDirectory={ROOT}", "WatchdogSec=3", *settings))
+    return Systemd(command, drop_ins=drop_ins, settings=(f"WorkingDirectory={ROOT}", *settings))
 
 
 def test_the_daemons_work_is_permitted_and_nothing_else() -> None:
-    with confined("NET_ADMIN") as systemd:
+    with confined("NET_ADMIN", settings=("WatchdogSec=12",)) as systemd:
         systemd.control("start", "minuteman")
         answers = found(systemd)
         assert {name: answers[name] for name in ALLOWED} == dict.fromkeys(ALLOWED, "done")

@@ -5,7 +5,7 @@ from __future__ import annotations
 import signal
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
@@ -14,7 +14,7 @@ from pyminuteman.testing.daemon_cluster import DaemonCluster
 from tests.kernel.test_daemon_cluster import VIP, Backend, announced, document, everybody, get, key, minuteman, rows
 from tests.support.listeners import end_listener
 
-pytestmark = pytest.mark.kernel(timeout=180)
+pytestmark = pytest.mark.kernel
 
 SIZE = 3
 
@@ -44,10 +44,10 @@ def test_a_backend_without_a_daemon_is_checked_by_the_node_that_claims_it(cluste
     until(lambda: cluster.ask(0, "/v1/backends"), "it answers")
     end_listener(backends[2].listener)
     for node in (0, 1):
-        until(lambda node=node: rows(cluster, node)[outside] == 0, f"n{node} sends it nobody", seconds=20)  # type: ignore[misc]
+        until(lambda node=node: rows(cluster, node)[outside] == 0, f"n{node} sends it nobody")  # type: ignore[misc]
     backends[2] = Backend(cluster, 2)
     for node in (0, 1):
-        until(lambda node=node: rows(cluster, node)[outside] == 1, f"n{node} has it back", seconds=20)  # type: ignore[misc]
+        until(lambda node=node: rows(cluster, node)[outside] == 1, f"n{node} has it back")  # type: ignore[misc]
     for backend in backends:
         backend.listener.close()
 
@@ -62,16 +62,19 @@ def test_a_node_that_died_before_the_daemon_started_stays_excluded(cluster: Daem
         until(lambda node=node: rows(cluster, node) == everybody(cluster), f"n{node} has all backends")  # type: ignore[misc]
     cluster.panic([1])
     alive = {key(cluster, 0): 1, key(cluster, 2): 1}
-    until(lambda: rows(cluster, 0) == alive, "the dead are out")
+    until(lambda: rows(cluster, 0) == rows(cluster, 2) == alive, "the dead are out")
     cluster.signal(0, signal.SIGTERM)
     assert cluster.wait_ended(0) == 0
     assert rows(cluster, 2) == alive, "a restart is no news"
     cluster.start([0])
-    end = time.perf_counter() + 5
-    while time.perf_counter() < end:
+
+    def stays_out(is_over: Callable[[], object]) -> object:
         assert rows(cluster, 0) == alive
-        time.sleep(0.05)
-    until(lambda: VIP in str(cluster.ask(0, "/v1/backends")), "it answers")
+        return is_over()
+
+    until(lambda: stays_out(lambda: VIP in str(cluster.ask(0, "/v1/backends"))), "it answers")
+    end = time.perf_counter() + 4
+    until(lambda: stays_out(lambda: time.perf_counter() > end), "it has run for a while")
     for backend in backends:
         backend.listener.close()
 
@@ -81,12 +84,12 @@ def test_a_dead_claimants_vip_serves_clients_until_it_is_forgotten(tmp_path: Pat
         backend = Backend(cluster, 1)
         cluster.say(2, document(cluster, 1))
         cluster.start(range(SIZE))
-        cluster.wait_until(lambda: rows(cluster, 0) and announced(cluster, 0), "n0 has the VIP")
+        cluster.wait_until(lambda: rows(cluster, 0) and rows(cluster, 1) and announced(cluster, 0), "both others have the VIP")
         cluster.panic([2])
         cluster.wait_until(lambda: "members forget n2" in str(cluster.ask(0, "/v1/status")["problems"]), "the lease has ended")
         assert get(cluster, 0) == "n1"
         # A lease this short can end while the member is only suspect, and only a member that is down can be forgotten.
         cluster.wait_until(lambda: cluster.ask(1, "/v1/status")["members"]["down"], "n1 holds n2 to be down")
         minuteman(cluster, 1, "members", "forget", "n2", "--yes")
-        cluster.wait_until(lambda: not any(rows(cluster, 0).values()), "it takes no connection on another node either", 20)
+        cluster.wait_until(lambda: not any(rows(cluster, 0).values()), "it takes no connection on another node either")
         end_listener(backend.listener)

@@ -4,20 +4,23 @@ from __future__ import annotations
 
 import os
 import sys
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import closing, suppress
 from pathlib import Path
+from socket import create_server
 
 import pytest
 
 from pyminuteman.capabilities import Capability
-from tests.support.kernel import ipvsadm
+from tests.support.balanced_host import Server
+from tests.support.kernel import ip, ipvsadm
 from tests.support.systemd import ROOT, Systemd
 
-pytestmark = pytest.mark.kernel(timeout=90)
+pytestmark = pytest.mark.kernel
 
 COMMAND = f"{sys.executable} -m pyminuteman"
 VIPS = "/etc/minuteman/vips.d/web.toml"
-SETTINGS = (f"WorkingDirectory={ROOT}", "WatchdogSec=5")
+SETTINGS = (f"WorkingDirectory={ROOT}", "WatchdogSec=12")
 CONFIGURATION = """
 [node]
 name = "web1"
@@ -89,6 +92,15 @@ def test_a_node_is_a_member_and_keeps_its_state() -> None:
         assert systemd.show("minuteman", "Result") == "success"
 
 
+@pytest.fixture
+def _backends() -> Iterator[None]:
+    """They answer, or their weights would depend on how many checks the daemon has made."""
+    ip(*(f"address add 10.0.0.{number}/32 dev lo" for number in (1, 2, 3)))
+    with closing(Server(create_server(("", 8080)), "web")):
+        yield
+
+
+@pytest.mark.usefixtures("_backends")
 def test_the_daemon_runs() -> None:
     with Systemd(f"{COMMAND} run --config /etc/minuteman/config.toml", settings=SETTINGS) as systemd:
         systemd.write("/etc/minuteman/config.toml", CONFIGURATION)
@@ -97,12 +109,14 @@ def test_the_daemon_runs() -> None:
         assert ipvsadm("-Sn") == table(1, 2), "ready means that the table is in the kernel"
         assert_unprivileged(systemd)
         assert priorities(systemd) == {(os.SCHED_OTHER, 0)}
-        assert "ordinary priority, because real-time priority is not permitted" in systemd.said()
+        systemd.until(lambda: "ordinary priority, because real-time priority is not permitted" in systemd.said(), "it says why")
         assert systemd.show("minuteman", "StatusText")
         socket = Path(f"{systemd.root}/run/minuteman/api.sock").stat()
         assert socket.st_mode & 0o777 == 0o660
         systemd.write(VIPS, vips(1, 2, 3))
         systemd.until(lambda: ipvsadm("-Sn") == table(1, 2, 3), "the table follows the file")
+        fed = systemd.show("minuteman", "WatchdogTimestampMonotonic")
+        systemd.until(lambda: systemd.show("minuteman", "WatchdogTimestampMonotonic") != fed, "it feeds the watchdog")
         systemd.control("reload", "minuteman")
         systemd.until(lambda: systemd.show("minuteman", "ActiveState") == "active", "it has reloaded")
         assert systemd.show("minuteman", "NRestarts") == "0"
@@ -111,6 +125,7 @@ def test_the_daemon_runs() -> None:
         assert ipvsadm("-Sn") == table(1, 2, 3), "what becomes of the table is on_exit, and that is to keep it"
 
 
+@pytest.mark.usefixtures("_backends")
 def test_with_its_drop_in_the_pulse_has_real_time_priority() -> None:
     with Systemd(
         f"{COMMAND} run --config /etc/minuteman/config.toml", drop_ins=["realtime.conf"], settings=SETTINGS
@@ -120,5 +135,6 @@ def test_with_its_drop_in_the_pulse_has_real_time_priority() -> None:
         systemd.control("start", "minuteman")
         assert ipvsadm("-Sn") == table(1, 2)
         assert_unprivileged(systemd)
-        assert priorities(systemd) == {(os.SCHED_FIFO, 10), (os.SCHED_OTHER, 0)}
+        # A stall of the guest counts as processor time, for which the pulse gives its priority up for a while.
+        systemd.until(lambda: priorities(systemd) == {(os.SCHED_FIFO, 10), (os.SCHED_OTHER, 0)}, "only the pulse has it")
         assert "ordinary priority" not in systemd.said()

@@ -15,13 +15,12 @@ import pytest
 
 from pyminuteman.testing.daemon_cluster import DaemonCluster
 from tests.support.listeners import end_listener
-from tests.support.waiting import until
+from tests.support.waiting import PATIENCE_SECONDS, until
 
-pytestmark = pytest.mark.kernel(timeout=240)
+pytestmark = pytest.mark.kernel
 
 ZONES = ("east", "east", "west")
 NODES = range(len(ZONES))
-PATIENCE_SECONDS = 20.0
 TIMES = 'interval = "300ms", timeout = "10s"'
 """A failure is noticed soon, and a busy machine causes none."""
 CHECK = f'check = {{ kind = "http", path = "/health", {TIMES} }}'
@@ -79,7 +78,7 @@ class Site:
         with self.cluster.namespaces.inside(node):
             client = socket.socket(type=socket.SOCK_STREAM if protocol == "tcp" else socket.SOCK_DGRAM)
         with client:
-            client.settimeout(PATIENCE_SECONDS if protocol == "tcp" else 1.0)  # nobody repeats a lost datagram
+            client.settimeout(PATIENCE_SECONDS / 2 if protocol == "tcp" else 1.0)  # nobody repeats a lost datagram
             try:
                 client.connect((address, int(port)))
                 client.send(b"GET / HTTP/1.0\r\n\r\n")

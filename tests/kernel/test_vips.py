@@ -26,13 +26,13 @@ from pyminuteman.vips.policy import Policy
 from pyminuteman.vips.resolution import Reach
 from tests.support.kernel import ip
 from tests.support.listeners import end_listener
+from tests.support.waiting import PATIENCE_SECONDS
 
 pytestmark = pytest.mark.kernel
 
 ONE, TWO = "10.7.0.1", "10.7.0.2"
 KEY = VIPKey.tcp(VIPName("/foo", "marathon"), 80)
 ADDRESS = IPV4_RANGE.address(IPV4_RANGE.home("foo.marathon"))
-SECONDS = 5.0
 
 
 def claims(scheduler: str = "rr") -> list[Claim]:
@@ -77,7 +77,7 @@ def resolve(state: DesiredState) -> str:
 
 
 def connect(state: DesiredState) -> tuple[socket.socket, str]:
-    client = socket.create_connection((resolve(state), 80), timeout=SECONDS)
+    client = socket.create_connection((resolve(state), 80), timeout=PATIENCE_SECONDS)
     return client, client.makefile().readline().strip()
 
 
@@ -131,7 +131,7 @@ def test_the_systems_own_resolver_finds_the_name(tmp_path: Path) -> None:
     ip("address add fd00::1/128 dev lo nodad")  # who has no IPv6 address is told of none (AI_ADDRCONFIG)
 
     async def ask(options: str) -> list[str]:
-        configuration.write_text(f"nameserver {ONE}\noptions {options} timeout:15 attempts:1\n")
+        configuration.write_text(f"nameserver {ONE}\noptions {options} timeout:30 attempts:1\n")
         look_up = f"mount --bind {configuration} /etc/resolv.conf && exec getent ahosts foo.marathon.{DEFAULT_ZONE}"
         began, command = time.perf_counter(), ["unshare", "--mount", "sh", "-c", look_up]
         found = await trio.run_process(command, capture_stdout=True, capture_stderr=True, check=False)
@@ -142,7 +142,7 @@ def test_the_systems_own_resolver_finds_the_name(tmp_path: Path) -> None:
         return sorted({line.split()[0] for line in found.stdout.decode().splitlines()})
 
     async def main() -> None:
-        with trio.fail_after(60):
+        with trio.fail_after(3 * PATIENCE_SECONDS):
             async with trio.open_nursery() as nursery:
                 await nursery.start(server.run)
                 assert await ask("single-request") == sorted(state.names["foo.marathon"].addresses), told

@@ -16,12 +16,11 @@ from pathlib import Path
 import pytest
 
 from tests.support.kernel import ip, ipvsadm
-from tests.support.waiting import until
+from tests.support.waiting import PATIENCE_SECONDS, until
 
 pytestmark = pytest.mark.kernel
 
 FOREIGN = "-A -t 12.0.0.1:80 -s rr\n-a -t 12.0.0.1:80 -r 10.9.9.9:80 -m -w 1\n-A -f 7 -s lc\n"
-DEADLINE_SECONDS = 30.0
 
 
 def rules(*numbers: int, weight: int = 1, host: str = "11.0.0.1") -> str:
@@ -64,7 +63,7 @@ class Watcher:
 
     def end(self, number: int = signal.SIGTERM) -> int:
         self.send(number)
-        code = self.process.wait(DEADLINE_SECONDS)
+        code = self.process.wait(PATIENCE_SECONDS)
         for thread in self._threads:
             thread.join()
         for stream in (self.process.stdout, self.process.stderr):
@@ -118,6 +117,7 @@ def test_edit_a_file_and_the_kernel_follows(watch: Callable[..., Watcher], direc
     becomes(rules(1, 2, 3), rules(4, host="11.0.0.2"), FOREIGN)
     api.unlink()
     becomes(rules(1, 2, 3), FOREIGN)
+    until(lambda: "-D -t 11.0.0.2:80" in watcher.data, "it prints the change after it has made it")
     assert watcher.end() == 0
     assert watcher.talk.endswith("ended; the kernel's table stays as it is\n")
     assert ipvsadm("-Sn") == rules(1, 2, 3) + FOREIGN
@@ -187,7 +187,7 @@ def test_a_restart_with_nothing_changed_writes_nothing(watch: Callable[..., Watc
     becomes(rules(1))
     with ExitStack() as stack:
         server = stack.enter_context(socket.create_server(("10.1.0.1", 8080)))
-        client = stack.enter_context(socket.create_connection(("11.0.0.1", 80), timeout=10))
+        client = stack.enter_context(socket.create_connection(("11.0.0.1", 80), timeout=PATIENCE_SECONDS))
         peer = stack.enter_context(server.accept()[0])
         assert watcher.end() == 0
         # The kernel adds its counters up every two seconds: one connection, three packets.
@@ -222,7 +222,7 @@ def test_removed_rows_drain_while_they_have_connections(watch: Callable[..., Wat
     becomes(rules(1, 2))
     with ExitStack() as stack:
         servers = [stack.enter_context(socket.create_server((f"10.1.0.{n}", 8080))) for n in (1, 2)]
-        clients = [socket.create_connection(("11.0.0.1", 80), timeout=10) for _ in range(2)]
+        clients = [socket.create_connection(("11.0.0.1", 80), timeout=PATIENCE_SECONDS) for _ in range(2)]
         peers = [server.accept()[0] for server in servers]
         put(web, vip(1, drain=600))
         becomes(rules(1), rules(2, weight=0).splitlines(keepends=True)[1])
@@ -251,14 +251,15 @@ def test_a_backend_whose_server_ends_gets_no_new_connections(watch: Callable[...
     ip("link set lo up", *(f"addr add {address}/32 dev lo" for address in ("11.0.0.1", "10.1.0.1", "10.1.0.2")))
     put(directory / "web.toml", vip(1, 2))
     with ExitStack() as stack:
-        one, two = (stack.enter_context(socket.create_server((f"10.1.0.{n}", 8080))) for n in (1, 2))
+        # Nobody accepts, so each check stays in the queue.
+        one, two = (stack.enter_context(socket.create_server((f"10.1.0.{n}", 8080), backlog=4096)) for n in (1, 2))
         watcher = watch(f"--source=file:{directory}", "--check=tcp", "--check-interval=0.1")
         becomes(rules(1, 2))
         two.close()
         becomes(rules(1), rules(2, weight=0).splitlines(keepends=True)[1])
         watcher.said("10.1.0.2:8080 is unhealthy: 10.1.0.2:8080: Connection refused")
         for _ in range(4):
-            stack.enter_context(socket.create_connection(("11.0.0.1", 80), timeout=10))
+            stack.enter_context(socket.create_connection(("11.0.0.1", 80), timeout=PATIENCE_SECONDS))
         stack.enter_context(socket.create_server(("10.1.0.2", 8080)))
         becomes(rules(1, 2))
         assert one.fileno() >= 0

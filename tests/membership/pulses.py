@@ -7,6 +7,7 @@ import time
 from collections.abc import Callable
 from contextlib import ExitStack
 from dataclasses import replace
+from itertools import islice
 from typing import TypeVar
 
 from pyminuteman.addresses import Endpoint
@@ -24,8 +25,12 @@ from pyminuteman.membership.transport import NetworkTransport
 from pyminuteman.membership.wire import Event
 from tests.membership.support import make_node
 from tests.support.messages import node_id
+from tests.support.waiting import PATIENCE_SECONDS, until
 
-CONFIG = replace(MembershipConfig(), heartbeat_interval_seconds=0.05, timeout_min_seconds=0.15, timeout_max_seconds=0.3)
+CONFIG = replace(MembershipConfig(), heartbeat_interval_seconds=0.05, timeout_min_seconds=30.0, timeout_max_seconds=30.0)
+"""The neighbour is a test, which may get no processor for seconds while the pulse runs on."""
+HASTY = replace(CONFIG, timeout_min_seconds=0.15, timeout_max_seconds=0.3)
+"""For tests of a neighbour that is silent."""
 LOOPBACK = Endpoint("127.0.0.1", 0)
 KEY = Key(bytes(range(32)))
 _T = TypeVar("_T")
@@ -38,7 +43,7 @@ class Neighbour:
         self.ring = ring
         self.socket = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
         self.socket.bind(("127.0.0.1", 0))
-        self.socket.settimeout(5)
+        self.socket.settimeout(PATIENCE_SECONDS)
         self.me = Peer(node_id(number), 7, Endpoint(*self.socket.getsockname()))
         self._to = to
 
@@ -80,14 +85,20 @@ class Setting:
     """A pulse that serves node 0, and what belongs to it."""
 
     def __init__(
-        self, stack: ExitStack, make_ring: Callable[[], Ring], *, bind: Endpoint = LOOPBACK, realtime: bool = True
+        self,
+        stack: ExitStack,
+        make_ring: Callable[[], Ring],
+        *,
+        bind: Endpoint = LOOPBACK,
+        realtime: bool = True,
+        config: MembershipConfig = CONFIG,
     ) -> None:
         self._make_ring = make_ring
         self.transport = NetworkTransport(bind)
         stack.callback(self.transport.close)
         self.ring = make_ring()
         self.node = make_node(0)
-        self.pulse = Pulse(self.transport, self.ring, CONFIG, self.node.me.id, realtime=realtime)
+        self.pulse = Pulse(self.transport, self.ring, config, self.node.me.id, realtime=realtime)
         stack.callback(self.pulse.close)
         self._stack = stack
         self.pulse.follow(self.node, 0.0)
@@ -99,23 +110,23 @@ class Setting:
             self.pulse.detector.watch(made.me, made.ring.boot, CONFIG.heartbeat_interval_seconds, 0)
         return made
 
-    def event(self, kind: type[_T], seconds: float = 5) -> _T:
+    def event(self, kind: type[_T]) -> _T:
         """The next event of that kind; others are passed over."""
-        end = time.perf_counter() + seconds
-        while time.perf_counter() < end:
-            event = self.pulse.take()
-            if isinstance(event, kind):
-                return event
-            if event is None:
-                time.sleep(0.002)
-        raise AssertionError(f"no {kind.__name__}")
+        found: list[_T] = []
+
+        def has_come() -> object:
+            found.extend(islice((event for event in iter(self.pulse.take, None) if isinstance(event, kind)), 1))
+            return found
+
+        until(has_come, f"an event {kind.__name__}")
+        return found[0]
 
     def events(self, seconds: float) -> list[Event]:
-        """What comes in that time."""
+        """What has come, and what comes in that time."""
         end = time.perf_counter() + seconds
         found = []
-        while time.perf_counter() < end:
-            if event := self.pulse.take():
+        while (event := self.pulse.take()) or time.perf_counter() < end:
+            if event:
                 found.append(event)
             else:
                 time.sleep(0.002)

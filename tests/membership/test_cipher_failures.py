@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import subprocess
 import sys
-from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
 from typing import NoReturn
 
@@ -20,6 +19,7 @@ from pyminuteman.membership.security.sealing import SealedLane
 from pyminuteman.testing.memory_transport import MemoryNetwork
 from tests.conftest import ROOT
 from tests.membership.pulses import KEY
+from tests.support.waiting import until_async
 
 pytestmark = pytest.mark.slow
 
@@ -114,12 +114,6 @@ def member(number: int, network: MemoryNetwork) -> AbstractAsyncContextManager[M
     )
 
 
-async def wait_for(condition: Callable[[], object]) -> None:
-    with trio.fail_after(60):
-        while not condition():  # noqa: ASYNC110 - counters have no event
-            await trio.sleep(0.02)
-
-
 @pytest.mark.trio
 @pytest.mark.parametrize("cause", ["no such cipher", "it cannot open what it has sealed"])
 async def test_the_cipher_of_python_is_checked_too(monkeypatch: pytest.MonkeyPatch, cause: str) -> None:
@@ -145,7 +139,7 @@ def test_a_later_failure_in_python_is_counted(
             await trio.sleep(5)
             monkeypatch.setattr(owner, step, refuse)
             await one.unicast(two.me.id, "jobs", bytes(size))
-            await wait_for(lambda: (one, two)[failing].metrics()["internal_faults_total"])
+            await until_async(lambda: (one, two)[failing].metrics()["internal_faults_total"])
             assert [node.metrics()["refused_forged_total"] for node in (one, two)] == [0, 0]
 
     trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))

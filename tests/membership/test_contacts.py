@@ -13,6 +13,7 @@ from pyminuteman.lookup import addresses_of
 from pyminuteman.membership import open_membership
 from pyminuteman.membership import trio_driver as driver
 from pyminuteman.membership.contacts import Contacts
+from tests.support.waiting import PATIENCE_SECONDS, until_async
 
 
 @pytest.mark.parametrize(
@@ -88,11 +89,9 @@ async def test_a_node_joins_when_its_contact_gets_an_address(resolver: Resolver,
     async with open_membership(name="one", bind=bind) as one:
         name = HostPort("gossip.example", one.me.endpoint.port)
         async with open_membership(name="two", bind=bind, contacts=[name]) as two:
-            with trio.fail_after(10):
-                while resolver.asked < 3:  # noqa: ASYNC110 - a thread counts
-                    await trio.sleep(0.01)
+            await until_async(lambda: resolver.asked >= 3)
             assert (two.contacts, two.active_view) == ((name,), ())
             resolver.known["gossip.example"] = ["127.0.0.1"]
-            with trio.fail_after(10):
+            with trio.fail_after(PATIENCE_SECONDS):
                 await two.wait_joined()
             assert two.contacts == (one.me.endpoint,)

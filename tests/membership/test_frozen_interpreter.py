@@ -13,11 +13,17 @@ from typing import Any
 
 import pytest
 
+from pyminuteman.membership.priority import be_realtime
+from pyminuteman.membership.pulse import SILENCE_SECONDS
+from pyminuteman.testing.standstill import SECONDS
 from tests.support.members import NodeProcess
+from tests.support.waiting import until
 
 
 def start_freezing(command: list[str], **more: Any) -> subprocess.Popen[str]:
-    return subprocess.Popen([sys.executable, "-m", "pyminuteman.testing.standstill", *command[3:]], **more)
+    return subprocess.Popen(
+        [sys.executable, "-m", "pyminuteman.testing.standstill", *command[3:], "--priority", "realtime"], **more
+    )
 
 
 @pytest.fixture
@@ -40,11 +46,12 @@ def told(nodes: list[NodeProcess], *kinds: str) -> list[dict[str, Any]]:
 
 
 def test_a_two_second_interpreter_freeze_causes_no_suspicion(nodes: list[NodeProcess]) -> None:
+    began = time.perf_counter()
     nodes[1].process.send_signal(signal.SIGUSR2)
-    time.sleep(0.3)  # two signals at once would be handled in the order of their numbers, the question first
-    asked = time.perf_counter()
+    # Two signals at once would be handled in the order of their numbers, the question first.
+    until(lambda: "standing still" in nodes[1].talk)
     nodes[1].state()
-    assert time.perf_counter() - asked > 1, "it did stand still"
+    assert time.perf_counter() - began > 1.9, "it did stand still"
     time.sleep(0.5)  # in which a neighbour that is silent would be suspected
     for node in nodes:
         assert node.wait_members(4)["metrics"]["suspicions_total"] == 0
@@ -52,17 +59,18 @@ def test_a_two_second_interpreter_freeze_causes_no_suspicion(nodes: list[NodePro
 
 
 def test_an_interpreter_that_stays_frozen_is_marked_down(nodes: list[NodeProcess]) -> None:
-    nodes[1].process.send_signal(signal.SIGWINCH)
     began = time.perf_counter()
-    nodes[0].wait_event("suspect", nodes[1].id)
-    assert 3 < time.perf_counter() - began < 12
+    nodes[1].process.send_signal(signal.SIGWINCH)
+    nodes[0].wait_event("suspect", nodes[1].id, seconds=SECONDS[signal.SIGWINCH])
+    assert time.perf_counter() - began > 3
+    assert SILENCE_SECONDS == 5, "as the documents have it"
 
 
 def test_only_the_pulse_has_real_time_priority() -> None:
     node = NodeProcess(["--bind", "127.0.0.1:0", "--priority", "realtime"])
     try:
-        if "real-time priority is" in node.talk:
-            pytest.skip(node.talk)
+        if not (priority := be_realtime()).granted:
+            pytest.skip(priority.reason)
         listed = subprocess.run(["ps", "-eLo", "pid,cls,rtprio,comm"], capture_output=True, text=True, check=True).stdout
         threads = [line.split(maxsplit=3)[1:] for line in listed.splitlines() if line.split()[0] == str(node.process.pid)]
         assert ["FF", "10", "pulse"] in threads

@@ -17,6 +17,7 @@ from tests.fuzz import fuzz_wire
 from tests.support.tools import is_ci
 
 SEEDS = fuzz_wire.seeds()
+RUNS = 20_000 if is_ci() else 10_000
 
 
 @pytest.mark.parametrize("name", SEEDS)
@@ -41,9 +42,9 @@ def test_seeds_that_are_altered_are_read_or_refused(name: str, changes: list[tup
 @pytest.mark.skipif(find_spec("atheris") is None, reason="atheris has no wheel for this interpreter: not fuzzed with coverage")
 def test_a_fuzzer_with_coverage_for_a_guide_finds_nothing_in_some_seconds(tmp_path: Path) -> None:
     options = [
-        f"-max_total_time={10 if is_ci() else 5}",
+        f"-runs={RUNS}",
         "-max_len=1300",
-        "-timeout=5",
+        "-timeout=60",
         "-rss_limit_mb=1024",
         "-print_final_stats=1",
     ]
@@ -59,4 +60,4 @@ def test_a_fuzzer_with_coverage_for_a_guide_finds_nothing_in_some_seconds(tmp_pa
     assert done.returncode == 0, done.stderr[-5000:]
     executed = re.search(r"stat::number_of_executed_units: +(\d+)", done.stderr)
     assert executed
-    assert int(executed[1]) > 1000
+    assert int(executed[1]) >= RUNS

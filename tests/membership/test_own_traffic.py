@@ -103,7 +103,10 @@ def test_packets_go_again_when_the_buffer_has_drained(lan: Setting) -> None:
 
 
 @pytest.mark.parametrize(("size", "count"), [(1, 8500), (1000, 4500)], ids=["many", "large"])
-def test_unread_packets_leave_room_for_what_the_loop_must_answer(size: int, count: int) -> None:
+def test_unread_packets_leave_room_for_what_the_loop_must_answer(
+    monkeypatch: pytest.MonkeyPatch, size: int, count: int
+) -> None:
+    monkeypatch.setattr("pyminuteman.membership.pulse.SILENCE_SECONDS", 3600.0)  # however long the sending takes
     with ExitStack() as stack:
         setting = Setting(stack, lambda: PlainRing(cluster="test"))
         other = setting.neighbour(watched=False)

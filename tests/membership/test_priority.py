@@ -22,7 +22,7 @@ from pyminuteman.membership.security.keyring import Keyring
 from tests.conftest import ROOT
 from tests.membership.pulses import KEY, Setting
 from tests.support.tools import needs, root, tool
-from tests.support.waiting import until
+from tests.support.waiting import PATIENCE_SECONDS, until
 
 UDP_SEGMENT = 103  # udp(7)
 
@@ -53,7 +53,7 @@ def flood(setting: Setting, thread: int) -> None:
     The kernel cuts one call into 64 datagrams, so the sender outruns the pulse with a small part of a core.
     """
     forged = Keyring([KEY], cluster="another").seal(b"noise")
-    end = time.perf_counter() + 60
+    end = time.perf_counter() + PATIENCE_SECONDS
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sender:
         sender.setsockopt(socket.SOL_UDP, UDP_SEGMENT, len(forged))
         while os.sched_getscheduler(thread) != os.SCHED_OTHER:
@@ -82,7 +82,7 @@ def test_a_flood_is_served_at_normal_priority_and_real_time_priority_returns(sta
     assert setting.pulse.metrics()["pulse_demotions_total"] == 0
     for floods in (1, 2):
         flood(setting, thread)
-        assert setting.pulse.metrics()["pulse_demotions_total"] >= floods
+        until(lambda floods=floods: setting.pulse.metrics()["pulse_demotions_total"] >= floods)
         assert setting.pulse.priority.granted
         until(lambda: has_returned(setting, thread), "real-time priority returns")
         assert os.sched_getparam(thread).sched_priority == priority.REALTIME_PRIORITY

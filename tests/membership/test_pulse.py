@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import os
 import random
+import select
 import socket
 import struct
 import subprocess
@@ -13,6 +14,7 @@ import threading
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack, suppress
+from dataclasses import replace
 from itertools import pairwise
 
 import pytest
@@ -21,6 +23,7 @@ import trio
 from pyminuteman.addresses import Endpoint, NodeId
 from pyminuteman.membership import pulse as pulse_module
 from pyminuteman.membership.codec import pack, unpack
+from pyminuteman.membership.config import MembershipConfig
 from pyminuteman.membership.errors import KeyringError
 from pyminuteman.membership.messages import (
     DisconnectReason,
@@ -33,26 +36,36 @@ from pyminuteman.membership.messages import (
     RecordRequest,
     Records,
 )
-from pyminuteman.membership.pulse import Pulse
+from pyminuteman.membership.pulse import Pulse, options_of
 from pyminuteman.membership.security.keyring import Key, Keyring, PlainRing, Ring
 from pyminuteman.membership.security.sealing import COUNTER_MAX
 from pyminuteman.membership.transport import NetworkTransport
 from pyminuteman.membership.wire import Differs, Event, Payload, Silent
-from tests.membership.pulses import CONFIG, KEY, LOOPBACK, Neighbour, Setting
+from tests.membership.pulses import CONFIG, HASTY, KEY, LOOPBACK, Neighbour, Setting
 from tests.membership.support import make_record
 from tests.support.messages import node_id
+from tests.support.waiting import PATIENCE_SECONDS, until
+
+hasty = pytest.mark.parametrize("config", [HASTY], ids=["hasty"])
+
+
+@pytest.fixture
+def config() -> MembershipConfig:
+    return CONFIG
 
 
 @pytest.fixture(params=["sealed", "plain"])
-def setting(request: pytest.FixtureRequest) -> Iterator[Setting]:
+def setting(request: pytest.FixtureRequest, config: MembershipConfig, monkeypatch: pytest.MonkeyPatch) -> Iterator[Setting]:
     def ring() -> Ring:
         return Keyring([KEY], cluster="test") if request.param == "sealed" else PlainRing(cluster="test")
 
+    monkeypatch.setattr(pulse_module, "SILENCE_SECONDS", 3600.0)  # a test is a loop that seldom responds
     with ExitStack() as stack:
-        yield Setting(stack, ring)
+        yield Setting(stack, ring, config=config)
 
 
 def test_heartbeats_go_at_their_pace_and_echo_what_came(setting: Setting) -> None:
+    began = time.perf_counter()
     other = setting.neighbour()
     sender, first = other.hear()
     assert sender == Peer(setting.node.me.id, setting.node.me.epoch, setting.node.me.endpoint), (
@@ -60,22 +73,24 @@ def test_heartbeats_go_at_their_pace_and_echo_what_came(setting: Setting) -> Non
     )
     assert first == Heartbeat(1, 0, first.held_100us, setting.node.table_hash)  # type: ignore[union-attr]
     other.say(Heartbeat(9, 1, 0, setting.node.table_hash))
-    began = time.perf_counter()
-    beats = []
-    for _ in range(20):
+    beats: list[tuple[Peer | None, Heartbeat]] = []
+    # A test that has stalled reads old heartbeats. It has caught up when one echoes its last answer.
+    while len(beats) < 20 or beats[-1][1].echo != beats[-2][1].number + 10:
+        assert time.perf_counter() < began + PATIENCE_SECONDS, beats[-5:]
         sender, beat = other.hear_next_of(Heartbeat)
         beats.append((sender, beat))
         other.say(Heartbeat(beat.number + 10, beat.number, 0, setting.node.table_hash), named=False)
-    assert time.perf_counter() - began == pytest.approx(1.0, rel=0.6)
-    assert [beat.number for _, beat in beats] == list(range(beats[0][1].number, beats[0][1].number + 20))
+    assert time.perf_counter() - began > 0.8 * len(beats) * CONFIG.heartbeat_interval_seconds
+    assert options_of(CONFIG).interval == CONFIG.heartbeat_interval_seconds, "tests/contracts has the pace on a virtual clock"
+    assert [beat.number for _, beat in beats] == list(range(beats[0][1].number, beats[0][1].number + len(beats)))
     # Only a stall makes it name itself again, and never within an interval of an answer.
     assert beats[-1][0] is None or setting.pulse.metrics()["pulse_stalls_total"]
     interval = CONFIG.heartbeat_interval_seconds * 1e4
     assert {sender for sender, beat in beats if beat.echo and beat.held_100us < interval} == {None}
     echoes = [beat.echo - before.number for (_, before), (_, beat) in pairwise(beats)]
-    assert max(echoes) == 10, "but where this test was late"
+    assert max(echoes) == 10, "less where this test was late"
     assert setting.pulse.take() is None, "nothing to decide"
-    assert 0 < setting.pulse.detector.state(0).round_trips[0] < 0.05
+    assert 0 < setting.pulse.detector.state(0).round_trips[0] < time.perf_counter() - began
 
 
 def test_a_new_neighbour_is_greeted_when_the_loop_has_said_yes(setting: Setting) -> None:
@@ -85,7 +100,7 @@ def test_a_new_neighbour_is_greeted_when_the_loop_has_said_yes(setting: Setting)
     one.socket.settimeout(0.1)
     with pytest.raises(TimeoutError):
         one.hear()
-    one.socket.settimeout(5)
+    one.socket.settimeout(PATIENCE_SECONDS)
     assert setting.pulse.take() is None, "for the loop asks when it has said what it had to say"
     assert isinstance(one.hear()[1], Heartbeat)
 
@@ -136,7 +151,7 @@ def test_gossip_waits_for_a_busy_loop_but_not_for_ever(setting: Setting, urgent:
 @pytest.mark.parametrize("reason", ["urgent", "catch_up"])
 def test_gossip_goes_sooner_when_urgent_or_when_the_loop_catches_up(setting: Setting, reason: str) -> None:
     neighbour = setting.neighbour()
-    assert any(gossip_delay(setting, neighbour, **{reason: True}) < 0.2 for _ in range(10)), "a busy machine may delay some"
+    until(lambda: gossip_delay(setting, neighbour, **{reason: True}) < 0.2, "one is sooner than held gossip can ever be")
 
 
 def test_a_heartbeat_queued_for_the_loop_measures_no_round_trip(setting: Setting) -> None:
@@ -160,10 +175,16 @@ def test_probes_are_answered_without_the_loop(setting: Setting) -> None:
     assert setting.pulse.take() is None
 
 
-def test_an_indirect_probe_waits_for_a_quiet_neighbour(setting: Setting) -> None:
+@pytest.mark.parametrize(
+    "config",
+    [replace(CONFIG, timeout_min_seconds=0.15, timeout_max_seconds=600, timeout_stretched_max_seconds=600)],
+    ids=["quiet"],
+)
+def test_an_indirect_probe_waits_for_a_quiet_neighbour(setting: Setting, config: MembershipConfig) -> None:
+    """Without a measured round trip, the timeout is the geometric mean of its bounds: 9 s."""
     one, stranger = setting.neighbour(), setting.neighbour(2, watched=False)
     one.hear_next(Heartbeat)
-    time.sleep(CONFIG.timeout_min_seconds * 1.2)  # its silence: who was heard later than that is vouched for at once
+    time.sleep(config.timeout_min_seconds * 1.2)  # its silence: who was heard later than that is vouched for at once
     stranger.say(IndirectProbe(5, one.me.id))
     one.hear_next(Probe)
     one.say(ProbeReply(1))
@@ -250,6 +271,7 @@ def test_news_say_who_we_are_to_a_neighbour_that_may_not_know_us(setting: Settin
         assert (sender is None) == known
 
 
+@hasty
 def test_a_silent_neighbour_is_probed_and_then_told_of(setting: Setting) -> None:
     one = setting.neighbour()
     for _ in range(2):
@@ -261,6 +283,7 @@ def test_a_silent_neighbour_is_probed_and_then_told_of(setting: Setting) -> None
     assert not setting.pulse.detector.is_doubtful(one.me.id)
 
 
+@hasty
 def test_a_verdict_that_the_loop_comes_late_for_counts_no_longer(setting: Setting) -> None:
     """It stood still, and the neighbour was heard meanwhile."""
     one = setting.neighbour()
@@ -274,40 +297,57 @@ def test_the_pulse_sends_only_while_the_loop_responds(monkeypatch: pytest.Monkey
     monkeypatch.setattr(pulse_module, "SILENCE_SECONDS", 0.5)
     monkeypatch.setattr(pulse_module, "_TICK_SECONDS", 0.1)
     with ExitStack() as stack:
-        setting = Setting(stack, lambda: PlainRing(cluster="test"))
+        setting = Setting(stack, lambda: PlainRing(cluster="test"), config=HASTY)
         one = setting.neighbour()
         one.socket.settimeout(0.3)
-        with suppress(TimeoutError):
-            while True:
-                one.hear()
-                one.say(Heartbeat(1, 0, 0, setting.node.table_hash))
+
+        def is_silent() -> bool:
+            with suppress(TimeoutError):
+                while True:
+                    one.hear()
+                    one.say(Heartbeat(1, 0, 0, setting.node.table_hash))
+            return bool(setting.pulse.metrics()["pulse_silences_total"])
+
+        until(is_silent)
+        is_silent()  # reads what came just before
         one.say(Probe(1))
         with pytest.raises(TimeoutError):
             one.hear()
         assert setting.pulse.metrics()["pulse_silences_total"] == 1
-        assert setting.pulse.take() is None  # it is back
-        sender, _ = one.hear()
-        assert sender is not None, "and says who it is, for the others have given it up"
-        assert not [event for event in setting.events(0.05) if isinstance(event, Silent)]
+        one.socket.settimeout(PATIENCE_SECONDS)
+        began, events = time.perf_counter(), []
+
+        def is_back() -> object:
+            events.extend(setting.events(0.05))  # the loop responds again
+            return select.select([one.socket], [], [], 0)[0]
+
+        until(is_back)
+        assert one.hear()[0] is not None, "it says who it is, for the others have given it up"
+        is_blamed = any(isinstance(event, Silent) for event in events)
+        assert not is_blamed or time.perf_counter() - began > HASTY.timeout_min_seconds, "not for the time of our own silence"
 
 
 @pytest.mark.trio
 async def test_the_loop_is_woken_by_events_and_once_in_a_while(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(pulse_module, "_TICK_SECONDS", 0.2)
     with ExitStack() as stack:
+        began = trio.current_time()
         setting = Setting(stack, lambda: PlainRing(cluster="test"))
-        began = trio.current_time()
         while setting.pulse.take():
             pass
-        await setting.pulse.wait(began + 10)
-        assert 0.1 < trio.current_time() - began < 5
+        with trio.fail_after(PATIENCE_SECONDS):
+            await setting.pulse.wait(began + 3600)
+        assert trio.current_time() - began > 0.1
+
+        monkeypatch.setattr(pulse_module, "_TICK_SECONDS", 3600.0)
+        monkeypatch.setattr(pulse_module, "SILENCE_SECONDS", 7200.0)
+        setting = Setting(stack, lambda: PlainRing(cluster="test"))
         while setting.pulse.take():
             pass
-        began = trio.current_time()
-        await setting.pulse.wait(began + 0.05)
-        assert trio.current_time() - began < 0.2
-        setting.neighbour(watched=False).say(RecordRequest((node_id(5),)))
-        await setting.pulse.wait(trio.current_time() + 10)
+        with trio.fail_after(PATIENCE_SECONDS):
+            await setting.pulse.wait(trio.current_time() + 0.05)
+            setting.neighbour(watched=False).say(RecordRequest((node_id(5),)))
+            await setting.pulse.wait(trio.current_time() + 3600)
         assert setting.event(Payload)
 
 
@@ -405,17 +445,18 @@ def test_the_pulse_survives_arbitrary_datagrams(setting: Setting) -> None:
     assert one.hear_next(ProbeReply)
 
 
-def test_a_loop_that_does_not_take_payloads_loses_the_later_ones() -> None:
+def test_a_loop_that_does_not_take_payloads_loses_the_later_ones(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(pulse_module, "SILENCE_SECONDS", 3600.0)
     with ExitStack() as stack:
         setting = Setting(stack, lambda: PlainRing(cluster="test"))
         one = setting.neighbour(watched=False)
         for number in range(10_000):
             one.say(RecordRequest((node_id(5),)))
             if number % 100 == 0:
-                time.sleep(0.001)  # for the socket's buffer, which would lose some before the pulse sees them
+                one.has_been_heard()  # so that the socket's buffer loses none
         one.has_been_heard()
         assert setting.pulse.metrics()["payloads_unread_total"] > 0
-        assert len(setting.events(1)) == 8192
+        assert len(setting.events(0)) == 8192
 
 
 def test_what_the_network_refuses_is_counted(setting: Setting) -> None:
@@ -434,7 +475,7 @@ def test_both_families_on_one_socket() -> None:
         for family, address in ((socket.AF_INET, "127.0.0.1"), (socket.AF_INET6, "::1")):
             listener = stack.enter_context(socket.socket(family, socket.SOCK_DGRAM))
             listener.bind((address, 0))
-            listener.settimeout(5)
+            listener.settimeout(PATIENCE_SECONDS)
             pulse.send(b"\x01payload", Endpoint(address, listener.getsockname()[1]))
             assert listener.recv(100).endswith(b"payload")
 

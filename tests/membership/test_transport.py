@@ -11,6 +11,7 @@ import trio
 from pyminuteman.addresses import Endpoint
 from pyminuteman.membership.transport import NetworkTransport, Transport
 from pyminuteman.testing.memory_transport import MemoryNetwork
+from tests.support.waiting import PATIENCE_SECONDS
 
 pytestmark = pytest.mark.trio
 
@@ -44,7 +45,7 @@ def open_transport(where: str, address: str) -> Iterator[Open]:
         transport.close()
 
 
-async def receive(transport: Transport, seconds: float = 2.0) -> bytes:
+async def receive(transport: Transport, seconds: float = PATIENCE_SECONDS) -> bytes:
     until = trio.current_time() + seconds
     while trio.current_time() < until:
         await transport.wait(until)
@@ -98,7 +99,7 @@ async def test_a_wait_ends_at_its_time(open_transport: Open) -> None:
 async def test_a_wait_of_the_same_time_again_ends_at_once(open_transport: Open) -> None:
     one = open_transport()
     until = trio.current_time() + 0.01
-    with trio.fail_after(2):
+    with trio.fail_after(PATIENCE_SECONDS):
         await one.wait(until)
         await one.wait(until)
         await one.wait(until)
@@ -123,11 +124,11 @@ async def test_a_wait_without_end_ends_with_a_datagram(open_transport: Open) -> 
 async def test_a_wait_can_be_hurried(open_transport: Open) -> None:
     one = open_transport()
     before = trio.current_time()
-    with trio.fail_after(2):
+    with trio.fail_after(PATIENCE_SECONDS):
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(one.wait, before + 60)
+            nursery.start_soon(one.wait, before + 3600)
             await trio.testing.wait_all_tasks_blocked()
-            one.hurry(before + 70)  # which is later
+            one.hurry(before + 7200)  # which is later
             one.hurry(before + 0.03)
     assert trio.current_time() >= before + 0.03
 
@@ -193,7 +194,7 @@ async def test_streams_carry_bytes(open_transport: Open, address: str) -> None:
 async def test_a_stream_to_nobody_is_refused(open_transport: Open) -> None:
     one, gone = open_transport(), open_transport()
     gone.close()
-    with trio.fail_after(2), pytest.raises(OSError):  # noqa: PT011 - the system's words
+    with trio.fail_after(PATIENCE_SECONDS), pytest.raises(OSError):  # noqa: PT011 - the system's words
         await one.connect(gone.advertised)
 
 
@@ -206,7 +207,7 @@ async def test_closing_ends_those_who_wait(open_transport: Open) -> None:
             await what()  # type: ignore[misc]
         ended.append(what)
 
-    with trio.fail_after(2):
+    with trio.fail_after(PATIENCE_SECONDS):
         async with trio.open_nursery() as nursery:
             nursery.start_soon(waits, lambda: one.wait(math.inf))
             nursery.start_soon(waits, one.accept)

@@ -18,6 +18,7 @@ from pyminuteman.errors import ConfigurationError
 from pyminuteman.membership import priority, transport
 from pyminuteman.membership.priority import Priority, allow_realtime, be_realtime, take_realtime_priority
 from pyminuteman.membership.transport import NetworkTransport
+from tests.support.waiting import PATIENCE_SECONDS
 
 LOOPBACK = Endpoint("127.0.0.1", 0)
 
@@ -107,7 +108,7 @@ def test_a_port_that_is_taken_for_tcp_alone_is_not_taken(
     assert len(refused) == 3  # the kernel may well offer one port twice
     refused.clear()
     with pytest.raises(OSError, match="taken"):
-        NetworkTransport(Endpoint("127.0.0.1", opened[0].bound.port + 1))
+        NetworkTransport(Endpoint("127.0.0.2", opened[0].bound.port))
 
 
 @pytest.mark.trio
@@ -120,10 +121,10 @@ async def test_both_families_on_one_socket(opened: list[NetworkTransport]) -> No
     for other in (four, six):
         port = both.bound.port
         assert other.send(b"in", Endpoint(other.bound.address, port))
-        await both.wait(trio.current_time() + 2)
+        await both.wait(trio.current_time() + PATIENCE_SECONDS)
         assert both.receive() == b"in"
         assert both.send(b"out", other.bound)
-        await other.wait(trio.current_time() + 2)
+        await other.wait(trio.current_time() + PATIENCE_SECONDS)
         assert other.receive() == b"out"
         async with trio.open_nursery() as nursery:
             nursery.start_soon(dial, other, Endpoint(other.bound.address, port))
@@ -205,9 +206,9 @@ async def test_a_listener_out_of_descriptors_goes_on_later(
 
 def test_many_targets_are_not_kept_for_ever(opened: list[NetworkTransport], monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(transport, "_TARGETS_MAX", 3)
-    opened.append(NetworkTransport(LOOPBACK))
-    for port in range(10):
-        opened[0].send(b"x", Endpoint("127.0.0.1", 40_000 + port))
+    opened += [NetworkTransport(LOOPBACK) for _ in range(10)]
+    for target in opened:
+        opened[0].send(b"x", target.bound)
         assert len(opened[0]._targets) <= 3
 
 

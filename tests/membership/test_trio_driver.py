@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import random
-import time
 from collections.abc import AsyncIterator, Callable, Coroutine
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from functools import partial, wraps
@@ -44,6 +43,7 @@ from pyminuteman.membership.security.keyring import PlainRing
 from pyminuteman.membership.state_directory import StateDirectory
 from pyminuteman.membership.stream_session import StreamSession
 from pyminuteman.testing.memory_transport import MemoryNetwork
+from tests.support.waiting import PATIENCE_SECONDS, until, until_async
 
 CONTACT = Endpoint("127.0.0.1", 1)
 
@@ -83,23 +83,18 @@ class Cluster:
 
     async def settle(self, seconds: float = 20.0) -> None:
         """Wait until all see all."""
-        await until(lambda: all(len(node.reachable) == len(self.nodes) for node in self.nodes), seconds)
-
-
-async def until(condition: Callable[[], object], seconds: float = 20.0) -> None:
-    with trio.fail_after(seconds):
-        while not condition():  # noqa: ASYNC110 - what is waited for knows no events
-            await trio.sleep(0.01)
+        await until_async(lambda: all(len(node.reachable) == len(self.nodes) for node in self.nodes), seconds=seconds)
 
 
 async def really(condition: Callable[[], object]) -> None:
-    """As :func:`until`, for what a thread does: it takes time that does not jump."""
-    for _ in range(200):
+    """Wait for what a thread does: it takes time that does not jump."""
+
+    def holds() -> object:
         with suppress(FileNotFoundError):
-            if condition():
-                return
-        await trio.to_thread.run_sync(time.sleep, 0.05)
-    raise TimeoutError
+            return condition()
+        return False
+
+    await trio.to_thread.run_sync(until, holds)
 
 
 @asynccontextmanager
@@ -520,7 +515,7 @@ async def test_readers_see_the_end() -> None:
 async def test_the_state_directory_keeps_id_epoch_and_members(tmp_path: Path) -> None:
     async with a_cluster(3) as cluster:
         async with open_membership(**cluster.arguments(9, state_directory=tmp_path)) as guest:
-            await until(lambda: len(guest.reachable) == 4)
+            await until_async(lambda: len(guest.reachable) == 4)
             first = guest.me
             with pytest.raises(ConfigurationError, match="another process"):
                 async with open_membership(**cluster.arguments(10, state_directory=tmp_path)):
@@ -528,7 +523,7 @@ async def test_the_state_directory_keeps_id_epoch_and_members(tmp_path: Path) ->
         async with open_membership(**cluster.arguments(9, state_directory=tmp_path, contacts=[])) as guest:
             assert guest.me.id == first.id
             assert guest.me.epoch > first.epoch
-            await until(lambda: len(guest.reachable) == 4)  # by the members it knew: it was given no contact
+            await until_async(lambda: len(guest.reachable) == 4)  # by the members it knew: it was given no contact
             assert cluster.nodes[0].members()[first.id].record.epoch == guest.me.epoch
     with StateDirectory(tmp_path) as state:
         assert {peer.endpoint.port for peer in state.known_members()} == {1, 2, 3}
@@ -539,11 +534,11 @@ async def test_members_are_stored_while_it_runs_and_after_a_cancellation(tmp_pat
     async with a_cluster(2) as cluster:
         with trio.CancelScope() as scope:
             async with open_membership(**cluster.arguments(9, state_directory=tmp_path)) as guest:
-                await until(lambda: len(guest.reachable) == 3)
+                await until_async(lambda: len(guest.reachable) == 3)
                 await trio.sleep(40)
                 await really(lambda: '"address": "127.0.0.1:2"' in (tmp_path / "members.json").read_text())
                 async with open_membership(**cluster.arguments(3), leave_at_end=False):
-                    await until(lambda: len(guest.reachable) == 4)
+                    await until_async(lambda: len(guest.reachable) == 4)
                     scope.cancel()
                     await trio.lowlevel.checkpoint()
         assert '"address": "127.0.0.1:3"' in (tmp_path / "members.json").read_text()
@@ -613,9 +608,7 @@ async def test_a_joiner_gets_a_lasting_link() -> None:
         open_membership(name="one", bind=Endpoint("127.0.0.1", 0), insecure=True) as one,
         open_membership(name="two", bind=Endpoint("127.0.0.1", 0), contacts=[one.me.endpoint], insecure=True) as two,
     ):
-        with trio.fail_after(10):
-            while not (one.members() and two.members()):  # noqa: ASYNC110 - nothing tells of both
-                await trio.sleep(0.01)
+        await until_async(lambda: one.members() and two.members())
         await trio.sleep(0.1)
         assert [name for each in (one, two) for name in each.metrics() if name.startswith("links_lost")] == []
 
@@ -624,7 +617,7 @@ async def test_a_joiner_gets_a_lasting_link() -> None:
 async def test_a_member_that_leaves_right_after_joining_is_reported() -> None:
     """On real sockets, where news of it would have waited for a moment yet."""
     async with open_membership(name="one", bind=Endpoint("127.0.0.1", 0), insecure=True) as one:
-        with one.notifications() as notifications, trio.fail_after(10):
+        with one.notifications() as notifications, trio.fail_after(PATIENCE_SECONDS):
             async with open_membership(
                 name="two", bind=Endpoint("127.0.0.1", 0), contacts=[one.me.endpoint], insecure=True
             ) as two:

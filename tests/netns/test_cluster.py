@@ -1,6 +1,6 @@
 """Ten nodes, each in a network namespace of its own: real processes, sockets and links. Skipped without root or iproute2, but under CI.
 
-Bounds are generous: what is asserted is that things happen, and which do not. How fast, benchmarks/membership measures.
+The tests assert what happens and what does not. benchmarks/membership measures how fast.
 """
 
 from __future__ import annotations
@@ -18,9 +18,12 @@ from pyminuteman.membership import Key, save_key_file
 from pyminuteman.testing.cluster_namespaces import ClusterNamespaces, ClusterUnavailableError, why_no_cluster_namespaces
 from tests.support.members import NodeProcess
 from tests.support.tools import missing, needs
+from tests.support.waiting import until
 
 SIZE = 10
 PORT = 61420
+REALTIME = ("--priority", "realtime")
+"""As the daemon has it. A process that gets no processor is silent, and is rightly marked down."""
 pytestmark = needs(why_no_cluster_namespaces())
 
 Start = Callable[..., NodeProcess]
@@ -58,7 +61,7 @@ def start(namespaces: ClusterNamespaces, key_file: Path) -> Iterator[Start]:
             contacts = [word for contact in (0, 1) for word in ("--contact", f"{namespaces.address(contact)}:{PORT}")]
             secret = ["--insecure"] if keys is None else ["--key-file", str(keys)]
             bind = ["--name", f"n{number}", "--bind", f"{namespaces.address(number)}:{PORT}", "--cluster", cluster]
-            node = NodeProcess([*bind, *contacts, *secret, *options], partial(namespaces.start, number))
+            node = NodeProcess([*bind, *contacts, *secret, *REALTIME, *options], partial(namespaces.start, number))
             stack.callback(node.kill)
             return node
 
@@ -80,8 +83,8 @@ def test_a_silent_node_becomes_suspect_then_down_and_recovers(namespaces: Cluste
     seen = [len(node.events) for node in others]
     namespaces.take_down([4])
     for node, after in zip(others, seen, strict=True):
-        suspect = node.wait_event("suspect", victim.id, seconds=10, after=after)
-        down = node.wait_event("down", victim.id, seconds=10, after=after)
+        suspect = node.wait_event("suspect", victim.id, after=after)
+        down = node.wait_event("down", victim.id, after=after)
         assert suspect["time_ns"] < down["time_ns"]
     for node, after in zip(others, seen, strict=True):
         blamed = {event["node"] for event in node.events[after:] if event["event"] == "down"}
@@ -91,8 +94,8 @@ def test_a_silent_node_becomes_suspect_then_down_and_recovers(namespaces: Cluste
     assert not [event for event in victim.events if event["event"] == "down"]
     namespaces.bring_up([4])
     for node in others:
-        node.wait_members(SIZE, seconds=60)
-    victim.wait_members(SIZE, seconds=60)
+        node.wait_members(SIZE)
+    victim.wait_members(SIZE)
 
 
 def test_a_frozen_node_is_alive_again_when_it_thaws_and_blames_nobody(nodes: list[NodeProcess]) -> None:
@@ -100,7 +103,7 @@ def test_a_frozen_node_is_alive_again_when_it_thaws_and_blames_nobody(nodes: lis
     others = [node for node in nodes if node is not frozen]
     seen = len(frozen.events)
     frozen.process.send_signal(signal.SIGSTOP)
-    time.sleep(2)
+    others[0].wait_event("down", frozen.id)
     frozen.process.send_signal(signal.SIGCONT)
     frozen.wait_members(SIZE)
     for node in others:
@@ -144,13 +147,12 @@ def test_nodes_with_a_wrong_key_wrong_cluster_or_no_key_are_rejected(start: Star
     strangers = [start(3, keys=wrong), start(4, cluster="another"), start(5, cluster="another"), start(6, keys=None)]
     for node in ours:
         node.wait_members(3)
-    time.sleep(2)
+    for reason in ("unknown_key", "forged", "format"):
+        until(lambda reason=reason: any(node.state()["metrics"][f"refused_{reason}_total"] for node in ours[:2]), reason)
+    time.sleep(2)  # in which one that was not refused would join
     for node in [*ours, *strangers]:
         state = node.state()
         assert len(state["members"]) == (3 if node in ours else 1), state
-    contacts = [node.state()["metrics"] for node in ours[:2]]
-    for reason in ("unknown_key", "forged", "format"):
-        assert sum(metrics[f"refused_{reason}_total"] for metrics in contacts) > 0, reason
 
 
 def test_ipv6(key_file: Path) -> None:
@@ -163,7 +165,7 @@ def test_ipv6(key_file: Path) -> None:
             endpoint = f"[{namespaces.address6(number)}]:{PORT}"
             where = ["--bind", f"[::]:{PORT}", "--dual-stack", "--advertise", endpoint] if number == 3 else ["--bind", endpoint]
             options = ["--name", f"n{number}", *where, "--contact", f"[{namespaces.address6(0)}]:{PORT}"]
-            node = NodeProcess([*options, "--key-file", str(key_file)], partial(namespaces.start, number))
+            node = NodeProcess([*options, *REALTIME, "--key-file", str(key_file)], partial(namespaces.start, number))
             stack.callback(node.kill)
             nodes.append(node)
         for node in nodes:

@@ -60,7 +60,7 @@ def test_the_deb_contains_its_imports_and_no_tests(package: Path) -> None:
 def test_installed_used_and_purged(package: Path, request: pytest.FixtureRequest) -> None:
     require_guest(request.config)
     script = SCRIPT.format(package=package, example=ROOT / "examples/vips.d")
-    done = run_in_guest(["sh", "-c", script], timeout=200, cwd=str(ROOT), ro=[str(package.parent)], rw=[])
+    done = run_in_guest(["sh", "-c", script], timeout=900, cwd=str(ROOT), ro=[str(package.parent)], rw=[])
     assert done.returncode == 0, (done.stdout, done.stderr)
     version, _, *rest = done.stdout.decode().splitlines()
     assert version == f"minuteman {__version__}"

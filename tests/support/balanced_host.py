@@ -15,12 +15,15 @@ from pyminuteman.testing.daemon_cluster import DaemonCluster
 from pyminuteman.testing.owned_namespaces import run_lines
 from tests.support.listeners import end_listener
 from tests.support.tools import tool
+from tests.support.waiting import PATIENCE_SECONDS
 
 SIZE = 5
 HOST, FIRST, SECOND, OUTSIDE, CONTAINER = range(SIZE)
 VIPS = {4: "11.0.0.1", 6: "fd01::1"}
 FAMILIES = {4: socket.AF_INET, 6: socket.AF_INET6}
 REFUSED = "ConnectionRefusedError"
+LONG_HOLD = "from pyminuteman.controller.backends import chances; chances.HOLD_SECONDS *= 15"
+"""Python that a node runs first. A refusal reaches its client unless the node decides within 0.7 s, which a busy machine may miss."""
 
 
 class Server(threading.Thread):
@@ -95,21 +98,21 @@ class BalancedHost:
 
     def run(self, node: int, *command: str) -> str:
         words = self.cluster.namespaces.command_inside(node, [tool(command[0]), *command[1:]])
-        return subprocess.run(words, capture_output=True, text=True, check=True, timeout=60).stdout
+        return subprocess.run(words, capture_output=True, text=True, check=True, timeout=PATIENCE_SECONDS).stdout
 
     @contextlib.contextmanager
     def firewall(self, node: int, version: int, rule: str) -> Iterator[None]:
         command = "iptables-legacy" if version == 4 else "ip6tables-legacy"
-        self.run(node, command, "-I", *rule.split())
+        self.run(node, command, "-w", "60", "-I", *rule.split())
         try:
             yield
         finally:
-            self.run(node, command, "-D", *rule.split())
+            self.run(node, command, "-w", "60", "-D", *rule.split())
 
     def socket(self, node: int, version: int, kind: int = socket.SOCK_STREAM) -> socket.socket:
         with self.cluster.namespaces.inside(node):
             client = socket.socket(FAMILIES[version], kind)
-        client.settimeout(10)
+        client.settimeout(PATIENCE_SECONDS / 2)  # so that a caller who waits for an answer can ask again
         return client
 
     def who(self, version: int, port: int, clients: tuple[int, ...] = (HOST, HOST)) -> list[str]:

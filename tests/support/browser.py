@@ -12,7 +12,9 @@ from urllib.parse import urlsplit
 from selenium.webdriver import Chrome, ChromeOptions, ChromeService
 from selenium.webdriver.support.ui import WebDriverWait
 
-WAIT_SECONDS = 10.0
+from tests.support.waiting import PATIENCE_SECONDS
+
+WAIT_SECONDS = PATIENCE_SECONDS
 
 
 def missing() -> str:

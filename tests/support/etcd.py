@@ -17,9 +17,10 @@ from pyminuteman.etcd.mirror import PrefixMirror
 from pyminuteman.http_client import HttpOptions
 from pyminuteman.testing.etcd_server import EtcdCluster, EtcdMember, EtcdTLS, why_no_etcd
 from tests.support.tools import needs
+from tests.support.waiting import PATIENCE_SECONDS, until_async
 
 needs_etcd = needs(why_no_etcd())
-PATIENCE = 30.0
+PATIENCE = PATIENCE_SECONDS
 """Seconds until a condition must hold; on a quiet machine it takes a fraction of one."""
 QUICK = HttpOptions(timeout_seconds=5.0)
 _prefixes = count()
@@ -96,11 +97,7 @@ async def add_user(client: EtcdClient, name: str) -> None:
 
 async def eventually(condition: Callable[[], bool], what: str = "") -> None:
     """Wait until it holds, with a deadline."""
-    with trio.move_on_after(PATIENCE):
-        while not condition():  # noqa: ASYNC110 - the condition is anything
-            await trio.sleep(0.005)
-        return
-    raise AssertionError(what or "it did not come to hold in time")
+    await until_async(condition, what)
 
 
 async def eventually_does(attempt: Callable[[], Awaitable[object]], *errors: type[Exception]) -> None:

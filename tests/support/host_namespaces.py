@@ -14,6 +14,7 @@ from typing import Self, TypeVar
 
 from pyminuteman.testing.network_namespace import bring_idle_threads, fresh_network_namespace
 from tests.support.tools import missing
+from tests.support.waiting import PATIENCE_SECONDS
 
 _CLONE_NEWNET = 0x40000000
 
@@ -63,10 +64,11 @@ class Greeter:
                 connection.sendall(self._text)
 
 
-def greeting(address: str, port: int, timeout: float = 3.0) -> str:
-    """What a server says, or the name of the error."""
+def greeting(address: str, port: int, timeout: float = PATIENCE_SECONDS) -> str:
+    """What a server says, or the name of the error. ``timeout`` is for the handshake, which needs no thread of the server."""
     try:
         with socket.create_connection((address, port), timeout) as client:
+            client.settimeout(PATIENCE_SECONDS)
             return client.recv(99).decode()
     except TimeoutError:
         return "timeout"
@@ -105,7 +107,7 @@ class Inside:
                 result.set_exception(error)
 
         self._work.put(carry_out)
-        return result.result(60)
+        return result.result(3 * PATIENCE_SECONDS)
 
     def _hold(self) -> None:
         fresh_network_namespace()

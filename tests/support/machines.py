@@ -23,11 +23,12 @@ from typing import Final
 from pyminuteman.testing.cluster_namespaces import ClusterNamespaces
 from tests.conftest import ROOT
 from tests.support.documents import Step, answers_as_shown
+from tests.support.waiting import PATIENCE_SECONDS
 
-COMMAND_SECONDS = 90.0
+COMMAND_SECONDS = 300.0
 """For one command: a matter of one or two, but for those that wait for something."""
-PATIENCE_SECONDS: Final = 90.0
-"""Until what a document shows has come to be; usually it has already."""
+_SHOWN_SECONDS: Final = 2 * PATIENCE_SECONDS
+"""Until what a document shows has come true. Each attempt starts programs."""
 _STAND_INS: Final = Path(__file__).parent / "stand_ins"
 _PANIC: Final = "echo c > /proc/sysrq-trigger"
 """Would end the machine that the tests run on. What others see of it is that nothing comes any more."""
@@ -142,11 +143,11 @@ class Machines(contextlib.AbstractContextManager["Machines"]):
         if command == _PANIC:
             self._cluster.take_down([self._numbers[step.machine]])
             return
-        deadline = time.perf_counter() + PATIENCE_SECONDS
+        deadline = time.perf_counter() + _SHOWN_SECONDS
         while True:
             answer, code = self._shells[step.machine].run(command)
             fits = answers_as_shown(shown, answer)
-            if fits or not command.startswith(_LOOKS) or time.perf_counter() > deadline:
+            if (fits and code in codes) or not command.startswith(_LOOKS) or time.perf_counter() > deadline:
                 break
             time.sleep(1.0)  # each look starts a program, which takes half of that in a guest
         told = f"line {step.line}: {step.machine}# {step.command}\n--- answered, with exit code {code}\n{answer}"
@@ -167,15 +168,15 @@ class Machines(contextlib.AbstractContextManager["Machines"]):
 
     @contextlib.contextmanager
     def running(self, machine: str, command: str, until: str) -> Iterator[None]:
-        """Have a command run that does not end by itself: from when it has written these words to when it is interrupted."""
+        """Have a command run that does not end by itself: from when it has written these words to the end of the block."""
         log = f"/run/{machine}.log"
-        self.prepare(machine, f"{command} > {log} 2>&1 & echo $! > {log}.pid")
+        self.prepare(machine, f"rm -f {log}; touch {log}; {command} > {log} 2>&1 & echo $! > {log}.pid")
         self.prepare(
             machine,
             f"until grep -q '{until}' {log}; do kill -0 $(cat {log}.pid) && sleep 0.1 || {{ cat {log}; exit 1; }}; done",
         )
         yield
-        self.prepare(machine, f"kill -INT $(cat {log}.pid)")
+        self.prepare(machine, f"pid=$(cat {log}.pid); kill $pid && while grep -qs . /proc/$pid/cmdline; do sleep 0.1; done")
 
     def _translated(self, text: str) -> str:
         for word, other in self._words.items():

@@ -11,6 +11,8 @@ import time
 from collections.abc import Callable, Sequence
 from typing import Any
 
+from tests.support.waiting import PATIENCE_SECONDS, until
+
 COMMAND = [sys.executable, "-m", "pyminuteman", "members", "run", "-o", "json"]
 
 
@@ -53,7 +55,7 @@ class NodeProcess:
         return str(self.me["node"])
 
     def wait_for(
-        self, wanted: Callable[[dict[str, Any]], object], what: str, *, seconds: float = 20.0, after: int = 0
+        self, wanted: Callable[[dict[str, Any]], object], what: str, *, seconds: float = PATIENCE_SECONDS, after: int = 0
     ) -> dict[str, Any]:
         """The first event, from number ``after`` on, that is wanted."""
         deadline = time.perf_counter() + seconds
@@ -68,7 +70,7 @@ class NodeProcess:
                 assert left > 0, f"{what}: not within {seconds} s; {self.events[-10:]}, {self.talk}"
                 assert self._news.wait(min(left, 0.5)) or self.process.poll() is None, f"it has ended: {self.talk}"
 
-    def wait_event(self, kind: str, node: str, *, seconds: float = 20.0, after: int = 0) -> dict[str, Any]:
+    def wait_event(self, kind: str, node: str, *, seconds: float = PATIENCE_SECONDS, after: int = 0) -> dict[str, Any]:
         return self.wait_for(
             lambda event: event["event"] == kind and event["node"] == node, f"{kind} of {node}", seconds=seconds, after=after
         )
@@ -79,15 +81,18 @@ class NodeProcess:
         self.process.send_signal(signal.SIGUSR1)
         return self.wait_for(lambda event: event["event"] == "state", "state", after=after)
 
-    def wait_state(self, wanted: Callable[[dict[str, Any]], object], *, seconds: float = 30.0) -> dict[str, Any]:
+    def wait_state(self, wanted: Callable[[dict[str, Any]], object], *, seconds: float = PATIENCE_SECONDS) -> dict[str, Any]:
         """Ask for its state until it is as wanted."""
-        deadline = time.perf_counter() + seconds
-        while not wanted(state := self.state()):
-            assert time.perf_counter() < deadline, state
-            time.sleep(0.05)
-        return state
+        states: list[dict[str, Any]] = []
 
-    def wait_members(self, count: int, *, seconds: float = 30.0) -> dict[str, Any]:
+        def is_wanted() -> object:
+            states.append(self.state())
+            return wanted(states[-1])
+
+        until(is_wanted, lambda: str(states[-1]), seconds)
+        return states[-1]
+
+    def wait_members(self, count: int, *, seconds: float = PATIENCE_SECONDS) -> dict[str, Any]:
         """Wait until it holds so many, itself included, to be alive."""
 
         def enough(state: dict[str, Any]) -> bool:
@@ -97,16 +102,16 @@ class NodeProcess:
 
     def end(self, number: int = signal.SIGTERM, *, code: int = 0) -> None:
         self.process.send_signal(number)
-        assert self.process.wait(20) == code, self.talk
+        assert self.process.wait(PATIENCE_SECONDS) == code, self.talk
         for reader in self._readers:
-            reader.join(5)
+            reader.join(PATIENCE_SECONDS)
 
     def kill(self) -> None:
         """At the end of a test, whatever became of it."""
         self.process.kill()
         self.process.wait()
         for reader in self._readers:
-            reader.join(5)
+            reader.join(PATIENCE_SECONDS)
         for stream in (self.process.stdout, self.process.stderr):
             if stream is not None:
                 stream.close()

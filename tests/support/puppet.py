@@ -22,6 +22,7 @@ from pyminuteman.ipvs.service import ServiceKey
 from pyminuteman.testing.fake_kernel import FakeKernel
 from tests.support import netlink_messages as netlink
 from tests.support.netlink_messages import F_DUMP_INTR, Request
+from tests.support.waiting import PATIENCE_SECONDS
 
 GET_SERVICE, GET_DEST, NEW_DAEMON, DEL_DAEMON, GET_DAEMON, SET_CONFIG, GET_CONFIG, SET_INFO, GET_INFO = (
     4,
@@ -90,7 +91,7 @@ class PuppetKernel:
             except OSError:
                 continue
         for thread in self._threads:
-            thread.join(10)
+            thread.join(PATIENCE_SECONDS)
             assert not thread.is_alive()
         for failure in self.failures:
             raise failure

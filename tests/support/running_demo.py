@@ -12,8 +12,10 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+from tests.support.waiting import PATIENCE_SECONDS
+
 _ROOT = Path(__file__).resolve().parents[2]
-_SECONDS = 180.0
+_SECONDS = 5 * PATIENCE_SECONDS
 
 
 class RunningDemo:

@@ -15,14 +15,13 @@ import pytest
 
 from pyminuteman.testing.guest_init import FILES
 from tests.support.tools import tool
-from tests.support.waiting import until
+from tests.support.waiting import PATIENCE_SECONDS, until
 
 ROOT = Path(__file__).parents[2]
 SHIPPED = ROOT / "contrib/systemd"
 _DIRECTORY = Path("/run/systemd-of-a-test")
 _MANAGER = "/lib/systemd/systemd"
 _TARGETS = ("sysinit", "basic", "shutdown", "network-online", "nss-lookup", "multi-user", "default")
-_PATIENCE = 30.0
 # /etc and /var are the host's, read-only: what is installed goes on top. The manager comes after, in a PID namespace of its own.
 _START = """
 set -e
@@ -93,7 +92,7 @@ class Systemd:
             os.kill(self._pid, signal.SIGKILL)  # process 1 takes all others of its namespace along
         else:
             self._process.kill()
-        self._process.wait(_PATIENCE)
+        self._process.wait(PATIENCE_SECONDS)
 
     def _find(self) -> bool:
         assert self._process is not None
@@ -145,7 +144,7 @@ class Systemd:
         return path.read_text() if path.exists() else ""
 
     def until(self, condition: Callable[[], object], what: str) -> None:
-        until(condition, lambda: f"{what}; {self.said()}", _PATIENCE)
+        until(condition, lambda: f"{what}; {self.said()}")
 
 
 def _places() -> list[str]:

@@ -60,7 +60,7 @@ class TracedHost(BalancedHost):
         assert (report["lost"], lost["kind"], lost["step"], lost["owner"]) == (True, "vip", step, owner), report
         assert "probably" not in lost["what"]
         self.type(lost["fix"])
-        until(lambda: self.is_served(version, client), f"{lost} is fixed", 20)
+        until(lambda: self.is_served(version, client), f"{lost} is fixed")
         return lost
 
     def is_served(self, version: int, client: int) -> bool:

@@ -10,7 +10,7 @@ import socket
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import ExitStack
 
 import pytest
@@ -24,6 +24,7 @@ from pyminuteman.testing.cluster_namespaces import (
 )
 from tests.support.descriptors import nothing_left_open
 from tests.support.tools import needs
+from tests.support.waiting import PATIENCE_SECONDS, until
 
 ROOT = pathlib.Path(cluster_namespaces.__file__).parents[2]
 NETNS = pathlib.Path("/run/netns")
@@ -47,13 +48,6 @@ def network_of(process: str) -> str:
     return str(pathlib.Path(f"/proc/{process}/ns/net").readlink())
 
 
-def wait_for(condition: Callable[[], object], seconds: float = 10.0) -> None:
-    deadline = time.perf_counter() + seconds
-    while not condition():
-        assert time.perf_counter() < deadline, f"still not so after {seconds} s"
-        time.sleep(0.01)
-
-
 class Sockets:
     """A UDP socket in each namespace."""
 
@@ -67,7 +61,7 @@ class Sockets:
                 made.bind((str(self.address(node)), PORT))
             self.sockets.append(made)
 
-    def passes(self, sender: int, receiver: int, text: bytes = b"hello", *, within: float = 1.0) -> bool:
+    def passes(self, sender: int, receiver: int, text: bytes = b"hello", *, within: float = PATIENCE_SECONDS) -> bool:
         self.sockets[sender].sendto(text, (str(self.address(receiver)), PORT))
         if not select.select([self.sockets[receiver]], [], [], within)[0]:
             return False
@@ -138,11 +132,11 @@ def test_counters_are_of_whole_frames(sockets: Sockets, cluster: ClusterNamespac
 def test_processes_run_in_the_node_under_the_returned_pid(cluster: ClusterNamespaces) -> None:
     here = network_of("self")
     started = cluster.start(2, ["readlink", "/proc/self/ns/net"], stdout=subprocess.PIPE, text=True)
-    there = started.communicate(timeout=10)[0].strip()
+    there = started.communicate(timeout=PATIENCE_SECONDS)[0].strip()
     assert there != here
     show = ["sh", "-c", "echo $$; readlink /proc/self/ns/net"]
     with subprocess.Popen(cluster.command_inside(2, show), stdout=subprocess.PIPE, text=True) as launched:
-        assert launched.communicate(timeout=10)[0].split() == [str(launched.pid), there]
+        assert launched.communicate(timeout=PATIENCE_SECONDS)[0].split() == [str(launched.pid), there]
     assert network_of("self") == here
 
 
@@ -195,7 +189,7 @@ def test_closing_ends_processes_and_their_children_and_deletes_the_namespaces() 
     cluster.close()
     assert parent.returncode == -signal.SIGKILL
     parent.stdout.close()
-    wait_for(lambda: owned_namespaces._start_ticks(child) is None)
+    until(lambda: owned_namespaces._start_ticks(child) is None)
     assert not any((NETNS / name).exists() for name in names)
     cluster.close()
 
@@ -230,7 +224,7 @@ def test_sweep_removes_only_namespaces_of_dead_owners(cluster: ClusterNamespaces
         owner.kill()
     with ClusterNamespaces(1):  # sweeps
         assert not namespaces_of(owner.pid)
-    wait_for(lambda: owned_namespaces._start_ticks(orphan) is None)
+    until(lambda: owned_namespaces._start_ticks(orphan) is None)
     assert (NETNS / cluster.namespace(0)).exists()
 
 
@@ -241,7 +235,8 @@ def test_a_reused_pid_does_not_protect_leftovers() -> None:
     foreign = f"minuteman-of-somebody-else-{os.getpid()}"
     subprocess.run(["ip", "netns", "add", foreign], check=True)
     try:
-        assert f"{stem}-hub" in sweep()
+        sweep()
+        until(lambda: not (NETNS / f"{stem}-hub").exists(), "it is swept, here or by a test that was quicker")
         assert (NETNS / foreign).exists()
     finally:
         subprocess.run(["ip", "netns", "delete", foreign], check=True)

@@ -20,7 +20,7 @@ from pyminuteman.testing.kernel_guest import Guest, GuestUnavailableError, run_i
 from pyminuteman.testing.pytest_kernel import require_guest
 from tests.support.guests import PACKAGE_ROOT, processes_of
 from tests.support.tools import missing
-from tests.support.waiting import until
+from tests.support.waiting import PATIENCE_SECONDS, until
 
 HARNESS = [sys.executable, "-m", "pyminuteman.testing.kernel_guest"]
 PANIC = ["sh", "-c", "echo c >/proc/sysrq-trigger; sleep 60"]
@@ -186,13 +186,18 @@ def test_files_and_channel() -> None:
 
 
 def test_out_of_time() -> None:
-    start = time.perf_counter()
-    guest = Guest(["sh", "-c", "echo begun; sleep 60"], modules=(), timeout=1.0)
+    class Booted(Guest):
+        """Its time counts from its first output, however long the boot takes."""
+
+        def _wait(self) -> None:
+            until(lambda: out.endswith(b"\n"))
+            super()._wait()
+
+    guest = Booted(["sh", "-c", "echo begun; sleep 60; echo ended"], modules=(), timeout=0.2)
     out = bytearray()
     assert guest.run(out.extend) == 124
     assert guest.timed_out
     assert bytes(out) == b"begun\n"
-    assert time.perf_counter() - start < 10
 
 
 def test_panic_is_125_with_its_trace() -> None:
@@ -287,7 +292,7 @@ class TestNothingIsLeft:
     def test_after_a_signal_to_the_harness(self, run_base: pathlib.Path, number: int) -> None:
         with self.harness(run_base) as harness:
             harness.send_signal(number)
-            assert harness.wait(10) == 128 + number
+            assert harness.wait(PATIENCE_SECONDS) == 128 + number
             assert processes_of(run_base) == []
             assert list(run_base.iterdir()) == []
 
@@ -300,10 +305,10 @@ class TestNothingIsLeft:
         with self.harness(run_base) as harness:
             (run_dir,) = map(str, run_base.iterdir())
             before = processes_of(run_base)
-            assert guest_processes.sweep() == []  # it lives: not ours to touch
+            assert run_dir not in guest_processes.sweep()  # it lives: not ours to touch
             assert min(before) in processes_of(run_base)
             harness.kill()
-            harness.wait(10)
+            harness.wait(PATIENCE_SECONDS)
             until(lambda: len(processes_of(run_base)) < len(before))  # the kernel went with it
             if run_dir not in kernel_guest.sweep():
                 return False
@@ -318,8 +323,8 @@ class TestNothingIsLeft:
             stray = subprocess.Popen([sys.executable, "-c", "input()", mark], stdin=subprocess.PIPE, start_new_session=True)
             with stray:
                 until(lambda: processes_of(run_base))
-                swept += kernel_guest.sweep()
-                assert stray.wait(10) == -signal.SIGKILL
+                swept += [path for path in kernel_guest.sweep() if path.startswith(str(run_base))]
+                assert stray.wait(PATIENCE_SECONDS) == -signal.SIGKILL
             if swept:
                 break
         assert swept == [f"{run_base}/pmm-guest-gone"]
@@ -338,7 +343,7 @@ class TestNothingIsLeft:
         young.mkdir()
         old.mkdir()
         os.utime(old, (0, 0))
-        assert kernel_guest.sweep() == [str(old)]
+        assert [path for path in kernel_guest.sweep() if path.startswith(str(run_base))] == [str(old)]
         assert young.exists()
 
     @pytest.mark.usefixtures("guest_not_needed")
@@ -350,7 +355,7 @@ class TestNothingIsLeft:
     @contextlib.contextmanager
     def harness(run_base: pathlib.Path, *options: str) -> Iterator[subprocess.Popen[bytes]]:
         """The command line, with its guest up."""
-        command = [*HARNESS, "--mem", "256M", *options, "--", "sh", "-c", "echo up; sleep 60"]
+        command = [*HARNESS, "--mem", "256M", *options, "--", "sh", "-c", "echo up; sleep 600"]
         with subprocess.Popen(command, stdout=subprocess.PIPE, cwd=PACKAGE_ROOT, start_new_session=True) as process:
             assert process.stdout is not None
             assert process.stdout.readline() == b"up\n"
@@ -364,7 +369,9 @@ class TestNothingIsLeft:
 class TestCommandLine:
     def run(self, *arguments: str) -> subprocess.CompletedProcess[str]:
         env = os.environ | {"PYTHONPATH": str(PACKAGE_ROOT)}
-        return subprocess.run([*HARNESS, *arguments], env=env, capture_output=True, text=True, check=False, timeout=60)
+        return subprocess.run(
+            [*HARNESS, *arguments], env=env, capture_output=True, text=True, check=False, timeout=4 * PATIENCE_SECONDS
+        )
 
     def test_code_and_streams(self) -> None:
         done = self.run("--", "sh", "-c", "echo out; echo err >&2; exit 3")

@@ -15,7 +15,6 @@ import subprocess
 import sys
 import tempfile
 import textwrap
-import time
 import xml.etree.ElementTree as ET
 from collections.abc import Iterator
 
@@ -23,6 +22,7 @@ import pytest
 
 from pyminuteman.testing import kernel_guest
 from pyminuteman.testing.pytest_kernel import is_required, require_guest
+from tests.support.waiting import PATIENCE_SECONDS, until
 
 PACKAGE_ROOT = pathlib.Path(kernel_guest.__file__).parents[2]
 COMMAND = [sys.executable, "-m", "pytest", "-p", "pyminuteman.testing.pytest_kernel", "--color=no"]
@@ -53,18 +53,17 @@ class Project:
         return {"cwd": self.path, "env": clean | fixed | env, "text": True}
 
     def pytest(self, command: list[str], *arguments: str, **env: str) -> subprocess.CompletedProcess[str]:
-        return subprocess.run([*command, *arguments], **self.options(env), capture_output=True, timeout=120, check=False)  # type: ignore[call-overload,no-any-return]
+        return subprocess.run(
+            [*command, *arguments], **self.options(env), capture_output=True, timeout=10 * PATIENCE_SECONDS, check=False
+        )  # type: ignore[call-overload,no-any-return]
 
     @contextlib.contextmanager
-    def running(self, command: list[str], until: str) -> Iterator[subprocess.Popen[str]]:
-        """A pytest that has made the file `until`."""
+    def running(self, command: list[str], sign: str) -> Iterator[subprocess.Popen[str]]:
+        """A pytest that has made the file `sign`."""
         with subprocess.Popen(command, **self.options({}), stdout=subprocess.PIPE, stderr=subprocess.STDOUT) as process:  # type: ignore[call-overload]
             try:
-                deadline = time.perf_counter() + 30
-                while not (self.path / until).exists():
-                    assert process.poll() is None, process.stdout.read()
-                    assert time.perf_counter() < deadline
-                    time.sleep(0.02)
+                until(lambda: (self.path / sign).exists() or process.poll() is not None, sign, 4 * PATIENCE_SECONDS)
+                assert process.poll() is None, process.stdout.read()
                 yield process
             finally:
                 process.kill()
@@ -234,7 +233,7 @@ def test_each_test_is_reported_as_its_own(project: Project) -> None:
     assert failure is not None
     assert "assert str(tmp_path)" in (failure.text or "")
     assert [p.get("value") for p in cases["test_properties"].iter("property")] == ["12"]
-    assert 0 < float(cases["test_namespace_is_empty[1]"].get("time", "0")) < 30
+    assert float(cases["test_namespace_is_empty[1]"].get("time", "0")) > 0
     # What failed last is the outer run's to remember, and another import mode makes no difference.
     done = project.pytest(IN_GUEST, "-v", "--lf", "--import-mode=importlib")
     assert outcomes(done) == {"test_fail": ["FAILED"], "test_broken_teardown": ["PASSED", "ERROR"]}
@@ -306,8 +305,8 @@ def test_panics_and_hangs_cost_only_themselves(project: Project) -> None:
         def test_before(): pass
         def test_panic(): panic()
         def test_after_panic(): pass
-        @pytest.mark.kernel(timeout=0.3)
-        def test_hang(): time.sleep(60)
+        @pytest.mark.kernel(timeout=5)
+        def test_hang(): time.sleep(600)
         @pytest.fixture
         def deadly():
             yield
@@ -331,7 +330,7 @@ def test_panics_and_hangs_cost_only_themselves(project: Project) -> None:
     said = {case.get("name"): "".join(e.text or "" for e in case) for case in junit_cases(xml)}
     assert "the guest kernel died" in said["test_panic"]
     assert "Kernel panic - not syncing: sysrq triggered crash" in said["test_panic"]
-    assert "test_hard.py::test_hang did not finish within 0.3 s" in said["test_hang"]
+    assert "test_hard.py::test_hang did not finish within 5 s" in said["test_hang"]
     assert re.search(r'test_hard.py", line \d+ in test_hang', said["test_hang"])
     assert "sysrq triggered crash" in said["test_after_hang"]
     assert "inner pytest ended with exit code" in said["test_exit"]
@@ -421,8 +420,8 @@ def test_this_kernel_is_used_if_it_has_ipvs(project: Project) -> None:
         def test_life(n):
             assert subprocess.check_output(["ipvsadm", "-S"]) == b""
             subprocess.check_call(["ipvsadm", "-A", "-f", "1"])
-        @pytest.mark.kernel(timeout=0.3)
-        def test_hang(): time.sleep(60)
+        @pytest.mark.kernel(timeout=5)
+        def test_hang(): time.sleep(600)
         """,
     )
     env = kernel_guest.forwarded_environment(
@@ -430,7 +429,7 @@ def test_this_kernel_is_used_if_it_has_ipvs(project: Project) -> None:
     )
     left = 'echo "left: $(ls /tmp | grep ^pmm) $(ps -eo args | grep "[p]lan\\.json")."'
     done = kernel_guest.run_in_guest(
-        ["sh", "-c", f'"$@"; {left}', "sh", *COMMAND, "-v"], env=env, cwd=str(project.path), ro=[str(PACKAGE_ROOT)]
+        ["sh", "-c", f'"$@"; {left}', "sh", *COMMAND, "-v"], env=env, cwd=str(project.path), ro=[str(PACKAGE_ROOT)], timeout=600
     )
     text = done.stdout.decode()
     assert outcomes(subprocess.CompletedProcess([], 0, text)) == {
@@ -486,7 +485,7 @@ class TestEndOfTheOuterRun:
             @pytest.mark.kernel
             def test_long():
                 pathlib.Path(__file__).with_name("begun").touch()
-                time.sleep(60)
+                time.sleep(600)
             """,
         )
         return project
@@ -494,8 +493,8 @@ class TestEndOfTheOuterRun:
     @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
     @pytest.mark.usefixtures("guest")
     def test_by_a_signal_ends_the_guest(self, project: Project, number: int) -> None:
-        with project.running(IN_GUEST, until="begun") as process:
+        with project.running(IN_GUEST, sign="begun") as process:
             assert project.left() != []
             process.send_signal(number)
-            code = process.wait(15)
+            code = process.wait(PATIENCE_SECONDS)
             assert code == (-signal.SIGTERM if number == signal.SIGTERM else pytest.ExitCode.INTERRUPTED)

@@ -16,7 +16,7 @@ from pyminuteman.testing.guest import GuestUnavailableError
 from pyminuteman.testing.guest_processes import sweep
 from pyminuteman.testing.qemu_guest import Guest, run_in_guest
 from tests.support.guests import PACKAGE_ROOT, processes_of
-from tests.support.waiting import until
+from tests.support.waiting import PATIENCE_SECONDS, until
 
 HARNESS = [sys.executable, "-m", "pyminuteman.testing.qemu_guest"]
 EVERY_BYTE = bytes(range(256)) * 200
@@ -122,13 +122,13 @@ def test_out_of_time_by_the_command_line() -> None:
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGKILL])
 def test_a_harness_that_is_ended_takes_its_guest_along(run_base: pathlib.Path, number: int) -> None:
-    command = [*HARNESS, "--mem", "512M", "--", "sh", "-c", "echo up; sleep 60"]
+    command = [*HARNESS, "--mem", "512M", "--", "sh", "-c", "echo up; sleep 600"]
     with subprocess.Popen(command, stdout=subprocess.PIPE, cwd=PACKAGE_ROOT, start_new_session=True) as harness:
         assert harness.stdout is not None
         assert harness.stdout.readline() == b"up\n"
         assert len(processes_of(run_base)) == 1
         harness.send_signal(number)
-        assert harness.wait(10) == (128 + number if number == signal.SIGTERM else -number)
+        assert harness.wait(PATIENCE_SECONDS) == (128 + number if number == signal.SIGTERM else -number)
     until(lambda: processes_of(run_base) == [])
     sweep()
     assert list(run_base.iterdir()) == []
