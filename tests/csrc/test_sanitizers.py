@@ -107,9 +107,10 @@ def test_parsers_survive_a_short_fuzz_run(tmp_path: Path, name: str) -> None:
         missing("libFuzzer (apt-get install libclang-rt-14-dev)")
     found = tmp_path / "found"
     found.mkdir()
+    runs = 20_000 if is_ci() else 10_000  # not a time, of which a busy machine would make little
     command = [
         str(fuzzer),
-        f"-max_total_time={10 if is_ci() else 5}",
+        f"-runs={runs}",
         "-seed=1",
         "-timeout=60",
         "-rss_limit_mb=1024",
@@ -123,8 +124,8 @@ def test_parsers_survive_a_short_fuzz_run(tmp_path: Path, name: str) -> None:
     command += [f"-artifact_prefix={tmp_path}/", str(found), *corpus]
     done = subprocess.run(command, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr[-5000:]
-    runs = [int(line.split()[-1]) for line in done.stderr.splitlines() if "number_of_executed_units" in line]
-    assert runs[0] > len(list(found.iterdir())), "it has tried inputs of its own"
+    executed = [int(line.split()[-1]) for line in done.stderr.splitlines() if "number_of_executed_units" in line]
+    assert executed[0] >= runs
 
 
 def test_the_seeds_are_what_the_script_makes() -> None:

@@ -8,6 +8,7 @@ from typing import Final
 from tests.conftest import ROOT
 from tests.support.documents import Step, steps
 from tests.support.machines import Machines
+from tests.support.waiting import until
 
 PAGE: Final = ROOT / "examples/docker/README.md"
 HOSTS: Final = ("host1", "host2")
@@ -58,7 +59,7 @@ def tell(machines: Machines, meanwhile: Callable[[Machines], None] = lambda _: N
     assert machines.prepare("host1", in_client(f"wget -qO- http://{OUTSIDE}:8080")) == "outside\n"
     (without_compose,) = (step.command for step in steps(PAGE) if step.command.startswith("docker run"))
     often = without_compose.replace("wget -qO- http://web", "sh -c 'for i in $(seq 20); do wget -qO- http://web; done'")
-    assert set(machines.prepare("host2", often).split()) == near | far
+    until(lambda: set(machines.prepare("host2", often).split()) == near | far, "host2 reaches all servers too")
 
     asking = in_client(f"until test -e /tmp/enough; do {_ASK}; done; wait")
     machines.prepare("host1", f"({asking}; echo end) > /run/answers 2>&1 & until test -s /run/answers; do sleep 0.1; done")

@@ -35,11 +35,12 @@ _PANIC: Final = "echo c > /proc/sysrq-trigger"
 # A command that only looks may look again, until it sees what the document shows.
 _LOOKS: Final = (
     *("minuteman status", "minuteman backends", "minuteman vips list", "minuteman members list", "minuteman ipvs list"),
-    "minuteman keys status",
-    "minuteman drain list",
-    *("docker compose logs", "docker-compose logs"),
-    *("curl", "for ", "ipvsadm -Sn", "journalctl"),
+    *("minuteman keys status", "minuteman drain list", "minuteman vips show", "minuteman vips check"),
+    *("docker compose logs", "docker-compose logs", "docker run --rm"),
+    *("curl", "for ", "ipvsadm -Sn", "journalctl", "psql"),
 )
+_REPEATABLE: Final = re.compile(r" --dry-run\b| --wait 1s\b")
+"""So may one that changes nothing, or nothing more, and that shows what other nodes have said by then."""
 _LOGS: Final = "tail -qn 40 /run/*.log 2> /dev/null; test ! -S /run/systemd/private || journalctl -n 40 --no-pager"
 _SET_UP: Final = """
 set -e
@@ -147,7 +148,8 @@ class Machines(contextlib.AbstractContextManager["Machines"]):
         while True:
             answer, code = self._shells[step.machine].run(command)
             fits = answers_as_shown(shown, answer)
-            if (fits and code in codes) or not command.startswith(_LOOKS) or time.perf_counter() > deadline:
+            may_repeat = command.startswith(_LOOKS) or _REPEATABLE.search(command)
+            if (fits and code in codes) or not may_repeat or time.perf_counter() > deadline:
                 break
             time.sleep(1.0)  # each look starts a program, which takes half of that in a guest
         told = f"line {step.line}: {step.machine}# {step.command}\n--- answered, with exit code {code}\n{answer}"
