@@ -291,7 +291,7 @@ def test_an_sctp_association_ends_when_its_backend_is_out(site: Site) -> None:
         old = connect()
         node = int(who(old)[1])
         site.cluster.post(HOST, "/v1/drain", {"backend": f"{site.address(node, 4)}:{port}"})
-        until(lambda: 0 in site.weights(port), "the kernel has the drain")
+        until(lambda: sum(site.weights(port)) == 1, "the kernel has the drain")
         old.settimeout(3)
         until(lambda: not who(old), "the association no longer reaches it")
         assert who(connect()) == f"n{FIRST + SECOND - node}"
