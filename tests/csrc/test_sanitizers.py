@@ -16,7 +16,8 @@ import pytest
 
 from tests.conftest import ROOT
 from tests.fuzz import build, fuzz_wire, seeds
-from tests.support.tools import is_ci, missing, tool
+from tests.fuzz.running import assert_finds_nothing
+from tests.support.tools import missing, tool
 
 SANITIZE = "-fsanitize=address,undefined -fno-sanitize-recover=all -g -O1 -fno-omit-frame-pointer"
 SUITES = [
@@ -107,25 +108,12 @@ def test_parsers_survive_a_short_fuzz_run(tmp_path: Path, name: str) -> None:
         missing("libFuzzer (apt-get install libclang-rt-14-dev)")
     found = tmp_path / "found"
     found.mkdir()
-    runs = 20_000 if is_ci() else 10_000  # not a time, of which a busy machine would make little
-    command = [
-        str(fuzzer),
-        f"-runs={runs}",
-        "-seed=1",
-        "-timeout=60",
-        "-rss_limit_mb=1024",
-        "-print_final_stats=1",
-    ]
     corpus = [str(ROOT / "tests/fuzz/corpus")] if name == "fuzz_decode" else []
     if name == "fuzz_pulse":  # what nodes say: within seconds nothing as long as a heartbeat is thought of
         payloads = [seed[1:] for seed in fuzz_wire.seeds().values() if seed[0] == 0]
         for number, payload in enumerate(payloads):
             (found / str(number)).write_bytes(payload)
-    command += [f"-artifact_prefix={tmp_path}/", str(found), *corpus]
-    done = subprocess.run(command, capture_output=True, text=True, check=False)
-    assert done.returncode == 0, done.stderr[-5000:]
-    executed = [int(line.split()[-1]) for line in done.stderr.splitlines() if "number_of_executed_units" in line]
-    assert executed[0] >= runs
+    assert_finds_nothing([str(fuzzer), "-seed=1", f"-artifact_prefix={tmp_path}/", str(found), *corpus])
 
 
 def test_the_seeds_are_what_the_script_makes() -> None:
