@@ -35,6 +35,8 @@ pytestmark = needs(why_no_dockerd())
 GRACEFUL = "trap '' TERM; exec httpd -f -p 80 -h /www"
 """Goes on after its signal until the test kills it, like a server that finishes the requests that it has."""
 AT_ONCE = "trap exit TERM; httpd -f -p 80 -h /www & wait"
+OPTIONS = ("-p", "80", "--stop-timeout", "180")
+"""A container that outlives its stop timeout gets connections again."""
 CLIENT = 1
 RATE = 40
 
@@ -56,7 +58,7 @@ def stage(running_stage: DockerStage) -> Iterator[DockerStage]:
 def run(stage: DockerStage, *names: str, command: str) -> dict[str, str]:
     """Containers that all kernels have; where each is."""
     for name in names:
-        stage.engines[0].run(name, LABELS, "-p", "80", command=command)
+        stage.engines[0].run(name, LABELS, *OPTIONS, command=command)
     places = {name: stage.at(name) for name in names}
     stage.wait_for(dict.fromkeys(places.values(), 1))
     return places
@@ -66,6 +68,11 @@ def minuteman(stage: DockerStage, *words: str) -> subprocess.CompletedProcess[st
     command = [sys.executable, "-m", "pyminuteman", *words]
     environment = os.environ | {"MINUTEMAN_SOCKET": str(stage.cluster.socket(0))}
     return subprocess.run(command, capture_output=True, text=True, check=False, timeout=120, env=environment)
+
+
+def in_use(stage: DockerStage) -> set[str]:
+    """The backends that get new connections of the client. Others may stay in the table until their drain ends."""
+    return {place for place, weight in stage.rows(CLIENT).items() if weight}
 
 
 def end_load(stage: DockerStage, *names: str) -> set[str]:
@@ -90,11 +97,12 @@ def test_a_rolling_replacement_fails_no_request(stage: DockerStage) -> None:
     for old, new in (("a0", "a1"), ("b0", "b1"), ("c0", "c1")):
         end_load(stage, old)
         stage.order(begin=CLIENT, rate=RATE)
-        engine.run(new, LABELS, "-p", "80", command=GRACEFUL)
-        leaving, places[new] = places.pop(old), stage.at(new)
+        engine.run(new, LABELS, *OPTIONS, command=GRACEFUL)
+        del places[old]
+        places[new] = stage.at(new)
         with ThreadPoolExecutor() as pool:
-            pool.submit(engine.docker, "stop", "-t", "180", old)
-            stage.wait_for(dict.fromkeys(places.values(), 1) | {leaving: 0})
+            pool.submit(engine.docker, "stop", old)
+            until(lambda: in_use(stage) == set(places.values()), f"{new} has taken the place of {old}")
             end_load(stage, new)  # so the old container has finished its requests
             stage.order(begin=CLIENT, rate=RATE)
             engine.docker("kill", old)
@@ -118,7 +126,7 @@ def test_a_stopping_container_finishes_its_requests(stage: DockerStage) -> None:
     places = run(stage, "web1", "web2", command=GRACEFUL)
     stage.order(hold=CLIENT, count=4)
     with ThreadPoolExecutor() as pool:
-        pool.submit(stage.engines[0].docker, "stop", "-t", "180", "web1")
+        pool.submit(stage.engines[0].docker, "stop", "web1")
         stage.wait_for({places["web1"]: 0, places["web2"]: 1})
         stage.order(begin=CLIENT, rate=RATE)
         time.sleep(0.5)
