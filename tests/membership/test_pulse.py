@@ -177,11 +177,11 @@ def test_probes_are_answered_without_the_loop(setting: Setting) -> None:
 
 @pytest.mark.parametrize(
     "config",
-    [replace(CONFIG, timeout_min_seconds=0.15, timeout_max_seconds=600, timeout_stretched_max_seconds=600)],
+    [replace(CONFIG, timeout_min_seconds=0.6, timeout_max_seconds=60, timeout_stretched_max_seconds=60)],
     ids=["quiet"],
 )
 def test_an_indirect_probe_waits_for_a_quiet_neighbour(setting: Setting, config: MembershipConfig) -> None:
-    """Without a measured round trip, the timeout is the geometric mean of its bounds: 9 s."""
+    """Without a measured round trip, the timeout is the geometric mean of its bounds: 6 s."""
     one, stranger = setting.neighbour(), setting.neighbour(2, watched=False)
     one.hear_next(Heartbeat)
     time.sleep(config.timeout_min_seconds * 1.2)  # its silence: who was heard later than that is vouched for at once
