@@ -12,6 +12,7 @@ import ctypes
 import os
 import signal
 import sys
+import time
 from functools import partial
 from typing import Any
 
@@ -23,9 +24,9 @@ SECONDS = {signal.SIGUSR2: 2, signal.SIGWINCH: 60}
 
 def _stand_still(libc: ctypes.PyDLL, number: int, _frame: Any) -> None:
     os.write(2, b"standing still\n")
-    left = SECONDS[signal.Signals(number)]
-    while left:  # a signal interrupts it, and it says how much is left
-        left = libc.sleep(left)
+    end = time.perf_counter() + SECONDS[signal.Signals(number)]
+    while (left := end - time.perf_counter()) > 0:  # a signal interrupts it, and sleep(3) would round the rest down
+        libc.usleep(int(left * 1e6))
 
 
 if __name__ == "__main__":
