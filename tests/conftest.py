@@ -55,6 +55,13 @@ SLOW = (
     "membership/test_trio_driver", "netns", "packaging", "simulation", "soak", "test_output", "testing",
 )  # fmt: skip
 """Folders and files of tests that start programs, or simulate whole clusters."""
+QUICK_LOOPS = (
+    "controller/test_change_events.", "controller/test_claim_reader.", "controller/test_event_log.", "controller/test_host_follower.",
+    "controller/test_overrides.", "controller/test_publisher.", "controller/test_sources.", "controller/test_status_reader.",
+    "health/test_checks.", "health/test_monitor.", "sources/test_base.", "sources/test_mesos_servers.", "sources/test_push",
+    "vips/test_dns_",
+)  # fmt: skip
+"""Files whose tests with the mark ``trio`` hardly wait, and so count as quick."""
 UNMEASURED = (*SLOW, "contracts", "etcd/test_client", "kv/test_etcd.", "sources/test_docker.", "sources/test_kubernetes.")
 """Tests that do not count for coverage: tracing doubles their time, and pure modules have quick tests of their own."""
 LONGEST = (
@@ -124,7 +131,8 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     """What `make quick` leaves out is marked: those, and whatever needs a kernel or runs a loop, which waits for real time."""
     slow = tuple(str(ROOT / "tests" / name) for name in SLOW)
     for item in items:
-        if str(item.path).startswith(slow) or item.get_closest_marker("kernel") or item.get_closest_marker("trio"):
+        waits = item.get_closest_marker("trio") and not item.nodeid.removeprefix("tests/").startswith(QUICK_LOOPS)
+        if str(item.path).startswith(slow) or item.get_closest_marker("kernel") or waits:
             item.add_marker("slow")
     if hasattr(config, "workerinput"):
         _order_files(items)

@@ -51,7 +51,7 @@ def test_the_extras_are_those_of_the_project() -> None:
         return found
 
     assert {extra: set(names) for extra, names in EXTRAS.items()} == {
-        extra: modules(extra) for extra in declared.keys() - {"dev", "bench"}
+        extra: modules(extra) for extra in declared.keys() - {"dev", "bench", "mutants"}
     }
 
 

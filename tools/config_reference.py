@@ -31,7 +31,7 @@ _WIDTH: Final = 118
 
 _HEAD: Final = """# Configuration of the daemon
 
-The file is `/etc/minuteman/config.toml`, or that of `minuteman run --config`. This is enough for a node:
+The daemon reads `/etc/minuteman/config.toml`, or the file that `minuteman run --config` names. This is enough for a node:
 
 ```toml
 [cluster]
@@ -43,24 +43,24 @@ name = "files"
 place = "file:/etc/minuteman/vips.d"
 ```
 
-`minuteman check-config` checks it; with `-o json` it prints all keys in force. [`full.toml`](../../examples/config/full.toml) has every key
-with longer notes, beside [shorter examples](../../examples/config); editors can use the
+`minuteman check-config` checks the file, and with `-o json` it prints the value of every key. [`full.toml`](../../examples/config/full.toml) is an
+example with every key, and there are [shorter examples](../../examples/config) beside it. Editors can use the
 [JSON Schema](../../pyminuteman/daemon/config.schema.json). `tools/config_reference.py` writes this page.
 
 ## Where values come from
 
-Later ones win:
+Each of these overrides the ones before it:
 
-1. The file, and `conf.d/*.toml` beside it in the order of their names. `[[source]]` and `[[policy.rule]]` add up; any other key that two files
-   set is an error.
-2. Environment variables `MINUTEMAN_SECTION_KEY`, such as `MINUTEMAN_STORE_ETCD_PREFIX`; an unknown one is an error. Lists have commas, tags are
-   `NAME=VALUE,NAME=VALUE`. Sources and rules are set in files only.
+1. The file, and `conf.d/*.toml` beside it in the order of their names. The `[[source]]` and `[[policy.rule]]` tables of all files are
+   combined. It is an error if two files set any other key.
+2. Environment variables `MINUTEMAN_SECTION_KEY`, such as `MINUTEMAN_STORE_ETCD_PREFIX`. An unknown one is an error. Separate the items of a
+   list with commas, and write tags as `NAME=VALUE,NAME=VALUE`. Sources and rules can be set only in files.
 3. `--set node.name=web-1` on the command line.
 
-An error names file, line and key, and what is accepted; nothing is changed then.
+An error message names the file, the line and the key, and says which values are accepted. An invalid configuration changes nothing.
 
-Addresses are IP addresses, so that no daemon waits for DNS; only `cluster.contacts` may have names. Paths are absolute. Secrets are in files of
-their own, so everybody may read this one; give a source a `token-file` instead of a password in its URL.
+Addresses must be IP addresses, so that the daemon never waits for DNS. Only `cluster.contacts` also accepts names. Paths must be absolute.
+Secrets go in separate files, so the configuration itself may be readable by everybody. Give a source a `token-file` instead of a password in its URL.
 
 ## Combinations that are refused
 
@@ -74,31 +74,31 @@ their own, so everybody may read this one; give a source a `token-file` instead 
 | two of `node.bind`, `api.tcp` and `names.dns_bind` are the same | another port |
 | a `push:` source without the API | `api.socket` |
 
-Warnings only: names or rules in networks that are not managed, rules that never apply, ignored settings, missing files.
+The daemon only warns about names or rules in networks that are not managed, rules that never apply, ignored settings and missing files.
 
 ## Reloading
 
-`minuteman reload`, `SIGHUP` or `POST /v1/reload` apply the sections marked so below, and the files of keys, tokens and certificates, as a whole
-or not at all ([rules](../internals/daemon.md#reloading)). Changes that need a restart are listed.
+`minuteman reload`, `SIGHUP` or `POST /v1/reload` reload the sections that are marked "Applies on reload" below, and the key, token and
+certificate files. A reload applies either all changes or none ([details](../internals/daemon.md#reloading)), and lists the changes that need a restart.
 """
 
 _SECTIONS: Final[Mapping[str, str]] = {
     "node": "",
-    "membership": "Constants in place of those of `node.profile`, the same on all nodes; rarely needed. Defaults are those of the profile `lan`. "
+    "membership": "These keys override constants of `node.profile`, and are rarely needed. Use the same values on all nodes. The defaults are those of the profile `lan`. "
     "See [membership](../internals/membership.md).",
     "cluster": "",
     "store": "How nodes share their VIPs. See [the store](../internals/store.md) and [etcd](../etcd-store.md).",
-    "store.etcd": "Ignored unless `store.engine` is `etcd`.",
-    "store.limits": "What the store holds at most; the same on all nodes. A limit that is reached is reported, and removes nothing.",
-    "source": "Where VIPs come from; any number, whose VIPs are joined. See [sources](../sources/README.md).",
-    "source.health": "Checks of this source's backends, within its `[[source]]`; defaults are the values of `[health]`.",
-    "policy": "Who may claim which VIP. See [policy](../policy.md).",
-    "policy.rule": "The first rule that matches a claimant applies; without a match the claim is refused, so `rule = []` refuses all. Without this table one "
-    "rule has the defaults below, and sources that operators write may have VIPs at any managed address.",
+    "store.etcd": "How to connect to etcd. This table is ignored unless `store.engine` is `etcd`.",
+    "store.limits": "The store's size limits, which must be the same on all nodes. When a limit is reached, the node reports it and keeps the existing entries.",
+    "source": "Where VIPs come from. You may have any number of sources, and their VIPs are merged. See [sources](../sources/README.md).",
+    "source.health": "The health checks of one source's backends. Put this table after its `[[source]]`. The defaults are the values of `[health]`.",
+    "policy": "Which sources may define which VIPs. See [policy](../policy.md).",
+    "policy.rule": "The first rule that matches a VIP's source and principal applies. If none matches, the VIP is refused, so `rule = []` refuses all VIPs. "
+    "If you write no rules, one rule with the defaults below applies, and sources that operators write, such as files, may use any managed address.",
     "names": "",
     "ipvs": "",
-    "health": "How this node checks backends, where their VIP and their source do not say. See [health](../health.md).",
-    "host": "What is set up on the host, as by `minuteman doctor --fix`. See [host set-up](../doctor.md#what-set-up-does).",
+    "health": "How this node checks backends, unless their VIP or their source overrides it. See [health](../health.md).",
+    "host": "What the daemon sets up on the host. `minuteman doctor --fix` makes the same changes. See [host set-up](../doctor.md#what-set-up-does).",
     "namespaces": "",
     "api": "Who may query and control the daemon. See [API](api.md).",
     "log": "",
@@ -106,49 +106,49 @@ _SECTIONS: Final[Mapping[str, str]] = {
 """What is said of a table where its class's docstring says too little."""
 
 _BRIEF: Final[Mapping[str, str]] = {
-    "membership.active_view_size": "Links that a node keeps.",
-    "membership.passive_view_size": "Spare contacts that it remembers; at least `active_view_size`.",
-    "membership.active_random_walk_length": "Hops of a forwarded join until it ends in a link.",
-    "membership.passive_random_walk_length": "Hops left when it also enters a passive view.",
-    "membership.shuffle_active_size": "Members of the active view in a shuffle.",
-    "membership.shuffle_passive_size": "Members of the passive view in it.",
-    "membership.shuffle_time_to_live": "Hops of a shuffle.",
-    "membership.shuffle_interval_seconds": "Mean time between two.",
-    "membership.join_timeout_seconds": "Before the next contact is asked. Above the worst round trip.",
-    "membership.join_rate_per_second": "Joins that a node with all its links accepts; it sends others on.",
-    "membership.neighbor_timeout_seconds": "For a request to become neighbours. Above the worst round trip.",
-    "membership.neighbor_retry_seconds": "First pause between searches for a neighbour; it doubles.",
-    "membership.neighbor_retry_max_seconds": "Longest pause.",
-    "membership.heartbeat_interval_seconds": "Mean time between heartbeats to a neighbour.",
-    "membership.heartbeat_jitter": "Share of it by which each is early or late.",
-    "membership.timeout_min_seconds": "Least time for an answer, however short the round trips.",
-    "membership.timeout_max_seconds": "Most time for an answer, unless local health stretches it.",
-    "membership.round_trip_window": "Round trips remembered of each neighbour.",
-    "membership.indirect_probes": "Others asked to probe a silent neighbour.",
-    "membership.direct_failure_seconds": "When to drop a neighbour that only others hear.",
-    "membership.local_health_max": "Highest local-health score; timeouts are multiplied by the score and one.",
-    "membership.timeout_stretched_max_seconds": "Longest timeout after that.",
-    "membership.stall_seconds": "A timer this late is a stall of this process, and judges nobody.",
-    "membership.orphan_grace_seconds": "How long a member without any path, accused by nobody, stays alive.",
-    "membership.down_after_seconds": "From suspect to down: longer than the freezes to forgive.",
-    "membership.forget_after_seconds": "How long an unreachable member is remembered and tried.",
-    "membership.heal_interval_seconds": "Scale of the pause between these attempts.",
-    "membership.gossip_batch_seconds": "How long a change waits for others to share its datagram.",
-    "membership.gossip_urgent_seconds": "The same for a failure.",
-    "membership.repair_after_seconds": "How long two tables differ before they are compared.",
-    "membership.multicast_announce_seconds": "Delay of announcing packets to neighbours that were not sent them.",
-    "membership.multicast_request_seconds": "When an announced packet is asked for.",
-    "membership.multicast_keep_seconds": "How long packets are kept for those who missed them.",
-    "membership.multicast_keep_bytes": "How much of them; the oldest go first.",
-    "membership.multicast_time_to_live": "Hops of a packet.",
-    "membership.members_max": "Members remembered; further ones are dropped and counted.",
-    "membership.datagram_max_bytes": "Below every path's MTU; larger messages use TCP.",
-    "membership.payload_max_bytes": "Of a multicast.",
-    "membership.tags_max_bytes": "Names and values of a node's tags together.",
-    "membership.clock_skew_max_seconds": "How far ahead a peer's clock may be; its records are refused beyond.",
+    "membership.active_view_size": "How many neighbours a node keeps links to.",
+    "membership.passive_view_size": "How many spare contacts a node remembers. It must be at least `active_view_size`.",
+    "membership.active_random_walk_length": "How many hops a join request travels before it results in a link.",
+    "membership.passive_random_walk_length": "How many hops are left when the joining node is also recorded as a spare contact.",
+    "membership.shuffle_active_size": "How many neighbours a node lists in a shuffle, the periodic exchange of contacts.",
+    "membership.shuffle_passive_size": "How many spare contacts a node lists in a shuffle.",
+    "membership.shuffle_time_to_live": "How many hops a shuffle travels.",
+    "membership.shuffle_interval_seconds": "The mean time between two shuffles.",
+    "membership.join_timeout_seconds": "How long to wait for a contact before trying the next. Keep it above the longest round trip.",
+    "membership.join_rate_per_second": "How many joins a node accepts once it has all its links. It redirects the rest.",
+    "membership.neighbor_timeout_seconds": "How long a node has to answer a request to become a neighbour. Keep it above the longest round trip.",
+    "membership.neighbor_retry_seconds": "The first pause between searches for a neighbour. It doubles each time.",
+    "membership.neighbor_retry_max_seconds": "The longest pause between searches for a neighbour.",
+    "membership.heartbeat_interval_seconds": "The mean time between heartbeats to a neighbour.",
+    "membership.heartbeat_jitter": "The share of that interval by which a heartbeat may be early or late.",
+    "membership.timeout_min_seconds": "The shortest timeout for an answer, however fast the network is.",
+    "membership.timeout_max_seconds": "The longest timeout for an answer, unless the node's own stalls extend it.",
+    "membership.round_trip_window": "How many round-trip times are remembered for each neighbour.",
+    "membership.indirect_probes": "How many other members are asked to probe a silent neighbour.",
+    "membership.direct_failure_seconds": "How long a neighbour may answer only through other members before its link is dropped.",
+    "membership.local_health_max": "The highest score that a node gives its own stalls. It multiplies its timeouts by the score plus one.",
+    "membership.timeout_stretched_max_seconds": "The longest timeout after that multiplication.",
+    "membership.stall_seconds": "If a timer is this late, the node assumes that it was stalled itself, and extends its deadlines.",
+    "membership.orphan_grace_seconds": "How long an unreachable member counts as alive if no node reports it as failed.",
+    "membership.down_after_seconds": "How long a member is suspect before it is down. Set it above the longest freeze that you want to tolerate.",
+    "membership.forget_after_seconds": "How long an unreachable member is remembered and retried.",
+    "membership.heal_interval_seconds": "The base pause between attempts to reach an unreachable member.",
+    "membership.gossip_batch_seconds": "How long a change waits so that it can share a datagram with others.",
+    "membership.gossip_urgent_seconds": "The same delay for reports of a failure.",
+    "membership.repair_after_seconds": "How long the member tables of two neighbours may differ before they are compared.",
+    "membership.multicast_announce_seconds": "How long a node waits before it announces a packet to neighbours that it was not sent to.",
+    "membership.multicast_request_seconds": "How long a node waits for an announced packet before it requests it.",
+    "membership.multicast_keep_seconds": "How long packets are kept for nodes that missed them.",
+    "membership.multicast_keep_bytes": "The total size of the packets that are kept. The oldest are dropped first.",
+    "membership.multicast_time_to_live": "How many hops a multicast packet may travel.",
+    "membership.members_max": "How many members a node remembers. Further ones are dropped and counted.",
+    "membership.datagram_max_bytes": "The largest datagram. Keep it below the MTU of every path; larger messages use TCP.",
+    "membership.payload_max_bytes": "The largest payload of a multicast packet.",
+    "membership.tags_max_bytes": "The largest total size of the names and values of a node's tags.",
+    "membership.clock_skew_max_seconds": "How far ahead another node's clock may be before its records are refused.",
 }
 """For the table of the page, where the docstring says more than it has room for."""
-_OPEN_DEFAULTS: Final = {"ipvs.managed": "those of names and policy", "api.metrics_labels": "all six"}
+_OPEN_DEFAULTS: Final = {"ipvs.managed": "the networks of `[names]` and `[policy]`", "api.metrics_labels": "all six"}
 
 
 def _in_order() -> dict[str, dict[str, Reader]]:
@@ -249,7 +249,7 @@ def default_text(key: str, known: Mapping[str, Any]) -> str:
     if key in {"source.name", "source.place"}:
         return "required"
     if key.startswith("source.health."):
-        return "the same"
+        return "as in `[health]`"
     if key in _OPEN_DEFAULTS:
         return _OPEN_DEFAULTS[key]
     value = known[key]

@@ -96,7 +96,7 @@ def booted(cluster: ClusterNamespaces, module: str, about: Any) -> Iterator[Kern
     """
     run_lines([f"tuntap add {TAP} mode tap", f"link set {TAP} master bridge0 up"], namespace=cluster.hub)
     command = [sys.executable, "-m", module, json.dumps(about)]
-    guest = Guest(command, devices=[f"vec0:transport=tap,ifname={TAP}"], rw=[], timeout=SECONDS)
+    guest = Guest(command, devices=[f"vec0:transport=tap,ifname={TAP}"], rw=[], timeout=4 * SECONDS)
     talked = threading.Event()
     said, ended = bytearray(), []
 

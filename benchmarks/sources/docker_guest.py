@@ -28,7 +28,7 @@ from pyminuteman.host.namespaces import enter, in_namespace
 from pyminuteman.testing.owned_namespaces import run_lines
 
 HALVES: Final = b"GET / HTTP/1.0\r\n", b"\r\n"
-PATIENCE_SECONDS: Final = 5.0
+PATIENCE_SECONDS: Final = 20.0
 _WORKERS: Final = 8
 _CONTAINERS: Final = "172.16.0.0/12"
 """Where an engine puts its bridges."""
@@ -58,6 +58,11 @@ class Load:
             except OSError as error:
                 self._failures.append(f"{began:.2f} s: {error}")
             due = max(due + self._pause, self._now() - self._pause)
+
+    @property
+    def count(self) -> int:
+        """How many requests have ended."""
+        return sum(list(self._answers.values())) + len(self._failures)
 
     def _now(self) -> float:
         return time.perf_counter() - self._began

@@ -96,6 +96,7 @@ def restart(cluster: DaemonCluster, engine: Dockerd, containers: int, network: s
     took = time.perf_counter() - began
     wait_for("own ports: remove" if network == "published" else "source_good: docker", 0)
     time.sleep(5)  # until the last health check has noticed
+    cluster.wait_until(lambda: load.count > 3 * RATE, "there have been enough requests", _SECONDS)
     found = load.end()
     writes, port_writes = _writes(cluster)
     lists = _lists(cluster) - lists

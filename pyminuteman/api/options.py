@@ -38,24 +38,26 @@ class ApiOptions:
     """
 
     socket: Path | None = setting(Path("/run/minuteman/api.sock"), path(optional=True))
-    """The unix socket, mode 0660. None: no socket."""
+    """The path of the API's unix socket, which has mode 0660. None turns the socket off."""
     group: str = setting("minuteman", text(r"[A-Za-z0-9_.$-]{0,32}", "the name of a group"))
-    """Its members may use the socket. Empty, or a group that does not exist: only root and the daemon's user."""
+    """The group whose members may use the socket. If it is empty or does not exist, only root and the daemon's user may."""
     tcp: Endpoint | None = setting(None, endpoint(API_PORT, optional=True))
-    """Listen on TCP too, usually at 127.0.0.1:61421. Needs ``token_file`` or ``client_ca``; beyond loopback also ``cert`` and ``key``."""
+    """An address at which the API also listens on TCP, usually 127.0.0.1:61421. This requires ``token_file`` or ``client_ca``.
+    Any address other than loopback also requires ``cert`` and ``key``."""
     token_file: Path | None = setting(None, path(optional=True))
-    """Tokens of TCP clients, one a line, readable by the daemon alone."""
+    """A file with the tokens of TCP clients, one per line. It must be readable by the daemon's user only."""
     cert: Path | None = setting(None, path(optional=True))
-    """The server's certificate chain, PEM, which makes TCP https; goes with ``key``."""
+    """A PEM file with the server's certificate chain, which turns on HTTPS. It requires ``key``."""
     key: Path | None = setting(None, path(optional=True))
-    """Its private key, PEM."""
+    """A PEM file with the private key of ``cert``."""
     client_ca: Path | None = setting(None, path(optional=True))
-    """TCP clients need a certificate signed by one of these, PEM. Needs ``cert``."""
+    """A PEM file with the authorities that sign the certificates of TCP clients. It requires ``cert``."""
     hosts: tuple[str, ...] = setting((), many(host_name))
-    """Names accepted in ``Host`` on TCP, in lower case, besides the address and ``localhost``. Others are refused, so that no
-    foreign web page reaches the API."""
+    """The names that TCP clients may send in the ``Host`` header, in lower case, in addition to the address and ``localhost``.
+    Other names are refused, so that a web page from another site cannot reach the API."""
     metrics_labels: tuple[str, ...] = setting(METRICS_LABELS, many(word(*METRICS_LABELS)))
-    """Labels of backends' rows in ``/metrics``; fewer rows without ``remote_address`` and ``remote_port``."""
+    """The labels of the backend series in ``/metrics``. Leave out ``remote_address`` and ``remote_port`` to get fewer
+    series."""
     streams: int = 32
     """Maximum number of concurrent event streams."""
 

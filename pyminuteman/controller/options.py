@@ -44,16 +44,19 @@ class SourceConfig:
     """``[[source]]``: where VIPs come from."""
 
     name: str = field(metadata={"reader": _NAME})
-    """Its name in policy, status and ``PUT /v1/sources/NAME``: 1 to 64 letters, digits, ``.``, ``_`` and ``-``. Unique."""
+    """A unique name for the source, which appears in policy rules, the status and ``PUT /v1/sources/NAME``: 1 to 64 letters,
+    digits, ``.``, ``_`` and ``-``."""
     place: str = field(metadata={"reader": text(r".{1,8192}", "KIND:PLACE, such as file:/etc/minuteman/vips.d")})
-    """``KIND:PLACE?OPTIONS``; ``push:`` for documents sent to ``PUT /v1/sources/NAME``."""
+    """The kind and location of the source, as ``KIND:PLACE?OPTIONS``. Use ``push:`` for documents that you send to ``PUT
+    /v1/sources/NAME``."""
     publish: Publish = setting("all", word("all", "own", "none"))
-    """What other nodes learn: ``all``; ``own``, the backends on this host, when every node has the source; or ``none``, it is for
-    this node's kernel only."""
+    """Which of the source's backends this node publishes to the others. ``all`` publishes everything. ``own`` publishes only
+    the backends on this host, which suits a source that every node reads. With ``none``, only this node uses the source."""
     on_silence: Literal["keep", "withdraw"] = setting("keep", word("keep", "withdraw"))
-    """Keep or withdraw its VIPs after ``silence_seconds`` of failure. ``withdraw`` only where wrong VIPs are worse than none."""
+    """Whether to keep or withdraw the source's VIPs after it has failed for ``silence_seconds``. Choose ``withdraw`` only if
+    outdated VIPs are worse than none."""
     silence_seconds: float = setting(SILENCE_SECONDS, decimal(1, _YEAR))
-    """How long a source may fail before it counts as silent, 1 to 31,536,000."""
+    """How long the source may fail before ``on_silence`` applies, 1 to 31,536,000."""
     health: SourceHealthConfig | None = None
     """Its own checks, whole: what ``[source.health]`` leaves open is taken from ``[health]``. None: as in ``[health]``."""
 
@@ -84,21 +87,22 @@ def _range(family: int) -> Reader:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NamesConfig:
-    """``[names]``: addresses and DNS names of named VIPs. The same on all nodes, but for ``dns_bind`` and ``forward``."""
+    """``[names]``: addresses and DNS names of named VIPs. All nodes need the same values, except for ``dns_bind`` and ``forward``."""
 
     ipv4_range: AddressRange | None = setting(IPV4_RANGE, _range(IPV4))
-    """``LOW-HIGH``, without the last one. Choose 10.x or 198.18.0.0/15 where the Internet's 11.0.0.0/8 is needed. None: names have no
-    IPv4 address."""
+    """The IPv4 addresses that named VIPs get, as ``LOW-HIGH``. ``HIGH`` itself is not used. The default is in 11.0.0.0/8, which
+    is a public network; if your hosts must reach it, choose a range in 10.0.0.0/8 or 198.18.0.0/15. None means that names get
+    no IPv4 address."""
     ipv6_range: AddressRange | None = setting(IPV6_RANGE, _range(IPV6))
-    """The same for IPv6."""
+    """The IPv6 addresses that named VIPs get, in the same form."""
     zone: str = setting("l4lb.minuteman", host_name)
-    """A further DNS zone beside ``l4lb.minuteman.internal``, in lower case and without a final dot. ``foo.marathon`` is
-    ``foo.marathon.ZONE`` in both."""
+    """A second DNS zone that is served beside ``l4lb.minuteman.internal``. Write it in lower case and without a final dot. The
+    VIP ``foo.marathon`` has the name ``foo.marathon.ZONE`` in both zones."""
     dns_bind: Endpoint | None = setting(None, endpoint(53, optional=True))
-    """Where the DNS server listens, UDP and TCP; port 53 by default. None: there is no server."""
+    """The address at which the DNS server listens, over UDP and TCP. The default port is 53. None turns the server off."""
     forward: bool = setting(False, switch)
-    """Whether that server passes queries for other names on to the resolvers of ``/etc/resolv.conf``, so that containers need no
-    other. It does so only for clients with private addresses, and not for this host itself."""
+    """Whether the DNS server forwards queries for other names to the resolvers in ``/etc/resolv.conf``, so that containers need
+    no second server. It does so only for clients with private addresses, and not for this host itself."""
 
     @property
     def ranges(self) -> tuple[AddressRange, ...]:
@@ -110,30 +114,34 @@ class ReconcilerOptions:
     """``[ipvs]``: what the daemon may do to the kernel's table."""
 
     managed: tuple[str, ...] = setting((), many(network))
-    """Networks whose services this daemon may change. Default: those of ``[names]`` and of the policy's ``vip_networks``."""
+    """The networks in which the daemon may create, change and remove IPVS services. The default is the ranges of ``[names]``
+    and the policy's ``vip_networks``."""
     exclude: tuple[str, ...] = setting((), many(network))
-    """Networks within them that it never touches."""
+    """Parts of the managed networks that the daemon never touches."""
     adopt: Literal["no", "desired", "everything"] = setting("no", word("no", "desired", "everything"))
-    """Managed services that the ledger does not have: leave them alone (``no``), or, for migration, take over those that are wanted
-    (``desired``), or all, and remove the unwanted (``everything``)."""
+    """What to do with services in the managed networks that the daemon did not create. ``no`` leaves them alone. For a
+    migration, ``desired`` takes over those that match a VIP, and ``everything`` also removes those that match none."""
     max_loss_percent: float = setting(50.0, decimal(0, 100))
-    """A change that would remove more of our services or backends is held back until it is confirmed, 0 to 100. 100: never."""
+    """The largest share of the daemon's services or backends that one change may remove, 0 to 100. A larger change is held back
+    until you run ``minuteman confirm``. With 100, nothing is held back."""
     audit_seconds: float = setting(60.0, decimal(1, _DAY))
-    """Between two comparisons with the whole kernel table, 1 to 86,400."""
+    """How often the daemon reads the whole kernel table to repair changes by other programs, 1 to 86,400."""
     drain_seconds: float = setting(60.0, decimal(0, _DAY))
-    """How long a removed backend keeps its connections, 0 to 86,400, unless its VIP sets ``drain``."""
+    """How long a removed backend keeps its open connections, 0 to 86,400. A VIP's own ``drain`` setting overrides this."""
     on_exit: Literal["keep", "drain", "flush"] = setting("keep", word("keep", "drain", "flush"))
-    """When the daemon ends, services stay (``keep``: a restart disturbs nobody), get no new connections (``drain``), or are removed
-    (``flush``)."""
+    """What happens to the daemon's services when it exits. With ``keep`` they stay, so a restart disturbs no client. With
+    ``drain`` they get no new connections, and with ``flush`` they are removed."""
     min_interval_seconds: float = setting(0.0, decimal(0, 60))
-    """Least time between two changes of the kernel, 0 to 60. Bursts are joined in any case; above 0 repairs take longer."""
+    """The minimum time between two updates of the kernel table, 0 to 60. Bursts of changes are combined even with 0, and a
+    higher value delays the reaction to failures."""
     tcp_timeout_seconds: int = setting(0, whole(0, TIMEOUT_MAX_SECONDS))
-    """When the kernel forgets an established TCP connection without packets. 0 leaves the kernel's setting, 900 by default. This
-    and the next two apply to all services of the host, also those of others."""
+    """How long the kernel remembers an idle established TCP connection. 0 keeps the kernel's setting, which is 900 by default.
+    All three timeouts apply to every IPVS service of the host, including those of other programs."""
     tcp_fin_timeout_seconds: int = setting(0, whole(0, TIMEOUT_MAX_SECONDS))
-    """The same after a FIN; 120."""
+    """How long the kernel remembers a TCP connection after a FIN. 0 keeps the kernel's setting, which is 120 by default."""
     udp_timeout_seconds: int = setting(0, whole(0, TIMEOUT_MAX_SECONDS))
-    """The same for UDP; 300. For short exchanges such as DNS: 5 to 30."""
+    """How long the kernel remembers an idle UDP flow. 0 keeps the kernel's setting, which is 300 by default. Short exchanges
+    such as DNS need only 5 to 30."""
     unnamed_drain_seconds: float | None = None
     """``drain_seconds`` for services of ours that nothing has named since the start; None: the same."""
     scope: Scope | None = None
@@ -158,8 +166,9 @@ class ReconcilerOptions:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NamespacesConfig:
-    """``[namespaces]``: network namespaces whose kernels get the table too."""
+    """``[namespaces]``: other network namespaces that also get the IPVS table."""
 
     directory: Path | None = setting(None, path(optional=True))
-    """A directory where namespaces are mounted (``/run/netns``), or whose files hold their paths (``/var/run/dcos/cni/l4lb``); at
-    most 256. Needs CAP_SYS_ADMIN. None: the host's own only."""
+    """A directory of up to 256 network namespaces that also get the table. Each entry is a mounted namespace, as in
+    ``/run/netns``, or a file with the path of one, as in ``/var/run/dcos/cni/l4lb``. This needs CAP_SYS_ADMIN. None means that
+    only the host's own namespace gets the table."""

@@ -35,15 +35,15 @@ class CheckPolicy:
     """
 
     interval_seconds: float = setting(2.0, decimal(_INTERVAL_MIN_SECONDS, _INTERVAL_MAX_SECONDS))
-    """Between two checks of a backend, 0.05 to 3,600."""
+    """The time between two checks of a backend, 0.05 to 3,600."""
     undecided_interval_seconds: float = 0.5
     """The interval, if shorter, while the state is unconfirmed or the last result contradicts it. 0.05 to 3,600."""
     timeout_seconds: float = setting(1.0, decimal(_INTERVAL_MIN_SECONDS, _INTERVAL_MAX_SECONDS))
-    """Of one check, 0.05 to 3,600. Choose twice the slowest normal answer."""
+    """How long one check may take, 0.05 to 3,600. Choose twice the time of the slowest normal answer."""
     rise: int = setting(2, whole(1, _COUNT_MAX))
-    """Successes in a row that make a backend healthy, 1 to 100."""
+    """How many checks in a row must pass before a backend is healthy, 1 to 100."""
     fall: int = setting(3, whole(1, _COUNT_MAX))
-    """Failures in a row that make it unhealthy, 1 to 100."""
+    """How many checks in a row must fail before a backend is unhealthy, 1 to 100."""
     jitter: float = 0.1
     """Random variation of an interval, as a fraction: 0 to 0.5."""
     starts_healthy: bool = True

@@ -30,8 +30,8 @@ class SourceHealthConfig(CheckPolicy):
     check: str | HealthCheck = setting(
         "syn", Reader(_read_check, schema={"type": ["string", "object"], "title": f"{SHORT_FORMS}, a table, or empty"})
     )
-    """The check of VIPs that have none of their own, as a short text or a table; empty for no check. The default, ``syn``, begins
-    a TCP connection and does not complete it, so that the server sees nothing."""
+    """The health check for VIPs that define none, as a short string or a table. An empty string turns checks off. The default,
+    ``syn``, starts a TCP handshake and does not complete it, so the server program sees no connection."""
     trusts_first_failure: bool = True
 
     @property
@@ -45,4 +45,4 @@ class HealthConfig(SourceHealthConfig):
     """``[health]``: how this node checks backends, where their VIP and their source do not say."""
 
     concurrency: int = setting(64, whole(1, 10_000))
-    """Checks at a time, 1 to 10,000, for the whole node; sources cannot change it."""
+    """How many checks the whole node runs at the same time, 1 to 10,000. A source cannot override this."""

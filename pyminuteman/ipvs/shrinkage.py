@@ -103,4 +103,5 @@ def working(entry: Entry) -> int:
     rows = entry[1]
     if 0 not in rows[WEIGHT.start :: DESTINATION_SIZE]:  # fast path (4 times): no weight has a zero first byte
         return len(rows) // DESTINATION_SIZE
-    return sum(row[WEIGHT] != WEIGHT_0 for row in destination_rows(rows))
+    weights = memoryview(rows).cast("I")[WEIGHT.start // 4 :: DESTINATION_SIZE // 4].tolist()
+    return len(weights) - weights.count(0)

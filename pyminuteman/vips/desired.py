@@ -136,6 +136,8 @@ class DesiredTable:
         self._vips: dict[VIPKey, VIP] = {}
         self._claims: dict[VIPKey, tuple[Claim, ...]] = {}
         self._by_agent: dict[str, set[VIPKey]] = {}
+        self._on_agent: dict[str, list[tuple[VIP, Backend]]] = {}
+        """Results of :meth:`backends_on`, until a VIP changes. Each decision asks again about every silent host."""
         self._by_backend: dict[BackendKey, set[VIPKey]] = {}
         self._by_name: dict[VIPName, set[VIPKey]] = {}
         self._reach: dict[str, Reach] = {}
@@ -175,6 +177,7 @@ class DesiredTable:
         stated = tuple(sorted(claims, key=lambda claim: claim.sort_key))
         if self._claims.get(key, ()) == stated:
             return
+        self._on_agent.clear()
         if not stated:
             self._leave(key)
             return
@@ -292,9 +295,10 @@ class DesiredTable:
         return self._by_agent.keys()
 
     def backends_on(self, agent: str) -> Iterator[tuple[VIP, Backend]]:
-        for key in self._by_agent.get(agent, ()):
-            vip = self._vips[key]
-            yield from ((vip, backend) for backend in vip.backends if backend.agent == agent)
+        if agent not in self._on_agent and agent in self._by_agent:
+            vips = [self._vips[key] for key in self._by_agent[agent]]
+            self._on_agent[agent] = [(vip, backend) for vip in vips for backend in vip.backends if backend.agent == agent]
+        return iter(self._on_agent.get(agent, ()))
 
     # Results
 

@@ -88,16 +88,16 @@ class Rule:
     """
 
     source: str = setting(ANYBODY, text(r".{1,255}", "the name of a source, or *"))
-    """The source's name, or ``*``."""
+    """The name of the source that the rule applies to, or ``*`` for any source."""
     principal: str = setting(ANYBODY, text(r".{0,255}", "a principal, or *"))
-    """The principal, or ``*``. Empty: the source itself."""
+    """The principal that the rule applies to, or ``*`` for any. An empty string matches claims of the source itself."""
     # Empty by default, or a claimant could take another's address. A VIP in a range of names displaces the name there.
     vip_networks: Networks = setting(_NOWHERE, _NETWORKS)
-    """Where VIPs by address may be. Not within the ranges of names."""
+    """The networks in which a VIP may have a fixed address. They should not overlap the ranges of ``[names]``."""
     names: bool = setting(True, switch)
-    """Whether VIPs by name are allowed."""
+    """Whether named VIPs are allowed."""
     ports: tuple[tuple[int, int], ...] = setting(((1, PORT_MAX),), many(port_range))
-    """Ports of VIPs, such as ``"80"`` and ``"8000-8999"``."""
+    """The ports that VIPs may use, such as ``"80"`` and ``"8000-8999"``."""
     backend_networks: Networks = setting(_NOWHERE, _NETWORKS)
     """Networks that backends may be in, besides the addresses that the source vouches for. If the rule names a source that
     operators write, such as a file, its backends may be in these networks only."""
@@ -185,9 +185,10 @@ class Policy:
     rules: tuple[Rule, ...] = (Rule(),)
     """The first that fits counts; a claimant that none fits is refused."""
     denied: Networks = setting(_NOWHERE, _NETWORKS)
-    """Networks without VIPs and backends, besides loopback, link-local, multicast and the like. Name the hosts' networks here."""
+    """Networks in which no VIP and no backend may be. Loopback, link-local, multicast and similar addresses are always denied.
+    List the hosts' own networks here if a rule's ``vip_networks`` covers them."""
     guarded_ports: frozenset[int] = setting(GUARDED_PORTS, many(whole(1, PORT_MAX), frozenset))
-    """Ports of hosts that no VIP may lead to, besides this daemon's. Add those of the hosts' own services."""
+    """Ports of the hosts that no backend may use, in addition to the daemon's own. Add the ports of the hosts' own services."""
 
     def judge(self, claims: Iterable[Claim], hosts: Collection[str] = ()) -> Judgement:
         """Accept or refuse claims. They must include all claims on their places (:func:`place_of`).

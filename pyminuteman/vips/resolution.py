@@ -275,6 +275,9 @@ def _destinations(
     destinations: list[Destination] = []
     protocol = vip.key.protocol
     for backend, destination, reach, fails, trouble, zero_reason in candidates:
+        if reach >= best and destination.weight and trouble <= least and not (spare and backend.key in spare):
+            destinations.append(destination)
+            continue
         held, detail = protocol is Protocol.TCP or not eligible, ""
         if reach < best:
             # Moving a UDP flow loses little, so that happens as soon as this host has seen the silence for itself.
@@ -285,11 +288,8 @@ def _destinations(
             reason = zero_reason or _why_zero(backend)
         elif trouble > least:
             reason = Reason.UNHEALTHY if fails else Reason.EJECTED if trouble is _Trouble.EJECTED else Reason.WAITING
-        elif backend.key in spare:
-            reason = spare[backend.key]
         else:
-            destinations.append(destination)
-            continue
+            reason = spare[backend.key]
         is_cut = fails and vip.settings.cut_connections
         held = held and not is_cut and not (eligible and vip.settings.scheduler == "dh")
         has_role = reason is Reason.UNHEALTHY and (vip.key, backend.key) in conditions.adjustments.other_roles
@@ -335,7 +335,7 @@ def _candidates(vip: VIP, backends: Sequence[Backend], conditions: Conditions, e
     candidates: list[_Candidate] = []
     places: dict[tuple[str, int], BackendKey] = {}
     adjustments, own = conditions.adjustments, conditions.own_addresses
-    are_adjusted, forward = not adjustments.is_empty, vip.settings.forward
+    are_adjusted, forward, no_trouble = not adjustments.is_empty, vip.settings.forward, _Trouble.NONE
     reaches = {agent: conditions.reach_of(one) for agent, one in {backend.agent: backend for backend in backends}.items()}
     # Two backends of a VIP can collide only through their host-local endpoints.
     may_collide = any(backend.local is not None and backend.agent in own for backend in backends)
@@ -345,7 +345,7 @@ def _candidates(vip: VIP, backends: Sequence[Backend], conditions: Conditions, e
         places.setdefault((place.address, place.port), backend.key)
     for backend in backends:
         place = place_of_backend(vip, backend, own) if may_collide else backend.key
-        weight, reach, fails, trouble, zero_reason = backend.weight, reaches[backend.agent], False, _Trouble.NONE, None
+        weight, reach, fails, trouble, zero_reason = backend.weight, reaches[backend.agent], False, no_trouble, None
         if are_adjusted:
             weight, zero_reason = adjustments.weigh(vip.key, backend)
             fails = adjustments.fails(vip.key, backend)
@@ -360,7 +360,8 @@ def _candidates(vip: VIP, backends: Sequence[Backend], conditions: Conditions, e
             reason, detail = (Reason.HALTED, "") if backend.is_halted else (Reason.DUPLICATE, str(first))
             exclusions.append(Exclusion(vip.key, backend.key, held=False, reason=reason, detail=detail))
             continue
-        candidates.append(_Candidate(backend, destination, reach, fails, trouble, zero_reason))
+        # This skips the constructor, which is written in Python and would run for every backend.
+        candidates.append(tuple.__new__(_Candidate, (backend, destination, reach, fails, trouble, zero_reason)))
     return candidates
 
 

@@ -247,7 +247,7 @@ async def test_a_malformed_pushed_document_is_rejected(tmp_path: Path) -> None:
     async with unix_api(tmp_path, Double()) as (client, _):
         status, error = await refused(client, "PUT", "/v1/sources/pushed", body={"version": 2})
         assert (status, error["code"]) == (422, "no_vips")
-        assert "version 2 is not known" in error["message"]
+        assert "version 2 is not supported" in error["message"]
         async with client.stream("HEAD", "/v1/events") as response:
             assert response.headers["content-type"].startswith("text/event-stream")
         seen = observation(cluster="\ud83d")

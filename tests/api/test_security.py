@@ -150,7 +150,7 @@ def test_options_that_would_be_open_to_others_are_refused(tmp_path: Path, token_
     with pytest.raises(ConfigurationError, match="needs cert and key"):
         ApiOptions(tcp=LOOPBACK, client_ca=tmp_path / "ca.pem")
     ApiOptions(tcp=Endpoint("::1", 0), token_file=token_file)
-    with pytest.raises(ConfigurationError, match="cert: does not go without key"):
+    with pytest.raises(ConfigurationError, match="cert: cannot be set without key"):
         ApiOptions(cert=tmp_path / "server.pem")
 
 

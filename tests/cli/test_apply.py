@@ -328,7 +328,7 @@ def test_a_new_routed_destination_with_another_port_is_refused(cli: Any) -> None
     path = cli.file("web.toml", table)
     for verb in ("plan", "apply"):
         said = cli(verb, path, expect=78).stderr
-        assert "forward = 'route' cannot change the port: it is 80, that of the service" in said
+        assert "forward = 'route' cannot change the port: use the service's port, 80" in said
         assert "line 6" in said
     cli("apply", cli.file("nat.toml", table.replace("route", "masquerade")))
     for verb in ("plan", "apply"):

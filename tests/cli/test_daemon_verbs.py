@@ -343,7 +343,7 @@ def test_watch_replays_and_filters_events(verb: Any, running: Running) -> None:
     running.double.events.keep = 1
     running.tell("sync", "the only one that is kept")
     missed = verb("watch", "--since", "1", "--count", "1").stdout
-    assert missed.split(maxsplit=2)[1:] == ["missed", "events 2 to 3 are not kept any more\n"]
+    assert missed.split(maxsplit=2)[1:] == ["missed", "events 2 to 3 are no longer kept\n"]
 
 
 class Watching:

@@ -72,7 +72,7 @@ ROW = {"address": "10.0.0.5"}
 @pytest.mark.parametrize(
     ("service", "place", "reason"),
     [
-        ({**TCP, "wieght": 1}, "service[0].wieght", "unknown key 'wieght'; there are address, "),
+        ({**TCP, "wieght": 1}, "service[0].wieght", "unknown key 'wieght'; valid keys are address, "),
         ({**TCP, "schduler": "rr"}, "service[0].schduler", "did you mean 'scheduler'?"),
         ({**TCP, "destination": [{**ROW, "wieght": 1}]}, "service[0].destination[0].wieght", "did you mean 'weight'?"),
         (
@@ -109,7 +109,7 @@ ROW = {"address": "10.0.0.5"}
         ({**TCP, "fwmark": 7}, "service[0].protocol", "a service with a fwmark has no protocol"),
         ({"fwmark": 0}, "service[0].fwmark", "from 1 to 4294967295"),
         ({"fwmark": 7, "family": "ip6"}, "service[0].family", "did you mean 'ipv6'?"),
-        ({**TCP, "flags": ["sh-port"]}, "service[0].flags[0]", "none of those of scheduler wlc"),
+        ({**TCP, "flags": ["sh-port"]}, "service[0].flags[0]", "not one of the flags of scheduler wlc"),
         ({**TCP, "flags": ["ops"]}, "service[0]", "one-packet"),
         ({**TCP, "scheduler": "a b"}, "service[0]", "is not a name"),
         ({**TCP, "persistence": {"timeout": 0}}, "service[0].persistence.timeout", "from 1 to 2678400"),

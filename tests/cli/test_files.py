@@ -135,7 +135,7 @@ WEB = '[[service]]\nprotocol = "tcp"\naddress = "11.0.0.1"\nport = 80\n'
             "line 3 (service[0].port): port 'x'",
         ),
         ("a.json", '{"service":\n[}', "line 2, column 2: read as JSON: Expecting value"),
-        ("a.json", '{"service": [], "service": []}', "the key 'service' is there twice"),
+        ("a.json", '{"service": [], "service": []}', "the key 'service' appears twice"),
         ("a.json", "[" * 200000, "nested too deeply"),
         ("a.json", "[]", "it is a list; expected a table"),
         ("a.json", "", "line 1, column 1: read as JSON: Expecting value"),

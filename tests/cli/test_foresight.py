@@ -53,4 +53,4 @@ def test_a_missing_program_of_a_check_is_reported_wherever_it_is_named(tmp_path)
     command = [sys.executable, "-m", "pyminuteman", "check-config", "--config", tmp_path / "c.toml"]
     said = subprocess.run(command, capture_output=True, text=True, check=True).stderr
     for key, program in (("health.check", "node"), ("source[0].health.check", "source"), ("line 4 (vip[0].check)", "vip")):
-        assert f"{key}: command '/no/{program}' is no program that can be run" in said
+        assert f"{key}: command '/no/{program}' is not an executable program" in said

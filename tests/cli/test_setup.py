@@ -106,7 +106,7 @@ def files_in(directory):
     return {path: (path.read_bytes(), path.stat().st_mtime_ns) for path in directory.rglob("*") if path.is_file()}
 
 
-@pytest.mark.kernel(timeout=240)
+@pytest.mark.kernel
 def test_two_hosts_are_set_up_once(tmp_path):
     first, second = tmp_path / "first", tmp_path / "second"
     networks = {"wan": "203.0.113.1/24", "lan": "10.0.0.1/24"}

@@ -473,7 +473,7 @@ def test_configuration_size_limits_are_enforced(file, tmp_path: Path):
     main = file(KEYED + "[policy]\nrule = [" + "{}," * 10_001 + "]\n")
     assert "the limit is 10000" in refused(main).reason
     main = file(KEYED + "[policy]\nguarded_ports = [" + "1," * 10_001 + "]\n")
-    assert "at most 10000" in refused(main).reason
+    assert "the limit is 10000" in refused(main).reason
     main = file(KEYED)
     file("", "conf.d/0.toml")
     for number in range(1, 1001):
@@ -693,7 +693,7 @@ def test_a_tag_holds_anything_in_a_file_and_others_are_separated_by_commas(tmp_p
     path.write_text('[cluster]\ninsecure = true\n[node]\ntags = { note = "rack 3 x=1; y=2" }\n')
     assert load_config(path).node.tags == (("note", "rack 3 x=1; y=2"),)
     for said in ("rack=a1;role=web", "rack=a1 role=web"):
-        with pytest.raises(ConfigurationError, match="several tags in one: they are separated by commas"):
+        with pytest.raises(ConfigurationError, match="several tags in one: separate them with commas"):
             load_config(path, environment={"MINUTEMAN_NODE_TAGS": said})
 
 

@@ -20,7 +20,7 @@ from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.desired import DesiredState, DesiredTable
 from pyminuteman.vips.model import VIP, Backend, VIPKey, VIPSettings
 from pyminuteman.vips.resolution import Reach
-from tests.controller.virtual_time import running
+from tests.support.virtual_time import running
 
 WEB, API = ServiceKey.tcp("11.0.0.1", 80), ServiceKey.tcp("11.0.0.2", 80)
 

@@ -8,7 +8,7 @@ import trio
 from pyminuteman.controller.clocks import Clocks
 from pyminuteman.membership import open_membership
 from pyminuteman.testing.memory_transport import MemoryNetwork
-from tests.controller.virtual_time import on_virtual_clock, running
+from tests.support.virtual_time import on_virtual_clock, running
 from tests.support.waiting import until_async
 
 

@@ -21,7 +21,7 @@ from pyminuteman.sources.push import PushSource
 from pyminuteman.vips.model import BackendKey, VIPKey
 from tests.controller.kernel_rig import API, WEB, Rig, reconciling, vip
 from tests.controller.virtual_cluster import Cluster, Node, open_cluster
-from tests.controller.virtual_time import on_virtual_clock, running
+from tests.support.virtual_time import on_virtual_clock, running
 from tests.support.waiting import until_async
 
 SECOND, ROW = (None, BackendKey("10.0.0.2", 80)), Destination("10.0.0.2", 80)

@@ -23,7 +23,7 @@ from pyminuteman.vips.desired import DesiredTable
 from pyminuteman.vips.model import VIP, BackendKey
 from pyminuteman.vips.resolution import Reach
 from tests.controller.kernel_rig import API, WEB, vip
-from tests.controller.virtual_time import on_virtual_clock, running
+from tests.support.virtual_time import on_virtual_clock, running
 from tests.support.waiting import until_async
 
 

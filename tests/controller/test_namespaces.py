@@ -84,18 +84,18 @@ def test_a_mounted_namespace_is_a_valid_entry(directory: Path, blue: Inside) -> 
     finally:
         subprocess.run(["umount", directory / "blue"], check=True)
     assert (found.entries["blue"].identity, found.problems) == (inode(blue), {})
-    assert "it is empty: half written, or a namespace that is mounted where" in seen(directory).problems["blue"]
+    assert "it is empty: either it is still being written" in seen(directory).problems["blue"]
 
 
 @pytest.mark.parametrize(
     ("content", "reason"),
     [
         (b"", "it is empty"),
-        (b"run/netns/blue", "it does not hold one absolute path"),
-        (b"/run/netns/blue\n/run/netns/red", "it does not hold one absolute path"),
-        (b"/\xff", "it does not hold one absolute path"),
-        (b"/\0", "it does not hold one absolute path"),
-        (b"/" * 5000, "it does not hold one absolute path"),
+        (b"run/netns/blue", "it must hold one absolute path"),
+        (b"/run/netns/blue\n/run/netns/red", "it must hold one absolute path"),
+        (b"/\xff", "it must hold one absolute path"),
+        (b"/\0", "it must hold one absolute path"),
+        (b"/" * 5000, "it must hold one absolute path"),
         (b"/no/such", "/no/such: No such file or directory"),
         (b"/etc/passwd", "/etc/passwd is not a network namespace"),
         (b"/proc/self/ns/mnt", "/proc/self/ns/mnt is a namespace, but not a network namespace"),
@@ -142,7 +142,7 @@ def test_a_directory_that_anybody_may_write_to_is_not_believed(directory: Path, 
     directory.chmod(0o777)
     found = seen(directory)
     assert found.entries == {}
-    assert "anybody may write there" in found.problems[DIRECTORY]
+    assert "anybody may write to this directory" in found.problems[DIRECTORY]
     assert "cannot be read: No such file" in seen(directory / "none").problems[DIRECTORY]
 
 

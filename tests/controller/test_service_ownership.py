@@ -13,7 +13,7 @@ from pyminuteman.ipvs import Destination, Service, ServiceKey
 from pyminuteman.ipvs.records import Command
 from pyminuteman.sources.base import SourceState
 from tests.controller.kernel_rig import API, WEB, Kernel, Rig, reconciling, vip
-from tests.controller.virtual_time import on_virtual_clock, running
+from tests.support.virtual_time import on_virtual_clock, running
 from tests.support.waiting import until_async
 
 OUTSIDE = ServiceKey.tcp("12.0.0.1", 80)

@@ -12,7 +12,7 @@ from pyminuteman.controller.event_log import EventLog
 from pyminuteman.sources.base import SourceState, SourceStatus
 from pyminuteman.sources.push import PushSource
 from tests.controller.kernel_rig import API, WEB, vip
-from tests.controller.virtual_time import on_virtual_clock, running
+from tests.support.virtual_time import on_virtual_clock, running
 from tests.support.waiting import until_async
 
 BOTH = SourceState.of([vip(WEB, 1), vip(API, 1)])

@@ -13,7 +13,7 @@ from pyminuteman.controller.kernel.held_back import QUIET_SECONDS
 from pyminuteman.ipvs import Destination, ServiceKey
 from pyminuteman.ipvs.records import Command
 from tests.controller.kernel_rig import API, WEB, Kernel, reconciling, vip
-from tests.controller.virtual_time import on_virtual_clock
+from tests.support.virtual_time import on_virtual_clock
 from tests.support.waiting import until_async
 
 SECOND = Destination("10.0.0.2", 80)

@@ -18,7 +18,7 @@ from pyminuteman.health.monitor import Monitor, Target, open_monitor
 from pyminuteman.health.options import HealthConfig
 from pyminuteman.health.results import Result
 from pyminuteman.vips.model import VIP, Backend
-from tests.controller.virtual_time import on_virtual_clock
+from tests.support.virtual_time import on_virtual_clock
 from tests.support.waiting import until_async
 
 

@@ -16,7 +16,7 @@ from pyminuteman.health.attempts import attempt
 from pyminuteman.health.checks import Check
 from pyminuteman.health.exchanges import DatagramCheck, DNSCheck, StreamCheck
 from pyminuteman.health.results import Result
-from tests.controller.virtual_time import running
+from tests.support.virtual_time import running
 from tests.support.waiting import PATIENCE_SECONDS
 
 HERE = "127.0.0.1"

@@ -50,7 +50,7 @@ def table(**arguments: Any) -> IPVSTable:
 
 
 WRONG: dict[str, tuple[Callable[[], object], type[Exception], str]] = {
-    "address": (lambda: Service.tcp(11, 80), InvalidServiceError, "11 is not an IP address: expected a text, or one of"),
+    "address": (lambda: Service.tcp(11, 80), InvalidServiceError, "11 is not an IP address: expected a string, or one of"),
     "interface": (lambda: Destination(ip_interface("10.0.0.1/8"), 80), InvalidDestinationError, "'10.0.0.1/8' is not an IP"),
     "service without its key": (lambda: Service("tcp", "11.0.0.1", 80), InvalidServiceError, "Service.tcp(address, port)"),
     "flags": (lambda: Service(KEY, flags="sh-port"), InvalidServiceError, "expected ServiceFlags"),

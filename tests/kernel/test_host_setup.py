@@ -484,7 +484,7 @@ def test_entering_another_namespace_names_the_extra_capability(tmp_path: Path) -
             done = unprivileged(tmp_path, "-all,+net_admin,+net_raw", str(path))
         finally:
             subprocess.run([tool("umount"), str(path)], check=True)
-    assert "that needs CAP_SYS_ADMIN; CAP_NET_ADMIN alone is enough for our own namespace only" in done.stderr
+    assert "entering another namespace needs CAP_SYS_ADMIN, not only CAP_NET_ADMIN" in done.stderr
 
 
 def rules() -> str:

@@ -134,7 +134,7 @@ def test_a_weight_override_applies_on_all_nodes_and_can_be_cleared(cluster: Daem
         lambda: all(rows(cluster, node)[f"{VIP} {cluster.address(0)}:{PORT}"] == 0 for node in range(2)), "one is out"
     )
     refusal = minuteman(cluster, 0, "weight", backend, "0", expect=2).stderr
-    assert "no other takes connections" in refusal
+    assert "no other backend takes connections" in refusal
     assert "--yes" in refusal
     minuteman(cluster, 0, "weight", f"{cluster.address(0)}:{PORT}", "--clear")
     settled(cluster)

@@ -50,11 +50,11 @@ async def test_vips_check_fails_when_the_vip_only_fails_open(tmp_path):
     kernel, check = FakeKernel(), partial(minuteman, tmp_path, "vips", "check", "tcp://198.18.0.1:80")
     async with open_node(kernel=kernel) as node, serving(node, tmp_path):
         await node.set_vips([VIP.tcp("198.18.0.1", 80, [ONE, TWO], by_file(tmp_path, "up"))])
-        assert "ended with 1" in await problem(node, "backends")
+        assert "exited with status 1" in await problem(node, "backends")
         await until_async(lambda: rows(kernel) == {"198.18.0.1:80": {"10.0.0.5": 1, "10.0.0.6": 0}})
         assert await check() == await check("--at-least", "2", expect=1) == "tcp://198.18.0.1:80: 1 working backend\n"
         (tmp_path / "up-10.0.0.5").unlink()
-        assert "ended with 1" in await problem(node, "failed_open")
+        assert "exited with status 1" in await problem(node, "failed_open")
         assert "0 working backends" in await check(expect=1)
         await minuteman(tmp_path, "vips", "check", "tcp://198.18.0.2:80", expect=1)
 
@@ -80,7 +80,7 @@ async def test_a_backup_that_stands_by_is_no_problem_and_a_missing_tag_or_progra
     async with open_node(kernel=FakeKernel()) as node:
         await node.set_vips([VIP.tcp("198.18.0.1", 80, [ONE, replace(TWO, backup=True)])])
         assert (await node.status()).summary.text == "All is well: 1 VIP, 1 node"
-        with pytest.raises(InvalidHealthCheck, match="is no program"):
+        with pytest.raises(InvalidHealthCheck, match="is not an executable program"):
             await node.set_vips([VIP.tcp("198.18.0.1", 80, [ONE], VIPSettings(check=HealthCheck("exec", command=["/no"])))])
         await node.set_vips([VIP.tcp("198.18.0.1", 80, [ONE], VIPSettings(prefer="zone"))])
         assert "prefer = 'zone' has no effect here" in await problem(node, "prefer")

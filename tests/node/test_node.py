@@ -127,7 +127,7 @@ async def test_bad_vips_change_nothing():
     kernel = FakeKernel()
     async with open_node(kernel=kernel) as node:
         await node.set_vips([WEB])
-        with pytest.raises(SourceError, match="described twice"):
+        with pytest.raises(SourceError, match="defined twice"):
             await node.set_vips([WEB, WEB.with_backends([THREE])])
         with pytest.raises(TypeError, match="collection of VIP"):
             await node.set_vips(["198.18.0.1:80"])

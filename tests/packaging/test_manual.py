@@ -80,7 +80,7 @@ def test_the_page_of_the_configuration_has_its_keys_and_no_others() -> None:
 
 def test_the_configuration_page_names_reloadable_settings(manual: Path) -> None:
     text = " ".join(shown(manual / "man/man5/minuteman.toml.5").split())
-    said = text.partition("These sections count at once: ")[2].partition(" So do ")[0]
+    said = text.partition("These sections take effect at once: ")[2].partition(" So do ")[0]
     keys = [f"{section}.{key}" for section, readers in KEYS.items() for key in readers]
     whole = [
         section
@@ -92,7 +92,7 @@ def test_the_configuration_page_names_reloadable_settings(manual: Path) -> None:
     assert {key for key in partly if key.startswith("api.")} == {"api.hosts", "api.metrics_labels"}
     assert "hosts and metrics_labels of [api]" in said
     assert [key for key in keys if key.startswith("health.") and takes_restart(key)] == ["health.concurrency"]
-    assert "[health] but for concurrency" in said
+    assert "[health] except for concurrency" in said
 
 
 def test_man_pages_render_without_warnings(manual: Path) -> None:

@@ -13,8 +13,8 @@ import trio
 from pyminuteman.sources.base import SourceState, SourceStatus
 from pyminuteman.sources.consul.source import ConsulOptions, ConsulSource
 from pyminuteman.testing.consul_double import ConsulDouble
-from tests.controller.virtual_time import on_virtual_clock
 from tests.sources.unix_server import UnixServer, collecting, gaps, serving, weights
+from tests.support.virtual_time import on_virtual_clock
 from tests.support.waiting import until_async
 
 WEB, API = ("minuteman.vip=tcp://11.0.0.1:80",), ("minuteman.vip=tcp://11.0.0.2:80",)

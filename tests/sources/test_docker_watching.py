@@ -17,8 +17,8 @@ from pyminuteman.sources.docker import listening
 from pyminuteman.sources.docker.source import DockerOptions, DockerSource
 from pyminuteman.testing.http_double import Reply, Request
 from pyminuteman.vips.model import BackendKey
-from tests.controller.virtual_time import on_virtual_clock
 from tests.sources.unix_server import collecting, serving
+from tests.support.virtual_time import on_virtual_clock
 from tests.support.waiting import until_async
 
 LABELS = {"minuteman.vip": "tcp://11.0.0.1:80"}

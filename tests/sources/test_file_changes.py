@@ -15,8 +15,8 @@ import trio
 from pyminuteman.sources import file
 from pyminuteman.sources.base import SourceState
 from pyminuteman.sources.file import FileSource
-from tests.controller.virtual_time import on_virtual_clock
 from tests.sources.unix_server import collecting, weights
+from tests.support.virtual_time import on_virtual_clock
 from tests.support.waiting import until_async
 
 ONE, TWO = {"10.0.0.1": 1}, {"10.0.0.2": 1}

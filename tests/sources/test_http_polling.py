@@ -13,8 +13,8 @@ import trustme
 
 from pyminuteman.sources.http import HttpSource
 from pyminuteman.testing.http_double import Fault, Reply, Request
-from tests.controller.virtual_time import on_virtual_clock
 from tests.sources.unix_server import collecting, gaps, serving, weights
+from tests.support.virtual_time import on_virtual_clock
 from tests.support.waiting import until_async
 
 URL = "http://vips.invalid/vips.json?team=7"

@@ -10,7 +10,7 @@ import trio
 
 from pyminuteman.sources.address_cache import HostAddresses
 from pyminuteman.sources.host_names import REFRESH_SECONDS, HostNames
-from tests.controller.virtual_time import on_virtual_clock
+from tests.support.virtual_time import on_virtual_clock
 
 
 @pytest.fixture

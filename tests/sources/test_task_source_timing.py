@@ -14,8 +14,8 @@ from pyminuteman.sources.mesos.source import MesosMode, MesosOptions, MesosSourc
 from pyminuteman.testing.http_double import Fault
 from pyminuteman.testing.marathon_double import MarathonDouble
 from pyminuteman.testing.mesos_double import MesosDouble
-from tests.controller.virtual_time import on_virtual_clock
 from tests.sources.unix_server import collecting, gaps, serving, weights
+from tests.support.virtual_time import on_virtual_clock
 from tests.support.waiting import until_async
 
 DATA = Path(__file__).parents[1] / "data"

@@ -199,7 +199,7 @@ class PageCluster:
         vips = []
         for vip in self.vips:
             if (state := _vip_state(vip)) in {"out", "degraded"}:
-                text = f"{vip['name'] or vip['vip']}: {_counts(vip['backends'])['in'] or 'none'} of {len(vip['backends'])} backends"
+                text = f"{vip['name'] or vip['vip']}: {_counts(vip['backends'])['in'] or 'none'} of {len(vip['backends'])} backends in use"
                 since = min(backend["since"] for backend in vip["backends"] if backend["state"] != "in")
                 vips.append(_finding(state, text, since=since, vip=vip["vip"]))
         more = [_finding("more", f"{len(vips) - 5} more VIPs")] if len(vips) > 5 else []
