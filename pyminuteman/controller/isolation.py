@@ -51,9 +51,7 @@ def isolation(
     tried = [str(contact) for contact in dict.fromkeys(contacts) if contact != me.endpoint and contact not in left]
     if not lost and not tried:
         return ""
-    parts = [
-        f"none of the {len(lost)} other members answers: {abbreviate(lost, _MAX_NAMES)}" if lost else "no other node answers"
-    ]
+    parts = [f"no other member answers (lost: {abbreviate(lost, _MAX_NAMES)})" if lost else "no other node answers"]
     if tried:
         parts.append(f"contacts that were tried: {abbreviate(tried, _MAX_NAMES)}")
     clues = [f"{metrics[name]:.0f} received datagrams {text}" for name, text in _CLUES if metrics.get(name)]

@@ -298,7 +298,7 @@ class DesiredTable:
         if agent not in self._on_agent and agent in self._by_agent:
             vips = [self._vips[key] for key in self._by_agent[agent]]
             self._on_agent[agent] = [(vip, backend) for vip in vips for backend in vip.backends if backend.agent == agent]
-        return iter(self._on_agent.get(agent, ()))
+        yield from self._on_agent.get(agent, ())
 
     # Results
 

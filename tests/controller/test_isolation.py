@@ -48,7 +48,7 @@ def test_isolation_names_lost_members_after_the_grace_period() -> None:
     lost = [member(number, MemberStatus.UNHEARD, 98.0) for number in range(2, 9)]
     assert told(*lost) == ""
     text = told(*lost, now=105.0)
-    assert text.startswith("none of the 7 other members answers: web2, web3, web4, web5, web6 and 2 more; nothing has arrived")
+    assert text.startswith("no other member answers (lost: web2, web3, web4, web5, web6 and 2 more); nothing has arrived")
 
 
 @pytest.mark.parametrize(
