@@ -165,3 +165,7 @@ def test_unusual_kernel_records_can_be_unpacked() -> None:
     assert int(service.flags) == 0x8040
     assert service.persistence == Persistence(0, "255.0.255.0")
     assert service.packed == packed
+
+
+def test_flags_given_as_a_number_are_read_back_as_flags() -> None:
+    assert Service(KEY, "sh", int(ServiceFlags.SH_FALLBACK)).flags is ServiceFlags.SH_FALLBACK

@@ -124,6 +124,16 @@ class Setting:
 # -- what a step means -------------------------------------------------------------------------------------------------
 
 
+def test_a_link_made_while_the_cluster_forms_is_claimed_within_a_second() -> None:
+    setting, behind = Setting(1), range(2, 12)
+    records = [make_record(1, neighbours=[0, *behind], version=2), *(make_record(number, neighbours=[1]) for number in behind)]
+    setting.hear(1, Records(tuple(record.encode() for record in records)))
+    setting.hear(2, Neighbor(1, Priority.HIGH, 200))
+    assert set(setting.node.me.neighbours) == set(ids(1))
+    setting.run(1.01, 1, 2)
+    assert set(setting.node.me.neighbours) == set(ids(1, 2))
+
+
 def test_a_link_made_is_watched_claimed_and_told() -> None:
     setting = Setting()
     effects = setting.link(1)
