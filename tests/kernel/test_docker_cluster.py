@@ -186,10 +186,20 @@ def asked_from(engine: Dockerd, name: str) -> set[str]:
     return {in_namespace(f"{root}{sandbox.removeprefix('/var')}", ask) for _ in range(4)}
 
 
+@pytest.fixture
+def br_netfilter() -> Iterator[None]:
+    """The module changes every bridge of the kernel, so later tests must not find it loaded."""
+    was_loaded = Path("/sys/module/br_netfilter").exists()
+    subprocess.run(["modprobe", "br_netfilter"], check=True)
+    yield
+    if not was_loaded:
+        subprocess.run(["rmmod", "br_netfilter"], check=True)
+
+
 @pytest.mark.kernel(timeout=1200)
+@pytest.mark.usefixtures("br_netfilter")
 def test_containers_reach_a_vip_from_their_own_network_from_another_and_from_a_backend(tmp_path: Path) -> None:
     """Here the engine is in the guest too, so that replies meet its packet filter rules and its bridges."""
-    subprocess.run(["modprobe", "br_netfilter"], check=True)
     with two_hosts(tmp_path) as (cluster, engine):
 
         def output(*command: str) -> str:

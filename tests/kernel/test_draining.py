@@ -138,6 +138,8 @@ def routed() -> Iterator[tuple[str, str]]:
         ip("link add lan type bridge forward_delay 0", "link set lan up", "address add 10.1.0.1/24 dev lan")
         ip(f"address add {VIP}/32 dev lo")
         Path("/proc/sys/net/ipv4/ip_forward").write_text("1")
+        if (filtered := Path("/proc/sys/net/bridge/bridge-nf-call-iptables")).exists():
+            filtered.write_text("0")  # with br_netfilter, IPVS would see the replies that this host only bridges
         for number, name in ((9, client), (5, server)):
             run_lines([f"netns add {name}", f"link add to{number} type veth peer name eth0 netns {name}"])
             run_lines([f"link set to{number} master lan up"])

@@ -187,7 +187,7 @@ def test_the_readme_example_reaches_a_backend_on_its_own_host_and_after_its_end(
     hosts.stack.callback(subprocess.run, ["rm", "-rf", "/run/pyminuteman"], check=True)
     for _ in range(2):
         assert (hosts.start(0, path).wait(SECONDS), hosts.log(0)) == (0, "All is well: 1 VIP, 1 node\n")
-        with hosts.connect(0, ("198.18.0.1", 80)) as first, hosts.connect(0, ("198.18.0.1", 80)) as second:
+        with hosts.connect(0, ("11.0.0.1", 80)) as first, hosts.connect(0, ("11.0.0.1", 80)) as second:
             assert {ask(first), ask(second)} == {"n0", "n1"}
 
 
