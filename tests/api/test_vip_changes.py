@@ -40,3 +40,10 @@ def test_an_unknown_cursor_requires_a_full_listing(monkeypatch: Any) -> None:
         last = changes.update({VIPKey.tcp(f"11.0.0.{number}", 80): object()})  # type: ignore[dict-item]
     assert changes.since(first) is None
     assert changes.since(last) is not None
+
+
+def test_the_same_state_keeps_its_cursor() -> None:
+    changes, state = VIPChanges("a"), {VIPKey.tcp("11.0.0.1", 80): object()}
+    cursor = changes.update(state)  # type: ignore[arg-type]
+    assert changes.update(state) == cursor  # type: ignore[arg-type]
+    assert changes.since(cursor) == []
