@@ -335,7 +335,7 @@ def _candidates(vip: VIP, backends: Sequence[Backend], conditions: Conditions, e
     candidates: list[_Candidate] = []
     places: dict[tuple[str, int], BackendKey] = {}
     adjustments, own = conditions.adjustments, conditions.own_addresses
-    are_adjusted, forward, no_trouble = not adjustments.is_empty, vip.settings.forward, _Trouble.NONE
+    are_adjusted, forward = not adjustments.is_empty, vip.settings.forward
     reaches = {agent: conditions.reach_of(one) for agent, one in {backend.agent: backend for backend in backends}.items()}
     # Two backends of a VIP can collide only through their host-local endpoints.
     may_collide = any(backend.local is not None and backend.agent in own for backend in backends)
@@ -345,7 +345,7 @@ def _candidates(vip: VIP, backends: Sequence[Backend], conditions: Conditions, e
         places.setdefault((place.address, place.port), backend.key)
     for backend in backends:
         place = place_of_backend(vip, backend, own) if may_collide else backend.key
-        weight, reach, fails, trouble, zero_reason = backend.weight, reaches[backend.agent], False, no_trouble, None
+        weight, reach, fails, trouble, zero_reason = backend.weight, reaches[backend.agent], False, _Trouble.NONE, None
         if are_adjusted:
             weight, zero_reason = adjustments.weigh(vip.key, backend)
             fails = adjustments.fails(vip.key, backend)
@@ -360,8 +360,7 @@ def _candidates(vip: VIP, backends: Sequence[Backend], conditions: Conditions, e
             reason, detail = (Reason.HALTED, "") if backend.is_halted else (Reason.DUPLICATE, str(first))
             exclusions.append(Exclusion(vip.key, backend.key, held=False, reason=reason, detail=detail))
             continue
-        # This skips the constructor, which is written in Python and would run for every backend.
-        candidates.append(tuple.__new__(_Candidate, (backend, destination, reach, fails, trouble, zero_reason)))
+        candidates.append(_Candidate(backend, destination, reach, fails, trouble, zero_reason))
     return candidates
 
 
