@@ -292,7 +292,7 @@ class Census:
         unreachable = (peer for peer in self._active.peers() if peer.id not in self.reach)
         return any(peer.id not in claimed and self._has_current_epoch(peer) for peer in unreachable)
 
-    def publish_planned(self, now: float) -> list[Step]:
+    def publish_deferred(self, now: float) -> list[Step]:
         """Publish the changes of links that were put off, if there are any."""
         return self.publish(now) if self._publish_planned else []
 
@@ -383,7 +383,7 @@ class Census:
         if accused == self.table.me:
             self._counters["refutations"] += 1
             return [Send(record.endpoint, (Probe(0),)), *self.publish(now, urgent=True)]
-        steps: list[Step] = [] if record.id == self.table.me else [Accused(accused), *self.publish_planned(now)]
+        steps: list[Step] = [] if record.id == self.table.me else [Accused(accused), *self.publish_deferred(now)]
         return [*steps, *self._apply_accusation(accused, now)] if record.id in self.reach else steps
 
     def _apply_accusation(self, accused: NodeId, now: float) -> list[Step]:
@@ -444,7 +444,7 @@ class Census:
         for node in lost:
             steps += self._mark_unreachable(node, now)
         if self._hides_a_neighbour():
-            steps += self.publish_planned(now)
+            steps += self.publish_deferred(now)
         orphans = [node for node in self.members.unreachable if node in lost and not self._is_accused(node)]
         return [*steps, UnaccusedLoss(self._rng.choice(orphans))] if orphans else steps
 

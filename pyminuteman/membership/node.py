@@ -534,7 +534,7 @@ class MembershipNode:
             case FlushDue():
                 return self._census.flush(now, self._detector.is_unsure)
             case PublishDue():
-                return self._census.publish_planned(now)
+                return self._census.publish_deferred(now)
             case RefreshDue():
                 return self._census.refresh(now)
             case DownDue() if self._detector.silence(now) > self._config.down_after_seconds:

@@ -935,9 +935,9 @@ def test_while_the_cluster_forms_links_to_reachable_members_share_one_version() 
     setting.link(4)
     setting.unlink(3)
     assert setting.census.me == before
-    setting.census.publish_planned(due)
+    setting.census.publish_deferred(due)
     assert (setting.census.me.version, set(setting.census.me.neighbours)) == (before.version + 1, set(ids(1, 2, 4)))
-    assert setting.census.publish_planned(due) == []
+    assert setting.census.publish_deferred(due) == []
 
 
 def test_a_link_is_published_at_once_when_the_arrivals_are_over() -> None:
