@@ -12,6 +12,8 @@ COMPILE_TESTS := [ -d tests/vips/__pycache__ ] || { $(COLLECT) --ignore-glob='te
 
 # What must be covered to the last branch: the modules without clock, socket or C, which call themselves pure.
 PURE = $(shell grep -rlw --include='*.py' --exclude-dir=cli --exclude-dir=testing Pure pyminuteman)
+# Only these tests count for coverage. A test that runs in real time, or draws its input, reaches some branches in one run and not in the next.
+REPEATABLE := not slow and not trio and not hypothesis
 
 # The small set that is worth a second kernel: the contract, ipvsadm, packet filters with IPVS behind them, several CPUs, and
 # its guest. Left out: the doubles of the contract, which know no kernel, and what iptables does without IPVS, where each
@@ -25,7 +27,7 @@ SECOND_CHANCE_ON_QEMU := not (test_second_chance.py and iptables) or (host-ipv4 
 # What a wheel is built from. The whole checkout would send the engine its virtual environment and guest kernels too.
 IMAGE_SOURCES := pyproject.toml setup.py MANIFEST.in README.md LICENSE NOTICE contrib csrc docs/man pyminuteman tools
 
-.PHONY: help install demo quick test test-qemu test-install test-kubernetes mutants simulate headline soak bench bench-membership bench-store bench-sources bench-kubernetes bench-failures bench-datapath docs screenshots deb image dist lint lowest clean
+.PHONY: help install demo quick coverage test test-qemu test-install test-kubernetes mutants simulate headline soak bench bench-membership bench-store bench-sources bench-kubernetes bench-failures bench-datapath docs screenshots deb image dist lint lowest clean
 
 help: ## this list
 	@sed -n 's/^\([a-z-]*\):.*## /  make \1|/p' Makefile | column -t -s '|'
@@ -42,13 +44,16 @@ quick: ## the tests that need no kernel and do not wait, in a minute
 	@tools/install.sh dev
 	@HYPOTHESIS_PROFILE=quick $(VENV)/python -m pytest -q --numprocesses 2 -m "not slow" $(ARGS)
 
-test: ## every test; those that need IPVS run in a guest kernel where this one has none
+coverage: ## checks that the tests reach every branch of the pure modules, in a minute or two
 	@tools/install.sh dev
 	@$(COMPILE_TESTS)
 	@$(VENV)/python -m coverage erase
-	@COVERAGE_PROCESS_START=$(CURDIR)/pyproject.toml $(VENV)/python -m pytest $(PARALLEL) $(ARGS)
+	@COVERAGE_PROCESS_START=$(CURDIR)/pyproject.toml $(VENV)/python -m pytest -q --numprocesses 2 --dist loadfile -m "$(REPEATABLE)"
 	@$(VENV)/python -m coverage combine -q
 	@$(VENV)/python -m coverage report --include=$$(echo $(PURE) | tr ' ' ,) --fail-under=100 --skip-covered
+
+test: coverage ## every test; those that need IPVS run in a guest kernel where this one has none
+	@$(VENV)/python -m pytest $(PARALLEL) $(ARGS)
 
 test-qemu: ## the tests that matter most on a second kernel: Debian's own, of several CPUs and with nftables
 	@tools/install.sh qemu

@@ -1,4 +1,4 @@
-"""Settings of all tests: the import path, profiles of Hypothesis, which tests are slow, and which count for coverage."""
+"""Settings of all tests: the import path, profiles of Hypothesis, which tests are slow, and their order."""
 
 from __future__ import annotations
 
@@ -8,22 +8,16 @@ import shutil
 import signal
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager, nullcontext
-from importlib import import_module
 from pathlib import Path
-from pkgutil import walk_packages
 
 import pytest
 from hypothesis import HealthCheck, settings
-
-import pyminuteman
 
 ROOT = Path(__file__).parents[1]
 if str(ROOT) not in sys.path:
     sys.path.insert(0, str(ROOT))
 
-# The workers of a parallel run are measured from their first import; what the tests start is not: it would only be slower.
-TRACER = sys.modules["coverage"].Coverage.current() if "coverage" in sys.modules else None
+# `make coverage` measures the workers from their first import. Programs that the tests start do not count.
 if "PYTEST_XDIST_WORKER" in os.environ:
     os.environ.pop("COVERAGE_PROCESS_START", None)
 
@@ -57,13 +51,11 @@ SLOW = (
 """Folders and files of tests that start programs, or simulate whole clusters."""
 QUICK_LOOPS = (
     "controller/test_change_events.", "controller/test_claim_reader.", "controller/test_event_log.", "controller/test_host_follower.",
-    "controller/test_overrides.", "controller/test_publisher.", "controller/test_sources.", "controller/test_status_reader.",
+    "controller/test_publisher.", "controller/test_sources.", "controller/test_status_reader.",
     "health/test_checks.", "health/test_monitor.", "sources/test_base.", "sources/test_mesos_servers.", "sources/test_push",
     "vips/test_dns_",
 )  # fmt: skip
 """Files whose tests with the mark ``trio`` hardly wait, and so count as quick."""
-UNMEASURED = (*SLOW, "contracts", "etcd/test_client", "kv/test_etcd.", "sources/test_docker.", "sources/test_kubernetes.")
-"""Tests that do not count for coverage: tracing doubles their time, and pure modules have quick tests of their own."""
 LONGEST = (
     "api/web/test_browser", "csrc/test_sanitizers", "daemon/test_reloading", "docs/test_how_to", "docs/test_migration",
     "docs/test_one_host", "examples/test_docker_example.", "kernel/test_docker_cluster", "kernel/test_doctor", "kernel/test_second_chance",
@@ -73,53 +65,15 @@ LONGEST = (
 """Files that take a minute or more in a parallel run."""
 
 
-@contextmanager
-def _unmeasured() -> Iterator[None]:
-    if TRACER is None or sys.gettrace() is None:  # or paused already
-        yield
-        return
-    TRACER.stop()
-    try:
-        yield
-    finally:
-        TRACER.start()
-
-
-@pytest.fixture(autouse=True, scope="module")
-def _pause_coverage(request: pytest.FixtureRequest) -> Iterator[None]:
-    with _unmeasured() if request.node.nodeid.removeprefix("tests/").startswith(UNMEASURED) else nullcontext():
-        yield
-
-
-@pytest.hookimpl(wrapper=True)
-def pytest_runtest_call(item: pytest.Item) -> Iterator[None]:
-    """Nor do property tests count: what they cover depends on what is drawn."""
-    is_drawn = item.get_closest_marker("hypothesis") or item.name == "runTest"  # the latter is a state machine
-    with _unmeasured() if is_drawn else nullcontext():
-        return (yield)
-
-
 @pytest.hookimpl(wrapper=True)
 def pytest_collection() -> Iterator[None]:
     """Hide modules and tests from the garbage collector: they stay to the end, and each pass over them stalls a test."""
     gc.disable()
-    if TRACER is not None:  # the lines that run at import count; the rest of the collection need not be traced
-        for module in walk_packages(pyminuteman.__path__, "pyminuteman."):
-            if not module.name.startswith(("pyminuteman.testing", "pyminuteman.cli")):
-                import_module(module.name)
     try:
-        with _unmeasured():
-            return (yield)
+        return (yield)
     finally:
         gc.freeze()
         gc.enable()
-
-
-@pytest.hookimpl(wrapper=True)
-def pytest_runtestloop(session: pytest.Session) -> Iterator[None]:
-    """The process that only hands out tests to workers is not measured."""
-    with _unmeasured() if session.config.pluginmanager.hasplugin("dsession") else nullcontext():
-        return (yield)
 
 
 def pytest_collection_finish() -> None:
@@ -134,6 +88,8 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         waits = item.get_closest_marker("trio") and not item.nodeid.removeprefix("tests/").startswith(QUICK_LOOPS)
         if str(item.path).startswith(slow) or item.get_closest_marker("kernel") or waits:
             item.add_marker("slow")
+        if item.name == "runTest":  # a state machine of Hypothesis, which its plugin does not mark
+            item.add_marker("hypothesis")
     if hasattr(config, "workerinput"):
         _order_files(items)
 

@@ -1,12 +1,36 @@
-"""How operations name a VIP."""
+"""How operations name a node, a backend or a VIP."""
 
 from __future__ import annotations
 
-from pyminuteman.api.targets import find_vip
-from tests.api.double import NAMED, observation
+import pytest
+
+from pyminuteman.api.targets import BadTarget, find_backend, find_node, find_vip
+from tests.api.double import ME, NAMED, OTHER, observation, record
+
+
+def refusal(find, *arguments) -> tuple[int, str]:
+    with pytest.raises(BadTarget) as caught:
+        find(*arguments)
+    return caught.value.status, caught.value.code
 
 
 def test_a_named_vip_is_found_by_its_address() -> None:
     seen = observation()
     ((service, _),) = seen.desired.resolutions[NAMED].services
     assert find_vip(f"tcp://{service.key.address}:443", seen) == NAMED
+
+
+@pytest.mark.parametrize("text", ["tcp://11.0.0.1:81", "not a VIP"])
+def test_an_unknown_vip_is_not_found(text: str) -> None:
+    assert refusal(find_vip, text, observation()) == (404, "no_such_vip")
+
+
+def test_a_name_that_two_nodes_share_is_ambiguous_and_their_ids_are_not() -> None:
+    seen = observation(me=record(ME, "two", "10.0.0.1"))
+    assert refusal(find_node, "two", seen) == (409, "ambiguous")
+    assert [find_node(str(node), seen) for node in (ME, OTHER)] == [ME, OTHER]
+
+
+@pytest.mark.parametrize("text", ["10.0.0.1", "10.0.0.1:port", ""])
+def test_a_backend_needs_an_address_and_a_port(text: str) -> None:
+    assert refusal(find_backend, text, "", observation()) == (400, "bad_request")

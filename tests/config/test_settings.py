@@ -700,3 +700,9 @@ def test_a_tag_holds_anything_in_a_file_and_others_are_separated_by_commas(tmp_p
 def test_forwarding_without_a_dns_server_is_remarked_on() -> None:
     config = read_config({"node": {"bind": "127.0.0.1"}, "names": {"forward": True}})
     assert "names.forward: it has no effect without names.dns_bind" in map(str, remarks(config))
+
+
+def test_a_check_that_is_a_table_is_described_without_its_secrets(file):
+    config = load_config(file(KEYED + '[health]\ncheck = { kind = "http", path = "/up?token=hunter2" }\n'))
+    assert describe(config)["health"]["check"] == {"kind": "http", "path": "/up?***"}
+    assert read_config(describe(config, secrets=True)) == config

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any
 
@@ -114,3 +115,11 @@ async def test_isolation_is_reported_once_per_occurrence(autojump_clock: MockClo
         await trio.sleep(1.2)
         assert events.counts["isolated"] == 2
         nursery.cancel_scope.cancel()
+
+
+def test_a_node_that_once_ran_with_a_clock_far_ahead_is_told_so() -> None:
+    me = replace(ME, epoch=1_000_000)
+    texts = [
+        isolation(me, (), (CONTACT,), {}, started_at=0.0, now=100.0, wall=me.epoch - behind) for behind in (86_400, 86_401)
+    ]
+    assert ["remove identity.json" in text for text in texts] == [False, True]

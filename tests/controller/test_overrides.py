@@ -13,15 +13,18 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from pyminuteman.addresses import Endpoint, NodeId
+from pyminuteman.controller import forgotten
 from pyminuteman.controller import overrides as overrides
 from pyminuteman.controller.claims.entries import FAULTS_KEPT
 from pyminuteman.controller.overrides import Overrides, read_overrides
 from pyminuteman.controller.status import Override, rfc3339
 from pyminuteman.kv import Assign, GossipStore, SharedKey, open_store
 from pyminuteman.membership import open_membership
+from pyminuteman.testing.memory_transport import MemoryNetwork
 from pyminuteman.vips.model import BackendKey, InvalidVIPError, VIPKey, VIPName
 from pyminuteman.vips.resolution import Target
 from tests.support.hostile import nearly
+from tests.support.virtual_time import on_virtual_clock
 
 NODE = NodeId(b"n" * 16)
 BACKEND = BackendKey("10.0.0.1", 8080)
@@ -32,14 +35,15 @@ TARGETS: list[Target] = [(None, BACKEND), (WEB, BACKEND), (LONG, BackendKey("fd0
 
 @asynccontextmanager
 async def opened() -> AsyncIterator[GossipStore]:
+    transport = MemoryNetwork().transport(Endpoint("10.0.0.1", 61420))
     async with (
-        open_membership(name="a", bind=Endpoint("127.0.0.1", 0)) as membership,
+        open_membership(name="a", transport=transport, insecure=True) as membership,
         open_store(membership, alone_seconds=0.01) as store,
     ):
         yield store
 
 
-@pytest.mark.trio
+@on_virtual_clock
 async def test_overrides_round_trip_and_can_be_removed() -> None:
     async with opened() as store:
         await overrides.drain(store, NODE, by="ann", reason="disk", at=5.0)
@@ -64,7 +68,7 @@ async def test_overrides_round_trip_and_can_be_removed() -> None:
         assert read_overrides(store.shared()).node_drains == {NODE: Override("ann", 9.5)}
 
 
-@pytest.mark.trio
+@on_virtual_clock
 async def test_undoing_an_absent_or_undone_override_does_nothing() -> None:
     async with opened() as store:
         await overrides.undrain(store, NODE, by="ann", reason="", at=1.0)
@@ -80,7 +84,7 @@ async def test_undoing_an_absent_or_undone_override_does_nothing() -> None:
         assert read_overrides(store.shared()).malformed == 0
 
 
-@pytest.mark.trio
+@on_virtual_clock
 async def test_undo_records_expire_and_active_overrides_stay() -> None:
     async with opened() as store:
         for number in range(1, 4):
@@ -92,6 +96,15 @@ async def test_undo_records_expire_and_active_overrides_stay() -> None:
         found = read_overrides(store.shared())
         assert list(found.undone.values()) == [((None, BackendKey("10.0.0.1", 3)), Override("ann", 3.0))]
         assert found.node_drains == {NODE: Override("ann", 1.0)}
+
+
+@on_virtual_clock
+async def test_forgetting_a_member_removes_the_notes_that_are_older_than_a_month() -> None:
+    old, recent, month = NodeId(b"o" * 16), NodeId(b"r" * 16), 30 * 86_400
+    async with opened() as store:
+        for node, at in ((old, 1), (recent, 2), (NODE, month + 2)):
+            await forgotten.forget(store, node, at=at)
+        assert forgotten.read_forgotten(store.shared(forgotten.PREFIX)) == {recent, NODE}
 
 
 def test_overrides_become_adjustments() -> None:
@@ -172,7 +185,7 @@ def test_the_latest_rfc3339_time_is_accepted() -> None:
     assert rfc3339(mark.at).startswith("9999-12-31T23:59:59.")
 
 
-@pytest.mark.trio
+@on_virtual_clock
 @pytest.mark.parametrize("weight", [-1, 65536, True, 1.5])
 async def test_an_invalid_weight_is_not_written(weight: int) -> None:
     async with opened() as store:

@@ -7,7 +7,7 @@ from random import Random
 
 from pyminuteman.addresses import NodeId
 from pyminuteman.controller.claims.entries import ClaimTable, encode
-from pyminuteman.controller.claims.own import ClaimCache, OwnClaims, SourceSnapshot, own_claims
+from pyminuteman.controller.claims.own import ClaimCache, OwnClaims, SourceSnapshot, claim_entries, own_claims
 from pyminuteman.pieces import at_once
 from pyminuteman.sources.base import SourceState
 from pyminuteman.vips.claims import Claim
@@ -97,3 +97,9 @@ def test_the_claim_cache_does_not_change_the_result() -> None:
         now = [one for known in memory.known.values() for one in known.values()]
         worked_out, said_in_all = worked_out + sum(id(one) not in before for one in now), said_in_all + len(now)
     assert worked_out < said_in_all / 1.5
+
+
+def test_a_claim_that_cannot_be_encoded_is_reported_and_the_others_are_kept() -> None:
+    good = Claim(vip(1), "web")
+    found = claim_entries([Claim(vip(0), "\ud800"), good])
+    assert (found.entries, list(found.wrong)) == (encode([good]), [str(KEYS[0])])

@@ -140,6 +140,15 @@ def test_whose_verdict_counts(said, more, verdict):
     assert Judge().decide(said, **more) is verdict
 
 
+def test_each_backend_of_a_vip_has_a_verdict_of_its_own():
+    judge, other = Judge(), Backend("10.0.0.6", 80)
+    judge.table.replace([Claim(VIP(PRIMARY, (DB, other), VIPSettings(check=CHECK)), node=str(A))])
+    entries = judge.verdicts.entries({PAIR: FAILS, (PRIMARY, other.key): PASSES}, ())
+    judge.verdicts.read([(key, A, value) for key, value in entries.items()])
+    judge.verdicts.decide({}, {A: ()})
+    assert {pair[1]: found.verdict for pair, found in judge.verdicts.current.items()} == {DB.key: BAD, other.key: GOOD}
+
+
 def test_the_stale_verdict_of_a_dead_claimant_does_not_return_while_the_other_restarts():
     judge, said = Judge(), {A: PASSES, B: FAILS}
     assert [judge.decide(said, live=[B]), judge.decide(said, live=[]), judge.decide({}, live=[])] == [BAD, BAD, BAD]

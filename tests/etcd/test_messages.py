@@ -307,3 +307,8 @@ def test_a_line_without_an_end_is_given_up_in_time() -> None:
 
 def test_empty_lines_are_no_messages() -> None:
     assert LineSplitter(10).feed(b"\n \r\na\n") == [b"a"]
+
+
+@pytest.mark.parametrize(("prefix", "end"), [(b"/a/", b"/a0"), (b"a\xff\xff", b"b"), (b"\xff", b"\0"), (b"", b"\0")])
+def test_the_range_of_a_prefix_ends_at_the_first_key_without_it(prefix: bytes, end: bytes) -> None:
+    assert prefix_end(prefix) == end

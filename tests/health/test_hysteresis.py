@@ -147,3 +147,8 @@ def test_the_first_failure_decides_only_if_it_is_an_answer_and_nothing_is_decide
     state = Hysteresis(CheckPolicy(trusts_first_failure=True), Random(1), 0.0)
     assert [state.record(False, 0.0, is_silent=is_silent) for _ in range(failures)][-1]
     assert [state.record(passed, 0.0) for passed in (True, True, False, False, False)] == [False, True, False, False, True]
+
+
+def test_the_longest_detection_is_one_interval_and_then_checks_that_all_time_out() -> None:
+    policy = CheckPolicy(interval_seconds=10, undecided_interval_seconds=2, timeout_seconds=1, fall=3, jitter=0.5)
+    assert policy.longest_detection_seconds == (15 + 1) + (3 + 1) + (3 + 1)

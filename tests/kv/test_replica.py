@@ -18,7 +18,7 @@ from pyminuteman.kv.owner_liveness import Presence
 from pyminuteman.kv.replica import Replica
 from pyminuteman.kv.replication import Broadcast, Output, SendTo
 from pyminuteman.kv.store import Entry, StoreLimits
-from pyminuteman.membership.effects import EpochTaken, MemberUpdated
+from pyminuteman.membership.effects import EpochTaken, MemberDown, MemberLeft, MemberUpdated
 from tests.kv.support import EPOCH, actor, node
 from tests.membership.support import make_record
 
@@ -460,3 +460,13 @@ def test_entries_are_published_again_under_an_epoch_that_the_membership_takes() 
     cluster.run(10)
     assert dict(first.owners.shown())[node(2)] == EPOCH + 1
     assert first.owners.get(node(2), "k") == b"v"
+
+
+@pytest.mark.parametrize(("notification", "value"), [(MemberDown, b"v"), (MemberLeft, None)])
+def test_the_entries_of_a_member_outlast_its_failure_but_not_its_leaving(notification: type, value: bytes | None) -> None:
+    cluster = Cluster(1)
+    cluster.add(2, entries={"k": b"v"})
+    cluster.run(10)
+    first = cluster.replicas[1]
+    first.on_membership(notification(replace(make_record(2), id=node(2), epoch=EPOCH)), cluster.now)
+    assert first.owners.get(node(2), "k") == value

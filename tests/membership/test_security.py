@@ -17,10 +17,11 @@ from hypothesis import strategies as st
 
 import pyminuteman.membership
 from pyminuteman.membership.codec import STREAM_MAX_BYTES, pack, unpack
-from pyminuteman.membership.errors import KeyringError, RemoteProtocolError
+from pyminuteman.membership.errors import KeyringError, MembershipError, RemoteProtocolError
 from pyminuteman.membership.messages import Heartbeat, Probe, Records
 from pyminuteman.membership.records import EncodedRecord, Record
 from pyminuteman.membership.security import sealing
+from pyminuteman.membership.security.cipher_check import check_cipher
 from pyminuteman.membership.security.keyring import Key, Keyring, PlainRing
 from pyminuteman.membership.security.sealing import COUNTER_MAX
 from pyminuteman.membership.stream_session import StreamSession
@@ -415,3 +416,15 @@ def test_row_17_no_error_and_no_counter_shows_a_key() -> None:
         assert A.text not in text
         assert "a" * 8 not in text
         assert "61" * 8 not in text
+
+
+def test_a_libcrypto_without_the_cipher_is_an_error_that_says_where_to_look(monkeypatch: pytest.MonkeyPatch) -> None:
+    """test_cipher_failures.py does this to the real libcrypto, which takes a process of its own."""
+
+    def unsupported() -> Key:
+        raise ValueError("unsupported")
+
+    ring = Keyring([Key.generate()], cluster="test")
+    monkeypatch.setattr(Key, "generate", unsupported)
+    with pytest.raises(MembershipError, match=r"\(unsupported\)\. Check .*openssl\.cnf"):
+        check_cipher(ring, native=False)

@@ -494,3 +494,13 @@ def test_response_order_does_not_matter(rows: list[dict[str, Any]]) -> None:
     state = assemble({}, catalog, {"web": found}, with_agents=False)
     assert state.vips[0].settings.drain_seconds == 1
     assert len(state.problems) == 1
+
+
+def test_an_instance_whose_name_cannot_be_looked_up_is_a_problem_and_not_a_removal() -> None:
+    seen = VisibleInstances((instance(1), instance(2, address="two.test"), instance(3, address="three.test")))
+    assert seen.names == {"two.test", "three.test"}
+    whole = seen.at({"two.test": "10.0.0.2", "three.test": "10.0.0.3"})
+    assert whole == VisibleInstances((instance(1), instance(2), instance(3)))
+    part = seen.at({"two.test": "10.0.0.2", "three.test": None})
+    assert (part.instances, part.is_whole) == ((instance(1), instance(2)), False)
+    assert [problem.where for problem in part.problems] == ["web 3"]

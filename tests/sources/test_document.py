@@ -387,3 +387,9 @@ def test_the_second_chance_can_be_switched_off_and_only_by_a_switch() -> None:
         parse_vip({"listen": "tcp://11.0.0.1:80", "second_chance": "perhaps"}, "")
     with pytest.raises(ValueError, match="is not True or False"):
         VIPSettings(second_chance="no")
+
+
+def test_a_setting_that_the_model_refuses_is_reported_at_its_key() -> None:
+    row = {"listen": "tcp://11.0.0.1:80"}
+    assert said(parse_vip, row | {"prefer": "x" * 5000}).startswith("x: prefer")
+    assert said(parse_vip, row | {"scheduler": "sh", "slow_start": 5}).startswith("x: slow_start")

@@ -227,3 +227,16 @@ def test_settings_make_the_service_of_their_vip() -> None:
     assert settings.service(ServiceKey.udp("11.0.0.1", 53)) == Service.udp(
         "11.0.0.1", 53, scheduler="rr", flags=ServiceFlags.ONE_PACKET, persistence=Persistence(60)
     )
+
+
+@pytest.mark.parametrize(
+    ("key", "backends", "words"),
+    [
+        ("tcp://11.0.0.1:80", (), "is not a VIPKey"),
+        (VIPKey.tcp("11.0.0.1", 80), ("10.0.0.1:80",), "expected a collection of Backend"),
+        (VIPKey.tcp("11.0.0.1", 80), Backend("10.0.0.1", 80), "expected a collection of Backend"),
+    ],
+)
+def test_a_vip_says_which_types_it_expects(key: Any, backends: Any, words: str) -> None:
+    with pytest.raises(InvalidVIPError, match=words):
+        VIP(key, backends)

@@ -1,0 +1,62 @@
+"""Problems of names, settings and dead nodes, and whose failed check is shown for a backend."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from pyminuteman.api.problems import problems
+from pyminuteman.controller.backends.verdicts import VIPVerdict
+from pyminuteman.controller.status import Observation
+from pyminuteman.verdict import Verdict
+from pyminuteman.vips.claims import Claim
+from pyminuteman.vips.desired import DesiredTable
+from pyminuteman.vips.model import VIP, Backend, VIPSettings
+from pyminuteman.vips.resolution import Reach
+from tests.api.double import DEAD, ME, OTHER, TWO, WEB, observation, record
+from tests.api.test_views import backends
+
+
+def texts(kind: str, seen: Observation) -> list[str]:
+    return [problem.text for problem in problems(seen) if problem.kind == kind]
+
+
+def claiming(*settings: VIPSettings) -> Observation:
+    """The example node, with one claim on the same VIP for each of these settings."""
+    table = DesiredTable()
+    table.replace([Claim(VIP(WEB, (Backend("10.0.0.1", 80),), one), f"s{number}") for number, one in enumerate(settings)])
+    return observation(desired=table.refresh(lambda _: Reach.UP))
+
+
+def test_a_name_that_live_nodes_share_is_a_problem() -> None:
+    (text,) = texts("name", observation(me=record(ME, "two", "10.0.0.1")))
+    assert text.startswith("several nodes are called two,")
+    assert texts("name", observation(me=record(ME, "three", "10.0.0.1"))) == [], "the other node of that name is down"
+
+
+def test_conflicting_settings_are_one_problem() -> None:
+    (text,) = texts("conflict", claiming(VIPSettings("rr"), VIPSettings("lc"), VIPSettings("wrr")))
+    assert text.startswith(f"{WEB}: settings:")
+    assert "1 more conflict" in text
+
+
+def test_preferring_a_tag_that_this_node_lacks_is_a_problem() -> None:
+    assert texts("prefer", claiming(VIPSettings(prefer="zone"))) == [
+        f"{WEB}: prefer = 'zone' has no effect here. Add that tag to node.tags"
+    ]
+    assert texts("prefer", claiming(VIPSettings(prefer="rack"))) == []
+
+
+def test_the_kept_claims_of_a_dead_node_are_one_problem() -> None:
+    (text,) = texts("orphaned", observation(orphans=tuple(Claim(VIP(WEB), source, str(DEAD)) for source in "ab")))
+    assert text.startswith(f"three is down, and no other node lists its backends for {WEB}.")
+
+
+@pytest.mark.parametrize("reason", ["status 503", ""])
+def test_a_check_of_the_vip_that_another_node_makes_hides_the_default_check(reason: str) -> None:
+    """The default check of this backend says "refused", which does not count behind a VIP with a check of its own."""
+    seen = replace(observation(), verdicts={(WEB, TWO): VIPVerdict(Verdict.BAD, reason, OTHER)})
+    assert seen.failure_of(WEB, TWO) == ((OTHER, reason) if reason else None)
+    (row,) = [row for vip in backends(seen)["vips"] for row in vip["backends"] if row["cause"] == "unhealthy"]
+    assert row["detail"] == reason
