@@ -51,7 +51,6 @@ class Host:
         self.tried_at: list[float] = []
         self.audits = 0
         self.is_broken = False
-        self.is_checking = True
 
     def before_ipvs(self, addresses: Iterable[str], _services: Iterable[ServiceKey]) -> None:
         self._check()
@@ -69,8 +68,7 @@ class Host:
         return False
 
     def _check(self) -> None:
-        if self.is_checking:
-            assert all(ServiceKey.tcp(address, 80).packed in self.kernel.services for address in self.addresses)
+        assert all(ServiceKey.tcp(address, 80).packed in self.kernel.services for address in self.addresses)
 
 
 class Rig:

@@ -255,11 +255,18 @@ async def test_what_is_left_after_the_exit(on_exit: str, connections: int, left:
     async with reconciling(host=True, on_exit=on_exit) as rig:
         await rig.apply(vip(WEB, 2))
         rig.kernel.connect(WEB, SECOND, active=connections)
-        rig.host.is_checking = on_exit != "drain"  # a drain removes the service first, and its address right afterwards
     assert rig.kernel.weights() == left
     assert rig.host.addresses == ({WEB.address} if left else set())
     assert rig.ledger.keys == ({WEB} if left else set())
     assert round(trio.current_time()) == (30 if waits else 0)
+
+
+@on_virtual_clock
+async def test_a_drain_on_exit_removes_an_idle_vip_while_another_one_keeps_its_connections() -> None:
+    async with reconciling(host=True, on_exit="drain") as rig:
+        await rig.apply(vip(WEB, 2), vip(API, 2))
+        rig.kernel.connect(WEB, SECOND, active=1)
+    assert (rig.kernel.weights(WEB), rig.kernel.weights(API), rig.host.addresses) == ({2: 0}, None, {WEB.address})
 
 
 @on_virtual_clock

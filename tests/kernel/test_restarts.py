@@ -188,3 +188,24 @@ def until_said(daemon: subprocess.Popen[str], words: str) -> None:
             assert "waiting: " in line
             return
     raise AssertionError("it has ended")
+
+
+def test_a_drain_on_exit_leaves_neither_the_service_nor_its_address(tmp_path: Path) -> None:
+    with DaemonCluster(2, tmp_path, settings={"ipvs.on_exit": "drain", "health.check": ""}) as cluster:
+
+        def has_address() -> bool:
+            with cluster.namespaces.inside(0), socket.socket() as probe:
+                try:
+                    probe.bind(("11.0.0.1", 0))
+                except OSError:
+                    return False
+            return True
+
+        backend = f'{{ address = "{cluster.address(1)}", port = 8000 }}'
+        cluster.say(0, f'[[vip]]\nlisten = "tcp://11.0.0.1:80"\nbackend = [{backend}]\n')
+        cluster.start([0])
+        cluster.wait_until(lambda: rows(cluster, 0) and has_address(), "the VIP is served")
+        cluster.signal(0, signal.SIGTERM)
+        assert cluster.wait_ended(0) == 0
+        with cluster.table(0) as table:
+            assert (list(table.snapshot()), has_address()) == ([], False)

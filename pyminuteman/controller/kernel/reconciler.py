@@ -376,19 +376,23 @@ class Reconciler:
         if self._kernel.options.on_exit == "keep" or self._keep_on_exit or self._wanted is None:
             return
         end = trio.current_time() + _EXIT_SECONDS / 2
-        if is_flush := self._kernel.options.on_exit == "flush":
-            await self._announce(frozenset())
+        announced: frozenset[ServiceKey] | None = None
+        if self._kernel.options.on_exit == "flush":
+            announced = frozenset()
+            await self._announce(announced)
         while True:
             try:
-                report, left = await trio.to_thread.run_sync(self._kernel.empty, table, limiter=self._limiter)
+                draining = await trio.to_thread.run_sync(self._kernel.empty, table, announced, limiter=self._limiter)
             except (IPVSError, LedgerError) as error:
                 _log.warning("on exit, some services were not removed from the kernel or the ledger: %s", error)
                 return
-            if not is_flush:
-                await self._announce(left)
-            if not report.draining or trio.current_time() > end:
+            if draining != announced:  # the next pass removes the services whose addresses are withdrawn here
+                announced = draining
+                await self._announce(announced)
+            elif not draining or trio.current_time() > end:
                 return
-            await trio.sleep(_MIN_DRAIN_POLL_SECONDS)
+            else:
+                await trio.sleep(_MIN_DRAIN_POLL_SECONDS)
 
     async def _announce(self, services: frozenset[ServiceKey]) -> None:
         """Update the host directly, since its follower task has stopped."""

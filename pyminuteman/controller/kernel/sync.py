@@ -404,17 +404,23 @@ class KernelSync:
     def _is_recognised(self, service: Service, rows: tuple[Any, ...], current: Snapshot) -> bool:
         return bool(self._ledger.problem) and current.entries[service.key.packed] == pack_service(service, rows)
 
-    def empty(self, table: IPVSTable) -> tuple[ApplyReport, frozenset[ServiceKey]]:
-        """Remove all our services according to ``on_exit``, and return those that remain. When draining, call it repeatedly.
+    def empty(self, table: IPVSTable, announced: Collection[ServiceKey] | None) -> frozenset[ServiceKey]:
+        """Remove all our services according to ``on_exit``, and return those that still drain. Call it until none does.
+
+        The services that the host announces, or with None all, lose only their backends. An address without its service would
+        lead connections to the host's own port.
 
         Raises:
             IPVSError: The table could not be changed.
             LedgerError: Removed services are still in the ledger.
         """
         self._unsettled = Unsettled()  # on exit, unsettled services go too
-        report = table.flush() if self.options.on_exit == "flush" else table.converge({})
-        self._ledger.strike(key for key in self._ledger.keys if not report.draining)
-        return report, frozenset(service.key for service in table.snapshot(audit=False) if self.is_ours(service.key))
+        ours = (service for service in table.snapshot(audit=announced is None) if self.is_ours(service.key))
+        staying: Services = {service: () for service in ours if announced is None or service.key in announced}
+        report = table.flush() if self.options.on_exit == "flush" else table.converge(staying)
+        if not staying and not report.draining:
+            self._ledger.strike(self._ledger.keys)
+        return frozenset(key for key, _, _ in report.draining)
 
 
 def _connections_to_cut(
