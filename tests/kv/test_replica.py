@@ -18,7 +18,7 @@ from pyminuteman.kv.owner_liveness import Presence
 from pyminuteman.kv.replica import Replica
 from pyminuteman.kv.replication import Broadcast, Output, SendTo
 from pyminuteman.kv.store import Entry, StoreLimits
-from pyminuteman.membership.effects import EpochTaken, MemberDown, MemberLeft, MemberUpdated
+from pyminuteman.membership.effects import EpochTaken, LocalStall, MemberDown, MemberLeft, MemberUpdated, PartitionSuspected
 from tests.kv.support import EPOCH, actor, node
 from tests.membership.support import make_record
 
@@ -470,3 +470,13 @@ def test_the_entries_of_a_member_outlast_its_failure_but_not_its_leaving(notific
     first = cluster.replicas[1]
     first.on_membership(notification(replace(make_record(2), id=node(2), epoch=EPOCH)), cluster.now)
     assert first.owners.get(node(2), "k") == value
+
+
+@pytest.mark.parametrize("notification", [LocalStall(2.0), PartitionSuspected(unreachable=1, reachable=1)])
+def test_news_of_the_membership_that_names_no_member_changes_nothing(notification: LocalStall | PartitionSuspected) -> None:
+    cluster = Cluster(1)
+    cluster.add(2, entries={"k": b"v"})
+    cluster.run(10)
+    first = cluster.replicas[1]
+    assert first.on_membership(notification, cluster.now) == []
+    assert first.owners.get(node(2), "k") == b"v"
