@@ -44,6 +44,6 @@ def test_an_unknown_cursor_requires_a_full_listing(monkeypatch: Any) -> None:
 
 def test_the_same_state_keeps_its_cursor() -> None:
     changes, state = VIPChanges("a"), {VIPKey.tcp("11.0.0.1", 80): object()}
-    cursor = changes.update(state)  # type: ignore[arg-type]
-    assert changes.update(state) == cursor  # type: ignore[arg-type]
+    cursor = changes.update(state)
+    assert changes.update(state) == cursor
     assert changes.since(cursor) == []

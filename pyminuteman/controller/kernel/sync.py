@@ -405,10 +405,10 @@ class KernelSync:
         return bool(self._ledger.problem) and current.entries[service.key.packed] == pack_service(service, rows)
 
     def empty(self, table: IPVSTable, announced: Collection[ServiceKey] | None) -> frozenset[ServiceKey]:
-        """Remove all our services according to ``on_exit``, and return those that still drain. Call it until none does.
+        """Remove all our services according to ``on_exit``, and return those that still drain.
 
         The services that the host announces, or with None all, lose only their backends. An address without its service would
-        lead connections to the host's own port.
+        lead connections to the host's own port. So the caller withdraws those that no longer drain, and calls this again.
 
         Raises:
             IPVSError: The table could not be changed.
