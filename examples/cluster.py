@@ -40,8 +40,8 @@ DRAW_SECONDS: Final = 0.1
 FORM_SECONDS: Final = 60.0
 NODES_MIN, NODES_MAX = 2, 200
 VERBS: Final = ("kill", "freeze", "thaw", "leave", "revive")
-WORDS: Final = {"alive": "alive", "suspect": "suspect", "down": "down", "left": "gone for good"}
-COLORS: Final = {"alive": "green", "suspect": "yellow", "down": "red", "left": "blue", "starting": "dim", "unknown": "dim"}
+WORDS: Final = {"alive": "alive", "suspect": "suspect", "unheard": "unheard", "down": "down", "left": "gone for good"}
+COLORS: Final = {"alive": "green", "suspect": "yellow", "unheard": "cyan", "down": "red", "left": "blue", "unknown": "dim"}
 
 
 @dataclass
@@ -163,7 +163,7 @@ class Cluster:
         if name == node.name:
             node.ids, node.ready = {about}, True
             yield f"{name} runs"
-        elif kind in {"up", "suspect", "down", "left"}:
+        elif kind == "up" or kind in WORDS:
             status = node.statuses[about] = "alive" if kind == "up" else kind
             subject = self.nodes[int(name[1:])]
             before = self.agreed.get(name)

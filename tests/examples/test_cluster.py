@@ -17,11 +17,13 @@ import subprocess
 import sys
 import termios
 import time
+from collections.abc import Iterator
 from pathlib import Path
 from types import ModuleType
 
 import pytest
 
+from pyminuteman.membership import MemberStatus
 from tests.support.waiting import PATIENCE_SECONDS
 
 EXAMPLE = Path(__file__).parents[2] / "examples" / "cluster.py"
@@ -163,24 +165,42 @@ def test_an_interrupted_example_stops_its_nodes(port: str) -> None:
 
 
 def test_keys_and_picture_on_a_terminal(port: str) -> None:
+    with on_a_terminal(3, port) as seen:
+        seen.press("1k")
+        seen.wait("n1 is down: all 2 others say so")
+        seen.wait("is gone")
+        seen.press("r")
+        seen.wait("n1 is alive: all 2 others say so")
+        seen.press("f")
+        seen.wait("freeze n1")
+        seen.wait("frozen")
+
+
+def test_the_picture_shows_what_a_lone_survivor_says(port: str) -> None:
+    with on_a_terminal(2, port) as seen:
+        seen.press("1k")
+        seen.wait("1 unheard")
+        seen.wait("n1 is unheard")
+
+
+def test_every_status_of_a_member_can_be_shown() -> None:
+    assert set(example.WORDS) == set(example.COLORS) - {"unknown"} == {status.value for status in MemberStatus}
+
+
+@contextlib.contextmanager
+def on_a_terminal(nodes: int, port: str) -> Iterator[Terminal]:
+    """The example, once its cluster has formed. Afterwards the key q must end it and its nodes."""
     master, slave = pty.openpty()
     fcntl.ioctl(slave, termios.TIOCSWINSZ, struct.pack("HHHH", 30, 110, 0, 0))
-    command = [sys.executable, str(EXAMPLE), "--nodes", "3", "--port", port]
+    command = [sys.executable, str(EXAMPLE), "--nodes", str(nodes), "--port", port]
     environment = {**os.environ, "TERM": "xterm", "COLUMNS": "110", "LINES": "30"}
     with subprocess.Popen(command, stdin=slave, stdout=slave, stderr=slave, env=environment, start_new_session=True) as process:
         os.close(slave)
         try:
             seen = Terminal(master)
-            seen.wait("all 3 see all")
-            os.write(master, b"1k")
-            seen.wait("n1 is down: all 2 others say so")
-            seen.wait("is gone")
-            os.write(master, b"r")
-            seen.wait("n1 is alive: all 2 others say so")
-            os.write(master, b"f")
-            seen.wait("freeze n1")
-            seen.wait("frozen")
-            os.write(master, b"q")
+            seen.wait(f"all {nodes} see all")
+            yield seen
+            seen.press("q")
             seen.drain()
             assert process.wait(PATIENCE_SECONDS) == 0
         finally:
@@ -193,6 +213,9 @@ class Terminal:
     def __init__(self, master: int) -> None:
         self.master = master
         self.text = ""
+
+    def press(self, keys: str) -> None:
+        os.write(self.master, keys.encode())
 
     def read(self) -> bool:
         if not select.select([self.master], [], [], 0.5)[0]:
