@@ -24,6 +24,8 @@ cp {root}/tests/support/stand_ins/systemctl /usr/bin/systemctl
 rm -rf /var/lib/man-db/auto-update /var/lib/apt/lists/* /etc/minuteman /var/lib/minuteman
 sed -i /^minuteman:/d /etc/passwd /etc/group
 cp {packages}/*.deb .
+mkdir /run/web; echo served > /run/web/index.html
+setsid python3 -m http.server --directory /run/web 8080 > /run/web.out 2>&1 &
 """
 BEFORE: Final = """
 apt-get install -y ./minuteman_0.1.0_*.deb
@@ -33,7 +35,7 @@ systemd-analyze verify --man=yes minuteman.service
 dpkg --verify minuteman
 getent passwd minuteman | grep :/var/lib/minuteman:
 install -d /var/lib/minuteman
-printf '[[vip]]\\nlisten = "tcp://198.18.0.1:80"\\nbackend = [{ address = "10.0.0.5" }]\\n' > /etc/minuteman/vips.d/web.toml
+printf '[[vip]]\\nlisten = "tcp://198.18.0.1:80"\\nbackend = [{ address = "10.61.0.1", port = 8080 }]\\n' > /etc/minuteman/vips.d/web.toml
 minuteman init
 minuteman ipvs list | grep 198.18.0.1:80
 """
@@ -51,6 +53,8 @@ def main(packages: str) -> None:
             machines.carry_out(Step(0, "", "web1", command, ("...",)))
         for step in steps(PAGE):
             machines.carry_out(step)
+            if step.section != "Uninstall":
+                assert machines.prepare("web1", "curl -sS --max-time 20 http://198.18.0.1") == "served\n"
 
 
 if __name__ == "__main__":
