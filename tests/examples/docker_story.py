@@ -62,7 +62,9 @@ def tell(machines: Machines, meanwhile: Callable[[Machines], None] = lambda _: N
     until(lambda: set(machines.prepare("host2", often).split()) == near | far, "host2 reaches all servers too")
 
     asking = in_client(f"until test -e /tmp/enough; do {_ASK}; done; wait")
-    machines.prepare("host1", f"({asking}; echo end) > /run/answers 2>&1 & until test -s /run/answers; do sleep 0.1; done")
+    machines.prepare("host1", f"touch /run/answers; ({asking}; echo end) > /run/answers 2>&1 &")
+    # Compose may stop the server within a second, before its first turn has come.
+    until(lambda: set(machines.prepare("host1", "cat /run/answers").split()) >= near | far, "every server has answered")
     carry_out("Stop a server")
     assert len(containers("host2", "server")) == 1
     machines.prepare("host1", f"{in_client(': > /tmp/enough')}; until grep -qx end /run/answers; do sleep 0.1; done")

@@ -133,4 +133,6 @@ def type_pages(debian: Path, *which: str) -> None:
     command = [sys.executable, "-m", "tests.packaging.pages_as_typed", str(debian), *which]
     done = run_in_guest(command, timeout=900, cwd=str(ROOT), ro=[str(debian)], rw=[], mem="2G")
     if done.returncode:
-        pytest.fail(f"{done.stdout.decode()}\n{done.stderr.decode()}", pytrace=False)
+        # A guest whose kernel has died leaves no traceback. Only its console says what happened.
+        ending = f"--- exit code {done.returncode}, and the end of the console\n{done.console[-3000:]}"
+        pytest.fail(f"{done.stdout.decode()}\n{done.stderr.decode()}\n{ending}", pytrace=False)
