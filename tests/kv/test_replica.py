@@ -480,3 +480,15 @@ def test_news_of_the_membership_that_names_no_member_changes_nothing(notificatio
     first = cluster.replicas[1]
     assert first.on_membership(notification, cluster.now) == []
     assert first.owners.get(node(2), "k") == b"v"
+
+
+def test_the_entries_of_a_member_that_is_down_end_with_their_lease() -> None:
+    cluster = Cluster(2)
+    cluster.add(3, entries={"k": b"v"})
+    cluster.run(10)
+    del cluster.replicas[3]
+    cluster.link()
+    informed, uninformed = cluster.replicas.values()
+    informed.on_membership(MemberDown(replace(make_record(3), id=node(3), epoch=EPOCH)), cluster.now)
+    cluster.run(2 * cluster.limits.lease_seconds)
+    assert (informed.owners.get(node(3), "k"), uninformed.owners.get(node(3), "k")) == (None, b"v")
