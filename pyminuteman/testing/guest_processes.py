@@ -86,13 +86,14 @@ def sweep() -> list[str]:
 
 
 def free_cpu() -> int:
-    """The core, of those this process may use, that carries the fewest guests' processes."""
-    load = dict.fromkeys(sorted(os.sched_getaffinity(0)), 0)
-    for pid, _, _ in _of_guests():
+    """The core, of those this process may use, that carries the fewest guests."""
+    # Each process in a guest is one on the host too, but only one of them runs at a time. So guests are counted, not processes.
+    guests: dict[int, set[str]] = {cpu: set() for cpu in sorted(os.sched_getaffinity(0))}
+    for pid, _, run_dir in _of_guests():
         with contextlib.suppress(OSError):
-            for cpu in os.sched_getaffinity(pid) & load.keys():
-                load[cpu] += 1
-    return min(load, key=load.__getitem__)
+            for cpu in os.sched_getaffinity(pid) & guests.keys():
+                guests[cpu].add(run_dir)
+    return min(guests, key=lambda cpu: len(guests[cpu]))
 
 
 @contextlib.contextmanager

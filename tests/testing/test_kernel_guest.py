@@ -338,6 +338,15 @@ class TestNothingIsLeft:
             assert {min(os.sched_getaffinity(pid)) for pid in processes_of(run_base)} == {cpus[0]}
             assert len(cpus) == 1 or guest_processes.free_cpu() != cpus[0]
 
+    @pytest.mark.usefixtures("guest_not_needed")
+    def test_a_guest_of_many_processes_counts_as_one(self, monkeypatch: pytest.MonkeyPatch) -> None:
+        on_core_0 = [(pid, 0, "large") for pid in range(100, 140)]
+        on_core_1 = [(200, 0, "small"), (201, 0, "another")]
+        cores = {0: {0, 1}} | {pid: {0} for pid, _, _ in on_core_0} | {pid: {1} for pid, _, _ in on_core_1}
+        monkeypatch.setattr(guest_processes, "_of_guests", lambda: on_core_0 + on_core_1)
+        monkeypatch.setattr(os, "sched_getaffinity", cores.__getitem__)
+        assert guest_processes.free_cpu() == 0
+
     def test_sweep_spares_a_directory_about_to_be_locked(self, run_base: pathlib.Path) -> None:
         young, old = run_base / "pmm-guest-young", run_base / "pmm-guest-old"
         young.mkdir()
