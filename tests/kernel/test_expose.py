@@ -36,6 +36,8 @@ SYSCTLS = Path(__file__).parents[2] / "contrib/systemd/sysctl.d/50-minuteman.con
 PUBLIC = "192.0.2.10"
 SLOW_ADVERTS = "advert_int 1.5"
 """For director b. With the example's interval, a stall of one second makes a take the address from it."""
+SLOW_CHECK_SECONDS = 15
+"""To ask the daemon takes a tenth of a second on a host, and several seconds in a guest that shares its core."""
 GROUP = "users"
 """Stands for the group minuteman, which only a machine with the package has."""
 
@@ -263,10 +265,10 @@ def test_haproxy_on_an_edge_host(site: Site, client: Client, tmp_path: Path) -> 
 
 
 class Directors:
-    """Two directors with keepalived as in the example, and two backends."""
+    """Two directors, on which keepalived can be started as in the example, and two backends."""
 
     def __init__(self, site: Site, stack: contextlib.ExitStack, form: str, directory: Path) -> None:
-        self._site = site
+        self._site, self._directory = site, directory
         self.servers: list[socket.socket] = []
         self._example = EXPOSE / "keepalived"
         for node, public, private in (("a", "192.0.2.3", "10.0.0.1"), ("b", "192.0.2.4", "10.0.0.2")):
@@ -277,12 +279,10 @@ class Directors:
         for number in (1, 2):
             self._add_backend(form, number)
         # Where "nobody", as whom keepalived runs the check, may go.
-        etc = Path(tempfile.mkdtemp(dir="/run"))
-        stack.callback(shutil.rmtree, etc)
-        etc.chmod(0o755)
-        shutil.copy(self._example / "check-vip", etc)
-        for node in ("a", "b"):
-            self._start(node, etc, directory)
+        self._etc = Path(tempfile.mkdtemp(dir="/run"))
+        stack.callback(shutil.rmtree, self._etc)
+        self._etc.chmod(0o755)
+        shutil.copy(self._example / "check-vip", self._etc)
 
     def _add_backend(self, form: str, number: int) -> None:
         site, node = self._site, f"b{number}"
@@ -294,9 +294,14 @@ class Directors:
         else:
             self.servers.append(site.serve(node, f"web{number}", f"10.0.0.1{number}", 8080))
 
-    def _start(self, node: str, etc: Path, directory: Path) -> None:
+    def start(self, node: str, check_seconds: int | None = None) -> None:
+        etc, directory = self._etc, self._directory
         text = (self._example / f"keepalived-{node}.conf").read_text()
         assert text.count("/etc/keepalived/") == 1
+        times = re.search(r"interval (\d+)\s+timeout \1\n", text)
+        assert times, "checks pile up if one may outlast the interval"
+        if check_seconds:
+            text = text.replace(times[0], times[0].replace(times[1], str(check_seconds)))
         if node == "b":
             text, count = re.subn(r"advert_int \S+", SLOW_ADVERTS, text)
             assert count == 1
@@ -315,6 +320,8 @@ def test_keepalived_moves_the_address(
 ) -> None:
     vips = EXPOSE / f"keepalived/vips-{form}.toml"
     directors = Directors(site, stack, form, tmp_path)
+    directors.start("a")
+    directors.start("b")
     holders = directors.holders
     sources = {"masquerade": "10.0.0.2", "route": "192.0.2.2"}
 
@@ -367,12 +374,13 @@ def test_keepalived_asks_the_daemon(
         + text.replace("/etc/minuteman/vips.toml", str(EXPOSE / "keepalived/vips-masquerade.toml"))
     )
     site.start("a", sys.executable, "-m", "pyminuteman", "run", "--config", config)
+    directors.start("a", SLOW_CHECK_SECONDS)
     until(lambda: directors.holders() == ["a"], "a has the address, so keepalived's user may ask the daemon", 120)
     client.until_it_passes()
 
     for server in directors.servers:
         end_listener(server)
-    until(lambda: directors.holders() == [], "a gives the address up")
+    until(lambda: directors.holders() == [], "a gives the address up, which takes three checks", 120)
     with site.inside("a"), IPVSTable(scope=Scope.everything()) as table:
         assert "-m -w 1" in table.export(), "the service fails open, so the table could not have told"
 
