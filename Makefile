@@ -61,7 +61,7 @@ test-qemu: ## the tests that matter most on a second kernel: Debian's own, of se
 	@$(VENV)/python -m pytest --kernel=qemu --kernel-required $(ON_QEMU) \
 		-k "not fake and not puppet and not (test_packet_filter.py and iptables) and ($(SECOND_CHANCE_ON_QEMU))" $(ARGS)
 
-test-install: ## the release of `make dist` on a fresh Debian 12 and 13, upgraded and removed, and the image; some minutes, as root
+test-install: ## the release of `make dist` on a fresh Debian 12 and 13, upgraded and removed, and the image; half an hour, as root
 	@tools/install.sh dev
 	@$(VENV)/python -m pytest tests/packaging/fresh_debian.py tests/packaging/upgrade_page.py tests/packaging/container_image.py $(ARGS)
 
