@@ -47,7 +47,9 @@ def _terminate(number: int, _: object) -> None:
     sys.exit(128 + number)
 
 
-def play(seconds_per_step: float, rate: float, channel: str, *, stay: bool, pause: bool, in_guest: bool) -> int:
+def play(
+    seconds_per_step: float, rate: float, channel: str, *, stay: bool, pause: bool, keep_going: bool, in_guest: bool
+) -> int:
     """Set up, play, clear up; returns the exit code.
 
     Args:
@@ -56,6 +58,7 @@ def play(seconds_per_step: float, rate: float, channel: str, *, stay: bool, paus
         channel: To the web pages' server: a terminal's path, or the number of a descriptor.
         stay: Whether to go on until somebody ends it, once all is said.
         pause: Whether to wait for Enter after each change.
+        keep_going: Whether to play on after a claim that does not hold.
         in_guest: Whether this is a guest kernel.
     """
     die_with_parent(os.getppid())
@@ -67,7 +70,7 @@ def play(seconds_per_step: float, rate: float, channel: str, *, stay: bool, paus
     with ExitStack() as stack:
         try:
             terminal = int(channel) if channel.isdigit() else os.open(channel, os.O_RDWR | os.O_NOCTTY)
-            stage, keyboard = _set_up(stack, rate, terminal, in_guest=in_guest)
+            stage, keyboard = _set_up(stack, rate, terminal, keep_going=keep_going, in_guest=in_guest)
             scenario = Scenario(stage, seconds_per_step, stays=stay, pause=partial(_pause, stage, keyboard) if pause else None)
             scenario.play()
         except ClaimFailed as error:
@@ -77,8 +80,11 @@ def play(seconds_per_step: float, rate: float, channel: str, *, stay: bool, paus
         if stage is None or not stage.steps:
             emit("broken", reason=reason)
             return 1
+        played = not reason
+        reason = next((missed for step in stage.steps for missed in step.missed), "") if played else reason
         emit("summary", ok=not reason, reason=reason, **stage.summary())
-        if stay and not reason:
+        if stay and played:
+            emit("place", text="all is said; it goes on until Ctrl-C")
             scenario.go_on()
     return 1 if reason else 0
 
@@ -91,7 +97,7 @@ def _pause(stage: Stage, keyboard: Channel) -> None:
     keyboard.wait()
 
 
-def _set_up(stack: ExitStack, rate: float, descriptor: int, *, in_guest: bool) -> tuple[Stage, Channel]:
+def _set_up(stack: ExitStack, rate: float, descriptor: int, *, keep_going: bool, in_guest: bool) -> tuple[Stage, Channel]:
     """Five nodes that see each other, with nothing to balance yet; and a channel with a message for each Enter."""
     began = now()
     directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="demo-")))
@@ -109,7 +115,7 @@ def _set_up(stack: ExitStack, rate: float, descriptor: int, *, in_guest: bool) -
     cluster.start(range(SIZE))
     for node in range(SIZE):
         cluster.wait_until(partial(_is_up, cluster, node), f"{NAMES[node]} sees all", _UP_SECONDS)
-    stage = stack.enter_context(Stage(cluster, client, tasks, emit))
+    stage = stack.enter_context(Stage(cluster, client, tasks, emit, keep_going=keep_going))
     emit("ready", seconds=round(now() - began, 2), kernel=platform.release(), nodes=SIZE, rate=rate)
     return stage, page.channel
 

@@ -37,10 +37,9 @@ class Nowhere(Exception):
 class Show:
     """Passes the inside's lines on to a screen, and remembers how it ended."""
 
-    def __init__(self, screen: Screen, *, stays: bool = False) -> None:
-        """On this screen; ``stays``: the inside does not end by itself."""
+    def __init__(self, screen: Screen) -> None:
+        """On this screen."""
         self.screen: Final = screen
-        self.stays: Final = stays
         self.summary: Event | None = None
         self.reason = ""
         self.page_url = ""
@@ -64,8 +63,6 @@ class Show:
             elif event["event"] == "summary":
                 self.reason = event["reason"]
                 self.summary = {key: value for key, value in event.items() if key != "event"}
-                if self.stays and not self.reason:
-                    self.screen.show({"event": "place", "text": "all is said; it goes on until Ctrl-C"})
             elif event["event"] == "broken":
                 self.reason = event["reason"]
             elif event["event"] == "paused":
@@ -102,11 +99,12 @@ def main(arguments: list[str] | None = None) -> int:
             options.channel,
             stay=options.stay,
             pause=options.pause,
+            keep_going=options.keep_going,
             in_guest=options.channel == CHANNEL,
         )
     for number in (signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, _terminate)
-    show = Show(_screen(plain=options.plain, record=options.record), stays=options.stay)
+    show = Show(_screen(plain=options.plain, record=options.record))
     try:
         code = _run(options, show)
     except KeyboardInterrupt:
@@ -154,6 +152,9 @@ def _parser() -> argparse.ArgumentParser:
     )
     parser.add_argument("--stay", action="store_true", help="go on after the last step, until Ctrl-C")
     parser.add_argument("--pause", action="store_true", help="wait for Enter after each change, with traffic flowing")
+    parser.add_argument(
+        "--keep-going", action="store_true", help="play all steps even if a claim does not hold; the exit status is still 1"
+    )
     parser.add_argument("--inside", action="store_true", help=argparse.SUPPRESS)
     parser.add_argument("--channel", default="", help=argparse.SUPPRESS)
     return parser
@@ -189,6 +190,7 @@ def _run(options: argparse.Namespace, show: Show) -> int:
     command += ["--seconds-per-step", str(options.seconds_per_step), "--rate", str(options.rate)]
     command += ["--stay"] if options.stay else []
     command += ["--pause"] if options.pause else []
+    command += ["--keep-going"] if options.keep_going else []
     reason = None
     if options.kernel != "guest":
         reason = why_no_host_ipvs()

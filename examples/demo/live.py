@@ -62,8 +62,9 @@ class LiveScreen:
                 self._say(text, "magenta")
             case {"event": "said", "node": node, "text": text}:
                 self._say(f"{node}: {text}", "cyan")
-            case {"event": "claim", "text": text}:
-                self._say(f"ok: {text}", "green")
+            case {"event": "claim" | "missed" as kind, "text": text}:
+                word, colour = ("ok", "green") if kind == "claim" else ("FAIL", "red")
+                self._say(f"{word}: {text}", colour)
             case {"event": "tick"}:
                 self._tick = event
                 self._latencies.append(event["p99"])

@@ -18,6 +18,7 @@ DEADLINE_SECONDS: Final = 2.5
 """TCP sends its first segment again after a second, and then after two more: this gives it one more chance."""
 REPORT_SECONDS: Final = 0.1
 _STALL_SECONDS: Final = 0.25
+_BURST: Final = 10
 _LINE: Final = b"GET / HTTP/1.1\r\nHost: web.example\r\nConnection: close\r\n\r\n"
 
 
@@ -53,9 +54,12 @@ class Client:
     def turn(self) -> None:
         """Start what is due, wait until something more is, and handle what arrived meanwhile."""
         self._forgive_stall()
-        while not self.stopping and self._due <= now():
-            # After a stall there is no burst: what was not started does not count as sent.
-            self._due = max(self._due + self._pause, now() - 10 * self._pause)
+        # The clock is read once: on a machine that is too slow for the rate, another request would always be due, and those
+        # that are under way would never be served. After a stall, only a few requests are made up for.
+        at = now()
+        self._due = max(self._due, at - _BURST * self._pause)
+        while not self.stopping and self._due <= at:
+            self._due += self._pause
             self.start()
         pause = REPORT_SECONDS if self.stopping else min(max(self._due - now(), 0.0), REPORT_SECONDS)
         for ready, _ in self.selector.select(pause):
@@ -76,7 +80,8 @@ class Client:
 
     def give_up(self) -> None:
         """End the requests that are past their deadline."""
-        at = now()
+        self._forgive_stall()
+        at = self._turned_at
         for connection, request in list(self._running.items()):
             if at > request.deadline:
                 self._end(connection, request, "no answer in time")

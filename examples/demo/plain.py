@@ -52,6 +52,8 @@ def plain_lines(event: Event) -> list[str]:
             lines = [f"  {node}    {text}"]
         case {"event": "claim", "text": text}:
             lines = [f"  ok    {text}"]
+        case {"event": "missed", "text": text}:
+            lines = [f"  FAIL  {text}"]
         case {"event": "step_end", "requests_so_far": requests, "failed_so_far": failed, "seconds": seconds}:
             lines = [f"        {seconds:.1f} s; {requests} requests so far, {failed} failed"]
     return lines

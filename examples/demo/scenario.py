@@ -85,8 +85,7 @@ class Scenario:
         began = self._verb("undrain", "node", drained)
         stage.desired[drained] = 1
         self._converged(f"{drained} has weight 1 in all kernels", _VERB_BOUND_SECONDS + CONVERGED_BOUND_SECONDS, since=began)
-        stage.no_failures()
-        stage.claim(True, "the drain lost no request")
+        stage.no_failures("the drain lost no request")
 
     def _kill(self) -> None:
         stage, name = self.stage, NAMES[_KILLED]
@@ -144,9 +143,8 @@ class Scenario:
         stage, repair = self.stage, self.stage.repairs[-1]
         self._watch_shares()
         stage.play(repair.over - now())  # by then it is known what became of every request that it touched
-        stage.no_failures()
         text = f"requests: {harm_of(stage.harm(repair))}"
-        stage.claim(True, text)
+        stage.no_failures(text)
         stage.step.seen.append(text)
 
     def _return(self) -> None:

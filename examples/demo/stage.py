@@ -45,6 +45,8 @@ class Step:
     claims: list[str] = field(default_factory=list)
     seen: list[str] = field(default_factory=list)
     """What the summary is to say of it."""
+    missed: list[str] = field(default_factory=list)
+    """The claims that did not hold, if the demo kept going. The summary shows them instead of `seen`."""
 
 
 @dataclass(frozen=True)
@@ -68,8 +70,8 @@ class Repair:
 class Stage:
     """The state of the show. ``play`` lets time pass; everything else is done at once. Close it, or use ``with``."""
 
-    def __init__(self, cluster: DaemonCluster, client: Child, tasks: Tasks, emit: Emit) -> None:
-        """Take what :mod:`demo.inside` set up."""
+    def __init__(self, cluster: DaemonCluster, client: Child, tasks: Tasks, emit: Emit, *, keep_going: bool = False) -> None:
+        """Take what :mod:`demo.inside` set up. With ``keep_going``, a claim that does not hold is noted and not raised."""
         self.cluster: Final = cluster
         self.client: Final = client
         self.tasks: Final = tasks
@@ -83,6 +85,7 @@ class Stage:
         self.sent: int | None = None
         """Requests the client started since it was last told to; known once it has stopped."""
         self._emit: Final = emit
+        self._keep_going: Final = keep_going
         self._began: Final = now()
         self._states: dict[str, str] = {}
         self._event: int = cluster.ask(CLIENT, "/v1/events?format=json&since=0")["newest"]
@@ -137,18 +140,28 @@ class Stage:
         Raises:
             ClaimFailed: It is not so.
         """
-        if not holds:
-            but = f"; but {otherwise}" if otherwise else ""
-            raise ClaimFailed(f"step {self.step.number} ({self.step.title}): claimed that {text}{but}")
-        self.step.claims.append(text)
-        self._emit("claim", text=text)
+        if holds:
+            self.step.claims.append(text)
+            self._emit("claim", text=text)
+            return
+        but = f"; but {otherwise}" if otherwise else ""
+        reason = f"step {self.step.number} ({self.step.title}): claimed that {text}{but}"
+        if not self._keep_going:
+            raise ClaimFailed(reason)
+        self.step.missed.append(reason)
+        self._emit("missed", text=reason)
 
-    def no_failures(self) -> None:
-        """Assert that every attempt to connect has succeeded, and that only dying tasks have left requests unanswered."""
+    def no_failures(self, text: str = "") -> None:
+        """Assert that every attempt to connect has succeeded, and that only dying tasks have left requests unanswered.
+
+        If so, ``text`` is shown as a claim that holds.
+        """
         bad = self.record.failures + [one for one in self.record.cut if not any(repair.touches(one) for repair in self.repairs)]
         first = "; ".join(f"{one.error} after {one.seconds:.2f} s, {one.started - self.step.began:+.2f} s" for one in bad[:3])
         if bad:
             self.claim(False, "no request fails", f"{len(bad)} did (from the step's beginning: {first})")
+        elif text:
+            self.claim(True, text)
 
     # What there is
 
@@ -262,7 +275,7 @@ class Stage:
             "seconds": round((step.ended or now()) - step.began, 2),
             "requests": len(requests),
             "failed": sum(request.failed for request in requests),
-            "seen": step.seen,
+            "seen": step.missed or step.seen,
             "claims": step.claims,
         }
 

@@ -1,4 +1,4 @@
-"""The demo's pure parts, its client, and the way to its web page. The demo as a whole asserts itself (`make demo`; test_demo_live)."""
+"""The demo's pure parts, its client, and the way to its web page. The demo as a whole asserts itself (`make demo`)."""
 
 import contextlib
 import http.client
@@ -74,6 +74,7 @@ EVENTS = [
     {"event": "note", "text": "somebody"},
     {"event": "said", "node": "n0", "kind": "member_down", "text": "n3 is down"},
     {"event": "claim", "text": "it holds"},
+    {"event": "missed", "text": "it does not"},
     TICK,
     {"event": "step_end", "requests_so_far": 540, "failed_so_far": 0, **STEP},
 ]
@@ -141,6 +142,7 @@ def test_plain_lines_are_ascii_without_escapes() -> None:
     assert text.isascii()
     assert "\x1b" not in text
     assert "n0    n3 is down" in text
+    assert "FAIL  it does not" in text
     assert "540 requests so far, 0 failed" in text
     assert "tick" not in text
 
@@ -337,6 +339,7 @@ def test_client_blames_no_request_for_its_own_stall(monkeypatch: pytest.MonkeyPa
         client.turn()
         at[0] += 30.0
         client.turn()
+        at[0] += 30.0  # wherever the stall comes
         client.give_up()
         assert not client.idle
         at[0] += 0.2
@@ -344,6 +347,21 @@ def test_client_blames_no_request_for_its_own_stall(monkeypatch: pytest.MonkeyPa
         client.give_up()
         assert client.idle
         client.selector.close()
+
+
+def test_client_that_is_too_slow_for_its_rate_still_reads_answers(
+    serve: Callable[..., int], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    clock = iter(range(100_000))
+    monkeypatch.setattr(load, "now", lambda: next(clock) / 50)  # each look at the clock takes as long as two requests may
+    client = load.Client(100, ("127.0.0.1", serve(GOOD)))
+    client.turn()
+    assert 1 <= client.started <= 11
+    client.stopping = True
+    while not client.idle:
+        client.turn()
+    client.selector.close()
+    assert [row[2] for row in client.finished] == ["n1"] * client.started
 
 
 def test_client_keeps_its_rate(serve: Callable[..., int]) -> None:
