@@ -3,9 +3,9 @@
 # Container images often set it. Every worker and every guest would then compile all tests again, 15 s each.
 unexport PYTHONDONTWRITEBYTECODE
 VENV := .venv/bin
-# Much of the tests is waiting. A file's tests stay together, and each worker that meets a kernel test boots a guest of its own. Files go in the
-# order that tests/conftest.py gives them.
-PARALLEL := --numprocesses 5 --dist loadfile --no-loadscope-reorder
+# A file's tests stay together, and each worker that meets a kernel test boots a guest of its own. Four workers keep two cores busy; more of them
+# mostly slow down the guests, whose daemons run in real time. Files go in the order that tests/conftest.py gives them.
+PARALLEL := --numprocesses 4 --dist loadfile --no-loadscope-reorder
 # On a fresh checkout, once, in two halves, and not by all workers at the same time. The run itself reports what cannot be collected.
 COLLECT := $(VENV)/python -m pytest -p no:cacheprovider --collect-only >/dev/null
 COMPILE_TESTS := [ -d tests/vips/__pycache__ ] || { $(COLLECT) --ignore-glob='tests/[a-i]*' & $(COLLECT) --ignore-glob='tests/[!a-i]*'; wait; }
@@ -53,7 +53,7 @@ coverage: ## checks that the tests reach every branch of the pure modules, in a 
 	@$(VENV)/python -m coverage report --include=$$(echo $(PURE) | tr ' ' ,) --fail-under=100 --skip-covered
 
 test: coverage ## every test; those that need IPVS run in a guest kernel where this one has none
-	@$(VENV)/python -m pytest $(PARALLEL) $(ARGS)
+	@$(VENV)/python -m pytest $(PARALLEL) $(or $(ARGS),-m "not ($(REPEATABLE))")
 
 test-qemu: ## the tests that matter most on a second kernel: Debian's own, of several CPUs and with nftables
 	@tools/install.sh qemu
