@@ -7,6 +7,7 @@ import os
 import shutil
 import signal
 import sys
+from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -91,6 +92,8 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         if item.name == "runTest":  # a state machine of Hypothesis, which its plugin does not mark
             item.add_marker("hypothesis")
     if hasattr(config, "workerinput"):
+        shared = [nodeid for nodeid, count in Counter(item.nodeid for item in items).items() if count > 1]
+        assert not shared, f"a parallel run would leave out all but one of the tests with each of these ids: {shared}"
         _order_files(items)
 
 

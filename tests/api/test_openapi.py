@@ -88,11 +88,20 @@ def served(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 schema = schemathesis.openapi.from_dict(document()).exclude(path="/v1/events")
 
 
-@schema.parametrize()
-@settings(max_examples=20, deadline=None, phases=[Phase.explicit, Phase.generate], suppress_health_check=list(HealthCheck))
-def test_the_server_does_as_the_document_says(case: schemathesis.Case, served: str) -> None:
-    headers = {"Authorization": f"Bearer {TOKEN}", "X-Minuteman": "1"}
-    case.call_and_validate(base_url=served, headers=headers, checks=CHECKS, timeout=PATIENCE_SECONDS)
+def _test_of(operation_id: str) -> object:
+    @schema.include(operation_id=operation_id).parametrize()
+    @settings(max_examples=20, deadline=None, phases=[Phase.explicit, Phase.generate], suppress_health_check=list(HealthCheck))
+    def test(case: schemathesis.Case, served: str) -> None:
+        headers = {"Authorization": f"Bearer {TOKEN}", "X-Minuteman": "1"}
+        case.call_and_validate(base_url=served, headers=headers, checks=CHECKS, timeout=PATIENCE_SECONDS)
+
+    return test
+
+
+# Each operation gets a function of its own. With pytest 9.2, schemathesis gives all tests of one function the same id, and a
+# parallel run keeps only one test for each id.
+for _name in (result.ok().definition.raw["operationId"] for result in schema.get_all_operations()):
+    globals()[f"test_the_server_does_as_the_document_says_for_{_name}"] = _test_of(_name)
 
 
 @pytest.mark.parametrize("query", [{"format": "json"}, {"format": "json", "since": 0}, {"format": "json", "since": 2**63 - 1}])
