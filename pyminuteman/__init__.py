@@ -23,7 +23,7 @@ from typing import TYPE_CHECKING
 
 from pyminuteman.lazy import lazy_exports
 
-__version__ = "0.1.0"  # and in pyproject.toml
+__version__ = "0.2.0"  # the build reads this line, so it must stay a literal
 
 if TYPE_CHECKING:
     from pyminuteman.errors import ConfigurationError as ConfigurationError

@@ -11,7 +11,6 @@ import re
 import subprocess
 import sys
 import tomllib
-from importlib import metadata
 from pathlib import Path
 from types import ModuleType
 
@@ -108,8 +107,10 @@ def test_importing_loads_neither_the_c_module_nor_anything_that_is_not_needed() 
     assert out == "\nFalse\n"
 
 
-def test_the_version_is_that_of_the_project() -> None:
-    assert tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["version"] == pyminuteman.__version__
+def test_the_build_takes_the_version_from_the_package() -> None:
+    settings = tomllib.loads((ROOT / "pyproject.toml").read_text())
+    assert "version" in settings["project"]["dynamic"]
+    assert settings["tool"]["setuptools"]["dynamic"]["version"] == {"attr": "pyminuteman.__version__"}
 
 
 def test_the_package_says_that_it_is_typed() -> None:
@@ -147,4 +148,4 @@ def test_help_has_every_class_of_daily_use() -> None:
     text = pydoc.plain(pydoc.render_doc(pyminuteman))
     for name in promised()["pyminuteman"]:
         assert re.search(rf"(?m)^    (class )?{name}\(", text), name
-    assert f"VERSION\n    {metadata.version('pyminuteman')}\n" in text
+    assert f"VERSION\n    {pyminuteman.__version__}\n" in text

@@ -207,7 +207,10 @@ _VALUES: Final[Mapping[type, Mapping[str, Callable[[Any], object]]]] = {
         "reason": why,
         "connections": lambda row: "-" if row.connections is None else row.connections.active,
     },
-    schema.Member: {"neighbours": lambda row: "-" if row.status in {"down", "left"} else len(row.neighbours)},
+    schema.Member: {
+        "neighbours": lambda row: "-" if row.status in {"down", "left"} else len(row.neighbours),
+        "release": lambda row: row.release or "<0.2.0",  # earlier releases do not tell their version
+    },
     schema.Source: {
         "age_seconds": lambda row: "-" if row.age_seconds is None else f"{row.age_seconds:.0f} s",
         "reason": _source_problems,

@@ -245,6 +245,10 @@ class Member(Struct):
     drain: Mark | None
     backends: Count
     me: bool
+    release: Annotated[
+        str | None,
+        described("The version of pyminuteman that it runs; null if it does not say, as before 0.2.0.", examples=["0.2.0"]),
+    ] = None
 
 
 class Members(Answer, kw_only=True):

@@ -156,6 +156,7 @@ def _member(observation: Observation, record: Record, status: MemberStatus, sinc
         drain=mark_view(drain),
         backends=index.backends[record.id],
         me=record.id == observation.me.id,
+        release=record.release,
     )
 
 

@@ -38,7 +38,7 @@ def list_command(*, path: Path, form: str) -> None:
 def member_lines(members: Plain, now: datetime, *, wide: bool) -> Iterator[str]:
     """A line per member, with a star on the local node. ``wide`` adds ids and tags."""
     rows: list[Sequence[object]] = [
-        ("NAME", "STATUS", "FOR", "ENDPOINT", "BACKENDS", *(("ID", "TAGS") if wide else ()), "DRAINED")
+        ("NAME", "STATUS", "FOR", "ENDPOINT", "BACKENDS", *(("ID", "TAGS") if wide else ()), "VERSION", "DRAINED")
     ]
     for member in members["members"]:
         drain = member["drain"]
@@ -51,7 +51,14 @@ def member_lines(members: Plain, now: datetime, *, wide: bool) -> Iterator[str]:
                 member["endpoint"],
                 member["backends"],
                 *((member["id"], tags) if wide else ()),
+                _release(member),
                 "" if drain is None else f"by {drain['by']} {age(drain['at'], now)} ago{because(drain['reason'])}",
             )
         )
     return aligned(rows)
+
+
+def _release(member: Plain) -> str:
+    if "release" not in member:  # the daemon that we asked is old, so it reads no member's version
+        return "<0.2.0" if member["me"] else "unknown"
+    return member["release"] or "<0.2.0"  # earlier releases do not tell their version

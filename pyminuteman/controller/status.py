@@ -157,7 +157,7 @@ class Observation:
 
     moment: Moment
     software: str
-    """Name and version: ``pyminuteman 0.1.0``."""
+    """Name and version: ``pyminuteman 1.2.3``."""
     started_at: float
     """Seconds of the epoch."""
     cluster: str

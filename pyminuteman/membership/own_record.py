@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 
+from pyminuteman import __version__
 from pyminuteman.addresses import Address, Endpoint, NodeId, canonical_address
 from pyminuteman.arguments import check_list
 from pyminuteman.errors import ConfigurationError
@@ -31,6 +32,7 @@ def own_record(
         addresses=checked_addresses(addresses),
         tags=checked_tags(tags, tags_max_bytes),
         keys=keys,
+        release=__version__,
     )
 
 

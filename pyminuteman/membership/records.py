@@ -40,6 +40,8 @@ _FIELDS_MIN: Final = 9
 _CONTROL: Final = re.compile("[\0-\x1f\x7f-\x9f]")
 """Characters banned from names and tags, which are shown on terminals. Not ``isprintable``: that depends on Python's Unicode
 version, and would reject nodes for being newer."""
+_RELEASE: Final = re.compile("[0-9A-Za-z.+!_-]{1,64}")
+"""The characters of a Python package's version. All of them are safe to show on a terminal."""
 _ID: Final = re.compile(b".{%d}" % NodeId.SIZE, re.DOTALL)
 
 shared_id: Final = lru_cache(maxsize=4096)(NodeId)
@@ -107,6 +109,7 @@ class Record:
         accused: Nodes that it dropped as failed, sorted by id, each with the version known then. A later version refutes it.
         keys: Ids of the keys it holds. It seals with the first.
         protocol: Lowest and highest protocol version that it speaks.
+        release: The version of pyminuteman that it runs, such as ``0.2.0``. None if it does not say, as before 0.2.0.
     """
 
     id: NodeId
@@ -121,6 +124,7 @@ class Record:
     accused: tuple[Version, ...] = ()
     keys: tuple[bytes, ...] = ()
     protocol: tuple[int, int] = (1, 1)
+    release: str | None = None
 
     def encode(self) -> EncodedRecord:
         """Encode the record for the wire.
@@ -150,6 +154,7 @@ class Record:
                 b"".join([VERSION_LAYOUT.pack(*version) for version in self.accused]),
                 self.keys,
                 self.protocol,
+                *(() if self.release is None else (self.release,)),
             )
         )
         if len(body) > BODY_MAX_BYTES:
@@ -204,6 +209,7 @@ class Record:
             accused=_versions(accused),
             keys=tuple(_key(key) for key in _items(keys, _KEYS_MAX)),
             protocol=(low, high),
+            release=_release(body[_FIELDS_MIN]) if len(body) > _FIELDS_MIN else None,
         )
 
 
@@ -243,6 +249,11 @@ def _tag(key: str, value: str) -> tuple[str, str]:
     if _CONTROL.search(key) or _CONTROL.search(value):
         raise ValueError("a control character in a tag")
     return key, value
+
+
+def _release(value: object) -> str | None:
+    # Older nodes accept the record without reading this field. If we rejected it, our tables would never agree with theirs.
+    return value if isinstance(value, str) and _RELEASE.fullmatch(value) else None
 
 
 def _ids(packed: bytes) -> tuple[NodeId, ...]:

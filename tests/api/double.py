@@ -81,10 +81,10 @@ def observation(**changes: Any) -> Observation:
     traffic.add({key: one.rates for key, one in statistics.items()}, WALL - 10)
     made = Observation(
         moment=NOW,
-        software="pyminuteman 0.1.0",
+        software="pyminuteman 0.2.0",
         started_at=WALL - 3600,
         cluster="test",
-        me=record(ME, "one", "10.0.0.1", addresses=("192.0.2.1",), tags=(("rack", "a"),), keys=(b"\x01\x02",)),
+        me=record(ME, "one", "10.0.0.1", addresses=("192.0.2.1",), tags=(("rack", "a"),), keys=(b"\x01\x02",), release="0.2.0"),
         members={OTHER: member, DEAD: dead},
         neighbours=(OTHER,),
         store=StoreSummary("gossip", ready=True, entries=3),

@@ -275,7 +275,9 @@ def test_members_view() -> None:
         "drain": None,
         "backends": 2,
         "me": True,
+        "release": "0.2.0",
     }
+    assert other["release"] is None
     assert (dead["status"], dead["since"], dead["backends"]) == ("down", "2026-11-28T04:17:55.123Z", 1)
     assert (other["drained"], other["drain"], other["neighbours"]) == (True, MARKED, [str(ME)])
 

@@ -20,6 +20,7 @@ import pytest
 from pyminuteman.api.client_errors import DaemonForbidden
 from pyminuteman.cli import exit_codes
 from pyminuteman.cli.backends import backend_lines
+from pyminuteman.cli.members_list import member_lines
 from pyminuteman.cli.status import status_lines
 from pyminuteman.cli.watch import event_line
 from pyminuteman.controller.kernel.status import KernelStatus
@@ -153,6 +154,19 @@ def test_vips_and_members(verb: Any, cli: Console, running: Running) -> None:
     assert verb("members").stdout.splitlines() == said
     assert str(ME) in verb("members", "-o", "wide").stdout
     assert json.loads(verb("members", "list", "-o", "json").stdout)["members"][0]["me"]
+
+
+def test_members_shows_versions(verb: Any) -> None:
+    rows = [line.split() for line in verb("members").stdout.splitlines()]
+    assert [row[5] for row in rows] == ["VERSION", "0.2.0", "<0.2.0", "<0.2.0"]
+
+
+def test_an_old_daemon_knows_no_versions_of_other_members(verb: Any) -> None:
+    answer = json.loads(verb("members", "-o", "json").stdout)
+    for member in answer["members"]:
+        del member["release"]
+    rows = [line.split() for line in member_lines(answer, datetime.now(UTC), wide=False)]
+    assert [row[5] for row in rows] == ["VERSION", "<0.2.0", "unknown", "unknown"]
 
 
 def test_control_characters_in_names_do_not_reach_the_terminal(verb: Any, running: Running) -> None:

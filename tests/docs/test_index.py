@@ -7,10 +7,11 @@ from pathlib import Path
 
 import pytest
 
+from pyminuteman import __version__
 from tests.conftest import ROOT
 
 INDEX = ROOT / "docs/README.md"
-PAGES = [ROOT / "README.md", *sorted(page for page in (ROOT / "docs").rglob("*.md") if page.parent.name != "changelog.d")]
+PAGES = [ROOT / "README.md", ROOT / "CHANGELOG.md", *sorted((ROOT / "docs").rglob("*.md"))]
 _LINK = re.compile(r"\]\(([^)\s]+)\)")
 
 
@@ -39,3 +40,14 @@ def test_link_targets_exist(page: Path) -> None:
 def test_every_page_is_in_the_index() -> None:
     linked = {(INDEX.parent / link.partition("#")[0]).resolve() for link in _LINK.findall(INDEX.read_text())}
     assert {page for page in PAGES if page.is_relative_to(INDEX.parent)} - {INDEX} - linked == set()
+
+
+def test_pages_name_the_packages_of_this_version() -> None:
+    for page in PAGES:
+        named = re.findall(r"minuteman[_-](\d+\.\d+\.\d+)[_-]", page.read_text())
+        current = named[:1] if page.name == "upgrade.md" else named  # that page goes on to install the release before
+        assert set(current) <= {__version__}, page
+
+
+def test_the_changelog_begins_with_this_version() -> None:
+    assert re.findall(r"(?m)^## (\S+)", (ROOT / "CHANGELOG.md").read_text())[0] == __version__

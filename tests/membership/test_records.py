@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Any
 
 import msgpack
@@ -9,8 +10,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from pyminuteman import __version__
 from pyminuteman.addresses import Endpoint
 from pyminuteman.membership.errors import LocalProtocolError, RemoteProtocolError
+from pyminuteman.membership.own_record import own_record
 from pyminuteman.membership.records import BODY_MAX_BYTES, VERSION_LAYOUT, EncodedRecord, Record, Version, unpack_endpoint
 from tests.support.messages import encoded_records as any_encoded
 from tests.support.messages import node_id, record, records
@@ -86,8 +89,35 @@ def decode(body: bytes) -> Record:
     return Record.decode(EncodedRecord(node_id(1), 9, 2, body))
 
 
+def test_a_record_of_an_older_node_has_no_release() -> None:
+    assert len(FIELDS) == 9
+    assert decode(msgpack.packb(FIELDS)).release is None
+
+
+@pytest.mark.parametrize("release", ["0.2.0", "1!2.0rc1.dev3+g12ab-x_y", "1" * 64])
+def test_the_release_follows_the_fields_that_older_nodes_read(release: str) -> None:
+    body = replace(decode(msgpack.packb(FIELDS)), release=release).encode().body
+    assert msgpack.unpackb(body) == [*FIELDS, release]
+    assert decode(body).release == release
+
+
+@pytest.mark.parametrize(
+    "release",
+    ["", "1" * 65, "0.2.0\n", "\x1b[31m", "\x9b31m", "0.2\u202e", "0 2", "<b>", b"0.2.0", 2, 0.2, True, None, ["0.2.0"]],
+)
+def test_a_malformed_release_is_read_as_absent(release: object) -> None:
+    assert decode(msgpack.packb([*FIELDS, release])) == decode(msgpack.packb(FIELDS))
+
+
+def test_a_node_publishes_its_release() -> None:
+    me = own_record(
+        node_id(1), 9, name="a", endpoint=Endpoint("10.0.0.1", 80), tags={}, tags_max_bytes=0, addresses=(), keys=()
+    )
+    assert Record.decode(me.encode()).release == __version__
+
+
 def test_fields_of_a_later_version_are_left_alone() -> None:
-    assert decode(msgpack.packb([*FIELDS, "later", [1, 2]])) == decode(msgpack.packb(FIELDS))
+    assert decode(msgpack.packb([*FIELDS, "0.2.0", "later", [1, 2]])) == decode(msgpack.packb([*FIELDS, "0.2.0"]))
     assert decode(msgpack.packb([*FIELDS[:PROTOCOL], [1, 2, "later"]])).protocol == (1, 2)
 
 

@@ -5,6 +5,7 @@ The directory has the packages that the page names. It runs in a guest kernel, w
 
 from __future__ import annotations
 
+import re
 import sys
 import tempfile
 from pathlib import Path
@@ -15,6 +16,7 @@ from tests.support import machines as support
 from tests.support.documents import Step, steps
 
 PAGE: Final = ROOT / "docs/how-to/upgrade.md"
+OLDER: Final = re.findall(r"--allow-downgrades \./minuteman_([\d.]+)_", PAGE.read_text())[0]
 # The index of this machine's manual, and the lists of all that could be installed, would take longer than all the rest.
 MACHINE: Final = """
 set -e
@@ -27,15 +29,15 @@ cp {packages}/*.deb .
 mkdir /run/web; echo served > /run/web/index.html
 setsid python3 -m http.server --directory /run/web 8080 > /run/web.out 2>&1 &
 """
-BEFORE: Final = """
-apt-get install -y ./minuteman_0.1.0_*.deb
-minuteman --version | grep -x 'minuteman 0.1.0'
+BEFORE: Final = f"""
+apt-get install -y ./minuteman_{OLDER}_*.deb
+minuteman --version | grep -x 'minuteman {OLDER}'
 man -w minuteman.toml
 systemd-analyze verify --man=yes minuteman.service
 dpkg --verify minuteman
 getent passwd minuteman | grep :/var/lib/minuteman:
 install -d /var/lib/minuteman
-printf '[[vip]]\\nlisten = "tcp://198.18.0.1:80"\\nbackend = [{ address = "10.61.0.1", port = 8080 }]\\n' > /etc/minuteman/vips.d/web.toml
+printf '[[vip]]\\nlisten = "tcp://198.18.0.1:80"\\nbackend = [{{ address = "10.61.0.1", port = 8080 }}]\\n' > /etc/minuteman/vips.d/web.toml
 minuteman init
 minuteman ipvs list | grep 198.18.0.1:80
 """

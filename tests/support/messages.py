@@ -125,6 +125,7 @@ records = st.builds(
     ),
     keys=st.lists(st.binary(min_size=4, max_size=4), max_size=3).map(tuple),
     protocol=st.tuples(st.integers(1, 15), st.integers(0, 240)).map(lambda pair: (pair[0], pair[0] + pair[1])),
+    release=st.sampled_from([None, "0.2.0", "1.0.0rc1+local"]),
 ).map(lambda one: replace(one, neighbours=(), accused=()) if one.state is MemberState.LEFT else one)
 
 

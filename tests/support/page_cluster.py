@@ -177,7 +177,7 @@ class PageCluster:
         held = self.held_back
         number = sum(len(vip["backends"]) for vip in self.vips)
         return {
-            "version": 1, "software": "0.1.0", "time": _time(self.now), "cluster": HOSTILE[0] if self.hostile else "production", "problems": self.problems,
+            "version": 1, "software": "0.2.0", "time": _time(self.now), "cluster": HOSTILE[0] if self.hostile else "production", "problems": self.problems,
             "state": "held" if held else "degraded" if self.problems else "running", "sources": self.sources,
             "node": {"id": self.ids[0], "name": self.names[self.ids[0]], "endpoint": "10.0.0.1:61420", "addresses": ["10.0.0.1"],
                      "epoch": 1, "started_at": _time(0)},
@@ -221,7 +221,7 @@ class PageCluster:
                 "id": one, "name": self.names[one], "label": self.names[one], "status": self.states[one], "since": _time(self.since[one]),
                 "endpoint": f"10.0.{i // 250}.{i % 250 + 1}:61420", "addresses": [f"10.0.{i // 250}.{i % 250 + 1}"], "tags": {}, "keys": ["0a1b2c3d"],
                 "epoch": 1, "neighbours": near, "drained": one in self.drained, "drain": self.drained.get(one),
-                "backends": self._backends_of(one), "me": i == 0,
+                "backends": self._backends_of(one), "me": i == 0, "release": None if i == 1 else "0.2.0",
             })  # fmt: skip
         return {"version": 1, "members": rows}
 

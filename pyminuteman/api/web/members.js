@@ -17,7 +17,10 @@ export function worstFirst(items, well, most) {
   return items.filter((item) => chosen.has(item));
 }
 
-const MEMBER = { neighbours: (row) => (["down", "left"].includes(row.status) ? "-" : row.neighbours.length) };
+const MEMBER = {
+  neighbours: (row) => (["down", "left"].includes(row.status) ? "-" : row.neighbours.length),
+  release: (row) => row.release ?? "<0.2.0", // earlier releases do not tell their version
+};
 
 export class Members {
   constructor() {
@@ -58,7 +61,7 @@ export class Members {
 
   show() {
     const wanted = this.search.value.trim().toLowerCase();
-    const texts = (member) => [member.label, member.id, member.endpoint, member.status, ...member.addresses];
+    const texts = (member) => [member.label, member.id, member.endpoint, member.status, MEMBER.release(member), ...member.addresses];
     const matching = this.data.members.filter((member) => !wanted || texts(member).some((text) => text.toLowerCase().includes(wanted)));
     matching.sort((one, other) => natural(one.label, other.label) || natural(one.id, other.id));
     const calm = (member) => member.status === "alive" && !member.drained && !member.me && member.label !== this.linked;

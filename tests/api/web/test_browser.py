@@ -468,6 +468,10 @@ def test_filters(page: Browser, serve: Serve) -> None:
     assert len(page.run(rows)) == len(out) > 0
     page.run(PUT, "#members input", "node-4", "input")
     assert page.run("return document.querySelectorAll('#members tbody tr').length") == 1
+    page.run(PUT, "#members input", "<0.2", "input")
+    assert page.run("return [...document.querySelectorAll('#members td[data-title=Version]')].map(c => c.textContent)") == [
+        "<0.2.0"
+    ]
     page.run(PUT, "#events select", "members", "change")
     assert page.run("return document.querySelectorAll('.events li').length") == sum(
         e["kind"].startswith("member") for e in cluster.events

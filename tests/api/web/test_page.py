@@ -136,6 +136,7 @@ def test_every_member_backend_and_event_is_there() -> None:
             member["status"],
             day_and_time(member["since"]),
             member["endpoint"],
+            member["release"] or "<0.2.0",
             str(member["backends"]),
             "-" if member["status"] == "down" else str(len(member["neighbours"])),
             "",
