@@ -257,7 +257,7 @@ def _destinations(
     vip: VIP, backends: Sequence[Backend], conditions: Conditions, exclusions: list[Exclusion]
 ) -> tuple[tuple[Destination, ...], list[Reason]]:
     """The destinations of one service, and its reasons for failing open."""
-    candidates = _candidates(vip, backends, conditions, exclusions)
+    candidates = _without_harmful_suspicion(vip, _candidates(vip, backends, conditions, exclusions))
     eligible = [candidate for candidate in candidates if candidate.destination.weight]
     best = max({candidate.reach for candidate in eligible}, default=Reach.UP)
     failed = [] if best is Reach.UP else [Reason.SUSPECT if best is Reach.SUSPECT else Reason.DOWN]
@@ -300,6 +300,15 @@ def _destinations(
             destinations.append(_row(destination.address, destination.port, 0, destination.forward))
     assert not usable or any(row.weight for row in destinations), "standing by leaves at least one backend"
     return tuple(destinations), failed
+
+
+def _without_harmful_suspicion(vip: VIP, candidates: list[_Candidate]) -> list[_Candidate]:
+    """A suspicion may be about the daemon alone. Without another backend to use, acting on it would only refuse clients."""
+    if not vip.settings.refuses:
+        return candidates
+    if any(one.destination.weight and one.reach is Reach.UP and one.trouble < _Trouble.UNHEALTHY for one in candidates):
+        return candidates
+    return [one._replace(reach=Reach.UP) if one.reach is Reach.SUSPECT else one for one in candidates]
 
 
 def _standing_by(

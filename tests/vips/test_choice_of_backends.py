@@ -63,7 +63,7 @@ def test_backups_are_used_only_while_no_ordinary_backend_works(conditions, used)
     assert table.weights() == {2: 1, 3: 1, 8: 0, 9: 0}, "a backup keeps its connections when the others are back"
 
 
-@pytest.mark.parametrize("conditions", [{"unhealthy": [2, 9]}, {"ejected": [2, 9]}, {"silent": [2, 9]}])
+@pytest.mark.parametrize("conditions", [{"unhealthy": [2, 9]}, {"ejected": [2, 9]}])
 def test_refuse_uses_no_backend_where_keep_fails_open(conditions):
     keeping, refusing = Table(at(2), at(9)), Table(at(2), at(9, backup=True), when_all_fail="refuse")
     assert (keeping.weights(**conditions), bool(keeping.resolution.failed_open)) == ({2: 1, 9: 1}, True)
@@ -124,3 +124,9 @@ def test_a_restart_does_not_repeat_a_slow_start_and_a_removed_vip_needs_no_timer
     assert table.weights(1001) == {2: 10, 3: 10, 4: 1}
     table.table.replace([])
     assert table.table.again_at == inf
+
+
+def test_a_suspicion_does_not_close_a_vip_that_refuses_when_all_fail():
+    table = Table(at(2), at(3), when_all_fail="refuse")
+    assert table.used(silent=[2]) == {3}
+    assert table.used(silent=[2], unhealthy=[3]) == {2}
