@@ -3,11 +3,15 @@
 # Container images often set it. Every worker and every guest would then compile all tests again, 15 s each.
 unexport PYTHONDONTWRITEBYTECODE
 VENV := .venv/bin
-# A file's tests stay together, and each worker that meets a kernel test boots a guest of its own. Four workers keep two cores busy; more of them
-# mostly slow down the guests, whose daemons run in real time. Files go in the order that tests/conftest.py gives them.
-PARALLEL := --numprocesses 4 --dist loadfile --no-loadscope-reorder
+PYTEST := $(VENV)/python -m pytest
+# Runs a test that failed once more, alone, and prints both outcomes. `make test` never does that.
+PYTEST_TWICE := $(VENV)/python tools/pytest_twice.py
+# A file's tests stay together, and files go in the order that tests/conftest.py gives them.
+BY_FILE := --dist loadfile --no-loadscope-reorder
+# Each worker that meets a kernel test boots a guest. More guests than cores starve their daemons, which then suspect each other.
+GUESTS ?= $(shell cores=$$(nproc); echo $$((cores < 8 ? cores : 8)))
 # On a fresh checkout, once, in two halves, and not by all workers at the same time. The run itself reports what cannot be collected.
-COLLECT := $(VENV)/python -m pytest -p no:cacheprovider --collect-only >/dev/null
+COLLECT := $(PYTEST) -p no:cacheprovider --collect-only >/dev/null
 COMPILE_TESTS := [ -d tests/vips/__pycache__ ] || { $(COLLECT) --ignore-glob='tests/[a-i]*' & $(COLLECT) --ignore-glob='tests/[!a-i]*'; wait; }
 
 # What must be covered to the last branch: the modules without clock, socket or C, which call themselves pure.
@@ -27,7 +31,7 @@ SECOND_CHANCE_ON_QEMU := not (test_second_chance.py and iptables) or (host-ipv4 
 # What a wheel is built from. The whole checkout would send the engine its virtual environment and guest kernels too.
 IMAGE_SOURCES := pyproject.toml setup.py MANIFEST.in README.md LICENSE NOTICE contrib csrc docs/man pyminuteman tools
 
-.PHONY: help install demo quick coverage test test-qemu test-install test-kubernetes mutants simulate headline soak bench bench-membership bench-store bench-sources bench-kubernetes bench-failures bench-datapath docs screenshots deb image dist lint lowest clean
+.PHONY: help install demo quick coverage test test-all test-long test-qemu test-install test-kubernetes mutants simulate headline soak bench bench-membership bench-store bench-sources bench-kubernetes bench-failures bench-datapath docs screenshots deb image dist lint lowest clean
 
 help: ## this list
 	@sed -n 's/^\([a-z-]*\):.*## /  make \1|/p' Makefile | column -t -s '|'
@@ -41,34 +45,43 @@ demo: ## five nodes balance real traffic on a real kernel, and one of them dies;
 	@$(VENV)/python examples/demo $(ARGS)
 
 quick: ## the tests that need no kernel and do not wait, in a minute
-	@tools/install.sh dev
-	@HYPOTHESIS_PROFILE=quick $(VENV)/python -m pytest -q --numprocesses 2 -m "not slow" $(ARGS)
+	@tools/install.sh test
+	@HYPOTHESIS_PROFILE=quick $(PYTEST) -q --numprocesses 2 -m "not slow" $(ARGS)
 
 coverage: ## checks that the tests reach every branch of the pure modules, in a minute or two
-	@tools/install.sh dev
+	@tools/install.sh test
 	@$(COMPILE_TESTS)
 	@$(VENV)/python -m coverage erase
-	@COVERAGE_PROCESS_START=$(CURDIR)/pyproject.toml $(VENV)/python -m pytest -q --numprocesses 2 --dist loadfile -m "$(REPEATABLE)"
+	@COVERAGE_PROCESS_START=$(CURDIR)/pyproject.toml $(PYTEST) -q --numprocesses 2 --dist loadfile -m "$(REPEATABLE)"
 	@$(VENV)/python -m coverage combine -q
 	@$(VENV)/python -m coverage report --include=$$(echo $(PURE) | tr ' ' ,) --fail-under=100 --skip-covered
 
-test: coverage ## every test; those that need IPVS run in a guest kernel where this one has none
-	@$(VENV)/python -m pytest $(PARALLEL) $(or $(ARGS),-m "not ($(REPEATABLE))")
+test: coverage ## the tests that do not depend on the machine's speed, and a compact set on a real kernel
+	@$(PYTEST) -q --numprocesses 4 $(BY_FILE) -m "not long and not kernel and not ($(REPEATABLE))" $(ARGS)
+	@$(PYTEST) -q -m "kernel and not long" tests/contracts tests/kernel $(ARGS)
+
+test-all: test ## every test: `make test`, and then real servers, Docker, a browser, packaging, sanitizers and a second kernel
+	@$(MAKE) --no-print-directory test-long
+	@$(MAKE) --no-print-directory test-qemu
+
+test-long: ## what `make test-all` adds on the first kernel
+	@tools/install.sh dev
+	@$(PYTEST_TWICE) -q --numprocesses $(GUESTS) $(BY_FILE) -m long $(ARGS)
 
 test-qemu: ## the tests that matter most on a second kernel: Debian's own, of several CPUs and with nftables
 	@tools/install.sh qemu
 	@echo "QEMU emulates a machine: it takes half a minute to boot and to find the tests, before the first one ends" >&2
-	@$(VENV)/python -m pytest --kernel=qemu --kernel-required $(ON_QEMU) \
+	@$(PYTEST_TWICE) --kernel=qemu --kernel-required $(ON_QEMU) \
 		-k "not fake and not puppet and not (test_packet_filter.py and iptables) and ($(SECOND_CHANCE_ON_QEMU))" $(ARGS)
 
 test-install: ## the release of `make dist` on a fresh Debian 12 and 13, upgraded and removed, and the image; half an hour, as root
 	@tools/install.sh dev
-	@$(VENV)/python -m pytest tests/packaging/fresh_debian.py tests/packaging/upgrade_page.py tests/packaging/container_image.py $(ARGS)
+	@$(PYTEST) tests/packaging/fresh_debian.py tests/packaging/upgrade_page.py tests/packaging/container_image.py $(ARGS)
 
 test-kubernetes: ## the source of that name against a real API server, which micromamba, mamba or conda fetches
 	@tools/install.sh dev
 	@tools/fetch_kubernetes.sh
-	@PMM_KUBERNETES=$${PMM_KUBERNETES:-$(CURDIR)/.cache/kubernetes} $(VENV)/python -m pytest tests/sources/test_kubernetes.py $(ARGS)
+	@PMM_KUBERNETES=$${PMM_KUBERNETES:-$(CURDIR)/.cache/kubernetes} $(PYTEST) tests/sources/test_kubernetes.py $(ARGS)
 
 mutants: ## the share of small faults that the quick tests catch, in ten minutes: make mutants SAMPLE=25 SEED=0
 	@tools/install.sh dev
@@ -76,7 +89,7 @@ mutants: ## the share of small faults that the quick tests catch, in ten minutes
 	@$(VENV)/python tools/mutants.py $(if $(SAMPLE),--sample $(SAMPLE)) $(if $(SEED),--seed $(SEED)) $(ARGS)
 
 simulate: ## clusters in one process, seed by seed: make simulate SEEDS=0-4999
-	@tools/install.sh dev
+	@tools/install.sh test
 	@$(VENV)/python -m pyminuteman.testing.simulation --seeds "$(or $(SEEDS),0-4999)" $(ARGS)
 
 soak: ## an hour of churn on ten real daemons, with checkers on: make soak ARGS="--minutes 1"
@@ -145,7 +158,7 @@ dist: ## a release in dist: a wheel for every Linux, the source, a Debian packag
 	@$(VENV)/python tools/make_dist.py dist
 
 lint: ## style, types, layers
-	@tools/install.sh dev
+	@tools/install.sh test
 	@PATH="$(CURDIR)/$(VENV):$$PATH"; set -e; \
 	ruff check --quiet; ruff format --check --quiet; lint-imports --no-logo; python tools/check_c_format.py; mypy
 

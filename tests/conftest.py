@@ -1,4 +1,4 @@
-"""Settings of all tests: the import path, profiles of Hypothesis, which tests are slow, and their order."""
+"""Settings of all tests: the import path, profiles of Hypothesis, the marks of the tiers, and the order of files."""
 
 from __future__ import annotations
 
@@ -17,6 +17,9 @@ from hypothesis import HealthCheck, settings
 ROOT = Path(__file__).parents[1]
 if str(ROOT) not in sys.path:
     sys.path.insert(0, str(ROOT))
+
+from tests import tiers  # noqa: E402 - needs the path
+from tests.support.virtual_time import forbid_threads_under_a_jumping_clock  # noqa: E402
 
 # `make coverage` measures the workers from their first import. Programs that the tests start do not count.
 if "PYTEST_XDIST_WORKER" in os.environ:
@@ -42,21 +45,6 @@ settings.register_profile("sanitizer", _COMMON, derandomize=True, max_examples=1
 settings.register_profile("long", _COMMON, max_examples=5000)
 settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE") or ("ci" if os.environ.get("CI") else "dev"))
 
-SLOW = (
-    "api/test_openapi", "api/web/test_browser", "api/web/test_live_page", "benchmarks", "cli/test_keys_cluster", "cli/test_members",
-    "cli/test_start", "cli/test_vips", "contracts/test_detectors", "csrc", "docs", "examples", "host/test_looks",
-    "host/test_packet_filter", "ipvs/test_drain_of_ended_connections", "kernel", "kv/test_persistence",
-    "kv/test_trio_driver", "membership/test_frozen_interpreter", "membership/test_fuzz_wire", "membership/test_pulse",
-    "membership/test_trio_driver", "netns", "packaging", "simulation", "soak", "test_output", "testing",
-)  # fmt: skip
-"""Folders and files of tests that start programs, or simulate whole clusters."""
-QUICK_LOOPS = (
-    "controller/test_change_events.", "controller/test_claim_reader.", "controller/test_event_log.", "controller/test_host_follower.",
-    "controller/test_publisher.", "controller/test_sources.", "controller/test_status_reader.",
-    "health/test_checks.", "health/test_monitor.", "sources/test_base.", "sources/test_mesos_servers.", "sources/test_push",
-    "vips/test_dns_",
-)  # fmt: skip
-"""Files whose tests with the mark ``trio`` hardly wait, and so count as quick."""
 LONGEST = (
     "api/web/test_browser", "csrc/test_sanitizers", "daemon/test_reloading", "docs/test_how_to", "docs/test_migration",
     "docs/test_one_host", "examples/test_docker_example.", "kernel/test_docker_cluster", "kernel/test_doctor", "kernel/test_second_chance",
@@ -64,6 +52,10 @@ LONGEST = (
     "simulation/test_balancing", "simulation/test_scenarios", "simulation/test_thousand",
 )  # fmt: skip
 """Files that take a minute or more in a parallel run."""
+
+
+def pytest_configure() -> None:
+    forbid_threads_under_a_jumping_clock()
 
 
 @pytest.hookimpl(wrapper=True)
@@ -82,12 +74,12 @@ def pytest_collection_finish() -> None:
     os.environ["PYTEST_ADDOPTS"] = f"{os.environ.get('PYTEST_ADDOPTS', '')} -p no:schemathesis"
 
 
+@pytest.hookimpl(tryfirst=True)  # before -m selects
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """What `make quick` leaves out is marked: those, and whatever needs a kernel or runs a loop, which waits for real time."""
-    slow = tuple(str(ROOT / "tests" / name) for name in SLOW)
     for item in items:
-        waits = item.get_closest_marker("trio") and not item.nodeid.removeprefix("tests/").startswith(QUICK_LOOPS)
-        if str(item.path).startswith(slow) or item.get_closest_marker("kernel") or waits:
+        if tiers.is_long(item):
+            item.add_marker("long")
+        if tiers.is_slow(item):
             item.add_marker("slow")
         if item.name == "runTest":  # a state machine of Hypothesis, which its plugin does not mark
             item.add_marker("hypothesis")

@@ -25,6 +25,7 @@ from pyminuteman.node.node import parts_of
 from pyminuteman.nurseries import open_background
 from pyminuteman.sources.push import PushSource
 from pyminuteman.testing.fake_kernel import FakeKernel
+from tests.support.patience import PATIENT_NODE
 from tests.support.waiting import until, until_async
 
 WEB = VIP.tcp("198.18.0.1", 80, [Backend("10.0.0.5", 8080)])
@@ -92,7 +93,7 @@ CODES = {"ctrl-c": 130, "exit": 3, "error": 4, "cancel": 5}
     [(form, how) for form in ("trio", "asyncio", "blocking") for how in CODES if (form, how) != ("blocking", "cancel")],
 )
 async def test_however_a_program_ends_it_says_goodbye_and_keeps_its_exception(what, form, how):
-    async with open_node(name="witness", bind="127.0.0.1:0", kernel=FakeKernel()) as witness:
+    async with open_node(name="witness", bind="127.0.0.1:0", kernel=FakeKernel(), settings=PATIENT_NODE) as witness:
         runner = parts_of(witness).running.node
         command = [sys.executable, "-W", "error", "-c", PROGRAM, what, form, how, witness.endpoint]
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE}

@@ -19,7 +19,6 @@ from pathlib import Path
 
 import pytest
 import trio
-import trio.testing
 import trustme
 
 from pyminuteman.errors import ConfigurationError
@@ -288,8 +287,8 @@ async def test_transport_failures_raise_http_error_promptly(steady_clock: Steady
 
 
 @pytest.mark.trio
-async def test_a_request_may_wait_longer_than_the_others(mock_clock: trio.testing.MockClock) -> None:
-    mock_clock.autojump_threshold = 0.1  # time passes only while all tasks wait, so a slow host cannot time out the connect
+async def test_a_request_may_wait_longer_than_the_others(steady_clock: SteadyClock) -> None:
+    del steady_clock  # so that a slow host cannot time out the connect
     hasty = HttpOptions(timeout_seconds=0.05)
     async with web_server(Answer(200, {}, [b"1"], silent_seconds=0.5)) as server, HttpClient(server.url, hasty) as client:
         with pytest.raises(HttpError, match="ReadTimeout"):

@@ -1,7 +1,8 @@
 #!/bin/sh
 # Brings what a target of the Makefile takes, and no more, on a fresh Debian or Ubuntu with python3, make and root or sudo: system packages, a
 # virtual environment, the package in it. What is there already is left alone, so a second run takes a second.
-# Usage: tools/install.sh PURPOSE: build (a package of it), dist (a release), install (a checkout to work in), demo, dev (tests), bench, qemu (make test-qemu), mutants
+# Usage: tools/install.sh PURPOSE: build (a package of it), dist (a release), install (a checkout to work in), demo, test (make test),
+# dev (make test-all), bench, qemu (make test-qemu), mutants
 set -eu
 
 purpose=${1:-install}
@@ -36,7 +37,7 @@ on_a_kernel="user-mode-linux kmod iproute2 iptables ipvsadm"
 extra=$purpose
 case $purpose in
 build | dist) extra="" ;;
-install) packages="$packages $on_a_kernel nftables" extra=dev ;; # no browser and no servers: those are for `make test`
+install | test) packages="$packages $on_a_kernel nftables" extra=dev ;; # no browser and no servers: those are for `make test-all`
 demo) packages="$packages $on_a_kernel" extra=daemon ;;
 dev)
     packages="$packages $on_a_kernel nftables clang libclang-rt-dev valgrind libc6-dbg etcd-server etcd-client"
@@ -52,7 +53,7 @@ dev)
 bench) packages="$packages $on_a_kernel valgrind libc6-dbg serf nftables etcd-server ipset haproxy keepalived $containers" ;; # ipset for kube-proxy
 mutants) ;; # only its extra: `make mutants` asks for dev first
 qemu) packages="$packages $on_a_kernel qemu-system-x86 nftables" extra=dev ;;
-*) die "what is '$purpose'? build, dist, install, demo, dev, bench, qemu or mutants" ;;
+*) die "what is '$purpose'? build, dist, install, demo, test, dev, bench, qemu or mutants" ;;
 esac
 if [ "$(id -u)" = 0 ]; then sudo=""; else sudo="sudo"; fi
 
@@ -122,7 +123,7 @@ fi
 # Compiled, for guests are told to write nothing: each process that is started in one would compile it all again, which takes as long as the start.
 "$venv/bin/python" -m compileall -q pyminuteman
 
-if [ "$purpose" = dev ]; then
+if [ "$purpose" = test ] || [ "$purpose" = dev ]; then
     tools/fetch_guest_kernel.sh
     mkdir -p .cache
     [ "$(uname -m)" != x86_64 ] || [ .cache/guest_preload.so -nt tests/support/guest_preload.c ] ||

@@ -39,6 +39,7 @@ from pyminuteman.kv import open_store
 from pyminuteman.membership import open_membership
 from pyminuteman.sources.base import SourceState, SourceStatus
 from tests.api.double import Double, observation, unix_api
+from tests.support.patience import PATIENT_CONFIG
 from tests.support.tools import tool
 
 ROOT = Path(__file__).parents[2]
@@ -296,8 +297,8 @@ def test_long_families_come_in_pieces_of_whole_lines() -> None:
 async def test_every_component_counter_is_documented() -> None:
     bind = Endpoint.parse("127.0.0.1:0")
     async with (
-        open_membership(name="one", bind=bind) as one,
-        open_membership(name="two", bind=bind, contacts=[one.me.endpoint]) as two,
+        open_membership(name="one", bind=bind, config=PATIENT_CONFIG) as one,
+        open_membership(name="two", bind=bind, config=PATIENT_CONFIG, contacts=[one.me.endpoint]) as two,
         open_store(one) as store,
         open_monitor() as monitor,
     ):
@@ -398,6 +399,7 @@ def test_each_alert_documents_cause_diagnosis_and_remedy() -> None:
         assert parts == ["Cause", "Look at", "Do"], alert
 
 
+@pytest.mark.long
 def test_promtool_accepts_rules_and_dashboard_queries(tmp_path: Path) -> None:
     asked = [text for text in expressions(json.loads(DASHBOARD.read_text())) if not text.startswith("label_values(")]
     plain = [text.replace("$__rate_interval", "5m").replace("$instance", ".*").replace("$service", ".*") for text in asked]
@@ -410,6 +412,7 @@ def test_promtool_accepts_rules_and_dashboard_queries(tmp_path: Path) -> None:
     assert done.returncode == 0, done.stdout + done.stderr
 
 
+@pytest.mark.long
 def test_an_outage_and_a_node_that_hears_nobody_raise_their_alerts(tmp_path: Path) -> None:
     """A host dies in the third minute with 20 of a hundred connections; another node is alone from the second minute on."""
     backend = 'instance="web1",service="foo:80",backend="10.0.0.1:80"'

@@ -93,6 +93,7 @@ def test_a_node_prints_its_own_up_event_and_its_state(start: Start) -> None:
     assert one.talk == two.talk == ""
 
 
+@pytest.mark.long
 def test_a_killed_node_is_suspect_then_down(start: Start) -> None:
     one = start("--name", "one", usual_timeouts=True)
     two, three = (start("--name", name, contact=one, usual_timeouts=True) for name in ("two", "three"))
@@ -322,6 +323,7 @@ def test_real_time_priority_refused() -> None:
     assert "granted=False, reason='not permitted" in done.stdout
 
 
+@pytest.mark.long
 def test_a_node_has_a_small_footprint(start: Start) -> None:
     one = start(usual_timeouts=True)
     two = start(contact=one)

@@ -32,8 +32,9 @@ from pyminuteman.kv.operations import (
 from pyminuteman.kv.store import Changes, Entry, Store, StoreLimits
 from pyminuteman.kv.transfer import Imported, export_store, import_store
 from pyminuteman.kv.trio_driver import open_store
-from pyminuteman.membership import MembershipConfig, open_membership
+from pyminuteman.membership import open_membership
 from tests.support.etcd_stores import etcd_nodes
+from tests.support.patience import PATIENT_CONFIG
 from tests.support.waiting import PATIENCE_SECONDS, until_async
 
 LIMITS = StoreLimits(value_max_bytes=1000, own_keys_max=10, shared_keys_max=20, watch_keys_max=5, lease_seconds=600.0)
@@ -77,7 +78,7 @@ class GossipNodes:
         leave, left = trio.Event(), trio.Event()
         number = len(self._contacts) + 1
         async with open_membership(
-            name=f"node{number}", bind=Endpoint("127.0.0.1", 0), contacts=list(self._contacts), config=MembershipConfig.local()
+            name=f"node{number}", bind=Endpoint("127.0.0.1", 0), contacts=list(self._contacts), config=PATIENT_CONFIG
         ) as membership:
             self._contacts.append(membership.me.endpoint)
             if number > 1:

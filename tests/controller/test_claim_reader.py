@@ -18,6 +18,7 @@ from pyminuteman.pieces import at_once as finish
 from pyminuteman.time_slice import in_slices
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.model import VIP, Backend, VIPKey
+from tests.support.patience import PATIENT_CONFIG
 from tests.support.waiting import until_async
 
 EVERYTHING = Changes(everything=True)
@@ -33,8 +34,8 @@ async def stores() -> AsyncIterator[tuple[Store, Store]]:
     """Of two nodes that know each other."""
     limits = StoreLimits(own_keys_max=50_000)
     async with (
-        open_membership(name="a", bind=Endpoint("127.0.0.1", 0)) as first,
-        open_membership(name="b", bind=Endpoint("127.0.0.1", 0), contacts=[first.me.endpoint]) as second,
+        open_membership(name="a", bind=Endpoint("127.0.0.1", 0), config=PATIENT_CONFIG) as first,
+        open_membership(name="b", bind=Endpoint("127.0.0.1", 0), config=PATIENT_CONFIG, contacts=[first.me.endpoint]) as second,
         open_store(first, limits=limits, alone_seconds=0.1) as one,
         open_store(second, limits=limits, alone_seconds=0.1) as two,
     ):

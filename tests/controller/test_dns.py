@@ -125,6 +125,7 @@ async def test_without_a_dns_bind_no_names_are_served() -> None:
 
 
 @pytest.mark.trio
+@pytest.mark.long
 async def test_a_resolver_that_forwards_the_zone_and_validates_has_the_names(tmp_path: Path) -> None:
     """unbound, with the line that docs/vips.md gives for it."""
     with ExitStack() as stack:

@@ -19,6 +19,7 @@ from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.desired import DesiredTable
 from pyminuteman.vips.model import VIP, Backend, VIPKey
 from pyminuteman.vips.resolution import Adjustments, Reach
+from tests.support.patience import PATIENT_NODE
 from tests.support.waiting import until_async
 
 pytestmark = pytest.mark.trio
@@ -133,7 +134,7 @@ async def test_a_host_that_came_back_without_backends_can_die_again(nursery: tri
 
 async def test_a_node_logs_the_name_of_a_member_that_is_gone(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.INFO, "pyminuteman.daemon")
-    async with open_node(name="a", bind="127.0.0.1:0", kernel=FakeKernel()) as a:
+    async with open_node(name="a", bind="127.0.0.1:0", kernel=FakeKernel(), settings=PATIENT_NODE) as a:
         runner = parts_of(a).running.node
         async with open_node(name="b", bind="127.0.0.2:0", contacts=[a.endpoint], kernel=FakeKernel(), leave_at_end=True):
             await until_async(runner.members)

@@ -34,6 +34,7 @@ from pyminuteman.testing.fake_kernel import FakeKernel
 from pyminuteman.vips.desired import DesiredTable
 from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey, VIPName
 from pyminuteman.vips.policy import Networks, Policy, Rule
+from tests.support.patience import PATIENT_CONFIG
 from tests.support.waiting import PATIENCE_SECONDS, until_async
 
 WEB = VIPKey.tcp("11.0.0.1", 80)
@@ -76,7 +77,11 @@ async def cluster(
         for number in range(1, count + 1):
             membership = await stack.enter_async_context(
                 open_membership(
-                    name=f"n{number}", bind=Endpoint("127.0.0.1", 0), contacts=contact, addresses=[f"10.0.0.{number}"]
+                    name=f"n{number}",
+                    bind=Endpoint("127.0.0.1", 0),
+                    contacts=contact,
+                    addresses=[f"10.0.0.{number}"],
+                    config=PATIENT_CONFIG,
                 )
             )
             contact = contact or [membership.me.endpoint]

@@ -27,6 +27,7 @@ from pyminuteman.sources.push import PushSource
 from pyminuteman.vips.desired import DesiredState, DesiredTable
 from pyminuteman.vips.policy import Judgement
 from tests.api.double import ONE, OTHER, WALL, Double, Log, observation, unix_api
+from tests.support.patience import PATIENT_CONFIG
 
 
 class Reconciler:
@@ -55,8 +56,8 @@ def quiet_parts(monitor: Any) -> dict[str, Any]:
 async def test_observe_reads_real_components() -> None:
     bind = Endpoint.parse("127.0.0.1:0")
     async with (
-        open_membership(name="one", bind=bind) as one,
-        open_membership(name="two", bind=bind, contacts=[one.me.endpoint]) as two,
+        open_membership(name="one", bind=bind, config=PATIENT_CONFIG) as one,
+        open_membership(name="two", bind=bind, config=PATIENT_CONFIG, contacts=[one.me.endpoint]) as two,
         open_store(one) as store,
         open_monitor() as monitor,
     ):
@@ -109,7 +110,11 @@ async def test_observe_reads_real_components() -> None:
 async def test_a_node_is_served(tmp_path: Path) -> None:
     bind = Endpoint.parse("127.0.0.1:0")
     source, double = PushSource(), Double()
-    async with open_membership(name="one", bind=bind) as one, open_store(one) as store, open_monitor() as monitor:
+    async with (
+        open_membership(name="one", bind=bind, config=PATIENT_CONFIG) as one,
+        open_store(one) as store,
+        open_monitor() as monitor,
+    ):
         node: Any = SimpleNamespace(
             started_at=WALL,
             membership=one,

@@ -7,7 +7,6 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import partial
 from http.server import BaseHTTPRequestHandler, HTTPServer
-from math import inf
 from pathlib import Path
 from threading import Thread
 
@@ -15,7 +14,6 @@ import pytest
 import trio
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import rsa
-from trio.testing import MockClock
 
 from pyminuteman.errors import ConfigurationError
 from pyminuteman.etcd.client import EtcdClient, EtcdCredentials, Watch
@@ -31,9 +29,11 @@ from pyminuteman.etcd.errors import (
 from pyminuteman.etcd.messages import Compare, Delete, Get, Put, prefix_end
 from pyminuteman.http_client import HttpOptions
 from pyminuteman.testing.etcd_server import EtcdCluster, EtcdMember
+from tests.sources.support import SteadyClock, steady_clock
 from tests.support.etcd import QUICK, add_user, compact, delete, enable_users, eventually_does, needs_etcd, put, tls_files
 from tests.support.waiting import PATIENCE_SECONDS
 
+__all__ = ["steady_clock"]
 pytestmark = needs_etcd
 LIMITS = {"most_keys": 100, "most_bytes": 10_000}
 
@@ -232,12 +232,12 @@ async def test_when_none_answers_the_error_says_what_each_did() -> None:
 
 
 @pytest.mark.trio
-async def test_a_frozen_member_costs_only_its_timeouts(mock_clock: MockClock, own_etcd: EtcdMember) -> None:
+async def test_a_frozen_member_costs_only_its_timeouts(steady_clock: SteadyClock, own_etcd: EtcdMember) -> None:
+    del steady_clock  # it counts waits, and not the stalls of a busy machine
     options = HttpOptions(timeout_seconds=0.5)
     async with EtcdClient([own_etcd.url], options) as client:
-        await put(client, b"k", b"v")
+        await eventually_does(partial(client.range, b"k"), EtcdUnavailable)
         own_etcd.pause()
-        mock_clock.autojump_threshold = 0.05  # the clock stood still until now, and from here on counts only waits
         begun = trio.current_time()
         with pytest.raises(EtcdUnavailable):
             await client.range(b"k")
@@ -245,7 +245,6 @@ async def test_a_frozen_member_costs_only_its_timeouts(mock_clock: MockClock, ow
             async with client.watch(b"k", 1):
                 pass
         assert trio.current_time() - begun < 10
-        mock_clock.autojump_threshold, mock_clock.rate = inf, 1
         own_etcd.resume()
         await eventually_does(partial(client.range, b"k"), EtcdUnavailable)
 

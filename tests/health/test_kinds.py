@@ -265,6 +265,7 @@ def running(*command, log):
             process.kill()
 
 
+@pytest.mark.long
 def test_dns_asks_unbound_over_the_vips_protocol(tmp_path):
     (tmp_path / "unbound.conf").write_text(
         f'server:\n interface: 127.0.0.1\n username: ""\n chroot: ""\n pidfile: ""\n directory: "{tmp_path}"\n'

@@ -9,6 +9,7 @@ import pytest
 
 from pyminuteman.testing.daemon_cluster import DaemonCluster
 from tests.support.balanced_host import CONTAINER, FIRST, HOST, OUTSIDE, SECOND, SIZE, VIPS, BalancedHost
+from tests.support.patience import PATIENT_DAEMONS
 from tests.support.waiting import PATIENCE_SECONDS, until
 
 pytestmark = pytest.mark.kernel
@@ -22,7 +23,7 @@ MORE = (
 def test_waiting_clients_of_a_failing_backend_are_reset_and_no_others(tmp_path: Path) -> None:
     with contextlib.ExitStack() as stack:
         cluster = stack.enter_context(
-            DaemonCluster(SIZE, tmp_path, settings={"ipvs.managed": "11.0.0.0/8,fd01::/16"}, ipv6=True)
+            DaemonCluster(SIZE, tmp_path, settings=PATIENT_DAEMONS | {"ipvs.managed": "11.0.0.0/8,fd01::/16"}, ipv6=True)
         )
         host, roles = BalancedHost(cluster, stack), []
         for version, everywhere in ((4, "0.0.0.0"), (6, "::")):  # noqa: S104 - a server of the host has the VIP's port

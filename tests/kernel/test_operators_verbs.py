@@ -19,6 +19,7 @@ import pytest
 from pyminuteman.testing.daemon_cluster import DaemonCluster
 from tests.kernel.test_daemon_cluster import announced
 from tests.support.balanced_host import Server
+from tests.support.patience import PATIENT_DAEMONS
 from tests.support.tools import tool
 from tests.support.waiting import PATIENCE_SECONDS
 
@@ -72,7 +73,7 @@ def asked(cluster: DaemonCluster, node: int, *words: str) -> Any:
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[DaemonCluster]:
     """Two nodes with a backend each behind one VIP; a change that takes away more than two fifths of them is held back."""
-    settings = {"ipvs.max_loss_percent": "40"}
+    settings = PATIENT_DAEMONS | {"ipvs.max_loss_percent": "40"}
     with DaemonCluster(2, tmp_path_factory.mktemp("verbs"), settings=settings) as made, ExitStack() as stack:
         for node in range(2):
             with made.namespaces.inside(node):

@@ -21,6 +21,7 @@ import pytest
 
 from pyminuteman.testing.daemon_cluster import DaemonCluster
 from tests.support.listeners import end_listener
+from tests.support.patience import PATIENT_DAEMONS
 from tests.support.waiting import PATIENCE_SECONDS
 
 pytestmark = pytest.mark.kernel
@@ -126,7 +127,9 @@ class Site:
 @pytest.fixture
 def site(tmp_path: Path) -> Iterator[Site]:
     with ExitStack() as stack:
-        cluster = stack.enter_context(DaemonCluster(2, tmp_path, settings={"health.check": ""}))  # a reload adds one
+        cluster = stack.enter_context(
+            DaemonCluster(2, tmp_path, settings=PATIENT_DAEMONS | {"health.check": ""})
+        )  # a reload adds one
         made = Site(cluster, stack)
         cluster.start(range(2))
         try:

@@ -17,6 +17,7 @@ import pytest
 from pyminuteman.cli import exit_codes
 from pyminuteman.testing.daemon_cluster import DaemonCluster
 from tests.support.balanced_host import Server
+from tests.support.patience import PATIENT_DAEMONS
 from tests.support.waiting import PATIENCE_SECONDS, until
 
 pytestmark = pytest.mark.kernel
@@ -191,7 +192,7 @@ def until_said(daemon: subprocess.Popen[str], words: str) -> None:
 
 
 def test_a_drain_on_exit_leaves_neither_the_service_nor_its_address(tmp_path: Path) -> None:
-    with DaemonCluster(2, tmp_path, settings={"ipvs.on_exit": "drain", "health.check": ""}) as cluster:
+    with DaemonCluster(2, tmp_path, settings=PATIENT_DAEMONS | {"ipvs.on_exit": "drain", "health.check": ""}) as cluster:
 
         def has_address() -> bool:
             with cluster.namespaces.inside(0), socket.socket() as probe:

@@ -16,6 +16,7 @@ import pytest
 
 from pyminuteman.testing.daemon_cluster import DaemonCluster
 from tests.support.balanced_host import CONTAINER, FIRST, HOST, OUTSIDE, SECOND, SIZE, VIPS
+from tests.support.patience import PATIENT_DAEMONS
 from tests.support.traced_host import PLACES, PORT, TracedHost, host_without_daemon
 from tests.support.waiting import until
 
@@ -244,7 +245,10 @@ def test_a_container_is_found_through_its_engine(host: TracedHost, tmp_path: Pat
 
 
 def test_with_a_daemon_it_takes_names_and_explains(tmp_path: Path) -> None:
-    with DaemonCluster(SIZE, tmp_path, settings={"health.check": ""}, ipv6=True) as cluster, contextlib.ExitStack() as stack:
+    with (
+        DaemonCluster(SIZE, tmp_path, settings=PATIENT_DAEMONS | {"health.check": ""}, ipv6=True) as cluster,
+        contextlib.ExitStack() as stack,
+    ):
         host = TracedHost(cluster, stack)
         host.serve(FIRST, 4, PORT)
         rows = f'backend = [{{ address = "{host.address(FIRST, 4)}", port = {PORT} }}'

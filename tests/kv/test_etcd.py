@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from functools import partial
-from math import inf
 from pathlib import Path
 from typing import Any
 
@@ -23,11 +22,12 @@ from pyminuteman.kv.etcd import EtcdStore, open_etcd_store
 from pyminuteman.kv.operations import Add, AddElement, Assign, Enable, Remove, SharedKey
 from pyminuteman.kv.store import Changes, StoreLimits
 from pyminuteman.testing.etcd_server import EtcdCluster, EtcdMember
+from tests.sources.support import SteadyClock, steady_clock
 from tests.support.etcd import QUICK, eventually_does, needs_etcd, own_etcd, put
 from tests.support.etcd_stores import etcd_nodes, lasting_etcd
 from tests.support.waiting import PATIENCE_SECONDS, until_async
 
-__all__ = ["own_etcd"]
+__all__ = ["own_etcd", "steady_clock"]
 pytestmark = [needs_etcd, pytest.mark.trio]
 IMPATIENT = HttpOptions(timeout_seconds=0.5)
 COUNTER = SharedKey.counter("c")
@@ -142,8 +142,8 @@ async def test_a_read_only_node_notices_that_etcd_is_down(own_etcd: EtcdMember) 
         await until_async(lambda: store.problem == "")
 
 
-async def test_writes_queued_on_a_frozen_etcd_fail_together(mock_clock: MockClock, own_etcd: EtcdMember) -> None:
-    mock_clock.rate = 1
+async def test_writes_queued_on_a_frozen_etcd_fail_together(steady_clock: SteadyClock, own_etcd: EtcdMember) -> None:
+    del steady_clock  # it counts waits, and not the stalls of a busy machine
     async with etcd_nodes([own_etcd.url], options=IMPATIENT) as nodes:
         store = await nodes.add()
         await eventually_does(partial(store.put_own, "a", b"1"), StoreUnavailable)
@@ -156,14 +156,12 @@ async def test_writes_queued_on_a_frozen_etcd_fail_together(mock_clock: MockCloc
                 await store.put_own(f"k{number}", b"")
             failures += 1
 
-        mock_clock.rate, mock_clock.autojump_threshold = 0, 0.05  # the clock counts only waits
         begun = trio.current_time()
         async with trio.open_nursery() as nursery:
             for number in range(30):
                 nursery.start_soon(write, number)
         assert trio.current_time() - begun < 10
         assert failures == 30
-        mock_clock.autojump_threshold, mock_clock.rate = inf, 1
         own_etcd.resume()
         await eventually_does(partial(store.put_own, "b", b"2"), StoreUnavailable)
         assert seen(store) == {"a": b"1", "b": b"2"}

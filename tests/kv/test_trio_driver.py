@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 import random
-import time
 from collections.abc import AsyncIterator, Callable, Coroutine
 from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial, wraps
-from math import inf
 from pathlib import Path
 from typing import Any
 
@@ -28,20 +26,11 @@ from pyminuteman.kv.trio_driver import TOPIC, GossipStore, open_store, presence_
 from pyminuteman.membership import EpochTaken, Membership, MemberStatus, PartitionSuspected, open_membership
 from pyminuteman.testing.memory_transport import MemoryNetwork
 from tests.kv.support import EPOCH, node
+from tests.support.virtual_time import on_virtual_clock
 from tests.support.waiting import PATIENCE_SECONDS, until_async
 
 CONTACT = Endpoint("127.0.0.1", 1)
 FLAG = SharedKey.flag("drain")
-
-
-def in_jumping_time(test: Callable[..., Coroutine[Any, Any, None]]) -> Callable[..., None]:
-    """Time passes when nobody has anything to do."""
-
-    @wraps(test)
-    def run(**fixtures: Any) -> None:
-        trio.run(partial(test, **fixtures), clock=trio.testing.MockClock(autojump_threshold=0))
-
-    return run
 
 
 def in_real_time(test: Callable[..., Coroutine[Any, Any, None]]) -> Callable[..., None]:
@@ -92,13 +81,6 @@ class Cluster:
             await until_async(lambda store=store: store.entries() == sorted(entries))  # type: ignore[misc]
 
 
-async def really(condition: Callable[[], object]) -> None:
-    """Waits for what a thread does. The deadline is in real time, because the run's clock jumps meanwhile."""
-    deadline = time.perf_counter() + PATIENCE_SECONDS
-    await until_async(lambda: condition() or time.perf_counter() > deadline, seconds=inf)
-    assert condition()
-
-
 @asynccontextmanager
 async def a_cluster(count: int, **network: Any) -> AsyncIterator[Cluster]:
     async with AsyncExitStack() as stack:
@@ -113,7 +95,7 @@ def is_a_store(store: GossipStore) -> Store:
     return store
 
 
-@in_jumping_time
+@on_virtual_clock
 async def test_entries_replicate_and_vanish_when_their_owner_leaves() -> None:
     async with a_cluster(5) as cluster:
         stores = cluster.stores
@@ -127,7 +109,7 @@ async def test_entries_replicate_and_vanish_when_their_owner_leaves() -> None:
         assert is_a_store(stores[0]).problem == ""
 
 
-@in_jumping_time
+@on_virtual_clock
 async def test_what_the_network_loses_is_repaired() -> None:
     async with a_cluster(4, loss=0.2) as cluster:
         for number in range(30):
@@ -140,7 +122,7 @@ async def test_what_the_network_loses_is_repaired() -> None:
             await until_async(lambda store=store: store.shared() == {SharedKey.counter("n"): 30, FLAG: True})  # type: ignore[misc]
 
 
-@in_jumping_time
+@on_virtual_clock
 async def test_a_large_write_goes_over_in_parts() -> None:
     async with a_cluster(3) as cluster:
         await cluster.stores[0].change_own({f"k{number:04}": bytes(100) for number in range(3000)})
@@ -149,7 +131,7 @@ async def test_a_large_write_goes_over_in_parts() -> None:
         await until_async(lambda: len(late.entries()) == 3000)
 
 
-@in_jumping_time
+@on_virtual_clock
 async def test_a_node_cut_off_from_all_keeps_what_it_has_and_says_why_it_may_be_old() -> None:
     async with a_cluster(3) as cluster:
         one, two, three = cluster.stores
@@ -221,7 +203,7 @@ async def test_a_lone_node_loads_the_others_entries_from_disk(tmp_path: Path) ->
         assert store.entries() == [Entry("k", node(7), b"7")], "who hears nobody keeps what it has"
         await cluster.add()
         await until_async(lambda: store.entries() == [])
-        await really(lambda: node(7) not in _logs(tmp_path / "store.db"))
+        await until_async(lambda: node(7) not in _logs(tmp_path / "store.db"))
 
 
 def _logs(path: Path) -> list[Any]:
@@ -260,7 +242,7 @@ async def test_an_unusable_database_fails_before_anything_starts(tmp_path: Path)
 # -- what arrives ------------------------------------------------------------------------------------------------------
 
 
-@in_jumping_time
+@on_virtual_clock
 async def test_odd_bytes_are_counted_and_dropped() -> None:
     async with a_cluster(2) as cluster:
         one, two = cluster.stores
@@ -276,7 +258,7 @@ async def test_odd_bytes_are_counted_and_dropped() -> None:
         assert all(isinstance(value, int | float) for value in two.metrics().values())
 
 
-@in_jumping_time
+@on_virtual_clock
 async def test_a_fault_of_ours_ends_no_node(monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture) -> None:
     async with a_cluster(2) as cluster:
         one, two = cluster.stores
@@ -288,7 +270,7 @@ async def test_a_fault_of_ours_ends_no_node(monkeypatch: pytest.MonkeyPatch, cap
         await until_async(lambda: two.get(one.me, "k") == b"1")
 
 
-@in_jumping_time
+@on_virtual_clock
 async def test_a_new_epoch_republishes_all_entries() -> None:
     async with a_cluster(2) as cluster:
         one, two = cluster.stores
@@ -303,7 +285,7 @@ async def test_a_new_epoch_republishes_all_entries() -> None:
         assert two.get(one.me, "k") == b"1", "two has not been told of that life, so what was said before counts for a lease"
 
 
-@in_jumping_time
+@on_virtual_clock
 async def test_the_store_forgets_members_that_the_membership_forgets(monkeypatch: pytest.MonkeyPatch) -> None:
     async with a_cluster(2) as cluster:
         one, two = cluster.stores
@@ -321,7 +303,7 @@ def test_a_suspect_counts_as_alive_until_it_is_down() -> None:
 # -- the disk ----------------------------------------------------------------------------------------------------------
 
 
-@in_jumping_time
+@on_virtual_clock
 async def test_a_disk_error_is_not_fatal_and_is_retried(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -335,10 +317,10 @@ async def test_a_disk_error_is_not_fatal_and_is_retried(
             broken.setattr(StoreDatabase, "write", refuse)
             await store.put_own("k", b"1")
             await store.update(FLAG, Enable())
-            await really(lambda: store.metrics()["store_write_failures_total"] >= 2)
+            await until_async(lambda: store.metrics()["store_write_failures_total"] >= 2)
             assert store.problem == "the disk is full"
             assert store.get(store.me, "k") == b"1"
-        await really(lambda: store.problem == "")
+        await until_async(lambda: store.problem == "")
         assert caplog.text.count("the disk is full") == 1
     with StoreDatabase(tmp_path / "store.db") as database:
         logs, states = database.load()
@@ -346,7 +328,7 @@ async def test_a_disk_error_is_not_fatal_and_is_retried(
     assert [key for key, _ in states] == [FLAG]
 
 
-@in_jumping_time
+@on_virtual_clock
 async def test_unicasts_that_mean_nothing_now_do_no_harm() -> None:
     async with a_cluster(2) as cluster:
         one, two = cluster.stores

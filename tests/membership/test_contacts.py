@@ -13,6 +13,7 @@ from pyminuteman.lookup import addresses_of
 from pyminuteman.membership import open_membership
 from pyminuteman.membership import trio_driver as driver
 from pyminuteman.membership.contacts import Contacts
+from tests.support.patience import PATIENT_CONFIG
 from tests.support.waiting import PATIENCE_SECONDS, until_async
 
 
@@ -86,9 +87,9 @@ async def test_a_failed_lookup_keeps_the_previous_addresses(resolver: Resolver, 
 async def test_a_node_joins_when_its_contact_gets_an_address(resolver: Resolver, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(driver, "_LOOK_UP_SECONDS", 0.5)
     bind = Endpoint("127.0.0.1", 0)
-    async with open_membership(name="one", bind=bind) as one:
+    async with open_membership(name="one", bind=bind, config=PATIENT_CONFIG) as one:
         name = HostPort("gossip.example", one.me.endpoint.port)
-        async with open_membership(name="two", bind=bind, contacts=[name]) as two:
+        async with open_membership(name="two", bind=bind, config=PATIENT_CONFIG, contacts=[name]) as two:
             await until_async(lambda: resolver.asked >= 3)
             assert (two.contacts, two.active_view) == ((name,), ())
             resolver.known["gossip.example"] = ["127.0.0.1"]

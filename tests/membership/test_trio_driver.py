@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 import random
-from collections.abc import AsyncIterator, Callable, Coroutine
-from contextlib import AsyncExitStack, asynccontextmanager, suppress
-from functools import partial, wraps
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
 from typing import Any
 
@@ -43,19 +42,10 @@ from pyminuteman.membership.security.keyring import PlainRing
 from pyminuteman.membership.state_directory import StateDirectory
 from pyminuteman.membership.stream_session import StreamSession
 from pyminuteman.testing.memory_transport import MemoryNetwork
-from tests.support.waiting import PATIENCE_SECONDS, until, until_async
+from tests.support.virtual_time import on_virtual_clock
+from tests.support.waiting import PATIENCE_SECONDS, until_async
 
 CONTACT = Endpoint("127.0.0.1", 1)
-
-
-def in_jumping_time(test: Callable[..., Coroutine[Any, Any, None]]) -> Callable[..., None]:
-    """Time passes when nobody has anything to do."""
-
-    @wraps(test)
-    def run(**fixtures: Any) -> None:
-        trio.run(partial(test, **fixtures), clock=trio.testing.MockClock(autojump_threshold=0))
-
-    return run
 
 
 class Cluster:
@@ -86,17 +76,6 @@ class Cluster:
         await until_async(lambda: all(len(node.reachable) == len(self.nodes) for node in self.nodes), seconds=seconds)
 
 
-async def really(condition: Callable[[], object]) -> None:
-    """Wait for what a thread does: it takes time that does not jump."""
-
-    def holds() -> object:
-        with suppress(FileNotFoundError):
-            return condition()
-        return False
-
-    await trio.to_thread.run_sync(until, holds)
-
-
 @asynccontextmanager
 async def a_cluster(count: int, **more: Any) -> AsyncIterator[Cluster]:
     async with AsyncExitStack() as stack:
@@ -115,7 +94,7 @@ async def read(inbox: trio.abc.ReceiveChannel[Notification], kind: Any, seconds:
     raise AssertionError("it ended")
 
 
-@in_jumping_time
+@on_virtual_clock
 async def test_all_members_see_each_other() -> None:
     async with a_cluster(8) as cluster:
         ids = {node.me.id for node in cluster.nodes}
@@ -133,7 +112,7 @@ async def test_all_members_see_each_other() -> None:
             assert node.metrics()["datagrams_received_total"] > 0
 
 
-@in_jumping_time
+@on_virtual_clock
 async def test_one_that_falls_silent_is_suspect_then_down_and_then_back() -> None:
     async with a_cluster(6) as cluster:
         victim, *others = reversed(cluster.nodes)
@@ -152,7 +131,7 @@ async def test_one_that_falls_silent_is_suspect_then_down_and_then_back() -> Non
             await cluster.settle(60)
 
 
-@in_jumping_time
+@on_virtual_clock
 async def test_a_leaving_member_is_left_and_not_down() -> None:
     async with a_cluster(4) as cluster:
         first = cluster.nodes[0]
@@ -166,7 +145,7 @@ async def test_a_leaving_member_is_left_and_not_down() -> None:
                 await call()
 
 
-@in_jumping_time
+@on_virtual_clock
 async def test_leave_at_end_false_does_not_leave() -> None:
     async with a_cluster(4) as cluster:
         first = cluster.nodes[0]
@@ -184,7 +163,7 @@ async def test_leave_at_end_false_does_not_leave() -> None:
         assert first.members()[other.me.id].status is MemberStatus.LEFT
 
 
-@in_jumping_time
+@on_virtual_clock
 async def test_a_cancelled_block_leaves() -> None:
     async with a_cluster(3) as cluster:
         with cluster.nodes[0].notifications() as notifications:
@@ -197,7 +176,7 @@ async def test_a_cancelled_block_leaves() -> None:
             assert isinstance(await read(notifications, (MemberLeft, MemberSuspect)), MemberLeft)
 
 
-@in_jumping_time
+@on_virtual_clock
 async def test_a_cancelled_block_that_is_not_to_leave_ends_at_once() -> None:
     async with a_cluster(3) as cluster:
         first = cluster.nodes[0]
@@ -213,7 +192,7 @@ async def test_a_cancelled_block_that_is_not_to_leave_ends_at_once() -> None:
             assert (await read(notifications, (MemberLeft, MemberSuspect))).record.name == "node9"
 
 
-@in_jumping_time
+@on_virtual_clock
 async def test_an_error_of_the_block_comes_out_alone_and_the_node_leaves() -> None:
     async with a_cluster(2) as cluster:
         with cluster.nodes[0].notifications() as notifications:
@@ -224,7 +203,7 @@ async def test_an_error_of_the_block_comes_out_alone_and_the_node_leaves() -> No
             await read(notifications, MemberLeft)
 
 
-@in_jumping_time
+@on_virtual_clock
 async def test_leaving_early_and_twice() -> None:
     async with a_cluster(2) as cluster, open_membership(**cluster.arguments(9)) as guest:
         await guest.wait_joined()
@@ -233,7 +212,7 @@ async def test_leaving_early_and_twice() -> None:
         assert cluster.nodes[0].members()[guest.me.id].status is MemberStatus.LEFT
 
 
-@in_jumping_time
+@on_virtual_clock
 async def test_multicast_reaches_every_subscriber_once_whatever_its_size() -> None:
     async with a_cluster(6) as cluster, AsyncExitStack() as stack:
         inboxes = [stack.enter_context(node.subscribe("news")) for node in cluster.nodes[1:]]
@@ -255,7 +234,7 @@ async def test_multicast_reaches_every_subscriber_once_whatever_its_size() -> No
         assert sum(numbers["bulk_failed_total"] for numbers in metrics) == 0
 
 
-@in_jumping_time
+@on_virtual_clock
 async def test_unicast_reaches_its_receiver_alone_whatever_its_size() -> None:
     async with a_cluster(4) as cluster, AsyncExitStack() as stack:
         inboxes = [stack.enter_context(node.subscribe("news")) for node in cluster.nodes]
@@ -270,7 +249,7 @@ async def test_unicast_reaches_its_receiver_alone_whatever_its_size() -> None:
         assert not any(map(len, inboxes))
 
 
-@in_jumping_time
+@on_virtual_clock
 async def test_invalid_sends_are_rejected() -> None:
     async with a_cluster(1) as cluster:
         with pytest.raises(LocalProtocolError, match="payload"):
@@ -279,14 +258,14 @@ async def test_invalid_sends_are_rejected() -> None:
             await cluster.nodes[0].multicast("", b"")
 
 
-@in_jumping_time
+@on_virtual_clock
 async def test_a_subscription_without_room_is_refused() -> None:
     async with a_cluster(1) as cluster:
         with pytest.raises(ValueError, match="size: expected 1 or more, not 0"):
             cluster.nodes[0].subscribe("news", size=0)
 
 
-@in_jumping_time
+@on_virtual_clock
 async def test_subscribers_who_sleep_lose_the_oldest() -> None:
     async with a_cluster(2) as cluster:
         with cluster.nodes[1].subscribe("news", size=2) as slow, cluster.nodes[1].subscribe("news") as fast:
@@ -301,7 +280,7 @@ async def test_subscribers_who_sleep_lose_the_oldest() -> None:
             await slow.receive()
 
 
-@in_jumping_time
+@on_virtual_clock
 async def test_tags_and_addresses() -> None:
     async with a_cluster(3, tags={"zone": "east"}, addresses=["10.0.0.1", "fd00:0::1"]) as cluster:
         changed, other = cluster.nodes[0], cluster.nodes[2]
@@ -319,7 +298,7 @@ async def test_tags_and_addresses() -> None:
                 changed.update(**wrong)
 
 
-@in_jumping_time
+@on_virtual_clock
 async def test_two_of_one_name_are_a_conflict() -> None:
     async with a_cluster(2) as cluster:
         with cluster.nodes[0].notifications() as notifications:
@@ -328,7 +307,7 @@ async def test_two_of_one_name_are_a_conflict() -> None:
                 assert {conflict.record.endpoint.port, conflict.other.endpoint.port} == {2, 9}
 
 
-@in_jumping_time
+@on_virtual_clock
 async def test_with_keys_and_without_the_right_one() -> None:
     key = Key.generate()
     async with a_cluster(3, keyring=None) as cluster:
@@ -359,7 +338,7 @@ async def test_with_keys_and_without_the_right_one() -> None:
         assert len(cluster.nodes[0].reachable) == 3
 
 
-@in_jumping_time
+@on_virtual_clock
 async def test_keys_rotate_live_and_one_still_in_use_is_retained() -> None:
     old, new = Key.generate(), Key.generate()
     async with AsyncExitStack() as stack:
@@ -386,7 +365,7 @@ async def test_keys_rotate_live_and_one_still_in_use_is_retained() -> None:
             cluster.nodes[0].change_keys([new])
 
 
-@in_jumping_time
+@on_virtual_clock
 async def test_garbage_is_counted_and_answered_by_nothing() -> None:
     async with a_cluster(1) as cluster:
         node = cluster.nodes[0]
@@ -402,7 +381,7 @@ async def test_garbage_is_counted_and_answered_by_nothing() -> None:
         assert numbers["refused_size_total"] + numbers["refused_format_total"] == 2
 
 
-@in_jumping_time
+@on_virtual_clock
 async def test_a_flood_stops_neither_heartbeats_nor_other_tasks() -> None:
     async with a_cluster(3) as cluster:
         victim = cluster.nodes[0]
@@ -421,7 +400,7 @@ async def test_a_flood_stops_neither_heartbeats_nor_other_tasks() -> None:
         assert len(victim.reachable) == 3
 
 
-@in_jumping_time
+@on_virtual_clock
 async def test_nonsense_over_tcp_from_a_holder_of_the_key() -> None:
     key = Key.generate()
     async with a_cluster(1, keyring=Keyring([key], cluster="minuteman")) as cluster:
@@ -435,7 +414,7 @@ async def test_nonsense_over_tcp_from_a_holder_of_the_key() -> None:
         assert cluster.nodes[0].metrics()["datagrams_malformed_total"] == 1
 
 
-@in_jumping_time
+@on_virtual_clock
 async def test_what_cannot_be_packed_is_a_fault_and_is_dropped(caplog: pytest.LogCaptureFixture) -> None:
     async with a_cluster(1) as cluster:
         huge = Multicast(PacketId(NodeId(bytes(16)), 1, 1), "news", 3, bytes(17 * 1024 * 1024))
@@ -444,7 +423,7 @@ async def test_what_cannot_be_packed_is_a_fault_and_is_dropped(caplog: pytest.Lo
         assert len(caplog.messages[0]) < 2000
 
 
-@in_jumping_time
+@on_virtual_clock
 async def test_a_fault_of_the_core_is_logged_and_survived(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -463,7 +442,7 @@ async def test_a_fault_of_the_core_is_logged_and_survived(
         assert 0 < sum("please report" in record.message for record in caplog.records) <= 10
 
 
-@in_jumping_time
+@on_virtual_clock
 async def test_a_stall_of_ours_is_told_and_nobody_is_blamed() -> None:
     clock = trio.lowlevel.current_clock()
     assert isinstance(clock, trio.testing.MockClock)
@@ -476,7 +455,7 @@ async def test_a_stall_of_ours_is_told_and_nobody_is_blamed() -> None:
         assert MemberDown not in kinds
 
 
-@in_jumping_time
+@on_virtual_clock
 async def test_contacts_that_do_not_answer() -> None:
     network = MemoryNetwork()
     async with open_membership(name="lonely", transport=network.transport("127.0.0.1:1"), contacts=[CONTACT]) as node:
@@ -486,7 +465,7 @@ async def test_contacts_that_do_not_answer() -> None:
         assert node.members() == {}
 
 
-@in_jumping_time
+@on_virtual_clock
 async def test_readers_see_the_end() -> None:
     async with a_cluster(1) as cluster:
         seen: list[object] = []
@@ -511,7 +490,7 @@ async def test_readers_see_the_end() -> None:
         await packets.aclose()
 
 
-@in_jumping_time
+@on_virtual_clock
 async def test_the_state_directory_keeps_id_epoch_and_members(tmp_path: Path) -> None:
     async with a_cluster(3) as cluster:
         async with open_membership(**cluster.arguments(9, state_directory=tmp_path)) as guest:
@@ -529,14 +508,15 @@ async def test_the_state_directory_keeps_id_epoch_and_members(tmp_path: Path) ->
         assert {peer.endpoint.port for peer in state.known_members()} == {1, 2, 3}
 
 
-@in_jumping_time
+@on_virtual_clock
 async def test_members_are_stored_while_it_runs_and_after_a_cancellation(tmp_path: Path) -> None:
     async with a_cluster(2) as cluster:
         with trio.CancelScope() as scope:
             async with open_membership(**cluster.arguments(9, state_directory=tmp_path)) as guest:
                 await until_async(lambda: len(guest.reachable) == 3)
                 await trio.sleep(40)
-                await really(lambda: '"address": "127.0.0.1:2"' in (tmp_path / "members.json").read_text())
+                stored = tmp_path / "members.json"
+                await until_async(lambda: stored.exists() and '"address": "127.0.0.1:2"' in stored.read_text())
                 async with open_membership(**cluster.arguments(3), leave_at_end=False):
                     await until_async(lambda: len(guest.reachable) == 4)
                     scope.cancel()
@@ -544,7 +524,7 @@ async def test_members_are_stored_while_it_runs_and_after_a_cancellation(tmp_pat
         assert '"address": "127.0.0.1:3"' in (tmp_path / "members.json").read_text()
 
 
-@in_jumping_time
+@on_virtual_clock
 async def test_a_later_epoch_of_ours_is_outdone_and_stored(tmp_path: Path) -> None:
     async with a_cluster(2) as cluster, open_membership(**cluster.arguments(9, state_directory=tmp_path)) as guest:
         await guest.wait_joined()
@@ -558,7 +538,7 @@ async def test_a_later_epoch_of_ours_is_outdone_and_stored(tmp_path: Path) -> No
                 ghost.send(ring.seal(plain), guest.me.endpoint)
             assert (await read(notifications, EpochTaken)).epoch == me.epoch + 101
             assert guest.me.epoch == me.epoch + 101
-            await really(lambda: str(me.epoch + 101) in (tmp_path / "identity.json").read_text())
+            await until_async(lambda: str(me.epoch + 101) in (tmp_path / "identity.json").read_text())
 
 
 @pytest.mark.parametrize(
@@ -576,7 +556,7 @@ async def test_a_later_epoch_of_ours_is_outdone_and_stored(tmp_path: Path) -> No
         ({"cluster": ""}, "cluster"),
     ],
 )
-@in_jumping_time
+@on_virtual_clock
 async def test_arguments_that_are_refused(more: dict[str, Any], words: str) -> None:
     arguments = {"name": "x", "transport": MemoryNetwork().transport("127.0.0.1:1"), **more}
     with pytest.raises(ConfigurationError, match=words):
@@ -584,7 +564,7 @@ async def test_arguments_that_are_refused(more: dict[str, Any], words: str) -> N
             pass
 
 
-@in_jumping_time
+@on_virtual_clock
 async def test_without_a_key_only_on_the_loopback() -> None:
     network = MemoryNetwork()
     with pytest.raises(InsecureError, match=r"10\.0\.0\.1:1"):
@@ -594,7 +574,7 @@ async def test_without_a_key_only_on_the_loopback() -> None:
         assert node.me.endpoint == Endpoint("10.0.0.1", 1)
 
 
-@in_jumping_time
+@on_virtual_clock
 async def test_the_epoch_follows_the_wall_and_every_life_has_its_own_id() -> None:
     async with a_cluster(2) as cluster:
         assert cluster.nodes[0].me.id != cluster.nodes[1].me.id
@@ -634,7 +614,7 @@ async def _until_left(notifications: Any) -> AsyncIterator[type[Notification]]:
             return
 
 
-@in_jumping_time
+@on_virtual_clock
 async def test_memberships_that_share_a_keyring_form_a_cluster() -> None:
     async with a_cluster(3, keyring=Keyring([Key.generate()], cluster="minuteman")) as cluster:
         assert [len(node.reachable) for node in cluster.nodes] == [3, 3, 3]

@@ -18,6 +18,7 @@ from pyminuteman.sources.base import SourceError
 from pyminuteman.sources.push import PushSource
 from pyminuteman.testing.fake_kernel import FakeKernel
 from pyminuteman.vips.model import VIPName, VIPSettings
+from tests.support.patience import PATIENT_NODE
 from tests.support.waiting import until_async
 
 pytestmark = pytest.mark.trio
@@ -36,7 +37,8 @@ def rows(kernel):
 
 
 def member(name, kernel, *contacts, **more):
-    return open_node(name=name, bind="127.0.0.1:0", contacts=[node.endpoint for node in contacts], kernel=kernel, **more)
+    endpoints = [node.endpoint for node in contacts]
+    return open_node(name=name, bind="127.0.0.1:0", contacts=endpoints, kernel=kernel, settings=PATIENT_NODE, **more)
 
 
 def document(path, listen, backend):

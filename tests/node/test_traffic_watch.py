@@ -4,13 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Set as AbstractSet
 
-import pytest
 import trio
-from trio.testing import MockClock
 
 from pyminuteman.ipvs import KernelError, Rates, ServiceKey
 from pyminuteman.ipvs.traffic_history import TrafficHistory
 from pyminuteman.node.traffic_watch import watch_traffic
+from tests.support.virtual_time import on_virtual_clock, running
 
 WEB = ServiceKey.tcp("11.0.0.1", 80)
 
@@ -35,11 +34,10 @@ class Table:
         self.told.append((set(there), served))
 
 
-@pytest.mark.trio
-async def test_samples_come_every_ten_seconds(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
-    autojump_clock.autojump_threshold = 0.05  # for the thread that reads
+@on_virtual_clock
+async def test_samples_come_every_ten_seconds() -> None:
     history, reader, table, began = TrafficHistory(), Reader(), Table(), trio.current_time()
-    nursery.start_soon(lambda: watch_traffic(reader, history, table, clock=trio.current_time))
-    await trio.sleep(35)
+    async with running(lambda: watch_traffic(reader, history, table, clock=trio.current_time)):
+        await trio.sleep(35)
     assert [(round((one.at - began) / 10), *one.connections) for one in history.samples] == [(0, 1), (2, 3), (3, 4)]
     assert table.told == 3 * [({WEB}, table.served)]

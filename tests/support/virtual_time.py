@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from functools import wraps
+from math import inf
 from typing import Any
 
 import pytest
@@ -22,6 +23,20 @@ async def _in_this_thread(work: Callable[..., Any], *arguments: object, **_optio
         return work(*arguments)
     finally:
         await trio.lowlevel.cancel_shielded_checkpoint()
+
+
+def forbid_threads_under_a_jumping_clock() -> None:
+    """Fail a test that starts a thread while its clock may jump: whether it passes would depend on the thread's speed."""
+    run_sync = trio.to_thread.run_sync
+
+    @wraps(run_sync)
+    async def guarded(*arguments: Any, **options: Any) -> Any:
+        clock = trio.lowlevel.current_clock()
+        if isinstance(clock, MockClock) and clock.autojump_threshold < inf:
+            pytest.fail("the clock would jump while this thread works: use on_virtual_clock or steady_clock")
+        return await run_sync(*arguments, **options)
+
+    trio.to_thread.run_sync = guarded
 
 
 def on_virtual_clock(test: Callable[..., Awaitable[None]]) -> Callable[..., None]:
