@@ -104,7 +104,7 @@ fi
 # 3. The package, built from C where its sources changed
 [ "$purpose" != dist ] || "$venv/bin/python" -m pip install --disable-pip-version-check -q auditwheel build patchelf
 [ -n "$extra" ] || exit 0
-stamp=$(cat pyproject.toml setup.py csrc/*.py csrc/*.[ch] | cksum | tr ' ' '-')
+stamp=$({ cat pyproject.toml setup.py csrc/*.py csrc/*.[ch]; grep ^__version__ pyminuteman/__init__.py; } | cksum | tr ' ' '-')
 # `dev` includes all other extras except these two.
 [ "$extra" = bench ] || [ "$extra" = mutants ] || [ "$(cat "$venv/installed-dev" 2>/dev/null)" != "$stamp" ] || extra=dev
 if [ "$(cat "$venv/installed-$extra" 2>/dev/null)" = "$stamp" ] && ls pyminuteman/ipvs/_native*.so pyminuteman/host/_native*.so pyminuteman/membership/_native*.so >/dev/null 2>&1; then

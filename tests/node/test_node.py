@@ -36,9 +36,10 @@ def rows(kernel):
     }
 
 
-def member(name, kernel, *contacts, **more):
+def member(name, kernel, *contacts, settings=None, **more):
+    settings = PATIENT_NODE | (settings or {})
     endpoints = [node.endpoint for node in contacts]
-    return open_node(name=name, bind="127.0.0.1:0", contacts=endpoints, kernel=kernel, settings=PATIENT_NODE, **more)
+    return open_node(name=name, bind="127.0.0.1:0", contacts=endpoints, kernel=kernel, settings=settings, **more)
 
 
 def document(path, listen, backend):
