@@ -473,4 +473,4 @@ def _reuse_unchanged(before: Resolution, after: Resolution) -> Resolution:
         return before
     known = dict(before.services)
     kept = tuple((service, known[service] if known.get(service) == rows else rows) for service, rows in after.services)
-    return Resolution(after.vip, kept, after.exclusions, after.failed_open)
+    return Resolution(after.vip, kept, after.exclusions, after.failed_open, after.slow_starts)

@@ -201,12 +201,17 @@ class Conditions:
 
 @dataclass(frozen=True, slots=True)
 class Resolution:
-    """A VIP as the kernel should hold it: at most one service per address family."""
+    """A VIP as the kernel should hold it: at most one service per address family.
+
+    Attributes:
+        slow_starts: The backends that are in a slow start, each with the percentage of its weight that it has reached.
+    """
 
     vip: VIP
     services: tuple[tuple[Service, tuple[Destination, ...]], ...] = ()
     exclusions: tuple[Exclusion, ...] = ()
     failed_open: tuple[FailedOpen, ...] = ()
+    slow_starts: tuple[tuple[BackendKey, int], ...] = ()
 
 
 class _Candidate(NamedTuple):
