@@ -31,9 +31,9 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 from benchmarks.machine import machine, measured_on
 from benchmarks.tables import fill, table
 from pyminuteman.addresses import Endpoint, NodeId
-from pyminuteman.controller.backends.own_checks import CheckKey
 from pyminuteman.controller.backends.prober import Prober
 from pyminuteman.controller.backends.reports import report_key
+from pyminuteman.controller.backends.steering import CheckKey
 from pyminuteman.controller.claims.entries import ClaimTable, encode
 from pyminuteman.controller.claims.own import claims_of
 from pyminuteman.controller.claims.sources import PublishOptions, SourceRunner, Sources

@@ -13,6 +13,7 @@ _INTENDED: Final = {
     *_STANDING_BY,
     Reason.OPERATOR,
     Reason.DRAINED,
+    Reason.UNCHECKED,
     Reason.DUPLICATE,
     Reason.OTHER_FAMILY,
     Reason.NO_ADDRESS,

@@ -18,17 +18,15 @@ from dataclasses import replace
 from functools import partial
 from itertools import chain
 from math import inf
-from types import MappingProxyType
 from typing import Final
 
 from pyminuteman.addresses import GOSSIP_PORT, NodeId
 from pyminuteman.controller import forgotten
+from pyminuteman.controller.backends.hosts import Gossip, HostNews
 from pyminuteman.controller.backends.reachability import addresses_of, hosts_of_members, hosts_with_tags
-from pyminuteman.controller.backends.reports import HealthReports, own_verdicts, read_reports
-from pyminuteman.controller.backends.rule import Gossip, HostNews
-from pyminuteman.controller.backends.states import BackendStates, Knowledge
+from pyminuteman.controller.backends.states import BackendStates
+from pyminuteman.controller.backends.steering import ClusterNews, KernelTable, Results, Steering
 from pyminuteman.controller.backends.verdicts import PREFIX as VERDICTS
-from pyminuteman.controller.backends.verdicts import Pair, Verdicts
 from pyminuteman.controller.claims.orphans import REVIEW_SECONDS, Orphans
 from pyminuteman.controller.claims.own import ClaimCache, OwnClaims, SourceSnapshot, own_claims
 from pyminuteman.controller.claims.reader import ClaimReader, StoreReader
@@ -37,7 +35,6 @@ from pyminuteman.controller.drain_reports import Tables, has_connections
 from pyminuteman.controller.kernel.held_back import QUIET_SECONDS
 from pyminuteman.controller.overrides import DRAIN, WEIGHT, Overrides, read_overrides
 from pyminuteman.controller.status import OverrideTarget
-from pyminuteman.health.monitor import Health
 from pyminuteman.health.monitor import Target as CheckTarget
 from pyminuteman.health.targets import permitted
 from pyminuteman.ipvs import Protocol, ServiceKey
@@ -50,7 +47,7 @@ from pyminuteman.verdict import Verdict
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.desired import DesiredState
 from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey
-from pyminuteman.vips.resolution import Reach, Target, place_of_backend
+from pyminuteman.vips.resolution import Target
 
 RESTARTING: Final = "restarting/daemon"
 """The key by which a node announces that its daemon is restarting."""
@@ -58,17 +55,14 @@ RESTARTING: Final = "restarting/daemon"
 _LEAVING_SECONDS: Final = 30.0
 """A node that leaves withdraws its claims first, for up to 10 s, and then says goodbye."""
 
-KernelTable = Mapping[ServiceKey, Mapping[BackendKey, int]]
-"""Weights by service and destination."""
-
 
 class Controller:
     """One node's decisions. ``members`` returns the other members, as the membership has them.
 
     Attributes:
-        overrides: As last read; likewise ``reports``, and ``forgotten``, the members that an operator has declared dead.
+        overrides: As last read; likewise ``forgotten``, the members that an operator has declared dead.
         tags: This node's, to be set before the first :meth:`look`.
-        path_of: Returns the path of the HTTP check that this node's sources give a backend; empty for none.
+        steering: Its decisions on backends, which also say what checks to run.
     """
 
     def __init__(
@@ -79,13 +73,11 @@ class Controller:
         members: Callable[[], Mapping[NodeId, Member]],
     ) -> None:
         self.overrides = Overrides()
-        self.reports = HealthReports()
         self.forgotten: frozenset[NodeId] = frozenset()
         self.states = states
-        self.verdicts = Verdicts(builder.table, store.me)
+        self.steering = Steering(states, permitted=self._permitted, store=store, has_daemon=self.has_daemon)
         self.tags: Mapping[str, str] = {}
         self.orphans = Orphans(store, builder.claims)
-        self.path_of: Callable[[Backend], str] = lambda _backend: ""
         self._store = store
         self._builder = builder
         self._table = builder.table
@@ -97,7 +89,6 @@ class Controller:
         self._hosts: dict[str, HostNews] = {}
         self._agents: dict[NodeId, tuple[str, ...]] = {}
         self._in_kernel: frozenset[ServiceKey] = frozenset()
-        self._in_use_at_start: set[Pair] = set()
         self._live: dict[NodeId, tuple[str, ...]] = {}
         self._has_old_claims = False
         self._inherited: set[tuple[str, VIPKey]] = set()
@@ -109,8 +100,6 @@ class Controller:
         """Hosts of backends that were no members at startup, and have not answered since."""
         self._out_at_start: dict[str, set[Target]] = {}
         """By the address of such a host, until it is a member."""
-        self._removed_at_start: dict[BackendKey, str] = {}
-        """Backends that the kernel lacked, with their hosts, until those are reachable. They have no connections to keep."""
         self._dismissed: dict[BackendKey, float] = {}
         self._withdrawing: dict[NodeId, tuple[float | None, list[Claim]]] = {}
         """What members claimed before they began to withdraw claims, and until when that may turn out to be a leave."""
@@ -133,7 +122,7 @@ class Controller:
     def again_at(self) -> float:
         """When to :meth:`look` again without any news."""
         is_timed = self.orphans.kept or self._dismissed or self._withdrawing
-        return min(self.states.again_at, self._table.again_at, self._looked_at + REVIEW_SECONDS if is_timed else inf)
+        return min(self.steering.again_at, self._looked_at + REVIEW_SECONDS if is_timed else inf)
 
     # Publishing
 
@@ -165,29 +154,9 @@ class Controller:
 
     def has_daemon(self, host: str) -> bool:
         """Whether a daemon on the host with this address checks its backends, or will when it is back."""
-        return host in self._own or (host in self._hosts and host not in self.states.unattended)
+        return host in self._own or (host in self._hosts and host not in self.states.hosts.unattended)
 
-    def backends_here(self) -> list[Backend]:
-        """The backends on this host that have the default check, whoever claims them."""
-        placed = chain.from_iterable(self._table.backends_on(address) for address in self._own)
-        others = self.verdicts.current
-        return [backend for vip, backend in placed if vip.key.protocol is Protocol.TCP and (vip.key, backend.key) not in others]
-
-    def to_check(self, wanted: Mapping[Pair, CheckTarget]) -> tuple[dict[Pair, CheckTarget], frozenset[VIPKey]]:
-        """Of the checks that our sources give to single VIPs, those to make. Also our VIPs whose checks no source describes."""
-        me, table, described = str(self._store.me), self._table, {vip for vip, _ in wanted}
-        ours = {vip for vip in described if any(claim.node == me for claim in table.claims_on(vip))}
-        targets = {
-            (vip, backend): self.permitted(target)
-            for (vip, backend), target in wanted.items()
-            if vip in ours and vip in table.vips_with(backend) and (vip, backend) not in self.verdicts.delegated
-        }
-        others = table.checked - described
-        return targets, frozenset(
-            vip for vip in others if any(one.node == me and one.check_kind for one in table.claims_on(vip))
-        )
-
-    def permitted(self, target: CheckTarget) -> CheckTarget:
+    def _permitted(self, target: CheckTarget) -> CheckTarget:
         """The check itself, or one that says why the policy forbids it."""
         return permitted(target, self._builder.policy.guarded_ports, self._builder.hosts)
 
@@ -212,7 +181,7 @@ class Controller:
         if changes.everything or any(key.name.startswith(forgotten.PREFIX) for key in changes.shared):
             self.forgotten = forgotten.read_forgotten(self._store.shared(forgotten.PREFIX))
         if changes.everything or any(key.startswith(VERDICTS) for key in changes.own):
-            self.verdicts.read(self._store.entries(VERDICTS))
+            self.steering.verdicts.read(self._store.entries(VERDICTS))
         self.orphans.update(changes)
         yield from self._reader.update(changes)
         if not changes.everything and not any(key.name.startswith((DRAIN, WEIGHT)) for key in changes.shared):
@@ -243,62 +212,27 @@ class Controller:
         )
         self._began_cut_off = _is_alone(members) and len(own) < len(self._builder.claims)
         self._strangers = dict.fromkeys(self._table.agents - self._hosts.keys() - self._own, Gossip.SUSPECTED)
-        for vip in tuple(self._table.vips.values()):
-            self._inherit(vip, kernel, now)
-            yield
-
-    def _inherit(self, vip: VIP, kernel: KernelTable, now: float) -> None:
-        tables = [kernel[key] for key in self._table.service_keys(vip.key) if key in kernel]
-        for backend in vip.backends:
-            place = place_of_backend(vip, backend, self._own)
-            is_out = bool(tables) and not any(rows.get(place) for rows in tables)
-            if tables and not is_out and vip.key in self._table.checked:
-                self._in_use_at_start.add((vip.key, backend.key))
-            if is_out and backend.weight:
-                self.states.doubt([(vip, backend)], now)
-            if is_out and not any(place in rows for rows in tables):
-                self._removed_at_start[backend.key] = backend.agent
-            if backend.agent in self._strangers:
-                if is_out:
-                    self._out_at_start.setdefault(backend.agent, set()).add((vip.key, backend.key))
+        found = yield from self.steering.begin(kernel, now)
+        for address in tuple(self._strangers):
+            for vip, backend in self._table.backends_on(address):
+                if found.get((vip.key, backend.key), True):
+                    self._strangers[address] = Gossip.UNHEARD
                 else:
-                    self._strangers[backend.agent] = Gossip.UNHEARD
+                    self._out_at_start.setdefault(address, set()).add((vip.key, backend.key))
 
-    def look(
-        self,
-        sources: Iterable[SourceSnapshot],
-        checks: Mapping[BackendKey, Health],
-        now: float,
-        of_vips: Mapping[Pair, Health] = MappingProxyType({}),
-    ) -> Pieces[DesiredState]:
-        """Compute the desired state. ``checks`` and ``of_vips`` have the results of this node's checks, timed like ``now``."""
+    def look(self, sources: Iterable[SourceSnapshot], results: Results, now: float) -> Pieces[DesiredState]:
+        """Compute the desired state. ``results`` are those of this node's checks, timed like ``now``."""
         self._looked_at = now
         members = yield from self._follow_members(now)
-        agents, states = self._agents, self.states
-        self.reports = read_reports(self._store, self._table, lambda node: agents.get(node, ()))
-        self.verdicts.decide(of_vips, self._live, self._in_use_at_start)
-        self._in_use_at_start = set()
-        known = Knowledge(
-            hosts=self._hosts | self._unmet_hosts(members),
-            checks=checks,
-            has_verdict=lambda backend: bool(own_verdicts(self._store, backend)),
-            reports=self.reports.unhealthy,
-            path_of=self.path_of,
-            operator=self.overrides.adjustments(lambda node: agents.get(node, ())),
-            of_vips=self.verdicts.current,
-        )
-        adjustments = states.decide(known, now)
-        self._removed_at_start = {key: host for key, host in self._removed_at_start.items() if host in states.reach}
-        if self._removed_at_start:
-            adjustments = replace(adjustments, silent=dict.fromkeys(self._removed_at_start, Reach.DOWN))
+        agents, hosts = self._agents, self._hosts | self._unmet_hosts(members)
+        operator = self.overrides.adjustments(lambda node: agents.get(node, ()))
         # The address of a drained node not heard from since startup is unknown, so a probe must not put backends back.
         if self._out_at_start and self.overrides.node_drains.keys() - agents.keys():
-            adjustments = replace(adjustments, drained=adjustments.drained.union(*self._out_at_start.values()))
-        self._table.adjust(adjustments)
-        self._table.set_time(now)
+            operator = replace(operator, drained=operator.drained.union(*self._out_at_start.values()))
+        self.steering.decide(results, now, ClusterNews(hosts=hosts, addresses=agents, live=self._live, operator=operator))
         self._table.set_unknown(self._may_be_wanted(sources))
-        self._table.set_removed(dead=states.dead, dismissed=frozenset(self._dismissed))
-        state = yield from self._builder.refreshing(states.reach)
+        self._table.set_removed(dead=self.states.hosts.dead, dismissed=frozenset(self._dismissed))
+        state = yield from self._builder.refreshing(self.states.hosts.reach)
         if self._store.is_complete:
             return state
         known_services = {service: rows for service, rows in state.services.items() if service.key not in self._in_kernel}

@@ -22,10 +22,10 @@ import trio
 from pyminuteman.addresses import NodeId
 from pyminuteman.controller import drain_reports, forgotten, overrides
 from pyminuteman.controller.backends import reports, verdicts
-from pyminuteman.controller.backends.check_targets import CheckTargets
-from pyminuteman.controller.backends.own_checks import CheckKey, OwnChecks
+from pyminuteman.controller.backends.check_targets import ListedVIPs
 from pyminuteman.controller.backends.prober import Prober
 from pyminuteman.controller.backends.reachability import addresses_of
+from pyminuteman.controller.backends.steering import CheckKey, KernelTable
 from pyminuteman.controller.change_events import ChangeEvents
 from pyminuteman.controller.claims.entries import PREFIXES
 from pyminuteman.controller.claims.faults import gather
@@ -34,7 +34,7 @@ from pyminuteman.controller.claims.publisher import Publisher
 from pyminuteman.controller.claims.sources import SourceRunner, Sources
 from pyminuteman.controller.clocks import Clocks
 from pyminuteman.controller.clones import Clones
-from pyminuteman.controller.controller import Controller, KernelTable
+from pyminuteman.controller.controller import Controller
 from pyminuteman.controller.desired_state import DesiredStateBuilder
 from pyminuteman.controller.event_log import EventLog
 from pyminuteman.controller.event_messages import is_about_member, member_event, override_events
@@ -44,7 +44,7 @@ from pyminuteman.controller.kernel.reconciler import Reconciler
 from pyminuteman.controller.node_api import NotNow
 from pyminuteman.controller.overrides import Overrides
 from pyminuteman.controller.status import DrainProgress, Faults, Names, OverrideTarget
-from pyminuteman.health.monitor import Monitor, Target
+from pyminuteman.health.monitor import Health, Monitor
 from pyminuteman.host.findings import StepStatus
 from pyminuteman.ipvs import Scope
 from pyminuteman.kv.errors import StoreError
@@ -96,7 +96,6 @@ class NodeRunner:
         self.membership = parts.membership
         self.store = parts.store
         self.monitor = parts.monitor
-        self.checks = OwnChecks(parts.monitor)
         self.reconcilers = parts.reconcilers
         self.events = parts.events
         self.started_at = parts.clock()
@@ -106,12 +105,8 @@ class NodeRunner:
         self.prober = parts.prober
         self.clones, self.clocks = Clones(), Clocks(parts.membership)
         self._controller = Controller(parts.store, parts.builder, parts.prober.states, parts.membership.members)
-        self._controller.path_of = lambda backend: reports.path_of(self._targets.listed(backend))
         self._controller.tags = dict(parts.membership.me.tags)
-        self._of_vips: dict[verdicts.Pair, Target] = {}
-        """The checks that our sources give to single VIPs."""
-        self._here: dict[BackendKey, Target] = {}
-        """Check targets on this host that other nodes claim."""
+        self._steering = self._controller.steering
         self._checked: object = None
         self._last_published: object = None
         """The results of a refresh that this node's entries depend on."""
@@ -129,7 +124,6 @@ class NodeRunner:
         self._drains_changed = trio.Event()
         self._drain_reports: dict[str, bytes] = {}
         self._sources = parts.sources
-        self._targets = CheckTargets(parts.builder.table.own_addresses)
         self._source_nursery: trio.Nursery | None = None
 
     # Status
@@ -144,13 +138,18 @@ class NodeRunner:
 
     @property
     def health_reports(self) -> reports.HealthReports:
-        return self._controller.reports
+        return self._steering.reports
+
+    @property
+    def default_checks(self) -> Mapping[BackendKey, Health]:
+        """The results of this node's default checks."""
+        return self._steering.of_backends(self.monitor.known())
 
     @property
     def vip_verdicts(self) -> Mapping[verdicts.Pair, verdicts.VIPVerdict]:
         """Those of the checks that belong to one VIP, with this node's latest results."""
-        own = self.checks.of_vips()
-        return {pair: found._replace(own=own.get(pair)) for pair, found in self._controller.verdicts.current.items()}
+        own = self._steering.of_vips(self.monitor.known())
+        return {pair: found._replace(own=own.get(pair)) for pair, found in self._steering.verdicts.current.items()}
 
     def members(self) -> dict[NodeId, Member]:
         """The other members, without those that an operator has forgotten."""
@@ -406,8 +405,11 @@ class NodeRunner:
         """Publish this node's entries and update its local claims. Return the seconds until a retry, if one is needed."""
         if self._parts.own_ports is not None:
             self._parts.own_ports.want([runner.state for runner in self.runners])
-        await in_slices(self._targets.follow(self._sources))
-        self._of_vips = self._targets.of_vips()
+        sources = self._sources
+        listed = [
+            ListedVIPs(one.name, sources.health_of(one.name), one.state.vips if one.state else ()) for one in sources.runners
+        ]
+        await in_slices(self._steering.follow(listed, sources.policy))
         claims = await in_slices(self._controller.own_claims(self._sources.snapshots()))
         if self._controller.set_local(claims.local.entries, claims.published.entries):
             self.wake()
@@ -417,17 +419,12 @@ class NodeRunner:
 
     def _health_entries(self) -> dict[str, bytes]:
         """Update the monitor's targets, and return the health entries to publish."""
-        here = self._here | self._targets.own()
-        targets = self._targets.elsewhere(self._controller.has_daemon) | here
-        targets = {key: self._controller.permitted(target) for key, target in targets.items()}
-        of_vips, undescribed = self._controller.to_check(self._of_vips)
-        if (checked := (targets.keys(), of_vips)) != self._checked:
-            self._checked = checked
+        checks = self._steering.checks()
+        if checks != self._checked:
+            self._checked = checks
             self.wake()  # the verdicts of checks that end no longer count
-        self.checks.watch(targets, of_vips)
-        failing = self.prober.states.failing
-        entries = reports.verdict_entries(self.store, targets, self.checks.of_backends(), here=here, failing=failing)
-        return entries | self._controller.verdicts.entries(self.checks.of_vips(), undescribed)
+        self.monitor.watch(checks)
+        return self._steering.entries(self.monitor.known())
 
     async def _watch_health(self) -> None:
         with self.monitor.changes() as changes:
@@ -502,7 +499,6 @@ class NodeRunner:
         own = self._parts.own_addresses()
         if own is not None and own != self._builder.table.own_addresses:
             self._controller.set_own_addresses(own)
-            self._targets = CheckTargets(own)
             self.events.emit("host", f"this node's address is now {self.membership.me.endpoint}")
             self.publish()
             self.wake()
@@ -525,23 +521,14 @@ class NodeRunner:
             await trio.lowlevel.checkpoint()
 
     async def _refresh(self, since: float | None) -> None:
-        controller, states, before = self._controller, self.prober.states, self._builder.state
-        states.probes.policy = self._sources.policy
-        checks, now = self.checks, trio.current_time()
-        state = await in_slices(controller.look(self._sources.snapshots(), checks.of_backends(), now, checks.of_vips()))
+        controller, before = self._controller, self._builder.state
+        state = await in_slices(controller.look(self._sources.snapshots(), self.monitor.known(), trio.current_time()))
         self.prober.wake()
-        self._here = self._targets.of_others(controller.backends_here(), self._sources.policy)
-        to_publish = (
-            self._here,
-            controller.to_check(self._of_vips),
-            states.failing,
-            states.unattended,
-            controller.orphans.entries,
-        )
+        to_publish = self._steering.outline(), controller.orphans.entries
         if to_publish != self._last_published:
             self._last_published = to_publish
             self.publish()  # also starts and ends health checks
         for reconciler in self.reconcilers.values():
             reconciler.want(state, since=since)
-        self._change_events.note(before, state, self._builder.take_refusals(), states.reach)
+        self._change_events.note(before, state, self._builder.take_refusals(), controller.states.hosts.reach)
         self._has_refreshed = True

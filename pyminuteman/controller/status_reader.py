@@ -76,7 +76,7 @@ async def observe(
         weights=dict(node.overrides.weights),
         drain_progress=node.drain_progress(),
         faults=node.faults,
-        health=node.checks.of_backends(),
+        health=node.default_checks,
         verdicts=node.vip_verdicts,
         failed_checks=node.failed_checks() if statistics else {},
         probes=_probes(node.prober.states),

@@ -134,7 +134,7 @@ async def _open_parts(request: Request, kernel: TableBackend | None, stack: Asyn
         open_names(config.names.dns_bind, config.names.zone, events.emit, forward=config.names.forward)
     )
     builder = make.builder(config, make.own_addresses(config, membership))
-    prober = Prober(builder.table, min_timeout_seconds=config.membership.timeout_min_seconds)
+    prober = Prober(builder.table)
     synced = names.publish if names else None
     reconciler = make.reconciler(config, emit=events.emit, host=setup, synced=synced, prober=prober, kernel=double)
     runner = NodeRunner(

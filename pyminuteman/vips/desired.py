@@ -24,7 +24,7 @@ from dataclasses import dataclass, field
 from itertools import chain
 from math import inf
 from operator import is_
-from typing import TypeVar
+from typing import NamedTuple, TypeVar
 
 from pyminuteman.ipvs.destination import Destination, ForwardingMethod
 from pyminuteman.ipvs.service import Protocol, Service, ServiceKey
@@ -51,6 +51,13 @@ class NameRecord:
 
     addresses: tuple[str, ...] = ()
     ports: tuple[tuple[Protocol, int], ...] = ()
+
+
+class _Use(NamedTuple):
+    """The backends of a resolution, as sets."""
+
+    listed: frozenset[BackendKey]
+    in_use: frozenset[BackendKey]
 
 
 class _Services(Mapping[Service, tuple[Destination, ...]]):
@@ -149,6 +156,8 @@ class DesiredTable:
         self._near: Mapping[str, frozenset[str]] = {}
         self._slow_starts = SlowStarts()
         self._has_refreshed = False
+        self._uses: dict[VIPKey, _Use] = {}
+        """Made on demand, and kept until the VIP changes. Each decision asks about every backend in trouble."""
         self._dirty: set[VIPKey] = set()
         self._gone: set[VIPKey] = set()
         # Replaced, never mutated: states share them, and compare them by identity.
@@ -213,6 +222,7 @@ class DesiredTable:
         targets: set[Target] = set(before.unhealthy ^ adjustments.unhealthy) | (before.drained ^ adjustments.drained)
         targets |= (before.ejected ^ adjustments.ejected) | (before.waiting ^ adjustments.waiting)
         targets |= before.other_roles ^ adjustments.other_roles
+        targets |= {target for target, _ in before.troubles.items() ^ adjustments.troubles.items()}
         targets |= {target for target, _ in before.weights.items() ^ adjustments.weights.items()}
         targets |= {(None, backend) for backend, _ in before.silent.items() ^ adjustments.silent.items()}
         for vip, backend in targets:
@@ -264,12 +274,22 @@ class DesiredTable:
 
     def takes_connections(self, key: VIPKey, backend: BackendKey) -> bool:
         """Whether a backend was in use after the last refresh."""
+        return backend in self._last_use(key).in_use
+
+    def was_resolved(self, key: VIPKey, backend: BackendKey) -> bool:
+        """Whether the VIP had this backend at the last refresh, in use or not."""
+        return backend in self._last_use(key).listed
+
+    def _last_use(self, key: VIPKey) -> _Use:
         resolution = self._resolutions.get(key)
-        return (
-            resolution is not None
-            and any(one.key == backend for one in resolution.vip.backends)
-            and all(exclusion.backend != backend for exclusion in resolution.exclusions)
-        )
+        if resolution is None:
+            return _Use(frozenset(), frozenset())
+        use = self._uses.get(key)
+        if use is None:
+            listed = frozenset(backend.key for backend in resolution.vip.backends)
+            in_use = listed.difference(exclusion.backend for exclusion in resolution.exclusions)
+            use = self._uses[key] = _Use(listed, in_use)
+        return use
 
     def vips_with(self, backend: BackendKey) -> Collection[VIPKey]:
         return self._by_backend.get(backend, ())
@@ -333,6 +353,7 @@ class DesiredTable:
             yield
         if changes:
             self._resolutions = self._resolutions.with_changes(changes)
+            self._uses = {key: use for key, use in self._uses.items() if key not in changes}
         assert len(self._vips) == len(self._claims), "every VIP has claims"
         self.resolved += len(self._dirty)
         self._update_names(names | {key.host for key in self._dirty if isinstance(key.host, VIPName)})

@@ -1,14 +1,12 @@
 """Resolves one VIP: which of its backends take connections, and why the others do not. Pure.
 
 1. Every backend becomes a destination with its intended weight, or has an :class:`Exclusion` with the reason.
-2. A service *fails open*: if no backend is known to work, it keeps using those most likely to. Weight 0 from a source or an
-   operator stays 0. With ``when_all_fail = "refuse"`` it uses none.
+2. :mod:`pyminuteman.vips.choice` chooses the backends to use. A service *fails open* if none of those is known to work.
 3. Weight 0 would not move a flow of UDP or SCTP, so a backend of theirs that is out is removed. It stays if its flows have
    nowhere else to go, or if its host is only suspected and may be back in a moment.
 4. The hashing schedulers would refuse the clients of a backend of weight 0 (:mod:`pyminuteman.ipvs.weight_zero`). So ``mh``
    and ``sh`` get their fallback flag, and under ``dh`` the backend is removed if another takes connections.
-5. Of the backends that could be used, backups and far ones stand by while they are not needed.
-6. The same VIP under the same conditions gives the same destinations, in the same order.
+5. The same VIP under the same conditions gives the same destinations, in the same order.
 """
 
 from __future__ import annotations
@@ -17,13 +15,14 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from enum import IntEnum, StrEnum
 from functools import lru_cache
-from typing import Final, NamedTuple
+from typing import Final
 
 from pyminuteman.addresses import IPV4, IPV6
 from pyminuteman.ipvs.destination import Destination, ForwardingMethod
 from pyminuteman.ipvs.errors import InvalidDestinationError, InvalidServiceError
 from pyminuteman.ipvs.service import Protocol, Service, ServiceFlags, ServiceKey
 from pyminuteman.vips.address_book import AddressBook
+from pyminuteman.vips.choice import Candidate, Choice, Trouble, choose
 from pyminuteman.vips.model import VIP, WEIGHT_MAX, Backend, BackendKey, InvalidVIPError, VIPKey
 
 _ROWS_KEPT: Final = 1 << 15
@@ -38,7 +37,7 @@ class Reach(IntEnum):
     DOWN = 0
     """Unreachable: its backends are removed."""
     SUSPECT = 1
-    """Silent, but may be back soon: its backends keep their connections, and get no new ones."""
+    """Silent, but may be back soon: its backends keep their connections, and new ones prefer other backends."""
     UP = 2
 
 
@@ -62,6 +61,22 @@ class Reason(StrEnum):
     BACKUP = "it is a backup, and an ordinary backend works"
     REPLACED = "no ordinary backend works, so a backup is used"
     FAR = "enough nearer backends work"
+    UNCHECKED = "it is new, and waits for the result of its first health check"
+
+
+_TROUBLE_OF_HOST: Final = {Reach.UP: Trouble.NONE, Reach.SUSPECT: Trouble.SUSPECTED, Reach.DOWN: Trouble.DOWN}
+_REASON_OF: Final = {
+    Trouble.FLAPPING: Reason.WAITING,
+    Trouble.OVERLOADED: Reason.EJECTED,
+    Trouble.SUSPECTED: Reason.SUSPECT,
+    Trouble.ACCUSED: Reason.UNHEALTHY,
+    Trouble.SILENT: Reason.EJECTED,
+    Trouble.UNPROVEN: Reason.WAITING,
+    Trouble.UNCHECKED: Reason.UNCHECKED,
+    Trouble.UNHEALTHY: Reason.UNHEALTHY,
+    Trouble.EJECTED: Reason.EJECTED,
+    Trouble.DOWN: Reason.DOWN,
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -128,7 +143,9 @@ class Adjustments:
     waiting: frozenset[Target] = frozenset()
     """Backends that have been out, and have not answered for long enough since."""
     other_roles: frozenset[Target] = frozenset()
-    """Those of ``unhealthy`` that fail because they serve another VIP, as a replica fails the check of the primary's."""
+    """Those of ``unhealthy`` that fail because they have another role, as a replica fails the check of the primary's VIP."""
+    troubles: Mapping[Target, Trouble] = field(default_factory=dict)
+    """What else speaks against backends. Unlike the sets above, this can also say that something is only a doubt."""
 
     def __post_init__(self) -> None:
         for (vip, backend), weight in self.weights.items():
@@ -137,9 +154,9 @@ class Adjustments:
 
     @property
     def is_empty(self) -> bool:
-        return not (
-            self.unhealthy or self.drained or self.drained_agents or self.weights or self.silent or self.ejected or self.waiting
-        )
+        orders = self.drained, self.drained_agents, self.weights
+        evidence = self.unhealthy, self.silent, self.ejected, self.waiting, self.troubles
+        return not any(orders) and not any(evidence)
 
     def weigh(self, vip: VIPKey, backend: Backend) -> tuple[int, Reason]:
         """The weight of a backend that is reachable and healthy; and, if that is 0, why."""
@@ -154,22 +171,19 @@ class Adjustments:
         return (vip, backend.key) in self.unhealthy or (None, backend.key) in self.unhealthy
 
 
-class _Trouble(IntEnum):
-    """What is wrong with a backend, from least to worst. One that answers wrongly may still serve some requests."""
-
-    NONE = 0
-    WAITING = 1
-    UNHEALTHY = 2
-    EJECTED = 3
-
-
-def _trouble(adjustments: Adjustments, vip: VIPKey, backend: Backend, *, fails: bool) -> _Trouble:
-    targets = (vip, backend.key), (None, backend.key)
-    if adjustments.ejected and not adjustments.ejected.isdisjoint(targets):
-        return _Trouble.EJECTED
-    if fails:
-        return _Trouble.UNHEALTHY
-    return _Trouble.WAITING if adjustments.waiting and not adjustments.waiting.isdisjoint(targets) else _Trouble.NONE
+def _trouble_of_server(adjustments: Adjustments, vip: VIPKey, backend: Backend) -> Trouble:
+    """The worst that the adjustments say of a backend."""
+    trouble = Trouble.NONE
+    for target in (vip, backend.key), (None, backend.key):
+        if adjustments.troubles:
+            trouble = max(trouble, adjustments.troubles.get(target, Trouble.NONE))
+        if adjustments.waiting and target in adjustments.waiting:
+            trouble = max(trouble, Trouble.UNPROVEN)
+        if adjustments.unhealthy and target in adjustments.unhealthy:
+            trouble = max(trouble, Trouble.UNHEALTHY)
+        if adjustments.ejected and target in adjustments.ejected:
+            trouble = max(trouble, Trouble.EJECTED)
+    return trouble
 
 
 def _why_zero(backend: Backend) -> Reason:
@@ -214,16 +228,6 @@ class Resolution:
     slow_starts: tuple[tuple[BackendKey, int], ...] = ()
 
 
-class _Candidate(NamedTuple):
-    backend: Backend
-    destination: Destination
-    reach: Reach
-    fails: bool = False
-    trouble: _Trouble = _Trouble.NONE
-    zero_reason: Reason | None = None
-    """The reason if its weight is 0; None without adjustments."""
-
-
 def resolve(vip: VIP, book: AddressBook, conditions: Conditions) -> Resolution:
     """Resolve a VIP into IPVS services. Settings and backends that the kernel cannot hold are left out with a reason."""
     of_family: dict[int, list[Backend]] = {
@@ -262,91 +266,115 @@ def _destinations(
     vip: VIP, backends: Sequence[Backend], conditions: Conditions, exclusions: list[Exclusion]
 ) -> tuple[tuple[Destination, ...], list[Reason]]:
     """The destinations of one service, and its reasons for failing open."""
-    candidates = _without_harmful_suspicion(vip, _candidates(vip, backends, conditions, exclusions))
-    eligible = [candidate for candidate in candidates if candidate.destination.weight]
-    best = max({candidate.reach for candidate in eligible}, default=Reach.UP)
-    failed = [] if best is Reach.UP else [Reason.SUSPECT if best is Reach.SUSPECT else Reason.DOWN]
-    standing = [candidate for candidate in eligible if candidate.reach is best]
-    least = min({candidate.trouble for candidate in standing}, default=_Trouble.NONE)
-    if least >= _Trouble.UNHEALTHY:
-        are_unhealthy = all(candidate.fails for candidate in standing if candidate.trouble is least)
-        failed.append(Reason.UNHEALTHY if are_unhealthy else Reason.EJECTED)
-    usable = [candidate for candidate in standing if candidate.trouble is least]
-    if failed and vip.settings.refuses:
-        failed, best, least, usable = [], Reach.UP, _Trouble.NONE, []
-    spare = _standing_by(vip, candidates, usable, conditions, all_fail=bool(failed))
-    if len(usable) == len(candidates) and not spare:
-        return tuple([candidate.destination for candidate in candidates]), failed
+    candidates = _candidates(vip, backends, conditions, exclusions)
+    choice = choose(candidates, vip.settings, _nearness(vip, conditions))
+    failed = _reasons_to_fail_open(vip, choice.used, conditions.adjustments)
+    if len(choice.used) == len(candidates):
+        return tuple([one.destination for one in candidates]), failed
+    used = {id(one) for one in choice.used}
+    left_out = _LeftOut(vip, candidates, choice, conditions.adjustments)
     destinations: list[Destination] = []
-    protocol = vip.key.protocol
-    for backend, destination, reach, fails, trouble, zero_reason in candidates:
-        if reach >= best and destination.weight and trouble <= least and not (spare and backend.key in spare):
-            destinations.append(destination)
+    for one in candidates:
+        row = one.destination
+        if id(one) in used:
+            destinations.append(row)
             continue
-        held, detail = protocol is Protocol.TCP or not eligible, ""
-        if reach < best:
-            # Moving a UDP flow loses little, so that happens as soon as this host has seen the silence for itself.
-            keeps_flows = destination.weight > 0 and (protocol is Protocol.SCTP or not trouble)
-            held, detail = reach is Reach.SUSPECT and (held or keeps_flows), backend.agent
-            reason = Reason.SUSPECT if reach is Reach.SUSPECT else Reason.DOWN
-        elif not destination.weight:
-            reason = zero_reason or _why_zero(backend)
-        elif trouble > least:
-            reason = Reason.UNHEALTHY if fails else Reason.EJECTED if trouble is _Trouble.EJECTED else Reason.WAITING
-        else:
-            reason = spare[backend.key]
-        is_cut = fails and vip.settings.cut_connections
-        held = held and not is_cut and not (eligible and vip.settings.scheduler == "dh")
-        has_role = reason is Reason.UNHEALTHY and (vip.key, backend.key) in conditions.adjustments.other_roles
-        exclusions.append(
-            Exclusion(vip.key, backend.key, held, reason, "it has another role" if has_role else detail, is_cut, has_role)
-        )
-        if held:
-            destinations.append(_row(destination.address, destination.port, 0, destination.forward))
-    assert not usable or any(row.weight for row in destinations), "standing by leaves at least one backend"
+        exclusion = left_out.exclusion(one)
+        exclusions.append(exclusion)
+        if exclusion.held:
+            destinations.append(_row(row.address, row.port, 0, row.forward))
     return tuple(destinations), failed
 
 
-def _without_harmful_suspicion(vip: VIP, candidates: list[_Candidate]) -> list[_Candidate]:
-    """A suspicion may be about the daemon alone. Without another backend to use, acting on it would only refuse clients."""
-    if not vip.settings.refuses:
-        return candidates
-    if any(one.destination.weight and one.reach is Reach.UP and one.trouble < _Trouble.UNHEALTHY for one in candidates):
-        return candidates
-    return [one._replace(reach=Reach.UP) if one.reach is Reach.SUSPECT else one for one in candidates]
-
-
-def _standing_by(
-    vip: VIP, candidates: Sequence[_Candidate], usable: Sequence[_Candidate], conditions: Conditions, *, all_fail: bool
-) -> dict[BackendKey, Reason]:
-    """The usable backends that are not needed."""
-    backups = [one.backend for one in usable if one.backend.backup]
-    if not backups and not vip.settings.prefer:
-        return {}
-    ordinary = [one.backend for one in usable if not one.backend.backup]
-    # A server of apologies often fails the VIP's check, and is still better than an ordinary backend that does.
-    if backups and (all_fail or not ordinary):
-        used, spare = backups, dict.fromkeys((backend.key for backend in ordinary), Reason.REPLACED)
-    else:
-        used, spare = ordinary, dict.fromkeys((backend.key for backend in backups), Reason.BACKUP)
+def _nearness(vip: VIP, conditions: Conditions) -> Callable[[Backend], bool] | None:
+    """Return what tells whether a backend is near. None if the VIP prefers none, or this node lacks the tag."""
     prefer = vip.settings.prefer
     hosts = frozenset[str]() if prefer == "host" else conditions.near.get(prefer)
-    if hosts is None or all_fail or not used:
-        return spare
-    near = {
-        backend.key
-        for backend, destination, *_ in candidates
-        if (backend.weight or destination.weight) and backend.backup == used[0].backup
-        if (host := backend.agent or backend.address) in hosts or host in conditions.own_addresses
-    }
-    if near and 2 * sum(backend.key in near for backend in used) >= len(near):
-        spare.update((backend.key, Reason.FAR) for backend in used if backend.key not in near)
-    return spare
+    if hosts is None:
+        return None
+
+    def is_near(backend: Backend) -> bool:
+        host = backend.agent or backend.address
+        return host in hosts or host in conditions.own_addresses
+
+    return is_near
 
 
-def _candidates(vip: VIP, backends: Sequence[Backend], conditions: Conditions, exclusions: list[Exclusion]) -> list[_Candidate]:
+def _reasons_to_fail_open(vip: VIP, used: Sequence[Candidate], adjustments: Adjustments) -> list[Reason]:
+    """What speaks against every backend that is used."""
+    if not used:
+        return []
+    reasons: list[Reason] = []
+    if all(one.of_host for one in used):
+        reasons.append(_REASON_OF[min(one.of_host for one in used)])
+    if all(one.of_server.is_proof or one.of_server in {Trouble.ACCUSED, Trouble.SILENT} for one in used):
+        of_servers = {_reason_of_server(vip, one, adjustments) for one in used}
+        reasons.append(Reason.EJECTED if Reason.EJECTED in of_servers else Reason.UNHEALTHY)
+    return reasons
+
+
+def _reason_of_server(vip: VIP, one: Candidate, adjustments: Adjustments) -> Reason:
+    if adjustments.fails(vip.key, one.backend):
+        return Reason.UNHEALTHY  # the operator's check explains more than a probe
+    return _REASON_OF[one.of_server]
+
+
+class _LeftOut:
+    """Says why a backend of one service is not used, and whether it keeps its connections."""
+
+    def __init__(self, vip: VIP, candidates: Sequence[Candidate], choice: Choice, adjustments: Adjustments) -> None:
+        self._vip = vip
+        self._adjustments = adjustments
+        self._are_all_stopped = not any(one.destination.weight for one in candidates)
+        self._of_best_host = min((one.of_host for one in choice.used), default=Trouble.NONE)
+        self._uses_backups = any(one.backend.backup for one in choice.used)
+        self._standing_by = {id(one) for one in choice.standing_by}
+
+    def exclusion(self, one: Candidate) -> Exclusion:
+        vip, backend = self._vip, one.backend
+        reason = self._reason(one)
+        is_cut = vip.settings.cut_connections and self._adjustments.fails(vip.key, backend)
+        is_held = not is_cut and self._is_held(one, reason)
+        has_role = reason is Reason.UNHEALTHY and (vip.key, backend.key) in self._adjustments.other_roles
+        detail = ""
+        if has_role:
+            detail = "it has another role"
+        elif reason in {Reason.SUSPECT, Reason.DOWN}:
+            detail = backend.agent
+        return Exclusion(vip.key, backend.key, is_held, reason, detail, is_cut, has_role)
+
+    def _reason(self, one: Candidate) -> Reason:
+        if one.of_host > self._of_best_host:
+            return _REASON_OF[one.of_host]
+        if not one.destination.weight:
+            return self._adjustments.weigh(self._vip.key, one.backend)[1]
+        if id(one) in self._standing_by:
+            is_replaced = self._uses_backups and not one.backend.backup
+            return Reason.REPLACED if is_replaced else Reason.FAR
+        if one.of_server > Trouble.STRAINED:
+            return _reason_of_server(self._vip, one, self._adjustments)
+        return Reason.BACKUP
+
+    def _is_held(self, one: Candidate, reason: Reason) -> bool:
+        """Whether it stays in the table with weight 0. See rules 3 and 4 of this module."""
+        if reason is Reason.DOWN:
+            return False
+        if self._are_all_stopped:
+            return True  # its flows have nowhere else to go
+        if self._vip.settings.scheduler == "dh":
+            return False
+        protocol = self._vip.key.protocol
+        if protocol is Protocol.TCP:
+            return True
+        if reason is not Reason.SUSPECT or not one.destination.weight:
+            return False
+        # Moving a UDP flow loses little, so that happens as soon as this host has seen the silence for itself.
+        return protocol is Protocol.SCTP or not one.of_server
+
+
+def _candidates(vip: VIP, backends: Sequence[Backend], conditions: Conditions, exclusions: list[Exclusion]) -> list[Candidate]:
     """The backends that the kernel can hold, with their weights before reachability and health are applied."""
-    candidates: list[_Candidate] = []
+    candidates: list[Candidate] = []
     places: dict[tuple[str, int], BackendKey] = {}
     adjustments, own = conditions.adjustments, conditions.own_addresses
     are_adjusted, forward = not adjustments.is_empty, vip.settings.forward
@@ -359,12 +387,11 @@ def _candidates(vip: VIP, backends: Sequence[Backend], conditions: Conditions, e
         places.setdefault((place.address, place.port), backend.key)
     for backend in backends:
         place = place_of_backend(vip, backend, own) if may_collide else backend.key
-        weight, reach, fails, trouble, zero_reason = backend.weight, reaches[backend.agent], False, _Trouble.NONE, None
+        weight, reach, of_server = backend.weight, reaches[backend.agent], Trouble.NONE
         if are_adjusted:
-            weight, zero_reason = adjustments.weigh(vip.key, backend)
-            fails = adjustments.fails(vip.key, backend)
-            trouble = _trouble(adjustments, vip.key, backend, fails=fails)
+            weight, _ = adjustments.weigh(vip.key, backend)
             reach = min(reach, adjustments.silent.get(backend.key, reach))
+            of_server = _trouble_of_server(adjustments, vip.key, backend)
         try:
             destination = _row(place.address, place.port, weight, forward)
         except InvalidDestinationError as error:
@@ -374,7 +401,8 @@ def _candidates(vip: VIP, backends: Sequence[Backend], conditions: Conditions, e
             reason, detail = (Reason.HALTED, "") if backend.is_halted else (Reason.DUPLICATE, str(first))
             exclusions.append(Exclusion(vip.key, backend.key, held=False, reason=reason, detail=detail))
             continue
-        candidates.append(_Candidate(backend, destination, reach, fails, trouble, zero_reason))
+        of_host = _TROUBLE_OF_HOST[reach]
+        candidates.append(Candidate(backend, destination, of_host, of_server, max(of_host, of_server)))
     return candidates
 
 

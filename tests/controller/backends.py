@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from math import inf
 from random import Random
 
-from pyminuteman.controller.backends.probes import Probes
-from pyminuteman.controller.backends.rule import Gossip, HostNews
+from pyminuteman.controller.backends.hosts import Gossip, HostNews
+from pyminuteman.controller.backends.probes import Probe, Probes
 from pyminuteman.controller.backends.states import BackendStates, Knowledge
 from pyminuteman.health.results import Result
 from pyminuteman.vips.claims import Claim
@@ -32,24 +33,38 @@ def web(count: int = 4, at: VIPKey = WEB, **settings) -> VIP:
 
 
 class Network:
-    """Runs probes. Every place answers, unless ``answers`` has it, its address, or its path."""
+    """Runs probes as the prober does.
+
+    Every place answers, unless ``answers`` has it, its address, or its path. An answer takes a millisecond, or what ``delays``
+    has for the place.
+    """
 
     def __init__(self, probes: Probes) -> None:
-        self.now, self.answers, self.probed = 100.0, {}, []
+        self.now, self.answers, self.delays, self.probed = 100.0, {}, {}, []
         self._probes, self._running = probes, []
 
     def step(self, until: float) -> bool:
         """Go to the next event; return whether a result is news."""
-        self.now = max(self.now, min(until, self._probes.due, *(at for at, _, _ in self._running)))
+        self.now = max(self.now, min(until, self._probes.due, *(one[0] for one in self._running)))
         ended = [one for one in self._running if one[0] <= self.now]
         self._running = [one for one in self._running if one[0] > self.now]
-        news = [self._probes.record(probe, result, str(result), self.now) for _, probe, result in ended]
+        news = [record(probe, result, str(result), self.now) for _, record, probe, result in ended]
         for probe in self._probes.take(self.now, 256):
-            result = self.answers.get(probe.place, self.answers.get(probe.place.address, self.answers.get(probe.path, PASSED)))
-            result = PASSED if probe.refusal_passes and result is REFUSED else result
             self.probed.append((self.now, probe))
-            self._running.append((self.now + (probe.timeout_seconds if result is SILENT else 0.001), probe, result))
+            self._begin(probe)
         return any(news)
+
+    def _begin(self, probe: Probe) -> None:
+        result = self.answers.get(probe.place, self.answers.get(probe.place.address, self.answers.get(probe.path, PASSED)))
+        if probe.refusal_passes and result is REFUSED:
+            result = PASSED
+        delay = inf if result is SILENT else self.delays.get(probe.place, 0.001)
+        if delay < probe.timeout_seconds:
+            self._running.append((self.now + delay, self._probes.record, probe, result))
+            return
+        self._running.append((self.now + probe.timeout_seconds, self._probes.record, probe, SILENT))
+        if delay < probe.listen_seconds:
+            self._running.append((self.now + delay, self._probes.record_late, probe, result))
 
     def times(self, place: BackendKey) -> list[float]:
         return [at for at, probe in self.probed if probe.place == place]
@@ -69,7 +84,7 @@ class Host(Network):
 
     def decide(self) -> None:
         self.table.adjust(self.states.decide(self.known, self.now))
-        self.state = self.table.refresh(lambda agent: self.states.reach.get(agent, Reach.UP))
+        self.state = self.table.refresh(lambda agent: self.states.hosts.reach.get(agent, Reach.UP))
 
     def knows(self, **knowledge) -> None:
         self.known = replace(self.known, **knowledge)

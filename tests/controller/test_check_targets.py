@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from random import Random
 
-from pyminuteman.controller.backends.check_targets import CheckTargets
+from pyminuteman.controller.backends.check_targets import CheckTargets, ListedVIPs
 from pyminuteman.controller.claims.sources import SourceRunner, Sources
 from pyminuteman.controller.event_log import EventLog
 from pyminuteman.health.options import SourceHealthConfig
@@ -27,9 +27,13 @@ def runner(name: str, *vips: VIP) -> SourceRunner:
 HEALTH = {"often": SourceHealthConfig(interval_seconds=1), "seldom": SourceHealthConfig(interval_seconds=60)}
 
 
+def listed(sources: Sources) -> list[ListedVIPs]:
+    return [ListedVIPs(one.name, sources.health_of(one.name), one.state.vips if one.state else ()) for one in sources.runners]
+
+
 def targets(sources: Sources) -> CheckTargets:
     found = CheckTargets(OWN)
-    at_once(found.follow(sources))
+    at_once(found.follow(listed(sources)))
     return found
 
 
@@ -79,7 +83,7 @@ def test_incremental_check_targets_equal_fresh_ones() -> None:
                 key, tuple(rng.sample(backends, rng.randrange(4))), VIPSettings(check=rng.choice((None, HealthCheck("udp"))))
             )
         rng.choice((one, other)).last = SourceState.of(vips.values())
-        at_once(walked.follow(sources))
+        at_once(walked.follow(listed(sources)))
         fresh = targets(sources)
         assert walked.own() == fresh.own()
         assert walked.of_vips() == fresh.of_vips()

@@ -161,15 +161,15 @@ async def test_only_a_member_that_is_down_can_be_forgotten_and_no_drain_waits_fo
 async def test_a_host_checks_its_own_backend_whoever_claims_it_and_all_nodes_follow() -> None:
     async with two_nodes() as (cluster, one, two):
         two.configure(policy=SourceHealthConfig())
-        await until_async(lambda: [health.has_passed for health in two.runner.checks.of_backends().values()] == [True])
-        assert list(two.runner.checks.of_backends()) == [SECOND[1]]
+        await until_async(lambda: [health.has_passed for health in two.runner.default_checks.values()] == [True])
+        assert list(two.runner.default_checks) == [SECOND[1]]
         cluster.refusing.add(2)
         await all_have([one, two], {1: 1, 2: 0})
         assert (await api_of(one).observe(statistics=True)).failed_checks[SECOND[1]][0] == two.id
         cluster.refusing.clear()
         await all_have([one, two], {1: 1, 2: 1}, seconds=20)
         two.configure(policy=SourceHealthConfig(check=""))
-        await until_async(lambda: not two.runner.checks.of_backends(), seconds=5)
+        await until_async(lambda: not two.runner.default_checks, seconds=5)
 
 
 @on_virtual_clock
@@ -179,7 +179,7 @@ async def test_a_backend_on_a_host_without_a_daemon_is_checked_by_its_claimant()
         one.source.push([vip(WEB, 1, 2, 9)])
         cluster.refusing.add(9)
         await all_have([one, two], {1: 1, 2: 1, 9: 0})
-        assert {key.address for key in one.runner.checks.of_backends()} == {"10.0.0.1", "10.0.0.9"}
+        assert {key.address for key in one.runner.default_checks} == {"10.0.0.1", "10.0.0.9"}
 
 
 @on_virtual_clock

@@ -11,9 +11,10 @@ from pyminuteman.addresses import NodeId
 from pyminuteman.controller.backends import reports as health_words
 from pyminuteman.controller.backends.probes import Probes
 from pyminuteman.controller.backends.states import BackendStates
+from pyminuteman.controller.backends.steering import KernelTable
 from pyminuteman.controller.claims.entries import ClaimTable, encode
 from pyminuteman.controller.claims.own import SourceSnapshot
-from pyminuteman.controller.controller import RESTARTING, Controller, KernelTable
+from pyminuteman.controller.controller import RESTARTING, Controller
 from pyminuteman.controller.desired_state import DesiredStateBuilder
 from pyminuteman.controller.overrides import Overrides
 from pyminuteman.controller.status import Override, OverrideTarget

@@ -7,8 +7,8 @@ from itertools import pairwise
 
 import pytest
 
+from pyminuteman.controller.backends.hosts import Gossip
 from pyminuteman.controller.backends.probes import FLAP_SECONDS
-from pyminuteman.controller.backends.rule import Gossip
 from pyminuteman.health.hysteresis import CheckPolicy
 from pyminuteman.health.monitor import Health
 from pyminuteman.ipvs import ForwardingMethod, Protocol
@@ -197,9 +197,9 @@ def test_a_host_whose_daemon_has_died_keeps_serving_after_one_probe() -> None:
     assert host.out() == {}
     host.run(50)
     assert {probe.place for _, probe in host.probed} == {key(1, DAEMON_PORT)}
-    assert host.states.unattended == set()
+    assert host.states.hosts.unattended == set()
     host.run(15)
-    assert host.states.unattended == {"10.0.0.1"}
+    assert host.states.hosts.unattended == {"10.0.0.1"}
 
 
 def test_a_host_whose_gossip_is_blocked_is_found_by_one_of_its_backends() -> None:
@@ -207,7 +207,7 @@ def test_a_host_whose_gossip_is_blocked_is_found_by_one_of_its_backends() -> Non
     host.answers |= {key(1, DAEMON_PORT): SILENT, key(1, 80): SILENT}
     host.hears(Gossip.SUSPECTED, 1)
     host.run(2)
-    assert host.states.reach == {}
+    assert host.states.hosts.reach == {}
 
 
 @pytest.mark.parametrize("gossip", [Gossip.SUSPECTED, Gossip.UNHEARD])
@@ -219,15 +219,15 @@ def test_a_silent_host_loses_its_weight_then_its_rows_and_each_backend_returns_b
     host.run(0.41)
     assert host.weights()[1] == 0
     host.run(9.9)
-    assert (host.weights()[1], host.states.dead) == (0, set())
+    assert (host.weights()[1], host.states.hosts.dead) == (0, set())
     host.run(1.5)
-    assert (host.weights(), host.states.dead) == ({2: 1}, {key(1, 80), key(1, 81)})
+    assert (host.weights(), host.states.hosts.dead) == ({2: 1}, {key(1, 80), key(1, 81)})
     host.answers = {key(1, 81): REFUSED}
     host.hears(Gossip.ALIVE, 1)
     assert [one.reason for one in host.state.exclusions] == [Reason.WAITING] * 2
     host.run(0.01)
     assert [(one.backend.port, one.reason) for one in host.state.exclusions] == [(81, Reason.EJECTED)]
-    assert (host.states.dead, host.states.probes.hosts, host.states.ejections_total) == (set(), {}, 0)
+    assert (host.states.hosts.dead, host.states.probes.hosts, host.states.ejections_total) == (set(), {}, 0)
 
 
 def test_a_pause_of_this_process_makes_no_host_dead() -> None:
@@ -247,16 +247,16 @@ def test_backends_that_a_source_has_dropped_meanwhile_are_dead_with_their_host()
     host.run(3)
     host.claim(web(3))
     host.run(9)
-    assert host.states.dead == {key(4)}
+    assert host.states.hosts.dead == {key(4)}
     host.run(30)
-    assert (host.states.dead, host.states.probes.hosts) == (set(), {})
+    assert (host.states.hosts.dead, host.states.probes.hosts) == (set(), {})
 
 
 def test_a_host_that_has_left_is_out_and_not_probed() -> None:
     host = Host(web())
     host.hears(Gossip.LEFT, 1)
     host.run(20)
-    assert (host.out(), host.probed, host.states.dead) == ({1: "down"}, [], set())
+    assert (host.out(), host.probed, host.states.hosts.dead) == ({1: "down"}, [], set())
 
 
 @pytest.mark.parametrize(("protocol", "held"), [(Protocol.UDP, {2: 1}), (Protocol.SCTP, {1: 0, 2: 1})])

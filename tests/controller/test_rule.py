@@ -1,21 +1,16 @@
-"""The table of cases, row by row."""
+"""How evidence against a host or a backend is graded, row by row."""
 
 from __future__ import annotations
 
 import pytest
 
-from pyminuteman.controller.backends.rule import (
-    Evidence,
-    Gossip,
-    State,
-    backend_state,
-    host_reach,
-    is_knowledge,
-    silent_to_eject,
-)
+from pyminuteman.controller.backends.hosts import Gossip, host_reach
+from pyminuteman.controller.backends.probes import BackendProbes
+from pyminuteman.controller.backends.rule import is_about_the_backend, trouble_of_failure
 from pyminuteman.verdict import Verdict
+from pyminuteman.vips.choice import Trouble
 from pyminuteman.vips.resolution import Reach
-from tests.controller.backends import FAILED, REFUSED, SILENT
+from tests.controller.backends import FAILED, REFUSED, SILENT, key
 
 GOOD, BAD, UNKNOWN = Verdict.GOOD, Verdict.BAD, Verdict.UNKNOWN
 
@@ -38,22 +33,25 @@ def test_hosts(gossip, probe, has_lasted, reach) -> None:
 
 
 @pytest.mark.parametrize(
-    ("evidence", "state"),
+    ("seen", "context", "trouble"),
     [
-        (Evidence(), State.IN),
-        (Evidence(check=GOOD, probe=REFUSED), State.EJECTED),
-        (Evidence(probe=SILENT), State.EJECTED),
-        (Evidence(probe=FAILED), State.UNHEALTHY),
-        (Evidence(check=BAD, is_refuted=True), State.UNHEALTHY),
-        (Evidence(is_reported=True), State.UNHEALTHY),
-        (Evidence(is_reported=True, check=GOOD), State.IN),
-        (Evidence(is_reported=True, is_refuted=True), State.IN),
-        (Evidence(must_prove=True, check=GOOD), State.WAITING),
-        (Evidence(check=BAD, probe=REFUSED), State.UNHEALTHY | State.EJECTED),
+        ({"result": REFUSED}, {"check": GOOD}, Trouble.EJECTED),
+        ({"result": FAILED}, {}, Trouble.UNHEALTHY),
+        ({"silent_seconds": 9}, {}, Trouble.SILENT),
+        ({"silent_seconds": 10}, {}, Trouble.EJECTED),
+        ({"silent_seconds": 60}, {"check": GOOD}, Trouble.SILENT),
+        ({"silent_seconds": 1}, {"siblings": UNKNOWN}, Trouble.NONE),
+        ({"silent_seconds": 1}, {"siblings": UNKNOWN, "before": Trouble.SILENT}, Trouble.SILENT),
+        ({"silent_seconds": 60}, {"siblings": BAD}, Trouble.SILENT),
+        ({"silent_seconds": 60, "has_answered": True}, {"siblings": BAD}, Trouble.EJECTED),
+        ({"silent_seconds": 60}, {"siblings": BAD, "before": Trouble.EJECTED}, Trouble.EJECTED),
+        ({"silent_seconds": 19, "lapses": 2}, {}, Trouble.OVERLOADED),
+        ({"silent_seconds": 20, "lapses": 2}, {}, Trouble.EJECTED),
     ],
 )
-def test_backends(evidence, state) -> None:
-    assert backend_state(evidence) == state
+def test_backends(seen, context, trouble) -> None:
+    probes = BackendProbes(place=key(1), **{"result": SILENT, **seen})
+    assert trouble_of_failure(probes, **{"check": UNKNOWN, "siblings": GOOD, "before": Trouble.NONE, **context}) is trouble
 
 
 @pytest.mark.parametrize(
@@ -69,19 +67,7 @@ def test_backends(evidence, state) -> None:
     ],
 )
 def test_which_failures_are_knowledge(failure, facts, counts) -> None:
-    assert is_knowledge(failure, **{name: name in facts for name in ("has_answered", "is_routed", "sibling_answers")}) is counts
-
-
-@pytest.mark.parametrize(
-    ("ejected", "backends", "siblings", "out"),
-    [
-        (0, 4, GOOD, "ab"),
-        (0, 5, GOOD, "ab"),
-        (0, 9, GOOD, "abc"),
-        (1, 9, UNKNOWN, "a"),
-        (3, 4, UNKNOWN, "ab"),
-        (0, 3, BAD, "abc"),
-    ],
-)
-def test_silence_ejects_half_at_most(ejected, backends, siblings, out) -> None:
-    assert silent_to_eject("abc", ejected=ejected, backends=backends, siblings=siblings) == out
+    assert (
+        is_about_the_backend(failure, **{name: name in facts for name in ("has_answered", "is_routed", "sibling_answers")})
+        is counts
+    )

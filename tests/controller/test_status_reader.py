@@ -11,7 +11,6 @@ import trio
 
 from pyminuteman.addresses import Endpoint
 from pyminuteman.api.views import status_view
-from pyminuteman.controller.backends.own_checks import OwnChecks
 from pyminuteman.controller.backends.prober import Prober
 from pyminuteman.controller.clones import Clones
 from pyminuteman.controller.kernel.status import KernelStatus
@@ -49,7 +48,7 @@ class Check:
 def quiet_parts(monitor: Any) -> dict[str, Any]:
     """The checks of a node, and the parts that have nothing to report."""
     quiet = {"vip_verdicts": {}, "clones": Clones(), "clocks": SimpleNamespace(skews={}), "unmanaged": tuple}
-    return {"monitor": monitor, "checks": OwnChecks(monitor), **quiet}
+    return {"monitor": monitor, "default_checks": monitor.known(), **quiet}
 
 
 @pytest.mark.trio

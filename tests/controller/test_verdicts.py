@@ -10,12 +10,11 @@ import pytest
 
 from pyminuteman.addresses import NodeId
 from pyminuteman.controller.backends.check_targets import CheckTargets
-from pyminuteman.controller.backends.own_checks import OwnChecks, checks_of_vip, default_target
 from pyminuteman.controller.backends.reachability import hosts_with_tags
-from pyminuteman.controller.backends.verdicts import UNCHECKED, Verdicts, VIPVerdict
+from pyminuteman.controller.backends.verdicts import Verdicts, VIPVerdict
 from pyminuteman.controller.claims.entries import BACKUP, OPTIONS, ClaimTable, encode
 from pyminuteman.controller.claims.sources import Sources
-from pyminuteman.health.monitor import Health, open_monitor
+from pyminuteman.health.monitor import Health
 from pyminuteman.health.options import SourceHealthConfig
 from pyminuteman.ipvs import Destination, ServiceKey
 from pyminuteman.pieces import at_once
@@ -25,9 +24,8 @@ from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.desired import DesiredTable
 from pyminuteman.vips.health_check import HealthCheck
 from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey, VIPSettings
-from pyminuteman.vips.resolution import Reach
 from tests.controller import backends
-from tests.controller.test_check_targets import OWN, runner, targets
+from tests.controller.test_check_targets import OWN, listed, runner, targets
 from tests.controller.test_controller import Node
 from tests.controller.test_node import cluster
 from tests.controller.test_reachability import ALIVE, members, record
@@ -115,9 +113,9 @@ class Judge:
         written = [(node, self.verdicts.entries({PAIR: health}, ())) for node, health in said.items()]
         self.verdicts.read([("verdict/x/y", A, b""), *((*one, node, *one.values()) for node, one in written)])
 
-    def decide(self, said, live=(A, B, STRANGER), own=None, in_kernel=(), address="10.0.0.2"):
+    def decide(self, said, live=(A, B, STRANGER), own=None, address="10.0.0.2"):
         self.hear(said)
-        self.verdicts.decide({PAIR: own} if own else {}, dict.fromkeys(live, (address,)), in_kernel)
+        self.verdicts.decide({PAIR: own} if own else {}, dict.fromkeys(live, (address,)))
         assert self.verdicts.current.keys() == {PAIR}
         return self.verdicts.current[PAIR].verdict
 
@@ -157,14 +155,12 @@ def test_the_stale_verdict_of_a_dead_claimant_does_not_return_while_the_other_re
     assert judge.decide({}) is UNKNOWN, "the check is switched off"
 
 
-def test_a_refusing_vip_waits_for_the_first_check_unless_the_backend_is_in_use():
-    judge = Judge(when_all_fail="refuse")
-    assert (judge.decide({}), judge.verdicts.current[PAIR].reason) == (BAD, UNCHECKED)
-    judge.claim()
-    assert judge.decide({}) is UNKNOWN, "it does not refuse any more"
-    judge.table.refresh(lambda _host: Reach.UP)
-    judge.claim(when_all_fail="refuse")
-    assert judge.decide({}) is Judge(when_all_fail="refuse").decide({}, in_kernel={PAIR}) is UNKNOWN
+def test_a_backend_is_awaited_until_its_check_has_a_verdict():
+    judge = Judge()
+    assert (judge.decide({}), judge.verdicts.awaited) == (UNKNOWN, {PAIR})
+    assert (judge.decide({A: FAILS}), judge.verdicts.awaited) == (BAD, set())
+    judge.claim(HealthCheck(""))
+    assert (judge.decide({}), judge.verdicts.awaited) == (UNKNOWN, set())
 
 
 @pytest.mark.parametrize(("kernel", "weight"), [({DB.key: 1}, 1), ({DB.key: 0}, 0)])
@@ -172,7 +168,7 @@ def test_a_restart_leaves_a_refusing_vip_as_the_kernel_has_it(kernel, weight):
     node = Node(encode([Claim(VIP(PRIMARY, (Backend(DB.address, 80),), SETTINGS), "file")]))
     node.begin({ServiceKey.tcp("11.0.0.1", 80): kernel})
     assert node.weights(after=5).get(DB.address, 0) == weight
-    assert node.controller.to_check({}) == ({}, {PRIMARY}), "its source has not been read"
+    assert node.controller.steering.checks() == {}, "its source has not been read"
 
 
 def test_checking_is_left_to_the_backends_own_host():
@@ -232,20 +228,8 @@ def test_a_sources_check_of_another_port_follows_a_container_to_its_new_address(
     for address in ("172.17.0.2", "172.17.0.3"):
         container = Backend("10.0.0.1", 8080, agent="10.0.0.1", local=BackendKey(address, 80))
         docker.last = SourceState.of([VIP(PRIMARY, (container,))])
-        at_once(found.follow(sources))
+        at_once(found.follow(listed(sources)))
         assert found.own()[container.key].check.place == BackendKey(address, 9000)
-
-
-@pytest.mark.trio
-async def test_equal_checks_run_once():
-    health, wanted = SourceHealthConfig(check="exec:/bin/true"), {}
-    same, other = health.default_check, HealthCheck("exec", command=["/bin/false"])
-    for port, check in enumerate((same, other, other, HealthCheck("")), 1):
-        wanted |= checks_of_vip(VIP(VIPKey.tcp("11.0.0.1", port), (DB,), VIPSettings(check=check)), health, ())
-    async with open_monitor() as monitor:
-        checks = OwnChecks(monitor)
-        checks.watch({DB.key: default_target(health, DB, ())}, wanted)
-        assert (len(monitor.known()), len(checks.of_vips()), list(checks.of_backends())) == (2, 3, [DB.key])
 
 
 # Nodes at work

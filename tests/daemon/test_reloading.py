@@ -129,7 +129,7 @@ async def test_reloads_that_change_nothing_write_nothing(files: Files) -> None:
     files.vips("more", VIPKey.tcp("11.0.0.2", 80), 1, 2)
     async with bench(files) as one:
         await until_async(lambda: list(one.weights().values()) == [1, 1, 1])
-        await until_async(lambda: [health.confirmed for health in one.node.checks.of_backends().values()] == [True, True])
+        await until_async(lambda: [health.confirmed for health in one.node.default_checks.values()] == [True, True])
         await until_async(lambda: one.publishes("11.0.0.1") and one.publishes("11.0.0.2"))
         operations, said = one.kernel.operations, dict(one.node.store.own())
         runners, version = list(one.node.runners), one.node.membership.me
@@ -354,10 +354,10 @@ async def test_of_two_sources_that_want_a_backend_the_first_that_has_it_checked_
     async with bench(files) as one:
         await until_async(lambda: len(one.weights()) == 3)
         await until_async(
-            lambda: [(health.healthy, health.confirmed) for health in one.node.checks.of_backends().values()] == [(True, True)]
+            lambda: [(health.healthy, health.confirmed) for health in one.node.default_checks.values()] == [(True, True)]
         )
         await until_async(
-            lambda: [health.healthy for health in one.node.checks.of_vips().values()] == [False]
+            lambda: [found.own.healthy for found in one.node.vip_verdicts.values() if found.own] == [False]
         )  # the third's own
         (files.directory / "sick-8080").touch()
         await until_async(lambda: any(key.startswith("unhealthy/") for key in one.node.store.own()))

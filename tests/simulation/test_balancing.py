@@ -11,8 +11,9 @@ from typing import Any
 import pytest
 
 from pyminuteman.addresses import NodeId
-from pyminuteman.controller.backends import probes, rule
+from pyminuteman.controller.backends import hosts, probes
 from pyminuteman.controller.backends.states import BackendStates
+from pyminuteman.controller.backends.steering import Steering
 from pyminuteman.controller.claims.entries import ClaimTable
 from pyminuteman.controller.claims.orphans import Orphans
 from pyminuteman.controller.controller import Controller
@@ -24,6 +25,7 @@ from pyminuteman.testing.simulation.balancers import BalancerCore
 from pyminuteman.testing.simulation.balancing import run_seed
 from pyminuteman.testing.simulation.runner import seed_pool
 from pyminuteman.verdict import Verdict
+from pyminuteman.vips.choice import Trouble
 from pyminuteman.vips.claims import Claim
 
 SEEDS = 120
@@ -51,12 +53,8 @@ def _only_of_unread_sources(claims: ClaimTable, node: NodeId, source: str, state
     return claims.claims_by(node, source) if state is None else []
 
 
-def _by_gossip_alone(gossip: rule.Gossip, probe: object, *, has_lasted: bool, right: Any = rule.host_reach) -> object:
-    return right(gossip, Verdict.BAD if gossip is rule.Gossip.SUSPECTED else probe, has_lasted=has_lasted)
-
-
-def _reports_are_verdicts(evidence: rule.Evidence, right: Any = rule.backend_state) -> object:
-    return right(evidence._replace(is_refuted=False))
+def _by_gossip_alone(gossip: hosts.Gossip, probe: object, *, has_lasted: bool, right: Any = hosts.host_reach) -> object:
+    return right(gossip, Verdict.BAD if gossip is hosts.Gossip.SUSPECTED else probe, has_lasted=has_lasted)
 
 
 SPEECH = sys.modules["pyminuteman.controller.claims.own"]
@@ -65,13 +63,13 @@ FAULTS: dict[str, tuple[object, str, object, int]] = {
     "a Marathon without results has no healthy tasks": (marathon_state, "_healthy", _forget_health, 31),
     "a VIP that cannot be understood is wanted by nobody": (SPEECH, "_retained", _only_of_unread_sources, 0),
     "a source that cannot be read wants nothing": (SPEECH, "_retained", lambda *_: [], 0),
-    "a daemon that begins forgets who was out": (Controller, "_inherit", lambda *_: None, 9),
-    "the daemon's death is the host's": (rule, "host_reach", _by_gossip_alone, 49),
+    "a daemon that begins forgets who was out": (Steering, "_inherit", lambda *_: True, 9),
+    "the daemon's death is the host's": (hosts, "host_reach", _by_gossip_alone, 49),
     "a dead host is drained for ever": (probes, "DEAD_SECONDS", 1e9, 7),
     "a pause cuts connections": (probes, "DEAD_SECONDS", 1.0, 1),
     "a backend returns with its host": (BackendStates, "doubt", lambda *_: None, 4),
     "failing connections are ignored": (BackendStates, "suspect", lambda *_: None, 6),
-    "another node's report is a verdict": (rule, "backend_state", _reports_are_verdicts, 6),
+    "another node's report is a verdict": (BackendStates, "_grade_report", lambda *_: Trouble.UNHEALTHY, 6),
     "a VIP dies with its claimant": (Orphans, "adopt", lambda *_: None, 147),
     "a loss is never held back": (Shrinkage, "exceeds", lambda *_: False, 6),
     "what was held back goes when half of it returns": (held_back, "QUIET_SECONDS", 0.0, 6),

@@ -28,7 +28,7 @@ def remarks(state: DesiredState) -> list[str]:
     lines += [
         str(exclusion)
         for exclusion in state.exclusions
-        if exclusion.reason not in {Reason.SOURCE, Reason.HALTED, Reason.BACKUP, Reason.FAR}
+        if exclusion.reason not in {Reason.SOURCE, Reason.HALTED, Reason.BACKUP, Reason.FAR, Reason.UNCHECKED}
     ]
     lines += [str(failure) for failure in state.failed_open]
     return [*lines, *_local_only_warnings(state), *scheduler_warnings(state)]

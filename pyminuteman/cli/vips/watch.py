@@ -10,7 +10,6 @@ import os
 import signal
 from collections.abc import AsyncIterator, Iterable
 from dataclasses import dataclass, field
-from math import inf
 from pathlib import Path
 from random import Random
 from typing import Final
@@ -22,10 +21,9 @@ from pyminuteman.cli.application import Application
 from pyminuteman.cli.terminal import clean, err, out
 from pyminuteman.cli.vips.sources import SourceSet, everywhere_up
 from pyminuteman.cli.vips.views import held_back, in_scope, remarks, without_effect
-from pyminuteman.controller.backends.own_checks import CheckKey, OwnChecks, checks_of_vip, default_target, has_default_check
+from pyminuteman.controller.backends.check_targets import ListedVIPs
 from pyminuteman.controller.backends.prober import Prober
-from pyminuteman.controller.backends.states import Knowledge
-from pyminuteman.controller.backends.verdicts import Pair, Verdicts
+from pyminuteman.controller.backends.steering import CheckKey, KernelTable, Results, Steering, weights_in
 from pyminuteman.controller.kernel.ledger import Ledger
 from pyminuteman.controller.kernel.reconciler import Reconciler
 from pyminuteman.controller.kernel.resets import Resets
@@ -34,7 +32,7 @@ from pyminuteman.controller.kernel.sync import SyncResult
 from pyminuteman.controller.options import ReconcilerOptions
 from pyminuteman.controller.second_chance import SecondChance
 from pyminuteman.errors import MinutemanError
-from pyminuteman.health.monitor import Monitor, Target, open_monitor
+from pyminuteman.health.monitor import Monitor, open_monitor
 from pyminuteman.health.options import SourceHealthConfig
 from pyminuteman.health.results import NOT_MADE
 from pyminuteman.health.targets import permitted
@@ -49,16 +47,45 @@ from pyminuteman.ipvs import (
     TableBackend,
 )
 from pyminuteman.nurseries import bare_errors
+from pyminuteman.pieces import at_once
 from pyminuteman.sources.backoff import Backoff
 from pyminuteman.strings import counted
 from pyminuteman.vips.desired import DesiredState, DesiredTable
 from pyminuteman.vips.model import BackendKey
 from pyminuteman.vips.policy import GUARDED_PORTS
 
-_FIRST_CHECKS_SECONDS: Final = 10.0
 _VOID_POLL_SECONDS: Final = 1.0
 _STATE_DIRECTORY: Final = Path("/var/lib/minuteman")
 """Where ``minuteman doctor`` keeps its journal by default."""
+
+
+class _HealthNews:
+    """Says which backends have gone out, and which have returned."""
+
+    def __init__(self, steering: Steering) -> None:
+        self._steering = steering
+        self._unhealthy: dict[str, str] = {}
+        self._ejected: set[BackendKey] = set()
+
+    def lines(self, results: Results) -> list[str]:
+        """What has changed since the last call."""
+        steering, states = self._steering, self._steering.states
+        named = {str(key): health for key, health in steering.of_backends(results).items()}
+        named |= {f"{key} of {vip}": health for (vip, key), health in steering.of_vips(results).items()}
+        unhealthy = {name: health.reason for name, health in named.items() if not health.healthy}
+        # A probe that fails does not always take its backend out.
+        ejected = {key for vip, key in states.ejected if not states.table.takes_connections(vip, key)}
+        lines = [f"{name} is unhealthy: {reason}" for name, reason in unhealthy.items() if name not in self._unhealthy]
+        lines += [f"{name} is healthy again" for name in self._unhealthy if name in named and name not in unhealthy]
+        lines += [f"{key} is ejected: {states.probes.backends[key].reason}" for key in sorted(ejected - self._ejected)]
+        lines += [f"{key} answers again" for key in sorted(self._ejected - ejected) if self._answers(key)]
+        self._unhealthy = unhealthy
+        self._ejected = ejected | {key for key in self._ejected if states.table.vips_with(key) and not self._answers(key)}
+        return lines
+
+    def _answers(self, backend: BackendKey) -> bool:
+        probes = self._steering.states.probes.backends.get(backend)
+        return probes is not None and not probes.fails
 
 
 @dataclass
@@ -94,9 +121,10 @@ class WatchCommand:
         with bare_errors(), trio.open_signal_receiver(*numbers) as signals, self.application.backend() as backend:
             sources = ", ".join(source.name for source in self.source_set.sources)
             err(f"scope: {self.scope or 'the services that the sources name'}; waiting for {sources}")
-            await trio.to_thread.run_sync(backend.read)  # fail early without permission
+            # This also fails early without permission.
+            found = await trio.to_thread.run_sync(IPVSTable(scope=Scope.everything(), backend=backend).snapshot)
             prober = Prober(self.desired)
-            prober.states.probes.policy = self.health
+            prober.states.shares_paths_of_clients = self._is_own_kernel(backend)
             prober.listeners.append(self.source_set.wake)
             reconciler = self._reconciler(backend, prober)
             monitor: Monitor[CheckKey]
@@ -106,9 +134,8 @@ class WatchCommand:
                 nursery.start_soon(self._watch_health, monitor)
                 nursery.start_soon(self._report_void_checks, monitor)
                 nursery.start_soon(reconciler.run)
-                if self._is_own_kernel(backend):
-                    nursery.start_soon(prober.run)
-                await self._follow(monitor, reconciler, prober)
+                nursery.start_soon(prober.run)
+                await self._follow(monitor, reconciler, prober, weights_in(found))
         err("ended; the kernel's table stays as it is")
         return exit_codes.OK
 
@@ -179,52 +206,27 @@ class WatchCommand:
             before, reasons = reasons, {one.reason for one in monitor.known().values() if one.reason.startswith(NOT_MADE)}
             err([f"warning: {reason}" for reason in sorted(reasons - before)])
 
-    async def _follow(self, monitor: Monitor[CheckKey], reconciler: Reconciler, prober: Prober) -> None:
-        """Update the desired state whenever sources, checks or probes change."""
-        states, out, unhealthy = prober.states, set[BackendKey](), dict[str, str]()
-        checks, verdicts, table = OwnChecks(monitor), Verdicts(self.desired), self.desired
-        first_sync_at: float | None = None
+    async def _follow(self, monitor: Monitor[CheckKey], reconciler: Reconciler, prober: Prober, found: KernelTable) -> None:
+        """Update the desired state whenever sources, checks or probes change. ``found`` is the kernel's table at the start."""
+        table, source_set = self.desired, self.source_set
+        steering = Steering(prober.states, permitted=lambda target: permitted(target, GUARDED_PORTS, table.own_addresses))
+        health_news = _HealthNews(steering)
         while True:
-            await self.source_set.wait_for_change(
-                min(states.again_at, table.again_at, first_sync_at or inf) - trio.current_time()
-            )
-            if not self.source_set.is_complete:
+            await source_set.wait_for_change(steering.again_at - trio.current_time())
+            if not source_set.is_complete:
                 continue
-            table.replace(self.source_set.claims())
-            checks.watch(*self._targets())
-            defaults, of_vips, now = checks.of_backends(), checks.of_vips(), trio.current_time()
-            # No verdict outlasts this process. So a restart waits for them, or it would give a replica the primary's connections.
-            first_sync_at = first_sync_at or now + _FIRST_CHECKS_SECONDS
-            if now < first_sync_at < inf and not all(health.confirmed for health in of_vips.values()):
-                continue
-            first_sync_at = inf
-            verdicts.decide(of_vips, {})
-            adjustments = states.decide(Knowledge(checks=defaults, of_vips=verdicts.current), now)
+            now = trio.current_time()
+            table.replace(source_set.claims())
+            listed = [ListedVIPs(str(at), self.health, state.vips) for at, state in enumerate(source_set.states) if state]
+            at_once(steering.follow(listed, self.health))
+            if found:
+                at_once(steering.begin(found, now))
+                found = {}
+            monitor.watch(steering.checks())
+            steering.decide(monitor.known(), now)
             prober.wake()
-            table.adjust(adjustments)
-            table.set_time(now)
             reconciler.want(table.refresh(everywhere_up))
-            results = {str(key): health for key, health in defaults.items()}
-            results |= {f"{key} of {vip}": health for (vip, key), health in of_vips.items()}
-            were, unhealthy = unhealthy, {name: health.reason for name, health in results.items() if not health.healthy}
-            err([f"{name} is unhealthy: {reason}" for name, reason in unhealthy.items() if name not in were])
-            err([f"{name} is healthy again" for name in were if name in results and name not in unhealthy])
-            probed = states.probes.backends.keys()  # the others are out by their checks, as reported above
-            before, out = out, {key for _, key in adjustments.ejected | adjustments.waiting} & probed
-            err([f"{key} is ejected: {states.probes.backends[key].reason}" for key in sorted(out - before)])
-            err([f"{key} answers again" for key in sorted(before - out) if self.desired.vips_with(key)])
-
-    def _targets(self) -> tuple[dict[BackendKey, Target], dict[Pair, Target]]:
-        """The default checks, and those that belong to one VIP."""
-        defaults: dict[BackendKey, Target] = {}
-        of_vips: dict[Pair, Target] = {}
-        own = self.desired.own_addresses
-        for vip in (claim.vip for key in self.desired.vips for claim in self.desired.claims_on(key)):
-            if has_default_check(vip):
-                defaults.update((one.key, target) for one in vip.backends if (target := default_target(self.health, one, own)))
-            else:
-                of_vips |= checks_of_vip(vip, self.health, own)
-        return defaults, {pair: permitted(target, GUARDED_PORTS, own) for pair, target in of_vips.items()}
+            err(health_news.lines(monitor.known()))
 
     def _report(self, state: DesiredState, outcome: SyncResult | MinutemanError) -> None:
         if not isinstance(outcome, SyncResult):

@@ -1,8 +1,8 @@
 """Decides which refusals reach their clients, and which are dropped so that the client tries again. Pure.
 
 1. A report only makes this host probe the backend (:mod:`~pyminuteman.controller.backends.rule`).
-2. A refusal is dropped once a backend of the VIP has answered a probe just now. If none does, or that is not clear within
-   :data:`HOLD_SECONDS`, it passes: a client is never kept waiting for a backend that may not exist.
+2. A refusal is dropped once a backend of the VIP has answered a probe just now. It passes once all have failed a probe.
+   If neither is clear within :data:`HOLD_SECONDS`, it passes only if no backend is left that was working when last seen.
 3. A connection gets :data:`CHANCES_MAX` further chances.
 
 A report names the backend, but not the VIP. If several VIPs use that backend, an alternative behind any of them is enough. At
@@ -35,6 +35,8 @@ COUNTERS: Final = ("refusals", "repeated_syns", "retried", "passed")
 
 Decision = tuple[bytes, bool]
 """A queued packet, and whether it passes."""
+_Alternatives = list[tuple[VIP, list[Backend]]]
+"""The backends that could take a refused connection, by VIP."""
 
 
 class _Held(NamedTuple):
@@ -93,7 +95,9 @@ class Chances:
         else:
             placed = self._placed(attempt.server)
             for vip, backend in placed[:1]:
-                self._states.suspect(vip, [backend], Result.REFUSED, now)
+                # Two refusals for one connection mean that many backends have stopped. Its chances would not last to find them.
+                suspects = vip.backends if self._earlier(attempt, now) else [backend]
+                self._states.suspect(vip, suspects, Result.REFUSED, now)
             vips = [vip.key for vip, backend in placed if self._is_in_use(vip, backend)] or [vip.key for vip, _ in placed]
         if not vips or len(self._earlier(attempt, now)) >= CHANCES_MAX:
             self.counts["passed"] += 1
@@ -105,11 +109,13 @@ class Chances:
         """Decide on the held refusals, as far as that is possible."""
         decisions: list[Decision] = []
         for (server, keys), waiting in list(self._held.items()):
-            verdict = self._has_alternative(server, keys, waiting[0].at, now)
+            others = self._alternatives(server, keys, waiting[0].at)
+            verdict = self._any_answers(others, waiting[0].at, now)
             while waiting and (verdict is not Verdict.UNKNOWN or now >= waiting[0].at + HOLD_SECONDS):
                 packet, attempt, _ = waiting.pop(0)
-                decisions.append((packet, verdict is not Verdict.GOOD))
-                if verdict is Verdict.GOOD:
+                is_retried = self._any_may_answer(others) if verdict is Verdict.UNKNOWN else verdict is Verdict.GOOD
+                decisions.append((packet, not is_retried))
+                if is_retried:
                     self._retry(attempt, now)
                 else:
                     self.counts["passed"] += 1
@@ -127,20 +133,31 @@ class Chances:
         if attempt.server not in self._earlier(attempt, now):  # one that an ICMP error has refused is counted already
             self._retry(attempt, now)
 
-    def _has_alternative(self, server: Place, keys: tuple[VIPKey, ...], since: float, now: float) -> Verdict:
-        states, refuser, verdict = self._states, BackendKey(*server), Verdict.BAD
+    def _alternatives(self, server: Place, keys: tuple[VIPKey, ...], since: float) -> _Alternatives:
+        states, refuser = self._states, BackendKey(*server)
 
-        def is_doubtful(backend: Backend) -> bool:
+        def has_refused(backend: Backend) -> bool:
             """The backend that has refused is no alternative, unless it has answered a probe since."""
             probes = states.probes.backends.get(backend.key)
             return probes is not None and probes.place == refuser and probes.checked_at < since
 
-        for vip in filter(None, map(states.table.vips.get, keys)):
-            usable = [backend for backend in states.usable(vip, refuser.address) if not is_doubtful(backend)]
-            if (found := states.find_answering(vip, usable, since, now)) is Verdict.GOOD:
+        vips = filter(None, map(states.table.vips.get, keys))
+        return [(vip, [one for one in states.usable(vip, refuser.address) if not has_refused(one)]) for vip in vips]
+
+    def _any_answers(self, others: _Alternatives, since: float, now: float) -> Verdict:
+        verdict = Verdict.BAD
+        for vip, backends in others:
+            found = self._states.find_answering(vip, backends, since, now)
+            if found is Verdict.GOOD:
                 return found
-            verdict = Verdict.UNKNOWN if found is Verdict.UNKNOWN else verdict
+            if found is Verdict.UNKNOWN:
+                verdict = found
         return verdict
+
+    def _any_may_answer(self, others: _Alternatives) -> bool:
+        """Probes that have not ended in time say nothing against their backends."""
+        probed = self._states.probes.backends
+        return any(one.key not in probed or not probed[one.key].fails for _, backends in others for one in backends)
 
     def _vip_at(self, place: Place) -> VIP | None:
         key = self.services.get(place)

@@ -1,4 +1,4 @@
-"""Selects the backends that this node health-checks.
+"""Selects the backends that this node health-checks. Pure.
 
 The default check is made on the backends of TCP VIPs that are on its own host, and on those that its sources list on hosts
 without a daemon. A backend has one default check: that of the first source which has checks enabled. Any other check belongs to
@@ -8,15 +8,15 @@ one VIP (:mod:`pyminuteman.controller.backends.verdicts`): the VIP's own, one of
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Container, Iterable, Iterator
 from itertools import chain
-from typing import Final
+from typing import Final, NamedTuple
 
-from pyminuteman.controller.backends.own_checks import checks_of_vip, default_target, has_default_check
 from pyminuteman.controller.backends.verdicts import Pair
-from pyminuteman.controller.claims.sources import Sources
 from pyminuteman.health.monitor import Target
 from pyminuteman.health.options import SourceHealthConfig
+from pyminuteman.health.targets import suits, target_of
+from pyminuteman.ipvs import Protocol
 from pyminuteman.pieces import Pieces
 from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey
 
@@ -26,22 +26,50 @@ _HERE: Final = ""
 """Stands for this host in place of an address."""
 
 
+class ListedVIPs(NamedTuple):
+    """The VIPs of one source, with its settings for checks."""
+
+    source: str
+    health: SourceHealthConfig
+    vips: Collection[VIP]
+
+
+def has_default_check(vip: VIP) -> bool:
+    """Whether its backends have the check that is made once for all VIPs, and that all nodes follow and may repeat."""
+    return vip.key.protocol is Protocol.TCP and vip.settings.check is None
+
+
+def default_target(health: SourceHealthConfig, backend: Backend, own_addresses: Container[str]) -> Target | None:
+    """That check of one backend; None if ``health`` has none for TCP."""
+    check = health.default_check
+    return target_of(check, health, backend, Protocol.TCP, own_addresses) if suits(check, Protocol.TCP) else None
+
+
+def checks_of_vip(vip: VIP, health: SourceHealthConfig, own_addresses: Container[str]) -> dict[Pair, Target]:
+    """The checks of a VIP that has no default check in that sense. That of ``health`` counts if it has none of its own."""
+    check, protocol = vip.settings.check or health.default_check, vip.key.protocol
+    if not check.kind or (vip.settings.check is None and not suits(check, protocol)):
+        return {}
+    return {(vip.key, backend.key): target_of(check, health, backend, protocol, own_addresses) for backend in vip.backends}
+
+
 class CheckTargets:
     """The health check targets of one node."""
 
     def __init__(self, own_addresses: Collection[str]) -> None:
         self._own = own_addresses
-        self._sources = Sources()
         self._wanted: dict[str, _SourceBackends] = {}
 
-    def follow(self, sources: Sources) -> Pieces[None]:
+    def follow(self, sources: Iterable[ListedVIPs]) -> Pieces[None]:
         """Update from the sources' states. VIPs that are the same objects as before are skipped."""
-        wanted = self._wanted
-        if sources is not self._sources:  # the check settings may have changed too
-            wanted = {runner.name: _SourceBackends(self._own, sources.health_of(runner.name)) for runner in sources.runners}
-        for runner in sources.runners:
-            yield from wanted[runner.name].follow(() if runner.state is None else runner.state.vips)
-        self._sources, self._wanted = sources, wanted
+        wanted: dict[str, _SourceBackends] = {}
+        for name, health, vips in sources:
+            backends = self._wanted.get(name)
+            if backends is None or backends.health != health:
+                backends = _SourceBackends(self._own, health)
+            yield from backends.follow(vips)
+            wanted[name] = backends
+        self._wanted = wanted
 
     def own(self) -> dict[BackendKey, Target]:
         """Targets on this host that this node's sources list."""
@@ -52,10 +80,7 @@ class CheckTargets:
         return self._targets(lambda wanted: wanted.elsewhere(has_daemon))
 
     def of_others(self, here: Iterable[Backend], health: SourceHealthConfig) -> dict[BackendKey, Target]:
-        """Targets among ``here``, all backends on this host, that only other nodes' sources list.
-
-        After a reload, ``health`` may be newer than the last :meth:`follow`.
-        """
+        """Targets among ``here``, all backends on this host, that only other nodes' sources list."""
         others = (backend for backend in here if not any(wanted.has(backend.key) for wanted in self._wanted.values()))
         return {backend.key: target for backend in others if (target := default_target(health, backend, self._own)) is not None}
 

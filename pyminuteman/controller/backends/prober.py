@@ -9,14 +9,17 @@ from typing import Final, NoReturn
 
 import trio
 
-from pyminuteman.controller.backends.probes import QUICK_SECONDS, Probe, Probes
+from pyminuteman.controller.backends.probes import Probe, Probes
 from pyminuteman.controller.backends.states import BackendStates
-from pyminuteman.health.attempts import attempt
+from pyminuteman.health.attempts import Attempt, attempt
 from pyminuteman.health.checks import Check, HTTPCheck, TCPCheck
+from pyminuteman.health.results import Result
 from pyminuteman.vips.desired import DesiredTable
 
 _AT_ONCE: Final = 256
 """Each takes a descriptor. Further probes wait in the schedule, which has at most one for each backend and host."""
+_LISTENING_MAX: Final = 256
+"""Probes that wait for a late answer, each with a descriptor too. The oldest, whose answer is least likely, makes room."""
 
 
 def check_of(probe: Probe) -> Check:
@@ -27,22 +30,30 @@ def check_of(probe: Probe) -> Check:
     return TCPCheck(address, port, probe.refusal_passes, half_open=True)
 
 
+class _Answer:
+    """The outcome of a probe. As a check, it passes once the probe has ended."""
+
+    def __init__(self) -> None:
+        self.ended = trio.Event()
+        self.attempt: Attempt | None = None
+
+    async def run(self) -> None:
+        await self.ended.wait()
+
+
 class Prober:
     """The probes of one table's backends. For use in one trio loop.
-
-    ``min_timeout_seconds`` is the membership's, which is longer between sites.
 
     Attributes:
         listeners: Called when a result may change a decision.
     """
 
-    def __init__(
-        self, table: DesiredTable, *, min_timeout_seconds: float = 0.0, make_check: Callable[[Probe], Check] = check_of
-    ) -> None:
-        self.states = BackendStates(table, Probes(Random(), max(QUICK_SECONDS, 3 * min_timeout_seconds)))  # noqa: S311 - jitter
+    def __init__(self, table: DesiredTable, *, make_check: Callable[[Probe], Check] = check_of) -> None:
+        self.states = BackendStates(table, Probes(Random()))  # noqa: S311 - jitter
         self.listeners: list[Callable[[], object]] = []
         self._make_check = make_check
         self._running = 0
+        self._listening: dict[trio.CancelScope, None] = {}
         self._sleep = trio.CancelScope()
 
     def wake(self) -> None:
@@ -61,9 +72,36 @@ class Prober:
                     await trio.sleep_forever()
 
     async def _run(self, probe: Probe) -> None:
-        result, reason, _ = await attempt(self._make_check(probe), probe.timeout_seconds)
-        self._running -= 1
-        if self.states.probes.record(probe, result, reason, trio.current_time()):
-            for listener in self.listeners:
-                listener()
+        probes, answer = self.states.probes, _Answer()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._connect, probe, answer)
+            waited = await attempt(answer, probe.timeout_seconds)
+            result, reason, _ = answer.attempt or waited
+            self._running -= 1
+            self._tell(is_news=probes.record(probe, result, reason, trio.current_time()))
+            if answer.attempt is not None:
+                return
+            self._listen(nursery.cancel_scope)
+        self._listening.pop(nursery.cancel_scope, None)
+        self._record_late(probe, answer)
+
+    async def _connect(self, probe: Probe, answer: _Answer) -> None:
+        answer.attempt = await attempt(self._make_check(probe), probe.listen_seconds)
+        answer.ended.set()
+
+    def _listen(self, scope: trio.CancelScope) -> None:
+        if len(self._listening) >= _LISTENING_MAX:
+            oldest = next(iter(self._listening))
+            del self._listening[oldest]
+            oldest.cancel()
+        self._listening[scope] = None
+
+    def _record_late(self, probe: Probe, answer: _Answer) -> None:
+        result, reason, _ = answer.attempt or Attempt(None)
+        if result is not None and result is not Result.SILENT:
+            self._tell(is_news=self.states.probes.record_late(probe, result, reason, trio.current_time()))
+
+    def _tell(self, *, is_news: bool) -> None:
+        for listener in self.listeners if is_news else ():
+            listener()
         self.wake()

@@ -1,130 +1,76 @@
-"""The rule for a backend's state. Pure.
+"""Grades what is known of one backend as doubt or proof. Pure.
 
-What this host sees for itself has the last word for this host's kernel. Gossip and other nodes' checks are early warnings.
+What follows from a grade depends on the VIP's other backends, and is up to :mod:`pyminuteman.vips.choice`.
 
-=======================================================================  =========================================
- what is known                                                            the backend
-=======================================================================  =========================================
- **Of its host** (:func:`host_reach`); the first row that fits counts
- its member is alive, or it is no member                                  see below
- its member has left                                                      is drained and removed
- it answers our probe, so only its daemon is missing                      see below
- it has ignored our probes for :data:`DEAD_SECONDS`                       is removed without a drain
- it ignores our probe                                                     has weight 0
- there is no result yet, and its member is suspected or down              has weight 0
- there is no result yet, and it restarts or this node is isolated         see below
- **Of itself** (:func:`backend_state`); every row that fits counts
- our probe cannot connect                                                 is ejected
- it fails our check, or answers our probe with a bad status               is unhealthy
- another node reports it, and neither our check nor our probes disagree   is unhealthy
- it was out with its host, or flaps, and has not proved itself since      waits
- none of these                                                            takes connections
-=======================================================================  =========================================
-
-A client's failing connection is in no row. It only makes this host probe, so no client can get a good backend ejected.
-Whether a failure counts at all is up to :func:`is_knowledge` and :func:`silent_to_eject`.
+A client's failing connection is no evidence. It only makes this host probe, so no client can get a good backend taken out.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from enum import Flag, IntEnum, auto
-from typing import Final, NamedTuple, TypeVar
-
+from pyminuteman.controller.backends.probes import BackendProbes
 from pyminuteman.health.results import Result
 from pyminuteman.verdict import Verdict
-from pyminuteman.vips.resolution import Reach
-
-DEAD_SECONDS: Final = 10.0
-"""Longer than a paused machine or a flapping link is away, and shorter than a client should hang."""
-
-T = TypeVar("T")
+from pyminuteman.vips.choice import Trouble
 
 
-class Gossip(IntEnum):
-    """What the membership says of a host, from worst to best."""
-
-    LEFT = 0
-    SUSPECTED = 1
-    """Its member is suspect or down."""
-    UNHEARD = 2
-    """Nobody can tell: it has announced a restart, or this node is isolated or has just started."""
-    ALIVE = 3
-
-
-class HostNews(NamedTuple):
-    """What is said of a host, and the port of its daemon."""
-
-    gossip: Gossip
-    port: int
-
-
-def host_reach(gossip: Gossip, probe: Verdict, *, has_lasted: bool) -> Reach:
-    """Decide on a host. ``has_lasted``: whether a bad probe has been so for :data:`DEAD_SECONDS`."""
-    if gossip is Gossip.LEFT:
-        return Reach.DOWN
-    if gossip is Gossip.ALIVE or probe is Verdict.GOOD:
-        return Reach.UP
-    if probe is Verdict.BAD:
-        return Reach.DOWN if has_lasted else Reach.SUSPECT
-    return Reach.SUSPECT if gossip is Gossip.SUSPECTED else Reach.UP
-
-
-class State(Flag):
-    """What keeps a backend out."""
-
-    IN = 0
-    WAITING = auto()
-    UNHEALTHY = auto()
-    EJECTED = auto()
-
-
-class Evidence(NamedTuple):
-    """What is known of a backend whose host is reachable. Failures that do not count are left out.
-
-    Attributes:
-        check: The verdict of this node's own configured check.
-        probe: How this host's last probe failed, if it did.
-        is_reported: Whether another node's check fails.
-        is_refuted: Whether that same check passes from this host.
-        must_prove: Whether it has been out, and has not answered for long enough since.
-    """
-
-    check: Verdict = Verdict.UNKNOWN
-    probe: Result | None = None
-    is_reported: bool = False
-    is_refuted: bool = False
-    must_prove: bool = False
-
-
-def backend_state(evidence: Evidence) -> State:
-    """Decide on a backend."""
-    check, probe, is_reported, is_refuted, must_prove = evidence
-    state = State.WAITING if must_prove else State.IN
-    if probe in {Result.REFUSED, Result.SILENT}:
-        state |= State.EJECTED
-    if check is Verdict.BAD or probe is Result.FAILED or (is_reported and check is not Verdict.GOOD and not is_refuted):
-        state |= State.UNHEALTHY
-    return state
-
-
-def is_knowledge(failure: Result | None, *, has_answered: bool, is_routed: bool, sibling_answers: bool) -> bool:
-    """Whether a failure says something of the backend, or may be wrong about a working service.
-
-    A routed or tunnelled backend may listen on the VIP alone. Silence of all backends may be a firewall that lets only clients
-    through. Neither is the case if the backend has ever answered.
-    """
+def is_about_the_backend(failure: Result | None, *, has_answered: bool, is_routed: bool, sibling_answers: bool) -> bool:
+    """Whether a failed probe or default check says something of the backend, or may be wrong about a working service."""
     if has_answered or failure is Result.FAILED:
         return True
-    return not is_routed and (failure is not Result.SILENT or sibling_answers)
+    if is_routed:
+        return False  # it may listen on the VIP's address alone
+    if failure is Result.SILENT:
+        return sibling_answers  # or else a firewall may be letting only clients through
+    return True
 
 
-def silent_to_eject(silent: Sequence[T], *, ejected: int, backends: int, siblings: Verdict) -> Sequence[T]:
-    """Which of a VIP's silent backends are out, given that the first ``ejected`` of them already are.
+def confirms(probes: BackendProbes) -> bool:
+    """Whether this host's probes confirm a failed check that may have been wrong."""
+    if probes.result is Result.SILENT:
+        return probes.has_lasting_silence
+    return probes.fails
 
-    Silence may be overload, which would get worse on the rest. So it ejects at most half of the backends, and only while a
-    sibling answers. If none does, all count as ejected: the VIP then uses them all, and the status says so.
+
+def trouble_of_failure(probes: BackendProbes, *, check: Verdict, siblings: Verdict, before: Trouble) -> Trouble:
+    """Grade a backend whose last probe failed. NONE if that does not count yet.
+
+    Args:
+        probes: Its probes.
+        check: The verdict of its health check.
+        siblings: Whether another backend of the VIP answers. It matters only if this one is silent.
+        before: Its last grade.
     """
-    if siblings is Verdict.BAD:
-        return silent
-    return silent[: min(backends // 2, len(silent) if siblings is Verdict.GOOD else ejected)]
+    if probes.result is Result.REFUSED:
+        return Trouble.EJECTED
+    if probes.result is Result.FAILED:
+        return Trouble.UNHEALTHY
+    if _is_silence_proof(probes, check=check, siblings=siblings, before=before):
+        return Trouble.EJECTED
+    if siblings is Verdict.UNKNOWN and before < Trouble.FLAPPING:
+        return Trouble.NONE  # the fault may be on our side, and then the others are no better
+    if probes.lapses and not probes.has_lasting_silence:
+        return Trouble.OVERLOADED
+    return Trouble.SILENT
+
+
+def _is_silence_proof(probes: BackendProbes, *, check: Verdict, siblings: Verdict, before: Trouble) -> bool:
+    if not probes.is_dead:
+        return False
+    if check is Verdict.GOOD:
+        return False  # the operator's check says how much silence to tolerate
+    if before is Trouble.EJECTED:
+        return True
+    return is_about_the_backend(
+        Result.SILENT, has_answered=probes.has_answered, is_routed=False, sibling_answers=siblings is Verdict.GOOD
+    )
+
+
+def trouble_of_history(probes: BackendProbes, *, is_in_use: bool) -> Trouble:
+    """Grade what a backend has done lately."""
+    if probes.must_prove:
+        return Trouble.UNPROVEN
+    if probes.is_on_probation and not is_in_use:  # once it was needed and is back, taking it out again would be one more flap
+        return Trouble.FLAPPING
+    if probes.lapses:
+        return Trouble.STRAINED
+    return Trouble.NONE

@@ -1,4 +1,4 @@
-"""Gathers what is known of each backend, applies :mod:`~pyminuteman.controller.backends.rule`, and asks for probes. Pure.
+"""Gathers what is known of each backend, has :mod:`~pyminuteman.controller.backends.rule` grade it, and asks for probes. Pure.
 
 The work grows with the backends that are in trouble, not with those that are well. Times are seconds of a monotonic clock.
 """
@@ -7,34 +7,34 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections import Counter
-from collections.abc import Callable, Container, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from functools import partial
 from heapq import nsmallest
 from math import inf
 from operator import attrgetter
 from typing import Final
 
-from pyminuteman.controller.backends import rule
-from pyminuteman.controller.backends.probes import BackendProbes, Probes
-from pyminuteman.controller.backends.rule import Evidence, Gossip, HostNews, State
+from pyminuteman.controller.backends import roles, rule, siblings
+from pyminuteman.controller.backends.hosts import Gossip, HostNews, HostStates
+from pyminuteman.controller.backends.probes import DEAD_SECONDS, BackendProbes, Probes
 from pyminuteman.controller.backends.verdicts import Pair, VIPVerdict
 from pyminuteman.health.monitor import Health
 from pyminuteman.health.results import Result
 from pyminuteman.ipvs import ForwardingMethod, Protocol
 from pyminuteman.verdict import Verdict
+from pyminuteman.vips.choice import Trouble
 from pyminuteman.vips.desired import DesiredTable
 from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey
 from pyminuteman.vips.resolution import Adjustments, Reach, Target, place_of_backend
 
-_FRESH_SECONDS: Final = 1.0
-"""An answer this old still shows that a sibling works."""
 _ORPHAN_SECONDS: Final = 8.0
-_SIBLINGS_TRIED, _SIBLINGS_AT_ONCE = 8, 2
-_SUSPECTS_MAX: Final = 64
+_SUSPECTS_MAX: Final = 256
 _REFUSED_PAUSE_SECONDS, _SILENT_PAUSE_SECONDS = 0.1, 1.0
 """The least time between two probes that clients' connections cause."""
 _DAEMON_CHECKS_SECONDS: Final = 15.0
 """By this long after its return, a daemon has checked its own backends, and reported them."""
+_EJECTIONS: Final = frozenset({Trouble.OVERLOADED, Trouble.SILENT, Trouble.EJECTED})
 _KEY: Final = attrgetter("key")
 
 
@@ -44,178 +44,148 @@ class Knowledge:
 
     Attributes:
         hosts: What the membership says, by address.
-        checks: The results of this node's own checks.
+        checks: The results of this node's default checks.
+        only_connects: Whether a backend's default check only opens a connection, as a probe does.
         has_verdict: Whether this node has published a verdict on a backend, perhaps before a restart.
         reports: The backends that nodes report, each with the check that could refute it: see ``BackendProbes.reported``.
         path_of: The path of the HTTP check that this node's sources give a backend; empty for none.
         operator: Drains and weights.
         of_vips: The verdicts of checks that belong to one VIP. For these backends, ``checks`` and ``reports`` do not count.
+        unadmitted: The backends that wait for the first result of their check.
     """
 
     hosts: Mapping[str, HostNews] = field(default_factory=dict)
     checks: Mapping[BackendKey, Health] = field(default_factory=dict)
+    only_connects: Callable[[BackendKey], bool] = lambda _backend: False
     has_verdict: Callable[[BackendKey], bool] = lambda _backend: False
     reports: Mapping[Target, str | None] = field(default_factory=dict)
     path_of: Callable[[Backend], str] = lambda _backend: ""
     operator: Adjustments = field(default_factory=Adjustments)
     of_vips: Mapping[Pair, VIPVerdict] = field(default_factory=dict)
+    unadmitted: Mapping[Pair, Trouble] = field(default_factory=dict)
 
 
 class BackendStates:
     """The states of a table's backends. The attributes are the results of the last :meth:`decide`.
 
     Attributes:
-        reach: The hosts that are not reachable.
-        dead: The backends that dead hosts have, or had when they fell silent.
-        unattended: Hosts that have long answered without their daemon, so that nobody there checks their backends.
-        failing: The backends whose failure of this node's check counts.
+        hosts: The states of their hosts.
+        failing: The backends that this node's default check proves to be bad.
+        ejected: The backends against which only this host's probes speak.
         ejections: How often each backend has been ejected from each VIP.
         retried: The connections to each backend that got a second chance.
         again_at: When to decide again without any news.
+        shares_paths_of_clients: Cleared by a caller in another network namespace. Probes then only confirm its own checks.
     """
 
     def __init__(self, table: DesiredTable, probes: Probes) -> None:
-        self.table, self.probes = table, probes
-        self.reach: dict[str, Reach] = {}
-        self.dead: frozenset[BackendKey] = frozenset()
-        self.unattended: frozenset[str] = frozenset()
+        self.table = table
+        self.probes = probes
+        self.hosts = HostStates(table, probes)
         self.failing: frozenset[BackendKey] = frozenset()
+        self.ejected: frozenset[Pair] = frozenset()
         self.ejections: Counter[Target] = Counter()
         self.retried: Counter[BackendKey] = Counter()
         self.ejections_total = 0
         self.again_at = inf
+        self.shares_paths_of_clients = True
         self._known = Knowledge()
         self._last = Adjustments()
-        self._silent_hosts: set[str] = set()
-        self._probed_hosts: set[str] = set()
+        self._reports: dict[Pair, str | None] = {}
+        self._standbys: set[Pair] = set()
+        self._timing_out: set[BackendKey] = set()
+        """The backends whose default check fails in a way that overload can explain too."""
 
     # Deciding
 
     def decide(self, known: Knowledge, now: float) -> Adjustments:
-        """Return the operator's adjustments with the backends that are out, and schedule the probes that are needed."""
-        self._known, self._probed_hosts, self.again_at = known, set(), inf
-        out: dict[State, set[Target]] = {State.EJECTED: set(), State.UNHEALTHY: set(), State.WAITING: self._decide_hosts(now)}
-        reports = {
-            (vip, key): check
-            for (only, key), check in known.reports.items()
-            for vip in self.table.vips_with(key)
-            if only in {None, vip} and (vip, key) not in known.of_vips
-        }
-        self._watch(reports, now)
-        self.failing = frozenset(
-            key for key, health in known.checks.items() if health.verdict is Verdict.BAD and self._counts(key, health, now)
-        )
-        troubled: dict[VIPKey, set[BackendKey]] = {}
-        probed = (key for key, one in self.probes.backends.items() if one.fails or one.must_prove or one.is_on_probation)
-        for key in {*probed, *self.failing, *(key for _, key in reports)}:
-            for vip in self.table.vips_with(key):
-                troubled.setdefault(vip, set()).add(key)
-        for (vip, key), found in known.of_vips.items():
-            if found.verdict is Verdict.BAD:
-                troubled.setdefault(vip, set()).add(key)
-            elif (vip, key) in self._last.unhealthy and key in self.probes.backends and self.probes.backends[key].fails:
-                self.probes.ask(key, now)  # its check has seen it return
-        for vip, keys in troubled.items():
-            for key, state in self._decide_vip(self.table.vips[vip], keys, reports, now).items():
-                for flag in state:
-                    out[flag].add((vip, key))
-        for address in self.probes.hosts.keys() - self._probed_hosts:
-            del self.probes.hosts[address]
-        ejected, unhealthy, waiting = (frozenset(targets) for targets in out.values())
-        self._count(ejected - unhealthy - self._last.ejected - self._last.unhealthy - self._last.waiting)
-        self._last = replace(
-            known.operator, ejected=ejected, unhealthy=unhealthy, waiting=waiting, other_roles=self._other_roles()
-        )
+        """Return the operator's adjustments with the trouble of each backend, and schedule the probes that are needed."""
+        self._known = known
+        self._decide_hosts(now)
+        self._follow_reports()
+        self._follow_checks(now)
+        self._standbys = roles.possible_standbys(known.of_vips, self.table)
+        self._watch(now)
+        troubles: dict[Target, Trouble] = dict(known.unadmitted.items())
+        unhealthy: set[Pair] = set()
+        for vip_key, keys in self._troubled().items():
+            vip = self.table.vips[vip_key]
+            of_probes = self._grade_probes(vip, keys, now)
+            for key in keys:
+                of_check = self._grade_check((vip_key, key))
+                of_probe = of_probes.get(key, Trouble.NONE)
+                if Trouble.UNHEALTHY in {of_check, of_probe} or of_check is Trouble.EJECTED:
+                    unhealthy.add((vip_key, key))
+                if of_check is Trouble.ACCUSED and of_probe is Trouble.SILENT:
+                    of_probe = Trouble.NONE  # it is the same silence, and the check is the better explanation
+                if trouble := max(of_check, of_probe, troubles.get((vip_key, key), Trouble.NONE)):
+                    troubles[vip_key, key] = trouble
+        self._count_ejections(troubles, unhealthy)
+        for pair in self._flows_of_silent_hosts():
+            troubles.setdefault(pair, Trouble.SILENT)
+        other_roles = roles.of_other_vips(known.of_vips, self.table) | set(filter(self._accepts_connections, self._standbys))
+        self._last = replace(known.operator, unhealthy=frozenset(unhealthy), troubles=troubles, other_roles=other_roles)
         return self._last
 
-    def _other_roles(self) -> frozenset[Target]:
-        """The backends that fail one VIP's check and pass another's, where one of the two says that the wrong backend matters."""
-        verdicts, vips = self._known.of_vips, self.table.vips
-        return frozenset(
-            (vip, key)
-            for (vip, key), found in verdicts.items()
-            if found.verdict is Verdict.BAD
-            for other in self.table.vips_with(key)
-            if (other, key) in verdicts and verdicts[other, key].verdict is Verdict.GOOD
-            if vips[vip].settings.refuses or vips[other].settings.refuses
+    def _accepts_connections(self, pair: Pair) -> bool:
+        probes = self.probes.backends.get(pair[1])
+        if probes is not None and probes.fails:
+            return False
+        return pair[1] not in self.failing
+
+    def _decide_hosts(self, now: float) -> None:
+        self.hosts.decide(self._known.hosts, now)
+        self.again_at = self.hosts.again_at
+        for address in self.hosts.returned:  # it may have rebooted, and its servers may not have started
+            for vip, backend in self.table.backends_on(address):
+                if not self.table.takes_connections(vip.key, backend.key):
+                    self.doubt(vip, backend, now)
+
+    def _flows_of_silent_hosts(self) -> Iterable[Pair]:
+        """UDP backends cannot be probed. Their flows move once this host has seen for itself that their host is silent."""
+        for address in self.hosts.silent:
+            for vip, backend in self.table.backends_on(address):
+                if vip.key.protocol is Protocol.UDP:
+                    yield vip.key, backend.key
+
+    def _follow_reports(self) -> None:
+        self._reports = {}
+        for (only, key), check in self._known.reports.items():
+            for vip in self.table.vips_with(key):
+                if only in {None, vip} and (vip, key) not in self._known.of_vips:
+                    self._reports[vip, key] = check
+
+    def _follow_checks(self, now: float) -> None:
+        """Sort the failures of this node's default checks into proofs, and timeouts that probes must confirm."""
+        failing: set[BackendKey] = set()
+        self._timing_out = set()
+        for key, health in self._known.checks.items():
+            if health.verdict is not Verdict.BAD or not self._is_about_the_backend(key, health, now):
+                continue
+            may_be_overload = health.failure is Result.SILENT and self._known.only_connects(key)
+            if not may_be_overload or key in self.failing:
+                failing.add(key)
+                continue
+            for vip in self._tcp_vips_with(key)[:1]:
+                probes = self._probes_of(vip, _backend(vip, key))
+                self.probes.note_timeouts(key, health.reason, health.since)
+                (failing if rule.confirms(probes) else self._timing_out).add(key)
+        self.failing = frozenset(failing)
+
+    def _is_about_the_backend(self, key: BackendKey, health: Health, now: float) -> bool:
+        vips = self._tcp_vips_with(key)
+        counts = partial(
+            rule.is_about_the_backend,
+            health.failure,
+            has_answered=health.has_passed or self._known.has_verdict(key),
+            is_routed=bool(vips) and all(map(_is_routed, vips)),
         )
-
-    def _decide_hosts(self, now: float) -> set[Target]:
-        """Decide on all hosts. Return the UDP backends of those that this host has seen to be silent."""
-        reach: dict[str, Reach] = {}
-        dead: set[BackendKey] = set()
-        silent: set[str] = set()
-        unattended: set[str] = set()
-        flows: set[Target] = set()
-        for address, (gossip, port) in self._known.hosts.items():
-            if gossip is Gossip.ALIVE or address in self.table.own_addresses:
-                continue
-            verdict, has_lasted = Verdict.UNKNOWN, False
-            if gossip is not Gossip.LEFT and self._has_or_had_backends(address, now):
-                placed = list(self.table.backends_on(address))
-                probes = self.probes.host(BackendKey(address, port), _probeable(placed), now)
-                probes.seen.update(backend.key for _, backend in placed)
-                self._probed_hosts.add(address)
-                verdict, has_lasted = probes.verdict, probes.has_lasted
-                if verdict is Verdict.BAD:
-                    silent.add(address)
-                    flows.update((vip.key, backend.key) for vip, backend in placed if vip.key.protocol is Protocol.UDP)
-                    dead.update(probes.seen if has_lasted else ())
-                elif has_lasted:
-                    unattended.add(address)
-            if (decided := rule.host_reach(gossip, verdict, has_lasted=has_lasted)) is not Reach.UP:
-                reach[address] = decided
-        for address in self._silent_hosts - reach.keys():
-            self.doubt(self.table.backends_on(address), now)
-        self._silent_hosts = silent | (self._silent_hosts & reach.keys())
-        self.reach, self.dead, self.unattended = reach, frozenset(dead), frozenset(unattended)
-        return flows
-
-    def _has_or_had_backends(self, address: str, now: float) -> bool:
-        """A source may drop the backends of a silent host. They are draining then, and their clients hang all the same."""
-        probes = self.probes.hosts.get(address)
-        is_dying = probes is not None and probes.verdict is Verdict.BAD and now - probes.since < 2 * rule.DEAD_SECONDS
-        if is_dying and address not in self.table.agents:
-            self.again_at = min(self.again_at, now + rule.DEAD_SECONDS)
-        return is_dying or address in self.table.agents
-
-    def _watch(self, reports: Mapping[tuple[VIPKey, BackendKey], str | None], now: float) -> None:
-        """Probe routed backends, whose replies this host cannot see, and those that others report. Forget the rest."""
-        checks, table, known = self._known.checks, self.table, self.probes.backends
-        routed = [table.vips[key] for key in table.routed if key.protocol is Protocol.TCP]
-        wanted: dict[BackendKey, tuple[VIP, Backend, str | None]] = {
-            backend.key: (vip, backend, None) for vip in routed if vip.settings.second_chance for backend in vip.backends
-        }
-        for (vip_key, key), check in reports.items():
-            if check is not None and vip_key.protocol is Protocol.TCP:
-                wanted[key] = (vip := table.vips[vip_key]), _backend(vip, key), check
-        watched = {key: check for key, (_, backend, check) in wanted.items() if key not in checks and self._is_up(backend)}
-        for key in watched:
-            self._probes_of(*wanted[key][:2])
-        for key, probes in list(known.items()):
-            if not table.vips_with(key) or (probes.is_idle(now) and key not in watched):
-                del known[key]
-                continue
-            self.probes.watch(key, now, is_watched=key in watched, reported=watched.get(key))
-            health = checks.get(key)
-            if probes.fails and health is not None and health.verdict is Verdict.GOOD and health.since > probes.checked_at:
-                self.probes.ask(key, now)  # our check has seen it return
-
-    def _counts(self, key: BackendKey, health: Health, now: float) -> bool:
-        """Whether the failure of this node's check is knowledge."""
-        has_answered = health.has_passed or self._known.has_verdict(key)
-        vips = [self.table.vips[vip] for vip in self.table.vips_with(key) if vip.protocol is Protocol.TCP]
-        is_routed = bool(vips) and all(map(_is_routed, vips))
-
-        def knows(*, sibling_answers: bool) -> bool:
-            return rule.is_knowledge(
-                health.failure, has_answered=has_answered, is_routed=is_routed, sibling_answers=sibling_answers
-            )
-
-        if knows(sibling_answers=False):
+        if counts(sibling_answers=False):
             return True
-        self.again_at = min(self.again_at, now + rule.DEAD_SECONDS)  # another kind of failure is no news to the monitor
-        return knows(sibling_answers=True) and any(self._has_good_sibling(vip, key, health.since, now) for vip in vips)
+        self.again_at = min(self.again_at, now + DEAD_SECONDS)  # another kind of failure is no news to the monitor
+        if not counts(sibling_answers=True):
+            return False
+        return any(self._has_good_sibling(vip, key, health.since, now) for vip in vips)
 
     def _has_good_sibling(self, vip: VIP, key: BackendKey, since: float, now: float) -> bool:
         checks = self._known.checks
@@ -224,66 +194,152 @@ class BackendStates:
         unchecked = [backend for backend in self.usable(vip, key.address) if backend.key not in checks]
         return self.find_answering(vip, unchecked, since, now) is Verdict.GOOD
 
-    def _decide_vip(
-        self, vip: VIP, keys: Iterable[BackendKey], reports: Container[Target], now: float
-    ) -> dict[BackendKey, State]:
-        is_tcp, is_routed, rise = vip.key.protocol is Protocol.TCP, _is_routed(vip), self.probes.policy.rise
-        evidence: dict[BackendKey, Evidence] = {}
-        silent: dict[bool, list[Backend]] = {}
-        for key in keys:
-            backend, health = _backend(vip, key), self._known.checks.get(key)
-            is_good = health is not None and health.verdict is Verdict.GOOD
-            check = Verdict.BAD if is_tcp and key in self.failing else Verdict.GOOD if is_good else Verdict.UNKNOWN
-            if (found := self._known.of_vips.get((vip.key, key))) is not None:
-                check, health = found.verdict, None
-            seen = Evidence(check, is_reported=(vip.key, key) in reports)
-            if (probes := self.probes.backends.get(key)) is not None:
-                seen = seen._replace(is_refuted=probes.reported is not None and not probes.fails and probes.streak >= rise)
-                if is_tcp:
-                    seen = self._with_probes(seen, backend, probes, now, is_routed=is_routed)
-                if seen.probe is Result.SILENT and not (seen.must_prove or rule.backend_state(seen) & State.UNHEALTHY):
-                    silent.setdefault(":" in key.address, []).append(backend)
-            if health is not None and check is Verdict.BAD:
-                # Else it would rank above backends that fail our probes in the same way, and get all clients if all are bad.
-                seen = seen._replace(probe=seen.probe or health.failure)
-            evidence[key] = seen
-        for backends in silent.values():
-            for key in self._spared(vip, backends, now):
-                evidence[key] = evidence[key]._replace(probe=None)
-        return {key: rule.backend_state(seen) for key, seen in evidence.items()}
+    def _watch(self, now: float) -> None:
+        """Probe the backends of which clients tell this host nothing, and those that a check accuses. Forget the idle ones."""
+        watched: dict[BackendKey, str | None] = dict.fromkeys(self._timing_out)
+        for vip, backend, check in self._to_watch():
+            if backend.key not in self._known.checks and self._is_up(backend):
+                self._probes_of(vip, backend)
+                watched[backend.key] = check
+        for key, probes in list(self.probes.backends.items()):
+            if not self.table.vips_with(key) or (probes.is_idle(now) and key not in watched):
+                del self.probes.backends[key]
+                continue
+            self.probes.watch(key, now, is_watched=key in watched, reported=watched.get(key))
+            if probes.fails and self._has_check_seen_return(key, probes):
+                self.probes.ask(key, now)
 
-    def _with_probes(self, seen: Evidence, backend: Backend, probes: BackendProbes, now: float, *, is_routed: bool) -> Evidence:
-        if self._known.hosts.get(backend.agent, (Gossip.ALIVE,))[0] is Gossip.ALIVE:
-            probes.own_path_until = min(probes.own_path_until, now + _DAEMON_CHECKS_SECONDS)
-        if not probes.fails:
-            return seen._replace(must_prove=probes.must_prove or probes.is_on_probation)
-        # Siblings are asked later, by _spared.
-        counts = rule.is_knowledge(probes.result, has_answered=probes.has_answered, is_routed=is_routed, sibling_answers=True)
-        return seen._replace(probe=probes.result, must_prove=probes.must_prove) if counts else seen
+    def _to_watch(self) -> Iterable[tuple[VIP, Backend, str | None]]:
+        if not self.shares_paths_of_clients:
+            return
+        for vip_key, key in self._standbys:  # a standby that has stopped is a problem
+            vip = self.table.vips[vip_key]
+            yield vip, _backend(vip, key), None
+        for vip in map(self.table.vips.__getitem__, self.table.routed):  # their replies do not pass this host
+            if vip.key.protocol is Protocol.TCP and vip.settings.second_chance:
+                yield from ((vip, backend, None) for backend in vip.backends)
+        for (vip_key, key), check in self._reports.items():
+            if check is not None and vip_key.protocol is Protocol.TCP:
+                vip = self.table.vips[vip_key]
+                yield vip, _backend(vip, key), check
 
-    def _spared(self, vip: VIP, silent: Sequence[Backend], now: float) -> set[BackendKey]:
-        """The silent backends of one address family that stay in use."""
-        usable, probes, keys = self.usable(vip, silent[0].address), self.probes.backends, set(map(_KEY, silent))
-        silent = [backend for backend in usable if backend.key in keys]
-        if len(silent) > len(usable) // 2:  # if the whole host is silent, it is the path and not the load
-            silent = [backend for backend in silent if not self._is_cut_off(backend, now)]
-        was_out = {backend.key for backend in silent if (vip.key, backend.key) in self._last.ejected}
-        ordered = sorted(map(_KEY, silent), key=lambda key: (key not in was_out, probes[key].since))
-        since = max((probes[key].since for key in ordered), default=now)
-        siblings = [backend for backend in usable if backend.key not in keys]
-        verdict = self.find_answering(vip, siblings, since, now) if ordered else Verdict.UNKNOWN
-        return set(ordered) - set(rule.silent_to_eject(ordered, ejected=len(was_out), backends=len(usable), siblings=verdict))
+    def _has_check_seen_return(self, key: BackendKey, probes: BackendProbes) -> bool:
+        health = self._known.checks.get(key)
+        if health is not None and health.verdict is Verdict.GOOD and health.since > probes.checked_at:
+            return True
+        for vip in self.table.vips_with(key):
+            found = self._known.of_vips.get((vip, key))
+            if found is not None and found.verdict is not Verdict.BAD and (vip, key) in self._last.unhealthy:
+                return True
+        return False
 
-    def _is_cut_off(self, backend: Backend, now: float) -> bool:
+    def _troubled(self) -> dict[VIPKey, set[BackendKey]]:
+        """The backends against which anything speaks, by VIP."""
+        keys = {*self.failing, *self._timing_out}
+        for key, probes in self.probes.backends.items():
+            if probes.fails or rule.trouble_of_history(probes, is_in_use=False):
+                keys.add(key)
+        pairs = [(vip, key) for key in keys for vip in self.table.vips_with(key)]
+        pairs += self._reports
+        pairs += (pair for pair, found in self._known.of_vips.items() if found.verdict is Verdict.BAD)
+        troubled: dict[VIPKey, set[BackendKey]] = {}
+        for vip, key in pairs:
+            troubled.setdefault(vip, set()).add(key)
+        return troubled
+
+    def _check_verdict(self, pair: Pair) -> Verdict:
+        """The verdict of the check that counts for a backend behind one VIP."""
+        if pair in self._known.of_vips:
+            return self._known.of_vips[pair].verdict
+        health = self._known.checks.get(pair[1])
+        return Verdict.UNKNOWN if health is None else health.verdict
+
+    def _grade_check(self, pair: Pair) -> Trouble:
+        """What health checks say against a backend."""
+        vip, key = pair
+        verdict = self._check_verdict(pair)
+        if verdict is Verdict.GOOD:
+            return Trouble.NONE  # also against another node's report
+        if pair in self._known.of_vips:
+            return Trouble.UNHEALTHY if verdict is Verdict.BAD else Trouble.NONE
+        is_tcp = vip.protocol is Protocol.TCP  # the default check says nothing about UDP
+        if is_tcp and key in self.failing:
+            # If all backends fail, one that refuses our check must not rank above one that refuses our probe.
+            has_connected = self._known.checks[key].failure not in {Result.REFUSED, Result.SILENT}
+            return Trouble.UNHEALTHY if has_connected else Trouble.EJECTED
+        if pair in self._reports:
+            return self._grade_report(pair)
+        if is_tcp and key in self._timing_out:
+            probes = self.probes.backends[key]
+            return Trouble.ACCUSED if probes.fails and not probes.lapses else Trouble.NONE
+        return Trouble.NONE
+
+    def _grade_report(self, pair: Pair) -> Trouble:
+        """Another node's check fails. The cause may be that node's own network, so this host repeats the check if it can."""
+        probes = self.probes.backends.get(pair[1])
+        if probes is None or probes.reported is None:
+            return Trouble.UNHEALTHY  # it cannot
+        if not probes.fails and probes.streak >= self.probes.policy.rise:
+            return Trouble.NONE
+        if rule.confirms(probes) or pair in self._last.unhealthy:
+            return Trouble.UNHEALTHY
+        if pair[0].protocol is not Protocol.TCP:
+            return Trouble.UNHEALTHY  # flows cannot be steered without being moved
+        if probes.lapses:
+            return Trouble.NONE  # overload explains the report, and the probes are graded by themselves
+        return Trouble.ACCUSED
+
+    def _grade_probes(self, vip: VIP, keys: Collection[BackendKey], now: float) -> dict[BackendKey, Trouble]:
+        """What this host's probes say against some backends of a VIP."""
+        if vip.key.protocol is not Protocol.TCP:
+            return {}
+        probed = {key: self.probes.backends[key] for key in keys if key in self.probes.backends}
+        silent = {key: probes for key, probes in probed.items() if probes.result is Result.SILENT}
+        others_answer = {is_ipv6: self._others_answer(vip, silent, now, is_ipv6=is_ipv6) for is_ipv6 in (False, True)}
+        troubles: dict[BackendKey, Trouble] = {}
+        for key, probes in probed.items():
+            self._limit_own_path(_backend(vip, key), probes, now)
+            is_in_use = self.table.takes_connections(vip.key, key)
+            if probes.is_on_probation and all(self.table.takes_connections(other, key) for other in self.table.vips_with(key)):
+                probes.flaps = 0  # it was needed, so it is forgiven
+            trouble = rule.trouble_of_history(probes, is_in_use=is_in_use)
+            if probes.fails:
+                trouble = self._with_failure(vip, key, trouble, others_answer[":" in key.address])
+            troubles[key] = trouble
+        return troubles
+
+    def _with_failure(self, vip: VIP, key: BackendKey, of_history: Trouble, others_answer: Verdict) -> Trouble:
+        probes, pair = self.probes.backends[key], (vip.key, key)
+        counts = rule.is_about_the_backend(
+            probes.result, has_answered=probes.has_answered, is_routed=_is_routed(vip), sibling_answers=True
+        )
+        if not counts:
+            return Trouble.NONE  # it can never pass a probe, so it need not prove itself either
+        before = self._last.troubles.get(pair, Trouble.NONE)
+        of_failure = rule.trouble_of_failure(probes, check=self._check_verdict(pair), siblings=others_answer, before=before)
+        return max(of_history, of_failure)
+
+    def _others_answer(self, vip: VIP, silent: Mapping[BackendKey, BackendProbes], now: float, *, is_ipv6: bool) -> Verdict:
+        """Whether a backend of this address family has answered since these fell silent."""
+        of_family = [key for key in silent if (":" in key.address) == is_ipv6]
+        if not of_family:
+            return Verdict.UNKNOWN
+        others = [backend for backend in self.usable(vip, of_family[0].address) if backend.key not in silent]
+        return self.find_answering(vip, others, max(silent[key].since for key in of_family), now)
+
+    def _limit_own_path(self, backend: Backend, probes: BackendProbes, now: float) -> None:
+        """Our sources' HTTP path may be closed to other hosts. So it counts only until the backend's own daemon has checked."""
         news = self._known.hosts.get(backend.agent)
-        if news is None or news.gossip is not Gossip.ALIVE:
-            return False
-        self._probed_hosts.add(backend.agent)
-        return self.probes.host(BackendKey(backend.agent, news.port), (), now).verdict is Verdict.BAD
+        if news is None or news.gossip is Gossip.ALIVE:
+            probes.own_path_until = min(probes.own_path_until, now + _DAEMON_CHECKS_SECONDS)
 
-    def _count(self, ejected: frozenset[Target]) -> None:
-        self.ejections.update(ejected)
-        self.ejections_total += len(ejected)
+    def _count_ejections(self, troubles: Mapping[Target, Trouble], unhealthy: Collection[Pair]) -> None:
+        silent_or_refusing = {(vip, key) for (vip, key), trouble in troubles.items() if vip and trouble in _EJECTIONS}
+        self.ejected = frozenset(silent_or_refusing.difference(unhealthy))
+        for pair in self.ejected:
+            if self._last.troubles.get(pair, Trouble.NONE) < Trouble.FLAPPING:
+                self.ejections[pair] += 1
+                self.ejections_total += 1
         for target in [(vip, key) for vip, key in self.ejections if vip not in self.table.vips_with(key)]:
             del self.ejections[target]
         for key in [key for key in self.retried if not self.table.vips_with(key)]:
@@ -291,56 +347,44 @@ class BackendStates:
 
     # Reasons to probe
 
-    def doubt(self, placed: Iterable[tuple[VIP, Backend]], now: float) -> None:
-        """Keep these backends out until they pass a probe. Those of UDP and SCTP cannot be probed, and follow their host."""
-        for vip, backend in placed:
-            if vip.key.protocol is Protocol.TCP:
-                probes = self._probes_of(vip, backend)
-                probes.own_path, probes.own_path_until = (
-                    "" if vip.key in self.table.checked else self._known.path_of(backend),
-                    inf,
-                )
-                self.probes.doubt(backend.key, now)
+    def doubt(self, vip: VIP, backend: Backend, now: float) -> None:
+        """Keep a backend out until it passes a probe. Those of UDP and SCTP cannot be probed, and follow their host."""
+        if vip.key.protocol is not Protocol.TCP or not self.shares_paths_of_clients:
+            return
+        probes = self._probes_of(vip, backend)
+        probes.own_path = "" if vip.key in self.table.checked else self._known.path_of(backend)
+        probes.own_path_until = inf
+        self.probes.doubt(backend.key, now)
 
     def suspect(self, vip: VIP, backends: Sequence[Backend], failure: Result, now: float) -> None:
         """Probe because a client's connection to one of these backends fails."""
         pause = _REFUSED_PAUSE_SECONDS if failure is Result.REFUSED else _SILENT_PAUSE_SECONDS
         for backend in nsmallest(_SUSPECTS_MAX, filter(self._is_up, backends), key=self._checked_at):
             earliest = self._probes_of(vip, backend).checked_at + pause
-            self.probes.ask(backend.key, max(now, earliest), is_urgent=True)
+            self.probes.ask(backend.key, max(now, earliest))
 
     def usable(self, vip: VIP, like: str) -> list[Backend]:
         """The backends that could take a connection, in the family of the address ``like``."""
-        weigh, refused = self._known.operator.weigh, self._last.unhealthy if vip.settings.refuses else ()
         return [
-            backend
-            for backend in vip.backends
-            if (":" in backend.address) == (":" in like) and self._is_up(backend) and weigh(vip.key, backend)[0]
-            if (vip.key, backend.key) not in refused
+            backend for backend in vip.backends if (":" in backend.address) == (":" in like) and self._may_use(vip, backend)
         ]
 
+    def _may_use(self, vip: VIP, backend: Backend) -> bool:
+        if not self._is_up(backend):
+            return False
+        weight, _ = self._known.operator.weigh(vip.key, backend)
+        if not weight:
+            return False
+        if not vip.settings.refuses:
+            return True  # it is used at least as a last resort
+        pair = vip.key, backend.key
+        return pair not in self._last.unhealthy and self._last.troubles.get(pair) is not Trouble.UNCHECKED
+
     def find_answering(self, vip: VIP, backends: Sequence[Backend], since: float, now: float) -> Verdict:
-        """Whether one of these backends has answered since about then. While that is unknown, a few of them are probed."""
-        known, since = self.probes.backends, since - _FRESH_SECONDS
-        probed = [known[backend.key] for backend in backends if backend.key in known]
-        if any(probes.result is Result.PASSED and probes.checked_at >= since for probes in probed):
-            return Verdict.GOOD
-        if sum(probes.checked_at >= since for probes in probed) >= _SIBLINGS_TRIED:
-            return Verdict.BAD
-
-        def unlikeliness(backend: Backend) -> tuple[bool, bool, float]:
-            probes = known.get(backend.key)
-            return (
-                probes is not None and probes.fails,
-                (vip.key, backend.key) in self._last.unhealthy,
-                -self._checked_at(backend),
-            )
-
-        untried = sorted((backend for backend in backends if self._checked_at(backend) < since), key=unlikeliness)
-        for backend in untried[:_SIBLINGS_AT_ONCE]:
-            self._probes_of(vip, backend)
-            self.probes.ask(backend.key, now)
-        return Verdict.UNKNOWN if untried else Verdict.BAD
+        """See :func:`pyminuteman.controller.backends.siblings.find_answering`."""
+        probes_of = partial(self._probes_of, vip)
+        is_in_use = partial(self.table.takes_connections, vip.key)
+        return siblings.find_answering(backends, self.probes, probes_of=probes_of, is_in_use=is_in_use, since=since, now=now)
 
     def answers(self, claimed: VIP, now: float) -> Verdict:
         """Whether any backend of a claim works. Where probes cannot tell, it is enough that its host is not dead."""
@@ -348,12 +392,12 @@ class BackendStates:
         backends = [
             backend
             for backend in claimed.backends
-            if claimed.key in self.table.vips_with(backend.key) and self.reach.get(backend.agent) is not Reach.DOWN
+            if claimed.key in self.table.vips_with(backend.key) and self.hosts.reach.get(backend.agent) is not Reach.DOWN
         ]
         if vip is None or not backends:
             return Verdict.BAD
         if vip.key.protocol is not Protocol.TCP or _is_routed(vip):
-            return Verdict.of(any((vip.key, backend.key) not in self._last.ejected for backend in backends))
+            return Verdict.of(any(self._last.troubles.get((vip.key, one.key)) is not Trouble.EJECTED for one in backends))
         return self.find_answering(vip, backends, now - _ORPHAN_SECONDS, now)
 
     def placed_at(self, place: BackendKey) -> list[tuple[VIP, Backend]]:
@@ -363,25 +407,27 @@ class BackendStates:
         here = (pair for address in table.own_addresses for pair in table.backends_on(address))
         return placed or [(vip, backend) for vip, backend in here if backend.local == place]
 
+    def _tcp_vips_with(self, key: BackendKey) -> list[VIP]:
+        return [self.table.vips[vip] for vip in self.table.vips_with(key) if vip.protocol is Protocol.TCP]
+
     def _probes_of(self, vip: VIP, backend: Backend) -> BackendProbes:
-        return self.probes.backend(backend.key, place_of_backend(vip, backend, self.table.own_addresses))
+        probes = self.probes.backend(backend.key, place_of_backend(vip, backend, self.table.own_addresses))
+        health = self._known.checks.get(backend.key)
+        has_measured = health is not None and not health.reason and self._known.only_connects(backend.key)
+        if health is not None and has_measured and not probes.has_answered:
+            probes.round_trip_seconds = health.took_seconds
+        return probes
 
     def _checked_at(self, backend: Backend) -> float:
         probes = self.probes.backends.get(backend.key)
         return -inf if probes is None or probes.result is None else probes.checked_at
 
     def _is_up(self, backend: Backend) -> bool:
-        return backend.agent not in self.reach
+        return backend.agent not in self.hosts.reach
 
 
 def _is_routed(vip: VIP) -> bool:
     return vip.settings.forward is not ForwardingMethod.MASQUERADE
-
-
-def _probeable(placed: Iterable[tuple[VIP, Backend]]) -> list[BackendKey]:
-    """The TCP backends, each once and in order. Plain tuples are hashed and compared several times faster than keys."""
-    keys = {(backend.address, backend.port): backend.key for vip, backend in placed if vip.key.protocol is Protocol.TCP}
-    return [keys[place] for place in sorted(keys)]
 
 
 def _backend(vip: VIP, key: BackendKey) -> Backend:

@@ -7,8 +7,7 @@ publish ``verdict/VIP/BACKEND``: empty if it passes, and else the reason. VIP is
 2. This node's own check has the last word. Verdicts of live nodes come next, and then those of dead ones or of our last run.
    Among the latter, the node whose verdict counted last goes first, since that is the most recent.
 3. When all verdicts have gone, the last one stays.
-4. A backend that has never had one takes connections. If its VIP has ``when_all_fail = "refuse"`` it waits for its first
-   check, unless it is in use already.
+4. A backend that has never had one is *awaited*: see :mod:`~pyminuteman.controller.backends.admission`.
 5. If the backend's own host publishes a verdict, the other claimants leave the checking to it.
 """
 
@@ -28,7 +27,6 @@ from pyminuteman.vips.model import Backend, BackendKey, VIPKey
 
 PREFIX: Final = "verdict/"
 REASON_MAX_BYTES: Final = 200
-UNCHECKED: Final = "it has not passed a check yet"
 
 Pair = tuple[VIPKey, BackendKey]
 
@@ -55,11 +53,13 @@ class Verdicts:
 
     Attributes:
         current: The result of the last :meth:`decide`. The default check does not count for a backend that is in it.
+        awaited: Those of its backends that have a check, but no verdict yet.
         delegated: The backends that their own hosts check.
     """
 
     def __init__(self, table: DesiredTable, me: NodeId | None = None) -> None:
         self.current: dict[Pair, VIPVerdict] = {}
+        self.awaited: set[Pair] = set()
         self.delegated: frozenset[Pair] = frozenset()
         self._table, self._me = table, me
         self._published: dict[tuple[str, BackendKey], dict[NodeId, bytes]] = {}
@@ -72,15 +72,12 @@ class Verdicts:
             if (backend := backend_in_key(key, f"{PREFIX}{vip}/")) is not None:
                 self._published.setdefault((vip, backend), {})[owner] = value[:REASON_MAX_BYTES]
 
-    def decide(
-        self, own: Mapping[Pair, Health], live: Mapping[NodeId, Collection[str]], in_kernel: Container[Pair] = ()
-    ) -> None:
+    def decide(self, own: Mapping[Pair, Health], live: Mapping[NodeId, Collection[str]]) -> None:
         """Update the attributes.
 
         Args:
             own: The results of this node's checks.
             live: The addresses of the other members that are alive.
-            in_kernel: The backends that were in use when this node started.
         """
         table, before = self._table, self.current
         kinds: dict[Pair, str] = {}
@@ -93,15 +90,16 @@ class Verdicts:
         for key in {key for key, _ in published}:
             agents.update(((key, backend.key), backend.agent) for backend in table.vips[key].backends)
         self.current = {}
+        self.awaited = set()
         for pair in {*kinds, *published, *(pair for pair in own if pair[0] in table.vips_with(pair[1]))}:
             last = before.get(pair, _NOTHING)
             found = _of_health(own.get(pair)) or _of_nodes(published.get(pair, {}), live, last.node or self._me, self._me)
             if found is None and kinds.get(pair):
-                found = _NOTHING if last.reason == UNCHECKED else last
-                is_new = found.verdict is Verdict.UNKNOWN and pair not in in_kernel
-                if is_new and table.vips[pair[0]].settings.refuses and not table.takes_connections(*pair):
-                    found = VIPVerdict(Verdict.BAD, UNCHECKED)
+                found = last
             self.current[pair] = found or _NOTHING
+            has_check = pair in own or kinds.get(pair)
+            if has_check and self.current[pair].verdict is Verdict.UNKNOWN:
+                self.awaited.add(pair)
         self.delegated = frozenset(
             pair
             for pair, values in published.items()

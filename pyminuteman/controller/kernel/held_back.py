@@ -38,6 +38,7 @@ _KNOWN_OUT: Final = frozenset(
         Reason.UNHEALTHY,
         Reason.EJECTED,
         Reason.WAITING,
+        Reason.UNCHECKED,
         Reason.SUSPECT,
         Reason.DOWN,
         Reason.BACKUP,

@@ -15,8 +15,10 @@ from typing import Final
 
 from pyminuteman.addresses import NodeId
 from pyminuteman.controller.backends import reports
+from pyminuteman.controller.backends.check_targets import ListedVIPs
 from pyminuteman.controller.backends.probes import Probe, Probes
 from pyminuteman.controller.backends.states import BackendStates
+from pyminuteman.controller.backends.steering import CheckKey, weights_in
 from pyminuteman.controller.claims import orphans
 from pyminuteman.controller.claims.entries import PREFIX, ClaimTable, changes
 from pyminuteman.controller.claims.own import SourceSnapshot
@@ -26,10 +28,11 @@ from pyminuteman.controller.kernel.ledger import Ledger
 from pyminuteman.controller.kernel.sync import KernelSync
 from pyminuteman.controller.options import ReconcilerOptions
 from pyminuteman.health.checks import TCPCheck
-from pyminuteman.health.hysteresis import CheckPolicy, Hysteresis
+from pyminuteman.health.hysteresis import Hysteresis
 from pyminuteman.health.monitor import Health, Target
+from pyminuteman.health.options import SourceHealthConfig
 from pyminuteman.health.results import Result
-from pyminuteman.ipvs import IPVSTable, Protocol
+from pyminuteman.ipvs import IPVSTable
 from pyminuteman.ipvs.records import DESTINATION
 from pyminuteman.kv.operations import SharedKey, SharedValue
 from pyminuteman.kv.replica import Replica
@@ -54,7 +57,7 @@ _WEIGHT: Final = 3
 _JOIN_SECONDS: Final = 5.0
 _SETTLE_SECONDS: Final = 10.0
 _PROBES_AT_ONCE: Final = 256
-_CHECK: Final = CheckPolicy(trusts_first_failure=True)
+_HEALTH: Final = SourceHealthConfig()
 _PREFIXES: Final = (PREFIX, *reports.PREFIXES, orphans.PREFIX)
 
 
@@ -157,8 +160,8 @@ class _Checks:
 
     def __init__(self, rng: Random, connect: Callable[[BackendKey], Result]) -> None:
         self._rng, self._connect = rng, connect
-        self._watched: dict[BackendKey, tuple[Target, Hysteresis, Health]] = {}
-        self._answers: dict[BackendKey, tuple[float, Result]] = {}
+        self._watched: dict[CheckKey, tuple[Target, Hysteresis, Health]] = {}
+        self._answers: dict[CheckKey, tuple[float, Result]] = {}
 
     @property
     def due(self) -> float:
@@ -166,7 +169,7 @@ class _Checks:
         asks = (state.due for key, (_, state, _) in self._watched.items() if key not in self._answers)
         return min((*asks, *(at for at, _ in self._answers.values())), default=math.inf)
 
-    def watch(self, targets: Mapping[BackendKey, Target], now: float) -> None:
+    def watch(self, targets: Mapping[CheckKey, Target], now: float) -> None:
         for key in [key for key, (target, *_) in self._watched.items() if targets.get(key) != target]:
             del self._watched[key]
             self._answers.pop(key, None)
@@ -195,11 +198,12 @@ class _Checks:
                     changed |= updated.verdict is not health.verdict
                     self._watched[key] = target, state, updated
             elif state.due <= now:
-                result = self._connect(key)
+                assert isinstance(target.check, TCPCheck), "only checks that connect are simulated"
+                result = self._connect(BackendKey(target.check.address, target.check.port))
                 self._answers[key] = now + _duration(result, target.policy.timeout_seconds), result
         return changed
 
-    def known(self) -> dict[BackendKey, Health]:
+    def known(self) -> dict[CheckKey, Health]:
         return {key: health for key, (_, _, health) in self._watched.items()}
 
 
@@ -319,13 +323,8 @@ class BalancerCore(StoreCore):
         self._states = [source.read(now) for source in self.machine.sources]
         effects = self._drive_replica([], self._change_own({RESTARTING: None}), now)
         at_once(self.controller.update(Changes(everything=True)))
-        kernel = {
-            service.key: {
-                BackendKey(row.address, row.port): row.weight for row in self._table.snapshot().destinations(service.key)
-            }
-            for service in self._table.snapshot(audit=True)
-            if self._kernel.is_ours(service.key)
-        }
+        found = weights_in(self._table.snapshot(audit=True))
+        kernel = {key: weights for key, weights in found.items() if self._kernel.is_ours(key)}
         at_once(self.controller.begin(kernel, now))
         return effects + self._decide(now)
 
@@ -335,6 +334,8 @@ class BalancerCore(StoreCore):
             SourceSnapshot(source.name, state) for source, state in zip(self.machine.sources, self._states, strict=True)
         ]
         self._apply_store_changes()
+        listed = [ListedVIPs(one.name, _HEALTH, one.state.vips if one.state else ()) for one in snapshots]
+        at_once(self.controller.steering.follow(listed, _HEALTH))
         own_claims = at_once(self.controller.own_claims(snapshots))
         effects = self._publish(own_claims.published.entries, now)
         state = at_once(self.controller.look(snapshots, self._checks.known(), now))
@@ -356,13 +357,9 @@ class BalancerCore(StoreCore):
         return effects
 
     def _health_entries(self, now: float) -> dict[str, bytes]:
-        vips = [vip for state in self._states if state is not None for vip in state.vips if vip.key.protocol is Protocol.TCP]
-        listed = [backend for vip in vips for backend in vip.backends]
-        here = {one.key for one in (*listed, *self.controller.backends_here()) if one.address == self.machine.address}
-        elsewhere = {one.key for one in listed if not self.controller.has_daemon(one.agent or one.address)}
-        targets = {key: Target(TCPCheck(key.address, key.port), _CHECK) for key in sorted(here | elsewhere)}
-        self._checks.watch(targets, now)
-        return reports.verdict_entries(self._reader, targets, self._checks.known(), here=here, failing=self._backends.failing)
+        steering = self.controller.steering
+        self._checks.watch(steering.checks(), now)
+        return steering.entries(self._checks.known())
 
     def _apply_store_changes(self) -> None:
         if self._changed_keys:

@@ -1,0 +1,131 @@
+"""Decides which hosts of backends are reachable. Pure.
+
+Gossip is an early warning. What this host sees for itself has the last word for this host's kernel.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from enum import IntEnum
+from math import inf
+from typing import NamedTuple
+
+from pyminuteman.controller.backends.probes import DEAD_SECONDS, HostProbes, Probes
+from pyminuteman.ipvs import Protocol
+from pyminuteman.verdict import Verdict
+from pyminuteman.vips.desired import DesiredTable
+from pyminuteman.vips.model import VIP, Backend, BackendKey
+from pyminuteman.vips.resolution import Reach
+
+
+class Gossip(IntEnum):
+    """What the membership says of a host, from worst to best."""
+
+    LEFT = 0
+    SUSPECTED = 1
+    """Its member is suspect or down."""
+    UNHEARD = 2
+    """Nobody can tell: it has announced a restart, or this node is isolated or has just started."""
+    ALIVE = 3
+
+
+class HostNews(NamedTuple):
+    """What is said of a host, and the port of its daemon."""
+
+    gossip: Gossip
+    port: int
+
+
+def host_reach(gossip: Gossip, probe: Verdict, *, has_lasted: bool) -> Reach:
+    """Decide on a host. ``has_lasted``: whether a bad probe has been so for ``DEAD_SECONDS``."""
+    if gossip is Gossip.LEFT:
+        return Reach.DOWN  # an operator's order
+    if gossip is Gossip.ALIVE:
+        return Reach.UP
+    if probe is Verdict.GOOD:
+        return Reach.UP  # only its daemon is missing
+    if probe is Verdict.BAD and has_lasted:
+        return Reach.DOWN
+    if probe is Verdict.BAD or gossip is Gossip.SUSPECTED:
+        return Reach.SUSPECT
+    return Reach.UP  # nobody accuses it
+
+
+class HostStates:
+    """The states of the hosts of a table's backends. The attributes are the results of the last :meth:`decide`.
+
+    Attributes:
+        reach: The hosts that are not reachable.
+        silent: Those of them that have ignored this host's own probe.
+        returned: The hosts that were silent, and have just become reachable.
+        dead: The backends that dead hosts have, or had when they fell silent.
+        unattended: Hosts that have long answered without their daemon, so that nobody there checks their backends.
+        again_at: When to decide again without any news.
+    """
+
+    def __init__(self, table: DesiredTable, probes: Probes) -> None:
+        self.reach: dict[str, Reach] = {}
+        self.silent: set[str] = set()
+        self.returned: set[str] = set()
+        self.dead: frozenset[BackendKey] = frozenset()
+        self.unattended: frozenset[str] = frozenset()
+        self.again_at = inf
+        self._table = table
+        self._probes = probes
+
+    def decide(self, news: Mapping[str, HostNews], now: float) -> None:
+        """Update the attributes, and probe the hosts whose daemons are not heard."""
+        self.again_at = inf
+        self.reach = {}
+        probed: dict[str, HostProbes] = {}
+        for address, (gossip, port) in news.items():
+            if gossip is Gossip.ALIVE or address in self._table.own_addresses:
+                continue
+            if gossip is not Gossip.LEFT and self._has_or_had_backends(address, now):
+                probes = probed[address] = self._probe(BackendKey(address, port), now)
+                reach = host_reach(gossip, probes.verdict, has_lasted=probes.has_lasted)
+            else:
+                reach = host_reach(gossip, Verdict.UNKNOWN, has_lasted=False)
+            if reach is not Reach.UP:
+                self.reach[address] = reach
+        self._probes.hosts = probed
+        self._sum_up(probed)
+
+    def _sum_up(self, probed: Mapping[str, HostProbes]) -> None:
+        self.returned = self.silent - self.reach.keys()
+        self.silent -= self.returned
+        dead: set[BackendKey] = set()
+        unattended: set[str] = set()
+        for address, probes in probed.items():
+            if probes.verdict is Verdict.BAD:
+                self.silent.add(address)
+            if probes.verdict is Verdict.BAD and probes.has_lasted:
+                dead |= probes.seen
+            if probes.verdict is Verdict.GOOD and probes.has_lasted:
+                unattended.add(address)
+        self.dead = frozenset(dead)
+        self.unattended = frozenset(unattended)
+
+    def _probe(self, daemon: BackendKey, now: float) -> HostProbes:
+        placed = list(self._table.backends_on(daemon.address))
+        probes = self._probes.host(daemon, _probeable(placed), now)
+        probes.seen.update(backend.key for _, backend in placed)
+        return probes
+
+    def _has_or_had_backends(self, address: str, now: float) -> bool:
+        if address in self._table.agents:
+            return True
+        # A source may drop the backends of a silent host. They are draining then, and their clients hang all the same.
+        probes = self._probes.hosts.get(address)
+        if probes is None or probes.verdict is not Verdict.BAD:
+            return False
+        if now - probes.since >= 2 * DEAD_SECONDS:
+            return False  # they have been removed by now
+        self.again_at = now + DEAD_SECONDS
+        return True
+
+
+def _probeable(placed: Iterable[tuple[VIP, Backend]]) -> list[BackendKey]:
+    """The TCP backends, each once and in order. Plain tuples are hashed and compared several times faster than keys."""
+    keys = {(backend.address, backend.port): backend.key for vip, backend in placed if vip.key.protocol is Protocol.TCP}
+    return [keys[place] for place in sorted(keys)]

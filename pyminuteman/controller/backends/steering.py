@@ -1,0 +1,250 @@
+"""The one step from what is known of backends to the table's weights. Pure.
+
+The node, ``vips apply --watch`` and the simulation all use it. They run the checks and probes that it asks for, and refresh the
+table after each decision::
+
+    follow(sources) -> checks() -> results -> decide(results) -> DesiredTable -> vips.choice -> the kernel
+
+Checks travel on two tracks: a backend's default check (:mod:`~pyminuteman.controller.backends.reports`), and the checks that
+belong to one VIP (:mod:`~pyminuteman.controller.backends.verdicts`). Callers see only one set of checks and one of results.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable, Mapping
+from dataclasses import dataclass, field, replace
+from itertools import chain
+
+from pyminuteman.addresses import NodeId
+from pyminuteman.controller.backends import reports
+from pyminuteman.controller.backends.admission import Admission
+from pyminuteman.controller.backends.check_targets import CheckTargets, ListedVIPs
+from pyminuteman.controller.backends.hosts import HostNews
+from pyminuteman.controller.backends.states import BackendStates, Knowledge
+from pyminuteman.controller.backends.verdicts import Pair, Verdicts
+from pyminuteman.controller.claims.reader import StoreReader
+from pyminuteman.health.checks import TCPCheck
+from pyminuteman.health.monitor import Health, Target
+from pyminuteman.health.options import SourceHealthConfig
+from pyminuteman.ipvs import Protocol, ServiceKey, Snapshot
+from pyminuteman.pieces import Pieces
+from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey
+from pyminuteman.vips.resolution import Adjustments, Reach, place_of_backend
+
+CheckKey = BackendKey | Target
+"""A backend stands for its default check. Any other check is its own key, so that equal ones run once."""
+Results = Mapping[CheckKey, Health]
+KernelTable = Mapping[ServiceKey, Mapping[BackendKey, int]]
+"""Weights by service and destination."""
+
+
+def weights_in(snapshot: Snapshot) -> KernelTable:
+    """The weights of a snapshot's services."""
+    return {
+        service.key: {BackendKey(row.address, row.port): row.weight for row in snapshot.destinations(service.key)}
+        for service in snapshot
+    }
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ClusterNews:
+    """What a node knows through its cluster. The defaults are for a host without one.
+
+    Attributes:
+        hosts: What the membership says, by address.
+        addresses: Those of all members, this node included.
+        live: Those of the other members that are alive.
+        operator: Drains and weights.
+    """
+
+    hosts: Mapping[str, HostNews] = field(default_factory=dict)
+    addresses: Mapping[NodeId, Collection[str]] = field(default_factory=dict)
+    live: Mapping[NodeId, Collection[str]] = field(default_factory=dict)
+    operator: Adjustments = field(default_factory=Adjustments)
+
+
+class Steering:
+    """The decisions on one table's backends.
+
+    Args:
+        states: Their states, whose probes the caller runs.
+        permitted: Returns a check itself, or one that says why it is forbidden.
+        store: Where nodes share their results; None without a cluster.
+        has_daemon: Whether a daemon on another host, given by its address, checks the backends there.
+
+    Attributes:
+        reports: What nodes report of their default checks, as of the last decision.
+    """
+
+    def __init__(
+        self,
+        states: BackendStates,
+        *,
+        permitted: Callable[[Target], Target],
+        store: StoreReader | None = None,
+        has_daemon: Callable[[str], bool] = lambda _host: False,
+    ) -> None:
+        self.states = states
+        self.verdicts = Verdicts(states.table, None if store is None else store.me)
+        self.reports = reports.HealthReports()
+        self._table = states.table
+        self._store = store
+        self._permitted = permitted
+        self._has_daemon = has_daemon
+        self._admission = Admission(states.table)
+        self._own_addresses = states.table.own_addresses
+        self._targets = CheckTargets(self._own_addresses)
+        self._health = SourceHealthConfig(check="")
+        self._listed_of_vips: dict[Pair, Target] = {}
+        self._defaults: dict[BackendKey, Target] = {}
+        self._here: Collection[BackendKey] = ()
+        self._keys: dict[Pair, CheckKey] = {}
+        self._removed_at_start: dict[BackendKey, str] = {}
+        """Backends that the kernel lacked, with their hosts, until those are reachable. They have no connections to keep."""
+
+    # Which checks run
+
+    def follow(self, sources: Iterable[ListedVIPs], health: SourceHealthConfig) -> Pieces[None]:
+        """Take the VIPs of this node's sources. ``health`` is for backends on this host that only other nodes list."""
+        if self._own_addresses != self._table.own_addresses:
+            self._own_addresses = self._table.own_addresses
+            self._targets = CheckTargets(self._own_addresses)
+        yield from self._targets.follow(sources)
+        self._listed_of_vips = self._targets.of_vips()
+        self._health = self.states.probes.policy = health
+
+    def checks(self) -> dict[CheckKey, Target]:
+        """The checks to run from now on. Ask again after :meth:`follow`, and whenever :meth:`outline` has changed."""
+        here = self._targets.of_others(self._backends_here(), self._health) | self._targets.own()
+        defaults = self._targets.elsewhere(self._has_daemon) | here
+        self._here = here.keys()
+        self._defaults = {key: self._permitted(target) for key, target in defaults.items()}
+        checks: dict[CheckKey, Target] = dict(self._defaults.items())
+        self._keys = {}
+        for pair, target in self._of_vips().items():
+            key = pair[1] if self._defaults.get(pair[1]) == target else target
+            self._keys[pair] = key
+            checks[key] = target
+        return checks
+
+    def outline(self) -> object:
+        """A value that changes when a decision has changed the checks to run, or the entries to publish."""
+        states = self.states
+        return self._backends_here(), self._of_vips(), self._undescribed(), states.failing, states.hosts.unattended
+
+    def _backends_here(self) -> list[Backend]:
+        """The backends on this host that have the default check, whoever claims them."""
+        placed = chain.from_iterable(self._table.backends_on(address) for address in self._table.own_addresses)
+        others = self.verdicts.current
+        return [backend for vip, backend in placed if vip.key.protocol is Protocol.TCP and (vip.key, backend.key) not in others]
+
+    def _of_vips(self) -> dict[Pair, Target]:
+        """Of the checks that our sources give to single VIPs, those to make."""
+        ours = {vip for vip, _ in self._listed_of_vips}
+        if self._store is not None:
+            me = str(self._store.me)
+            ours = {vip for vip in ours if any(claim.node == me for claim in self._table.claims_on(vip))}
+        targets: dict[Pair, Target] = {}
+        for (vip, backend), target in self._listed_of_vips.items():
+            if vip not in ours or vip not in self._table.vips_with(backend):
+                continue  # the policy has refused it
+            if (vip, backend) in self.verdicts.delegated:
+                continue
+            targets[vip, backend] = self._permitted(target)
+        return targets
+
+    def _undescribed(self) -> frozenset[VIPKey]:
+        """The VIPs that this node claims with a check which none of its sources describes, because they cannot be read."""
+        if self._store is None:
+            return frozenset()
+        me = str(self._store.me)
+        others = self._table.checked - {vip for vip, _ in self._listed_of_vips}
+        return frozenset(vip for vip in others if any(one.node == me and one.check_kind for one in self._table.claims_on(vip)))
+
+    # Their results
+
+    def of_backends(self, results: Results) -> dict[BackendKey, Health]:
+        """The results of the default checks."""
+        return {key: health for key, health in results.items() if isinstance(key, BackendKey)}
+
+    def of_vips(self, results: Results) -> dict[Pair, Health]:
+        """The results of the other checks."""
+        return {pair: results[key] for pair, key in self._keys.items() if key in results}
+
+    def entries(self, results: Results) -> dict[str, bytes]:
+        """The entries by which this node shares its results."""
+        assert self._store is not None, "without a cluster nothing is published"
+        defaults = self.of_backends(results)
+        entries = reports.verdict_entries(self._store, self._defaults, defaults, here=self._here, failing=self.states.failing)
+        return entries | self.verdicts.entries(self.of_vips(results), self._undescribed())
+
+    # Deciding
+
+    def begin(self, kernel: KernelTable, now: float) -> Pieces[dict[Pair, bool]]:
+        """Prepare the first decision, so that a restart changes nothing. Return whether the kernel had each backend in use."""
+        found: dict[Pair, bool] = {}
+        for vip in tuple(self._table.vips.values()):
+            services = [kernel[key] for key in self._table.service_keys(vip.key) if key in kernel]
+            for backend in vip.backends if services else ():
+                found[vip.key, backend.key] = self._inherit(vip, backend, services, now)
+            yield
+        return found
+
+    def _inherit(self, vip: VIP, backend: Backend, services: Iterable[Mapping[BackendKey, int]], now: float) -> bool:
+        place = place_of_backend(vip, backend, self._table.own_addresses)
+        weights = [rows[place] for rows in services if place in rows]
+        is_in_use = any(weights)
+        self._admission.found((vip.key, backend.key), is_in_use=is_in_use)
+        if not is_in_use and backend.weight:
+            self.states.doubt(vip, backend, now)
+        if not weights:
+            self._removed_at_start[backend.key] = backend.agent
+        return is_in_use
+
+    def decide(self, results: Results, now: float, cluster: ClusterNews = ClusterNews()) -> None:
+        """Give the table the trouble of each backend. ``results`` are those of :meth:`checks`, timed like ``now``."""
+        defaults = self.of_backends(results)
+        if self._store is not None:
+            self.reports = reports.read_reports(self._store, self._table, lambda node: cluster.addresses.get(node, ()))
+        self.verdicts.decide(self.of_vips(results), cluster.live)
+        known = Knowledge(
+            hosts=cluster.hosts,
+            checks=defaults,
+            only_connects=self._only_connects,
+            has_verdict=self._has_verdict,
+            reports=self.reports.unhealthy,
+            path_of=lambda backend: reports.path_of(self._targets.listed(backend)),
+            operator=cluster.operator,
+            of_vips=self.verdicts.current,
+            unadmitted=self._admission.decide(*self._undecided(defaults)),
+        )
+        adjustments = self.states.decide(known, now)
+        unreachable = self.states.hosts.reach
+        self._removed_at_start = {key: host for key, host in self._removed_at_start.items() if host in unreachable}
+        self._table.adjust(replace(adjustments, silent=dict.fromkeys(self._removed_at_start, Reach.DOWN)))
+        self._table.set_time(now)
+
+    @property
+    def again_at(self) -> float:
+        """When to :meth:`decide` again without any news."""
+        return min(self.states.again_at, self._table.again_at)
+
+    def _undecided(self, defaults: Mapping[BackendKey, Health]) -> tuple[set[Pair], set[Pair]]:
+        """The backends whose check has no verdict yet, and those of them whose check only connects."""
+        undecided = set(self.verdicts.awaited)
+        only_connect: set[Pair] = set()
+        for key, health in defaults.items():
+            for vip in () if health.confirmed else self._table.vips_with(key):
+                if vip.protocol is not Protocol.TCP or (vip, key) in self.verdicts.current:
+                    continue  # the default check does not count for this VIP
+                undecided.add((vip, key))
+                if self._only_connects(key):
+                    only_connect.add((vip, key))
+        return undecided, only_connect
+
+    def _only_connects(self, backend: BackendKey) -> bool:
+        target = self._defaults.get(backend)
+        return target is not None and isinstance(target.check, TCPCheck)
+
+    def _has_verdict(self, backend: BackendKey) -> bool:
+        return self._store is not None and bool(reports.own_verdicts(self._store, backend))

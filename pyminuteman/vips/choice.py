@@ -1,0 +1,160 @@
+"""Chooses which of a VIP's backends take new connections. Pure.
+
+This is the only place that weighs a VIP's backends against each other. It knows two grades of evidence.
+
+*Proof* is a refusal, a failed health check, ten seconds of silence, or an operator's order. It takes a backend out, whatever
+becomes of the others.
+
+*Doubt* is a probe without an answer, a suspicion by gossip, or the waiting time after a flap. It only steers connections towards
+backends that look better. So it never closes a VIP, never switches to backups, and never takes out the last usable backend.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from enum import IntEnum, auto
+from typing import NamedTuple
+
+from pyminuteman.ipvs.destination import Destination
+from pyminuteman.vips.model import Backend, BackendKey, VIPSettings
+
+
+class Trouble(IntEnum):
+    """What speaks against a backend, from least to worst."""
+
+    NONE = 0
+
+    # Doubts
+    STRAINED = auto()
+    """It answers, but has missed probes lately, as a server does whose queue is full."""
+    FLAPPING = auto()
+    """It answers again after repeated failures, but not yet for long enough."""
+    OVERLOADED = auto()
+    """It is strained, and silent at the moment."""
+    SUSPECTED = auto()
+    """Its host is not heard."""
+    ACCUSED = auto()
+    """A check has failed in a way that may be wrong, and this host's probes have yet to confirm it."""
+    SILENT = auto()
+    """It does not answer this host's probes."""
+
+    # Not admitted. These backends take no connections yet, so nothing that works is changed by keeping them out.
+    UNPROVEN = auto()
+    """It was out when this node started or its host returned, and has not proved itself since."""
+    UNCHECKED = auto()
+    """It is new, and has not passed its health check yet."""
+
+    # Proofs. A backend that answers wrongly may still serve some requests, so it comes first.
+    UNHEALTHY = auto()
+    """It fails its health check."""
+    EJECTED = auto()
+    """It refuses connections, or has been silent for too long."""
+    DOWN = auto()
+    """Its host is dead, or has left."""
+
+    @property
+    def is_proof(self) -> bool:
+        return self >= Trouble.UNHEALTHY
+
+
+class Candidate(NamedTuple):
+    """A backend that the kernel can hold.
+
+    Attributes:
+        destination: Its row, with the weight that its source and the operators give it.
+        of_host: The trouble of its host: NONE, SUSPECTED or DOWN.
+        of_server: Its own trouble.
+        trouble: The worse of those two.
+    """
+
+    backend: Backend
+    destination: Destination
+    of_host: Trouble = Trouble.NONE
+    of_server: Trouble = Trouble.NONE
+    trouble: Trouble = Trouble.NONE
+
+
+class Choice(NamedTuple):
+    """The backends that take new connections, and those that only stand by, although nothing worse speaks against them."""
+
+    used: Sequence[Candidate]
+    standing_by: Sequence[Candidate] = ()
+
+
+def choose(candidates: Sequence[Candidate], settings: VIPSettings, is_near: Callable[[Backend], bool] | None) -> Choice:
+    """Choose among the backends of one service. ``is_near`` is None if the VIP prefers none."""
+    wanted = [one for one in candidates if one.destination.weight]  # weight 0 is an order
+    group = _group_in_charge(wanted, settings)
+    if not group:
+        return Choice(()) if settings.refuses else _last_resort(wanted)
+    used = _without_doubtful(group, wanted, settings)
+    if is_near is None:
+        return Choice(used)
+    return _nearest(used, candidates, is_near)
+
+
+def _group_in_charge(wanted: Sequence[Candidate], settings: VIPSettings) -> list[Candidate]:
+    """The ordinary backends that may work or, if there are none, the backups that may. Doubts play no part here."""
+    ordinary = [one for one in wanted if not one.backend.backup]
+    backups = [one for one in wanted if one.backend.backup]
+    if admitted := _better_than(Trouble.UNPROVEN, ordinary):
+        return admitted
+    if settings.refuses:
+        # Such a VIP says that the wrong backend is worse than none, and an unchecked one may be a replica.
+        limit = Trouble.UNCHECKED
+    elif ordinary and all(one.trouble is Trouble.UNCHECKED for one in ordinary):
+        return ordinary  # a new VIP must not start on its backup only because that was checked first
+    else:
+        limit = Trouble.UNHEALTHY
+    if admitted := _better_than(Trouble.UNPROVEN, backups):
+        return admitted
+    return _better_than(limit, ordinary) or _better_than(limit, backups)
+
+
+def _without_doubtful(group: Sequence[Candidate], wanted: Sequence[Candidate], settings: VIPSettings) -> list[Candidate]:
+    """The members of the group that look best. There is at least one."""
+    if settings.scheduler == "dh":
+        return list(group)  # dh cannot pass a backend over. It would have to be removed, with its connections.
+    calm = _better_than(Trouble.STRAINED, group)
+    if len(calm) == len(group):
+        return calm
+    answering = _better_than(Trouble.FLAPPING, group)
+    strained = [one for one in group if one.trouble in {Trouble.STRAINED, Trouble.OVERLOADED}]
+    if len(strained) > len(calm):
+        return _better_than(Trouble.SUSPECTED, group)  # the whole VIP is overloaded, and needs all the capacity that it has
+    listed = [one for one in wanted if one.backend.backup == group[0].backend.backup]
+    if 2 * len(answering) < len(listed):
+        answering = _better_than(Trouble.OVERLOADED, group)  # too few are in use to keep one waiting that answers
+    if answering:
+        return answering
+    least = min(one.trouble for one in group)
+    return [one for one in group if one.trouble is least]
+
+
+def _nearest(used: Sequence[Candidate], candidates: Sequence[Candidate], is_near: Callable[[Backend], bool]) -> Choice:
+    """Leave the far backends out while at least half of the near ones are in use."""
+    near = [one for one in used if is_near(one.backend)]
+    listed: set[BackendKey] = set()
+    for backend, destination, *_ in candidates:
+        is_stopped = not backend.weight and not destination.weight  # a drained backend still counts
+        if not is_stopped and backend.backup == used[0].backend.backup and is_near(backend):
+            listed.add(backend.key)
+    if not near or 2 * len(near) < len(listed):
+        return Choice(used)
+    return Choice(near, [one for one in used if not is_near(one.backend)])
+
+
+def _last_resort(wanted: Sequence[Candidate]) -> Choice:
+    """All backends are proved bad. The proof may be wrong, so the VIP *fails open*: it uses those most likely to work."""
+    if not wanted:
+        return Choice(())
+    least = min((one.of_host, one.of_server) for one in wanted)
+    best = [one for one in wanted if (one.of_host, one.of_server) == least]
+    # A sorry server, which shows an error page, often fails the VIP's check. It is still better than a backend that does.
+    if backups := [one for one in best if one.backend.backup]:
+        return Choice(backups, [one for one in best if not one.backend.backup])
+    return Choice(best)
+
+
+def _better_than(limit: Trouble, candidates: Sequence[Candidate]) -> list[Candidate]:
+    return [one for one in candidates if one.trouble < limit]
