@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 from dataclasses import dataclass
 
 from pyminuteman.ipvs.backend import TableBackend
@@ -25,6 +25,8 @@ class Step:
     before: Snapshot
     after: Snapshot
     waiting: Sequence[Waiting]
+    drained: Container[tuple[bytes, bytes]] = ()
+    """The packed keys of the services and destinations whose drains have finished, so that their removal cuts nothing."""
 
     def outcome(self, current: Snapshot, wanted: Snapshot, *, is_all: bool) -> Snapshot:
         """Predict the whole table after the plan; outside changes show at the next audit.

@@ -17,6 +17,7 @@ from pyminuteman.ipvs import ipvsadm, records
 from pyminuteman.ipvs.backend import TableBackend, missing_schedulers
 from pyminuteman.ipvs.connections import Connection, parse_connections
 from pyminuteman.ipvs.control import KernelInformation, SyncDaemon, SyncRole, Timeouts
+from pyminuteman.ipvs.cuts import connections_to_cut
 from pyminuteman.ipvs.desired import Packer
 from pyminuteman.ipvs.destination import Destination
 from pyminuteman.ipvs.drain import Drain, DrainPolicy
@@ -31,7 +32,7 @@ from pyminuteman.ipvs.errors import (
 )
 from pyminuteman.ipvs.memory import Step, Waiting, read_again
 from pyminuteman.ipvs.netlink import NetlinkBackend
-from pyminuteman.ipvs.open_connections import OpenConnections
+from pyminuteman.ipvs.open_connections import OpenConnections, RowKey
 from pyminuteman.ipvs.plan import (
     ApplyReport,
     Flush,
@@ -261,6 +262,7 @@ class IPVSTable:
         only: Collection[ServiceKey | Service] | None = None,
         attempts: int = 3,
         progress: Callable[[int, int], object] | None = None,
+        on_cut: Callable[[Sequence[Connection], bool], object] | None = None,
     ) -> ApplyReport:
         """Make the table equal to ``desired`` within scope. Reads and plans again after a race with another writer.
 
@@ -275,6 +277,9 @@ class IPVSTable:
             only: Compare only these services, desired or not, which is cheaper. ``desired`` must contain no others.
             attempts: How often to read and plan before giving up, at least 1.
             progress: As in :meth:`apply`.
+            on_cut: Called just before destinations of TCP services are removed with open connections, whose clients the kernel
+                does not tell. It gets the connections and whether these are all, since the search for them is limited in time.
+                It must not use this table.
 
         Returns:
             The last attempt's report; its plan is empty if there was nothing to do. With a drain policy, ``draining`` lists the
@@ -297,6 +302,10 @@ class IPVSTable:
                 if report.settled and not report.errors and not step.plan:
                     # The fresh read confirms that the settled races left nothing to do.
                     return replace(report, draining=step.waiting, attempts=attempt)
+                if on_cut is not None:
+                    cut, is_complete = connections_to_cut(backend, step, self._clock)
+                    if cut or not is_complete:
+                        on_cut(cut, is_complete)
                 report = self._apply(backend, step.plan, progress=progress)
                 report = replace(report, draining=step.waiting, attempts=attempt)
                 if not report.errors and not report.settled:
@@ -453,12 +462,18 @@ class IPVSTable:
             if self._drain:
                 self._drain.forget(only)
             return Step(Plan(), before, after, waiting)
+        drained: set[RowKey] = set()
+
+        def finished(draining: Collection[RowKey]) -> set[RowKey]:
+            drained.update(self._open.finished(draining))
+            return drained
+
         if self._drain:
-            after, waiting = self._drain.hold_back(before, after, self._clock(), self._open.finished, only=only)
+            after, waiting = self._drain.hold_back(before, after, self._clock(), finished, only=only)
         plan = in_safe_order(backend.diff(before, after), before, after)
         if Features.ALL & ~current.features:
             check_features(plan, current.features)
-        return Step(plan if self._shuffle is None else spread(plan, self._shuffle), before, after, waiting)
+        return Step(plan if self._shuffle is None else spread(plan, self._shuffle), before, after, waiting, drained)
 
     def _apply(
         self,

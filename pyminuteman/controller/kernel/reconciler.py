@@ -6,6 +6,7 @@ It schedules syncs, which :class:`~pyminuteman.controller.kernel.sync.KernelSync
 2. A failed sync is retried with back-off, after re-reading the table.
 3. DNS names follow the kernel and the host, so none leads to an unserved address. A kept service keeps its name.
 4. If another program keeps changing our services, audits slow down until one finds nothing to repair.
+5. The clients of a backend that is removed with its connections get a reset. A removed VIP keeps its address until then.
 """
 
 from __future__ import annotations
@@ -101,7 +102,7 @@ class Reconciler:
         self.second_chance = second_chance
         self.settled = trio.Event()
         """Set once the first desired state was applied, was held back, or failed."""
-        self._kernel = KernelSync(ledger, options, adoptions)
+        self._kernel = KernelSync(ledger, options, adoptions, None if resets is None else resets.note)
         self._rules, self._resets = rules, resets
         self._next_options = options
         self._reporter = StatusReporter(name, emit)
@@ -301,14 +302,15 @@ class Reconciler:
         try:
             done = await trio.to_thread.run_sync(carry_out, limiter=self._limiter)
         except IPVSError as error:
+            if self._resets is not None:  # an earlier attempt of this sync may have removed backends
+                self._resets.send()
             self._on_result(state, error)
             return self._failed(error)
         took = trio.current_time() - began
         if done.report.plan:  # a new row without counters would look as if it were not in the kernel
             self._statistics = -math.inf, {}
-        if done.cut and self._resets is not None:
-            self._resets.add(done.cut)
         self._on_result(state, done.failure or done)
+        await self._reset_clients(done.served)
         self._record_sync(done, state, took=took, since=since, audited=is_due)
         if done.failure is not None:
             return self._failed(done.failure)
@@ -320,6 +322,14 @@ class Reconciler:
         if self._kernel.options.min_interval_seconds and done.report.plan:
             await trio.sleep(self._kernel.options.min_interval_seconds)
         return max(0.0, min(self._audit_at, done.losses.due_after(began)) - trio.current_time())
+
+    async def _reset_clients(self, served: frozenset[ServiceKey]) -> None:
+        """Send the resets of the last sync. They come from the VIP's address, so wait for them if that is about to go."""
+        if self._resets is None:
+            return
+        services = self._resets.send()
+        if self._host is not None and not services <= served:
+            await self._resets.wait_for_first_round()
 
     # Results
 

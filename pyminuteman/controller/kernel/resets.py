@@ -1,4 +1,4 @@
-"""Resets the connections that ``cut_connections`` has cut, so that a client which is waiting for an answer does not hang.
+"""Resets the connections of backends that were removed, so that a client which is waiting for an answer does not hang.
 
 IPVS only forgets them. A reset needs the client's sequence number, but TCP can find that out by itself (RFC 9293, 3.5.1): we send
 a SYN from the VIP's endpoint to the client's. The client answers with an acknowledgement (RFC 5961, 4.2), which meets no
@@ -11,7 +11,7 @@ import socket
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Final, NoReturn
+from typing import Final
 
 import trio
 
@@ -19,11 +19,19 @@ from pyminuteman.addresses import format_endpoint
 from pyminuteman.host.errors import HostSetupError
 from pyminuteman.host.filtering import RESET_MARK
 from pyminuteman.host.namespaces import in_namespace
+from pyminuteman.ipvs import ServiceKey
 from pyminuteman.ipvs.connections import Connection
+from pyminuteman.nurseries import open_background
 
 _TCP_REPAIR: Final = 19
-_PAUSES_SECONDS: Final = (0.05, 0.6, 2.0)
-"""IPVS forgets the connections a moment after their destination. A packet may be lost, and a client answers only twice a second."""
+_FIRST_PAUSE_SECONDS: Final = 0.05
+"""IPVS forgets the connections a moment after their destination."""
+_LATER_PAUSES_SECONDS: Final = (0.6, 2.0)
+"""A packet may be lost, and a client answers only twice a second."""
+_ANSWER_SECONDS: Final = 0.2
+"""The round trip to a distant client."""
+_FIRST_ROUND_MAX_SECONDS: Final = 1.0
+"""No other change reaches the kernel while the reconciler waits for a first round."""
 _WAITING_MAX: Final = 100_000
 
 
@@ -34,32 +42,71 @@ class Resets:
         self, tell: Callable[[str], object], netns: str | None = None, limiter: trio.CapacityLimiter | None = None
     ) -> None:
         self._tell, self._netns, self._limiter = tell, netns, limiter
+        self._noted: list[Connection] = []
+        self._is_complete = True
         self._waiting: list[Connection] = []
+        self._in_progress = 0
         self._wake = trio.Event()
+        self._first_round = trio.Event()
+        """Set when the connections of the last :meth:`send` have had their first round."""
 
-    def add(self, connections: Sequence[Connection]) -> None:
-        """Reset these TCP connections soon."""
-        room = _WAITING_MAX - len(self._waiting)
-        self._waiting += connections[:room]
+    def note(self, connections: Sequence[Connection], is_complete: bool) -> None:
+        """Note connections that are about to be cut. The thread of a sync calls this, and never during :meth:`send`."""
+        self._noted += connections
+        self._is_complete &= is_complete
+
+    def send(self) -> frozenset[ServiceKey]:
+        """Reset the noted connections soon, now that they are cut. Return their services."""
+        connections, self._noted = self._noted, []
+        if not self._is_complete:
+            self._is_complete = True
+            self._tell(
+                "some connections that were cut may get no reset, because the kernel's list of them was not read in time"
+            )
+        room = _WAITING_MAX - self._in_progress - len(self._waiting)
         if len(connections) > room:
             self._tell(f"{len(connections) - room:,} connections that were cut get no reset, because there are too many")
-        self._wake.set()
+            del connections[room:]
+        if connections:
+            if not self._waiting:
+                self._first_round = trio.Event()
+            self._waiting += connections
+            self._wake.set()
+        return frozenset(ServiceKey.tcp(*place) for place in {(one.virtual, one.virtual_port) for one in connections})
 
-    async def run(self) -> NoReturn:
+    async def wait_for_first_round(self) -> None:
+        """Wait until the clients of the last :meth:`send` have had time to answer. That usually takes a quarter of a second."""
+        with trio.move_on_after(_FIRST_ROUND_MAX_SECONDS):
+            await self._first_round.wait()
+            await trio.sleep(_ANSWER_SECONDS)
+
+    async def run(self) -> None:
         """Run until cancelled."""
-        while True:
-            await self._wake.wait()
-            connections, self._waiting, self._wake = self._waiting, [], trio.Event()
-            for pause in _PAUSES_SECONDS:
-                await trio.sleep(pause)
-                try:
-                    error = await trio.to_thread.run_sync(
-                        in_namespace, self._netns, partial(_knock, connections), limiter=self._limiter
-                    )
-                except HostSetupError as failure:
-                    error = str(failure)
-            if error:
+        async with open_background() as nursery:
+            while True:
+                await self._wake.wait()
+                connections, self._waiting, self._wake = self._waiting, [], trio.Event()
+                # In a task of their own, because the address of a removed VIP would not outlast the rounds of earlier ones.
+                nursery.start_soon(self._reset, connections, self._first_round)
+
+    async def _reset(self, connections: Sequence[Connection], first_round: trio.Event) -> None:
+        self._in_progress += len(connections)
+        try:
+            await trio.sleep(_FIRST_PAUSE_SECONDS)
+            if error := await self._round(connections):
                 self._tell(f"connections that were cut get their reset only when their clients next send: {error}")
+            first_round.set()
+            for pause in _LATER_PAUSES_SECONDS:
+                await trio.sleep(pause)
+                await self._round(connections)  # an error is no news now: the address of a removed VIP has gone
+        finally:
+            self._in_progress -= len(connections)
+
+    async def _round(self, connections: Sequence[Connection]) -> str:
+        try:
+            return await trio.to_thread.run_sync(in_namespace, self._netns, partial(_knock, connections), limiter=self._limiter)
+        except HostSetupError as failure:
+            return str(failure)
 
 
 def _knock(connections: Sequence[Connection]) -> str:

@@ -13,8 +13,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Mapping
-from contextlib import suppress
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from errno import EEXIST, ENODATA
 from functools import partial
@@ -64,7 +63,6 @@ class SyncResult:
         kept: Served services that are not desired.
         leaving: Whether removed services are waiting for the host to withdraw them.
         failure: The error, if the sync was incomplete.
-        cut: The TCP connections of the backends that ``cut_connections`` has just removed.
     """
 
     made: ApplyReport
@@ -77,7 +75,6 @@ class SyncResult:
     leaving: bool = False
     losses: Losses = Losses()  # noqa: RUF009 - it is immutable
     failure: IPVSError | LedgerError | None = None
-    cut: tuple[Connection, ...] = ()
 
 
 class _Part(NamedTuple):
@@ -114,10 +111,20 @@ class _LastSync(NamedTuple):
 
 
 class KernelSync:
-    """Programs one table. :meth:`carry_out` and :meth:`empty` block and must not overlap; set ``options`` between calls."""
+    """Programs one table. :meth:`carry_out` and :meth:`empty` block and must not overlap; set ``options`` between calls.
 
-    def __init__(self, ledger: Ledger, options: ReconcilerOptions, adoptions: Adoptions | None = None) -> None:
+    ``on_cut`` is called during :meth:`carry_out`, as by :meth:`IPVSTable.converge`.
+    """
+
+    def __init__(
+        self,
+        ledger: Ledger,
+        options: ReconcilerOptions,
+        adoptions: Adoptions | None = None,
+        on_cut: Callable[[Sequence[Connection], bool], object] | None = None,
+    ) -> None:
         self.options = options
+        self._on_cut = on_cut
         self._ledger = ledger
         self._adoptions = adoptions
         self._fresh: frozenset[ServiceKey] = frozenset()
@@ -214,16 +221,13 @@ class KernelSync:
         if not audit:
             changed = None if last is None or confirmed is not None else self._changed(last, state)
             passes.insert(0, (changed or whole, False))
-        known = self._expected[1]
         self.expect(state)
-        cut = _connections_to_cut(table, *differing(known, state.resolutions)) if self._cut else ()
         for part, reading in passes:
             intent = self._plan(table, state, part, reading=reading, now=now, announced=announced, confirmed=confirmed)
             if intent.losses.held is None:
                 break
         self._losses = intent.losses
-        done = self._carry_out(table, state, part, intent)
-        return replace(done, cut=cut) if cut else done
+        return self._carry_out(table, state, part, intent)
 
     def _changed(self, last: _LastSync, state: DesiredState) -> _Part | None:
         """The part that changed since the last clean sync; None if a full sync is needed."""
@@ -314,8 +318,9 @@ class KernelSync:
             foreign += tuple(key for key, errno in not_created.items() if errno == EEXIST)
             ledger_error = self._strike(not_created)
             failure = failure or ledger_error
+        target = self._target(table, {**services, **leaving}, losses)
         try:
-            report = table.converge(self._target(table, {**services, **leaving}, losses), audit=False, only=part.keys)
+            report = table.converge(target, audit=False, only=part.keys, on_cut=self._on_cut)
         except ApplyError as error:  # the rest was applied, and the host must follow it
             report, failure = error.report, failure or error
         keys = {service.key for service in services}
@@ -421,32 +426,6 @@ class KernelSync:
         if not staying and not report.draining:
             self._ledger.strike(self._ledger.keys)
         return frozenset(key for key, _, _ in report.draining)
-
-
-def _connections_to_cut(
-    table: IPVSTable, before: Mapping[VIPKey, Resolution], after: Mapping[VIPKey, Resolution]
-) -> tuple[Connection, ...]:
-    """The open TCP connections of the backends that are newly cut. They must be read first: the kernel forgets them."""
-    places: set[tuple[str, int, BackendKey]] = set()
-    for key, resolution in after.items():
-        cut = {one.backend for one in resolution.exclusions if one.is_cut and key.protocol is Protocol.TCP}
-        if cut and key in before:
-            cut -= {one.backend for one in before[key].exclusions if one.is_cut}
-        places.update(
-            (service.key.address, key.port, place)
-            for backend in (resolution.vip.backends if cut else ())
-            if backend.key in cut
-            for place in filter(None, (backend.key, backend.local))
-            for service, _ in resolution.services
-        )
-    with suppress(IPVSError):  # they are cut all the same, and get their reset when they next send
-        return tuple(
-            one
-            for one in (table.connections() if places else ())
-            if one.protocol == "TCP" and one.client_port and not one.has_ended
-            if (one.virtual, one.virtual_port, BackendKey(one.destination, one.destination_port)) in places
-        )
-    return ()
 
 
 def _not_created(made: ApplyReport) -> dict[ServiceKey, int]:

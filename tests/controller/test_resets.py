@@ -1,0 +1,56 @@
+"""When resets are sent, and which of their failures are reported."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import pytest
+import trio
+
+from pyminuteman.controller.kernel import resets
+from pyminuteman.ipvs import ServiceKey
+from pyminuteman.ipvs.connections import Connection
+from tests.support.virtual_time import on_virtual_clock, running
+
+CUT = Connection("TCP", "10.0.0.9", 4711, "11.0.0.1", 80, "10.0.0.5", 8080, "ESTABLISHED", 900)
+
+
+@pytest.mark.parametrize(("errors", "reported"), [(["", "gone", "gone"], []), (["denied", "gone", ""], ["denied"])])
+@on_virtual_clock
+async def test_only_the_first_round_reports_its_error(
+    monkeypatch: pytest.MonkeyPatch, errors: list[str], reported: list[str]
+) -> None:
+    left, told = list(errors), list[str]()
+    monkeypatch.setattr(resets, "_knock", lambda _: left.pop(0))
+    sender = resets.Resets(told.append)
+    async with running(sender.run):
+        sender.note([CUT], is_complete=True)
+        assert sender.send() == {ServiceKey.tcp("11.0.0.1", 80)}
+        await trio.sleep(10)
+    assert (left, [text.rpartition(": ")[2] for text in told]) == ([], reported)
+
+
+@on_virtual_clock
+async def test_a_first_round_does_not_wait_for_the_rounds_of_earlier_connections(monkeypatch: pytest.MonkeyPatch) -> None:
+    times: list[float] = []
+
+    def knock(_connections: Sequence[Connection]) -> str:
+        times.append(trio.current_time())
+        return ""
+
+    monkeypatch.setattr(resets, "_knock", knock)
+    sender = resets.Resets(pytest.fail)
+    async with running(sender.run):
+        for _ in range(2):
+            sender.note([CUT], is_complete=True)
+            sender.send()
+            await sender.wait_for_first_round()
+        assert [*times, trio.current_time()] == pytest.approx([0.05, 0.3, 0.5])
+
+
+def test_an_incomplete_search_is_reported_once() -> None:
+    told: list[str] = []
+    sender = resets.Resets(told.append)
+    sender.note([], is_complete=False)
+    assert sender.send() == sender.send() == frozenset()
+    assert len(told) == 1

@@ -1,0 +1,144 @@
+"""A client that only waits gets a reset when its backend is removed, for whatever reason."""
+
+from __future__ import annotations
+
+import contextlib
+import socket
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from pyminuteman.host.sysctls import write_sysctl
+from pyminuteman.testing.daemon_cluster import DaemonCluster
+from tests.support.balanced_host import CONTAINER, FIRST, HOST, OUTSIDE, SECOND, SIZE, VIPS, BalancedHost
+from tests.support.patience import PATIENT_DAEMONS
+from tests.support.waiting import PATIENCE_SECONDS, until
+
+pytestmark = pytest.mark.kernel
+
+PORT = 8000
+SETTINGS = {"ipvs.managed": "11.0.0.0/8,fd01::/16", "ipvs.max_loss_percent": "100"}
+
+
+class Site:
+    """VIPs in both IP versions, and their clients on the balancing host, in its container and outside."""
+
+    def __init__(self, directory: Path, stack: contextlib.ExitStack, settings: dict[str, str]) -> None:
+        self.cluster = stack.enter_context(DaemonCluster(SIZE, directory, settings=SETTINGS | settings, ipv6=True))
+        self.host, self._stack = BalancedHost(self.cluster, stack), stack
+        self.places = [(node, version) for node in (HOST, CONTAINER, OUTSIDE) for version in VIPS]
+        for node in (FIRST, SECOND):
+            for version in VIPS:
+                self.host.serve(node, version, PORT)
+
+    def describe(self, *nodes: int) -> None:
+        """Give the VIPs a backend on each of these nodes."""
+        document = ""
+        for version in sorted({version for _, version in self.places}):
+            vip = VIPS[version] if version == 4 else f"[{VIPS[version]}]"
+            document += f'[[vip]]\nlisten = "tcp://{vip}:{PORT}"\nscheduler = "rr"\n'
+            for node in nodes:
+                document += f'[[vip.backend]]\naddress = "{self.host.address(node, version)}"\nport = {PORT}\n'
+        self.cluster.say(HOST, document)
+
+    def connect(self) -> tuple[list[socket.socket], list[socket.socket]]:
+        """Connect from every place to both backends. Return the clients of the first, and those of the second."""
+        clients: dict[str, list[socket.socket]] = {f"n{FIRST}": [], f"n{SECOND}": []}
+        until(
+            lambda: all(self.host.who(version, PORT, (node, node)) == [*clients] for node, version in self.places),
+            "all are served",
+            120,
+        )
+        for node, version in self.places:
+            for _ in range(2):
+                client = self._stack.enter_context(self.host.socket(node, version))
+                client.settimeout(PATIENCE_SECONDS)
+                client.connect((VIPS[version], PORT))
+                client.sendall(b"who")
+                clients[client.recv(99).decode()].append(client)
+        first, second = clients.values()
+        assert len(first) == len(second)
+        return first, second
+
+
+@pytest.fixture
+def stack() -> Iterator[contextlib.ExitStack]:
+    with contextlib.ExitStack() as entered:
+        yield entered
+
+
+def expect_resets(clients: list[socket.socket]) -> None:
+    for client in clients:
+        with pytest.raises(ConnectionResetError):
+            client.recv(99)
+
+
+def expect_answers(clients: list[socket.socket]) -> None:
+    for client in clients:
+        client.sendall(b"who")
+        assert client.recv(99)
+
+
+def test_the_clients_of_a_dead_host_are_reset(tmp_path: Path, stack: contextlib.ExitStack) -> None:
+    site = Site(tmp_path, stack, {})
+    site.places = [place for place in site.places if place[1] == 4]  # the members are known by these addresses
+    site.describe(FIRST, SECOND)
+    site.cluster.start([HOST, FIRST])
+    site.cluster.wait_until(
+        lambda: (
+            [row["node"] for vip in site.cluster.ask(HOST, "/v1/backends")["vips"] for row in vip["backends"]][:1]
+            == [f"n{FIRST}"]
+        ),
+        "the first backend is known to run on a member",
+    )
+    first, second = site.connect()
+    site.cluster.panic([FIRST])
+    expect_resets(first)
+    expect_answers(second)
+
+
+def test_clients_are_reset_when_a_drain_times_out(tmp_path: Path, stack: contextlib.ExitStack) -> None:
+    site = Site(tmp_path, stack, PATIENT_DAEMONS | {"ipvs.drain_seconds": "1"})
+    site.describe(FIRST, SECOND)
+    site.cluster.start([HOST])
+    first, second = site.connect()
+    site.describe(SECOND)
+    expect_resets(first)
+    expect_answers(second)
+
+
+@pytest.mark.parametrize("drain_seconds", ["0", "1"])
+def test_the_clients_of_a_deleted_vip_are_reset(tmp_path: Path, stack: contextlib.ExitStack, drain_seconds: str) -> None:
+    site = Site(tmp_path, stack, PATIENT_DAEMONS | {"ipvs.drain_seconds": drain_seconds})
+    site.describe(FIRST, SECOND)
+    site.cluster.start([HOST])
+    first, second = site.connect()
+    site.describe(SECOND)
+    expect_resets(first)
+    site.cluster.say(HOST, "# no VIP\n")  # the resets of the first backend are still being repeated
+    expect_resets(second)
+    until(lambda: f"{VIPS[4]}/" not in site.host.run(HOST, "ip", "address"), "the address is withdrawn")
+    assert "get their reset only" not in site.cluster.log(HOST)
+
+
+def test_vips_apply_watch_resets_the_clients_of_a_removed_backend(tmp_path: Path, stack: contextlib.ExitStack) -> None:
+    site = Site(tmp_path, stack, {})
+    site.places = [(HOST, 4)]
+    site.describe(FIRST, SECOND)
+    site.host.run(HOST, "ip", "address", "add", f"{VIPS[4]}/32", "dev", "lo")
+    for node in (FIRST, SECOND):  # the client has the VIP as its address, and nothing masquerades it
+        site.host.run(node, "ip", "route", "add", VIPS[4], "via", site.host.address(HOST, 4))
+    with site.cluster.namespaces.inside(HOST):
+        write_sysctl("net.ipv4.vs.expire_nodest_conn", "1")
+        write_sysctl("net.ipv4.conf.all.accept_local", "1")
+    source = f"file:{site.cluster.directory(HOST) / 'vips.toml'}"
+    command = [sys.executable, "-m", "pyminuteman", "vips", "apply", "--watch", "--yes", "--source", source]
+    watcher = stack.enter_context(subprocess.Popen(site.cluster.namespaces.command_inside(HOST, command)))
+    stack.callback(watcher.terminate)
+    first, second = site.connect()
+    site.describe(SECOND)
+    expect_resets(first)
+    expect_answers(second)
