@@ -353,7 +353,7 @@ class Backend(Struct, kw_only=True):
     agent: Annotated[str, described("Address of the host that it runs on.")]
     node: Label
     weight: Annotated[Weight, described("The source's weight.")]
-    effective_weight: Annotated[Count, described("The weight in the kernel.")]
+    effective_weight: Annotated[Count, described("The weight in the kernel, without the scaling of a slow start.")]
     state: Annotated[
         str,
         described(
@@ -375,6 +375,9 @@ class Backend(Struct, kw_only=True):
     retried: Annotated[
         Count, described("Connections through this host, for any VIP, that failed at this backend and were retried at another.")
     ] = 0
+    slow_start_percent: Annotated[
+        Count | None, described("During its slow start, the percentage of effective_weight that it has reached.")
+    ] = None
 
 
 class BackendCounts(Struct):
@@ -393,7 +396,7 @@ class VIP(Struct):
     addresses: list[str]
     port: Port
     protocol: str
-    scheduler: str
+    scheduler: Annotated[str, described("The scheduler in the kernel, which is wrr for a VIP that has slow_start.")]
     principal: str
     sources: list[str]
     claimed_by: list[Label]

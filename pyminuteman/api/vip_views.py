@@ -20,6 +20,7 @@ from pyminuteman.vips.model import Backend, BackendKey, VIPKey
 from pyminuteman.vips.names import vip_name
 from pyminuteman.vips.policy import Refusal
 from pyminuteman.vips.resolution import Exclusion, Reason, Resolution
+from pyminuteman.vips.slow_start import full_weight, kernel_scheduler
 
 
 def backends_view(
@@ -67,6 +68,11 @@ class _Kernel(NamedTuple):
     connections: Mapping[tuple[ServiceKey, BackendKey], Connections]
     all_fail: bool
     """No backend passes its health check."""
+    slow_starts: Mapping[BackendKey, int]
+
+    def weight(self, backend: BackendKey, row: Destination) -> int:
+        """The weight of a backend's row, without the scaling of a slow start."""
+        return full_weight(row.weight, self.slow_starts.get(backend)) if self.slow_starts else row.weight
 
 
 class _ViewBuilder:
@@ -92,7 +98,7 @@ class _ViewBuilder:
             addresses=[service.key.address for service, _ in resolution.services],
             port=key.port,
             protocol=key.protocol.name.lower(),
-            scheduler=resolution.vip.settings.scheduler,
+            scheduler=kernel_scheduler(resolution.vip.settings),
             principal=resolution.vip.principal,
             sources=sorted({claim.source for claim in claims}),
             claimed_by=sorted({self.names(claim.node) for claim in claims}),
@@ -120,7 +126,7 @@ class _ViewBuilder:
             for row, stats in self.observation.statistics[service].destinations.items()
         }
         all_fail = any(failure.reason is Reason.UNHEALTHY for failure in resolution.failed_open)
-        kernel = _Kernel(services, rows, connections, all_fail)
+        kernel = _Kernel(services, rows, connections, all_fail, dict(resolution.slow_starts))
         for backend in resolution.vip.backends:
             yield self.backend(vip, backend, excluded.get(backend.key), kernel)
 
@@ -161,7 +167,7 @@ class _ViewBuilder:
             agent=backend.agent,
             node="" if agent is None else self.names(agent.id),
             weight=backend.weight,
-            effective_weight=0 if row is None else row[1].weight,
+            effective_weight=0 if row is None else kernel.weight(key, row[1]),
             state="in" if exclusion is None else "held" if exclusion.held else "out",
             reason="" if exclusion is None else str(exclusion.reason),
             cause="" if exclusion is None else exclusion.reason.name.lower(),
@@ -177,6 +183,7 @@ class _ViewBuilder:
             ),
             ejections=observation.ejections.get((vip, key), 0),
             retried=observation.retried.get(key, 0),
+            slow_start_percent=kernel.slow_starts.get(key),
         )
 
     def detail(self, exclusion: Exclusion | None) -> str:

@@ -123,8 +123,10 @@ def _backend_row(backend: Plain, now: datetime) -> tuple[str, ...]:
 
 
 def why_out(backend: Plain, now: datetime) -> str:
-    """Explain a backend's exclusion or changed weight: reason, detail, overrides, health, second chances."""
+    """Explain a backend's exclusion or changed weight: reason, detail, slow start, overrides, health, second chances."""
     words = [": ".join(filter(None, (backend["reason"], backend["detail"])))]
+    if percent := backend.get("slow_start_percent"):
+        words.append(f"slow start, {percent} %")
     if drain := backend["drain"]:
         words.append(f"drained by {drain['by']} {age(drain['at'], now)} ago{because(drain['reason'])}")
     if mark := backend.get("weight_set"):

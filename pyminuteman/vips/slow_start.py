@@ -2,7 +2,8 @@
 
 Lowering its weight is not enough. ``wlc`` divides a backend's connections by its weight, and counts closed ones too
 (ip_vs_dest_conn_overhead), so a newcomer gets every connection until it has caught up. ``rr`` and ``lc`` ignore weights.
-So the service uses ``wrr`` during a slow start, and afterwards until the counts of closed connections are level.
+So a VIP with ``slow_start`` uses ``wrr``. It does so all the time, because a kernel with several processors refuses connections
+while it changes a service's scheduler (ip_vs_edit_service).
 """
 
 from __future__ import annotations
@@ -12,21 +13,31 @@ from math import inf
 from typing import Final
 
 from pyminuteman.ipvs.destination import Destination
-from pyminuteman.vips.model import BackendKey, VIPKey
+from pyminuteman.vips.model import BackendKey, VIPKey, VIPSettings
 from pyminuteman.vips.resolution import Reason, Resolution, place_of_backend
 
 STEPS: Final = 10
 """All weights are multiplied by this. A finer scale would make ``wrr`` send the newcomer its share in rarer, longer bursts."""
-LEVELLING_SECONDS: Final = 120.0
-"""How long IPVS counts a closed TCP connection (TIME_WAIT in ip_vs_proto_tcp.c)."""
 _UNWEIGHTED: Final = frozenset({"rr", "lc"})
-_COUNTING: Final = frozenset({"wlc", "lc", "twos"})
 _STAYS_WARM: Final = frozenset({Reason.SUSPECT, Reason.FAR})
 """The backend has not restarted if it is out only for these reasons."""
 
 
+def kernel_scheduler(settings: VIPSettings) -> str:
+    """The scheduler that the kernel has for a VIP with these settings."""
+    return "wrr" if settings.slow_start_seconds else settings.scheduler
+
+
+def full_weight(weight: int, percent: int | None) -> int:
+    """Undo the scaling of a weight in a VIP that has a slow start under way. ``percent`` is None for the other backends."""
+    return weight * 100 // (STEPS * (percent or 100))
+
+
 class SlowStarts:
-    """The slow starts of one table. ``now`` is None until the caller sets it, and nothing starts slowly until then."""
+    """The slow starts of one table. ``now`` is None until the caller sets it, and nothing starts slowly until then.
+
+    The scheduler is ``wrr`` even then, so that a single ``vips apply`` writes the same table as the daemon.
+    """
 
     def __init__(self) -> None:
         self.now: float | None = None
@@ -40,38 +51,47 @@ class SlowStarts:
 
     def apply(self, resolution: Resolution, own_addresses: frozenset[str], *, is_running: bool) -> Resolution:
         """Scale the weights of a resolution. ``is_running``: whether the VIP may have been served before this call."""
-        vip, now = resolution.vip, self.now
-        seconds, scheduler = vip.settings.slow_start_seconds, vip.settings.scheduler
-        if not seconds or now is None:
+        vip = resolution.vip
+        if not vip.settings.slow_start_seconds:
             self.forget(vip.key)
             return resolution
-        began = self._note(resolution, now, is_running=is_running)
-        steps: dict[BackendKey, int] = {}
-        due = inf
-        for backend in vip.backends:
-            start = began.get(backend.key, -inf)
-            # Backends that began together change together, although the caller may wake a moment early or late for one.
-            later = (
-                [at for step in range(1, STEPS) if (at := start + seconds * step / (STEPS - 1)) > now]
-                if now < start + seconds
-                else []
-            )
-            if later:
-                steps[place_of_backend(vip, backend, own_addresses)] = STEPS - len(later)
-            level_at = start + seconds + (LEVELLING_SECONDS if scheduler in _COUNTING else 0)
-            due = min(due, *later, level_at if level_at > now else inf)
-        if due == inf:
-            self.due.pop(vip.key, None)
-            return resolution
-        self.due[vip.key] = due
+        steps = {} if self.now is None else self._advance(resolution, self.now, is_running=is_running)
+        at_place = {place_of_backend(vip, one, own_addresses): steps[one.key] for one in vip.backends if one.key in steps}
 
         def scaled(row: Destination) -> Destination:
-            weight = min(row.weight, 1) if scheduler in _UNWEIGHTED else row.weight
-            return replace(row, weight=weight * steps.get(BackendKey(row.address, row.port), STEPS) if steps else weight)
+            weight = row.weight
+            if vip.settings.scheduler in _UNWEIGHTED:  # wrr must give equal shares, as they would
+                weight = min(weight, 1)
+            if steps:
+                weight *= at_place.get(BackendKey(row.address, row.port), STEPS)
+            return row if weight == row.weight else replace(row, weight=weight)
 
-        in_turn = replace(vip.settings, scheduler="wrr")
+        in_turn = replace(vip.settings, scheduler=kernel_scheduler(vip.settings))
         services = tuple((in_turn.service(service.key), tuple(map(scaled, rows))) for service, rows in resolution.services)
-        return replace(resolution, services=services)
+        percents = tuple((backend, 100 * step // STEPS) for backend, step in steps.items())
+        return replace(resolution, services=services, slow_starts=percents)
+
+    def _advance(self, resolution: Resolution, now: float, *, is_running: bool) -> dict[BackendKey, int]:
+        """Return the step that each backend in a slow start has reached, and set the time of the next step."""
+        vip, seconds = resolution.vip, resolution.vip.settings.slow_start_seconds
+        out = {exclusion.backend for exclusion in resolution.exclusions}
+        steps: dict[BackendKey, int] = {}
+        due = inf
+        for backend, start in self._note(resolution, now, is_running=is_running).items():
+            if backend in out:  # it has no weight to scale, and its return resolves the VIP again
+                continue
+            if now >= start + seconds:
+                continue
+            # Backends that began together change together, although the caller may wake a moment early or late for one.
+            later = [at for step in range(1, STEPS - 1) if (at := start + seconds * step / (STEPS - 1)) > now]
+            later.append(start + seconds)
+            steps[backend] = STEPS - len(later)
+            due = min(due, later[0])
+        if steps:
+            self.due[vip.key] = due
+        else:
+            self.due.pop(vip.key, None)
+        return steps
 
     def _note(self, resolution: Resolution, now: float, *, is_running: bool) -> dict[BackendKey, float]:
         """Record since when each backend has been in use."""

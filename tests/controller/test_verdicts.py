@@ -286,4 +286,4 @@ async def test_a_node_ends_a_slow_start_without_any_news(tmp_path):
         host.source.push([vip(3600, 5, 6)])
         await until_async(lambda: host.weights() == {"10.0.0.5:80": 10, "10.0.0.6:80": 1})
         host.source.push([vip(1, 5, 6)])
-        await until_async(lambda: host.weights() == {"10.0.0.5:80": 3, "10.0.0.6:80": 3})
+        await until_async(lambda: host.weights() == {"10.0.0.5:80": 1, "10.0.0.6:80": 1})

@@ -114,7 +114,7 @@ class PageCluster:
             "effective_weight": 1 + index % 2, "state": "in", "reason": "", "cause": "", "detail": HOSTILE[0] if self.hostile else "", "health": None,
             "drain": None, "weight_set": None, "connections": {"active": 3 + index % 5, "inactive": 2},
             "outcomes": {"opened": 1200 + 17 * index, "failed": index % 3, "reset": 0, "latency_ms": 0.4 + index % 7 / 10}, "since": _time(0),
-            "ejections": 0,
+            "ejections": 0, "slow_start_percent": None,
             "retried": 0,
             "last_check": {"passed": True, "reason": "", "at": _time(590), "node": self.names[node]} if node == self.ids[0] else None,
         }  # fmt: skip

@@ -97,30 +97,39 @@ def test_prefer_a_tag_stays_near_while_half_of_the_near_backends_work():
     assert [table.used(), table.used(unhealthy=[1, 2]), table.used(unhealthy=[1, 2, 3])] == [{1, 2, 3, 4}, {3, 4}, {4, 5, 6}]
 
 
-def test_a_newcomers_share_grows_and_the_scheduler_returns():
+def test_a_newcomers_share_grows_and_the_scheduler_stays():
     table = Table(at(2, 3), slow_start_seconds=9)
-    assert (table.weights(), table.service.scheduler, table.table.again_at) == ({2: 3}, "wlc", inf)
+    assert (table.weights(), table.service.scheduler, table.table.again_at) == ({2: 3}, "wrr", inf)
     table.claim(at(2, 3), at(3, 2))
     now, seen = 100.0, []
     while now < inf:
-        seen.append((round(now), table.weights(now), table.service.scheduler))
+        seen.append((round(now), table.weights(now), table.service.scheduler, table.resolution.slow_starts))
         now = table.table.again_at
-    growing = [(100 + step, {2: 30, 3: 2 * (step + 1)}, "wrr") for step in range(9)]
-    assert seen == [*growing, (109, {2: 3, 3: 2}, "wrr"), (229, {2: 3, 3: 2}, "wlc")]
+    growing = [(99 + step, {2: 30, 3: 2 * step}, "wrr", ((at(3).key, 10 * step),)) for step in range(1, 10)]
+    assert seen == [*growing, (109, {2: 3, 3: 2}, "wrr", ())]
 
 
 def test_a_backend_starts_slowly_after_a_failure_and_not_after_a_silence():
     table = Table(at(2, 5), at(3), slow_start_seconds=9, scheduler="rr")
-    assert table.weights(silent=[3]) == {2: 5, 3: 0}
-    assert table.weights(1) == {2: 5, 3: 1}
+    assert table.weights(silent=[3]) == {2: 1, 3: 0}, "rr gives equal shares, whatever the weights"
+    assert table.weights(1) == {2: 1, 3: 1}
     table.weights(2, unhealthy=[3])
-    assert table.weights(3) == {2: 10, 3: 1}, "rr gives equal shares, whatever the weights"
-    assert (table.weights(12), table.service.scheduler, table.table.again_at) == ({2: 5, 3: 1}, "rr", inf)
+    assert table.weights(3) == {2: 10, 3: 1}
+    assert (table.weights(4, silent=[3]), table.resolution.slow_starts) == ({2: 1, 3: 0}, ())
+    assert table.weights(5) == {2: 10, 3: 3}
+    assert (table.weights(12), table.service.scheduler, table.table.again_at) == ({2: 1, 3: 1}, "wrr", inf)
+
+
+@pytest.mark.parametrize("scheduler", ["wlc", "rr"])
+def test_a_table_without_a_clock_has_the_same_services_as_one_whose_slow_starts_are_over(scheduler):
+    once, running = (Table(at(2, 5), at(3), slow_start_seconds=9, scheduler=scheduler) for _ in range(2))
+    running.weights()
+    assert dict(once.table.refresh(lambda _: Reach.UP).services) == dict(running.state.services)
 
 
 def test_a_restart_does_not_repeat_a_slow_start_and_a_removed_vip_needs_no_timer():
     table = Table(at(2), at(3), slow_start_seconds=30)
-    assert (table.weights(1000), table.service.scheduler, table.table.again_at) == ({2: 1, 3: 1}, "wlc", inf)
+    assert (table.weights(1000), table.service.scheduler, table.table.again_at) == ({2: 1, 3: 1}, "wrr", inf)
     table.claim(at(2), at(3), at(4))
     assert table.weights(1001) == {2: 10, 3: 10, 4: 1}
     table.table.replace([])

@@ -15,8 +15,11 @@ const FORMS = {
   node,
   member: (name, row) =>
     h("span", {}, h("span", { class: "name", title: row.id }, node(name)), row.me ? h("span", { class: "tag" }, "this node") : null),
-  weight: (weight, row) =>
-    row.effective_weight === weight ? weight : h("span", {}, h("strong", {}, row.effective_weight), ` of ${weight}`),
+  weight: (weight, row) => {
+    const slowly = row.slow_start_percent ? ` (slow start, ${row.slow_start_percent} %)` : "";
+    if (row.effective_weight === weight) return `${weight}${slowly}`;
+    return h("span", {}, h("strong", {}, row.effective_weight), ` of ${weight}${slowly}`);
+  },
   check: (check) =>
     check ? h("span", {}, mark(check.passed ? "passed" : "failed"), " ", check.at ? time(check.at) : `on ${check.node}`) : "",
   drain: (drain, row) => (drain ? mark("drained", `by ${drain.by}: ${drain.reason}`) : row.drained ? mark("drained") : null),

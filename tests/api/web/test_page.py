@@ -115,6 +115,13 @@ def test_a_backend_that_is_out_for_a_drain_is_no_failure() -> None:
     assert marks == [("out", "unhealthy"), ("drained", "drained")]
 
 
+def test_a_slow_start_is_shown_beside_the_weight() -> None:
+    cluster = PageCluster(3)
+    backend = cluster.vips[0]["backends"][0]
+    backend["slow_start_percent"] = 30
+    assert f"{backend['weight']} (slow start, 30 %)" in Reader(rendered(cluster)).row(f"{backend['address']}:{backend['port']}")
+
+
 def test_every_member_backend_and_event_is_there() -> None:
     cluster = PageCluster(5)
     cluster.turn(2, "down")
