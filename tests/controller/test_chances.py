@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from math import inf
 
+import pytest
+
 from pyminuteman.controller.backends.chances import CHANCES_MAX, HOLD_SECONDS, Chances
 from pyminuteman.host.second_chance.packets import Attempt
 from pyminuteman.vips.model import VIP, Backend, VIPKey
@@ -55,7 +57,34 @@ def test_a_refusal_passes_when_all_refuse_and_the_first_to_return_is_found() -> 
 def test_a_refusal_is_not_held_for_backends_that_are_silent() -> None:
     kernel = Kernel(web(2))
     kernel.answers = {key(1): REFUSED, key(2): SILENT}
-    assert kernel.refuses(1) == ("passes", HOLD_SECONDS)
+    assert kernel.refuses(1) == ("passes", 0.4)
+
+
+@pytest.mark.parametrize(("has_failed", "fate"), [(False, "dropped"), (True, "passes")])
+def test_a_probe_that_does_not_end_in_time_says_nothing_against_its_backend(has_failed, fate) -> None:
+    kernel = Kernel(web(2))
+    if has_failed:
+        kernel.fails(REFUSED, 2)
+        kernel.run(30)
+    kernel.answers = {key(1): REFUSED, key(2): None}
+    kernel.run(2)
+    assert kernel.refuses(1) == (fate, HOLD_SECONDS)
+
+
+@pytest.mark.parametrize("stopped", [range(1, 51), range(1, 200)])
+def test_no_refusal_passes_when_many_backends_stop_together(stopped) -> None:
+    kernel = Kernel(web(200))
+    kernel.answers = {key(number): REFUSED for number in stopped}
+    assert {kernel.refuses(number, port=number)[0] for number in stopped} == {"dropped"}
+
+
+def test_a_connections_second_refusal_has_all_backends_probed() -> None:
+    kernel = Kernel(web(40))
+    kernel.answers = {key(number): REFUSED for number in range(1, 11)}
+    kernel.refuses(1)
+    kernel.refuses(2)
+    kernel.run(0.2)
+    assert kernel.out() == dict.fromkeys(range(1, 11), "ejected")
 
 
 def test_the_only_backend_gets_a_second_chance_only_if_it_answers_again() -> None:

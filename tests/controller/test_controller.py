@@ -18,6 +18,7 @@ from pyminuteman.controller.controller import RESTARTING, Controller
 from pyminuteman.controller.desired_state import DesiredStateBuilder
 from pyminuteman.controller.overrides import Overrides
 from pyminuteman.controller.status import Override, OverrideTarget
+from pyminuteman.health.options import SourceHealthConfig
 from pyminuteman.ipvs import ServiceKey, ServiceStatistics
 from pyminuteman.ipvs.statistics import Connections, Counters, DestinationStatistics, Rates
 from pyminuteman.kv.entries import Log
@@ -259,7 +260,8 @@ def test_backends_here_lists_only_tcp_backends() -> None:
     udp = VIPKey.udp("11.0.0.1", 53)
     node = Node(others=claimed(on(HERE), on(THERE)) | claimed(on(HERE, 53), key=udp))
     node.begin()
-    assert [one.key for one in node.controller.backends_here()] == [BackendKey(HERE, 8080)]
+    at_once(node.controller.steering.follow([], SourceHealthConfig()))
+    assert list(node.controller.steering.checks()) == [BackendKey(HERE, 8080)]
 
 
 def test_the_incremental_desired_state_equals_a_fresh_one() -> None:
@@ -317,4 +319,5 @@ def test_backends_at_a_new_address_of_this_host_become_its_own() -> None:
         node.controller.set_own_addresses(frozenset(own))
         node.say(source)
         node.look(source)
-        assert [backend.address for backend in node.controller.backends_here()] == here
+        at_once(node.controller.steering.follow([], SourceHealthConfig()))
+        assert [backend.address for backend in node.controller.steering.checks()] == here

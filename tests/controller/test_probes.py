@@ -57,9 +57,8 @@ def test_a_failing_backend_is_ejected_probed_with_back_off_and_returns(failure, 
     host.fails(failure, 1)
     host.run(seconds)
     assert (host.out(), host.weights()[1]) == ({1: "ejected"}, 0)
-    host.run(40)
-    timeout = 1 if failure is SILENT else 0
-    pauses = [later - earlier - timeout for earlier, later in pairwise(host.times(key(1))[-8:])]
+    host.run(60)
+    pauses = [later - earlier for earlier, later in pairwise(host.times(key(1)))]
     assert pauses[-3:] == pytest.approx([8, 8, 8], rel=0.11)
     assert pauses[0] < 2.1
     host.answers.clear()
@@ -131,29 +130,12 @@ def test_a_flapping_backend_that_answers_is_used_when_nothing_else_works() -> No
     assert [one.reason for one in host.state.failed_open] == [Reason.EJECTED]
 
 
-def test_silence_ejects_at_most_half_and_keeps_its_choice() -> None:
+def test_silent_backends_go_out_even_if_they_are_the_majority() -> None:
     host = Host(web())
-    host.fails(SILENT, 3)
-    host.run(1)
-    host.fails(SILENT, 1, 2)
-    host.run(1)
-    out = host.out()
-    assert (len(out), out[3]) == (2, "ejected")
-    for _ in range(300):
-        host.run(1)
-        host.decide()
-        assert host.out() == out
-
-
-def test_hosts_that_this_one_cannot_reach_at_all_do_not_count_towards_that_half() -> None:
-    host = Host(web())
-    host.hears(Gossip.ALIVE, 1, 2, 3, 4)
     host.fails(SILENT, 1, 2, 3)
-    host.run(2)
-    assert len(host.out()) == 2, "their hosts answer, so it may be overload"
-    host.answers |= {f"10.0.0.{number}": SILENT for number in (1, 2, 3)}
-    host.run(2)
-    assert host.out() == dict.fromkeys((1, 2, 3), "ejected")
+    for _ in range(100):
+        host.run(1)
+        assert host.out() == dict.fromkeys((1, 2, 3), "ejected")
 
 
 @pytest.mark.parametrize("count", [1, 4])
@@ -393,7 +375,7 @@ def test_one_answering_backend_is_looked_for_among_a_few() -> None:
     host.run(10)
     while (verdict := host.states.answers(vip, host.now)) is Verdict.UNKNOWN:
         host.run(0.01)
-    assert (verdict, len(host.probed)) == (Verdict.BAD, 10)
+    assert (verdict, len(host.probed)) == (Verdict.BAD, 52), "a limit on work is no verdict"
 
 
 def test_a_claim_that_cannot_be_probed_answers_while_its_host_is_not_dead() -> None:

@@ -1,0 +1,122 @@
+"""The step from sources and results to weights, as a host without a cluster takes it: new backends, and restarts."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from pyminuteman.controller.backends.check_targets import ListedVIPs
+from pyminuteman.controller.backends.steering import Steering
+from pyminuteman.health.monitor import Health
+from pyminuteman.health.options import SourceHealthConfig
+from pyminuteman.ipvs import ForwardingMethod, ServiceKey
+from pyminuteman.pieces import at_once
+from pyminuteman.vips.claims import Claim
+from pyminuteman.vips.health_check import HealthCheck
+from pyminuteman.vips.model import VIP, BackendKey, VIPKey, VIPSettings
+from pyminuteman.vips.resolution import Reach
+from tests.controller.backends import FAILED, WEB, Host, backend, key, web
+
+UNDECIDED = Health(healthy=True, confirmed=False, since=0)
+PASSES = Health(healthy=True, confirmed=True, since=0, has_passed=True)
+FAILS = Health(healthy=False, confirmed=True, since=0, reason="503", failure=FAILED)
+HTTP = HealthCheck("http", path="/ready")
+WAYS_TO_CHECK = [pytest.param("syn", {"check": HTTP}, id="its own"), pytest.param("http:/ready", {}, id="the default")]
+
+
+class Watcher(Host):
+    """``results`` has the result of each backend's check, by the backend's number."""
+
+    def __init__(self, *vips: VIP, default="syn", kernel=None, is_beside_clients=True) -> None:
+        self.results, self.health, self.steering = {}, SourceHealthConfig(check=default), None
+        self._found = {} if kernel is None else {ServiceKey.tcp("11.0.0.1", 80): {key(n): w for n, w in kernel.items()}}
+        self._is_beside_clients = is_beside_clients
+        super().__init__(*vips)
+
+    def claim(self, *vips: VIP) -> None:
+        self.steering = self.steering or Steering(self.states, permitted=lambda target: target)
+        self.states.shares_paths_of_clients = self._is_beside_clients
+        self.table.replace(map(Claim, vips))
+        at_once(self.steering.follow([ListedVIPs("file", self.health, vips)], self.health))
+        if self._found:
+            at_once(self.steering.begin(self._found, self.now))
+            self._found = {}
+        self.decide()
+
+    def decide(self) -> None:
+        checks = self.steering.checks()
+        results = {one: self.results.get(int(target.check.address[7:]), UNDECIDED) for one, target in checks.items()}
+        self.steering.decide(results, self.now)
+        self.state = self.table.refresh(lambda _host: Reach.UP)
+
+    def checked(self, results) -> None:
+        self.results |= results
+        self.decide()
+
+
+@pytest.mark.parametrize(("default", "settings"), WAYS_TO_CHECK)
+def test_a_new_backend_waits_for_its_first_check_while_a_sibling_works(default, settings) -> None:
+    host = Watcher(web(1, **settings), default=default)
+    assert host.out() == {}, "it has no sibling"
+    host.checked({1: PASSES})
+    host.claim(web(3, **settings))
+    assert host.out() == {2: "unchecked", 3: "unchecked"}
+    host.checked({2: FAILS})
+    assert host.out() == {2: "unhealthy", 3: "unchecked"}
+    host.checked({1: FAILS})
+    assert host.weights() == {1: 0, 2: 0, 3: 1}, "an unchecked backend is better than a failing one"
+    host.checked({1: PASSES, 3: PASSES})
+    assert host.out() == {2: "unhealthy"}
+
+
+def test_a_new_backend_does_not_wait_for_a_check_that_only_connects() -> None:
+    host = Watcher(web(1))
+    host.checked({1: PASSES})
+    host.claim(web(2))
+    assert host.out() == {}
+
+
+def test_a_backend_that_is_in_use_stays_so_when_its_vip_gets_a_check() -> None:
+    host = Watcher(web(2))
+    host.claim(web(2, check=HTTP, when_all_fail="refuse"))
+    host.checked({1: PASSES})
+    assert host.out() == {}
+
+
+def test_a_new_vip_that_refuses_uses_no_backend_before_its_check() -> None:
+    host = Watcher(web(2, check=HTTP, when_all_fail="refuse"))
+    assert (host.weights(), host.out()) == ({1: 0, 2: 0}, {1: "unchecked", 2: "unchecked"})
+    host.checked({2: PASSES})
+    assert host.weights() == {1: 0, 2: 1}
+
+
+def test_a_new_vip_does_not_start_on_a_backup_that_was_checked_first() -> None:
+    host = Watcher(VIP(WEB, (backend(1), replace(backend(9), backup=True)), VIPSettings(check=HTTP)))
+    host.checked({9: PASSES})
+    assert host.weights() == {1: 1, 9: 0}
+
+
+@pytest.mark.parametrize(("default", "settings"), [*WAYS_TO_CHECK, ("syn", {"check": HTTP, "when_all_fail": "refuse"})])
+def test_a_restart_keeps_out_a_backend_that_accepts_connections_until_its_check_has_passed(default, settings) -> None:
+    host = Watcher(web(2, **settings), default=default, kernel={1: 1, 2: 0})
+    host.run(5)
+    assert host.weights() == {1: 1, 2: 0}
+    host.checked({2: PASSES})
+    assert host.weights() == {1: 1, 2: 1}
+
+
+def test_nothing_is_probed_from_another_namespace_than_that_of_the_clients() -> None:
+    host = Watcher(web(2, forward=ForwardingMethod.ROUTE), default="", kernel={1: 1, 2: 0}, is_beside_clients=False)
+    host.run(10)
+    assert (host.weights(), host.probed) == ({1: 1, 2: 1}, [])
+
+
+def test_equal_checks_run_once() -> None:
+    same, other = HealthCheck("http", path="/same"), HealthCheck("http", path="/other")
+    checks = (None, same, other, other, HealthCheck(""))
+    vips = [web(1, VIPKey.tcp("11.0.0.1", port), check=check) for port, check in enumerate(checks, 1)]
+    steering = Watcher(*vips, default="http:/same").steering
+    results = dict.fromkeys(steering.checks(), PASSES)
+    assert (len(results), len(steering.of_vips(results))) == (2, 3)
+    assert list(steering.of_backends(results)) == [BackendKey("10.0.0.1", 80)]
