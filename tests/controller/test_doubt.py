@@ -225,3 +225,13 @@ def test_a_failing_backend_of_a_primarys_vip_is_a_standby_while_it_accepts_conne
     host.claim(web(3))
     host.knows(of_vips={(WEB, key(1)): GOOD, (WEB, key(2)): BAD})
     assert standbys() == [], "an ordinary VIP expects all its backends to pass"
+
+
+@pytest.mark.parametrize(("settings", "has_other_role"), [({}, False), (STRICT, True)])
+def test_a_backend_that_passes_the_check_of_a_second_vip_has_another_role_if_one_of_them_refuses(
+    settings, has_other_role
+) -> None:
+    readers = VIPKey.tcp("11.0.0.2", 80)
+    host = Host(web(2, **settings), web(2, readers))
+    host.knows(of_vips={(WEB, key(1)): GOOD, (readers, key(1)): BAD, (readers, key(2)): GOOD})
+    assert [one.has_other_role for one in host.state.exclusions] == [has_other_role]

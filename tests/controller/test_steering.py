@@ -7,11 +7,12 @@ from dataclasses import replace
 import pytest
 
 from pyminuteman.controller.backends.check_targets import ListedVIPs
-from pyminuteman.controller.backends.steering import Steering
+from pyminuteman.controller.backends.steering import Steering, weights_in
 from pyminuteman.health.monitor import Health
 from pyminuteman.health.options import SourceHealthConfig
-from pyminuteman.ipvs import ForwardingMethod, ServiceKey
+from pyminuteman.ipvs import Destination, ForwardingMethod, IPVSTable, Scope, Service, ServiceKey
 from pyminuteman.pieces import at_once
+from pyminuteman.testing.fake_kernel import FakeKernel
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.health_check import HealthCheck
 from pyminuteman.vips.model import VIP, BackendKey, VIPKey, VIPSettings
@@ -120,3 +121,9 @@ def test_equal_checks_run_once() -> None:
     results = dict.fromkeys(steering.checks(), PASSES)
     assert (len(results), len(steering.of_vips(results))) == (2, 3)
     assert list(steering.of_backends(results)) == [BackendKey("10.0.0.1", 80)]
+
+
+def test_the_kernels_weights_are_read_from_a_snapshot() -> None:
+    table, service = IPVSTable(scope=Scope.everything(), backend=FakeKernel()), Service.tcp("11.0.0.1", 80)
+    table.converge({service: [Destination("10.0.0.1", 80, 3), Destination("10.0.0.2", 80, 0)]})
+    assert weights_in(table.snapshot()) == {service.key: {key(1): 3, key(2): 0}}

@@ -9,10 +9,11 @@ import msgpack
 import pytest
 
 from pyminuteman.addresses import NodeId
-from pyminuteman.controller.backends.check_targets import CheckTargets
+from pyminuteman.controller.backends.check_targets import CheckTargets, ListedVIPs
 from pyminuteman.controller.backends.reachability import hosts_with_tags
 from pyminuteman.controller.backends.verdicts import Verdicts, VIPVerdict
 from pyminuteman.controller.claims.entries import BACKUP, OPTIONS, ClaimTable, encode
+from pyminuteman.controller.claims.own import SourceSnapshot
 from pyminuteman.controller.claims.sources import Sources
 from pyminuteman.health.monitor import Health
 from pyminuteman.health.options import SourceHealthConfig
@@ -26,7 +27,7 @@ from pyminuteman.vips.health_check import HealthCheck
 from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey, VIPSettings
 from tests.controller import backends
 from tests.controller.test_check_targets import OWN, listed, runner, targets
-from tests.controller.test_controller import Node
+from tests.controller.test_controller import THERE, Node
 from tests.controller.test_node import cluster
 from tests.controller.test_reachability import ALIVE, members, record
 from tests.support.tools import tool
@@ -230,6 +231,24 @@ def test_a_sources_check_of_another_port_follows_a_container_to_its_new_address(
         docker.last = SourceState.of([VIP(PRIMARY, (container,))])
         at_once(found.follow(listed(sources)))
         assert found.own()[container.key].check.place == BackendKey(address, 9000)
+
+
+def test_a_node_checks_what_the_policy_accepts_and_the_backends_own_host_does_not_check():
+    there, refused = Backend(THERE, 80, agent=THERE), Backend("192.0.2.1", 80)
+    vip = VIP(PRIMARY, (there, refused), VIPSettings(check=CHECK))
+    node, source = Node(), SourceSnapshot("file", SourceState.of([vip]))
+    steering = node.controller.steering
+    node.members = members((record(2, THERE), ALIVE))
+    node.begin()
+    at_once(steering.follow([ListedVIPs("file", SourceHealthConfig(), [vip])], SourceHealthConfig()))
+    node.say(source)
+    node.look(source)
+    before = steering.outline()
+    results = dict.fromkeys(steering.checks(), FAILS)
+    assert [target.check.address for target in results] == [THERE]
+    assert list(steering.entries(results).values()) == [b"503"]
+    steering.verdicts.delegated = frozenset({(PRIMARY, there.key)})
+    assert (steering.checks(), steering.outline() != before) == ({}, True)
 
 
 # Nodes at work
