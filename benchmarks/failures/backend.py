@@ -1,7 +1,7 @@
 """A backend: one process that listens on the port of every lane.
 
 It answers REQUEST after the time of its work and closes. It answers PING at once and keeps the connection.
-Two signals make it misbehave.
+Two signals make it misbehave. A `LimitedBackend` behaves well, but can serve only so many requests a second.
 """
 
 from __future__ import annotations
@@ -11,10 +11,12 @@ import sched
 import selectors
 import signal
 import socket
+import socketserver
 import struct
 from collections.abc import Iterable
+from time import perf_counter
 
-from benchmarks.failures.layout import WORK_SECONDS
+from benchmarks.failures.layout import BACKENDS, PEAK_LOAD, REQUESTS_PER_SECOND, USUAL_LOAD, WORK_SECONDS
 
 REQUEST, PING, ANSWER = b"r", b"p", b"a"
 NEWCOMERS_ANSWER = b"n"
@@ -23,7 +25,10 @@ RESET_ALL = signal.SIGUSR1
 """From now on it resets each connection that sends a request."""
 ACCEPT_SLOWLY = signal.SIGUSR2
 """From now on it accepts two connections a second on each port, with a short queue."""
-_BACKLOG, _SHORT_BACKLOG = 128, 4
+BEGIN_PEAK, END_PEAK = signal.SIGRTMIN, signal.SIGRTMIN + 1
+"""Between these two signals, a `LimitedBackend` is overloaded."""
+CHECK_PORT = 8008
+_BACKLOG, _SHORT_BACKLOG, _LIMITED_BACKLOG = 128, 4, 8
 _ACCEPT_PAUSE_SECONDS = 0.5
 
 
@@ -70,6 +75,40 @@ class Backend:
             self._timers.enter(WORK_SECONDS, 0, _answer, (connection, self._answer))
 
 
+class LimitedBackend(Backend):
+    """Accepts at a fixed pace on each port, with a short queue. The clients keep their rate, so a slower pace is a higher load."""
+
+    def __init__(self, ports: Iterable[int]) -> None:
+        self._load = USUAL_LOAD
+        self._due: dict[socket.socket, float] = {}
+        signal.signal(BEGIN_PEAK, lambda *_: self._set_load(PEAK_LOAD))
+        signal.signal(END_PEAK, lambda *_: self._set_load(USUAL_LOAD))
+        super().__init__(ports, ANSWER)
+
+    def _set_load(self, load: float) -> None:
+        self._load = load
+
+    def _listen(self, listener: socket.socket) -> None:
+        listener.listen(_LIMITED_BACKLOG)
+        super()._listen(listener)
+
+    def _accept(self, listener: socket.socket) -> None:
+        super()._accept(listener)
+        pause_seconds = self._load * len(BACKENDS) / REQUESTS_PER_SECOND
+        now = perf_counter()
+        # The pause counts from when this one was due, so that a busy guest does not lower the capacity.
+        self._due[listener] = max(now, self._due.get(listener, now) + pause_seconds)
+        self._selector.unregister(listener)
+        self._timers.enter(self._due[listener] - now, 0, self._listen, (listener,))
+
+
+class _CheckHandler(socketserver.BaseRequestHandler):
+    def handle(self) -> None:
+        with contextlib.suppress(OSError):
+            self.request.recv(4096)
+            self.request.sendall(b"HTTP/1.0 200 OK\r\nContent-Length: 0\r\n\r\n")
+
+
 def _answer(connection: socket.socket, answer: bytes) -> None:
     with connection, contextlib.suppress(OSError):
         connection.send(answer)
@@ -77,3 +116,12 @@ def _answer(connection: socket.socket, answer: bytes) -> None:
 
 def serve(ports: Iterable[int], answer: bytes = ANSWER) -> None:
     Backend(ports, answer).run()
+
+
+def serve_limited(ports: Iterable[int]) -> None:
+    LimitedBackend(ports).run()
+
+
+def pass_checks() -> None:
+    """Answer every HTTP check with 200. This is a process of its own, as Patroni is beside PostgreSQL."""
+    socketserver.ThreadingTCPServer(("", CHECK_PORT), _CheckHandler).serve_forever()

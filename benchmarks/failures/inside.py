@@ -48,16 +48,20 @@ def start_haproxy(cluster: DaemonCluster, lane: Lane, backends: Sequence[str], *
         cluster.namespaces.start(host, ["haproxy", "-db", "-f", str(path)], stdout=log, stderr=log)
 
 
-def start_keepalived(cluster: DaemonCluster, configuration: str) -> None:
-    """With the host's set-up that a client on the balancer itself needs, and that the daemon does on its own hosts."""
-    lane = LANES["keepalived"]
-    path = cluster.directory(lane.host) / "keepalived.conf"
-    path.write_text(configuration)
+def set_up_host(cluster: DaemonCluster, lane: Lane) -> None:
+    """The set-up that a client on the balancer itself needs, and that the daemon does on its own hosts."""
     run_on(cluster, lane.host, ["ip", "address", "add", f"{lane.address}/32", "dev", "lo"])
     run_on(cluster, lane.host, f"iptables-legacy --wait -t nat -A POSTROUTING -o eth0 -s {lane.address} -j MASQUERADE".split())
     with cluster.namespaces.inside(lane.host):
         for name in ("conntrack", "expire_nodest_conn"):
             Path("/proc/sys/net/ipv4/vs", name).write_text("1")
+
+
+def start_keepalived(cluster: DaemonCluster, configuration: str) -> None:
+    lane = LANES["keepalived"]
+    path = cluster.directory(lane.host) / "keepalived.conf"
+    path.write_text(configuration)
+    set_up_host(cluster, lane)
     cluster.namespaces.start(lane.host, ["keepalived", "--dont-fork", "--check", f"--use-file={path}"])
 
 
@@ -79,10 +83,15 @@ def prepare(stage: Stage, scenario: Scenario, lanes: Sequence[str]) -> bool:
         lambda: all(serving(cluster, host, address) == len(scenario.running) for host, address in tables),
         "every kernel has the backends that run",
     )
-    for lane in map(LANES.get, OURS):
+    return wait_for_hosts(cluster, [LANES[name] for name in OURS])
+
+
+def wait_for_hosts(cluster: DaemonCluster, ours: Sequence[Lane]) -> bool:
+    """Wait until our hosts have their VIPs. Returns whether they have the rules of the second chance."""
+    for lane in ours:
         cluster.wait_until(lambda lane=lane: lane.address in run_on(cluster, lane.host, ["ip", "address"]), "the VIP is local")
     with contextlib.suppress(TimeoutError):
-        cluster.wait_until(lambda: all(second_chance_filter(cluster, LANES[one].host) for one in OURS), "rules", _RULES_SECONDS)
+        cluster.wait_until(lambda: all(second_chance_filter(cluster, lane.host) for lane in ours), "rules", _RULES_SECONDS)
         return True
     return False
 
@@ -107,9 +116,9 @@ def stop_clients(controls: Mapping[str, Connection]) -> dict[str, client.Seen]:
     return seen
 
 
-def play(stage: Stage, scenario: Scenario, lanes: Sequence[str]) -> dict[str, Any]:
+def play(stage: Stage, scenario: Scenario, lanes: Mapping[str, Lane]) -> dict[str, Any]:
     """The figures of each lane."""
-    controls = start_clients(stage, {name: LANES[name] for name in lanes}, scenario.held)
+    controls = start_clients(stage, lanes, scenario.held)
     sleep(_WARM_UP_SECONDS)
     fault = perf_counter()
     scenario.harm(stage)
@@ -118,7 +127,7 @@ def play(stage: Stage, scenario: Scenario, lanes: Sequence[str]) -> dict[str, An
     figures = {}
     for name, seen in stop_clients(controls).items():
         if name == "haproxy":
-            reached = peers.reached_a_backend(stage.cluster.log(LANES[name].host))
+            reached = peers.reached_a_backend(stage.cluster.log(lanes[name].host))
             for request in seen.requests:
                 request.accepted = request.port in reached
         more = {"held_cut": seen.held_cut, "late_seconds": round(seen.late_seconds, 2)}
@@ -132,7 +141,7 @@ def main(name: str, *lanes: str) -> None:
     versions = {"Linux": platform.release()} | {LANES[one].title: version_of(one) for one in lanes if one not in OURS}
     stage = Stage(DaemonCluster(HOSTS, Path(tempfile.mkdtemp())))  # never closed: the end of the guest is quicker
     second_chance = prepare(stage, scenario, lanes)
-    figures = play(stage, scenario, lanes)
+    figures = play(stage, scenario, {one: LANES[one] for one in lanes})
     about = {"title": scenario.title, "seconds": scenario.seconds, "held": scenario.held}
     print(json.dumps(about | {"versions": versions, "second_chance": second_chance, "lanes": figures}))
 

@@ -53,3 +53,13 @@ SECONDS_BEFORE_JOINING = 160
 """IPVS counts a closed connection for 120 s. A slow start of the first three backends is over after 150 s."""
 SECONDS_AFTER_JOINING = 210
 """Our service returns to `wlc` after 150 s."""
+
+CALM_DAYS = "calm-days"
+"""The table of days on which nothing is broken. It has its own lanes too."""
+CALM_LANES = {
+    "defaults": Lane("ours, defaults", 4, "11.0.0.1", 8001),
+    "strict": Lane("ours, strict", 5, "11.0.0.2", 8002),
+    "plain": Lane("plain IPVS", 6, "11.0.0.3", 8003),
+}
+USUAL_LOAD, PEAK_LOAD = 0.7, 1.4
+"""A lane's requests as a share of the capacity of its backends, where that is limited."""

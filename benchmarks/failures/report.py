@@ -14,7 +14,7 @@ HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[1]
 sys.path.insert(0, str(ROOT))  # an uninstalled tree will do
 
-from benchmarks.failures.layout import LANES, PATIENCE_SECONDS, REQUESTS_PER_SECOND, SLOW_SECONDS  # noqa: E402
+from benchmarks.failures.layout import LANES, PATIENCE_SECONDS, REQUESTS_PER_SECOND, SLOW_SECONDS, Lane  # noqa: E402
 from benchmarks.failures.tally import LAST_SECONDS  # noqa: E402
 from benchmarks.machine import measured_on  # noqa: E402
 from benchmarks.tables import fill, number, report, table, write_page  # noqa: E402
@@ -51,13 +51,13 @@ def overview(rows: Iterable[Row]) -> str:
     )
 
 
-def details(rows: Mapping[str, Row]) -> str:
+def details(rows: Mapping[str, Row], lanes: Mapping[str, Lane] = LANES) -> str:
     heading = ["scenario", "lane", "requests", "failed connection attempts", "failed after the backend had accepted", "slow"]
     heading += ["last failure began, s after the fault", "held connections cut", "errors"]
     lines = [
         [
             f"`{name}`",
-            LANES[lane].title,
+            lanes[lane].title,
             *(f"{figures[key]:,}" for key in ("requests", "failed_attempts", "failed_accepted", "slow")),
             number(figures["last_failure_seconds"]),
             f"{figures['held_cut']} of {row['held']}" if row["held"] else "-",
@@ -69,7 +69,7 @@ def details(rows: Mapping[str, Row]) -> str:
     return table(heading, lines)
 
 
-def doubts(rows: Mapping[str, Row]) -> list[str]:
+def doubts(rows: Mapping[str, Row], lanes: Mapping[str, Lane] = LANES) -> list[str]:
     """What a reader must know before believing a row."""
     found = []
     if without := [f"`{name}`" for name, row in rows.items() if not row["second_chance"]]:
@@ -78,7 +78,7 @@ def doubts(rows: Mapping[str, Row]) -> list[str]:
         if (late := max(figures["late_seconds"] for figures in row["lanes"].values())) > _LATE_SECONDS:
             found.append(f"The guest was overloaded in `{name}`: a client ran {late:g} s late.")
         found += [
-            f"In `{name}`, {figures['failed_before']} requests of {LANES[lane].title} failed before the fault."
+            f"In `{name}`, {figures['failed_before']} requests of {lanes[lane].title} failed before the fault."
             for lane, figures in row["lanes"].items()
             if figures["failed_before"]
         ]

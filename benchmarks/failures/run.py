@@ -9,6 +9,7 @@ import argparse
 import json
 import sys
 import time
+from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
 
@@ -17,8 +18,16 @@ ROOT = HERE.parents[1]
 sys.path.insert(0, str(ROOT))  # an uninstalled tree will do
 
 from benchmarks.choices import some_of  # noqa: E402
-from benchmarks.failures import report, slow_start_report  # noqa: E402
-from benchmarks.failures.layout import LANES, OURS, SECONDS_AFTER_JOINING, SECONDS_BEFORE_JOINING, SLOW_START  # noqa: E402
+from benchmarks.failures import calm_days_report, report, slow_start_report  # noqa: E402
+from benchmarks.failures.days import DAYS  # noqa: E402
+from benchmarks.failures.layout import (  # noqa: E402
+    CALM_DAYS,
+    LANES,
+    OURS,
+    SECONDS_AFTER_JOINING,
+    SECONDS_BEFORE_JOINING,
+    SLOW_START,
+)
 from benchmarks.failures.scenarios import SCENARIOS  # noqa: E402
 from benchmarks.machine import machine  # noqa: E402
 from benchmarks.stopping import stop_cleanly  # noqa: E402
@@ -29,7 +38,8 @@ from pyminuteman.testing.kernel_guest import available, run_in_guest  # noqa: E4
 _FAULTS_MODULES = ("ipt_REJECT", "xt_tcpudp")  # loaded at boot, so that a fault begins on time
 _SET_UP_SECONDS = 150
 _SLOW_START_SECONDS = SECONDS_BEFORE_JOINING + SECONDS_AFTER_JOINING
-_NAMES = [*SCENARIOS, SLOW_START]
+_CALM_DAYS_SECONDS = sum(day.seconds for day in DAYS.values())
+_NAMES = [*SCENARIOS, CALM_DAYS, SLOW_START]
 
 
 def measure(seconds: float, module: str, *words: str) -> dict[str, Any]:
@@ -67,14 +77,50 @@ def measure_slow_start(*, save: bool) -> bool:
     return True
 
 
+def measure_calm_days(days: list[str], *, save: bool) -> bool:
+    """Returns whether all were measured. Their results have a file of their own too."""
+    rows = {}
+    for name in days:
+        print(f"  {name}: ", end="", file=sys.stderr, flush=True)
+        began = time.perf_counter()
+        try:
+            rows[name] = measure(DAYS[name].seconds, "calm_days", name)
+        except RuntimeError as error:  # the other days are worth having
+            print(error, file=sys.stderr)
+            continue
+        cells = "; ".join(f"{lane} {calm_days_report.cell(figures)}" for lane, figures in rows[name]["lanes"].items())
+        print(f"{cells} [{time.perf_counter() - began:.0f} s]", file=sys.stderr)
+    if not rows:
+        return False
+    print(calm_days_report.markdown({"scenarios": rows}))
+    if save:
+        calm_days_report.save(keep_rows(calm_days_report.RESULTS, rows, DAYS))
+    return len(rows) == len(days)
+
+
+def measure_own_lanes(name: str, options: argparse.Namespace) -> bool:
+    """Returns False if a guest ended early."""
+    if options.lanes != list(LANES):
+        print("skipped, for it has its own lanes", file=sys.stderr)
+        return True
+    if name == SLOW_START:
+        print(f"{_SLOW_START_SECONDS} s", file=sys.stderr)
+        return measure_slow_start(save=options.save)
+    print(file=sys.stderr)
+    return measure_calm_days(options.days, save=options.save)
+
+
 def arguments(words: list[str] | None = None) -> argparse.Namespace:
     listing = "\n".join(f"  {name:18} {one.seconds:3g} s  {one.title}" for name, one in SCENARIOS.items())
+    listing += f"\n  {CALM_DAYS:18} {_CALM_DAYS_SECONDS:3g} s  the days below, on which nothing is broken, beside plain IPVS"
     listing += f"\n  {SLOW_START:18} {_SLOW_START_SECONDS:3g} s  a fourth backend joins: its share with and without slow start"
+    listing += "\n\ndays:" + "".join(f"\n  {name:18} {day.seconds:3g} s  {day.title}" for name, day in DAYS.items())
     parser = argparse.ArgumentParser(
         description=__doc__, epilog=f"scenarios:\n{listing}", formatter_class=argparse.RawDescriptionHelpFormatter
     )
     parser.add_argument("--scenarios", type=some_of(_NAMES), default=_NAMES, help="comma-separated; default: all")
     parser.add_argument("--lanes", type=some_of(LANES), default=list(LANES), help=f"comma-separated; default {','.join(LANES)}")
+    parser.add_argument("--days", type=some_of(DAYS), default=list(DAYS), help=f"the rows of {CALM_DAYS}; default: all")
     parser.add_argument(
         "--save",
         action=argparse.BooleanOptionalAction,
@@ -85,22 +131,23 @@ def arguments(words: list[str] | None = None) -> argparse.Namespace:
     if options.save and not all_lanes:
         parser.error("--save needs all lanes: the figures of a row are from one run")
     if options.save is None:
-        options.save = all_lanes and options.scenarios == _NAMES
+        options.save = all_lanes and (options.scenarios, options.days) == (_NAMES, list(DAYS))
     return options
 
 
 def require_programs(lanes: list[str]) -> None:
-    if missing := missing_programs("nft", *(lane for lane in lanes if lane not in OURS)):
+    if missing := missing_programs("nft", "ipvsadm", *(lane for lane in lanes if lane not in OURS)):
         sys.exit(f"no {' and no '.join(missing)} (try: tools/install.sh bench)")
     if reason := available():
         sys.exit(reason)
 
 
-def save_rows(rows: dict[str, Any]) -> None:
-    earlier = json.loads(report.RESULTS.read_text()) if report.RESULTS.exists() else {}
-    data = report.merged(earlier, {"scenarios": rows}, SCENARIOS)
-    keep(report.RESULTS, data)
-    report.save(data)
+def keep_rows(results: Path, rows: dict[str, Any], order: Iterable[str]) -> dict[str, Any]:
+    """Replace these rows in a file of results. Returns all that it then holds."""
+    earlier = json.loads(results.read_text()) if results.exists() else {}
+    data = report.merged(earlier, {"scenarios": rows}, order)
+    keep(results, data)
+    return data
 
 
 def main() -> int:
@@ -110,10 +157,8 @@ def main() -> int:
     rows, broken = {}, []
     for count, name in enumerate(options.scenarios, 1):
         print(f"{count}/{len(options.scenarios)} {name}: ", end="", file=sys.stderr, flush=True)
-        if name == SLOW_START:
-            all_lanes = options.lanes == list(LANES)
-            print(f"{_SLOW_START_SECONDS} s" if all_lanes else "skipped, for it has its own lanes", file=sys.stderr)
-            if all_lanes and not measure_slow_start(save=options.save):
+        if name in {CALM_DAYS, SLOW_START}:
+            if not measure_own_lanes(name, options):
                 broken.append(name)
             continue
         lanes = [lane for lane in options.lanes if lane in SCENARIOS[name].lanes]
@@ -132,7 +177,7 @@ def main() -> int:
     if rows:
         print(report.markdown({"scenarios": rows}))
     if rows and options.save:
-        save_rows(rows)
+        report.save(keep_rows(report.RESULTS, rows, SCENARIOS))
     if broken:
         print(f"not measured: --scenarios {','.join(broken)}", file=sys.stderr)
     return 1 if broken else 0

@@ -36,11 +36,11 @@ class Stage:
         assert process.pid is not None
         return process.pid
 
-    def start_backend(self, host: int = VICTIM) -> None:
-        self._backends[host] = self.fork(host, backend.serve, [lane.backend_port for lane in LANES.values()])
+    def start_backend(self, host: int = VICTIM, serve: Callable[[list[int]], None] = backend.serve) -> None:
+        self._backends[host] = self.fork(host, serve, [lane.backend_port for lane in LANES.values()])
 
-    def signal_backend(self, number: int) -> None:
-        os.kill(self._backends[VICTIM], number)
+    def signal_backend(self, number: int, host: int = VICTIM) -> None:
+        os.kill(self._backends[host], number)
 
     def power_off(self, host: int = VICTIM) -> None:
         """Its link goes first, so that nobody hears of the end of its processes."""
@@ -61,9 +61,13 @@ class Stage:
 
     def lose_packets(self, percent: int) -> None:
         """Of the victim, each way."""
+        self.impair_link(VICTIM, f"loss {percent}%")
+
+    def impair_link(self, host: int, netem: str) -> None:
+        """Apply these options of netem to each direction."""
         namespaces = self.cluster.namespaces
-        for namespace, device in ((namespaces.namespace(VICTIM), "eth0"), (namespaces.hub, f"n{VICTIM}")):
-            run_command(["tc", "-n", namespace, "qdisc", "add", "dev", device, "root", "netem", "loss", f"{percent}%"])
+        for namespace, device in ((namespaces.namespace(host), "eth0"), (namespaces.hub, f"n{host}")):
+            run_command(["tc", "-n", namespace, "qdisc", "add", "dev", device, "root", "netem", *netem.split()])
 
     def set_paths(self, these: Iterable[int], those: Iterable[int], *, carry: bool) -> None:
         """Cut or mend the paths between two groups. Packets are lost in the switch, where no host's packet filter sees it."""
