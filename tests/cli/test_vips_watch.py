@@ -598,20 +598,37 @@ async def test_a_backend_that_fails_its_check_gets_weight_0_and_its_weight_back(
 
 
 @pytest.mark.trio
-async def test_a_vips_own_check_decides_before_the_first_change_of_the_table(
-    setting: Setting, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("pyminuteman.cli.vips.watch._FIRST_CHECKS_SECONDS", 2 * PATIENCE_SECONDS)
+async def test_a_replica_gets_no_weight_before_the_vips_own_check_has_decided(setting: Setting, tmp_path: Path) -> None:
     (source,) = setting.sources
     (tmp_path / "primary-10.0.0.1").touch()
     settings = by_file(tmp_path, "primary", when_all_fail="refuse", cut_connections=True)
     setting.load(WEB, backends=(1,))
     async with setting.running():
         source.say(replace(vip(WEB, 1, 2), settings=settings))
-        await setting.said("the table was as desired")
+        await setting.said("10.0.0.2:8080 of tcp://11.0.0.1:80 is unhealthy")
+        await setting.becomes(*rows(WEB, 1))
+        assert "10.0.0.1" not in setting.data, "no operation has touched the primary"
+        assert not re.search(r"-w [1-9]", setting.data)
         (tmp_path / "primary-10.0.0.1").rename(tmp_path / "primary-10.0.0.2")
         await setting.becomes(*rows(WEB, 2))
         await setting.said("10.0.0.1:8080 of tcp://11.0.0.1:80 is unhealthy")
+
+
+@pytest.mark.trio
+async def test_a_restart_keeps_out_a_backend_that_fails_its_check(setting: Setting, tmp_path: Path) -> None:
+    (source,) = setting.sources
+    (tmp_path / "ready-10.0.0.1").touch()
+    web = replace(vip(WEB, 1, 2), settings=by_file(tmp_path, "ready"))
+    failing = "10.0.0.2:8080 of tcp://11.0.0.1:80 is unhealthy"
+    async with setting.running():
+        source.say(web)
+        await setting.said(failing)
+        await setting.becomes(*rows(WEB, 1), rows(WEB, 2, weight=0)[1])
+    async with setting.running():
+        source.say(web)
+        await setting.said(failing)
+    assert "the table was as desired" in setting.talk
+    assert setting.data == "", "no operation on the kernel is printed"
 
 
 @pytest.mark.trio

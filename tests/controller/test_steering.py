@@ -123,6 +123,15 @@ def test_equal_checks_run_once() -> None:
     assert list(steering.of_backends(results)) == [BackendKey("10.0.0.1", 80)]
 
 
+def test_the_outline_changes_with_the_checks_to_run_and_not_with_their_results() -> None:
+    host = Watcher(web(1, check=HTTP))
+    before = host.steering.outline()
+    host.checked({1: PASSES})
+    assert host.steering.outline() == before
+    host.claim(web(2, check=HTTP))
+    assert host.steering.outline() != before
+
+
 def test_the_kernels_weights_are_read_from_a_snapshot() -> None:
     table, service = IPVSTable(scope=Scope.everything(), backend=FakeKernel()), Service.tcp("11.0.0.1", 80)
     table.converge({service: [Destination("10.0.0.1", 80, 3), Destination("10.0.0.2", 80, 0)]})

@@ -16,11 +16,10 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Collection, Container, Mapping
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from pyminuteman.addresses import NodeId
 from pyminuteman.controller.backends.verdicts import REASON_MAX_BYTES, backend_in_key
-from pyminuteman.controller.claims.reader import StoreReader
 from pyminuteman.health.checks import HTTPCheck, TCPCheck
 from pyminuteman.health.monitor import Health
 from pyminuteman.health.monitor import Target as CheckTarget
@@ -28,6 +27,9 @@ from pyminuteman.verdict import Verdict
 from pyminuteman.vips.desired import DesiredTable
 from pyminuteman.vips.model import BackendKey
 from pyminuteman.vips.resolution import Target
+
+if TYPE_CHECKING:  # `vips apply --watch` has no store, and need not load one
+    from pyminuteman.controller.claims.reader import StoreReader
 
 UNHEALTHY: Final = "unhealthy/"
 GOOD: Final = "checked/good/"

@@ -14,6 +14,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from itertools import chain
+from typing import TYPE_CHECKING
 
 from pyminuteman.addresses import NodeId
 from pyminuteman.controller.backends import reports
@@ -22,7 +23,6 @@ from pyminuteman.controller.backends.check_targets import CheckTargets, ListedVI
 from pyminuteman.controller.backends.hosts import HostNews
 from pyminuteman.controller.backends.states import BackendStates, Knowledge
 from pyminuteman.controller.backends.verdicts import Pair, Verdicts
-from pyminuteman.controller.claims.reader import StoreReader
 from pyminuteman.health.checks import TCPCheck
 from pyminuteman.health.monitor import Health, Target
 from pyminuteman.health.options import SourceHealthConfig
@@ -30,6 +30,9 @@ from pyminuteman.ipvs import Protocol, ServiceKey, Snapshot
 from pyminuteman.pieces import Pieces
 from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey
 from pyminuteman.vips.resolution import Adjustments, Reach, place_of_backend
+
+if TYPE_CHECKING:  # `vips apply --watch` has no store, and need not load one
+    from pyminuteman.controller.claims.reader import StoreReader
 
 CheckKey = BackendKey | Target
 """A backend stands for its default check. Any other check is its own key, so that equal ones run once."""
