@@ -16,7 +16,8 @@ from typing import TYPE_CHECKING, Final
 
 from pyminuteman.health.results import Result
 from pyminuteman.ipvs import Destination, ServiceKey
-from pyminuteman.testing.simulation.balancers import BalancerCore, Machine, Machines
+from pyminuteman.testing.simulation.balancers import BalancerCore
+from pyminuteman.testing.simulation.machines import Machine, Machines
 from pyminuteman.vips.model import BackendKey, VIPKey
 
 if TYPE_CHECKING:

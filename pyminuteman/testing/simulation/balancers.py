@@ -1,39 +1,33 @@
 """A complete simulated node: the store, the controller, and an IPVS table that outlives the daemon.
 
-``Controller``, ``KernelSync`` the schedule of probes and the hysteresis of health checks are the production code. The clock, the kernel
-(:class:`~pyminuteman.testing.fake_kernel.FakeKernel`) and the servers (:class:`Machines`) are simulated.
+``Controller``, ``KernelSync``, the schedule of probes and the hysteresis of health checks are the production code. The clock, the
+kernel (:class:`~pyminuteman.testing.fake_kernel.FakeKernel`) and the servers (:mod:`~pyminuteman.testing.simulation.machines`) are
+simulated.
 """
 
 from __future__ import annotations
 
 import math
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass, field
-from functools import partial
 from random import Random
 from typing import Final
 
 from pyminuteman.addresses import NodeId
-from pyminuteman.controller.backends import reports
+from pyminuteman.controller.backends import reports, verdicts
 from pyminuteman.controller.backends.check_targets import ListedVIPs
-from pyminuteman.controller.backends.probes import Probe, Probes
+from pyminuteman.controller.backends.probes import Probes
 from pyminuteman.controller.backends.states import BackendStates
-from pyminuteman.controller.backends.steering import CheckKey, weights_in
+from pyminuteman.controller.backends.steering import weights_in
 from pyminuteman.controller.claims import orphans
 from pyminuteman.controller.claims.entries import PREFIX, ClaimTable, changes
 from pyminuteman.controller.claims.own import SourceSnapshot
 from pyminuteman.controller.controller import RESTARTING, Controller
 from pyminuteman.controller.desired_state import DesiredStateBuilder
-from pyminuteman.controller.kernel.ledger import Ledger
 from pyminuteman.controller.kernel.sync import KernelSync
 from pyminuteman.controller.options import ReconcilerOptions
-from pyminuteman.health.checks import TCPCheck
-from pyminuteman.health.hysteresis import Hysteresis
-from pyminuteman.health.monitor import Health, Target
 from pyminuteman.health.options import SourceHealthConfig
 from pyminuteman.health.results import Result
 from pyminuteman.ipvs import IPVSTable
-from pyminuteman.ipvs.records import DESTINATION
 from pyminuteman.kv.operations import SharedKey, SharedValue
 from pyminuteman.kv.replica import Replica
 from pyminuteman.kv.replication import Output
@@ -43,168 +37,20 @@ from pyminuteman.membership.effects import Effect, Notify, Received
 from pyminuteman.membership.records import Record
 from pyminuteman.pieces import at_once
 from pyminuteman.sources.base import SourceState
-from pyminuteman.testing.fake_kernel import FakeKernel
+from pyminuteman.testing.simulation.checking import Checks, Prober
+from pyminuteman.testing.simulation.machines import Machine, Machines
+from pyminuteman.testing.simulation.seeds import seeded
 from pyminuteman.testing.simulation.stores import StoreCore, StoreCores
-from pyminuteman.testing.simulation.vip_sources import VIPSource
 from pyminuteman.vips.desired import DesiredTable
 from pyminuteman.vips.model import BackendKey
 from pyminuteman.vips.policy import Networks, Policy, Rule
 
 OPTIONS: Final = ReconcilerOptions(managed=("11.0.0.0/8",), drain_seconds=0)
 _POLICY: Final = Policy((Rule(vip_networks=Networks("11.0.0.0/8"), backend_networks=Networks("10.0.0.0/8")),))
-_WEIGHT: Final = 3
-"""The weight's index in a destination record."""
 _JOIN_SECONDS: Final = 5.0
 _SETTLE_SECONDS: Final = 10.0
-_PROBES_AT_ONCE: Final = 256
 _HEALTH: Final = SourceHealthConfig()
-_PREFIXES: Final = (PREFIX, *reports.PREFIXES, orphans.PREFIX)
-
-
-@dataclass(slots=True, eq=False)
-class Machine:
-    """The state of a host that outlives its daemon. ``kernel`` and ``ledger`` are lost when the power goes off."""
-
-    address: str
-    kernel: FakeKernel = field(default_factory=FakeKernel)
-    ledger: Ledger = field(default_factory=lambda: Ledger(None, boot=""))
-    sources: list[VIPSource] = field(default_factory=list)
-    is_on: bool = True
-
-    def weight(self, service: bytes, destination: bytes) -> int | None:
-        """A destination's weight in the kernel; None if it is missing."""
-        entry = self.kernel.services.get(service)
-        row = None if entry is None else entry.destinations.get(destination)
-        return None if row is None else int(DESTINATION.unpack(row)[_WEIGHT])
-
-
-class Machines:
-    """All machines and their servers.
-
-    Attributes:
-        by_address: The machines that run daemons.
-        servers: The servers that accept connections, on any machine.
-        blocked: The servers that one machine cannot connect to although others can, with what it gets instead.
-        version: Goes up with each change.
-    """
-
-    def __init__(self) -> None:
-        self.by_address: dict[str, Machine] = {}
-        self.servers: set[BackendKey] = set()
-        self.blocked: dict[tuple[str, BackendKey], Result] = {}
-        self.version = 0
-
-    def add(self, address: str, sources: list[VIPSource]) -> None:
-        self.by_address[address] = Machine(address, sources=sources)
-
-    def switch(self, address: str, *, on: bool) -> None:
-        """Power a machine on or off; powering off clears its table."""
-        machine = self.by_address[address]
-        machine.is_on = on
-        if not on:
-            machine.kernel, machine.ledger = FakeKernel(), Ledger(None, boot="")
-        self.version += 1
-
-    def serve(self, backend: BackendKey, *, on: bool) -> None:
-        (self.servers.add if on else self.servers.discard)(backend)
-        self.version += 1
-
-    def is_there(self, address: str) -> bool:
-        """Whether a machine answers at all."""
-        machine = self.by_address.get(address)
-        return machine is None or machine.is_on
-
-    def block(self, client: str, backend: BackendKey, result: Result | None) -> None:
-        """Let a firewall refuse or drop one machine's connections to a server; None ends that."""
-        self.blocked.pop((client, backend), None)
-        if result is not None:
-            self.blocked[client, backend] = result
-        self.version += 1
-
-    def connect(self, client: str, backend: BackendKey) -> Result:
-        """What becomes of a connection from the machine at this address."""
-        if not self.is_there(backend.address):
-            return Result.SILENT
-        return self.blocked.get((client, backend), Result.PASSED if backend in self.servers else Result.REFUSED)
-
-
-class _Prober:
-    """A stand-in for :class:`~pyminuteman.controller.backends.prober.Prober` in simulated time."""
-
-    def __init__(self, probes: Probes, connect: Callable[[BackendKey], Result]) -> None:
-        self._probes, self._connect = probes, connect
-        self._running: list[tuple[float, Probe, Result]] = []
-
-    @property
-    def due(self) -> float:
-        return min((self._probes.due, *(at for at, _, _ in self._running)))
-
-    def run(self, now: float) -> bool:
-        """Begin and end the probes that are due; return whether a result is news."""
-        ended = [one for one in self._running if one[0] <= now]
-        self._running = [one for one in self._running if one[0] > now]
-        news = [self._probes.record(probe, result, result, now) for _, probe, result in ended]
-        for probe in self._probes.take(now, _PROBES_AT_ONCE):
-            result = self._connect(probe.place)
-            result = Result.PASSED if probe.refusal_passes and result is Result.REFUSED else result
-            self._running.append((now + _duration(result, probe.timeout_seconds), probe, result))
-        return any(news)
-
-
-def _duration(result: Result, timeout_seconds: float) -> float:
-    return timeout_seconds if result is Result.SILENT else 0.001
-
-
-class _Checks:
-    """A stand-in for :class:`~pyminuteman.health.monitor.Monitor` in simulated time."""
-
-    def __init__(self, rng: Random, connect: Callable[[BackendKey], Result]) -> None:
-        self._rng, self._connect = rng, connect
-        self._watched: dict[CheckKey, tuple[Target, Hysteresis, Health]] = {}
-        self._answers: dict[CheckKey, tuple[float, Result]] = {}
-
-    @property
-    def due(self) -> float:
-        """The time of the next check or result."""
-        asks = (state.due for key, (_, state, _) in self._watched.items() if key not in self._answers)
-        return min((*asks, *(at for at, _ in self._answers.values())), default=math.inf)
-
-    def watch(self, targets: Mapping[CheckKey, Target], now: float) -> None:
-        for key in [key for key, (target, *_) in self._watched.items() if targets.get(key) != target]:
-            del self._watched[key]
-            self._answers.pop(key, None)
-        for key, target in targets.items():
-            if key not in self._watched:
-                state = Hysteresis(target.policy, self._rng, now)
-                self._watched[key] = target, state, Health(state.healthy, confirmed=False, since=now)
-
-    def run(self, now: float) -> bool:
-        """Run the checks that are due; return whether any health changed."""
-        changed = False
-        for key, (target, state, health) in list(self._watched.items()):
-            if key in self._answers:
-                at, result = self._answers[key]
-                if at <= now:
-                    del self._answers[key]
-                    passed = result is Result.PASSED
-                    since = now if state.record(passed, now, is_silent=result is Result.SILENT) else health.since
-                    updated = Health(
-                        state.healthy,
-                        state.confirmed,
-                        since,
-                        failure=health.failure if passed else result,
-                        has_passed=passed or health.has_passed,
-                    )
-                    changed |= updated.verdict is not health.verdict
-                    self._watched[key] = target, state, updated
-            elif state.due <= now:
-                assert isinstance(target.check, TCPCheck), "only checks that connect are simulated"
-                result = self._connect(BackendKey(target.check.address, target.check.port))
-                self._answers[key] = now + _duration(result, target.policy.timeout_seconds), result
-        return changed
-
-    def known(self) -> dict[CheckKey, Health]:
-        return {key: health for key, (_, _, health) in self._watched.items()}
+_PREFIXES: Final = (PREFIX, *reports.PREFIXES, verdicts.PREFIX, orphans.PREFIX)
 
 
 class ReplicaReader:
@@ -251,8 +97,9 @@ class BalancerCore(StoreCore):
         self.controller = Controller(self._reader, builder, self._backends, self.members)
         self.begun_at = math.inf
         """The time of its first kernel update."""
-        connect = partial(cores.machines.connect, address)
-        self._checks, self._probes = _Checks(rng, connect), _Prober(self._backends.probes, connect)
+        self._checks = Checks(rng, cores.machines, address)
+        self._probes = Prober(self._backends.probes, cores.machines, address)
+        self._after_sync = cores.after_sync
         self._kernel = KernelSync(self.machine.ledger, cores.options)
         self._table = IPVSTable(scope=self._kernel.scope, drain=self._kernel.drain_policy, backend=self.machine.kernel)
         self._started_at = math.inf
@@ -343,6 +190,8 @@ class BalancerCore(StoreCore):
         self._kernel.expect(state)
         done = self._kernel.carry_out(self._table, state, audit=not self._is_audited, now=now)
         self._is_audited = True
+        for listener in self._after_sync:
+            listener(self.machine)
         self._losses_due = now + 0.01 if done.leaving else done.losses.due_after(now)
         return effects
 
@@ -368,11 +217,17 @@ class BalancerCore(StoreCore):
 
 
 class Balancers(StoreCores):
-    """A factory of :class:`BalancerCore`. ``changed_keys`` holds the store keys that each node has yet to process."""
+    """A factory of :class:`BalancerCore`.
+
+    Attributes:
+        after_sync: Called each time that a daemon has programmed its machine's kernel.
+        changed_keys: The store keys that each node has yet to process.
+    """
 
     def __init__(self, seed: int) -> None:
         super().__init__(seed, fates=("now",))
-        self.machines = Machines()
+        self.machines = Machines(seeded("machines", seed))
+        self.after_sync: list[Callable[[Machine], None]] = []
         self.options = OPTIONS
         self.changed_keys: dict[NodeId, set[str]] = {}
         self.listeners.append(self._record_changes)

@@ -82,7 +82,7 @@ class Engine:
         self._by_endpoint: dict[Endpoint, Host] = {}
 
     # -- event queue ---------------------------------------------------------------------------------------------------
-    def call_at(self, time: float, action: Callable[[Any], None], subject: Any) -> None:
+    def call_at(self, time: float, action: Callable[[Any], object], subject: Any) -> None:
         """Do ``action(subject)`` at ``time``, in seconds since the world began."""
         self._push(time, _call, action, subject)
 
@@ -208,5 +208,5 @@ class Engine:
         self._carry_out(process, process.node.wake(process.local))
 
 
-def _call(action: Callable[[Any], None], argument: Any) -> None:
+def _call(action: Callable[[Any], object], argument: Any) -> None:
     action(argument)

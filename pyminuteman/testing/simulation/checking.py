@@ -1,0 +1,170 @@
+"""Stand-ins in simulated time for what runs a node's probes and health checks."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from math import inf
+from random import Random
+from typing import Final, NamedTuple
+
+from pyminuteman.controller.backends.probes import Probe, Probes
+from pyminuteman.controller.backends.steering import CheckKey
+from pyminuteman.health.checks import HTTPCheck, TCPCheck
+from pyminuteman.health.hysteresis import Hysteresis
+from pyminuteman.health.monitor import Health, Target
+from pyminuteman.health.results import Result
+from pyminuteman.testing.simulation.machines import Machines, Reply
+from pyminuteman.vips.model import BackendKey
+
+_PROBES_AT_ONCE: Final = 256
+_STALL_FACTOR: Final = 1.5
+"""A timeout that fires this much too late makes an attempt void, as in :mod:`pyminuteman.health.attempts`."""
+
+
+class _Attempt(NamedTuple):
+    """A connection with a deadline."""
+
+    began_at: float
+    timeout_seconds: float
+    reply: Reply
+
+    @property
+    def ends_at(self) -> float:
+        return self.began_at + min(self.timeout_seconds, self.reply.seconds)
+
+    @property
+    def is_answered(self) -> bool:
+        return self.reply.seconds <= self.timeout_seconds
+
+    def result(self, now: float) -> Result | None:
+        """What a process sees that looks at it ``now``. None if it is void, because the process stood still."""
+        if now - self.began_at > self.timeout_seconds * _STALL_FACTOR:
+            return None
+        return self.reply.result if self.is_answered else Result.SILENT
+
+
+def _reason(result: Result | None) -> str:
+    return "" if result is Result.PASSED else str(result)
+
+
+class Prober:
+    """A stand-in for :class:`~pyminuteman.controller.backends.prober.Prober`, on the machine at ``address``."""
+
+    def __init__(self, probes: Probes, machines: Machines, address: str) -> None:
+        self._probes = probes
+        self._machines = machines
+        self._address = address
+        self._running: list[tuple[Probe, _Attempt]] = []
+        self._listening: list[tuple[Probe, _Attempt]] = []
+        """The probes that have timed out, and will get a late answer."""
+
+    @property
+    def due(self) -> float:
+        return min((self._probes.due, *(attempt.ends_at for _, attempt in self._running + self._listening)))
+
+    def run(self, now: float) -> bool:
+        """Begin and end the probes that are due; return whether a result is news."""
+        news = [self._end(probe, attempt, now) for probe, attempt in _take_ended(self._running, now)]
+        for probe, attempt in _take_ended(self._listening, now):
+            if (result := attempt.result(now)) is not None:
+                news.append(self._probes.record_late(probe, result, _reason(result), now))
+        for probe in self._probes.take(now, _PROBES_AT_ONCE - len(self._running)):
+            reply = self._machines.dial(self._address, probe.place, is_http=bool(probe.path))
+            if probe.refusal_passes and reply.result is Result.REFUSED:
+                reply = Reply(Result.PASSED, reply.seconds)
+            self._running.append((probe, _Attempt(now, probe.timeout_seconds, reply)))
+        return any(news)
+
+    def _end(self, probe: Probe, attempt: _Attempt, now: float) -> bool:
+        result = attempt.result(now)
+        patient = attempt._replace(timeout_seconds=probe.listen_seconds)
+        if result in {None, Result.SILENT} and patient.is_answered:
+            self._listening.append((probe, patient))
+        return self._probes.record(probe, result, _reason(result), now)
+
+
+def _take_ended(attempts: list[tuple[Probe, _Attempt]], now: float) -> list[tuple[Probe, _Attempt]]:
+    ended = [one for one in attempts if one[1].ends_at <= now]
+    attempts[:] = [one for one in attempts if one[1].ends_at > now]
+    return ended
+
+
+@dataclass(slots=True)
+class _Watched:
+    target: Target
+    state: Hysteresis
+    health: Health
+    attempt: _Attempt | None = None
+
+    @property
+    def due(self) -> float:
+        return self.state.due if self.attempt is None else self.attempt.ends_at
+
+    def end(self, attempt: _Attempt, now: float) -> bool:
+        """Record a check; return whether the verdict changed."""
+        self.attempt = None
+        result = attempt.result(now)
+        if result is None:
+            self.state.postpone(now)
+            return False
+        before = self.health
+        passed = result is Result.PASSED
+        has_changed = self.state.record(passed, now, is_silent=result is Result.SILENT)
+        self.health = Health(
+            self.state.healthy,
+            self.state.confirmed,
+            since=now if has_changed else before.since,
+            reason=_reason(result),
+            checked_at=now,
+            took_seconds=now - attempt.began_at,
+            failure=before.failure if passed else result,
+            has_passed=passed or before.has_passed,
+        )
+        return self.health.verdict is not before.verdict
+
+
+class Checks:
+    """A stand-in for :class:`~pyminuteman.health.monitor.Monitor`, on the machine at ``address``."""
+
+    def __init__(self, rng: Random, machines: Machines, address: str) -> None:
+        self._rng = rng
+        self._machines = machines
+        self._address = address
+        self._watched: dict[CheckKey, _Watched] = {}
+        self.due = inf
+        """The time of the next check or result."""
+
+    def watch(self, targets: Mapping[CheckKey, Target], now: float) -> None:
+        self._watched = {key: one for key, one in self._watched.items() if targets.get(key) == one.target}
+        for key, target in targets.items():
+            if key not in self._watched:
+                state = Hysteresis(target.policy, self._rng, now)
+                self._watched[key] = _Watched(target, state, Health(state.healthy, confirmed=False, since=now))
+        self._schedule()
+
+    def run(self, now: float) -> bool:
+        """Run the checks that are due; return whether any verdict changed."""
+        if now < self.due:
+            return False
+        has_changed = False
+        for one in self._watched.values():
+            if one.due > now:
+                continue
+            if one.attempt is None:
+                one.attempt = _Attempt(now, one.target.policy.timeout_seconds, self._dial(one.target))
+            else:
+                has_changed |= one.end(one.attempt, now)
+        self._schedule()
+        return has_changed
+
+    def known(self) -> dict[CheckKey, Health]:
+        return {key: one.health for key, one in self._watched.items()}
+
+    def _schedule(self) -> None:
+        self.due = min((one.due for one in self._watched.values()), default=inf)
+
+    def _dial(self, target: Target) -> Reply:
+        check = getattr(target.check, "check", target.check)  # a check at another port wraps the real one
+        assert isinstance(check, TCPCheck | HTTPCheck), "no other checks are simulated"
+        return self._machines.dial(self._address, BackendKey(check.address, check.port), is_http=isinstance(check, HTTPCheck))

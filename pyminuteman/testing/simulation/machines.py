@@ -1,0 +1,142 @@
+"""Simulated machines and their servers, and what becomes of a connection between them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from math import inf
+from random import Random
+from typing import Final, NamedTuple
+
+from pyminuteman.controller.kernel.ledger import Ledger
+from pyminuteman.health.results import Result
+from pyminuteman.ipvs.records import DESTINATION
+from pyminuteman.testing.fake_kernel import FakeKernel
+from pyminuteman.testing.simulation.vip_sources import VIPSource
+from pyminuteman.vips.model import BackendKey
+
+REPEAT_SECONDS: Final = 1.0
+"""Linux repeats an unanswered SYN after this time (TCP_TIMEOUT_INIT), and then doubles it."""
+_SYN_SECONDS: Final = (0.0, REPEAT_SECONDS, 3 * REPEAT_SECONDS, 7 * REPEAT_SECONDS)
+_NEAR_SECONDS: Final = 0.001
+_WEIGHT: Final = 3
+"""The weight's index in a destination record."""
+
+
+class Reply(NamedTuple):
+    """The answer to a connection, and how long after the first SYN it comes."""
+
+    result: Result
+    seconds: float
+
+
+_NO_REPLY: Final = Reply(Result.SILENT, inf)
+
+
+@dataclass(slots=True, eq=False)
+class Machine:
+    """The state of a host that outlives its daemon. ``kernel`` and ``ledger`` are lost when the power goes off."""
+
+    address: str
+    kernel: FakeKernel = field(default_factory=FakeKernel)
+    ledger: Ledger = field(default_factory=lambda: Ledger(None, boot=""))
+    sources: list[VIPSource] = field(default_factory=list)
+    is_on: bool = True
+
+    def weight(self, service: bytes, destination: bytes) -> int | None:
+        """A destination's weight in the kernel; None if it is missing."""
+        entry = self.kernel.services.get(service)
+        row = None if entry is None else entry.destinations.get(destination)
+        return None if row is None else int(DESTINATION.unpack(row)[_WEIGHT])
+
+
+class Machines:
+    """All machines and their servers.
+
+    Attributes:
+        by_address: The machines that run daemons.
+        servers: The servers that accept connections, on any machine.
+        blocked: The servers that one machine cannot connect to although others can, with what it gets instead.
+        version: Goes up with each change of those.
+        replicas: The servers that accept connections, but fail an HTTP check.
+        away_until: When a machine, by its address, or one server is reachable again.
+        round_trips: The seconds that a machine's distance adds to a round trip, by its address.
+        overloaded: The share of SYNs that find a server's accept queue full.
+        loss: The share of packets that the network loses.
+        clock: Returns the simulation's time.
+    """
+
+    def __init__(self, rng: Random) -> None:
+        self.by_address: dict[str, Machine] = {}
+        self.servers: set[BackendKey] = set()
+        self.blocked: dict[tuple[str, BackendKey], Result] = {}
+        self.version = 0
+        self.replicas: set[BackendKey] = set()
+        self.away_until: dict[str | BackendKey, float] = {}
+        self.round_trips: dict[str, float] = {}
+        self.overloaded: dict[BackendKey, float] = {}
+        self.loss = 0.0
+        self.clock: Callable[[], float] = lambda: 0.0
+        self._rng = rng
+
+    def add(self, address: str, sources: list[VIPSource]) -> None:
+        self.by_address[address] = Machine(address, sources=sources)
+
+    def switch(self, address: str, *, on: bool) -> None:
+        """Power a machine on or off; powering off clears its table."""
+        machine = self.by_address[address]
+        machine.is_on = on
+        if not on:
+            machine.kernel, machine.ledger = FakeKernel(), Ledger(None, boot="")
+        self.version += 1
+
+    def serve(self, backend: BackendKey, *, on: bool) -> None:
+        (self.servers.add if on else self.servers.discard)(backend)
+        self.version += 1
+
+    def is_there(self, address: str) -> bool:
+        """Whether a machine answers at all."""
+        machine = self.by_address.get(address)
+        return machine is None or machine.is_on
+
+    def block(self, client: str, backend: BackendKey, result: Result | None) -> None:
+        """Let a firewall refuse or drop one machine's connections to a server; None ends that."""
+        self.blocked.pop((client, backend), None)
+        if result is not None:
+            self.blocked[client, backend] = result
+        self.version += 1
+
+    def connect(self, client: str, backend: BackendKey) -> Result:
+        """What becomes of a connection from the machine at this address, if none of its packets is lost."""
+        if not self.is_there(backend.address):
+            return Result.SILENT
+        return self.blocked.get((client, backend), Result.PASSED if backend in self.servers else Result.REFUSED)
+
+    def dial(self, client: str, server: BackendKey, *, is_http: bool = False) -> Reply:
+        """Open one connection, which may be delayed or lose packets. With ``is_http``, make a health check over it."""
+        result = self.connect(client, server)
+        if result is Result.SILENT:
+            return _NO_REPLY
+        sent_at = next((at for at in _SYN_SECONDS if self._gets_through(client, server, self.clock() + at)), None)
+        if sent_at is None:
+            return _NO_REPLY
+        round_trip = self._round_trip_seconds(client, server.address)
+        if not is_http or result is Result.REFUSED:
+            return Reply(result, sent_at + round_trip)
+        return Reply(Result.FAILED if server in self.replicas else result, sent_at + 2 * round_trip)
+
+    def _gets_through(self, client: str, server: BackendKey, at: float) -> bool:
+        if at < self.away_until.get(server, -inf):
+            return False
+        if self._rng.random() < self.overloaded.get(server, 0.0):
+            return False
+        if client == server.address:
+            return True  # it does not cross the network
+        if any(at < self.away_until.get(address, -inf) for address in (client, server.address)):
+            return False
+        return self._rng.random() < (1 - self.loss) ** 2  # the SYN and its answer
+
+    def _round_trip_seconds(self, client: str, server: str) -> float:
+        if client == server:
+            return _NEAR_SECONDS
+        return _NEAR_SECONDS + max(self.round_trips.get(client, 0.0), self.round_trips.get(server, 0.0))

@@ -1,0 +1,30 @@
+"""While every backend is healthy, no connection is refused or cut; and the checker finds each fault that once broke this."""
+
+from __future__ import annotations
+
+import pytest
+
+from pyminuteman.testing.simulation.calm_days import run_seed
+from tests.simulation import calm_faults
+
+FAULTS = {
+    # Each with a seed that finds it. That one is tried first, which saves up to a minute.
+    calm_faults.silence_is_proof: 1,
+    calm_faults.suspicion_is_proof: 0,
+    calm_faults.probes_are_impatient: 38,
+    calm_faults.doubts_have_no_limit: 17,
+    calm_faults.slow_start_changes_the_scheduler: 0,
+}
+
+
+@pytest.mark.parametrize("seed", [*range(5), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(5, 60))])
+def test_harmless_events_do_no_harm(seed: int) -> None:
+    outcome = run_seed(seed)
+    assert not outcome.findings, "\n".join((*outcome.story[-40:], *outcome.findings))
+    assert outcome.judged["syncs"]
+
+
+@pytest.mark.parametrize("plant", FAULTS, ids=lambda plant: plant.__name__)
+def test_a_planted_fault_is_found(plant, monkeypatch: pytest.MonkeyPatch) -> None:
+    plant(monkeypatch)
+    assert any(run_seed(seed).findings for seed in (FAULTS[plant], *range(60)))
