@@ -50,9 +50,9 @@ SLOW_START_LANES = {
     "haproxy-slow": Lane("HAProxy, `slowstart`", 7, "127.0.0.1", 8004, slow_start_seconds=RAMP_SECONDS),
 }
 SECONDS_BEFORE_JOINING = 160
-"""IPVS counts a closed connection for 120 s. A slow start of the first three backends is over after 150 s."""
+"""IPVS counts a closed connection for 120 s."""
 SECONDS_AFTER_JOINING = 210
-"""Our service returns to `wlc` after 150 s."""
+"""The counts of a flood under `wlc` expire after 120 s, and the share then swings again."""
 
 CALM_DAYS = "calm-days"
 """The table of days on which nothing is broken. It has its own lanes too."""

@@ -19,7 +19,7 @@ RESULTS = HERE / "results" / "slow_start.json"
 PAGE = RESULTS.with_suffix(".md")
 _AFTER_RAMP = RAMP_SECONDS + 10
 _EDGES = (*range(0, _AFTER_RAMP, 5), *range(_AFTER_RAMP, 140, 20), *range(140, 170, 5), 170, 190, SECONDS_AFTER_JOINING)
-"""The intervals are short during the ramp, and around our service's return to `wlc`."""
+"""The intervals are short during the ramp, and after the counts of a flood under `wlc` have expired."""
 
 
 def share(figures: Row, start: int, end: int) -> float | None:
