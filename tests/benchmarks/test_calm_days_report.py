@@ -57,7 +57,6 @@ def test_a_day_whose_guest_ends_early_keeps_its_saved_row(tmp_path: Path, monkey
     assert [one["title"] for one in pages[0]["scenarios"].values()] == ["new", "a day"]
 
 
-@pytest.mark.skipif(not calm_days_report.RESULTS.exists(), reason="no run has been saved")
 def test_the_page_shows_the_saved_run(tmp_path: Path) -> None:
     page = tmp_path / "calm_days.md"
     calm_days_report.save(json.loads(calm_days_report.RESULTS.read_text()), page)

@@ -8,12 +8,12 @@ from pyminuteman.testing.simulation.calm_days import run_seed
 from tests.simulation import calm_faults
 
 FAULTS = {
-    # Each with a seed that finds it. That one is tried first, which saves up to a minute.
-    calm_faults.silence_is_proof: 1,
-    calm_faults.suspicion_is_proof: 0,
-    calm_faults.probes_are_impatient: 38,
-    calm_faults.doubts_have_no_limit: 17,
-    calm_faults.slow_start_changes_the_scheduler: 0,
+    # Each with the harm that it does, and a seed that shows it. That seed is tried first, which saves up to a minute.
+    calm_faults.silence_is_proof: ("to the replica", 1),
+    calm_faults.suspicion_is_proof: ("cuts connections", 0),
+    calm_faults.probes_are_impatient: ("for too long", 38),
+    calm_faults.doubts_have_no_limit: ("for too long", 17),
+    calm_faults.slow_start_changes_the_scheduler: ("changed the scheduler", 0),
 }
 
 
@@ -27,4 +27,5 @@ def test_harmless_events_do_no_harm(seed: int) -> None:
 @pytest.mark.parametrize("plant", FAULTS, ids=lambda plant: plant.__name__)
 def test_a_planted_fault_is_found(plant, monkeypatch: pytest.MonkeyPatch) -> None:
     plant(monkeypatch)
-    assert any(run_seed(seed).findings for seed in (FAULTS[plant], *range(60)))
+    harm, first = FAULTS[plant]
+    assert any(harm in finding for seed in (first, *range(60)) for finding in run_seed(seed).findings)

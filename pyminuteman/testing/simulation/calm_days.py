@@ -170,6 +170,10 @@ class _Day:
         for host in self.world.hosts:
             self.world.ask(host, lambda core, now: core.read_sources(now) if isinstance(core, BalancerCore) else [])
 
+    def one_daemon_restarts(self) -> None:
+        """A daemon restarts, and has time to program its kernel."""
+        self.run(self._restart(self.rng.choice(self.world.hosts)) + _SETTLED_SECONDS)
+
     def _stall(self, host: Host) -> float:
         seconds = self.rng.choice((0.5, 3.0, 15.0))
         self.log(f"{host.name}'s daemon stalls for {seconds:.1f} s")
@@ -208,6 +212,7 @@ def run_seed(seed: int, story: Story | None = None) -> Outcome:
         for _ in range(day.rng.randint(2, 3)):
             day.rng.choice(events)()
         day.run(_SETTLED_SECONDS)
+        day.one_daemon_restarts()  # mild events change no table, and the checker would then have seen nothing
     except SimulationFailed as error:
         findings.append(f"{error}: {error.__cause__!r}")
     return Outcome(seed, (*day.calm.findings, *findings), tuple(story.last()), {"syncs": day.calm.syncs})
