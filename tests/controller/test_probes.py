@@ -51,6 +51,16 @@ def test_a_flood_of_false_reports_ejects_nothing_and_causes_few_probes(failure) 
     assert host.states.probes.backends == {}
 
 
+def test_the_probes_that_clients_cause_keep_no_fixed_rhythm() -> None:
+    """In step with a server that accepts twice a second, they would always find room in its queue."""
+    host = Host(web())
+    for _ in range(2000):
+        host.reports(SILENT, 1)
+        host.run(0.01)
+    tenths_of_its_period = {int(probe.began_at % 0.5 * 20) for _, probe in host.probed}
+    assert len(tenths_of_its_period) >= 6
+
+
 @pytest.mark.parametrize(("failure", "seconds"), [(REFUSED, 0.01), (SILENT, 0.41)])
 def test_a_failing_backend_is_ejected_probed_with_back_off_and_returns(failure, seconds) -> None:
     host = Host(web())

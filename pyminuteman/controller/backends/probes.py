@@ -64,6 +64,8 @@ class _Scheduled:
     is_repeating: bool = False
     """Whether the last probe was silent, and this one decides."""
     round_trip_seconds: float = 0.0
+    jitter: float = 1.0
+    """A number from 0 to 1 that is drawn with each result. It keeps the next probe from coming at a fixed time."""
 
 
 @dataclass(slots=True, eq=False, kw_only=True)
@@ -300,7 +302,8 @@ class Probes:
             probes.answered_at = now
         if result is Result.PASSED and not probe.path:
             probes.round_trip_seconds = min(now - probe.began_at, LISTEN_SECONDS)
-        self._schedule(probe.subject, probes, now + pause * self.rng.uniform(0.9, 1))
+        probes.jitter = self.rng.random()
+        self._schedule(probe.subject, probes, now + pause * (0.9 + 0.1 * probes.jitter))
         return is_news
 
     def _find(self, subject: BackendKey | str) -> BackendProbes | HostProbes | None:

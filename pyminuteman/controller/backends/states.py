@@ -360,7 +360,9 @@ class BackendStates:
         """Probe because a client's connection to one of these backends fails."""
         pause = _REFUSED_PAUSE_SECONDS if failure is Result.REFUSED else _SILENT_PAUSE_SECONDS
         for backend in nsmallest(_SUSPECTS_MAX, filter(self._is_up, backends), key=self._checked_at):
-            earliest = self._probes_of(vip, backend).checked_at + pause
+            probes = self._probes_of(vip, backend)
+            # With a fixed pause, probes can fall in step with a server that accepts at intervals, and always find room.
+            earliest = probes.checked_at + pause * (1 + 0.5 * probes.jitter)
             self.probes.ask(backend.key, max(now, earliest))
 
     def usable(self, vip: VIP, like: str) -> list[Backend]:
