@@ -61,6 +61,34 @@ def test_the_probes_that_clients_cause_keep_no_fixed_rhythm() -> None:
     assert len(tenths_of_its_period) >= 6
 
 
+def after_a_short_silence() -> Host:
+    host = Host(web())
+    host.fails(SILENT, 1)
+    host.run(0.6)
+    host.answers.clear()
+    host.run(0.4)
+    return host
+
+
+def test_a_backend_whose_queue_was_full_waits_until_its_clients_have_gone_elsewhere() -> None:
+    host = after_a_short_silence()
+    assert host.out() == {1: "waiting"}
+    host.run(2.5)
+    assert host.out() == {}
+
+
+def test_after_a_lapse_one_silent_probe_is_enough_if_a_client_waits_too() -> None:
+    host = after_a_short_silence()
+    host.run(4)
+    host.fails(SILENT, 1)
+    before = len(host.times(key(1)))
+    while len(host.times(key(1))) == before:
+        host.run(0.01)
+    host.answers.clear()  # a repeat would find room
+    host.run(0.5)
+    assert host.out() == {1: "waiting"}
+
+
 @pytest.mark.parametrize(("failure", "seconds"), [(REFUSED, 0.01), (SILENT, 0.41)])
 def test_a_failing_backend_is_ejected_probed_with_back_off_and_returns(failure, seconds) -> None:
     host = Host(web())

@@ -7,8 +7,9 @@ A probe is the beginning of one TCP connection. Times are seconds of a monotonic
 3. A probe waits twice the last measured round trip. After that it counts as missed, but goes on listening. A late answer is
    still an answer, and is no flap.
 4. A silence that ends soon is a *lapse*. An overloaded server has many and a dead one has none, so after a lapse it takes
-   longer until a silence is believed.
-5. A backend that fails again within :data:`FLAP_SECONDS` of its return must then answer for a while, which doubles each time.
+   longer until a silence is believed. But one silent probe then steers connections away, if a client's packet was lost too.
+5. A backend that returns from a short silence must answer for a while. So must one that fails again within
+   :data:`FLAP_SECONDS` of its return, and that while doubles each time.
 6. A host is probed at its daemon's port and, if that is silent, at one backend. A refusal is an answer.
 """
 
@@ -336,7 +337,7 @@ class Probes:
             # A longer gap since the last probe is a pause of this process, in which the backend may have answered.
             gap = now - probes.checked_at if probes.result is Result.SILENT else 0.0
             probes.silent_seconds += max(probe.timeout_seconds, min(gap, probe.timeout_seconds + _BACKOFF_MIN_SECONDS))
-            probes.is_repeating = not probes.is_repeating and not probes.fails
+            probes.is_repeating = _may_be_a_lost_packet(probes)
             if probes.is_repeating:
                 return False
         else:
@@ -364,6 +365,14 @@ class Probes:
         if probes.is_watched or probes.lapses:
             return _WATCH_SECONDS
         return inf
+
+
+def _may_be_a_lost_packet(probes: BackendProbes) -> bool:
+    """Whether a silent probe must be repeated before it counts."""
+    if probes.is_repeating or probes.fails:
+        return False
+    # After a lapse, a client's lost packet and a probe's are no coincidence. A repeat would often find room in a full queue.
+    return not (probes.lapses and probes.is_asked_for)
 
 
 def _pause_after_failure(probes: BackendProbes, now: float) -> float:
@@ -413,6 +422,9 @@ def _note_pass(probes: BackendProbes, now: float, *, is_late: bool) -> None:
         probes.streak = 0
         if not is_late:  # else it never failed: the probe was impatient
             probes.flaps += probes.is_flap
+            if probes.result is Result.SILENT and probes.lapses:
+                # A queue that was full has room for this probe, and not yet for the clients that are about to repeat their SYNs.
+                probes.flaps = max(probes.flaps, 1)
             probes.returned_at = now
     probes.has_answered = True
     probes.must_prove = False
