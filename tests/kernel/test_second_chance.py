@@ -18,6 +18,7 @@ from typing import Any
 import pytest
 
 from pyminuteman.api.client import DaemonClient
+from pyminuteman.api.routes import _METRICS_SECONDS
 from pyminuteman.host import firewall
 from pyminuteman.host.findings import Severity
 from pyminuteman.host.second_chance.filter import check_second_chance, remove_leftovers
@@ -82,6 +83,7 @@ class Site(BalancedHost):
             return [row.weight for service, rows in table.snapshot().items() if service.key.port == port for row in rows]
 
     def counters(self) -> dict[str, str]:
+        time.sleep(_METRICS_SECONDS)  # the daemon repeats its last answer for this long
         with DaemonClient(self.cluster.socket(HOST), timeout_seconds=PATIENCE_SECONDS) as client:
             text = client.text("/metrics")
         return dict(re.findall(r"(?m)^minuteman_(second_chance_\w+|probes_total) (\S+)", text))
