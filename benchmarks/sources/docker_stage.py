@@ -82,7 +82,7 @@ def have_read(cluster: DaemonCluster, engines: Sequence[Dockerd]) -> None:
 
 
 @contextmanager
-def open_stage(size: int = 5, engines: int = 1) -> Iterator[DockerStage]:
+def open_stage(size: int = 5, engines: int = 1, settings: Mapping[str, str] | None = None) -> Iterator[DockerStage]:
     """All daemons know each other, and no container runs.
 
     Raises:
@@ -91,7 +91,7 @@ def open_stage(size: int = 5, engines: int = 1) -> Iterator[DockerStage]:
     with ExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="minuteman-", dir=MEMORY)))
         starter = (*RELAYED, "pyminuteman.testing.warm_starter")
-        cluster = stack.enter_context(DaemonCluster(size, directory, starter=starter))
+        cluster = stack.enter_context(DaemonCluster(size, directory, settings=settings, starter=starter))
         running = [stack.enter_context(open_dockerd(cluster.netns(node))) for node in range(engines)]
         for node in range(size):
             with Links(cluster.netns(node)) as links:  # where daemons would make a dummy, which not every machine has

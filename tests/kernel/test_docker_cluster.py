@@ -44,7 +44,8 @@ RATE = 40
 @pytest.fixture(scope="module")
 def running_stage(request: pytest.FixtureRequest) -> Iterator[DockerStage]:
     require_guest(request.config)
-    with open_stage(size=3) as stage:
+    # These daemons reach their kernels through a relay, which has no list of connections. So every drain takes its whole time.
+    with open_stage(size=3, settings={"ipvs.drain_seconds": "10"}) as stage:
         yield stage
 
 
