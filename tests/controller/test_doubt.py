@@ -159,6 +159,18 @@ def test_a_vip_that_is_overloaded_as_a_whole_keeps_all_its_backends() -> None:
         stays(host, dict.fromkeys(range(1, 5), 1), 0.5)
 
 
+def test_the_overload_of_its_siblings_explains_a_first_silence_but_not_for_ever() -> None:
+    host = Host(web(**STRICT))
+    lapse(host, 2, 3)
+    host.answers = {key(1): SILENT}
+    timing_out = replace(bad(SILENT, has_passed=True), since=host.now)
+    host.knows(checks={key(1): timing_out}, only_connects=lambda _: True)
+    host.run(6)
+    assert host.weights()[1] == 0, "it keeps its connections"
+    host.run(6)
+    assert 1 not in host.weights()
+
+
 def test_overload_explains_the_timeouts_of_a_check_and_a_report() -> None:
     host = Host(web(**STRICT))
     lapse(host, 1, 2, 3)

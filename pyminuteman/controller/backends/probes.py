@@ -82,6 +82,7 @@ class BackendProbes(_Scheduled):
         reported: The check that another node reports as failing: "" for TCP, or an HTTP path. Probes then make that check.
         own_path: The HTTP path that it must pass while ``must_prove``, until ``own_path_until``.
         silent_seconds: For how long probes have seen its present silence. Time in which this process stood still is left out.
+        has_strained_sibling: Whether another backend of one of its VIPs had lapses when this silence was still short.
         returned_at: When it last passed a probe after a failure.
         is_on_probation: Whether it answers, but not yet for long enough.
         is_flap: Whether its present failure may count as a flap.
@@ -99,6 +100,7 @@ class BackendProbes(_Scheduled):
     own_path: str = ""
     own_path_until: float = -inf
     silent_seconds: float = 0.0
+    has_strained_sibling: bool = False
     lapses: int = 0
     lapsed_at: float = -inf
     returned_at: float = -inf
@@ -113,7 +115,8 @@ class BackendProbes(_Scheduled):
     @property
     def has_lasting_silence(self) -> bool:
         """Whether it has been silent for longer than lost packets or its load can explain."""
-        return self.silent_seconds >= _LASTING_SECONDS[min(self.lapses, len(_LASTING_SECONDS) - 1)]
+        lapses = max(self.lapses, self.has_strained_sibling)  # they share their clients, and so their load
+        return self.silent_seconds >= _LASTING_SECONDS[min(lapses, len(_LASTING_SECONDS) - 1)]
 
     @property
     def is_dead(self) -> bool:
@@ -401,6 +404,7 @@ def _end_silence(probes: BackendProbes, probe: Probe, now: float, *, is_late: bo
     elif now - probes.lapsed_at > _STRAIN_SECONDS:
         probes.lapses = 0
     probes.silent_seconds = 0.0
+    probes.has_strained_sibling = False
     probes.is_repeating = False
 
 

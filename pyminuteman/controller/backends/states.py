@@ -295,6 +295,10 @@ class BackendStates:
             return {}
         probed = {key: self.probes.backends[key] for key in keys if key in self.probes.backends}
         silent = {key: probes for key, probes in probed.items() if probes.result is Result.SILENT}
+        if any(probes.lapses for probes in probed.values()):
+            for probes in silent.values():
+                if not probes.has_lasting_silence:
+                    probes.has_strained_sibling = True
         others_answer = {is_ipv6: self._others_answer(vip, silent, now, is_ipv6=is_ipv6) for is_ipv6 in (False, True)}
         troubles: dict[BackendKey, Trouble] = {}
         for key, probes in probed.items():
