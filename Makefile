@@ -71,7 +71,7 @@ test-long: ## what `make test-all` adds on the first kernel
 test-qemu: ## the tests that matter most on a second kernel: Debian's own, of several CPUs and with nftables
 	@tools/install.sh qemu
 	@echo "QEMU emulates a machine: it takes half a minute to boot and to find the tests, before the first one ends" >&2
-	@$(PYTEST_TWICE) -q --numprocesses 2 $(BY_FILE) --kernel=qemu --kernel-required $(ON_QEMU) \
+	@$(PYTEST_TWICE) --kernel=qemu --kernel-required $(ON_QEMU) \
 		-k "not fake and not puppet and not (test_packet_filter.py and iptables) and ($(SECOND_CHANCE_ON_QEMU))" $(ARGS)
 
 test-install: ## the release of `make dist` on a fresh Debian 12 and 13, upgraded and removed, and the image; half an hour, as root
