@@ -10,6 +10,7 @@ from typing import Final, NamedTuple
 
 from pyminuteman.controller.backends.probes import Probe, Probes
 from pyminuteman.controller.backends.steering import CheckKey
+from pyminuteman.health.attempts import _STALL_FRACTION
 from pyminuteman.health.checks import HTTPCheck, TCPCheck
 from pyminuteman.health.hysteresis import Hysteresis
 from pyminuteman.health.monitor import Health, Target
@@ -18,8 +19,6 @@ from pyminuteman.testing.simulation.machines import Machines, Reply
 from pyminuteman.vips.model import BackendKey
 
 _PROBES_AT_ONCE: Final = 256
-_STALL_FACTOR: Final = 1.5
-"""A timeout that fires this much too late makes an attempt void, as in :mod:`pyminuteman.health.attempts`."""
 
 
 class _Attempt(NamedTuple):
@@ -39,7 +38,7 @@ class _Attempt(NamedTuple):
 
     def result(self, now: float) -> Result | None:
         """What a process sees that looks at it ``now``. None if it is void, because the process stood still."""
-        if now - self.began_at > self.timeout_seconds * _STALL_FACTOR:
+        if now - self.began_at > self.timeout_seconds * (1 + _STALL_FRACTION):
             return None
         return self.reply.result if self.is_answered else Result.SILENT
 
