@@ -128,8 +128,11 @@ async def test_reloads_that_change_nothing_write_nothing(files: Files) -> None:
     files.source("more", 'publish = "all"\n[source.health]\ncheck = "exec:/bin/true"\ntimeout_seconds = 60\nfall = 9')
     files.vips("more", VIPKey.tcp("11.0.0.2", 80), 1, 2)
     async with bench(files) as one:
-        await until_async(lambda: list(one.weights().values()) == [1, 1, 1])
         await until_async(lambda: [health.confirmed for health in one.node.default_checks.values()] == [True, True])
+        # Between the first pass and the second, the unchecked backend was out. The kernel may not have caught up with either yet.
+        await one.looked()
+        await until_async(lambda: list(one.weights().values()) == [1, 1, 1])
+        await one.looked()
         await until_async(lambda: one.publishes("11.0.0.1") and one.publishes("11.0.0.2"))
         operations, said = one.kernel.operations, dict(one.node.store.own())
         runners, version = list(one.node.runners), one.node.membership.me
