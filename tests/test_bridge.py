@@ -120,6 +120,29 @@ async def test_however_a_program_ends_it_says_goodbye_and_keeps_its_exception(wh
             await until_async(lambda: [one.status for one in runner.members().values()] == [MemberStatus.LEFT])
 
 
+SIGNAL_THAT_WAKES_NOBODY = """
+import asyncio, signal, sys, threading
+from pyminuteman.membership import open_membership
+
+async def main():
+    async with open_membership(name="a", bind="127.0.0.1:0"):
+        (ours,) = (thread for thread in threading.enumerate() if thread.name == "pyminuteman")
+        threading.Timer(0.5, signal.pthread_kill, (ours.ident, signal.SIGINT)).start()
+        await asyncio.sleep(600)
+
+try:
+    asyncio.run(main())
+except KeyboardInterrupt:
+    sys.exit(130)
+"""
+
+
+@pytest.mark.slow
+def test_ctrl_c_ends_an_idle_asyncio_program_even_if_it_does_not_interrupt_the_main_thread():
+    done = subprocess.run([sys.executable, "-c", SIGNAL_THAT_WAKES_NOBODY], capture_output=True, check=False, timeout=120)
+    assert (done.stderr, done.returncode) == (b"", 130)
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "program",

@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager
 from functools import wraps
 from types import TracebackType
-from typing import Any, Generic, ParamSpec, TypeVar
+from typing import Any, Final, Generic, ParamSpec, TypeVar
 
 import trio
 
@@ -16,6 +16,9 @@ from pyminuteman.bridge.proxies import Caller, Proxy
 T = TypeVar("T")
 P = ParamSpec("P")
 BlockingT = TypeVar("BlockingT", bound=Proxy)
+
+_SIGNAL_DELAY_SECONDS: Final = 0.25
+"""How long a signal can go unnoticed in an idle asyncio program. To a person at the keyboard, this is still at once."""
 
 
 class Opening(Generic[T, BlockingT]):
@@ -109,6 +112,13 @@ async def _from_asyncio(loop: LoopThread, closed: Callable[[], Exception]) -> As
         nonlocal is_interrupted
         is_interrupted = is_inside and task.cancel()  # as asyncio.TaskGroup does when one of its tasks fails
 
+    def wake_up() -> None:
+        # Python handles a signal only when the main thread runs, and asyncio.run sets no wake-up descriptor. An idle loop
+        # would therefore sleep through a Ctrl-C that reaches one of our threads, or arrives as the loop hands them the GIL.
+        if not ended.done():
+            task.get_loop().call_later(_SIGNAL_DELAY_SECONDS, wake_up)
+
+    wake_up()
     ended.add_done_callback(interrupt)
     try:
         loop.start()
