@@ -222,6 +222,7 @@ class Status(Answer, kw_only=True):
     untold: list[UntoldVIP]
     summary: Summary = field(default_factory=Summary)
     dns: DNS | None = None
+    advice: Annotated[list[str], described("What works, but had better be changed.")] = field(default_factory=list)
 
 
 # Members
@@ -378,6 +379,12 @@ class Backend(Struct, kw_only=True):
     slow_start_percent: Annotated[
         Count | None, described("During its slow start, the percentage of effective_weight that it has reached.")
     ] = None
+    listed_only_by: Annotated[
+        list[Label],
+        described(
+            "The nodes that list it, if other nodes define the VIP without it. Empty if each node lists only its own backends."
+        ),
+    ] = field(default_factory=list)
 
 
 class BackendCounts(Struct):
@@ -412,6 +419,12 @@ class VIP(Struct):
         ),
     ] = ""
     dns_name: Annotated[str, described("The full DNS name of a named VIP; empty if no name leads to it.")] = ""
+    settings: Annotated[
+        dict[str, Any],
+        described(
+            "All settings, with the keys of a VIP file and without secrets. Of another node's check, only the kind is known."
+        ),
+    ] = field(default_factory=dict)
 
 
 class Claimant(Struct):

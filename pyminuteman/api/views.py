@@ -69,7 +69,22 @@ def status_view(observation: Observation) -> schema.Status:
             count=len(observation.desired.names),
             names=[observation.full_name(name) for name in nsmallest(_MAX_NAMES, observation.desired.names)],
         ),
+        advice=_advice(observation),
     )
+
+
+def _advice(observation: Observation) -> list[str]:
+    if not observation.has_default_range:
+        return []
+    addresses = (address for record in observation.desired.names.values() for address in record.addresses)
+    public = next((address for address in addresses if ":" not in address), None)
+    if public is None:
+        return []
+    text = (
+        f"named VIPs get addresses such as {public} from the default range 11.0.0.0/8, which belongs to somebody else on the "
+        'Internet. Set names.ipv4_range on all nodes, for example to "198.19.0.1-198.19.255.255"'
+    )
+    return [text]
 
 
 def member_counts(observation: Observation) -> dict[str, int]:

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from typing import Annotated, NamedTuple
+from dataclasses import replace
+from typing import Annotated, Any, NamedTuple
 
 from pyminuteman.api import schema
 from pyminuteman.api.structs import Struct
@@ -20,6 +21,7 @@ from pyminuteman.vips.model import Backend, BackendKey, VIPKey
 from pyminuteman.vips.names import vip_name
 from pyminuteman.vips.policy import Refusal
 from pyminuteman.vips.resolution import Exclusion, Reason, Resolution
+from pyminuteman.vips.shown import shown_settings
 from pyminuteman.vips.slow_start import full_weight, kernel_scheduler
 
 
@@ -41,7 +43,7 @@ def backends_view(
     return schema.Backends(
         vips=lazy_list(builder.vip(key, resolution) for key, resolution in shown),
         refused=lazy_list(_refusal(builder.names, refusal) for refusal in observation.judgement.refusals),
-        conflicts=[str(conflict) for conflict in observation.desired.conflicts],
+        conflicts=[conflict.describe(builder.names) for conflict in observation.desired.conflicts],
         at=at,
         since=since,
         gone=list(gone),
@@ -85,6 +87,13 @@ class _ViewBuilder:
         self.claims: dict[VIPKey, list[Claim]] = {}
         for claim in observation.judgement.accepted:
             self.claims.setdefault(claim.vip.key, []).append(claim)
+        self.own_checks = {
+            (runner.name, vip.key): vip.settings.check
+            for runner in observation.runners
+            if runner.state is not None
+            for vip in runner.state.vips
+            if vip.settings.check is not None
+        }
 
     def vip(self, key: VIPKey, resolution: Resolution) -> schema.VIP:
         claims = self.claims.get(key, [])
@@ -107,7 +116,36 @@ class _ViewBuilder:
             backends=lazy_list(self.backends(key, resolution, excluded)),
             state=vip_state(resolution),
             dns_name=self.observation.full_name(name) if is_resolved else "",
+            settings=self.settings(resolution, claims),
         )
+
+    def settings(self, resolution: Resolution, claims: Sequence[Claim]) -> dict[str, Any]:
+        """Only the kind of a check reaches the store, so the rest of it is taken from this node's own source."""
+        settings, kind = resolution.vip.settings, None
+        for claim in claims:
+            if claim.check_kind is not None:
+                kind = claim.check_kind
+                if check := self.own_checks.get((claim.source, claim.vip.key)):
+                    settings = replace(settings, check=check)
+                break
+        return shown_settings(settings, kind)
+
+    def partly_listed(self, claims: Sequence[Claim]) -> dict[BackendKey, list[str]]:
+        """The backends that only some of a VIP's defining nodes list, with the names of those."""
+        defining = {claim.node for claim in claims}
+        if len(defining) <= 1:
+            return {}
+        if all(self.runs_on(backend, claim.node) for claim in claims for backend in claim.vip.backends):
+            return {}  # each host contributes its own backends, as with Docker
+        listing: dict[BackendKey, set[str]] = {}
+        for claim in claims:
+            for backend in claim.vip.backends:
+                listing.setdefault(backend.key, set()).add(claim.node)
+        return {key: sorted(map(self.names, nodes)) for key, nodes in listing.items() if nodes != defining}
+
+    def runs_on(self, backend: Backend, node: str) -> bool:
+        host = self.nodes.get(backend.agent)
+        return host is not None and str(host.id) == node
 
     def backends(
         self, vip: VIPKey, resolution: Resolution, excluded: Mapping[BackendKey, Exclusion]
@@ -127,8 +165,9 @@ class _ViewBuilder:
         }
         all_fail = any(failure.reason is Reason.UNHEALTHY for failure in resolution.failed_open)
         kernel = _Kernel(services, rows, connections, all_fail, dict(resolution.slow_starts))
+        partly_listed = self.partly_listed(self.claims.get(vip, ()))
         for backend in resolution.vip.backends:
-            yield self.backend(vip, backend, excluded.get(backend.key), kernel)
+            yield self.backend(vip, backend, excluded.get(backend.key), kernel, partly_listed.get(backend.key, []))
 
     def backend(
         self,
@@ -136,6 +175,7 @@ class _ViewBuilder:
         backend: Backend,
         exclusion: Exclusion | None,
         kernel: _Kernel,
+        listed_only_by: list[str],
     ) -> schema.Backend:
         observation, key = self.observation, backend.key
         rows, services = kernel.rows, kernel.services
@@ -184,6 +224,7 @@ class _ViewBuilder:
             ejections=observation.ejections.get((vip, key), 0),
             retried=observation.retried.get(key, 0),
             slow_start_percent=kernel.slow_starts.get(key),
+            listed_only_by=listed_only_by,
         )
 
     def detail(self, exclusion: Exclusion | None) -> str:

@@ -57,6 +57,12 @@ class Application:
         with self.backend() as backend:
             yield IPVSTable(scope=Scope.services(()), backend=backend)
 
+    @property
+    def can_ask(self) -> bool:
+        if self.interactive is None:
+            return sys.stdin.isatty() and sys.stderr.isatty()
+        return self.interactive
+
     def confirm(self, what: Sequence[str], question: str, *, yes: bool) -> None:
         """Ask ``question`` (given without its question mark) about the lines ``what``, unless ``yes`` or there are none.
 
@@ -65,14 +71,11 @@ class Application:
         """
         if yes or not what:
             return
-        interactive = self.interactive
-        if interactive is None:
-            interactive = sys.stdin.isatty() and sys.stderr.isatty()
         shown = [f"  {line}" for line in what[:_SHOWN]]
         if len(what) > _SHOWN:
             shown.append(f"  and {len(what) - _SHOWN} more")
         listed = "\n".join(map(clean, shown))
-        if not interactive:
+        if not self.can_ask:
             raise Refused(f"{question}?\n{listed}\nNo terminal to ask on: use --yes to confirm. Nothing was changed.")
         click.echo(f"{clean(question)}?\n{listed}\n[y/N] ", err=True, nl=False)
         if sys.stdin.readline().strip().lower() not in {"y", "yes"}:

@@ -20,7 +20,7 @@ from pyminuteman.cli.exit_codes import Stopped
 from pyminuteman.cli.options import examples, output
 from pyminuteman.cli.terminal import clean, out
 from pyminuteman.cli.times import age
-from pyminuteman.strings import counted
+from pyminuteman.strings import abbreviate, counted
 
 
 @click.command("backends", epilog=examples("minuteman backends tcp://11.0.0.1:80", "minuteman backends --out"))
@@ -135,6 +135,8 @@ def why_out(backend: Plain, now: datetime) -> str:
     if health is not None and not health["healthy"]:
         when = "" if health["checked_at"] is None else f" {age(health['checked_at'], now)} ago"
         words.append(f"its check failed{when}: {health['reason'] or 'not healthy'}")
+    if nodes := backend.get("listed_only_by"):
+        words.append(f"listed only by {abbreviate(nodes)}")
     if ejections := backend.get("ejections"):
         words.append(f"ejected {counted(ejections, 'time')}")
     if retried := backend.get("retried"):

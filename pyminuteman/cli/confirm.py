@@ -30,7 +30,8 @@ from pyminuteman.cli.terminal import clean, err, out
 def confirm_command(application: Application, *, namespace: str | None, dry_run: bool, yes: bool, path: Path, form: str) -> int:
     """Apply changes that the daemon is holding back because they would remove too much.
 
-    The command shows the changes and asks first. If they are no longer the same when you answer, it applies nothing.
+    The command shows the changes and asks first. If they are no longer the same when you answer, it applies nothing. You
+    confirm once: the other nodes follow, and so does a node that is away at the moment.
     """
 
     def view(status: Any) -> tuple[list[dict[str, Any]], set[str]]:

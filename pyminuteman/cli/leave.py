@@ -12,15 +12,20 @@ from typing import Final
 
 import click
 
-from pyminuteman.api.client_errors import DaemonForbidden, DaemonUnreachable
+from pyminuteman.api.client import DaemonClient
+from pyminuteman.api.client_errors import DaemonError, DaemonForbidden, DaemonUnreachable
 from pyminuteman.cli import exit_codes
-from pyminuteman.cli.daemon_api import socket_option
+from pyminuteman.cli.application import Application, pass_application
+from pyminuteman.cli.daemon_api import ask, socket_option
 from pyminuteman.cli.exit_codes import Stopped
+from pyminuteman.cli.members_forget import confirm_removal
 from pyminuteman.cli.options import Seconds
+from pyminuteman.cli.options import yes as yes_option
 from pyminuteman.cli.terminal import err
 from pyminuteman.peers import credentials_of
 
 _CONNECT_SECONDS: Final = 5.0
+_ANSWER_SECONDS: Final = 10.0
 _POLL_MAX_MILLISECONDS: Final = 2**31 - 1  # poll(2) takes an int: 24 days
 
 
@@ -33,15 +38,24 @@ _POLL_MAX_MILLISECONDS: Final = 2**31 - 1  # poll(2) takes an int: 24 days
     show_default=True,
     help="How long to wait for the daemon to exit.",
 )
+@yes_option
 @socket_option
-def leave_command(*, seconds: float, path: Path) -> int:
+@pass_application
+def leave_command(application: Application, *, seconds: float, yes: bool, path: Path) -> int:
     """Remove this node from the cluster, and stop its daemon.
 
-    The other nodes at once remove the VIPs that this node published and the backends on its host. Use this to take a host out
-    of service, not to restart it. Under systemd, also run 'systemctl disable minuteman', or the daemon starts again at the next
-    boot.
+    The other nodes at once remove the backends on its host, and the VIPs that only this node defines. The command names those
+    VIPs first, and on a terminal it asks. Use this to take a host out of service, not to reboot it. Under systemd, also run
+    'systemctl disable minuteman', or the daemon starts again at the next boot.
     """
     process = _daemon(path)
+    try:
+        with DaemonClient(path, timeout_seconds=_ANSWER_SECONDS) as client:
+            _, name = ask(client, "/v1/members", lambda answer: answer["members"][0]["label"])
+            # Scripts that were written before there was a question must go on working.
+            confirm_removal(application, client, name, f"let {name} leave", yes=yes or not application.can_ask)
+    except DaemonError as error:
+        err(f"cannot tell which VIPs will be removed: {error}")
     try:
         signal.pidfd_send_signal(process, signal.SIGUSR2)
     except PermissionError:

@@ -23,8 +23,9 @@ if TYPE_CHECKING:
 _HELP: Final = f"""{examples("minuteman run --config /etc/minuteman/config.toml --set node.name=web1")}
 \b
 Signals:
-  TERM, INT   exit; the other nodes keep this node's VIPs for a minute by default.
+  TERM, INT   exit; the other nodes keep this node's VIPs and backends.
               A second signal exits at once
+  PWR         exit because the host shuts down; its backends are taken out
   USR2        leave the cluster for good and exit, as 'minuteman leave' does
   HUP         reload the configuration; if it is invalid, nothing changes
   USR1        log the state

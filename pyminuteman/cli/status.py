@@ -51,11 +51,13 @@ def status_lines(status: Plain, now: datetime) -> list[str]:
     lines = [f"{status['state']}: node {node['name']} of cluster {status['cluster']}, at {node['endpoint']}"]
     lines.append(f"{status['software']}, up for {age(node['started_at'], now)}")
     lines += [f"  ! {problem['kind']}: {problem['text']}" for problem in status["problems"] if problem["kind"] != "held_back"]
+    lines += [f"  advice: {text}" for text in status.get("advice", ())]
     for held in held_back(status):
+        option = f" --namespace {shlex.quote(held['namespace'])}" if held["namespace"] else ""
         lines += [
             f"held back{_within(held['namespace'])}: the plan would remove {held['text']}:",
             *(f"  {service}" for service in held["services"]),
-            f"  to apply it: minuteman confirm --namespace {shlex.quote(held['namespace'])}",
+            f"  to apply it: minuteman confirm{option}",
         ]
     members = ", ".join(f"{count} {name}" for name, count in status["members"].items() if count or name != "unheard")
     store = status["store"]

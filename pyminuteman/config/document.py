@@ -54,6 +54,8 @@ def read_config(document: object) -> Configuration:
         sources=tuple(_source(row, place, plain["health"]) for row, place in _rows(top, "source", (), _SOURCES_MAX)),
         policy=_policy(_table(top, ("policy",), "policy")),
     )
+    if "max_loss_percent" in top.get("ipvs", {}):
+        config = replace(config, ipvs=replace(config.ipvs, guards_orders=True))
     if not config.ipvs.managed:
         if "managed" in top.get("ipvs", {}):
             raise Invalid(

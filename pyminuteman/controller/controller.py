@@ -21,7 +21,7 @@ from math import inf
 from typing import Final
 
 from pyminuteman.addresses import GOSSIP_PORT, NodeId
-from pyminuteman.controller import forgotten
+from pyminuteman.controller import forgotten, removals
 from pyminuteman.controller.backends.hosts import Gossip, HostNews
 from pyminuteman.controller.backends.reachability import addresses_of, hosts_of_members, hosts_with_tags
 from pyminuteman.controller.backends.states import BackendStates
@@ -51,6 +51,8 @@ from pyminuteman.vips.resolution import Target
 
 RESTARTING: Final = "restarting/daemon"
 """The key by which a node announces that its daemon is restarting."""
+SHUTTING_DOWN: Final = "restarting/host"
+"""The key by which it announces that its host is shutting down. The value is its epoch, so the next start voids it."""
 
 _LEAVING_SECONDS: Final = 30.0
 """A node that leaves withdraws its claims first, for up to 10 s, and then says goodbye."""
@@ -85,7 +87,7 @@ class Controller:
         self._all_members = members
         self._reader = ClaimReader(store, builder.claims, self._losing)
         self._claim_cache = ClaimCache()
-        self._known: tuple[dict[NodeId, Member], frozenset[NodeId]] | None = None
+        self._known: tuple[dict[NodeId, Member], frozenset[NodeId], frozenset[NodeId]] | None = None
         self._hosts: dict[str, HostNews] = {}
         self._agents: dict[NodeId, tuple[str, ...]] = {}
         self._in_kernel: frozenset[ServiceKey] = frozenset()
@@ -104,6 +106,7 @@ class Controller:
         self._withdrawing: dict[NodeId, tuple[float | None, list[Claim]]] = {}
         """What members claimed before they began to withdraw claims, and until when that may turn out to be a leave."""
         self._looked_at = 0.0
+        self._confirmations: Mapping[str, bytes] = {}
 
     def members(self) -> dict[NodeId, Member]:
         """The other members, without the forgotten ones."""
@@ -112,6 +115,13 @@ class Controller:
             if members[node].status is not MemberStatus.ALIVE:
                 del members[node]
         return members
+
+    def shut_down(self, members: Mapping[NodeId, Member]) -> frozenset[NodeId]:
+        """Those of the members whose hosts have announced a shutdown."""
+        announced = self._store.get_all(SHUTTING_DOWN)
+        return frozenset(
+            node for node in announced.keys() & members.keys() if announced[node] == b"%d" % members[node].record.epoch
+        )
 
     def set_own_addresses(self, addresses: frozenset[str]) -> None:
         """Follow a change of this host's addresses."""
@@ -182,6 +192,8 @@ class Controller:
             self.forgotten = forgotten.read_forgotten(self._store.shared(forgotten.PREFIX))
         if changes.everything or any(key.startswith(VERDICTS) for key in changes.own):
             self.steering.verdicts.read(self._store.entries(VERDICTS))
+        if changes.everything or any(key.name.startswith(removals.CONFIRMED) for key in changes.shared):
+            self._confirmations = removals.read_confirmations(self._store.shared(removals.CONFIRMED), self._store.me)
         self.orphans.update(changes)
         yield from self._reader.update(changes)
         if not changes.everything and not any(key.name.startswith((DRAIN, WEIGHT)) for key in changes.shared):
@@ -238,10 +250,19 @@ class Controller:
         known_services = {service: rows for service, rows in state.services.items() if service.key not in self._in_kernel}
         return replace(state, services=known_services, unknown=frozenset((None,)))
 
+    def intentions(self) -> removals.Intentions:
+        """Which removals are meant. Ask directly after :meth:`look`."""
+        return removals.Intentions(
+            authors=self._builder.authors,
+            written=self._store.get_all(removals.WRITTEN),
+            refused=self._builder.refused_services(),
+            confirmations=self._confirmations if self._store.is_complete else None,
+        )
+
     def _follow_members(self, now: float) -> Pieces[dict[NodeId, Member]]:
         """Bring hosts and claims up to date with the members, and return those."""
         members, me = self.members(), self._store.me
-        known = members, frozenset(self._store.get_all(RESTARTING))
+        known = members, frozenset(self._store.get_all(RESTARTING)), self.shut_down(members)
         if known != self._known:
             self._known = known
             self._hosts = hosts_of_members(*known)

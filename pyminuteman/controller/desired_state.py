@@ -4,15 +4,19 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from itertools import chain
+from operator import attrgetter
 from typing import Final
 
 from pyminuteman.controller.claims.entries import ClaimTable
+from pyminuteman.controller.removals import Author
+from pyminuteman.ipvs import ServiceKey
 from pyminuteman.pieces import Pieces, at_once
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.desired import DesiredState, DesiredTable
 from pyminuteman.vips.model import VIPKey
 from pyminuteman.vips.policy import Judgement, Policy, Refusal
 from pyminuteman.vips.resolution import Reach
+from pyminuteman.vips.sorted_map import SortedMap
 
 _NOTHING: Final = Judgement()
 
@@ -20,12 +24,14 @@ _NOTHING: Final = Judgement()
 class DesiredStateBuilder:
     """An incremental builder: it recomputes only what a change affects, and the order of changes does not matter.
 
-    The caller fills ``claims``. ``state`` is the result of the last :meth:`refresh`, and ``policy`` and ``hosts`` are as last set.
+    The caller fills ``claims``. ``state`` and ``authors`` are the results of the last :meth:`refresh`, and ``policy`` and ``hosts``
+    are as last set.
     """
 
     def __init__(self, claims: ClaimTable, table: DesiredTable, policy: Policy) -> None:
         self.claims = claims
         self.state = DesiredState()
+        self.authors = SortedMap[VIPKey, Author](attrgetter("sort_key"))
         self.table = table
         self.policy = policy
         self.hosts: frozenset[str] = frozenset()
@@ -36,6 +42,9 @@ class DesiredStateBuilder:
         self._accepted: dict[str, dict[VIPKey, list[Claim]]] = {}
         self._fresh_refusals: list[Refusal] = []
         self._whole: Judgement | None = _NOTHING
+        self._new_authors: dict[VIPKey, Author | None] = {}
+        self._with_refusals: set[str] = set()
+        self._refused: frozenset[tuple[Author, ServiceKey]] | None = None
 
     # Inputs
 
@@ -73,6 +82,14 @@ class DesiredStateBuilder:
             self._whole = Judgement(tuple(accepted), tuple(chain.from_iterable(part.refusals for part in ordered)))
         return self._whole
 
+    def refused_services(self) -> frozenset[tuple[Author, ServiceKey]]:
+        """The services of which the policy refuses a claim or a backend, each with the author of that claim."""
+        if self._refused is None:
+            refusals = chain.from_iterable(self._judgements[place].refusals for place in self._with_refusals)
+            vips = {(Author(refusal.node, refusal.claimant[0]), refusal.vip) for refusal in refusals}
+            self._refused = frozenset((author, key) for author, vip in vips for key in self.table.service_keys(vip))
+        return self._refused
+
     def take_refusals(self) -> list[Refusal]:
         """The refusals that are new since the last call."""
         fresh, self._fresh_refusals = self._fresh_refusals, []
@@ -88,6 +105,9 @@ class DesiredStateBuilder:
         """
         yield from self.judge_changes()
         self.state = yield from self.table.refreshing(lambda agent: reach.get(agent, Reach.UP))
+        new, self._new_authors = self._new_authors, {}
+        if changed := {key: author for key, author in new.items() if self.authors.get(key) != author}:
+            self.authors = self.authors.with_changes(changed)
         return self.state
 
     def _judge(self, place: str) -> None:
@@ -97,6 +117,9 @@ class DesiredStateBuilder:
         if after == before:
             return
         self._whole = None
+        if before.refusals != after.refusals:
+            self._refused = None
+            (self._with_refusals.add if after.refusals else self._with_refusals.discard)(place)
         self._fresh_refusals += after.new_since(before)
         if claims:
             self._judgements[place] = after
@@ -107,7 +130,10 @@ class DesiredStateBuilder:
             by_key.setdefault(claim.vip.key, []).append(claim)
         for key in self._accepted.pop(place, {}).keys() - by_key.keys():
             self.table.put(key, ())
+            self._new_authors[key] = None
         for key, stated in by_key.items():
             self.table.put(key, stated)
+            first = min(stated, key=attrgetter("is_orphan", "node"))  # the policy gives a VIP to one source only
+            self._new_authors[key] = Author(first.node, first.source)
         if by_key:
             self._accepted[place] = by_key

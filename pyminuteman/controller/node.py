@@ -20,7 +20,7 @@ from typing import Any, Final
 import trio
 
 from pyminuteman.addresses import NodeId
-from pyminuteman.controller import drain_reports, forgotten, overrides
+from pyminuteman.controller import drain_reports, forgotten, overrides, removals
 from pyminuteman.controller.backends import reports, verdicts
 from pyminuteman.controller.backends.check_targets import ListedVIPs
 from pyminuteman.controller.backends.prober import Prober
@@ -111,11 +111,14 @@ class NodeRunner:
         self._last_published: object = None
         """The results of a refresh that this node's entries depend on."""
         self.publisher = Publisher(
-            parts.store, parts.events.emit, (*PREFIXES, *reports.PREFIXES, verdicts.PREFIX, ORPHANS, drain_reports.PREFIX)
+            parts.store,
+            parts.events.emit,
+            (*PREFIXES, *reports.PREFIXES, verdicts.PREFIX, ORPHANS, drain_reports.PREFIX, removals.WRITTEN),
         )
         self._own_reconcilers = tuple(parts.reconcilers.values())
         self._change_events = ChangeEvents(parts.events, lambda: self._own_reconcilers, parts.clock, self._host_names)
-        self._has_refreshed = False
+        self._intentions: removals.Intentions | None = None
+        """As of the last refresh."""
         self._wake = trio.Event()
         self._woken_at: float | None = None
         self._publish = trio.Event()
@@ -154,6 +157,9 @@ class NodeRunner:
     def members(self) -> dict[NodeId, Member]:
         """The other members, without those that an operator has forgotten."""
         return self._controller.members()
+
+    def shut_down(self) -> frozenset[NodeId]:
+        return self._controller.shut_down(self.members())
 
     def _host_names(self) -> dict[str, str]:
         records = [member.record for member in self.members().values()]
@@ -272,7 +278,7 @@ class NodeRunner:
         self.wake()
 
     async def confirm(self, namespace: str, identity: str) -> None:
-        """Apply the change that is held back in a namespace.
+        """Apply the change that is held back in a namespace. That of the host's own is applied on all other nodes too.
 
         Raises:
             NotNow: Nothing is held back, or the held change has another identity.
@@ -285,7 +291,17 @@ class NodeRunner:
             raise NotNow(
                 f"the held change in {where} is now {held.identity}, and would remove {held}: review it and confirm again"
             )
-        await trio.lowlevel.checkpoint()
+        if namespace:
+            await trio.lowlevel.checkpoint()
+            return
+        try:
+            await removals.confirm(self.store, [key for key, _ in held.losses], self.state, at=self._parts.clock())
+        except StoreError as error:
+            self.events.emit(
+                "refused",
+                f"the confirmation applies only here, so repeat it on the other nodes: {error}",
+                {"error": str(error)},
+            )
 
     async def _write_override(self, write: Any) -> None:
         try:
@@ -302,8 +318,8 @@ class NodeRunner:
         self.reconcilers[reconciler.name] = reconciler
         for own in self._own_reconcilers:
             reconciler.set_options(own.options)  # as they are since the last reload
-        if self._has_refreshed:
-            reconciler.want(self.state)
+        if self._intentions is not None:
+            reconciler.want(self.state, intentions=self._intentions)
 
     def dismiss(self, reconciler: Reconciler) -> None:
         if self.reconcilers.get(reconciler.name) is reconciler:
@@ -410,11 +426,13 @@ class NodeRunner:
             ListedVIPs(one.name, sources.health_of(one.name), one.state.vips if one.state else ()) for one in sources.runners
         ]
         await in_slices(self._steering.follow(listed, sources.policy))
-        claims = await in_slices(self._controller.own_claims(self._sources.snapshots()))
+        snapshots = self._sources.snapshots()
+        claims = await in_slices(self._controller.own_claims(snapshots))
+        written = removals.written_entry(snapshots, self.store.get(self.store.me, removals.WRITTEN) or b"")
         if self._controller.set_local(claims.local.entries, claims.published.entries):
             self.wake()
         return await self.publisher.publish(
-            claims.published, self._health_entries() | self._controller.orphans.entries | self._drain_reports
+            claims.published, self._health_entries() | self._controller.orphans.entries | self._drain_reports | written
         )
 
     def _health_entries(self) -> dict[str, bytes]:
@@ -528,7 +546,7 @@ class NodeRunner:
         if to_publish != self._last_published:
             self._last_published = to_publish
             self.publish()  # also starts and ends health checks
+        self._intentions = controller.intentions()
         for reconciler in self.reconcilers.values():
-            reconciler.want(state, since=since)
+            reconciler.want(state, since=since, intentions=self._intentions)
         self._change_events.note(before, state, self._builder.take_refusals(), controller.states.hosts.reach)
-        self._has_refreshed = True

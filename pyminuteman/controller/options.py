@@ -123,7 +123,8 @@ class ReconcilerOptions:
     migration, ``desired`` takes over those that match a VIP, and ``everything`` also removes those that match none."""
     max_loss_percent: float = setting(50.0, decimal(0, 100))
     """The largest share of the daemon's services or backends that one change may remove, 0 to 100. A larger change is held back
-    until you run ``minuteman confirm``. With 100, nothing is held back."""
+    until you run ``minuteman confirm``. With 100, nothing is held back. If you leave this key out, the limit does not apply to
+    files, pushed documents and ``set_vips``. If you set it, even to 50, it applies to all sources."""
     audit_seconds: float = setting(60.0, decimal(1, _DAY))
     """How often the daemon reads the whole kernel table to repair changes by other programs, 1 to 86,400."""
     drain_seconds: float = setting(60.0, decimal(0, _DAY))
@@ -142,6 +143,8 @@ class ReconcilerOptions:
     udp_timeout_seconds: int = setting(0, whole(0, TIMEOUT_MAX_SECONDS))
     """How long the kernel remembers an idle UDP flow. 0 keeps the kernel's setting, which is 300 by default. Short exchanges
     such as DNS need only 5 to 30."""
+    guards_orders: bool = field(default=False, compare=False)
+    """Whether ``max_loss_percent`` also applies to files and pushed documents, because somebody has set it."""
     unnamed_drain_seconds: float | None = None
     """``drain_seconds`` for services of ours that nothing has named since the start; None: the same."""
     scope: Scope | None = None

@@ -1,7 +1,8 @@
-"""Announces a restart of the daemon, so that the cluster does not take its silence for a host failure.
+"""Tells the cluster why this node is about to fall silent.
 
-The announcement is the empty own entry ``restarting/daemon``. Like all own entries it expires a lease after the node went
-missing; a node that never returns then counts as dead. A killed daemon or failed host announces nothing.
+The own entry ``restarting/daemon`` keeps the others from taking the silence for a host failure. ``restarting/host`` takes this
+host's backends out, and leaves its VIPs alone. Like all own entries they expire a lease after the node went missing; a node that
+never returns then counts as dead. A killed daemon or failed host announces nothing.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from typing import Final
 
 import trio
 
-from pyminuteman.controller.controller import RESTARTING
+from pyminuteman.controller.controller import RESTARTING, SHUTTING_DOWN
 from pyminuteman.kv import Store, StoreError
 from pyminuteman.membership import Membership
 
@@ -48,11 +49,19 @@ async def announce_exit(membership: Membership, store: Store, leaves: Callable[[
                     await trio.sleep(_REPAIR_SECONDS)
 
 
+async def announce_shutdown(membership: Membership, store: Store) -> None:
+    """Have the other nodes take this host's backends out until its daemon starts again. Call it within :func:`announce_exit`."""
+    _log.info("the host is shutting down")
+    with suppress(StoreError), trio.move_on_after(_ANNOUNCE_SECONDS):  # the failure detector is the fallback
+        await store.put_own(SHUTTING_DOWN, b"%d" % membership.me.epoch)
+
+
 async def clear_restart(store: Store, ready: trio.Event) -> None:
-    """Withdraw the restart announcement once the node is ready."""
+    """Withdraw the previous run's announcements once the node is ready."""
     await ready.wait()
     while True:
         with suppress(StoreError):
             await store.delete_own(RESTARTING)
+            await store.delete_own(SHUTTING_DOWN)
             return
         await trio.sleep(_RETRY_SECONDS)

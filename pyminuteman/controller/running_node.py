@@ -35,6 +35,7 @@ class RunningNode(NodeOperations):
         engine: The store's engine, ``gossip`` or ``etcd``.
         zone: The DNS zone of named VIPs.
         dns_bind: Where the DNS server listens; None if there is none.
+        has_default_range: Whether nobody has set ``names.ipv4_range``.
         plain: Returns the configuration without secrets.
         reporters: Each returns the present problems of a part, as kind and text.
     """
@@ -44,6 +45,7 @@ class RunningNode(NodeOperations):
     engine: str
     zone: str
     dns_bind: Endpoint | None = None
+    has_default_range: bool = False
     plain: Callable[[], Mapping[str, Any]] = dict
     reloading: Callable[[], Awaitable[Reloaded]] | None = None
     outcomes: Callable[[], Mapping[tuple[ServiceKey, BackendKey], Outcome]] | None = None
@@ -66,6 +68,7 @@ class RunningNode(NodeOperations):
             engine=self.engine,
             zone=self.zone,
             dns_bind=self.dns_bind,
+            has_default_range=self.has_default_range,
             statistics=statistics,
             outcomes=self.outcomes,
             isolation=self.isolation(),

@@ -165,6 +165,8 @@ class Observation:
     members: Mapping[NodeId, Member]
     """All members except this node."""
     neighbours: tuple[NodeId, ...] = ()
+    shut_down: frozenset[NodeId] = frozenset()
+    """The members whose hosts have announced a shutdown, until their leases end."""
     isolation: str = ""
     """Why this node is isolated; empty if it is not."""
     clones: tuple[Clone, ...] = ()
@@ -212,6 +214,8 @@ class Observation:
     event_counts: Mapping[str, int] = field(default_factory=dict)
     zone: str = _FIRST_ZONE
     dns_bind: Endpoint | None = None
+    has_default_range: bool = False
+    """Whether nobody has set ``names.ipv4_range``."""
 
     def full_name(self, name: str) -> str:
         """A name with its zone: the operator's, if one is configured."""

@@ -5,11 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import AsyncExitStack
 from dataclasses import replace
-from typing import Any
+from typing import Any, Final
 
 import trio
 
 from pyminuteman.config.settings import Configuration
+from pyminuteman.controller.restart import announce_shutdown
 from pyminuteman.daemon.heap import collect_daily, trim_heap
 from pyminuteman.daemon.notify import Notifier
 from pyminuteman.daemon.reloading import Reloader
@@ -17,6 +18,9 @@ from pyminuteman.daemon.signals import SIGNALS, SignalHandler
 from pyminuteman.daemon.starting import enter, serving
 from pyminuteman.node import open_node
 from pyminuteman.node.node import parts_of
+
+_SIGNAL_SECONDS: Final = 0.01
+"""Pending signals arrive in the order of their numbers, so a busy daemon may get PWR just after the TERM that followed it."""
 
 
 async def run(
@@ -50,5 +54,8 @@ async def run(
                         trim_heap()  # release what imports and the first reading of sources have freed
                         await trio.sleep_forever()
                     node.leave_at_end = handler.leaves
+                    await trio.sleep(_SIGNAL_SECONDS)
+                    if handler.host_shuts_down:
+                        await announce_shutdown(api.node.membership, api.node.store)
             outer.cancel_scope.cancel()
     return handler.leaves

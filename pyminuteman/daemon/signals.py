@@ -16,22 +16,24 @@ from pyminuteman.daemon.notify import Notifier
 from pyminuteman.daemon.reloading import Reloader
 from pyminuteman.errors import MinutemanError
 
-SIGNALS: Final = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2)
+SIGNALS: Final = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2, signal.SIGPWR)
 _log = logging.getLogger("pyminuteman.daemon")
 
 
 class SignalHandler:
     """Signal handling: HUP reloads, USR1 logs the state, TERM and INT stop the daemon, USR2 leaves the cluster and stops it.
 
-    During startup, or on a second stop signal, ``at_once`` is cancelled. The first TERM after USR2 does not count as a second
-    signal, because service managers send one.
+    PWR stops it because its host is shutting down. During startup, or on a second stop signal, ``at_once`` is cancelled. The first
+    TERM beside USR2 or PWR does not count as a second signal, because service managers send one.
 
     Attributes:
         leaves: Whether the daemon is leaving the cluster for good.
+        host_shuts_down: Whether the backends on its host are about to stop.
     """
 
     def __init__(self, notifier: Notifier, at_once: trio.CancelScope) -> None:
         self.leaves = False
+        self.host_shuts_down = False
         self._notifier = notifier
         self._at_once = self._end = at_once
         self._is_stopping = False
@@ -47,6 +49,10 @@ class SignalHandler:
             match number:
                 case signal.SIGHUP | signal.SIGUSR1:
                     await self._reload_or_log(self._reloader, number)
+                case signal.SIGPWR:
+                    self.host_shuts_down = True
+                    self._notifier.stopping()
+                    self._end.cancel()
                 case _ if self._is_stopping:
                     self._at_once.cancel()
                 case _:

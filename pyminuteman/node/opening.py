@@ -33,6 +33,7 @@ from pyminuteman.ipvs import NetlinkBackend, TableBackend
 from pyminuteman.membership import Membership
 from pyminuteman.node import composition as make
 from pyminuteman.node.arguments import Request, read_arguments
+from pyminuteman.node.common_settings import CommonSettings
 from pyminuteman.node.configurator import Configurator
 from pyminuteman.node.errors import NotNow
 from pyminuteman.node.node import CLOSED, BlockingNode, Node, Parts
@@ -42,6 +43,7 @@ from pyminuteman.node.sole_node import be_sole_node
 from pyminuteman.node.traffic_watch import watch_traffic
 from pyminuteman.nurseries import open_background
 from pyminuteman.sources.base import Source, SourceState
+from pyminuteman.vips.allocation import IPV4_RANGE
 
 _JOIN_SECONDS: Final = 5.0
 """How long to wait for a contact before going on alone; joining continues in the background."""
@@ -154,15 +156,17 @@ async def _open_parts(request: Request, kernel: TableBackend | None, stack: Asyn
     )
     configurator, watch = Configurator(config, runner, builder.set_policy, request.readers), ConnectionWatch(reader)
     notices = Notices(membership, configurator, journal)
+    common = CommonSettings(membership, config)
     running = RunningNode(
         node=runner,
         cluster=config.cluster.name,
         engine=config.store.engine,
         zone=config.names.zone,
         dns_bind=config.names.dns_bind,
+        has_default_range=config.names.ipv4_range is IPV4_RANGE,  # a range that was set is another object, even if equal
         outcomes=lambda: watch.reading.backends,
         dns_metrics=names.metrics if names else dict,
-        reporters=[notices.problems, names.problems if names else tuple],
+        reporters=[notices.problems, common.problems, names.problems if names else tuple],
     )
     nursery = await stack.enter_async_context(open_background())
     nursery.start_soon(configurator.declare_sources)
@@ -171,6 +175,7 @@ async def _open_parts(request: Request, kernel: TableBackend | None, stack: Asyn
         nursery.start_soon(_begin_without_vips, running)
     nursery.start_soon(runner.run)
     nursery.start_soon(notices.run)
+    nursery.start_soon(common.run)
     nursery.start_soon(watch.run)
     nursery.start_soon(watch.follow, events)
     nursery.start_soon(watch_traffic, traffic_reader, running.traffic, reconciler)

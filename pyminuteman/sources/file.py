@@ -4,6 +4,7 @@
 2. An unreadable file keeps its last good content and blocks removals (:attr:`SourceState.unknown`). The status names the
    invalid line, and other files still apply.
 3. Files are merged in name order, so the same files always give the same state. Of duplicate VIPs the first wins.
+4. Deleting a file removes its VIPs. A directory that vanishes, or is replaced by an empty one, removes nothing.
 
 Reading and parsing happen in a thread: 10,000 VIPs with five backends each take three seconds as TOML, half of it as JSON.
 """
@@ -60,7 +61,7 @@ _BACKUP_SUFFIXES: Final = (
 )
 """Suffixes of backup and disabled files, which are ignored without a warning."""
 _RENAME_GRACE_SECONDS: Final = 1.0
-"""A younger file with an unknown suffix may be about to be renamed. If not, the next rescan reports it."""
+"""A younger file with an unknown suffix may be about to be renamed."""
 _UNWATCHED_SECONDS: Final = 2.0
 """Polling interval when inotify is unavailable or the directory is missing."""
 
@@ -153,6 +154,8 @@ class _Scan:
     files_read: int = 0
     state: SourceState | None = None
     """The merged state; None if unchanged."""
+    directory: tuple[int, ...] = ()
+    """The device and inode of the directory."""
 
 
 class FileSource:
@@ -188,6 +191,7 @@ class FileSource:
         self._interpret = interpret or partial(read_text_as, kind)
         self._suffixes = frozenset(suffixes)
         self._contents: Mapping[str, _Content] = {}  # survives reopening the source
+        self._last_directory: tuple[int, ...] = ()
 
     def states(self) -> AbstractAsyncContextManager[AsyncIterator[SourceState]]:
         return feeding(self._run)
@@ -207,7 +211,10 @@ class FileSource:
                         result = await trio.to_thread.run_sync(scan, abandon_on_cancel=True)
                     except SourceError as error:
                         self._failed(str(error))
+                        if directory != self.path:
+                            self._last_directory = ()  # the next directory may get the same inode
                     else:
+                        self._last_directory = result.directory
                         self._contents, wait = result.contents, result.again_seconds
                         published |= self._publish(latest, result, published=published)
                     counters["watched"] = int(not watch.unwatched)
@@ -244,9 +251,11 @@ class FileSource:
     def _scan(
         self, directory: Path, previous: Mapping[str, _Content], changes: Changes, now: float, *, again: bool = False
     ) -> _Scan:
-        next_scan, unsettled, files_read = _RESCAN_SECONDS, False, 0
+        unsettled, files_read = False, 0
         wall = time.time()  # noqa: TID251 - compared with times of files
-        paths, odd = self._paths(directory, wall)
+        paths, odd, is_young = self._paths(directory, wall)
+        identity = self._identify(directory, is_emptied=not paths and any(content.vips for content in previous.values()))
+        next_scan = _RENAME_GRACE_SECONDS if is_young else _RESCAN_SECONDS
         contents = {path: previous[path] if path in previous else self._ignored(path) for path in odd}
         for path in paths:
             old = previous.get(str(path), _Content())
@@ -278,10 +287,25 @@ class FileSource:
             raise SourceError(f"{self.path}: there are {count} VIPs; the limit is {VIPS_MAX}")
         ordered = dict(sorted(contents.items()))
         same = again and list(map(id, ordered.values())) == list(map(id, previous.values()))
-        return _Scan(ordered, next_scan, unsettled, files_read, None if same else _merge(ordered))
+        return _Scan(ordered, next_scan, unsettled, files_read, None if same else _merge(ordered), identity)
 
-    def _paths(self, directory: Path, wall: float) -> tuple[list[Path], list[str]]:
-        """Return the files to read, and the ignored files to warn about."""
+    def _identify(self, directory: Path, *, is_emptied: bool) -> tuple[int, ...]:
+        """The directory's device and inode. Raises SourceError if the files are missing because it is another directory."""
+        try:
+            status = directory.stat()
+        except OSError as error:
+            raise SourceError(f"{directory}: cannot be read: {error.strerror}") from None
+        identity = status.st_dev, status.st_ino
+        if is_emptied and identity != self._last_directory:
+            # An unmounted file system leaves such a directory, and so does a tool that is about to fill it again.
+            raise SourceError(
+                f"{directory} was replaced by an empty directory, so its VIPs stay; "
+                f"to remove them, put a file there that has only a comment, such as empty{max(self._suffixes)}"
+            )
+        return identity
+
+    def _paths(self, directory: Path, wall: float) -> tuple[list[Path], list[str], bool]:
+        """Return the files to read, the ignored files to warn about, and whether another is too young for that."""
         if directory != self.path:
             try:
                 self.path.lstat()
@@ -289,21 +313,22 @@ class FileSource:
                 raise SourceError(f"{self.path}: there is no such file or directory") from None
             except OSError as error:
                 raise SourceError(f"{self.path}: cannot be read: {error.strerror}") from None
-            return [self.path], []
+            return [self.path], [], False
         names: list[str] = []
-        odd: list[str] = []
+        ages: dict[str, float] = {}
         try:
             with os.scandir(directory) as entries:
                 for entry in entries:
                     if self._is_included(entry.name):
                         names.append(entry.name)
-                    elif len(odd) < FILES_MAX and _is_odd(entry, wall):
-                        odd.append(str(directory / entry.name))
+                    elif len(ages) < FILES_MAX and _is_odd(entry):
+                        ages[str(directory / entry.name)] = wall - entry.stat().st_ctime
         except OSError as error:
             raise SourceError(f"{directory}: cannot be read: {error.strerror}") from None
         if len(names) > FILES_MAX:
             raise SourceError(f"{directory}: there are {len(names)} files; the limit is {FILES_MAX}")
-        return [directory / name for name in names], odd
+        odd = [path for path, age in ages.items() if not 0 <= age < _RENAME_GRACE_SECONDS]
+        return [directory / name for name in names], odd, len(odd) < len(ages)
 
     def _is_included(self, name: str) -> bool:
         return not name.startswith(".") and Path(name).suffix.lower() in self._suffixes
@@ -339,12 +364,12 @@ class _UnsettledError(Exception):
     """The file is being written."""
 
 
-def _is_odd(entry: os.DirEntry[str], wall: float) -> bool:
+def _is_odd(entry: os.DirEntry[str]) -> bool:
     """Whether an ignored file may have been meant to be read."""
     if entry.name.startswith((".", "README")) or entry.name.endswith(_BACKUP_SUFFIXES):
         return False
     try:
-        return entry.is_file() and not 0 <= wall - entry.stat().st_ctime < _RENAME_GRACE_SECONDS
+        return stat.S_ISREG(entry.stat().st_mode)  # the entry keeps this result, so a second call cannot fail
     except OSError:  # deleted since it was listed
         return False
 

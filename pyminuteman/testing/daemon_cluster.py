@@ -37,7 +37,7 @@ _END_SECONDS: Final = 60.0
 _ANSWER_SECONDS: Final = 60.0
 _POLL_SECONDS: Final = 0.01
 _CONTACTS: Final = 3
-_EXIT_SIGNALS: Final = frozenset({signal.SIGKILL, signal.SIGTERM, signal.SIGUSR2})
+_EXIT_SIGNALS: Final = frozenset({signal.SIGKILL, signal.SIGTERM, signal.SIGUSR2, signal.SIGPWR})
 _NEIGHBOURS: Final = "/proc/sys/net/ipv4/neigh/default/gc_thresh{}"
 
 
@@ -191,7 +191,7 @@ class DaemonCluster:
             self._wait_for_reply(lambda answer, node=node: answer.get("started") == str(node))  # type: ignore[misc]
 
     def signal(self, node: int, number: int) -> None:
-        """Signal a node's daemon. After SIGKILL, SIGTERM or SIGUSR2 its exit raises no DaemonEndedError."""
+        """Signal a node's daemon. After SIGKILL, SIGTERM, SIGUSR2 or SIGPWR its exit raises no DaemonEndedError."""
         if number in _EXIT_SIGNALS:
             self._expected.add(node)
         self._request(signal=str(node), number=int(number))

@@ -120,10 +120,12 @@ def _command(value: object, place: Place) -> object:
 
 
 def plain_check(check: HealthCheck, *, secrets: bool = True) -> str | dict[str, Any]:
-    """The inverse of :func:`read_check`. Without ``secrets``, queries, header values and what is sent become asterisks."""
+    """The inverse of :func:`read_check`. Without ``secrets``, queries, header values, arguments and what is sent become asterisks."""
     plain: dict[str, Any] = {"kind": check.kind}
     for key, value in check.given():
-        if not secrets and key in SECRET_FIELDS:
+        if not secrets and key == "command":
+            plain[key] = [value[0], *(_HIDDEN for _ in value[1:])]
+        elif not secrets and key in SECRET_FIELDS:
             plain[key] = _masked(value)
         elif isinstance(value, bytes):
             plain |= {key: value.decode()} if value.isascii() and b"\0" not in value else {f"{key}_hex": value.hex()}

@@ -6,10 +6,11 @@ and the conflict is reported.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
 from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey
+from pyminuteman.vips.shown import shown_backend, shown_settings, value_text
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,16 +53,30 @@ class Conflict:
         what: ``settings``, or the backend that they describe differently.
         kept: Principal, source and node of the winning claim.
         passed_over: The same for the losing claim.
+        differences: Each setting that differs, with its value in the winning and in the losing claim.
     """
 
     vip: VIPKey
     what: str
     kept: tuple[str, str, str]
     passed_over: tuple[str, str, str]
+    differences: tuple[tuple[str, str, str], ...] = ()
 
     def __str__(self) -> str:
-        loser, winner = describe_claimant(*self.passed_over), describe_claimant(*self.kept)
-        return f"{self.vip}: {self.what}: {loser} disagrees with {winner}, which takes precedence"
+        return self.describe(str)
+
+    def describe(self, name_of: Callable[[str], str]) -> str:
+        """The conflict in a sentence. ``name_of`` gives a node's name for its id."""
+        (_, source, node), (_, other_source, other_node) = self.kept, self.passed_over
+        winner, loser = f"on {name_of(node)}", f"on {name_of(other_node)}"
+        if node == other_node:
+            winner, loser = f"in source {source or '?'}", f"in source {other_source or '?'}"
+        subject = f"{self.vip}" if self.what == "settings" else f"{self.vip}: {self.what}"
+        parts = [f"{key} is {kept} {winner} and {other} {loser}" for key, kept, other in self.differences]
+        text = "; ".join(parts) or f"the definitions {winner} and {loser} differ"
+        if node != other_node and [key for key, _, _ in self.differences] == ["check"]:
+            return f"{subject}: {text}. Each of them runs its own check"
+        return f"{subject}: {text}. The definition {winner} is used"
 
 
 def describe_claimant(principal: str, source: str, node: str) -> str:
@@ -96,10 +111,18 @@ def join(claims: Sequence[Claim]) -> tuple[VIP, tuple[Conflict, ...]]:
     conflicts: list[Conflict] = []
     backends: dict[BackendKey, tuple[Backend, Claim]] = {backend.key: (backend, first) for backend in first.vip.backends}
     for claim in others:
-        if claim.vip.settings != first.vip.settings:
-            conflicts.append(Conflict(first.vip.key, "settings", first.sort_key, claim.sort_key))
+        if claim.vip.settings != first.vip.settings or claim.check_kind != first.check_kind:
+            differences = _differences(*(shown_settings(one.vip.settings, one.check_kind) for one in (first, claim)))
+            conflicts.append(Conflict(first.vip.key, "settings", first.sort_key, claim.sort_key, differences))
         for backend in claim.vip.backends:
             known, origin = backends.setdefault(backend.key, (backend, claim))
             if known != backend:
-                conflicts.append(Conflict(first.vip.key, f"backend {backend.key}", origin.sort_key, claim.sort_key))
+                differences = _differences(shown_backend(known), shown_backend(backend))
+                conflicts.append(
+                    Conflict(first.vip.key, f"backend {backend.key}", origin.sort_key, claim.sort_key, differences)
+                )
     return first.vip.with_backends(backend for backend, _ in backends.values()), tuple(conflicts)
+
+
+def _differences(kept: Mapping[str, object], other: Mapping[str, object]) -> tuple[tuple[str, str, str], ...]:
+    return tuple((key, value_text(value), value_text(other[key])) for key, value in kept.items() if value != other[key])

@@ -37,7 +37,7 @@ def test_a_name_that_live_nodes_share_is_a_problem() -> None:
 
 def test_conflicting_settings_are_one_problem() -> None:
     (text,) = texts("conflict", claiming(VIPSettings("rr"), VIPSettings("lc"), VIPSettings("wrr")))
-    assert text.startswith(f"{WEB}: settings:")
+    assert text.startswith(f"{WEB}: scheduler is rr in source s0 and lc in source s1.")
     assert "1 more conflict" in text
 
 

@@ -98,7 +98,7 @@ def test_status_says_what_is_held_back_and_what_to_do(verb: Any, running: Runnin
     assert said.startswith("held: ")
     assert "held back: the plan would remove 9 of 9 destinations (100 %):\n  tcp 11.0.0.1:80\n" in said
     assert said.count("the plan would remove") == 2  # once a table
-    assert "minuteman confirm --namespace ''\n" in said
+    assert "minuteman confirm\n" in said
     assert "minuteman confirm --namespace 'it'\"'\"'s'\n" in said
 
 
@@ -458,7 +458,10 @@ def test_rare_states_are_formatted() -> None:
 
 
 def test_a_member_is_forgotten(verb: Any, running: Running) -> None:
-    assert "only it claims?\n  tcp://foo@marathon:443\n" in verb("members", "forget", str(OTHER), expect=2).stderr
-    assert verb("members", "forget", "two", "--yes").stderr == "two is forgotten\n"
+    assert "only it defines?\n  tcp://foo@marathon:443\n" in verb("members", "forget", str(OTHER), expect=2).stderr
+    assert (
+        verb("members", "forget", "two", "--yes").stderr
+        == "tcp://foo@marathon:443 will be removed, because only two defines it\ntwo is forgotten\n"
+    )
     assert running.double.done == [("forget", OTHER, "root")]
     assert 'there is no node "nine"' in verb("members", "forget", "nine", expect=1).stderr

@@ -15,11 +15,12 @@ from pyminuteman.cli import exit_codes
 from tests.cli.conftest import Console
 
 LISTENER = """
-import signal, socket, sys
+import signal, socket, sys, threading
 signal.signal(signal.SIGUSR2, getattr(signal, sys.argv[2]))
 server = socket.socket(socket.AF_UNIX)
 server.bind(sys.argv[1])
 server.listen()
+threading.Thread(target=lambda: [one.close() for one, _ in iter(server.accept, None)], daemon=True).start()
 print(flush=True)
 sys.stdin.read()
 """

@@ -12,6 +12,7 @@ from pyminuteman.controller import forgotten
 from pyminuteman.controller.claims.entries import encode
 from pyminuteman.controller.claims.orphans import PREFIX
 from pyminuteman.controller.claims.own import SourceSnapshot
+from pyminuteman.controller.controller import RESTARTING, SHUTTING_DOWN
 from pyminuteman.kv.operations import Assign, SharedKey
 from pyminuteman.kv.store import Changes
 from pyminuteman.membership.effects import MemberStatus
@@ -65,6 +66,28 @@ def test_a_vip_outlives_its_claimant_while_a_backend_answers() -> None:
     assert node.look().dismissed == {on(HERE).key, on(OUTSIDE).key}, "its removal is not held back"
     node.weights(after=70)
     assert node.look().dismissed == set()
+
+
+@pytest.mark.parametrize("away_seconds", [0, 30, 600])
+def test_a_shutdown_takes_out_the_backends_of_its_host_until_they_answer_again(away_seconds: int) -> None:
+    claims, before = claimed(on(HERE), on(THERE)), record(2, THERE)
+    last_words = claims | {RESTARTING: b"", SHUTTING_DOWN: b"%d" % before.epoch}
+    node = Node(others=claims)
+    node.members = members((before, ALIVE))
+    node.begin()
+    assert node.weights() == {HERE: 1, THERE: 1}
+    write(node, OTHER, last_words)
+    assert node.weights(after=1) == {HERE: 1}, "although it still answers"
+    node.members, node.network.answers = members((before, DOWN)), {THERE: SILENT}
+    for second in range(away_seconds):
+        if second == 60:
+            write(node, OTHER, {})
+        assert node.weights(after=1) == {HERE: 1}
+    node.members, node.network.answers = members((replace(before, epoch=before.epoch + 1), ALIVE)), {THERE: REFUSED}
+    write(node, OTHER, last_words)
+    assert node.weights() == node.weights(after=5) == {HERE: 1, THERE: 0}
+    node.network.answers = {}
+    assert node.weights(after=30) == {HERE: 1, THERE: 1}
 
 
 def test_what_was_only_on_the_dead_host_goes_with_the_lease() -> None:

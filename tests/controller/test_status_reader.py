@@ -69,6 +69,7 @@ async def test_observe_reads_real_components() -> None:
             started_at=WALL,
             membership=one,
             members=one.members,
+            shut_down=frozenset,
             orphans=(),
             prober=Prober(DesiredTable()),
             store=store,

@@ -43,6 +43,7 @@ class Node:
         self.number, self.rig, self.kernel, self.source = number, rig, rig.kernel, source
         self.endpoint = Endpoint(f"10.0.0.{number}", 61420)
         self.events = EventLog()
+        self.life = trio.CancelScope()
 
     @property
     def id(self) -> NodeId:
@@ -115,7 +116,8 @@ class Cluster:
                 )
             )
             task_status.started()
-            await node.runner.run()
+            with node.life:
+                await node.runner.run()
 
 
 @asynccontextmanager

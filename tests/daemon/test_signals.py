@@ -42,6 +42,10 @@ async def test_the_first_sigterm_does_not_interrupt_leaving() -> None:
     assert await after(signal.SIGUSR2, signal.SIGTERM, signal.SIGTERM) == (True, True, True)
 
 
+async def test_a_shutdown_of_the_host_ends_the_daemon_in_good_order_and_does_not_leave() -> None:
+    assert await after(signal.SIGPWR, signal.SIGTERM) == await after(signal.SIGTERM, signal.SIGPWR) == (True, False, False)
+
+
 async def test_during_startup_only_stop_signals_act(caplog: pytest.LogCaptureFixture) -> None:
     assert await after(signal.SIGHUP, signal.SIGUSR1, started=False) == (False, False, False)
     assert [record.getMessage().split()[0] for record in caplog.records] == ["SIGHUP", "SIGUSR1"]

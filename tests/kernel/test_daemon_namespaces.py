@@ -122,6 +122,7 @@ place = "file:{directory / "vips.toml"}"
 [ipvs]
 managed = ["11.0.0.0/8", "fd01::/16"]
 drain_seconds = 0
+max_loss_percent = 50
 [namespaces]
 directory = "{self.entries}"
 [health]

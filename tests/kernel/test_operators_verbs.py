@@ -205,8 +205,7 @@ def test_held_back_changes_are_shown(cluster: DaemonCluster) -> None:
     minuteman(cluster, 1, "confirm", expect=2)  # nobody is there to be asked
     assert rows(cluster, 1) == before
     cluster.wait_until(lambda: cluster.ask(0, "/v1/status")["kernel"][0]["held_back"], "n0 holds it back too")
-    for node in range(2):
-        minuteman(cluster, node, "confirm", "--yes")
+    minuteman(cluster, 1, "confirm", "--yes")
     settled(cluster)
 
 

@@ -132,8 +132,9 @@ def test_drop_ins_permit_what_they_are_for() -> None:
         assert {name: answers[name] for name in FORBIDDEN} == FORBIDDEN | dict.fromkeys(permitted, "done")
 
 
-def test_a_service_ends_for_a_restart_and_leaves_with_its_host() -> None:
-    traps = "trap 'echo to be back >&2; exit 0' TERM; trap 'echo for good >&2; exit 6' USR2"
+def test_a_service_ends_for_a_restart_and_is_told_of_a_shutdown() -> None:
+    # The shell runs pending traps by number, so that of TERM pauses to let that of PWR go first.
+    traps = "trap 'sleep 0.2; echo to be back >&2; exit 0' TERM; trap 'echo with its host >&2; exit 0' PWR"
     command = f'/bin/sh -c "{traps}; echo up >&2; while :; do sleep 0.1; done"'
     with Systemd(command, settings=("Type=exec", "WatchdogSec=0")) as systemd:
 
@@ -147,7 +148,7 @@ def test_a_service_ends_for_a_restart_and_leaves_with_its_host() -> None:
         systemd.control("restart", "minuteman")
         has_said("up", "to be back", "up")
         systemd.control("start", "--no-block", "shutdown.target")
-        has_said("up", "to be back", "up", "for good")
+        has_said("up", "to be back", "up", "with its host")
         systemd.until(lambda: systemd.show("minuteman", "ActiveState") == "inactive", "which is no failure")
 
 

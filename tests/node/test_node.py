@@ -140,7 +140,7 @@ async def test_bad_vips_change_nothing():
 
 async def test_a_large_removal_is_returned_and_can_be_confirmed():
     kernel = FakeKernel()
-    async with open_node(kernel=kernel) as node:
+    async with open_node(kernel=kernel, settings={"ipvs": {"max_loss_percent": 50}}) as node:
         await node.set_vips([WEB])
         held = await node.set_vips([])
         assert (held.services, rows(kernel)) == (["tcp 198.18.0.1:80"], BOTH)
@@ -153,7 +153,7 @@ async def test_a_large_removal_is_returned_and_can_be_confirmed():
 
 async def test_backends_that_were_halted_are_not_held_back():
     kernel = FakeKernel()
-    async with open_node(kernel=kernel) as node:
+    async with open_node(kernel=kernel, settings={"ipvs": {"max_loss_percent": 50}}) as node:
         await node.set_vips([WEB])
         halted = [Backend(backend.address, backend.port, weight=0, is_halted=True) for backend in WEB.backends]
         assert await node.set_vips([WEB.with_backends(halted)]) is None

@@ -42,9 +42,7 @@ def test_in_any_order_the_settings_of_the_lowest_principal_stand_and_the_others_
         vip, (conflict,) = join(order)
         assert (vip.settings.scheduler, vip.principal) == ("rr", "a")
         assert (conflict.what, conflict.kept, conflict.passed_over) == ("settings", ("a", "mesos", "n3"), ("b", "mesos", "n1"))
-        assert str(conflict) == (
-            "tcp://11.0.0.1:80: settings: b (source mesos, node n1) disagrees with a (source mesos, node n3), which takes precedence"
-        )
+        assert str(conflict) == ("tcp://11.0.0.1:80: scheduler is rr on n3 and sh on n1. The definition on n3 is used")
 
 
 def test_the_first_claim_wins_a_backend_conflict() -> None:
@@ -52,13 +50,13 @@ def test_the_first_claim_wins_a_backend_conflict() -> None:
     for claims in permutations([claim("n1", heavy), claim("n2", light), claim("n3", heavy)]):
         vip, (conflict,) = join(claims)
         assert vip.backends == (heavy,)
-        assert str(conflict).startswith("tcp://11.0.0.1:80: backend 10.0.0.1:80: marathon (source mesos, node n2) disagrees")
+        assert str(conflict).startswith("tcp://11.0.0.1:80: backend 10.0.0.1:80: weight is 9 on n1 and 1 on n2.")
 
 
 def test_conflict_text_without_a_principal() -> None:
     claims = [Claim(VIP(WEB)), Claim(VIP(WEB, settings=VIPSettings("rr")), "file")]
     _, (conflict,) = join(claims)
-    assert "source file (node ?) disagrees with source ? (node ?)" in str(conflict)
+    assert "scheduler is wlc in source ? and rr in source file" in str(conflict)
 
 
 @pytest.mark.parametrize("claims", [[], [claim("n1"), Claim(VIP(VIPKey.tcp("11.0.0.1", 81)))]])

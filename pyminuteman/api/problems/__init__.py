@@ -29,6 +29,7 @@ def problems(observation: Observation) -> list[schema.Problem]:
         vips.of_claims,
         vips.of_backends,
         cluster.of_members,
+        cluster.of_absent_checks,
     )
     found = chain.from_iterable(find(observation) for find in finders)
     return [schema.Problem(kind, text) for kind, text in islice(found, _MAX_PROBLEMS)]

@@ -8,10 +8,13 @@ from typing import Final
 
 from pyminuteman.api.problems.wording import LISTED_MAX, Found, rest
 from pyminuteman.controller.status import Observation
-from pyminuteman.membership import Member, MemberStatus
+from pyminuteman.ipvs import Protocol
+from pyminuteman.membership import Member, MemberStatus, Record
 from pyminuteman.strings import abbreviate
+from pyminuteman.vips.claims import Claim
 
 _TROUBLED: Final = (MemberStatus.DOWN, MemberStatus.SUSPECT, MemberStatus.UNHEARD)
+_AWAY: Final = (MemberStatus.DOWN, MemberStatus.UNHEARD)
 _UNITS: Final = (("days", 86_400), ("hours", 3600), ("minutes", 60))
 
 
@@ -52,13 +55,48 @@ def _clocks(observation: Observation) -> Found:
     yield "clock", text
 
 
+def of_absent_checks(observation: Observation) -> Found:
+    """Health checks that only absent nodes can run."""
+    away = {str(node) for node, member in observation.members.items() if member.status in _AWAY}
+    away.update(claim.node for claim in observation.orphans)
+    if not away:
+        return
+    claims = observation.judgement.accepted
+    covered = {(claim.vip.key, one.key) for claim in claims if claim.node not in away for one in claim.vip.backends}
+    hosts, names = observation.nodes_by_address(), observation.names()
+    unchecked: dict[str, set[str]] = {}
+    for claim in claims:
+        for backend in claim.vip.backends:
+            if (claim.vip.key, backend.key) not in covered and _needs_its_claimant(claim, hosts.get(backend.agent)):
+                unchecked.setdefault(names(claim.node), set()).add(str(claim.vip.key))
+    for name, vips in sorted(unchecked.items())[:LISTED_MAX]:
+        text = (
+            f"while {name} is away, no node runs the health checks of {abbreviate(sorted(vips))}. Their last results stay in "
+            "effect. To keep a VIP checked, define it on a second node too"
+        )
+        yield "check", text
+    yield from rest("check", len(unchecked), "absent nodes have health checks that no other node runs")
+
+
+def _needs_its_claimant(claim: Claim, host: Record | None) -> bool:
+    """Whether a backend on this member, or with None on no member, goes unchecked without the node that lists it."""
+    if host is not None and str(host.id) == claim.node:
+        return False  # it is away with its node
+    if claim.check_kind is not None:
+        return bool(claim.check_kind)  # a VIP's own check never leaves the nodes that define it
+    return host is None and claim.vip.key.protocol is Protocol.TCP  # a member runs the default check of its own backends
+
+
 def of_members(observation: Observation) -> Found:
     """Members that do not answer, or that share a name."""
     troubled, names = troubled_members(observation), observation.names()
     for member in troubled[:LISTED_MAX]:
         name = names(member.record.id)
+        cause = "its daemon, its host or the path to it has failed"
+        if member.record.id in observation.shut_down:
+            cause = "its host was shut down"
         text = (
-            f"{name} at {member.record.endpoint} is {member.status.value}: its daemon, its host or the path to it has failed. "
+            f"{name} at {member.record.endpoint} is {member.status.value}: {cause}. "
             f"If it is gone for good, type: minuteman members forget {shlex.quote(name)}"
         )
         yield "member", text

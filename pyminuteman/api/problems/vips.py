@@ -73,7 +73,7 @@ def of_claims(observation: Observation) -> Found:
         yield "unmanaged", text
     if conflicts := observation.desired.conflicts:
         more = f", and there are {len(conflicts) - 1:,} more conflicts" if len(conflicts) > 1 else ""
-        yield "conflict", f"{conflicts[0]}{more}. Give the VIP the same settings on all nodes"
+        yield "conflict", f"{conflicts[0].describe(observation.names())}{more}. Give the VIP the same settings on all nodes"
     for name, why in list(observation.desired.unaddressed.items())[:LISTED_MAX]:
         yield "unaddressed", f"{name} has no address: {why}. See names.ipv4_range and names.ipv6_range"
     yield from _missing_tags(observation)

@@ -13,7 +13,8 @@ from pyminuteman.cli.application import Application, pass_application
 from pyminuteman.cli.columns import Plain, aligned
 from pyminuteman.cli.daemon_api import ask, socket_option
 from pyminuteman.cli.options import output
-from pyminuteman.cli.terminal import out
+from pyminuteman.cli.terminal import clean, out
+from pyminuteman.vips.shown import value_text
 
 
 @click.command("list")
@@ -23,8 +24,8 @@ from pyminuteman.cli.terminal import out
 def list_command(application: Application, *, path: Path, form: str) -> None:
     """List the daemon's VIPs, how many of their backends are in, held and out, and which sources define them.
 
-    -o wide also shows the schedulers and the nodes that publish each VIP. To see each backend and why it is out, use 'minuteman
-    backends'.
+    -o wide also shows the nodes that publish each VIP, and all its settings. To see each backend and why it is out, use
+    'minuteman backends'.
     """
     if application.netns is not None:
         raise click.UsageError("--netns is for show and apply: the daemon has the same VIPs in all network namespaces")
@@ -34,7 +35,7 @@ def list_command(application: Application, *, path: Path, form: str) -> None:
 
 
 def vip_lines(backends: Plain, *, wide: bool) -> Iterator[str]:
-    """A line per VIP. ``wide`` adds the scheduler and the claiming nodes."""
+    """A line per VIP. ``wide`` adds the claiming nodes and the settings."""
     rows: list[Sequence[object]] = [
         ("VIP", "IN", "HELD", "OUT", "ADDRESSES", "SOURCES", *(("SCHEDULER", "CLAIMED BY") if wide else ()))
     ]
@@ -49,4 +50,8 @@ def vip_lines(backends: Plain, *, wide: bool) -> Iterator[str]:
                 *((vip["scheduler"], ",".join(vip["claimed_by"]) or "-") if wide else ()),
             )
         )
-    return aligned(rows)
+    yield from aligned(rows)
+    for vip in backends["vips"] if wide else ():
+        if settings := vip.get("settings"):  # an earlier daemon sends none
+            yield from ("", clean(vip["vip"]))
+            yield from (f"  {line}" for line in aligned((key, value_text(value)) for key, value in settings.items()))

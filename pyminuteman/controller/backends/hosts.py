@@ -22,11 +22,13 @@ class Gossip(IntEnum):
     """What the membership says of a host, from worst to best."""
 
     LEFT = 0
-    SUSPECTED = 1
+    SHUT_DOWN = 1
+    """It has announced that it is shutting down, and its daemon has not started since."""
+    SUSPECTED = 2
     """Its member is suspect or down."""
-    UNHEARD = 2
+    UNHEARD = 3
     """Nobody can tell: it has announced a restart, or this node is isolated or has just started."""
-    ALIVE = 3
+    ALIVE = 4
 
 
 class HostNews(NamedTuple):
@@ -38,7 +40,7 @@ class HostNews(NamedTuple):
 
 def host_reach(gossip: Gossip, probe: Verdict, *, has_lasted: bool) -> Reach:
     """Decide on a host. ``has_lasted``: whether a bad probe has been so for ``DEAD_SECONDS``."""
-    if gossip is Gossip.LEFT:
+    if gossip in {Gossip.LEFT, Gossip.SHUT_DOWN}:
         return Reach.DOWN  # an operator's order
     if gossip is Gossip.ALIVE:
         return Reach.UP
@@ -56,7 +58,7 @@ class HostStates:
 
     Attributes:
         reach: The hosts that are not reachable.
-        silent: Those of them that have ignored this host's own probe.
+        silent: Those of them that have ignored this host's own probe, or have shut down.
         returned: The hosts that were silent, and have just become reachable.
         dead: The backends that dead hosts have, or had when they fell silent.
         unattended: Hosts that have long answered without their daemon, so that nobody there checks their backends.
@@ -86,6 +88,8 @@ class HostStates:
                 reach = host_reach(gossip, probes.verdict, has_lasted=probes.has_lasted)
             else:
                 reach = host_reach(gossip, Verdict.UNKNOWN, has_lasted=False)
+            if gossip is Gossip.SHUT_DOWN:
+                self.silent.add(address)  # after even the quickest reboot, its servers must show that they have started
             if reach is not Reach.UP:
                 self.reach[address] = reach
         self._probes.hosts = probed

@@ -25,12 +25,16 @@ def addresses_of(record: Record) -> tuple[str, ...]:
     return tuple(dict.fromkeys((record.endpoint.address, *record.addresses)))
 
 
-def hosts_of_members(members: Mapping[NodeId, Member], restarting: Collection[NodeId] = ()) -> dict[str, HostNews]:
-    """The hosts of the other members. ``restarting`` holds the nodes that announced a restart."""
+def hosts_of_members(
+    members: Mapping[NodeId, Member], restarting: Collection[NodeId] = (), shut_down: Collection[NodeId] = ()
+) -> dict[str, HostNews]:
+    """The hosts of the other members, given those that have announced a restart of their daemon or a shutdown of their host."""
     hosts: dict[str, HostNews] = {}
     for member in members.values():
         gossip = _GOSSIP[member.status]
-        if gossip is Gossip.SUSPECTED and member.record.id in restarting:
+        if member.record.id in shut_down:
+            gossip = Gossip.SHUT_DOWN
+        elif gossip is Gossip.SUSPECTED and member.record.id in restarting:
             gossip = Gossip.UNHEARD
         news = HostNews(gossip, member.record.endpoint.port)
         for address in addresses_of(member.record):

@@ -32,6 +32,7 @@ class SourceSnapshot(NamedTuple):
     state: SourceState | None
     publish: Publish = "all"
     vouch: Vouch = False
+    gives_orders: bool = False
 
 
 class ClaimEntries(NamedTuple):

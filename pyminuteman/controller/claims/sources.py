@@ -29,6 +29,8 @@ _REOPEN_SECONDS: Final = 5.0
 _REPORT_AFTER_SECONDS: Final = 5.0
 """Shorter failures, such as one lost request, are not reported."""
 _EMPTY: Final = SourceState()
+_ORDERING_KINDS: Final = ("file:", "ipvsadm:", "push:")
+"""Any other source is asked, and an empty answer may be a fault of its server."""
 
 _log = logging.getLogger("pyminuteman.daemon")
 
@@ -67,6 +69,13 @@ class SourceRunner:
     def is_settled(self) -> bool:
         """Whether startup need not wait for it: it has a state, is failing, or is a push source."""
         return self.last is not None or self.source.status.failures > 0 or isinstance(self.source, PushSource)
+
+    @property
+    def gives_orders(self) -> bool:
+        """Whether what it no longer lists was certainly removed on purpose."""
+        if self.withdrawn:
+            return False
+        return isinstance(self.source, PushSource) or self.source.name.startswith(_ORDERING_KINDS)
 
     def retry(self) -> None:
         """Reopen a failing source at once, re-reading its files."""
@@ -177,6 +186,8 @@ class Sources:
     def snapshots(self) -> list[SourceSnapshot]:
         options = self.options
         return [
-            SourceSnapshot(runner.name, runner.state, options[runner.name].publish, options[runner.name].vouch)
+            SourceSnapshot(
+                runner.name, runner.state, options[runner.name].publish, options[runner.name].vouch, runner.gives_orders
+            )
             for runner in self.runners
         ]

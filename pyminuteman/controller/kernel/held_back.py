@@ -8,6 +8,7 @@
    :data:`QUIET_SECONDS` and is by itself within the share.
 5. Backends taken out by operators, health checks, probes or membership, or reported as stopped, paused or not ready, never
    count as a loss, like those that stand by. Nor do those of a forgotten member, or of a dead member's VIP that no longer answers.
+6. Nor does a removal that was ordered, or confirmed on another host (:mod:`~pyminuteman.controller.kernel.consent`).
 """
 
 from __future__ import annotations
@@ -168,6 +169,16 @@ def known_out(state: DesiredState) -> KnownOut:
         if (found := concerned.get(packed)) is None:
             return dismissed
         return dismissed | packed_places(found, (one for one in found.exclusions if one.reason in _KNOWN_OUT or one.is_cut))
+
+    return of_service
+
+
+def with_consent(out: KnownOut, current: Snapshot, may_shrink: Callable[[ServiceKey], bool]) -> KnownOut:
+    """Add to that look-up all destinations of the services that may shrink (rule 6)."""
+
+    def of_service(packed: bytes) -> Collection[bytes]:
+        key = ServiceKey.from_packed(packed)
+        return {row.key for row in current.destinations(key)} if may_shrink(key) else out(packed)
 
     return of_service
 

@@ -4,6 +4,7 @@
 2. A ledger from another boot owns nothing. It only tells that a service which somebody has restored was ours before.
 3. A damaged ledger is renamed and reported (:attr:`Ledger.problem`); ownership is then uncertain until the process ends.
 4. While it cannot be written (a full disk), no service is added; existing ones are still maintained.
+5. It also keeps notes for :mod:`~pyminuteman.controller.kernel.consent`. Earlier releases ignore them, and write none.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ from pathlib import Path
 from struct import error as StructError  # noqa: N812 - it is a class
 from typing import Any, Final
 
+from pyminuteman.controller.removals import Author
 from pyminuteman.errors import MinutemanError
 from pyminuteman.host.boot import boot_id as boot_id
 from pyminuteman.ipvs import ServiceKey
@@ -45,6 +47,8 @@ class Ledger:
         self._boot = boot_id() if boot is None else boot
         self._keys: frozenset[ServiceKey] = frozenset()
         self.of_last_boot: frozenset[ServiceKey] = frozenset()
+        self.confirmations: frozenset[str] = frozenset()
+        self._authors: dict[ServiceKey, Author] = {}
         self._is_written = True
         if path is not None:
             self._keys = self._read(path)
@@ -57,13 +61,31 @@ class Ledger:
     def keys(self) -> frozenset[ServiceKey]:
         return self._keys
 
+    def author_of(self, key: ServiceKey) -> Author | None:
+        return self._authors.get(key)
+
+    def note_author(self, key: ServiceKey, author: Author | None) -> None:
+        """Note who defines a service. Notes are written by the next :meth:`add` or :meth:`strike`."""
+        if self._authors.pop(key, None) != author and key in self._keys:
+            self._is_written = False
+        if author is not None:
+            self._authors[key] = author
+
+    def note_confirmations(self, names: frozenset[str]) -> None:
+        """Note the confirmations that have been seen."""
+        if names != self.confirmations:
+            self.confirmations, self._is_written = names, False
+
     def add(self, keys: Iterable[ServiceKey]) -> None:
         """Record services before they are created. On :class:`LedgerError` they are not recorded."""
         self._write(self._keys | frozenset(keys))
 
     def strike(self, keys: Iterable[ServiceKey]) -> None:
         """Remove services that are gone or were never created. On :class:`LedgerError` the file lists them until rewritten."""
-        keys = self._keys - frozenset(keys)
+        gone = frozenset(keys)
+        keys = self._keys - gone
+        for key in gone:
+            self._authors.pop(key, None)
         try:
             self._write(keys)
         finally:
@@ -84,6 +106,7 @@ class Ledger:
             if plain["version"] != _VERSION:
                 raise ValueError(f"version {plain['version']!r:.20} is not {_VERSION}")
             if plain["boot"] == self._boot:
+                self._read_notes(plain)
                 return _keys(plain)
             with suppress(ValueError, TypeError, KeyError, StructError):
                 self.of_last_boot = _keys(plain)
@@ -95,8 +118,21 @@ class Ledger:
             self.problem = f"{path} is damaged ({type(error).__name__}: {error}); {set_aside(path)}; {_UNKNOWN}"
         return frozenset()
 
+    def _read_notes(self, plain: Any) -> None:
+        with suppress(ValueError, TypeError, KeyError, StructError):  # without them, a large removal is only held back
+            self.confirmations = frozenset(map(str, plain.get("confirmations", ())))
+            for row in plain.get("authors", ()):
+                self._authors.update(dict.fromkeys(_keys(row), Author(str(row["node"]), str(row["source"]))))
+
     def _write_file(self, path: Path, keys: frozenset[ServiceKey]) -> None:
         plain = {"version": _VERSION, "boot": self._boot, "services": sorted(key.packed.hex() for key in keys)}
+        by_author: dict[Author, list[str]] = {}
+        for key in keys & self._authors.keys():
+            by_author.setdefault(self._authors[key], []).append(key.packed.hex())
+        if by_author:
+            plain["authors"] = [{**author._asdict(), "services": sorted(by_author[author])} for author in sorted(by_author)]
+        if self.confirmations:
+            plain["confirmations"] = sorted(self.confirmations)
         try:
             write_whole(path, json.dumps(plain).encode())
         except OSError as error:

@@ -32,6 +32,7 @@ from pyminuteman.controller.kernel.rules_keeper import RulesKeeper
 from pyminuteman.controller.kernel.status import KernelStatus
 from pyminuteman.controller.kernel.sync import KernelSync, SyncResult
 from pyminuteman.controller.options import ReconcilerOptions
+from pyminuteman.controller.removals import NO_INTENTIONS, Intentions
 from pyminuteman.host.adoptions import Adoptions
 from pyminuteman.host.findings import StepStatus
 from pyminuteman.ipvs import DrainPolicy, IPVSError, IPVSTable, Scope, ServiceKey, ServiceStatistics
@@ -119,6 +120,7 @@ class Reconciler:
         """Our services in the kernel as of the last sync. The same object while unchanged."""
         self._open_table = open_table
         self._wanted: DesiredState | None = None
+        self._intentions = Intentions()
         self._tried = trio.Event()
         self._synced_again = trio.Event()
         self._is_leaving = False
@@ -136,9 +138,12 @@ class Reconciler:
 
     # Requests
 
-    def want(self, state: DesiredState, *, since: float | None = None) -> None:
+    def want(self, state: DesiredState, *, since: float | None = None, intentions: Intentions = NO_INTENTIONS) -> None:
         """Schedule a sync to this state. ``since`` is the time of its cause, in seconds of trio's clock."""
+        before, self._intentions = self._intentions, intentions
         if self._wanted is state:
+            if intentions != before:
+                self._wake.set()
             return
         self._wanted = state
         if self._tried.is_set():
@@ -298,6 +303,7 @@ class Reconciler:
             now=began,
             announced=() if self._host is None else self._host.announced(),
             confirmed=confirmed,
+            intentions=self._intentions,
         )
         try:
             done = await trio.to_thread.run_sync(carry_out, limiter=self._limiter)

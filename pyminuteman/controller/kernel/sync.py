@@ -20,9 +20,11 @@ from functools import partial
 from itertools import chain
 from typing import Any, NamedTuple
 
-from pyminuteman.controller.kernel.held_back import Losses, Unsettled, known_out, packed_places
+from pyminuteman.controller.kernel.consent import Consent
+from pyminuteman.controller.kernel.held_back import Losses, Unsettled, known_out, packed_places, with_consent
 from pyminuteman.controller.kernel.ledger import Ledger, LedgerError
 from pyminuteman.controller.options import ReconcilerOptions
+from pyminuteman.controller.removals import NO_INTENTIONS, Intentions
 from pyminuteman.host.adoptions import Adoptions
 from pyminuteman.ipvs import (
     ApplyError,
@@ -136,6 +138,7 @@ class KernelSync:
         """
         self._unsettled = Unsettled()
         self._losses = Losses()
+        self._consent = Consent(ledger)
         self._served: frozenset[ServiceKey] = frozenset()
         self._last: _LastSync | None = None  # set only by a clean sync
         # Results of earlier syncs, for the services that a partial sync skips.
@@ -205,6 +208,7 @@ class KernelSync:
         now: float,
         announced: Collection[Collection[ServiceKey]] | None = (),
         confirmed: Shrinkage | None = None,
+        intentions: Intentions = NO_INTENTIONS,
     ) -> SyncResult:
         """Sync the table, which must have our scope and drain policy, to the desired state.
 
@@ -222,12 +226,16 @@ class KernelSync:
             changed = None if last is None or confirmed is not None else self._changed(last, state)
             passes.insert(0, (changed or whole, False))
         self.expect(state)
+        self._consent.follow(state, intentions, self._unsettled, now)
         for part, reading in passes:
             intent = self._plan(table, state, part, reading=reading, now=now, announced=announced, confirmed=confirmed)
             if intent.losses.held is None:
                 break
         self._losses = intent.losses
-        return self._carry_out(table, state, part, intent)
+        done = self._carry_out(table, state, part, intent)
+        if done.failure is None:
+            self._consent.carried_out(self._unsettled)
+        return done
 
     def _changed(self, last: _LastSync, state: DesiredState) -> _Part | None:
         """The part that changed since the last clean sync; None if a full sync is needed."""
@@ -286,10 +294,15 @@ class KernelSync:
             self.scope,
             now=now,
             max_percent=self.options.max_loss_percent,
-            known_out=known_out(state),
+            known_out=with_consent(known_out(state), current, self._may_shrink),
             confirmed=confirmed,
             besides=besides,
         )
+
+    def _may_shrink(self, key: ServiceKey) -> bool:
+        if self._consent.is_confirmed(key):
+            return True
+        return self._consent.is_ordered(key) and not self.options.guards_orders
 
     def _working(self, table: Snapshot, without: Snapshot) -> int:
         ours = (key.packed for key in self._ours)

@@ -1,0 +1,88 @@
+"""Decides which services of one table may shrink without being held back, because somebody has ordered or confirmed it.
+
+The ledger remembers who defined each service, and which confirmations this table has seen. A host that was away therefore
+knows what a missing VIP means, and no confirmation counts twice.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Container, Mapping
+from typing import NamedTuple
+
+from pyminuteman.controller.kernel.held_back import QUIET_SECONDS
+from pyminuteman.controller.kernel.ledger import Ledger
+from pyminuteman.controller.removals import Author, Intentions, confirmed_sizes, listed_backends
+from pyminuteman.ipvs import ServiceKey
+from pyminuteman.vips.desired import DesiredState
+from pyminuteman.vips.model import VIPKey
+from pyminuteman.vips.resolution import Resolution
+from pyminuteman.vips.sorted_map import differing
+
+
+class _Permit(NamedTuple):
+    """Lets a service shrink to a size. It lasts for a while, because a confirmation may overtake the removal itself."""
+
+    size: int
+    until: float
+
+
+class Consent:
+    """The orders and confirmations for the services in one ledger. Use it in the thread that programs the table."""
+
+    def __init__(self, ledger: Ledger) -> None:
+        self._ledger = ledger
+        self._intentions = Intentions()
+        self._resolutions: Mapping[VIPKey, Resolution] = {}
+        self._giving_orders: set[Author] = set()
+        self._permits: dict[ServiceKey, _Permit] = {}
+        self._listed: dict[ServiceKey, int] = {}
+
+    def follow(self, state: DesiredState, intentions: Intentions, unsettled: Container[ServiceKey], now: float) -> None:
+        """Prepare a sync. ``unsettled`` has the services that it leaves alone, because a source cannot be read."""
+        self._note_authors(state, intentions)
+        if intentions.written != self._intentions.written:
+            self._giving_orders = intentions.giving_orders()
+        self._intentions, self._resolutions = intentions, state.resolutions
+        for key, permit in tuple(self._permits.items()):
+            if key in unsettled:
+                self._permits[key] = _Permit(permit.size, now + QUIET_SECONDS)
+            elif now >= permit.until:
+                del self._permits[key]
+        if intentions.confirmations is not None:
+            self._open_permits(intentions.confirmations, now)
+        self._listed = listed_backends(state) if self._permits else {}
+
+    def is_ordered(self, key: ServiceKey) -> bool:
+        author = self._ledger.author_of(key)
+        if (author, key) in self._intentions.refused:
+            return False  # its author still wants it, and the policy may be the mistake
+        return author in self._giving_orders
+
+    def is_confirmed(self, key: ServiceKey) -> bool:
+        permit = self._permits.get(key)
+        return permit is not None and self._listed.get(key, 0) >= permit.size
+
+    def carried_out(self, unsettled: Container[ServiceKey]) -> None:
+        """End the permits that a sync has used up, so that they do not cover a registry's next fault."""
+        for key, permit in tuple(self._permits.items()):
+            if key not in unsettled and self._listed.get(key, 0) <= permit.size:
+                del self._permits[key]
+
+    def _note_authors(self, state: DesiredState, intentions: Intentions) -> None:
+        before, changed = differing(self._resolutions, state.resolutions)
+        for resolution in before.values():
+            for service, _ in resolution.services:
+                if service.key not in self._ledger:  # it never became ours, so nothing else would forget it
+                    self._ledger.note_author(service.key, None)
+        _, moved = differing(self._intentions.authors, intentions.authors)
+        for vip in changed.keys() | moved.keys():
+            for service, _ in state.resolutions[vip].services:
+                self._ledger.note_author(service.key, intentions.authors.get(vip))
+
+    def _open_permits(self, confirmations: Mapping[str, bytes], now: float) -> None:
+        for name in confirmations.keys() - self._ledger.confirmations:
+            for key, size in confirmed_sizes(confirmations[name], self._ledger.keys).items():
+                earlier = self._permits.get(key)
+                smallest = size if earlier is None else min(size, earlier.size)
+                self._permits[key] = _Permit(smallest, now + QUIET_SECONDS)
+        self._ledger.note_confirmations(frozenset(confirmations))

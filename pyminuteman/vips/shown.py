@@ -1,0 +1,49 @@
+"""The settings of VIPs and backends as people see them: with the keys of a VIP file, and without secrets. Pure."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+from pyminuteman.plain.ipvs_words import flag_names, plain_persistence
+from pyminuteman.vips.check_document import plain_check
+from pyminuteman.vips.model import Backend, VIPSettings
+
+
+def shown_settings(settings: VIPSettings, check_kind: str | None) -> dict[str, Any]:
+    """Every setting, including the defaults. ``check_kind`` stands in for a check that only another node knows."""
+    return {
+        "scheduler": settings.scheduler,
+        "flags": flag_names(settings.scheduler, settings.flags),
+        "persistence": plain_persistence(settings.persistence),
+        "forward": settings.forward.name.lower(),
+        "drain": settings.drain_seconds,
+        "second_chance": settings.second_chance,
+        "check": check_kind if settings.check is None else plain_check(settings.check, secrets=False),
+        "when_all_fail": settings.when_all_fail,
+        "cut_connections": settings.cut_connections,
+        "slow_start": settings.slow_start_seconds,
+        "prefer": settings.prefer,
+    }
+
+
+def shown_backend(backend: Backend) -> dict[str, Any]:
+    """What a claim says of a backend, besides its address and port."""
+    return {
+        "weight": backend.weight,
+        "agent": backend.agent,
+        "local": None if backend.local is None else str(backend.local),
+        "backup": backend.backup,
+        "is_halted": backend.is_halted,
+    }
+
+
+def value_text(value: object) -> str:
+    """One of those values, for use in a sentence."""
+    if value is None:
+        return "not set"
+    if isinstance(value, str):
+        return value or "empty"
+    if isinstance(value, float):
+        return f"{value:g}"
+    return json.dumps(value)

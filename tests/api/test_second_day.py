@@ -1,0 +1,118 @@
+"""What the status says when hosts disagree, or when one is away."""
+
+from __future__ import annotations
+
+from dataclasses import fields
+
+import pytest
+import trio
+
+from pyminuteman import VIP, Backend, HealthCheck, VIPSettings
+from pyminuteman.api.views import status_view
+from pyminuteman.cli.backends import why_out
+from pyminuteman.cli.vips.list import vip_lines
+from pyminuteman.config.document import read_config
+from pyminuteman.controller.restart import announce_shutdown
+from pyminuteman.controller.status_reader import observe
+from pyminuteman.node.common_settings import CommonSettings
+from pyminuteman.vips.claims import Claim, join
+from pyminuteman.vips.desired import DesiredState, NameRecord
+from pyminuteman.vips.shown import shown_settings
+from tests.api.double import observation
+from tests.api.test_problems import texts
+from tests.api.test_views import backends
+from tests.controller.kernel_rig import API, WEB, vip
+from tests.controller.test_removals import say
+from tests.controller.virtual_cluster import open_cluster
+from tests.support.virtual_time import on_virtual_clock, running
+
+
+async def seen_by(node):
+    return await observe(node.runner, cluster="c", engine="gossip", zone="z")
+
+
+async def listers(node):
+    return [why_out(row, None) for row in backends(await seen_by(node))["vips"][0]["backends"]]
+
+
+@on_virtual_clock
+async def test_copies_of_a_file_that_differ_are_named() -> None:
+    async with open_cluster() as cluster:
+        one, two = await cluster.start(), await cluster.start()
+        await say(one, vip(WEB, 1, scheduler="rr"))
+        await say(two, vip(WEB, 1, 2))
+        (text,) = texts("conflict", await seen_by(one))
+        assert "scheduler is rr on n1 and wlc on n2" in text or "scheduler is wlc on n2 and rr on n1" in text
+        assert await listers(one) == ["", "listed only by n2"]
+        await say(two, vip(WEB, 2, scheduler="rr"))
+        assert await listers(one) == ["", ""], "each host lists its own"
+
+
+@pytest.mark.parametrize(
+    ("settings", "text"),
+    [
+        ({"check": HealthCheck("tcp")}, "check is not set on a and tcp on b. Each of them runs its own check"),
+        ({"drain_seconds": 5.0, "prefer": "host"}, "drain is 0 on a and 5 on b; prefer is empty on a and host on b."),
+        ({"cut_connections": True}, "cut_connections is false on a and true on b. The definition on a is used"),
+    ],
+)
+def test_a_conflict_names_each_setting(settings, text) -> None:
+    _, (conflict,) = join([Claim(vip(WEB), node="a"), Claim(vip(WEB, **settings), node="b")])
+    assert text in str(conflict)
+
+
+def test_every_setting_is_shown_and_no_secret() -> None:
+    assert set(shown_settings(VIPSettings(), None)) == {one.name.removesuffix("_seconds") for one in fields(VIPSettings)}
+    for check in (
+        HealthCheck("exec", command=["/bin/true", "hush"]),
+        HealthCheck("http", path="/?hush", headers={"A": "hush"}),
+    ):
+        assert "hush" not in str(shown_settings(VIPSettings(check=check), None))
+
+
+@on_virtual_clock
+async def test_a_host_that_shuts_down_leaves_its_vips_and_the_status_names_what_is_not_checked() -> None:
+    async with open_cluster() as cluster:
+        one, _, three = [await cluster.start() for _ in range(3)]
+        outside = VIP.tcp("11.0.0.3", 80, [Backend("10.0.0.9", 80)])
+        await say(three, vip(WEB, 1, 3, check=HealthCheck("tcp", rise=1)), vip(API, 1), outside)
+        for node, check in ((three, '{"kind": "tcp", "rise": 1}'), (one, "tcp")):
+            assert ["check", check] in [line.split(None, 1) for line in vip_lines(backends(await seen_by(node)), wide=True)]
+        assert texts("check", await seen_by(one)) == []
+        await announce_shutdown(three.runner.membership, three.runner.store)
+        await trio.sleep(0.1)
+        assert not one.kernel.weights().get(3)
+        cluster.cut_off(three)
+        cluster.silent.add(3)
+        await trio.sleep(20)
+        assert "its host was shut down" in texts("member", await seen_by(one))[0]
+        for _ in ("within its lease", "after it"):
+            (text,) = texts("check", await seen_by(one))
+            assert text.startswith("while n3 is away, no node runs the health checks of tcp://11.0.0.1:80, tcp://11.0.0.3:80.")
+            assert one.kernel.weights() == {1: 1}
+            await trio.sleep(90)
+
+
+@on_virtual_clock
+async def test_settings_that_must_be_equal_are_compared() -> None:
+    def config(**names):
+        return read_config({"node": {"bind": "127.0.0.1"}, "names": names})
+
+    async with open_cluster() as cluster:
+        one, two, three, _older = [(await cluster.start()).runner.membership for _ in range(4)]
+        parts = [CommonSettings(one, config()), CommonSettings(two, config()), CommonSettings(three, config(zone="lb.test"))]
+        async with running(*(part.run for part in parts)):
+            await trio.sleep(60)
+            ((_, text),) = parts[0].problems()
+            assert text.startswith("names.zone is l4lb.minuteman on n1, but lb.test on n3.")
+            cluster.cut_off(cluster.nodes[2])
+            await trio.sleep(10)
+            assert list(parts[0].problems()) == []
+
+
+@pytest.mark.parametrize(
+    ("is_default", "address", "count"), [(True, "11.2.3.4", 1), (False, "11.2.3.4", 0), (True, "fd01::1", 0)]
+)
+def test_the_default_range_is_advised_against_only_if_names_use_it(is_default, address, count) -> None:
+    seen = observation(has_default_range=is_default, desired=DesiredState(names={"web": NameRecord((address,))}))
+    assert len(status_view(seen).advice) == count

@@ -1,0 +1,160 @@
+"""A removal is decided once: by the operator who orders it, or by one confirmation."""
+
+from __future__ import annotations
+
+import pytest
+import trio
+
+from pyminuteman.controller import removals
+from pyminuteman.controller.claims.own import SourceSnapshot
+from pyminuteman.controller.kernel.ledger import Ledger
+from pyminuteman.kv import Assign, SharedKey
+from pyminuteman.sources.base import SourceState
+from pyminuteman.sources.push import PushSource
+from pyminuteman.vips.policy import Policy
+from tests.controller.kernel_rig import API, WEB, Rig, vip
+from tests.controller.virtual_cluster import open_cluster
+from tests.support.virtual_time import on_virtual_clock
+
+FOUR = {11: 1, 12: 1, 13: 1, 14: 1}
+
+
+class Registry:
+    """A source that is asked, and so gives no orders."""
+
+    name = "consul:"
+
+    def __init__(self) -> None:
+        inner = PushSource()
+        self.push, self.states, self.status = inner.push, inner.states, inner.status
+
+
+def read(source):
+    source.push([])
+    return source
+
+
+async def say(node, *vips) -> None:
+    node.source.push(vips)
+    await trio.sleep(5)
+
+
+async def confirm(node) -> None:
+    await node.runner.confirm("", node.rig.reconciler.status.held.identity)
+    await trio.sleep(5)
+
+
+async def restart(cluster, node):
+    """Start a node on the kernel and the ledger's file of another."""
+    again = await cluster.start(read(PushSource()), Rig(node.kernel, Ledger(node.rig.ledger.path, boot="")))
+    await trio.sleep(5)
+    return again
+
+
+@pytest.mark.parametrize(("vips", "weights"), [([], None), ([vip(WEB, 11)], {11: 1})])
+@on_virtual_clock
+async def test_an_order_is_carried_out_everywhere_unless_a_host_has_set_a_limit(vips, weights) -> None:
+    async with open_cluster() as cluster:
+        one, two, wary = [await cluster.start(rig=Rig(guards_orders=guards)) for guards in (False, False, True)]
+        await say(one, vip(WEB, *FOUR))
+        await say(one, *vips)
+        assert [node.kernel.weights() for node in (one, two, wary)] == [weights, weights, FOUR]
+        assert "held_back" not in one.rig.events + two.rig.events
+
+
+@on_virtual_clock
+async def test_one_confirmation_counts_on_all_hosts_and_only_once() -> None:
+    async with open_cluster() as cluster:
+        nodes = [await cluster.start(read(Registry())) for _ in range(3)]
+        for _ in range(2):
+            await say(nodes[0], vip(WEB, *FOUR))
+            await say(nodes[0])
+            assert [node.kernel.weights() for node in nodes] == [FOUR] * 3
+            await confirm(nodes[1])
+            assert [node.kernel.weights() for node in nodes] == [None] * 3
+
+
+@pytest.mark.parametrize(
+    ("source", "confirms", "then", "weights"),
+    [
+        (PushSource, False, [], None),
+        (Registry, False, [11], FOUR),
+        (Registry, True, [11], {11: 1}),
+        (Registry, True, [], FOUR),
+    ],
+    ids=["ordered", "not confirmed", "confirmed", "more was lost than was confirmed"],
+)
+@on_virtual_clock
+async def test_a_host_that_was_away_follows_what_was_decided(tmp_path, source, confirms, then, weights) -> None:
+    async with open_cluster() as cluster:
+        one = await cluster.start(read(source()))
+        away = await cluster.start(rig=Rig(ledger=Ledger(tmp_path / "ledger", boot="")))
+        await say(one, vip(WEB, *FOUR))
+        away.life.cancel()
+        await say(one, vip(WEB, 11))
+        if confirms:
+            await confirm(one)
+        await say(one, *([vip(WEB, *then)] if then else []))
+        await trio.sleep(120)
+        assert (await restart(cluster, away)).kernel.weights() == weights
+
+
+@on_virtual_clock
+async def test_a_restart_does_not_renew_an_old_confirmation(tmp_path) -> None:
+    async with open_cluster() as cluster:
+        one = await cluster.start(read(Registry()))
+        two = await cluster.start(rig=Rig(ledger=Ledger(tmp_path / "ledger", boot="")))
+        await say(one, vip(WEB, *FOUR))
+        await say(one)
+        await confirm(one)
+        await say(one, vip(WEB, *FOUR))
+        two.life.cancel()
+        await say(one)
+        assert (await restart(cluster, two)).kernel.weights() == FOUR
+
+
+@pytest.mark.parametrize("fault", ["store", "policy"])
+@on_virtual_clock
+async def test_a_loss_that_the_source_did_not_ask_for_is_no_order(fault) -> None:
+    async with open_cluster() as cluster:
+        one, two = await cluster.start(), await cluster.start()
+        await say(one, vip(WEB, *FOUR))
+        if fault == "store":
+            await one.runner.store.change_own(dict.fromkeys(one.runner.store.own()))
+        else:
+            two.runner._builder.set_policy(Policy())
+            two.runner.wake()
+        await trio.sleep(5)
+        assert two.rig.reconciler.status.held
+        assert two.kernel.weights() == FOUR
+
+
+@on_virtual_clock
+async def test_an_order_does_not_release_the_loss_of_a_registry() -> None:
+    async with open_cluster() as cluster:
+        one, two = await cluster.start(read(Registry())), await cluster.start()
+        await say(one, vip(WEB, *FOUR))
+        await say(two, vip(API, 11))
+        await say(one)
+        await say(two)
+        assert [(node.kernel.weights(WEB), node.kernel.weights(API)) for node in (one, two)] == [(FOUR, None)] * 2
+
+
+@on_virtual_clock
+async def test_old_and_malformed_confirmations_confirm_nothing_and_are_cleared_away() -> None:
+    async with open_cluster() as cluster:
+        node = await cluster.start(read(Registry()))
+        await say(node, vip(WEB, *FOUR))
+        for name in ("odd", "a/1000/0"):
+            value = b"\xff 0\n" + WEB.packed.hex().encode() + b" many"
+            await node.runner.store.update(SharedKey.register(removals.CONFIRMED + name), Assign(value))
+        await say(node)
+        await confirm(node)
+        assert len(node.runner.store.shared(removals.CONFIRMED)) == 1
+
+
+@pytest.mark.parametrize("state", [None, SourceState(unknown=frozenset({None}))])
+def test_an_unread_source_gives_orders_only_if_the_store_remembers_it(state) -> None:
+    sources = [SourceSnapshot("files", state, gives_orders=True)]
+    assert removals.written_entry(sources, b"") == {}
+    assert removals.written_entry(sources, b"other\nfiles") == {removals.WRITTEN: b"files"}
