@@ -119,6 +119,7 @@ async def test_a_node_is_served(tmp_path: Path) -> None:
             started_at=WALL,
             membership=one,
             members=one.members,
+            shut_down=frozenset,
             orphans=(),
             prober=Prober(DesiredTable()),
             store=store,

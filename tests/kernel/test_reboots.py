@@ -14,7 +14,7 @@ from contextlib import contextmanager
 import pytest
 
 from pyminuteman.testing.daemon_cluster import DaemonCluster
-from tests.kernel.test_daemon_cluster import SIZE, VIP, Backend, all_have_everybody, get, key, rows
+from tests.kernel.test_daemon_cluster import SIZE, VIP, Backend, all_have_everybody, announced, get, key, rows
 from tests.support.listeners import end_listener
 from tests.support.waiting import until
 
@@ -45,6 +45,7 @@ def problems(cluster, node):
 
 def reboot(cluster, node, servers):
     others = sorted(set(range(SIZE)) - {node})
+    cluster.wait_until(lambda: all(announced(cluster, other) for other in others), "their hosts have the address")
     with load(cluster, others) as answers:
         cluster.wait_until(lambda: answers[f"n{node}"], "its backend serves")
         cluster.signal(node, signal.SIGPWR)  # as the shipped unit does

@@ -6,10 +6,10 @@ knows what a missing VIP means, and no confirmation counts twice.
 
 from __future__ import annotations
 
-from collections.abc import Container, Mapping
+from collections.abc import Mapping
 from typing import NamedTuple
 
-from pyminuteman.controller.kernel.held_back import QUIET_SECONDS
+from pyminuteman.controller.kernel.held_back import QUIET_SECONDS, Unsettled
 from pyminuteman.controller.kernel.ledger import Ledger
 from pyminuteman.controller.removals import Author, Intentions, confirmed_sizes, listed_backends
 from pyminuteman.ipvs import ServiceKey
@@ -37,7 +37,7 @@ class Consent:
         self._permits: dict[ServiceKey, _Permit] = {}
         self._listed: dict[ServiceKey, int] = {}
 
-    def follow(self, state: DesiredState, intentions: Intentions, unsettled: Container[ServiceKey], now: float) -> None:
+    def follow(self, state: DesiredState, intentions: Intentions, unsettled: Unsettled, now: float) -> None:
         """Prepare a sync. ``unsettled`` has the services that it leaves alone, because a source cannot be read."""
         self._note_authors(state, intentions)
         if intentions.written != self._intentions.written:
@@ -62,7 +62,7 @@ class Consent:
         permit = self._permits.get(key)
         return permit is not None and self._listed.get(key, 0) >= permit.size
 
-    def carried_out(self, unsettled: Container[ServiceKey]) -> None:
+    def carried_out(self, unsettled: Unsettled) -> None:
         """End the permits that a sync has used up, so that they do not cover a registry's next fault."""
         for key, permit in tuple(self._permits.items()):
             if key not in unsettled and self._listed.get(key, 0) <= permit.size:
