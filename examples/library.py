@@ -61,7 +61,7 @@ async def balance(store: Store, table: IPVSTable) -> None:
 
 async def main() -> None:
     """Run it."""
-    scope = Scope.networks(ip_network("11.0.0.0/8"))
+    scope = Scope.networks(ip_network("198.18.0.0/15"))
     with (
         IPVSTable(scope=scope, backend=FakeKernel()) as table,
         tempfile.TemporaryDirectory() as directory,
@@ -78,7 +78,7 @@ async def main() -> None:
         ):
             backends = [Backend(LOOPBACK, one.getsockname()[1]) for one in (server, silent)]
             source = PushSource()
-            source.push([VIP(VIPKey.tcp("11.0.0.1", 80), tuple(backends))])
+            source.push([VIP(VIPKey.tcp("198.18.0.1", 80), tuple(backends))])
             nursery.start_soon(publish, source, sharing)
             await balance(following, table)
             nursery.cancel_scope.cancel()

@@ -7,9 +7,8 @@ asked for more time. Configuration errors are raised at once.
 from __future__ import annotations
 
 import logging
-import os
 from collections.abc import AsyncIterator, Callable
-from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, suppress
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from typing import Final, TypeVar
 
 import trio
@@ -22,6 +21,7 @@ from pyminuteman.daemon.privileges import User
 from pyminuteman.daemon.reloading import Reloader
 from pyminuteman.errors import MinutemanError
 from pyminuteman.membership.errors import HostNotReady
+from pyminuteman.node.socket_directory import make_directories
 
 T = TypeVar("T")
 _PAUSES_SECONDS: Final = (0.25, 4.0)
@@ -31,19 +31,8 @@ _log = logging.getLogger("pyminuteman.daemon")
 
 
 def make_socket_directory(options: ApiOptions, owner: User | None) -> None:
-    """Make the directory of the API's socket if it is missing. Call it before rights are dropped, since only root may write /run.
-
-    Everybody may enter it, whatever the umask: the socket's own mode and group say who may connect.
-    """
-    if options.socket is None:
-        return
-    missing = [directory for directory in options.socket.parents if not os.path.lexists(directory)]
-    with suppress(OSError):  # the API then reports what it lacks, and tries again
-        for directory in reversed(missing):
-            directory.mkdir()
-            directory.chmod(0o755)
-        if missing and owner is not None:
-            os.chown(missing[0], owner.uid, owner.gid, follow_symlinks=False)
+    """Make the directory of the API's socket. Call it before rights are dropped, since only root may write /run."""
+    make_directories(options.socket, None if owner is None else (owner.uid, owner.gid))
 
 
 async def enter(stack: AsyncExitStack, open_part: Callable[[], AbstractAsyncContextManager[T]], notifier: Notifier) -> T:

@@ -8,7 +8,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Hashable, Mapping
+from collections.abc import AsyncIterator, Callable, Hashable, Mapping
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
 from random import Random
@@ -146,6 +146,8 @@ class Monitor(Generic[K]):
     """A runner of health checks, returned by :func:`open_monitor`. ``K`` is the type of your backend keys."""
 
     def __init__(self, nursery: trio.Nursery, dice: Random, concurrency: int) -> None:
+        self.substitute: Callable[[Check], Check] = lambda check: check
+        """Gives what is run in place of a check. It is internal: a node whose kernel is a double sets it."""
         self._nursery = nursery
         self._rng = dice
         self._lanes = {hung: trio.CapacityLimiter(concurrency) for hung in (False, True)}
@@ -208,7 +210,7 @@ class Monitor(Generic[K]):
             while True:
                 await trio.sleep_until(watched.hysteresis.due)
                 async with self._lanes[watched.hung]:
-                    last = await attempt(watched.target.check, watched.target.policy.timeout_seconds)
+                    last = await attempt(self.substitute(watched.target.check), watched.target.policy.timeout_seconds)
                 watched.hung = last.result is Result.SILENT
                 self._record(key, watched, last)
 

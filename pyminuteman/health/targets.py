@@ -121,12 +121,12 @@ def permitted(target: Target, guarded_ports: Container[int], hosts: Container[st
         and check.place.port in guarded_ports
         and (check.is_at_its_host or check.place.address in hosts)
     ):
-        return replace(target, check=_Forbidden(f"{check.place} is a guarded port of a host; see policy.guarded_ports"))
+        return replace(target, check=Forbidden(f"{check.place} is a guarded port of a host; see policy.guarded_ports"))
     return target
 
 
 @dataclass(frozen=True, slots=True)
-class _Forbidden:
+class Forbidden:
     """Stands for a check that must not be made. It is always void, so the status shows the reason."""
 
     reason: str

@@ -18,7 +18,9 @@ if TYPE_CHECKING:
     from pyminuteman.node.errors import AnotherNode as AnotherNode
     from pyminuteman.node.errors import NoSuchThing as NoSuchThing
     from pyminuteman.node.errors import NotBalanced as NotBalanced
+    from pyminuteman.node.errors import NotDrained as NotDrained
     from pyminuteman.node.errors import NotNow as NotNow
+    from pyminuteman.node.errors import NotReady as NotReady
     from pyminuteman.node.events import EventStream as EventStream
     from pyminuteman.node.node import BlockingNode as BlockingNode
     from pyminuteman.node.node import Node as Node
@@ -27,7 +29,7 @@ else:
     __getattr__, __dir__, __all__ = lazy_exports(
         __name__,
         {
-            "errors": "AnotherNode NoSuchThing NotBalanced NotNow",
+            "errors": "AnotherNode NoSuchThing NotBalanced NotDrained NotNow NotReady",
             "events": "EventStream",
             "node": "BlockingNode Node",
             "opening": "open_node",

@@ -14,6 +14,8 @@ from pyminuteman.config.settings import Configuration
 from pyminuteman.controller.options import SourceConfig
 from pyminuteman.errors import ConfigurationError
 from pyminuteman.node.composition import PROGRAM
+from pyminuteman.node.joining import add_settings
+from pyminuteman.node.token import Token
 from pyminuteman.plain.fields import Invalid, place_text
 from pyminuteman.sources.base import Source
 from pyminuteman.sources.options import KINDS
@@ -40,6 +42,7 @@ class Request(NamedTuple):
     readers: dict[str, Source]
     is_single: bool
     is_program: bool = True
+    names_a_check: bool = True
 
 
 def read_arguments(
@@ -49,6 +52,8 @@ def read_arguments(
     sources: Mapping[str, Source | str | os.PathLike[str]],
     settings: Mapping[str, Any],
     private_state: Path | None,
+    token: Token | None = None,
+    api: bool = False,
 ) -> Request:
     """Validate a program's arguments. ``private_state`` is the default state directory of a node whose kernel is a double.
 
@@ -59,7 +64,7 @@ def read_arguments(
     check_kind("settings", settings, Mapping, 'the tables of a configuration file, such as {"health": {"check": "http:/"}}')
     check_kind("sources", sources, Mapping, 'sources by name, such as {"files": "file:/etc/app/vips.d"}')
     document = _plain(settings)
-    _refuse_daemon_settings(document, has_kernel=private_state is None)
+    _refuse_daemon_settings(document, has_kernel=private_state is None, has_api=api)
     for argument, value in arguments.items():
         section, key = _KEYS[argument]
         if value is not None:
@@ -68,12 +73,15 @@ def read_arguments(
                 raise _error(argument, f"{section}.{key} is also given in settings; remove one of the two")
             table[key] = _plain(_absolute(value) if argument in {"state_directory", "key_file"} else value)
     node, cluster = _table(document, "node"), _table(document, "cluster")
+    if token is not None:
+        add_settings(document, token)
+        cluster["contacts"] = cluster.get("contacts") or list(token.contacts)
     is_single = not ({"bind", "advertise"} & node.keys() or any(map(cluster.get, ("contacts", "key_file", "insecure"))))
     if is_single:
         node["bind"] = "127.0.0.1:0"
     node.setdefault("state_directory", str(private_state or (SINGLE_STATE if is_single else CLUSTER_STATE)))
-    if private_state is not None:  # a test's backends are made up, and must not be connected to
-        _table(document, "health").setdefault("check", "")
+    if token is not None:
+        cluster.setdefault("key_file", f"{node['state_directory']}/cluster.key")
     readers = _add_sources(document, sources)
     try:
         ipvs = _table(document, "ipvs")
@@ -83,7 +91,8 @@ def read_arguments(
         config = read_config(document)
     except Invalid as error:
         raise _error(_argument_at(error, arguments), error.reason) from None
-    return Request(_with_places(config, readers), readers, is_single)
+    names_a_check = any(table.get("health", {}).get("check") for table in (document, *document["source"]))
+    return Request(_with_places(config, readers), readers, is_single, names_a_check=names_a_check)
 
 
 def _error(key: str, reason: str) -> ConfigurationError:
@@ -117,10 +126,10 @@ def _table(document: dict[str, Any], section: str) -> dict[str, Any]:
     return table
 
 
-def _refuse_daemon_settings(document: Mapping[str, Any], *, has_kernel: bool) -> None:
+def _refuse_daemon_settings(document: Mapping[str, Any], *, has_kernel: bool, has_api: bool) -> None:
     """Refuse the settings that would have no effect."""
-    if "api" in document:
-        raise _error("api", "only the daemon serves HTTP; a program calls the methods of its node")
+    if "api" in document and not has_api:
+        raise _error("api", "these settings have no effect unless you pass api=True")
     if "log" in document:
         raise _error("log", "a program sets up logging itself; the node's loggers begin with 'pyminuteman'")
     for section in () if has_kernel else ("host", "namespaces"):
@@ -144,7 +153,7 @@ def _add_sources(document: dict[str, Any], sources: Mapping[str, Source | str | 
     if PROGRAM in (*readers, *(row.get("name") for row in rows)):
         raise _error("sources", f"the name {PROGRAM!r} is reserved for the VIPs of set_vips; choose another")
     if any(str(row.get("place", "")).startswith("push:") for row in rows):
-        raise _error("sources", "a program has no API to push to; call set_vips, or pass a PushSource")
+        raise _error("sources", "a program accepts no pushed documents; call set_vips, or pass a PushSource")
     rows += [{"name": name, "place": "push:"} for name in (*readers, PROGRAM)]
     return readers
 

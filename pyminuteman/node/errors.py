@@ -31,3 +31,11 @@ class NotBalanced(MinutemanError):
 
     def __str__(self) -> str:
         return abbreviate([problem.text for problem in self.problems], _SHOWN_MAX, "\n")
+
+
+class NotReady(MinutemanError):
+    """A backend has not become ready in time. The message says what is in the way. Nothing was changed."""
+
+
+class NotDrained(MinutemanError):
+    """A drain has not finished in time, or there is none to wait for. Nothing was changed."""

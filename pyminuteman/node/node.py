@@ -22,6 +22,7 @@ from pyminuteman.node.configurator import Configurator
 from pyminuteman.node.errors import NotBalanced, NotNow
 from pyminuteman.node.events import EventStream
 from pyminuteman.node.shortfall import shortfall
+from pyminuteman.node.waits import until_drained, until_ready
 from pyminuteman.nurseries import open_background
 from pyminuteman.peers import user_name
 from pyminuteman.sources.base import SourceState
@@ -78,11 +79,11 @@ class Node:
         """Replace this node's VIPs, and wait until they work on this host. The other hosts follow within moments.
 
         When several nodes set one VIP, it has the backends of them all. Until the first call, the VIPs of the program's previous
-        run stay as they are.
+        run stay as they are. This does not wait for health checks: see :meth:`wait_ready`.
 
         Returns:
-            None, or a removal that this host holds back because it takes away more than half of the working backends. See
-            :meth:`confirm`. Backends that were last set with ``weight=0, is_halted=True`` are never held back.
+            None, unless ``ipvs.max_loss_percent`` is set or a registry has lost most of its backends. Then it may be a removal
+            that is held back. See :meth:`confirm`.
 
         Raises:
             NotBalanced: A VIP or a backend was refused, the kernel or the host failed, or the time ran out. The rest is in
@@ -106,6 +107,22 @@ class Node:
         self._must_be_open()
         names = {runner.name for runner in self._runner.runners}
         return await self._wait(names - {PROGRAM} if self._wanted is None else names, timeout_seconds)
+
+    async def wait_ready(self, backend: str, *, vip: str | None = None, timeout_seconds: float = _WAIT_SECONDS) -> None:
+        """Wait until a backend passes its health check, and this host sends it connections or has it standing by.
+
+        A backend is not ready while it is unchecked, drained, or in use only because its VIP fails open.
+
+        Args:
+            backend: An address and port: ``10.0.0.5:8080``. If no VIP lists it yet, this waits for that too.
+            vip: Only behind this VIP: ``tcp://198.18.0.1:80``; None for all that list it.
+            timeout_seconds: How long to wait.
+
+        Raises:
+            NotReady: The time ran out. The message says why, such as the answer to the last check.
+            NoSuchThing: ``backend`` is not an address with a port.
+        """
+        await until_ready(self._runner, self._observe, str(backend), str(vip or ""), timeout_seconds)
 
     async def _wait(self, sources: Collection[str], seconds: float) -> schema.HeldBack | None:
         is_in_time = await self._applied(sources, seconds)
@@ -173,6 +190,18 @@ class Node:
         await self._running.drain(await self._target(node, backend, vip), by=await _user(), reason=checked_reason(reason))
         await self._applied()
 
+    async def wait_drained(
+        self, *, node: str = "", backend: str = "", vip: str | None = None, timeout_seconds: float = _WAIT_SECONDS
+    ) -> None:
+        """Wait until every live node has applied a drain, and has no connections to its target. Name it as in :meth:`drain`.
+
+        Raises:
+            NotDrained: The time ran out, and the message names the nodes that have not finished. Or the target is not drained,
+                or has been removed from its VIPs.
+            NoSuchThing: There is no such node, backend or VIP.
+        """
+        await until_drained(self._observe, await self._target(node, backend, vip), str(node or backend), timeout_seconds)
+
     async def undrain(self, *, node: str = "", backend: str = "", vip: str | None = None, reason: str = "") -> None:
         """Undo a drain. Name the target as in :meth:`drain`."""
         await self._running.undrain(await self._target(node, backend, vip), by=await _user(), reason=checked_reason(reason))
@@ -195,7 +224,7 @@ class Node:
         await self._applied()
 
     async def confirm(self, held_back: schema.HeldBack, *, namespace: str = "") -> None:
-        """Apply a removal that this host holds back. Every host decides that for itself.
+        """Apply a removal that is held back. One confirmation counts for the whole cluster.
 
         Raises:
             NotNow: Nothing is held back, or the removal has changed since.
@@ -253,6 +282,8 @@ class BlockingNode(Proxy):
         leave_at_end: bool
         set_vips = blocking(Node.set_vips)
         wait_balanced = blocking(Node.wait_balanced)
+        wait_ready = blocking(Node.wait_ready)
+        wait_drained = blocking(Node.wait_drained)
         status = blocking(Node.status)
         members = blocking(Node.members)
         backends = blocking(Node.backends)

@@ -14,17 +14,18 @@ from typing import Any, Final
 import trio
 
 from pyminuteman.addresses import Address, Contact, Endpoint, Network
-from pyminuteman.arguments import check_list
+from pyminuteman.arguments import check_kind, check_list
 from pyminuteman.bridge.opening import for_any_caller
 from pyminuteman.config.checks import remarks
 from pyminuteman.config.settings import Configuration
-from pyminuteman.controller.backends.prober import Prober
+from pyminuteman.controller.backends.prober import Prober, check_of
 from pyminuteman.controller.connection_watch import ConnectionWatch
 from pyminuteman.controller.dns import open_names
 from pyminuteman.controller.event_log import EventLog
 from pyminuteman.controller.node import NodeParts, NodeRunner
 from pyminuteman.controller.restart import announce_exit, clear_restart
 from pyminuteman.controller.running_node import RunningNode
+from pyminuteman.extras import check_extra
 from pyminuteman.health.monitor import open_monitor
 from pyminuteman.host.errors import HostSetupError
 from pyminuteman.host.journal import Journal
@@ -35,10 +36,14 @@ from pyminuteman.node import composition as make
 from pyminuteman.node.arguments import Request, read_arguments
 from pyminuteman.node.configurator import Configurator
 from pyminuteman.node.errors import NotNow
-from pyminuteman.node.node import CLOSED, BlockingNode, Node, Parts
+from pyminuteman.node.fake_checks import FakeChecks
+from pyminuteman.node.joining import keep_keys
+from pyminuteman.node.node import CLOSED, BlockingNode, Node, Parts, parts_of
 from pyminuteman.node.notices import Notices
+from pyminuteman.node.serving import serving
 from pyminuteman.node.shared_kernel import SharedKernel
 from pyminuteman.node.sole_node import be_sole_node
+from pyminuteman.node.token import read_token
 from pyminuteman.node.traffic_watch import watch_traffic
 from pyminuteman.nurseries import open_background
 from pyminuteman.sources.base import Source, SourceState
@@ -61,11 +66,13 @@ async def open_node(
     settings: Mapping[str, Any] | Configuration | None = None,
     kernel: TableBackend | None = None,
     leave_at_end: bool = False,
+    token: str | None = None,
+    api: bool = False,
 ) -> AsyncIterator[Node]:
     """Run a node for the duration of the block: it sets the host up, and balances the VIPs of its cluster there.
 
-    Use ``async with`` under asyncio or trio, or ``with`` for a :class:`BlockingNode`. Without ``contacts``, ``key_file`` and
-    ``bind`` the node is a single host. It needs root, or ``CAP_NET_ADMIN`` and a state directory that it may write.
+    Use ``async with`` under asyncio or trio, or ``with`` for a :class:`BlockingNode`. Without ``token``, ``contacts``,
+    ``key_file`` and ``bind`` the node is a single host. It needs root, or ``CAP_NET_ADMIN`` and a state directory that it may write.
 
     However the block ends, the node says goodbye to its cluster, and the block's exception is passed on unchanged. The kernel
     keeps balancing, so a restart of the program disturbs no connection.
@@ -80,15 +87,21 @@ async def open_node(
         networks: Where VIPs may be, besides 198.18.0.0/15 and 11.0.0.0/8. Use the same on all nodes.
         sources: Further sources of VIPs by name: a :class:`~pyminuteman.sources.base.Source`, a place such as
             ``"docker:"``, or the path of files. They run on the node's trio loop.
-        settings: Any other setting of the daemon's configuration but ``api`` and ``log``, in the shape of the file:
+        settings: Any other setting of the daemon's configuration but ``log``, in the shape of the file:
             ``{"health": {"check": "http:/health"}}``.
         kernel: A :class:`~pyminuteman.testing.fake_kernel.FakeKernel`, for tests without root. The host is then left alone, the
-            state directory is a temporary one, and backends are not checked unless ``settings`` names a check.
+            state directory is a temporary one, and nothing is sent to backends unless the kernel asks for it or
+            ``settings`` names a check.
         leave_at_end: The first value of :attr:`Node.leave_at_end`.
+        token: What ``minuteman token`` prints. It gives the cluster's shared settings, and the default of ``contacts``. Its keys
+            are written to ``key_file``, by default ``cluster.key`` in the state directory, unless that file exists.
+        api: Whether to serve the daemon's API, metrics and web page, as ``settings["api"]`` says. By default that is on the
+            socket which ``minuteman status`` asks. It needs the extra ``daemon``.
 
     Raises:
         ConfigurationError: An argument or a setting is invalid.
-        HostNotReady: The state directory cannot be used, or there is no route to the contacts yet. A later attempt may succeed.
+        HostNotReady: The state directory or the API's socket cannot be used, or there is no route to the contacts yet.
+            A later attempt may succeed.
         KeyringError: The key file is invalid, or other users can read it.
         IPVSUnavailableError: The kernel has no IPVS; the message says what to do.
         AnotherNode: A daemon or another node balances in this network namespace, and has not ended within 10 s.
@@ -96,20 +109,35 @@ async def open_node(
     """
     check_list("contacts", str(contacts) if isinstance(contacts, Endpoint) else contacts, "10.0.0.1")
     check_list("networks", networks, "10.200.0.0/16")
+    check_kind("token", token, str | None, "the text that 'minuteman token' prints")
+    check_kind("api", api, bool, 'True or False, with any options in settings["api"]')
+    if api:
+        check_extra("daemon")  # before the host is changed
+    joining = None if token is None else read_token(token)
     given = {"contacts": contacts, "key_file": key_file, "name": name, "bind": bind, "state_directory": state_directory}
     with ExitStack() as stack:
         if isinstance(settings, Configuration):  # the daemon's, which it has read from files and validated
-            assert not any((*given.values(), networks, sources)), "a whole configuration leaves no argument to add"
+            assert not any((*given.values(), networks, sources, token)), "a whole configuration leaves no argument to add"
             request = Request(settings, {}, is_single=False, is_program=False)
         else:
             private = None if kernel is None else Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="pyminuteman-")))
             request = read_arguments(
-                given, networks=networks, sources=sources or {}, settings=settings or {}, private_state=private
+                given,
+                networks=networks,
+                sources=sources or {},
+                settings=settings or {},
+                private_state=private,
+                token=joining,
+                api=api,
             )
+            if joining is not None and request.config.cluster.key_file is not None:
+                await trio.to_thread.run_sync(keep_keys, request.config.cluster.key_file, joining)
             for remark in remarks(request.config):
                 _log.warning("settings: %s", remark)
         async with AsyncExitStack() as parts:
             node = await _open_parts(request, kernel, parts)
+            if api:
+                await parts.enter_async_context(serving(parts_of(node)))
             node.leave_at_end = leave_at_end
             yield node
 
@@ -134,7 +162,8 @@ async def _open_parts(request: Request, kernel: TableBackend | None, stack: Asyn
         open_names(config.names.dns_bind, config.names.zone, events.emit, forward=config.names.forward)
     )
     builder = make.builder(config, make.own_addresses(config, membership))
-    prober = Prober(builder.table)
+    fake = None if kernel is None else FakeChecks(kernel, settings_name_a_check=request.names_a_check)
+    prober = Prober(builder.table, make_check=check_of if fake is None else fake.probe)
     synced = names.publish if names else None
     reconciler = make.reconciler(config, emit=events.emit, host=setup, synced=synced, prober=prober, kernel=double)
     runner = NodeRunner(
@@ -152,6 +181,8 @@ async def _open_parts(request: Request, kernel: TableBackend | None, stack: Asyn
             own_addresses=partial(make.own_addresses, config, membership),
         )
     )
+    if fake is not None:
+        runner.monitor.substitute = partial(fake.check, runner)
     configurator, watch = Configurator(config, runner, builder.set_policy, request.readers), ConnectionWatch(reader)
     notices = Notices(membership, configurator, journal)
     running = RunningNode(

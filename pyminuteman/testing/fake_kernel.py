@@ -12,7 +12,8 @@ from errno import ECANCELED, EEXIST, EINVAL, ENODEV, ENOENT, EPERM, ERANGE, ESRC
 from ipaddress import ip_address
 from typing import TYPE_CHECKING, Final
 
-from pyminuteman.addresses import IPV4, IPV6
+from pyminuteman.addresses import IPV4, IPV6, parse_endpoint
+from pyminuteman.arguments import check_kind
 from pyminuteman.ipvs import records
 from pyminuteman.ipvs.control import KernelInformation, SyncDaemon, SyncRole, Timeouts
 from pyminuteman.ipvs.destination import WEIGHT_MAX, Destination, ForwardingMethod, TunnelType
@@ -55,6 +56,8 @@ class FakeKernel:
         schedulers: The accepted scheduler names.
         engines: The accepted persistence engines.
         interfaces: Network interfaces that synchronisation daemons may use.
+        real_checks: Whether a node with this kernel really checks and probes its backends. By default it does so only if its
+            ``settings`` name a check. Otherwise it sends nothing, and every check passes until :meth:`set_healthy` is called.
 
     Attributes:
         services: The table, by packed key. Change it to simulate another writer.
@@ -75,7 +78,10 @@ class FakeKernel:
         schedulers: Iterable[str] = SCHEDULERS,
         engines: Iterable[str] = ("sip",),
         interfaces: Iterable[str] = ("eth0",),
+        real_checks: bool | None = None,
     ) -> None:
+        self.real_checks = real_checks
+        self.health: dict[tuple[str, int], bool] = {}
         self.features = features
         self.schedulers = {name.encode() for name in schedulers}
         self.engines = {name.encode() for name in engines} | {b""}
@@ -95,6 +101,15 @@ class FakeKernel:
         self._faults: dict[int, tuple[int, str, bool]] = {}
 
     # Fault injection and test set-up
+
+    def set_healthy(self, backend: str, healthy: bool) -> None:
+        """Let all further checks of a backend, such as ``10.0.0.5:8080``, pass or fail on the node that has this kernel."""
+        check_kind("backend", backend, str, 'an address and a port, such as "10.0.0.5:8080"')
+        check_kind("healthy", healthy, bool, "True or False")
+        address, port = parse_endpoint(backend)
+        if not port:
+            raise ValueError(f"{backend!r} has no port; write it as 10.0.0.5:8080 or [fd00::5]:8080")
+        self.health[address, port] = healthy
 
     def fail(self, nth: int, errno: int, text: str = "", *, done: bool = False) -> None:
         """Fail the ``nth`` operation from now (0 is the next) with this error.

@@ -41,16 +41,24 @@ def test_every_block_runs_as_pasted(tmp_path: Path, request: pytest.FixtureReque
     addresses = [f"address add 10.0.0.{number}/24 dev eth0" for number in (5, 6)]
     run_lines(["link add eth0 type dummy", *addresses, "link set eth0 up", "link set lo up"])
     request.addfinalizer(Server(socket.create_server(("", 8080)), "HTTP/1.0 200 OK\r\n\r\n").close)
-    page = PAGE.read_text(encoding="utf-8").replace("/etc/app", str(tmp_path)).replace("/var/lib/app", str(tmp_path / "state"))
+    page = (
+        PAGE.read_text(encoding="utf-8")
+        .replace("/etc/app", str(tmp_path / "etc"))
+        .replace("/var/lib/app", str(tmp_path / "state"))
+    )
     blocks = re.findall(r"(?ms)^```python\n(.*?)^```$", page)
     assert len(blocks) == page.count("```python")
     outputs = []
     for block in blocks:
         if "AsyncDaemonClient" not in block:  # tests/api/test_async_client.py runs it, where there is a daemon to ask
             outputs.append(run(block))
-            subprocess.run(["sh", "-c", "ipvsadm -C; rm -rf /run/pyminuteman"], check=True)  # each is a new reader's first
-    single, _, cluster, refused, _, table, drained, membership, store, source = outputs
+            subprocess.run(
+                ["sh", "-c", "ipvsadm -C; rm -rf /run/pyminuteman /run/minuteman"], check=True
+            )  # each is a new reader's first
+    single, named, status, _, cluster, refused, _, table, drained, membership, store, source = outputs
     assert single == "All is well: 1 VIP, 1 node\n"
+    assert re.match(r"web\.shop\.\S+ \['198\.19\.", named)
+    assert "running" in status
     assert cluster
     assert re.match(r"backend 127\.0\.0\.1:8080 of tcp://10\.200\.0\.1:80, .* is refused: ", refused)
     assert "tcp://10.200.0.1:80 ['10.0.0.5 is in']" in refused

@@ -21,10 +21,10 @@ def test_the_example_works_as_documented() -> None:
     silent, service, destination, last = done.stdout.splitlines()
     assert "left out: " in silent
     assert "Connection refused" in silent
-    assert service == "-A -t 11.0.0.1:80 -s rr"
-    backend = re.fullmatch(r"-a -t 11.0.0.1:80 -r (127.0.0.1:\d+) -m -w 1", destination)
+    assert service == "-A -t 198.18.0.1:80 -s rr"
+    backend = re.fullmatch(r"-a -t 198.18.0.1:80 -r (127.0.0.1:\d+) -m -w 1", destination)
     assert backend is not None
-    assert last == f"tcp 11.0.0.1:80 goes to {backend[1]}"
+    assert last == f"tcp 198.18.0.1:80 goes to {backend[1]}"
 
 
 def test_the_example_passes_strict_mypy() -> None:

@@ -52,11 +52,11 @@ class Hosts:
             server = Server(socket.create_server((self.address(host), 8080)), f"n{host}")
         self.stack.callback(server.close)
 
-    def start(self, host, program, *words):
+    def start(self, host, program, *words, **more):
         """Run a program with the core dependencies only."""
         with (self.directory / f"log{host}").open("w") as log:
             command = [sys.executable, "-c", CORE_ONLY, str(program), *map(str, words)]
-            return self.spaces.start(host, command, stdout=log, stderr=subprocess.STDOUT)
+            return self.spaces.start(host, command, stdout=log, stderr=subprocess.STDOUT, **more)
 
     def log(self, host):
         return (self.directory / f"log{host}").read_text()
@@ -187,7 +187,7 @@ def test_the_readme_example_reaches_a_backend_on_its_own_host_and_after_its_end(
     hosts.stack.callback(subprocess.run, ["rm", "-rf", "/run/pyminuteman"], check=True)
     for _ in range(2):
         assert (hosts.start(0, path).wait(SECONDS), hosts.log(0)) == (0, "All is well: 1 VIP, 1 node\n")
-        with hosts.connect(0, ("11.0.0.1", 80)) as first, hosts.connect(0, ("11.0.0.1", 80)) as second:
+        with hosts.connect(0) as first, hosts.connect(0) as second:
             assert {ask(first), ask(second)} == {"n0", "n1"}
 
 
@@ -250,15 +250,15 @@ def has_second_chance(hosts, host):
 
 
 def test_the_orchestrator_replaces_a_killed_process_and_stops_without_a_failed_connection(hosts):
-    def orchestrator(host):
-        cluster = ["--contact", hosts.address(0), "--key-file", hosts.key_file]
+    def orchestrator(host, drain_seconds):
+        cluster = ["--contact", hosts.address(0), "--key-file", hosts.key_file, "--drain-seconds", drain_seconds]
         words = ["--address", hosts.address(host), "--state-directory", hosts.directory / f"state{host}", *cluster]
         return hosts.start(host, ROOT / "examples/orchestrator.py", *words, "--", sys.executable, "-S", "-c", SERVER, "{port}")
 
     def started():
         return re.findall(r"port 8001: process (\d+) has started", hosts.log(1))
 
-    programs = [orchestrator(0), orchestrator(1)]
+    programs = [orchestrator(0, 1), orchestrator(1, 60)]  # the last to stop gets no report from the other
     hosts.until(lambda: list(hosts.weights(0).values()) == [1] * 4 and started() and hosts.who(0).isdigit())
     hosts.until(lambda: has_second_chance(hosts, 0))  # its rules are written after the VIP has begun to work
     with Load(hosts, 0):
@@ -266,6 +266,7 @@ def test_the_orchestrator_replaces_a_killed_process_and_stops_without_a_failed_c
         hosts.until(lambda: len(started()) == 2 and list(hosts.weights(0).values()) == [1] * 4)
         programs[1].terminate()
         assert programs[1].wait(SECONDS) == 0, hosts.log(1)
+        assert "has not finished" not in hosts.log(1)
         hosts.until(lambda: sum(hosts.weights(0).values()) == 2)
     programs[0].terminate()
     assert programs[0].wait(SECONDS) == 0, hosts.log(0)

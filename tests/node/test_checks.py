@@ -47,7 +47,7 @@ async def minuteman(directory, *words, expect=0):
 
 async def test_vips_check_fails_when_the_vip_only_fails_open(tmp_path):
     (tmp_path / "up-10.0.0.5").touch()
-    kernel, check = FakeKernel(), partial(minuteman, tmp_path, "vips", "check", "tcp://198.18.0.1:80")
+    kernel, check = FakeKernel(real_checks=True), partial(minuteman, tmp_path, "vips", "check", "tcp://198.18.0.1:80")
     async with open_node(kernel=kernel) as node, serving(node, tmp_path):
         await node.set_vips([VIP.tcp("198.18.0.1", 80, [ONE, TWO], by_file(tmp_path, "up"))])
         assert "exited with status 1" in await problem(node, "backends")
@@ -55,6 +55,7 @@ async def test_vips_check_fails_when_the_vip_only_fails_open(tmp_path):
         assert await check() == await check("--at-least", "2", expect=1) == "tcp://198.18.0.1:80: 1 working backend\n"
         (tmp_path / "up-10.0.0.5").unlink()
         assert "exited with status 1" in await problem(node, "failed_open")
+        await trio.sleep(0.3)  # the API repeats its last answer for a quarter of a second
         assert "0 working backends" in await check(expect=1)
         await minuteman(tmp_path, "vips", "check", "tcp://198.18.0.2:80", expect=1)
 
@@ -68,7 +69,7 @@ async def test_a_replica_is_no_problem_until_it_has_no_role_at_all(tmp_path):
     def in_other_roles():
         return sum(one.has_other_role for one in parts_of(node).running.node.state.exclusions)
 
-    async with open_node(kernel=FakeKernel()) as node:
+    async with open_node(kernel=FakeKernel(real_checks=True)) as node:
         await node.set_vips([primary, replicas])
         await until_async(lambda: in_other_roles() == 2)
         assert [one.text for one in (await node.status()).problems] == []

@@ -385,7 +385,7 @@ async def test_a_revoked_key_is_dropped_although_its_thief_is_a_live_member(tmp_
         ({"settings": {"ipvs": 1}}, ConfigurationError, "expected a mapping"),
         ({"settings": {"source": {}}}, ConfigurationError, "expected a list"),
         ({"settings": {"ipvs": {"drain_seconds": -1}}}, ConfigurationError, r"ipvs\.drain_seconds"),
-        ({"settings": {"api": {}}}, ConfigurationError, "only the daemon serves HTTP"),
+        ({"settings": {"api": {}}}, ConfigurationError, "unless you pass api=True"),
         ({"settings": {"log": {}}}, ConfigurationError, "sets up logging itself"),
         ({"settings": {"host": {}}}, ConfigurationError, "nothing is set up"),
         ({"sources": {"program": PushSource()}}, ConfigurationError, "choose another"),

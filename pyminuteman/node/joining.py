@@ -1,0 +1,49 @@
+"""Applies a join token to a program's node, as ``minuteman join`` does for a daemon."""
+
+from __future__ import annotations
+
+import logging
+from copy import deepcopy
+from pathlib import Path
+from typing import Any
+
+from pyminuteman.errors import ConfigurationError
+from pyminuteman.membership import HostNotReady, load_key_file, save_key_file
+from pyminuteman.node.token import Token
+
+_log = logging.getLogger("pyminuteman.daemon")
+
+
+def add_settings(document: dict[str, Any], token: Token) -> None:
+    """Add the settings that all nodes share to a configuration.
+
+    Raises:
+        ConfigurationError: It has another value for one of them.
+    """
+    for key, value in token.settings.items():
+        *sections, name = key.split(".")
+        table = document
+        for section in sections:
+            table = table.setdefault(section, {})
+            if not isinstance(table, dict):
+                raise ConfigurationError("open_node", section, "expected a mapping of keys to values")
+        if table.setdefault(name, deepcopy(value)) != value:
+            raise ConfigurationError("open_node", key, f"the token sets it to {value!r} for all nodes; remove it from settings")
+
+
+def keep_keys(path: Path, token: Token) -> None:
+    """Write the token's keys to the key file. One that exists wins, because after a rotation it is newer than the token.
+
+    Raises:
+        HostNotReady: Its directory cannot be used.
+        KeyringError: The file cannot be written, or is invalid.
+    """
+    try:
+        path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        exists = path.exists()
+    except OSError as error:
+        raise HostNotReady(path.parent, "", f"cannot hold the cluster's key: {error.strerror}") from error
+    if not exists:
+        save_key_file(path, token.keys, overwrite=False)
+    elif {key.text for key in token.keys}.isdisjoint(key.text for key in load_key_file(path)):
+        _log.warning("%s has none of the token's keys, and is used in their place; delete it if the token is newer", path)

@@ -1,0 +1,107 @@
+"""docs/how-to/deploy-from-python.md: its program deploys under load from two hosts, on a real kernel."""
+
+from __future__ import annotations
+
+import re
+import subprocess
+import sys
+import threading
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from tests.conftest import ROOT
+from tests.kernel.test_embedded_node import SECONDS, hosts  # noqa: F401 - a fixture
+
+pytestmark = pytest.mark.kernel
+
+RELEASE = """
+import os, socket, sys, threading, time
+name, status, gate, port = sys.argv[1:]
+while not os.path.exists(gate):
+    time.sleep(0.1)
+
+def answer(client):
+    with client:
+        if request := client.recv(999):
+            time.sleep(0 if b"/health" in request else 0.2)  # so that requests are under way when a drain begins
+            client.sendall(f"HTTP/1.0 {status} X\\r\\n\\r\\n{name}".encode())
+
+with socket.create_server(("", int(port))) as server:
+    while True:
+        threading.Thread(target=answer, args=server.accept()[:1]).start()
+"""
+FOLLOWER = """
+import signal
+from pyminuteman import open_node
+with open_node() as node:
+    signal.pause()
+"""
+
+
+def start(cluster, host, code):
+    arguments = {
+        "name": f"web{host}",
+        "bind": cluster.address(host),
+        "contacts": [cluster.address(0)],
+        "key_file": str(cluster.key_file),
+        "state_directory": str(cluster.directory / f"state{host}"),
+    }
+    path = cluster.directory / f"program{host}.py"
+    path.write_text(code.replace("10.0.0.5", cluster.address(0)).replace("open_node()", f"open_node(**{arguments})"))
+    program = cluster.start(host, path, stdin=subprocess.PIPE)
+    cluster.stack.callback(program.stdin.close)
+    return program
+
+
+def test_neither_a_slow_nor_a_broken_release_loses_a_request(hosts, tmp_path):  # noqa: F811
+    (code,) = re.findall(r"(?ms)^```python\n(.*?)^```$", (ROOT / "docs/how-to/deploy-from-python.md").read_text())
+    (tmp_path / "release.py").write_text(RELEASE)
+    program = start(hosts, 0, code)
+    start(hosts, 1, FOLLOWER)
+    answers, stopping = [], threading.Event()
+
+    def release(name, status, gate):
+        program.stdin.write(f"{sys.executable} -S {tmp_path}/release.py {name} {status} {gate}\n".encode())
+        program.stdin.flush()
+
+    def results():
+        return re.findall(r"(?m)^(?:deployed|failed|stopping).*", hosts.log(0))
+
+    def load(host):
+        while not stopping.is_set():
+            answers.append(hosts.who(host).removeprefix("HTTP/1.0 200 X\r\n\r\n"))
+
+    def more_requests():
+        count = len(answers)
+        hosts.until(lambda: len(answers) > count + 30)
+
+    release("first", 200, tmp_path)
+    hosts.until(lambda: results() and list(hosts.weights(1).values()) == [1, 1] and hosts.who(1).endswith("first"))
+    with ThreadPoolExecutor(4) as clients:
+        loads = clients.map(load, (0, 0, 1, 1))
+        try:
+            with hosts.connect(1) as lingering:
+                release("slow", 200, tmp_path / "gate")
+                hosts.until(lambda: len(hosts.weights(1)) == 3)
+                more_requests()
+                (tmp_path / "gate").touch()
+                hosts.until(lambda: "slow" in answers)
+                for _ in range(4):
+                    more_requests()
+                assert results() == ["deployed"], "the other host still has a connection to the first release"
+                lingering.sendall(b"?")
+                assert lingering.recv(99).endswith(b"first")
+            hosts.until(lambda: len(results()) == 2)
+            release("broken", 500, tmp_path)
+            hosts.until(lambda: len(results()) == 3)
+            more_requests()
+        finally:
+            stopping.set()
+        list(loads)
+    assert set(answers) == {"first", "slow"}
+    assert set(answers[-30:]) == {"slow"}
+    assert results()[:2] == ["deployed", "deployed"]
+    assert re.match(r"failed: \S+:8005 is not ready after 20 s: .*500", results()[2])
+    program.stdin.close()
+    assert program.wait(SECONDS) == 0, hosts.log(0)

@@ -1,0 +1,124 @@
+"""Waiting for a backend and for a drain, with the health that a test gives to its FakeKernel."""
+
+from __future__ import annotations
+
+import socket
+from dataclasses import replace
+
+import pytest
+import trio
+
+from pyminuteman import VIP, Destination, HealthCheck, ServiceKey, VIPSettings, open_node
+from pyminuteman.node import NoSuchThing, NotBalanced, NotDrained, NotReady
+from pyminuteman.testing.fake_kernel import FakeKernel
+from pyminuteman.testing.owned_namespaces import run_lines
+from tests.node.test_checks import nowhere  # noqa: F401 - a fixture
+from tests.node.test_node import BOTH, ONE, TWO, WEB, member, rows
+from tests.support.waiting import until_async
+
+pytestmark = pytest.mark.trio
+
+FIRST, SECOND = str(ONE.key), str(TWO.key)
+QUICK = {"health": {"interval_seconds": 0.05}}
+HTTP = HealthCheck("http", path="/health")
+
+
+def web(check, *backends):
+    return [VIP.tcp("198.18.0.1", 80, backends, VIPSettings(check=check))]
+
+
+async def times_out(wait, words, **target):
+    """The wait never succeeds, and sooner or later gives this reason."""
+    with trio.fail_after(60):
+        while True:
+            with pytest.raises((NotReady, NotDrained)) as caught:
+                await wait(**target, timeout_seconds=0.3)
+            if words in str(caught.value):
+                return
+
+
+@pytest.mark.parametrize("check", [None, HTTP, HealthCheck("exec", command=["/bin/false", "{address}"])])
+async def test_a_backend_is_ready_only_while_it_passes_its_check(check):
+    kernel = FakeKernel()
+    kernel.set_healthy(FIRST, False)
+    async with open_node(kernel=kernel, settings=QUICK) as node:
+        await node.set_vips(web(check, ONE))
+        await times_out(node.wait_ready, "the test has made it unhealthy", backend=FIRST)
+        assert (await node.vips())[0].backends[0].state == "in", "the VIP fails open"
+        await node.set_vips(web(check, ONE, TWO))
+        await node.wait_ready(SECOND)
+        await until_async(lambda: not rows(kernel)["198.18.0.1:80"].get("10.0.0.5"))
+        kernel.set_healthy(FIRST, True)
+        await node.wait_ready(FIRST, vip="tcp://198.18.0.1:80")
+        assert rows(kernel) == BOTH
+
+
+async def test_an_old_result_does_not_make_a_backend_ready():
+    kernel = FakeKernel()
+    async with open_node(kernel=kernel, settings={"health": {"interval_seconds": 3600}}) as node:
+        await node.set_vips(web(HTTP, ONE))
+        await node.wait_ready(FIRST)
+        kernel.set_healthy(FIRST, False)
+        await times_out(node.wait_ready, "fails its health check", backend=FIRST)
+
+
+async def test_the_error_says_what_else_is_in_the_way():
+    async with open_node(kernel=FakeKernel(), settings=QUICK) as node:
+        await times_out(node.wait_ready, "there is no backend", backend=FIRST)
+        with pytest.raises(NoSuchThing, match="has no port"):
+            await node.wait_ready("10.0.0.5")
+        with pytest.raises(ValueError, match="timeout_seconds"):
+            await node.wait_ready(FIRST, timeout_seconds=float("inf"))
+        with pytest.raises(NotBalanced):
+            await node.set_vips([replace(WEB, settings=VIPSettings(scheduler="nonesuch"))])
+        await times_out(node.wait_ready, "kernel does not use it", backend=FIRST)
+        await node.set_vips([*web(None, ONE, replace(TWO, backup=True)), VIP.udp("198.18.0.2", 53, [ONE])])
+        await node.wait_ready(SECOND)
+        await times_out(node.wait_ready, "udp://198.18.0.2:53, no health check", backend=FIRST)
+        await node.drain(backend=SECOND)
+        await times_out(node.wait_ready, "an operator drains it", backend=SECOND)
+
+
+@pytest.mark.parametrize("check", [None, HTTP])
+async def test_a_backend_that_another_node_checks(check):
+    kernels = FakeKernel(), FakeKernel()
+    at_home = QUICK | {"node": {"addresses": ["10.0.0.5"]}}
+    async with member("a", kernels[0], settings=at_home) as a, member("b", kernels[1], a, settings=QUICK) as b:
+        for kernel in kernels:
+            kernel.set_healthy(FIRST, False)
+        await a.set_vips(web(check, ONE))
+        await times_out(b.wait_ready, "fails its health check", backend=FIRST)
+        for kernel in kernels:
+            kernel.set_healthy(FIRST, True)
+        await b.wait_ready(FIRST)
+
+
+async def test_a_drain_waits_for_the_connections_of_other_hosts():
+    kernel, row = FakeKernel(), (ServiceKey.tcp("198.18.0.1", 80), Destination("10.0.0.5", 8080))
+    async with member("a", FakeKernel()) as a, member("b", kernel, a):
+        await a.set_vips([WEB])
+        await until_async(lambda: rows(kernel) == BOTH)
+        with pytest.raises(NotDrained, match="is not drained"):
+            await a.wait_drained(backend=FIRST)
+        kernel.connect(*row, active=1)
+        await a.drain(backend=FIRST)
+        await times_out(a.wait_drained, "there are connections at b. It stays drained", backend=FIRST)
+        kernel.connect(*row, active=0)
+        await a.wait_drained(backend=FIRST)
+        await a.set_vips(web(None, TWO))
+        with pytest.raises(NotDrained, match="has been removed"):
+            await a.wait_drained(backend=FIRST)
+        await a.drain(node="b")
+        await a.wait_drained(node="b")
+
+
+@pytest.mark.parametrize(("real_checks", "named"), [(None, {}), (False, {"check": "tcp"})])
+async def test_nothing_is_sent_to_a_backend(real_checks, named):
+    run_lines(["address add 10.0.0.5/32 dev lo"])
+    with socket.create_server(("10.0.0.5", 8080)) as server:
+        async with open_node(kernel=FakeKernel(real_checks=real_checks), settings={"health": QUICK["health"] | named}) as node:
+            await node.set_vips([*web(HTTP, ONE), VIP.tcp("198.18.0.2", 80, [ONE])])
+            await node.wait_ready(FIRST)
+        server.setblocking(False)
+        with pytest.raises(BlockingIOError):
+            server.accept()
