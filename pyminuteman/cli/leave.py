@@ -51,6 +51,9 @@ def leave_command(application: Application, *, seconds: float, yes: bool, path: 
     process = _daemon(path)
     try:
         with DaemonClient(path, timeout_seconds=_ANSWER_SECONDS) as client:
+            _, is_program = ask(client, "/v1/config", lambda answer: answer["config"].get("embedded"))
+            if is_program:  # the signal would kill it, or mean something else to it
+                raise Stopped("this node runs inside a program; to leave, that program must set leave_at_end and end")
             _, name = ask(client, "/v1/members", lambda answer: answer["members"][0]["label"])
             # Scripts that were written before there was a question must go on working.
             confirm_removal(application, client, name, f"let {name} leave", yes=yes or not application.can_ask)

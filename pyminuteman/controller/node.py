@@ -107,6 +107,7 @@ class NodeRunner:
         self._controller = Controller(parts.store, parts.builder, parts.prober.states, parts.membership.members)
         self._controller.tags = dict(parts.membership.me.tags)
         self._steering = self._controller.steering
+        self.check_of = self._steering.check_of
         self._checked: object = None
         self._last_published: object = None
         """The results of a refresh that this node's entries depend on."""

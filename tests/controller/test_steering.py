@@ -136,3 +136,15 @@ def test_the_kernels_weights_are_read_from_a_snapshot() -> None:
     table, service = IPVSTable(scope=Scope.everything(), backend=FakeKernel()), Service.tcp("11.0.0.1", 80)
     table.converge({service: [Destination("10.0.0.1", 80, 3), Destination("10.0.0.2", 80, 0)]})
     assert weights_in(table.snapshot()) == {service.key: {key(1): 3, key(2): 0}}
+
+
+def test_the_check_of_a_backend_is_its_vips_own_or_the_default_or_none() -> None:
+    def check_of(vip, default):
+        target = Watcher(vip, default=default).steering.check_of(vip.key, backend(1))
+        return target and target.check.path
+
+    assert check_of(web(1, check=HTTP), "syn") == "/ready"
+    assert check_of(web(1), "http:/up") == "/up"
+    assert check_of(web(1), "") is None
+    assert check_of(web(1, check=HealthCheck("")), "syn") is None
+    assert check_of(VIP.udp("198.18.0.1", 53, [backend(1)]), "syn") is None

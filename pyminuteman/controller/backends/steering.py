@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING
 from pyminuteman.addresses import NodeId
 from pyminuteman.controller.backends import reports
 from pyminuteman.controller.backends.admission import Admission
-from pyminuteman.controller.backends.check_targets import CheckTargets, ListedVIPs
+from pyminuteman.controller.backends.check_targets import CheckTargets, ListedVIPs, default_target
 from pyminuteman.controller.backends.hosts import HostNews
 from pyminuteman.controller.backends.states import BackendStates, Knowledge
 from pyminuteman.controller.backends.verdicts import Pair, Verdicts
@@ -129,6 +129,18 @@ class Steering:
             self._keys[pair] = key
             checks[key] = target
         return checks
+
+    def check_of(self, vip: VIPKey, backend: Backend) -> Target | None:
+        """The check by which this node can judge a backend behind a VIP. A default check counts even if its host makes it."""
+        key = self._keys.get((vip, backend.key))
+        if key is not None:
+            return key if isinstance(key, Target) else self._defaults[key]
+        if (vip, backend.key) in self.verdicts.current:
+            return None  # another node makes the VIP's check, or it is switched off
+        if vip.protocol is not Protocol.TCP:
+            return None
+        target = self._targets.listed(backend) or default_target(self._health, backend, self._own_addresses)
+        return None if target is None else self._permitted(target)
 
     def outline(self) -> object:
         """A value that changes when a decision has changed the checks to run, or the entries to publish."""
