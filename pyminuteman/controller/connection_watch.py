@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass
 from random import Random
 from typing import Final, NoReturn, Protocol
@@ -80,6 +80,7 @@ class ConnectionWatch:
         jitter_seconds: A random time of up to this much is added, so that many hosts do not read at once.
         lines_max: Limit on connections of all protocols; the only bound on a reading's time and memory.
         dice: The random generator for the jitter.
+        round_trips: Returns measured seconds by address. They stand in where the kernel has no metrics, as after a half-open check.
 
     Raises:
         ValueError: A number is negative, or the interval or the limit is 0.
@@ -93,9 +94,11 @@ class ConnectionWatch:
         jitter_seconds: float = 2.0,
         lines_max: int = 50_000,
         dice: Random | None = None,
+        round_trips: Callable[[], Mapping[str, float]] = dict,
     ) -> None:
         self._outcomes = Outcomes(interval_seconds=interval_seconds, jitter_seconds=jitter_seconds, connections_max=lines_max)
         self._reader = reader
+        self._round_trips = round_trips
         self._interval_seconds = interval_seconds
         self._jitter_seconds = jitter_seconds
         self._lines_max = lines_max
@@ -176,7 +179,8 @@ class ConnectionWatch:
                     reason = f"more than {self._lines_max} connections: reading them would cost too much"
                 else:
                     keep, self._keep = self._keep, None
-                    lines, metrics = tables.lines, tables.metrics
+                    measured = {address: TCPMetric(seconds, 0.0, 0.0) for address, seconds in self._round_trips().items()}
+                    lines, metrics = tables.lines, {**measured, **tables.metrics}
                     with trio.CancelScope(shield=True):  # never lose a result that was counted
                         self._reading = await trio.to_thread.run_sync(
                             self._count, lines, metrics, began, keep, limiter=self._threads

@@ -155,6 +155,7 @@ class Controller:
                 own_addresses=self._own,
                 hosts=hosts,
                 inherited=self._inherited,
+                judge=self._builder,
                 memory=self._claim_cache,
             )
         )

@@ -14,7 +14,7 @@ from pyminuteman.pieces import Pieces, at_once
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.desired import DesiredState, DesiredTable
 from pyminuteman.vips.model import VIPKey
-from pyminuteman.vips.policy import Judgement, Policy, Refusal
+from pyminuteman.vips.policy import Judgement, Policy, Refusal, place_of
 from pyminuteman.vips.resolution import Reach
 from pyminuteman.vips.sorted_map import SortedMap
 
@@ -32,6 +32,8 @@ class DesiredStateBuilder:
         self.claims = claims
         self.state = DesiredState()
         self.authors = SortedMap[VIPKey, Author](attrgetter("sort_key"))
+        self.changed_verdicts = 0
+        """Grows when a refusal begins or ends, or a claimant loses its place."""
         self.table = table
         self.policy = policy
         self.hosts: frozenset[str] = frozenset()
@@ -82,6 +84,20 @@ class DesiredStateBuilder:
             self._whole = Judgement(tuple(accepted), tuple(chain.from_iterable(part.refusals for part in ordered)))
         return self._whole
 
+    def would_accept(self, claim: Claim) -> Claim | None:
+        """What the policy would leave of a claim that is not in the table yet."""
+        rivals = [
+            other
+            for other in self.claims.claims_at(place_of(claim.vip.key))
+            if other.claimant != claim.claimant
+            if (other.node, other.source) != (claim.node, claim.source)  # the new state of its source replaces that one
+        ]
+        accepted = self.policy.judge([claim, *rivals], self.hosts).accepted
+        return next((one for one in accepted if one.claimant == claim.claimant), None)
+
+    def refusals_at(self, place: str) -> tuple[Refusal, ...]:
+        return self._judgements.get(place, _NOTHING).refusals
+
     def refused_services(self) -> frozenset[tuple[Author, ServiceKey]]:
         """The services of which the policy refuses a claim or a backend, each with the author of that claim."""
         if self._refused is None:
@@ -117,7 +133,10 @@ class DesiredStateBuilder:
         if after == before:
             return
         self._whole = None
+        if _claimants(before) - _claimants(after):
+            self.changed_verdicts += 1
         if before.refusals != after.refusals:
+            self.changed_verdicts += 1
             self._refused = None
             (self._with_refusals.add if after.refusals else self._with_refusals.discard)(place)
         self._fresh_refusals += after.new_since(before)
@@ -137,3 +156,7 @@ class DesiredStateBuilder:
             self._new_authors[key] = Author(first.node, first.source)
         if by_key:
             self._accepted[place] = by_key
+
+
+def _claimants(judgement: Judgement) -> set[tuple[str, str]]:
+    return {claim.claimant for claim in judgement.accepted}

@@ -148,6 +148,10 @@ class NodeRunner:
         """The results of this node's default checks."""
         return self._steering.of_backends(self.monitor.known())
 
+    def round_trips(self) -> dict[str, float]:
+        """How long the handshakes of this node's last default checks took, by the address that the kernel sends to."""
+        return self._steering.round_trips(self.monitor.known())
+
     @property
     def vip_verdicts(self) -> Mapping[verdicts.Pair, verdicts.VIPVerdict]:
         """Those of the checks that belong to one VIP, with this node's latest results."""
@@ -422,12 +426,10 @@ class NodeRunner:
         if self._parts.own_ports is not None:
             self._parts.own_ports.want([runner.state for runner in self.runners])
         sources = self._sources
-        listed = [
-            ListedVIPs(one.name, sources.health_of(one.name), one.state.vips if one.state else ()) for one in sources.runners
-        ]
-        await in_slices(self._steering.follow(listed, sources.policy))
-        snapshots = self._sources.snapshots()
+        snapshots = sources.snapshots()
         claims = await in_slices(self._controller.own_claims(snapshots))
+        listed = [ListedVIPs(name, sources.health_of(name), vips) for name, vips in claims.accepted.items()]
+        await in_slices(self._steering.follow(listed, sources.policy))
         written = removals.written_entry(snapshots, self.store.get(self.store.me, removals.WRITTEN) or b"")
         if self._controller.set_local(claims.local.entries, claims.published.entries):
             self.wake()
@@ -542,7 +544,7 @@ class NodeRunner:
         controller, before = self._controller, self._builder.state
         state = await in_slices(controller.look(self._sources.snapshots(), self.monitor.known(), trio.current_time()))
         self.prober.wake()
-        to_publish = self._steering.outline(), controller.orphans.entries
+        to_publish = self._steering.outline(), controller.orphans.entries, self._builder.changed_verdicts
         if to_publish != self._last_published:
             self._last_published = to_publish
             self.publish()  # also starts and ends health checks

@@ -18,6 +18,7 @@ from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
 from errno import EADDRNOTAVAIL, EAGAIN, ECONNREFUSED, EMFILE, ENFILE, ENOBUFS, ENOMEM
 from functools import partial
+from http import HTTPStatus
 from typing import TYPE_CHECKING, Final, Protocol
 
 import trio
@@ -36,6 +37,9 @@ OUTPUT_MAX_BYTES: Final = 65536
 """A command that writes more than this fails."""
 _HEAD_MAX_BYTES: Final = 4096
 """Limit on the bytes read while waiting for the status line."""
+_INTERIM_MAX: Final = 16
+_SECRET_MIN: Final = 6
+"""Shorter arguments are too likely to be ordinary words of a command's output."""
 _MAX_SHOWN: Final = 120
 _REAP_POLL_SECONDS: Final = 0.005
 _REAP_SECONDS: Final = 1.0
@@ -222,7 +226,7 @@ class CommandCheck:
         object.__setattr__(self, "command", tuple(map(os.fspath, self.command)))
         texts = [*self.command, *(text for pair in self.environment for text in pair)]
         if not self.command or not self.command[0].startswith("/") or any("\0" in text for text in texts):
-            raise InvalidCheckError(f"command {list(self.command)!r} is not an absolute path and arguments")
+            raise InvalidCheckError(f"command {list(self.command[:1])!r} is not an absolute path and arguments")
         if any(not name or "=" in name for name, _ in self.environment):
             raise InvalidCheckError(f"{[name for name, _ in self.environment]!r} are not names of environment variables")
         if not self.exit_codes or not all(isinstance(code, int) and 0 <= code <= 255 for code in self.exit_codes):  # noqa: PLR2004
@@ -247,6 +251,7 @@ class CommandCheck:
                 output += os.read(pipe.fileno(), OUTPUT_MAX_BYTES)
         if len(output) > OUTPUT_MAX_BYTES:
             raise CheckFailed(f"{name} wrote more than {OUTPUT_MAX_BYTES} bytes")
+        output = _without_arguments(output, self.command[1:])
         code = process.returncode
         if code < 0:
             raise CheckFailed(f"{name} was killed by {_signal_name(-code)}{_shown(output)}")
@@ -308,6 +313,16 @@ def _signal_name(number: int) -> str:
         return signal.Signals(number).name
     except ValueError:  # of the real-time signals, only the ends have names
         return f"signal {number}"
+
+
+def _without_arguments(output: bytearray, arguments: Sequence[str]) -> bytearray:
+    """A program that rejects its arguments often repeats them, and the reason of a failure reaches all nodes."""
+    for argument in arguments:
+        for word in (argument, argument.partition("=")[2]):
+            is_address = re.fullmatch(r"[0-9.]+\.[0-9]+|[0-9a-f:]*:[0-9a-f:]*", word)
+            if len(word) >= _SECRET_MIN and not is_address:
+                output = output.replace(os.fsencode(word), b"***")
+    return output
 
 
 def _shown(output: bytearray) -> str:
@@ -387,6 +402,21 @@ async def _body_contains(stream: trio.abc.ReceiveStream, answer: bytearray, expe
 
 
 async def _status(stream: trio.abc.ReceiveStream, head: bytearray) -> int:
+    """The final status. Interim responses are dropped from ``head`` (RFC 9110, 15.2)."""
+    for _ in range(_INTERIM_MAX):
+        status = await _status_line(stream, head)
+        if status >= HTTPStatus.OK or status == HTTPStatus.SWITCHING_PROTOCOLS:  # no other response follows a 101
+            return status
+        while (end := re.search(rb"\n\r?\n", head)) is None:
+            piece = await stream.receive_some(_HEAD_MAX_BYTES)
+            if not piece or len(head) > OUTPUT_MAX_BYTES:
+                raise CheckFailed(f"the interim response {status} does not end")
+            head += piece
+        del head[: end.end()]
+    raise CheckFailed(f"there is no answer after {_INTERIM_MAX} interim responses")
+
+
+async def _status_line(stream: trio.abc.ReceiveStream, head: bytearray) -> int:
     while b"\n" not in head:
         piece = await stream.receive_some(_HEAD_MAX_BYTES)
         if not piece:

@@ -1,13 +1,15 @@
 """Runs many health checks at once, and keeps the state of each backend.
 
-1. Each backend has one check at a time, with a deadline. Backends whose last check timed out use a separate concurrency limit,
-   so they cannot starve the others.
+1. Each backend has one check at a time, with a deadline. A check waits for a place only behind its like: those whose last
+   run timed out have a concurrency limit of their own, and so has each class of timeouts.
 2. A check is *void* if this process was stalled or could not run it (no free descriptor). It is counted and repeated.
 3. The monitor never waits for a subscriber, and queues only the latest state of each backend.
 """
 
 from __future__ import annotations
 
+from bisect import bisect_left
+from collections import defaultdict
 from collections.abc import AsyncIterator, Hashable, Mapping
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
@@ -27,6 +29,8 @@ from pyminuteman.verdict import Verdict
 K = TypeVar("K", bound=Hashable)
 
 _CONCURRENCY_MAX: Final = 10_000
+_TIMEOUT_CLASSES: Final = (4.0, 16.0, 64.0)
+"""Their upper ends, in seconds. The default timeout is in the first."""
 _COUNTERS: Final = ("checks", "passed", "failed", "timed_out", "void", "became_healthy", "became_unhealthy", "coalesced")
 
 
@@ -148,7 +152,7 @@ class Monitor(Generic[K]):
     def __init__(self, nursery: trio.Nursery, dice: Random, concurrency: int) -> None:
         self._nursery = nursery
         self._rng = dice
-        self._lanes = {hung: trio.CapacityLimiter(concurrency) for hung in (False, True)}
+        self._lanes = defaultdict[tuple[bool, int], trio.CapacityLimiter](lambda: trio.CapacityLimiter(concurrency))
         self._watched: dict[K, _TargetState] = {}
         self._readers: set[Changes[K]] = set()
         self._counts = dict.fromkeys(_COUNTERS, 0)
@@ -207,7 +211,7 @@ class Monitor(Generic[K]):
         with watched.scope:
             while True:
                 await trio.sleep_until(watched.hysteresis.due)
-                async with self._lanes[watched.hung]:
+                async with self._lanes[watched.hung, bisect_left(_TIMEOUT_CLASSES, watched.target.policy.timeout_seconds)]:
                     last = await attempt(watched.target.check, watched.target.policy.timeout_seconds)
                 watched.hung = last.result is Result.SILENT
                 self._record(key, watched, last)
@@ -236,8 +240,8 @@ async def open_monitor(*, concurrency: int = 64, dice: Random | None = None) -> 
     For type checkers, declare the key type first: ``monitor: Monitor[str]``.
 
     Args:
-        concurrency: Concurrent checks, 1 to 10,000, plus as many for backends whose last check timed out. Each uses a
-            descriptor; a command uses three and a process.
+        concurrency: Concurrent checks, 1 to 10,000, plus as many for backends whose last check timed out. Checks with
+            timeouts above 4, 16 and 64 seconds are counted apart. Each uses a descriptor; a command uses three and a process.
         dice: For the jitter of intervals.
 
     Raises:

@@ -33,6 +33,12 @@ def target_of(
     policy = _policy(check, defaults)
     # A container's other ports need not be published, so they are checked at its own address.
     inside = backend.local if check.port and backend.agent in own_addresses else None
+    if check.port and inside is None and backend.container_address is not None:
+        if not backend.container_address or backend.agent not in own_addresses:
+            return Target(
+                _Forbidden(f"port {check.port} of its container is not published, and out of this node's reach"), policy
+            )
+        inside = BackendKey(backend.container_address, check.port)
     place = BackendKey((inside or backend).address, check.port or backend.port)
     made = _check(check, place.address, place.port, protocol, policy)
     return Target(made if place == backend.key else _AtOtherPort(made, place, place.address == backend.agent), policy)

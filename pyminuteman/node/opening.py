@@ -154,7 +154,8 @@ async def _open_parts(request: Request, kernel: TableBackend | None, stack: Asyn
             own_addresses=partial(make.own_addresses, config, membership),
         )
     )
-    configurator, watch = Configurator(config, runner, builder.set_policy, request.readers), ConnectionWatch(reader)
+    configurator = Configurator(config, runner, builder.set_policy, request.readers)
+    watch = ConnectionWatch(reader, round_trips=runner.round_trips)
     notices = Notices(membership, configurator, journal)
     common = CommonSettings(membership, config)
     running = RunningNode(

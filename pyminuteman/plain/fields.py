@@ -144,9 +144,11 @@ _SHOWN: Final = 60  # what fits a line of an error
 
 def short(value: object) -> str:
     """Return ``repr(value)``, truncated to fit an error message."""
+    if isinstance(value, dict) and value:
+        return "{...}"  # a table in the wrong place may hold a check, with its secrets
     try:
         text = repr(value[:_SHOWN]) if isinstance(value, str) else repr(value)
-    except ValueError:  # a number of thousands of digits: TOML has them in hexadecimal, and Python does not print them
+    except (ValueError, RecursionError):  # Python prints no number of thousands of digits, and no list that deep
         return "(too long to show)"
     return text if len(text) <= _SHOWN else f"{text[: _SHOWN - 3]}..."
 

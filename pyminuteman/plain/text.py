@@ -15,7 +15,7 @@ from typing import Any, Final
 from pyminuteman import encodings
 from pyminuteman.errors import ConfigurationError
 from pyminuteman.plain import strangers
-from pyminuteman.plain.fields import Place, place_text, short
+from pyminuteman.plain.fields import Place, place_text
 from pyminuteman.plain.positions import Lines, closest_line, json_lines, toml_lines
 
 _TOML_WHERE: Final = re.compile(r"(.*) \(at line (\d+), column (\d+)\)", re.DOTALL)
@@ -55,9 +55,7 @@ def parse(kind: str, text: str, shown: str) -> Any:
 def _with_hint(reason: str, text: str, line: int) -> str:
     if hint := strangers.recognised(text, line):
         return f"{reason}; {hint}"
-    lines = text.split("\n")
-    shown = lines[line - 1].strip() if 0 < line <= len(lines) else ""
-    return f"{reason}, in {short(shown)}" if shown else reason
+    return reason  # the line is not quoted, because it may hold a secret
 
 
 def lines_of(kind: str, text: str) -> Lines:

@@ -37,7 +37,7 @@ from pyminuteman.plain.ipvs_words import (
 from pyminuteman.plain.text import decode, parse
 from pyminuteman.sources.base import SourceError, SourceProblem, SourceState
 from pyminuteman.strings import trim_url
-from pyminuteman.vips.check_document import plain_check, read_check
+from pyminuteman.vips.check_document import host_file_in, plain_check, read_check
 from pyminuteman.vips.health_check import HealthCheck, InvalidHealthCheck
 from pyminuteman.vips.model import (
     SLOW_START_MAX_SECONDS,
@@ -297,16 +297,14 @@ def _vip(row: Mapping[str, Any], key: VIPKey, place: Place, require_files: Calla
 def _check(value: object, place: Place, require_files: Callable[[HealthCheck], None] | None) -> HealthCheck | None:
     if value is None:
         return None
+    if require_files is None and (what := host_file_in(value)):
+        raise Invalid(place, f"a check can name {what} only in a file on the node, or in [source.health] of its configuration")
     check = read_check(value, place)
     if require_files is not None:
         try:
             require_files(check)
         except InvalidHealthCheck as error:
             raise Invalid((*place, error.key) if isinstance(value, dict) else place, str(error)) from None
-    elif check.command:
-        raise Invalid(
-            place, "a check can name a program only in a file on the node, or in [source.health] of its configuration"
-        )
     return check
 
 

@@ -16,7 +16,7 @@ from pyminuteman.plain.text import parse
 from pyminuteman.sources.base import SourceError
 from pyminuteman.sources.document import parse_vip
 from pyminuteman.strings import trim_url
-from pyminuteman.vips.health_check import without_secrets
+from pyminuteman.vips.health_check import HealthCheck, without_secrets
 from pyminuteman.vips.model import VIPKey
 
 TAG_PREFIX: Final = "minuteman."
@@ -26,6 +26,13 @@ SETTINGS: Final = (
     *("scheduler", "flags", "persistence", "forward", "drain", "second_chance"),
     *("check", "when_all_fail", "cut_connections", "slow_start", "prefer"),
 )
+VALUE_MAX: Final = 4096
+"""Characters in one label or tag. A check with a long token takes a quarter of that."""
+VIPS_MAX: Final = 100
+"""The VIPs of one container or service."""
+_SHOWN: Final = 80
+_INTERVAL_MIN_SECONDS: Final = 0.1
+_TIMEOUT_MAX_SECONDS: Final = 60.0
 _ADDRESS_SIGNS: Final = frozenset("0123456789.:[]")
 
 
@@ -56,6 +63,7 @@ def claimed_key(tag: str) -> VIPKey:
     name, _, value = tag.partition("=")
     if name != "vip":
         raise SourceError("it does not have the form minuteman.vip=tcp://ADDRESS:PORT")
+    check_length(value)
     return parse_vip(vip_document(value), "").key
 
 
@@ -72,21 +80,23 @@ def setting(name: str, value: str) -> object:
     """Convert a tag's value to its document form. Numbers and durations can stay strings."""
     if name == "flags":
         return [flag for flag in value.split(",") if flag]
-    if name == "check" and value.startswith("{"):
+    if name == "check" and value.startswith("{") and len(value) <= VALUE_MAX:
         return _table(value)
     return {"timeout": value} if name == "persistence" else value  # so that errors mention the timeout
 
 
 def shown_value(name: str, value: str) -> str:
     """A setting's value for a message. A check's table or query may hold a secret."""
-    return without_secrets(value) if name == "check" else value
+    return without_secrets(value[:_SHOWN]) if name == "check" else value[:_SHOWN]
 
 
 def _table(text: str) -> object:
     """A table in the syntax of TOML or of JSON. Any other text is returned for the caller to reject."""
-    for kind, document in (("toml", f"table = {text}"), ("json", f'{{"table": {text}}}')):
-        with suppress(ConfigurationError):
-            return parse(kind, document, "")["table"]
+    with suppress(ConfigurationError):
+        return parse("json", text, "")
+    with suppress(ConfigurationError):
+        # On one line, so that the text cannot go on as a document. There, tomllib takes quadratic memory for a dotted key.
+        return parse("toml", "table = " + " ".join(text.split("\n")), "")["table"]
     return text
 
 
@@ -97,12 +107,34 @@ def wrong_settings(document: Mapping[str, object], settings: Mapping[str, str]) 
     for name in SETTINGS:
         if name in settings:
             try:
-                parse_vip({**right, name: setting(name, settings[name])}, "")
+                check_length(settings[name])
+                _check_times(parse_vip({**right, name: setting(name, settings[name])}, "").settings.check)
             except SourceError as error:
                 wrong[name] = str(error)
             else:
                 right[name] = setting(name, settings[name])
     return wrong
+
+
+def check_length(value: str) -> None:
+    """Raise SourceError if a label's or a tag's value is too long."""
+    if len(value) > VALUE_MAX:
+        raise SourceError(f"it has {len(value):,} characters, and the limit is {VALUE_MAX:,}")
+
+
+def _check_times(check: HealthCheck | None) -> None:
+    """Many people can set a label, so its check gets less of the node's time than an operator's may."""
+    if check is None:
+        return
+    if check.interval_seconds is not None and check.interval_seconds < _INTERVAL_MIN_SECONDS:
+        raise SourceError(f"in a label or a tag, a check's interval must be at least {_INTERVAL_MIN_SECONDS:g} s")
+    if check.timeout_seconds is not None and check.timeout_seconds > _TIMEOUT_MAX_SECONDS:
+        raise SourceError(f"in a label or a tag, a check's timeout must be at most {_TIMEOUT_MAX_SECONDS:g} s")
+
+
+def unexpected(error: Exception) -> str:
+    """The problem of an item whose reading raised. The error's text may quote a secret."""
+    return f"it is left out, because reading it caused an internal error ({type(error).__name__}); please report that"
 
 
 def _is_endpoint(text: str) -> bool:

@@ -16,9 +16,11 @@ SHORT_FORMS: Final = "syn, tcp, udp, http:/PATH, https:/PATH, dns:NAME or exec:/
 _TEXTS: Final = ("method", "host", "sni", "ca_file", "name", "type")
 _TYPES: Final = {**dict.fromkeys(_TEXTS, str), "port": int, "rise": int, "fall": int, "verify": bool}
 CHECK_KEYS: Final = frozenset(
-    {"kind", "interval", "timeout", "statuses", "command", "send_hex", "expect", "expect_hex", *SECRET_FIELDS, *_TYPES}
+    {"kind", "interval", "timeout", "statuses", "send_hex", "expect", "expect_hex", *SECRET_FIELDS, *_TYPES}
 )
 _STATUSES: Final = re.compile(r"([1-5])xx|([1-5]\d\d)(?: *- *([1-5]\d\d))?", re.ASCII | re.IGNORECASE)
+_STATUSES_MAX: Final = 500
+"""As many as there are."""
 _HIDDEN: Final = "***"
 
 
@@ -41,6 +43,17 @@ def read_check(value: object, place: Place) -> HealthCheck:
         raise Invalid((*place, key) if key in value else place, f"{key} {error.reason}") from None
 
 
+def host_file_in(value: object) -> str:
+    """What a check names on the host, found without reading its values: a program, a CA file, or nothing."""
+    if isinstance(value, str):
+        return "a program" if typed.word(value.partition(":")[0]) == "exec" else ""
+    if not isinstance(value, dict):
+        return ""
+    if value.get("command"):
+        return "a program"
+    return "a ca_file" if value.get("ca_file") else ""
+
+
 def _shown(text: str) -> str:
     return short(without_secrets(text))
 
@@ -59,6 +72,8 @@ def _of_text(text: str, place: Place) -> dict[str, Any]:
     if kind == "dns":
         return {"kind": kind, "name": rest.strip()}
     if kind == "exec":
+        if re.search(r"\s-", rest):  # it would be taken for part of the path, which messages show
+            raise Invalid(place, 'exec: takes no arguments; write { kind = "exec", command = ["/PROGRAM", "ARGUMENT"] }')
         return {"kind": kind, "command": (rest, "{address}", "{port}")}
     if colon or kind not in {"", "syn", "tcp", "udp"}:
         raise Invalid(place, f'{_shown(text)} is not a check: expected {SHORT_FORMS}, or "" for no check')
@@ -102,7 +117,12 @@ def _payload(row: Mapping[str, Any], key: str, place: Place) -> object:
 
 def _statuses(value: object, place: Place) -> set[int]:
     statuses: set[int] = set()
-    for item in value if isinstance(value, list) else value.split(",") if isinstance(value, str) else [value]:
+    items = value if isinstance(value, list) else [value]
+    if isinstance(value, str):
+        items = value.split(",", _STATUSES_MAX)
+    if len(items) > _STATUSES_MAX:
+        raise Invalid(place, f"statuses has more than {_STATUSES_MAX} items")
+    for item in items:
         match = _STATUSES.fullmatch(item.strip() if isinstance(item, str) else short(item))
         low = 0 if match is None else int(match[2] or f"{match[1]}00")
         high = -1 if match is None else int(match[3] or match[2] or f"{match[1]}99")

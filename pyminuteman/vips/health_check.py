@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from pyminuteman.addresses import PORT_MAX
 from pyminuteman.errors import MinutemanError
+from pyminuteman.plain.fields import short
 
 SECONDS_RANGE: Final = (0.05, 3600)
 COUNT_MAX: Final = 100
@@ -28,7 +29,7 @@ FIELDS_OF_KINDS: Final[Mapping[str, tuple[str, ...]]] = {
     "dns": (*_COMMON, "name", "type"),
     "exec": (*_COMMON, "command"),
 }
-SECRET_FIELDS: Final = frozenset({"path", "headers", "send"})
+SECRET_FIELDS: Final = frozenset({"path", "headers", "send", "command"})
 _WORD: Final = r"[!#$%&'*+.^_`|~0-9A-Za-z-]{1,64}"  # RFC 9110, 5.6.2
 _LABELS: Final = r"(?=.{1,253}$)[\w-]{1,63}(?:\.[\w-]{1,63})*\.?"
 _OWN_HEADERS: Final = frozenset({"host", "connection", "content-length", "transfer-encoding"})
@@ -82,7 +83,7 @@ class HealthCheck:
     name: str = ""
     """The name that a DNS check asks for, and ``type`` the type of record."""
     type: str = "A"
-    command: tuple[str, ...] = ()
+    command: tuple[str, ...] = field(default=(), repr=False)
     """An absolute path and arguments, in which ``{address}`` and ``{port}`` stand for the backend's."""
 
     if TYPE_CHECKING:  # the constructor accepts more types than the fields hold
@@ -127,7 +128,7 @@ class HealthCheck:
             try:
                 object.__setattr__(self, key, convert(value))
             except (TypeError, ValueError):
-                shown = "" if key in SECRET_FIELDS else f"{value!r:.60} "
+                shown = "" if key in SECRET_FIELDS else f"{short(value)} "
                 raise InvalidHealthCheck(key, f"{shown}is not {accepted}") from None
         for key, is_wrong, reason in (
             ("command", self.kind == "exec" and not self.command, "is missing"),
@@ -150,8 +151,8 @@ class HealthCheck:
 
 
 def without_secrets(text: str) -> str:
-    """The text of a check for a message. It ends where a query or a table begins, since those may hold a secret."""
-    return re.sub(r"(?s)(?<=[{?]).+", "...", text)
+    """The text of a check for a message. It ends where a query, a table or an option begins, since those may hold a secret."""
+    return re.sub(r"(?s)(?:(?<=[{?])|(?<=\s-)).+", "...", text)
 
 
 def _require(is_right: object) -> None:

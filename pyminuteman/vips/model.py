@@ -176,6 +176,10 @@ class Backend:
     """Whether its source knows that it is stopping, paused or not ready. Its weight 0, or its removal, is never held back."""
     backup: bool = False
     """Whether it takes connections only while no ordinary backend works."""
+    container_address: str | None = field(default=None, repr=False)
+    """Set by a source if the port of the VIP's check is inside a container, and not published: where the container's own host
+    reaches it, or empty if it cannot. Other nodes do not learn it.
+    """
     key: BackendKey = field(init=False, repr=False, compare=False)
 
     if TYPE_CHECKING:  # the constructor accepts more types than the fields hold
@@ -189,6 +193,7 @@ class Backend:
             local: BackendKey | None = None,
             is_halted: bool = False,
             backup: bool = False,
+            container_address: str | None = None,
         ) -> None: ...
 
     def __post_init__(self) -> None:

@@ -112,7 +112,8 @@ def test_verdicts_are_published_by_where_the_backend_is_and_stand_until_the_next
     ("check", "repeated"),
     [
         (TCPCheck("10.0.0.1", 8080), ""),
-        (HTTPCheck(address="10.0.0.1", port=8080, path="/a?b=[c]"), "/a?b=[c]"),
+        (HTTPCheck(address="10.0.0.1", port=8080, path="/a;b=[c]"), "/a;b=[c]"),
+        (HTTPCheck(address="10.0.0.1", port=8080, path="/a?token=b"), None),
         (HTTPCheck(address="10.0.0.1", port=8080, path="/" + "x" * 300), None),
         (HTTPCheck(address="10.0.0.1", port=8080, host="web"), None),
         (CommandCheck(("/bin/false",)), None),

@@ -8,10 +8,13 @@ from random import Random
 from pyminuteman.addresses import NodeId
 from pyminuteman.controller.claims.entries import ClaimTable, encode
 from pyminuteman.controller.claims.own import ClaimCache, OwnClaims, SourceSnapshot, claim_entries, own_claims
+from pyminuteman.controller.desired_state import DesiredStateBuilder
 from pyminuteman.pieces import at_once
 from pyminuteman.sources.base import SourceState
 from pyminuteman.vips.claims import Claim
+from pyminuteman.vips.desired import DesiredTable
 from pyminuteman.vips.model import VIP, Backend, VIPKey
+from pyminuteman.vips.policy import Policy
 
 ME, OTHER = NodeId(b"\1" * 16), NodeId(b"\2" * 16)
 HERE, THERE = "10.0.0.1", "10.0.0.2"
@@ -33,7 +36,17 @@ def table(*claims: tuple[NodeId, Claim]) -> ClaimTable:
 def said(
     claims: ClaimTable, *sources: SourceSnapshot, inherited: Collection[tuple[str, VIPKey]] = ()
 ) -> tuple[set[str], set[str]]:
-    found = at_once(own_claims(sources, claims, node=ME, own_addresses={HERE}, hosts={THERE}, inherited=inherited))
+    found = at_once(
+        own_claims(
+            sources,
+            claims,
+            node=ME,
+            judge=DesiredStateBuilder(claims, DesiredTable(), Policy()),
+            own_addresses={HERE},
+            hosts={THERE},
+            inherited=inherited,
+        )
+    )
     assert found.published.wrong is found.local.wrong
     return set(found.published.names.values()), set(found.local.names.values())
 
@@ -89,7 +102,16 @@ def test_the_claim_cache_does_not_change_the_result() -> None:
 
         def say(memory: ClaimCache | None) -> OwnClaims:
             return at_once(
-                own_claims(sources, claims, node=ME, own_addresses={HERE}, hosts=hosts, inherited=(), memory=memory)  # noqa: B023
+                own_claims(
+                    sources,
+                    claims,
+                    node=ME,
+                    judge=DesiredStateBuilder(claims, DesiredTable(), Policy()),
+                    own_addresses={HERE},
+                    hosts=hosts,
+                    inherited=(),
+                    memory=memory,
+                )  # noqa: B023
             )
 
         before = {id(one) for known in memory.known.values() for one in known.values()}

@@ -41,7 +41,9 @@ async def test_a_crashed_source_keeps_its_state_and_is_reopened_after_a_pause_or
     runner = SourceRunner("web", source, events=EventLog(), changed=lambda: None)
     async with running(runner.run):
         await trio.sleep(6)
-        runner.retry()  # it does not count as failing yet
+        assert source.status.failures == 1
+        source.status.good(trio.current_time())
+        runner.retry()  # it is not failing now
         await trio.sleep(1)
         source.status.failed(trio.current_time(), "no route")
         runner.retry()

@@ -356,7 +356,7 @@ async def test_no_shell_reads_the_arguments_and_the_environment_is_clean(monkeyp
     monkeypatch.setenv("SECRET", "of ours")
     check = "import os, sys; print(sys.argv[1:], sorted(os.environ), os.getcwd(), sys.stdin.read()); sys.exit(1)"
     said = await failure(CommandCheck((sys.executable, "-c", check, "$HOME; reboot"), environment=(("PORT", "80"),)))
-    assert said.replace("'LC_CTYPE', ", "").endswith("exited with status 1: ['$HOME; reboot'] ['LANG', 'PATH', 'PORT'] /")
+    assert said.replace("'LC_CTYPE', ", "").endswith("exited with status 1: ['***'] ['LANG', 'PATH', 'PORT'] /")  # masked, so it is unchanged
     assert "SECRET" not in said
 
 

@@ -65,7 +65,7 @@ def test_lines_of_places(kind: str, text: str) -> None:
         ("toml", "a = 1\nb\xa0= 2\n", "it contains a no-break space"),
         ("toml", "a = True\n", "write true and false in lower case"),
         ("toml", "a = web\n", 'text goes in quotes, as in name = "web"'),
-        ("toml", "a = 1\nb = = 2\n", "in 'b = = 2'"),
+        ("toml", "a = 1\nb = = 2\n", "line 2, column 5"),
         ("toml", "address = 10.0.0.5\n", "an address goes in quotes"),
         ("toml", "backend = [{ address = 10.0.0.5, port = 80 }]\n", "an address goes in quotes"),
         ("toml", 'contacts = [\n  "10.0.0.1",\n  10.0.0.2:61420,\n]\n', "an address goes in quotes"),
@@ -77,18 +77,20 @@ def test_lines_of_places(kind: str, text: str) -> None:
         ("toml", "```toml\r\na = 1\r\n```\r\n", "the backticks of a Markdown page"),
         ("toml", "drain = 1m30s\n", "a time with a unit goes in quotes"),
         ("toml", "a = { b = web, c = 1 }\n", "text goes in quotes"),
-        ("toml", 'a = "x=10.0.0.5" 1\n', "in 'a = "),
+        ("toml", 'a = "x=10.0.0.5" 1\n', "line 1, column 18"),
         ("json", '{\n// mine\n"a": 1}', "JSON has no comments"),
         ("json", '{"a": [1,\n]}', "there is a trailing comma"),
-        ("toml", "on = true\nb = = 2\n", "in 'b = = 2'"),
-        ("toml", "on = true\non = true\n", "in 'on = true'"),
-        ("toml", "a = [1,]\nb = = 2\n", "in 'b = = 2'"),
+        ("toml", "on = true\nb = = 2\n", "line 2, column 5"),
+        ("toml", "on = true\non = true\n", "line 2, column 10"),
+        ("toml", "a = [1,]\nb = = 2\n", "line 2, column 5"),
     ],
 )
 def test_syntax_errors_have_a_hint_or_the_line(kind: str, text: str, said: str) -> None:
     with pytest.raises(ConfigurationError) as caught:
         parse(kind, text, "F")
     assert said in str(caught.value)
+    if ", column " in said:
+        assert not {";", "="} & set(str(caught.value)), "there is no hint, and the line is not quoted"
 
 
 def test_blank_lines_without_end_are_refused_at_once() -> None:

@@ -99,6 +99,8 @@ def _name(target: CheckTarget) -> str:
     if isinstance(target.check, TCPCheck):
         return "[tcp] "
     path = path_of(target)
+    if "?" in path:
+        return ""  # a query may hold a secret, so other nodes cannot repeat this check
     return f"[http:{path}] " if 0 < len(path) <= _PATH_MAX else ""
 
 

@@ -108,7 +108,7 @@ class Steering:
     # Which checks run
 
     def follow(self, sources: Iterable[ListedVIPs], health: SourceHealthConfig) -> Pieces[None]:
-        """Take the VIPs of this node's sources. ``health`` is for backends on this host that only other nodes list."""
+        """Take the accepted VIPs of our sources. ``health`` is for backends on this host that only other nodes list."""
         if self._own_addresses != self._table.own_addresses:
             self._own_addresses = self._table.own_addresses
             self._targets = CheckTargets(self._own_addresses)
@@ -150,7 +150,7 @@ class Steering:
         targets: dict[Pair, Target] = {}
         for (vip, backend), target in self._listed_of_vips.items():
             if vip not in ours or vip not in self._table.vips_with(backend):
-                continue  # the policy has refused it
+                continue  # its claim has not reached the table
             if (vip, backend) in self.verdicts.delegated:
                 continue
             targets[vip, backend] = self._permitted(target)
@@ -173,6 +173,16 @@ class Steering:
     def of_vips(self, results: Results) -> dict[Pair, Health]:
         """The results of the other checks."""
         return {pair: results[key] for pair, key in self._keys.items() if key in results}
+
+    def round_trips(self, results: Results) -> dict[str, float]:
+        """The durations of the default checks that only connect and have passed, by address."""
+        seconds = {
+            key: health.took_seconds
+            for key, health in self.of_backends(results).items()
+            if health.has_passed and not health.reason and self._only_connects(key)
+        }
+        inside = {one.local: seconds[one.key] for one in self._backends_here() if one.local and one.key in seconds}
+        return {key.address: took for key, took in (seconds | inside).items()}
 
     def entries(self, results: Results) -> dict[str, bytes]:
         """The entries by which this node shares its results."""

@@ -1,13 +1,14 @@
 """Builds this node's claims, as store entries, from the states of its sources. Pure.
 
-The previous claims stay for a source that has not been read yet, and for VIPs whose description is invalid.
+The previous claims stay for a source that has not been read yet, and for VIPs whose description is invalid. Each claim is also
+judged before it is published, so that health checks are made only for what the policy accepts.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Container, Iterable
 from dataclasses import replace
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple, Protocol, TypeAlias
 
 from pyminuteman.addresses import NodeId
 from pyminuteman.controller.claims.entries import ClaimTable, backend_addresses, encode
@@ -16,13 +17,23 @@ from pyminuteman.pieces import Pieces
 from pyminuteman.sources.base import SourceState
 from pyminuteman.vips.claims import Claim, order_of_new_claim
 from pyminuteman.vips.model import VIP, Backend, VIPKey
-from pyminuteman.vips.policy import Networks, place_of
+from pyminuteman.vips.policy import Networks, Refusal, place_of
 
 Vouch: TypeAlias = bool | Networks
 """The backends that a source vouches for, so that the policy need not allow them: all, none, or those in these networks."""
 
 _PIECE: Final = 64
 """Unchanged VIPs handled between two yields."""
+
+
+class Judge(Protocol):
+    """Applies the policy: see :class:`~pyminuteman.controller.desired_state.DesiredStateBuilder`."""
+
+    def would_accept(self, claim: Claim) -> Claim | None:
+        """What the policy would leave of a new claim."""
+
+    def refusals_at(self, place: str) -> tuple[Refusal, ...]:
+        """Its present refusals on a place."""
 
 
 class SourceSnapshot(NamedTuple):
@@ -72,10 +83,14 @@ def claim_entries(claims: Iterable[Claim]) -> ClaimEntries:
 
 
 class OwnClaims(NamedTuple):
-    """The claims of a node: for all nodes, and for itself (``publish = "none"``). Both share one record of encoding errors."""
+    """The claims of a node: for all nodes, and for itself (``publish = "none"``). Both share one record of encoding errors.
+
+    ``accepted`` has the VIPs of each source as far as the policy accepts them, with the checks that entries leave out.
+    """
 
     published: ClaimEntries
     local: ClaimEntries
+    accepted: dict[str, list[VIP]]
 
 
 class _CacheEntry(NamedTuple):
@@ -90,8 +105,13 @@ class _CacheEntry(NamedTuple):
     at_hosts: tuple[str, ...]
     """The subset that are cluster hosts."""
     entries: ClaimEntries
+    accepted: VIP | None
+    refusals: tuple[Refusal, ...]
+    """They change when a new policy or a new host changes the verdict."""
 
-    def is_current(self, claims: ClaimTable, hosts: Collection[str]) -> bool:
+    def is_current(self, claims: ClaimTable, hosts: Collection[str], judge: Judge) -> bool:
+        if judge.refusals_at(self.place) != self.refusals:
+            return False
         return claims.claims_at(self.place) is self.standing and (
             not self.agentless or self.at_hosts == _among(self.agentless, hosts)
         )
@@ -117,6 +137,7 @@ def own_claims(
     own_addresses: Collection[str],
     hosts: Collection[str],
     inherited: Container[tuple[str, VIPKey]],
+    judge: Judge,
     memory: ClaimCache | None = None,
 ) -> Pieces[OwnClaims]:
     """Build all claims of a node, given the existing ``claims`` of all nodes and the addresses of all cluster ``hosts``.
@@ -124,12 +145,12 @@ def own_claims(
     ``inherited`` holds source and VIP of claims from before the restart that no source has described since.
     """
     wrong: dict[str, str] = {}
-    result = OwnClaims(ClaimEntries({}, {}, wrong), ClaimEntries({}, {}, wrong))
+    result = OwnClaims(ClaimEntries({}, {}, wrong), ClaimEntries({}, {}, wrong), {})
     before = {} if memory is None else memory.known
     after: dict[tuple[str, Publish, Vouch], dict[int, _CacheEntry]] = {}
     for source in sources:
         entries = result.local if source.publish == "none" else result.published
-        state = source.state
+        state, accepted = source.state, result.accepted.setdefault(source.name, [])
         for claim in _retained(claims, node, source.name, state, inherited):
             entries.add(claim)
             yield
@@ -137,14 +158,16 @@ def own_claims(
         was, now = before.get(options, {}), after.setdefault(options, {})
         for count, vip in enumerate(() if state is None else state.vips):
             cached = was.get(id(vip))
-            if cached is None or not cached.is_current(claims, hosts):
-                fresh = _describe(source, vip, claims, node=node, own_addresses=own_addresses, hosts=hosts)
+            if cached is None or not cached.is_current(claims, hosts, judge):
+                fresh = _describe(source, vip, claims, node=node, own_addresses=own_addresses, hosts=hosts, judge=judge)
                 # The store holds the old keys and values: equal new ones would be a second copy.
                 cached = fresh._replace(entries=cached.entries) if cached and cached.entries == fresh.entries else fresh
                 yield
             elif count % _PIECE == 0:
                 yield
             now[id(vip)] = cached
+            if cached.accepted is not None:
+                accepted.append(cached.accepted)
             if cached.entries.names or cached.entries.wrong:
                 entries.add_all(cached.entries)
     if memory is not None:
@@ -160,6 +183,7 @@ def _describe(
     node: NodeId,
     own_addresses: Collection[str],
     hosts: Collection[str],
+    judge: Judge,
 ) -> _CacheEntry:
     place = place_of(vip.key)
     made = claims_of(
@@ -173,7 +197,21 @@ def _describe(
         standing=claims.claims,
     )
     agentless = tuple({backend.address for backend in vip.backends if not backend.agent})
-    return _CacheEntry(vip, place, claims.claims_at(place), agentless, _among(agentless, hosts), claim_entries(made))
+    accepted = _as_far_as(vip, judge.would_accept(made[0])) if made else None
+    at_hosts = _among(agentless, hosts)
+    return _CacheEntry(
+        vip, place, claims.claims_at(place), agentless, at_hosts, claim_entries(made), accepted, judge.refusals_at(place)
+    )
+
+
+def _as_far_as(vip: VIP, accepted: Claim | None) -> VIP | None:
+    """A source's VIP with only the backends of its accepted claim."""
+    if accepted is None:
+        return None
+    if len(accepted.vip.backends) == len(vip.backends):
+        return vip  # the same object, so that its checks are not built again
+    keys = {backend.key for backend in accepted.vip.backends}
+    return vip.with_backends(backend for backend in vip.backends if backend.key in keys)
 
 
 def _retained(

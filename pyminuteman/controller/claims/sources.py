@@ -3,7 +3,7 @@
 1. A failing source keeps its last good state. It is reported as failing after a few seconds, as stale after
    ``silence_seconds``, and when it recovers; once each.
 2. With ``on_silence="withdraw"`` a stale source's state is empty until it recovers, even if it was last read before a restart.
-3. A source that ends or raises is reopened after a pause, without affecting the others.
+3. A source that ends or raises is reopened after a pause, without affecting the others. One that raises is failing meanwhile.
 """
 
 from __future__ import annotations
@@ -28,6 +28,7 @@ _POLL_SECONDS: Final = 0.5
 _REOPEN_SECONDS: Final = 5.0
 _REPORT_AFTER_SECONDS: Final = 5.0
 """Shorter failures, such as one lost request, are not reported."""
+_RAISED: Final = "it has raised an internal error, and is reopened every few seconds; the log has the cause"
 _EMPTY: Final = SourceState()
 _ORDERING_KINDS: Final = ("file:", "ipvsadm:", "push:")
 """Any other source is asked, and an empty answer may be a fault of its server."""
@@ -111,12 +112,15 @@ class SourceRunner:
                         await self._read()
                     except Exception:  # noqa: BLE001 - logged; the other sources go on
                         _log.exception("source %s failed, and will be reopened", self.name)
+                        self.source.status.failed(trio.current_time(), _RAISED)
                     await trio.sleep(_REOPEN_SECONDS)
 
     async def _read(self) -> None:
         async with self.source.states() as states:
             async for state in states:
                 self.last = self._with_last_good(state)
+                if self.source.status.reason == _RAISED:
+                    self.source.status.good(trio.current_time())
                 self._update_status()
                 self._changed()
 

@@ -14,7 +14,8 @@ An invalid tag changes nothing: known VIPs keep their settings, even if no tag n
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from dataclasses import replace
 from typing import Final
 
@@ -28,11 +29,13 @@ from pyminuteman.sources.tags import FRAMEWORK as FRAMEWORK
 from pyminuteman.sources.tags import (
     SETTINGS,
     TAG_PREFIX,
+    VIPS_MAX,
     claimed_key,
     is_claim,
     own_tags,
     setting,
     shown_value,
+    unexpected,
     vip_document,
     wrong_settings,
 )
@@ -67,8 +70,16 @@ def assemble(
     before: dict[str, list[VIP]] = {}
     for vip in last.vips if last else ():
         before.setdefault(vip.principal, []).append(vip)
+    tagged: dict[str, _ServiceTags] = {}
     for service in sorted(catalog.keys() - mapped.keys()):
-        _ServiceTags(service, own_tags(catalog[service]), instances.get(service, ()), before.get(service, ())).claim(claims)
+        with claims.alone(service):
+            tagged[service] = _ServiceTags(
+                service, own_tags(catalog[service]), instances.get(service, ()), before.get(service, ())
+            )
+            tagged[service].reserve(claims)
+    for service, tags in tagged.items():
+        with claims.alone(service):
+            tags.claim(claims)
     return SourceState.of(claims.vips.values(), claims.problems, claims.unknown)
 
 
@@ -77,7 +88,7 @@ _BACKUP: Final = "backup"
 
 
 class _Claims:
-    """Assigns each VIP to the first service that claims it."""
+    """Assigns each VIP to the service that had it before, or else to the first that claims it."""
 
     def __init__(self, *, with_agents: bool, hidden: Collection[str]) -> None:
         self._with_agents = with_agents
@@ -94,7 +105,7 @@ class _Claims:
             self.problem(service, str(error))
             self.unknown.add(None)
             return
-        if key in self._owners:
+        if self._owners.get(key, service) != service:
             self.problem(service, f"{key} already belongs to service {self._owners[key]}")
             return
         if service in self._hidden and not backends:
@@ -108,6 +119,18 @@ class _Claims:
             return
         self._owners[key], self.vips[key] = service, vip
 
+    def reserve(self, key: VIPKey, service: str) -> None:
+        self._owners.setdefault(key, service)
+
+    @contextmanager
+    def alone(self, service: str) -> Iterator[None]:
+        """Keep any error of the block with this service."""
+        try:
+            yield
+        except Exception as error:  # noqa: BLE001 - reported; the other services go on
+            self.problem(service, str(error) if isinstance(error, SourceError) else unexpected(error))
+            self.unknown.add(None)
+
     def problem(self, service: str, reason: str) -> None:
         self.problems.append(SourceProblem(f"service {service}", reason))
 
@@ -120,11 +143,20 @@ class _ServiceTags:
         self._before = {vip.key: vip for vip in before}
         self._named: dict[VIPKey, set[str]] = {}
         self._unreadable: dict[str, str] = {}
-        for tag in filter(is_claim, {*self._tags, *(tag for instance in instances for tag in instance.tags)}):
+        claiming = list(filter(is_claim, {*self._tags, *(tag for instance in instances for tag in instance.tags)}))
+        if len(claiming) > VIPS_MAX:
+            raise SourceError(f"its tags describe more than {VIPS_MAX} VIPs, so all are ignored")
+        for tag in claiming:
             try:
                 self._named.setdefault(claimed_key(tag), set()).add(tag)
             except SourceError as error:
                 self._unreadable[tag] = str(error)
+
+    def reserve(self, claims: _Claims) -> None:
+        """Keep the VIPs that it had and still names, so that a newcomer, whom the policy may refuse, cannot take them."""
+        for key in self._before.keys() & self._named.keys():
+            if not self._named[key].isdisjoint(self._tags):
+                claims.reserve(key, self._service)
 
     def claim(self, claims: _Claims) -> None:
         """Claim the tagged VIPs, and the previous ones that an invalid tag may refer to."""

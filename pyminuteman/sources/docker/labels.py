@@ -23,7 +23,7 @@ from pyminuteman.plain.fields import short
 from pyminuteman.sources.base import SourceError
 from pyminuteman.sources.document import parse_vip
 from pyminuteman.sources.labels import LabelPlace, LabelReader
-from pyminuteman.sources.tags import SETTINGS, TAG_PREFIX, is_claim, vip_document
+from pyminuteman.sources.tags import SETTINGS, TAG_PREFIX, VIPS_MAX, check_length, is_claim, vip_document
 from pyminuteman.vips.labels import port_key, read_port_labels
 from pyminuteman.vips.model import VIPKey, VIPName
 
@@ -115,8 +115,12 @@ def read_labels(name: str, labels: Iterable[tuple[str, str]], last: Mapping[Labe
             groups.setdefault(f"{group}.", {})[word] = value.strip()
         elif value.strip():
             reader.unknown(key, word, value)
+    of_ports = [(key, value) for key, value in ordered if _is_port_label(key, value)]
+    if len(groups) + len(of_ports) > VIPS_MAX:
+        problem = "labels", f"they describe more than {VIPS_MAX} VIPs, so all are ignored"
+        return ContainerLabels((), (problem,), is_unclear=True, valid=())
     port_reader = LabelReader((FRAMEWORK, name), last, legacy=False)
-    read = port_reader.of_port("", [(key, value) for key, value in ordered if _is_port_label(key, value)])
+    read = port_reader.of_port("", of_ports)
     reader.valid += port_reader.valid
     for problem in read.problems:
         reader.problems.append((problem.key, problem.reason))
@@ -128,7 +132,7 @@ def read_labels(name: str, labels: Iterable[tuple[str, str]], last: Mapping[Labe
         tuple(
             reader.group(prefix, values, by_port if prefix == TAG_PREFIX else []) for prefix, values in sorted(groups.items())
         ),
-        tuple(reader.problems),
+        tuple(reader.problems[:VIPS_MAX]),
         reader.is_unclear,
         tuple(reader.valid),
     )
@@ -183,6 +187,7 @@ class _Reader:
 
 
 def _parse(label: str, value: str) -> VIPKey:
+    check_length(value)
     if not label.endswith(".name"):
         return parse_vip(vip_document(value, FRAMEWORK), "").key
     return parse_vip({"name": value, "framework": FRAMEWORK, "port": 1}, "").key  # placeholder port

@@ -30,7 +30,7 @@ from pyminuteman.sources.docker.labels import LabelGroup, Listen, read_labels, s
 from pyminuteman.sources.document import parse_vip_with, plain_without_backends
 from pyminuteman.sources.labels import LabelPlace
 from pyminuteman.sources.lenient_json import port as port_number
-from pyminuteman.sources.tags import setting, shown_value, wrong_settings
+from pyminuteman.sources.tags import setting, shown_value, unexpected, wrong_settings
 from pyminuteman.vips.model import VIP, Backend, VIPKey
 
 Row = Mapping[str, object]
@@ -81,10 +81,8 @@ class _Claim:
     settings: dict[str, tuple[str, str]] = field(default_factory=dict)
     """Each setting's value and the label that set it."""
     rows: dict[tuple[object, object], tuple[str, Row]] = field(default_factory=dict)
-    halted: set[tuple[object, object]] = field(default_factory=set)
-    """The rows whose container is stopping or paused."""
-    proxied: list[Container] = field(default_factory=list)
-    """The containers that even their own host reaches only at published ports."""
+    containers: dict[tuple[object, object], Container] = field(default_factory=dict)
+    """The container of each row."""
 
 
 class ContainerVIPs:
@@ -123,6 +121,13 @@ class _Claims:
         self.start_times: dict[tuple[object, object], float] = {}
 
     def add(self, container: Container) -> None:
+        try:
+            self._add(container)
+        except Exception as error:  # noqa: BLE001 - reported; the other containers go on
+            self._problems.append(SourceProblem(f"container {container.name}", unexpected(error)))
+            self._unknown.add(None)
+
+    def _add(self, container: Container) -> None:
         read = read_labels(container.name, container.labels, self._last)
         self.valid.update(read.valid)
         if container.phase is not Phase.ENDED:  # a stopped container's errors are left to its replacement
@@ -162,8 +167,6 @@ class _Claims:
             if winner != value:
                 reason = f"{short(shown_value(name, value))} is ignored for {key}: using {short(shown_value(name, winner))} from {who}"
                 self._problems.append(SourceProblem(where, reason))
-        if rows and self._host_network.is_rootless and container.mode != "host":
-            claim.proxied.append(container)
         for row in rows:
             at = row["address"], row["port"]
             # An old container and its replacement may share an endpoint: the one that takes connections wins.
@@ -171,46 +174,64 @@ class _Claims:
                 weight: object = (group.weight or 1) if container.takes_connections else 0
                 self.start_times[at] = container.started_at
                 claim.rows[at] = f"container {container.name}", {**row, "weight": weight, "backup": group.backup or None}
-                (claim.halted.discard if container.phase is Phase.RUNNING else claim.halted.add)(at)
+                claim.containers[at] = container
 
     def settle(self, before: Mapping[VIPKey, VIP]) -> SourceState:
         vips = []
         for key, claim in self._claims.items():
-            document = plain_without_backends(VIP(key))
-            settings = {name: value for name, (value, _) in claim.settings.items()}
-            wrong = wrong_settings(document, settings)
-            document |= {name: setting(name, value) for name, value in settings.items()}
-            if wrong:
-                outcome = f"the settings of {key} stay as they were" if key in before else f"{key} is left unchanged"
-                for name, reason in wrong.items():
-                    self._problems.append(SourceProblem(claim.settings[name][1], f"{reason}; until it is fixed, {outcome}"))
-                if key not in before:
-                    self._unknown.add(key)
-                    continue
-                document = plain_without_backends(before[key])
+            vip = None
             try:
-                vip = parse_vip_with(document, list(claim.rows.values()), self._problems)
-                self._problems += _unchecked(vip, claim.proxied)
-                vips.append(replace(vip, backends=tuple(_marked(backend, claim.halted) for backend in vip.backends)))
+                vip = self._settle(key, claim, before.get(key))
             except SourceError as error:
                 self._problems.append(SourceProblem(str(key), str(error)))
+            except Exception as error:  # noqa: BLE001 - reported; the other VIPs go on
+                self._problems.append(SourceProblem(str(key), unexpected(error)))
+            if vip is None:
                 self._unknown.add(key)
-        return SourceState.of(vips, self._problems, self._unknown)
+            else:
+                vips.append(vip)
+        return SourceState.of(vips, dict.fromkeys(self._problems), self._unknown)
+
+    def _settle(self, key: VIPKey, claim: _Claim, before: VIP | None) -> VIP | None:
+        document = plain_without_backends(VIP(key))
+        settings = {name: value for name, (value, _) in claim.settings.items()}
+        if wrong := wrong_settings(document, settings):
+            outcome = f"the settings of {key} stay as they were" if before else f"{key} is left unchanged"
+            for name, reason in wrong.items():
+                self._problems.append(SourceProblem(claim.settings[name][1], f"{reason}; until it is fixed, {outcome}"))
+            if before is None:
+                return None
+            document = plain_without_backends(before)
+        else:
+            document |= {name: setting(name, value) for name, value in settings.items()}
+        vip = parse_vip_with(document, list(claim.rows.values()), self._problems)
+        return vip.with_backends(self._marked(vip, one, claim.containers[one.address, one.port]) for one in vip.backends)
+
+    def _marked(self, vip: VIP, backend: Backend, container: Container) -> Backend:
+        """Add what no document can say: whether the container is stopping, and where the port of its check is."""
+        if container.phase is not Phase.RUNNING:
+            backend = replace(backend, is_halted=True)
+        check = vip.settings.check
+        if check is None or not check.port:
+            return backend
+        protocol = {"udp": Protocol.UDP, "dns": vip.key.protocol}.get(check.kind, Protocol.TCP)
+        if _leads_to(container, backend.address, (protocol, check.port)):
+            return backend
+        inside = [] if self._host_network.is_rootless else self._host_network.addresses(container, _BRIDGES)
+        if not inside:
+            reason = f"this container is checked from outside: publish the check's port as -p {check.port}:{check.port}, or omit that port"
+            self._problems.append(SourceProblem(_where(container, "check"), reason))
+        return replace(backend, container_address=inside[0] if inside else "")
 
 
-def _unchecked(vip: VIP, proxied: Iterable[Container]) -> list[SourceProblem]:
-    """Report the containers whose check cannot reach its port. It is made at that port of the host."""
-    port = 0 if vip.settings.check is None else vip.settings.check.port
-    reason = f"a rootless container is checked from outside: publish the check's port as -p {port}:{port}, or omit that port"
-    return [
-        SourceProblem(_where(container, "check"), reason)
-        for container in (proxied if port else ())
-        if not any(key[1] == one.port == port for key, bindings in container.ports.items() for one in bindings)
-    ]
-
-
-def _marked(backend: Backend, halted: Collection[tuple[object, object]]) -> Backend:
-    return replace(backend, is_halted=True) if (backend.address, backend.port) in halted else backend
+def _leads_to(container: Container, address: str, port: PortKey) -> bool:
+    """Whether this port of a backend's address belongs to the container, and not to its host."""
+    if container.mode == "host":
+        return True
+    if any(address in place.addresses for place in container.places):
+        return True
+    covering = {"", address, WILDCARDS[":" in address]}
+    return any(one.port == port[1] and one.address in covering for one in container.ports.get(port, ()))
 
 
 def _where(container: Container, label: str) -> str:

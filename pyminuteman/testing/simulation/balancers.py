@@ -181,9 +181,9 @@ class BalancerCore(StoreCore):
             SourceSnapshot(source.name, state) for source, state in zip(self.machine.sources, self._states, strict=True)
         ]
         self._apply_store_changes()
-        listed = [ListedVIPs(one.name, _HEALTH, one.state.vips if one.state else ()) for one in snapshots]
-        at_once(self.controller.steering.follow(listed, _HEALTH))
         own_claims = at_once(self.controller.own_claims(snapshots))
+        listed = [ListedVIPs(name, _HEALTH, vips) for name, vips in own_claims.accepted.items()]
+        at_once(self.controller.steering.follow(listed, _HEALTH))
         effects = self._publish(own_claims.published.entries, now)
         state = at_once(self.controller.look(snapshots, self._checks.known(), now))
         effects += self._publish(own_claims.published.entries, now)  # verdicts and orphans come from the look
