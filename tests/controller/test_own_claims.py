@@ -103,12 +103,12 @@ def test_the_claim_cache_does_not_change_the_result() -> None:
         def say(memory: ClaimCache | None) -> OwnClaims:
             return at_once(
                 own_claims(
-                    sources,
+                    sources,  # noqa: B023 - called within this turn
                     claims,
                     node=ME,
                     judge=DesiredStateBuilder(claims, DesiredTable(), Policy()),
                     own_addresses={HERE},
-                    hosts=hosts,
+                    hosts=hosts,  # noqa: B023
                     inherited=(),
                     memory=memory,
                 )

@@ -20,7 +20,7 @@ from pyminuteman.health.results import Result
 from pyminuteman.sources.base import SourceState
 from pyminuteman.sources.consul.services import assemble, read_catalog, read_instances
 from pyminuteman.sources.docker.vips import HostNetwork
-from pyminuteman.sources.document import read_json
+from pyminuteman.sources.document import read_document, read_json
 from pyminuteman.sources.file import read_text_as
 from pyminuteman.sources.keyed import KeyedVIPs
 from pyminuteman.sources.mesos.state import MesosState
@@ -243,6 +243,13 @@ def test_an_unexpected_error_costs_only_its_item(read, module, monkeypatch) -> N
     monkeypatch.setattr(f"pyminuteman.sources.{module}.check_length", lambda value: 1 / (FREE not in value))
     state = read(GOOD, (FREE, ODD_PORT, {"prefer": FREE}))
     assert (state.vips, ["ZeroDivisionError" in problem.reason for problem in state.problems]) == (read(GOOD).vips, [True])
+
+
+@pytest.mark.parametrize("check", [["exec"], "exec:/bin/true --password=hush"])
+@pytest.mark.parametrize("require_files", [None, lambda _check: None])
+def test_an_odd_check_is_refused_without_being_quoted(check, require_files) -> None:
+    (fault,) = read_document({"vip": [row(*GOOD) | {"check": check}]}, require_files).faults
+    assert "hush" not in fault.reason
 
 
 def test_a_new_service_gets_the_vip_of_another_only_when_that_lets_go() -> None:

@@ -155,8 +155,7 @@ class _ServiceTags:
     def reserve(self, claims: _Claims) -> None:
         """Keep the VIPs that it had and still names, so that a newcomer, whom the policy may refuse, cannot take them."""
         for key in self._before.keys() & self._named.keys():
-            if not self._named[key].isdisjoint(self._tags):
-                claims.reserve(key, self._service)
+            claims.reserve(key, self._service)
 
     def claim(self, claims: _Claims) -> None:
         """Claim the tagged VIPs, and the previous ones that an invalid tag may refer to."""
