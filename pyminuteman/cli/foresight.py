@@ -10,7 +10,7 @@ from pyminuteman.config.checks import Remark
 from pyminuteman.config.settings import Configuration
 from pyminuteman.extras import MissingExtra, check_extra
 from pyminuteman.routes import address_towards, is_own
-from pyminuteman.vips.check_files import require_files
+from pyminuteman.vips.check_files import closed_to_service, require_files
 from pyminuteman.vips.health_check import InvalidHealthCheck
 
 _LOCAL_KINDS: Final = frozenset({"file", "ipvsadm"})
@@ -31,6 +31,8 @@ def host_remarks(config: Configuration) -> Iterator[Remark]:
             require_files(health.default_check)
         except InvalidHealthCheck as error:
             yield Remark(f"{key}.check", str(error))
+        else:
+            yield from (Remark(f"{key}.check", text) for text in closed_to_service([health.default_check]))
     try:
         check_extra("daemon")
     except MissingExtra as error:

@@ -3,15 +3,25 @@
 from __future__ import annotations
 
 import os
+import pwd
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from pathlib import Path
+from typing import Final
 
 from pyminuteman.vips.health_check import HealthCheck, InvalidHealthCheck
+
+SERVICE_USER: Final = "minuteman"
+"""The user of the shipped systemd unit."""
 
 
 def require_files(check: HealthCheck) -> None:
     """Raise InvalidHealthCheck if the check's program or CA file is of no use here."""
     for program in check.command[:1]:
         if not (os.path.isfile(program) and os.access(program, os.X_OK)):  # noqa: PTH113 - Path.is_file may raise
+            if obstacle := _obstacle(program, os.X_OK, os.getuid(), [os.getgid(), *os.getgroups()]):
+                reason = f"{program!r} is not an executable program for the user {_user_name(os.getuid())}: {obstacle}"
+                raise InvalidHealthCheck("command", reason)
             hint = '; arguments go into a list, as in { kind = "exec", command = ["/bin/program", "{address}"] }'
             raise InvalidHealthCheck("command", f"{program!r} is not an executable program" + hint * (" " in program))
     if check.ca_file:
@@ -23,3 +33,41 @@ def require_files(check: HealthCheck) -> None:
             verifying_context(check.ca_file)
         except OSError as error:
             raise InvalidHealthCheck("ca_file", f"{check.ca_file!r} cannot be loaded: {error.strerror}") from None
+
+
+def closed_to_service(checks: Iterable[HealthCheck | None]) -> Iterator[str]:
+    """Warnings about files that the service's user cannot use, even if the caller can. Access control lists are not read."""
+    try:
+        user = pwd.getpwnam(SERVICE_USER)
+    except KeyError:  # the daemon then runs as whoever starts it
+        return
+    groups = os.getgrouplist(user.pw_name, user.pw_gid)
+    for check in dict.fromkeys(filter(None, checks)):
+        for file, verb, right in (("".join(check.command[:1]), "run", os.X_OK), (check.ca_file, "read", os.R_OK)):
+            if file and (obstacle := _obstacle(file, right, user.pw_uid, groups)):
+                yield f"the service runs as the user {user.pw_name}, who cannot {verb} {file!r}: {obstacle}"
+
+
+def _obstacle(file: str, right: int, uid: int, groups: list[int]) -> str:
+    """Describe the file, or the directory above it, whose mode keeps a user out. The rules are those of path_resolution(7)."""
+    if not uid:  # root needs no permission of its own
+        return ""
+    path = Path(os.path.realpath(file))
+    with suppress(OSError):  # a missing file has another message
+        for part in (*reversed(path.parents), path):
+            found = part.stat()
+            if found.st_uid == uid:
+                granted = found.st_mode >> 6
+            elif found.st_gid in groups:
+                granted = found.st_mode >> 3
+            else:
+                granted = found.st_mode
+            if not granted & (right if part == path else os.X_OK):
+                return f"{part} belongs to {_user_name(found.st_uid)} and has mode {found.st_mode & 0o7777:04o}"
+    return ""
+
+
+def _user_name(uid: int) -> str:
+    with suppress(KeyError):
+        return pwd.getpwuid(uid).pw_name
+    return str(uid)

@@ -14,13 +14,13 @@ from typing import Final
 from pyminuteman.cli.exit_codes import Stopped
 from pyminuteman.host import firewall, tools
 from pyminuteman.host.errors import HostSetupError
+from pyminuteman.vips.check_files import SERVICE_USER
 from pyminuteman.whole_file import write_whole
 
 ENGINE_SOCKET: Final = Path("/var/run/docker.sock")
 DROP_INS: Final = Path("/etc/systemd/system/minuteman.service.d")
 IPTABLES_LOCK: Final = Path("/etc/tmpfiles.d/minuteman-iptables.conf")
 RESOLVED_DROP_IN: Final = DROP_INS / "resolved.conf"
-_USER: Final = "minuteman"
 _SYSTEMCTL_SECONDS: Final = 120.0
 """Longer than the unit's TimeoutStartSec."""
 
@@ -104,7 +104,7 @@ def make_directory(path: Path) -> None:
 def give_to_daemon(path: Path) -> None:
     """Make the daemon's user the owner. Without that user, the daemon runs as whoever runs us."""
     with suppress(KeyError):
-        user = pwd.getpwnam(_USER)
+        user = pwd.getpwnam(SERVICE_USER)
         if not os.geteuid() and path.lstat().st_uid != user.pw_uid:
             os.chown(path, user.pw_uid, user.pw_gid, follow_symlinks=False)
 

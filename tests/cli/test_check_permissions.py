@@ -1,0 +1,47 @@
+"""A check's program that the daemon's user cannot run is reported with that user, and with its owner and mode."""
+
+from __future__ import annotations
+
+import os
+import pwd
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+import pytest
+
+from pyminuteman.cli import main
+from pyminuteman.vips import check_files
+from pyminuteman.vips.health_check import HealthCheck, InvalidHealthCheck
+
+
+@pytest.fixture
+def script(monkeypatch):
+    monkeypatch.setattr(check_files, "SERVICE_USER", "nobody")
+    with TemporaryDirectory(dir="/tmp") as directory:  # other users cannot enter pytest's directories
+        path = Path(directory, "check")
+        path.parent.chmod(0o755)
+        path.touch()
+        path.chmod(0o700)
+        yield path
+
+
+def warnings(directory, capsys, text):
+    (directory / "c.toml").write_text(f'node.bind = "127.0.0.1"\n{text}')
+    assert main(["check-config", "--config", str(directory / "c.toml")]) == 0
+    return capsys.readouterr().err
+
+
+def test_check_config_judges_for_the_service(script, tmp_path, capsys):
+    text = f'health.check = "exec:{script}"'
+    assert f"the user nobody, who cannot run '{script}': {script} belongs to" in warnings(tmp_path, capsys, text)
+    script.chmod(0o755)
+    assert "cannot run" not in warnings(tmp_path, capsys, text)
+    script.parent.chmod(0o750)
+    assert f"{script.parent} belongs to" in warnings(tmp_path, capsys, text)
+
+
+def test_the_daemon_names_its_own_user(script, monkeypatch):
+    script.chmod(0o600)
+    monkeypatch.setattr(os, "getuid", lambda: pwd.getpwnam("nobody").pw_uid)
+    with pytest.raises(InvalidHealthCheck, match=r"for the user nobody: .* has mode 0600"):
+        check_files.require_files(HealthCheck("exec", command=(str(script),)))
