@@ -159,7 +159,8 @@ def _refusal(error: OSError) -> str:
     }.get(error.errno or 0, error.strerror or str(error))
 
 
-def _tcp(contact: Endpoint, timeout_seconds: float) -> Reached:
+def probe_tcp(contact: Endpoint, timeout_seconds: float) -> Reached:
+    """Open a connection to a member, and close it again."""
     start = perf_counter()
     try:
         with socket.create_connection((contact.address, contact.port), timeout_seconds):
@@ -176,7 +177,7 @@ def check_contact(contact: Endpoint, ring: Ring | None, timeout_seconds: float =
     Without a ``ring`` only TCP is tested. ``timeout_seconds`` applies to each attempt.
     """
     port = contact.port
-    tcp = _tcp(contact, timeout_seconds)
+    tcp = probe_tcp(contact, timeout_seconds)
     yield _finding("gossip.tcp", contact, tcp, _WHY_TCP, f"start the daemon there; allow tcp port {port}, both ways")
     if ring is None:
         fix = "give the cluster's key: --key-file"

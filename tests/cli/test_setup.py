@@ -33,6 +33,9 @@ TOKEN = Token((Key.generate(),), ("10.0.0.1:61420",), {"cluster.name": "shop \N{
         ({"br0": "192.168.1.5", "virbr0": "192.168.122.1", "br-0123456789ab": "172.18.0.1"}, "192.168.1.5", "192.168.1.5"),
         ({"eth0": "198.51.100.5", "eth1": "203.0.113.5"}, "203.0.113.5", "203.0.113.5"),
         ({"eth0": "203.0.113.5", "wg0": "fd00::5"}, "203.0.113.5", "fd00::5"),
+        ({"tailscale0": "100.101.1.1", "eth0": "192.168.1.5"}, "192.168.1.5", "192.168.1.5"),
+        ({"wg0": "10.8.0.2", "tun0": "10.9.0.2", "eth0": "192.168.1.5"}, "192.168.1.5", "192.168.1.5"),
+        ({"wg0": "10.8.0.2", "eth0": "192.168.1.5"}, "10.8.0.2", "192.168.1.5"),
     ],
 )
 def test_the_private_network_is_chosen(addresses, outward, chosen):
@@ -135,4 +138,11 @@ def test_two_hosts_are_set_up_once(tmp_path):
     ):
         refused = on_host(directory, {}, *words)
         assert (refused.returncode, reason in refused.stderr) == (1, True), refused.stderr
+    behind_nat = on_host(tmp_path / "third", {"lan": "10.0.0.3/24"}, "init", "--address", "203.0.113.9")
+    assert 'node.advertise = "203.0.113.9:61420"' in behind_nat.stderr
     assert files_in(tmp_path) == before
+
+    assert "remove its configuration file, and run this again with --address" in done.stdout
+    (first / "config.toml").unlink()
+    again = read_token(on_host(first, networks, "init", "--address", "203.0.113.1").stdout)
+    assert (again.contacts, again.keys) == (("203.0.113.1:61420",), read_token(token).keys)

@@ -18,6 +18,8 @@ _LOCAL_DEVICES: Final = re.compile(
     r"lo|minuteman|docker.*|br-[0-9a-f]{12}|(?:cni-)?podman\d+|cni\d+|virbr\d+|lx[cd]br\d+|incusbr\d+|kube-ipvs0"
 )
 """The devices that container engines and hypervisors make. Their addresses repeat on every host."""
+_VPN_DEVICES: Final = re.compile(r"(?:tailscale|tun|tap|ppp|wt|nebula|cscotun)\d+|wg.*|zt.+|nordlynx|CloudflareWARP")
+"""The names that VPN programs give their devices by default."""
 
 
 def reachable(addresses: Iterable[HostAddress]) -> list[HostAddress]:
@@ -32,12 +34,18 @@ def reachable(addresses: Iterable[HostAddress]) -> list[HostAddress]:
 def choose_address(candidates: Sequence[HostAddress], outward: Collection[str]) -> HostAddress:
     """The address on the private network.
 
-    If there are several, one without the default route wins: a cloud's or a hypervisor's NAT network is private too, but a second
-    network is there for hosts to talk to each other. ``outward`` has the source addresses of the default routes.
+    A VPN comes after the other private networks, because the host's neighbours may not be in it. Among the rest, one without the
+    default route wins: a cloud's or a hypervisor's NAT network is private too, but a second network is there for hosts to talk to
+    each other. ``outward`` has the source addresses of the default routes.
     """
     return min(
         candidates,
-        key=lambda one: (is_public(one.address), (one.address in outward) != is_public(one.address), ":" in one.address),
+        key=lambda one: (
+            is_public(one.address),
+            bool(_VPN_DEVICES.fullmatch(one.device)),
+            (one.address in outward) != is_public(one.address),
+            ":" in one.address,
+        ),
     )
 
 

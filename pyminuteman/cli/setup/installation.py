@@ -14,7 +14,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
-from pyminuteman.addresses import WILDCARDS
+from pyminuteman.addresses import WILDCARDS, Endpoint, parse_endpoint
 from pyminuteman.api.client import DaemonClient
 from pyminuteman.api.client_errors import DaemonError
 from pyminuteman.cli.config_options import CONFIG, load
@@ -25,6 +25,7 @@ from pyminuteman.cli.terminal import clean, out
 from pyminuteman.config.document import read_config
 from pyminuteman.config.settings import Configuration
 from pyminuteman.errors import ConfigurationError
+from pyminuteman.host.reach import probe_tcp
 from pyminuteman.host.survey import global_addresses
 from pyminuteman.membership.security.key_file import load_key_file, save_key_file
 from pyminuteman.membership.security.keys import Key
@@ -35,6 +36,8 @@ _HOST_DNS: Final = "127.0.0.153"
 """For a host without containers. systemd-resolved has 127.0.0.53 and 127.0.0.54, and other resolvers 127.0.0.1."""
 _CONTACTS_MAX: Final = 5
 _POLL_SECONDS: Final = 0.3
+_CONNECT_SECONDS: Final = 4.0
+"""Long enough for two lost SYNs, which TCP repeats after 1 s and 3 s (RFC 6298)."""
 _now: Final = time.monotonic  # noqa: TID251 - this module waits
 
 
@@ -176,6 +179,37 @@ def wait(config: Configuration, seconds: float, *, members: int) -> None:
         time.sleep(_POLL_SECONDS)
 
 
+def require_tcp(config: Configuration) -> None:
+    """Connect to a few other members, and print those that fail. A small cluster forms over UDP alone, and breaks as it grows.
+
+    Raises:
+        Stopped: All of them fail.
+    """
+    others = [one for one in _live_members(config) if not one["me"]][:_CONTACTS_MAX]
+    problems = []
+    for member in others:
+        endpoint = Endpoint(*parse_endpoint(member["endpoint"]))
+        reached = probe_tcp(endpoint, _CONNECT_SECONDS)
+        if reached.seconds is None:
+            problems.append(
+                f"Problem: {member['name']} at {endpoint} is unreachable over TCP ({reached.reason}). "
+                f"Allow TCP port {endpoint.port} between the hosts, both ways."
+            )
+    if problems and len(problems) == len(others):
+        text = "the node has joined over UDP, but may miss VIPs without TCP. Open the port, and run this again to test it."
+        raise Stopped("\n".join([text, *problems]))
+    if problems:
+        say(*problems)
+
+
+def _live_members(config: Configuration) -> list[dict[str, Any]]:
+    """The members that the daemon hears, itself included; none if it does not answer."""
+    if config.api.socket is not None:
+        with suppress(DaemonError), DaemonClient(config.api.socket) as client:
+            return [one for one in client.get("/v1/members")["members"] if one["status"] == "alive"]
+    return []
+
+
 def token_of(config: Configuration) -> Token:
     """The token of this node's cluster. Its contacts are the live members, or else those of the configuration.
 
@@ -184,10 +218,7 @@ def token_of(config: Configuration) -> Token:
     """
     if config.cluster.key_file is None:
         raise Stopped("this cluster has no key, and so no token; see 'minuteman keys generate'")
-    contacts: list[str] = []
-    if config.api.socket is not None:
-        with suppress(DaemonError), DaemonClient(config.api.socket) as client:
-            contacts = [one["endpoint"] for one in client.get("/v1/members")["members"] if one["status"] == "alive"]
+    contacts = [one["endpoint"] for one in _live_members(config)]
     own = config.node.advertise or config.node.bind
     contacts = contacts or [*([] if own.address in WILDCARDS else [str(own)]), *map(str, config.cluster.contacts)]
     usable = [one for one in dict.fromkeys(contacts) if not is_loopback(one.rpartition(":")[0].strip("[]"))]

@@ -33,6 +33,7 @@ _DEVICE: Final = "minuteman"
 _TOKEN_MAX_BYTES: Final = 1 << 20
 _RANGE_BITS: Final = range(8, 25)
 _WARNING: Final = "The token is a secret: anyone who has it can join the cluster and redirect the connections of every member."
+_OTHER_ADDRESS: Final = "To use another, stop the daemon, remove its configuration file, and run this again with --address."
 
 _address = click.option(
     "--address",
@@ -130,6 +131,7 @@ def join_command(*, token: str | None, docker: bool | None, address: str | None,
         _keep(path, config, docker=bool(docker), address=address)
     if installation.start(path, config):
         installation.wait(config, timeout, members=1 if _is_only_contact(given) else 2)
+        installation.require_tcp(config)
     installation.advise(path, config)
 
 
@@ -178,7 +180,12 @@ def _require_docker(*, is_wanted: bool) -> None:
 
 def _bind(address: str) -> dict[str, Any]:
     if not is_own(address):
-        raise ConfigurationError(None, "--address", f"this host does not have {address}")
+        reason = (
+            f"this host does not have {address}. If other hosts reach it there through NAT, run this without --address. "
+            f'Then set node.advertise = "{Endpoint(address, GOSSIP_PORT)}" in the configuration, and restart the daemon. '
+            "After that, 'minuteman token' prints a token with that address"
+        )
+        raise ConfigurationError(None, "--address", reason)
     return {"node.bind": str(Endpoint(address, GOSSIP_PORT))}
 
 
@@ -191,7 +198,7 @@ def _settings_of_first_node(given: str | None) -> dict[str, Any]:
     if given is None and len(candidates) > 1:
         others = ", ".join(f"{one.address} on {one.device}" for one in candidates if one.address != address)
         kind = "the address" if choices.is_public(address) else "the private address"
-        say(f"This host has several networks. The cluster uses {kind} {address}, and not {others}; --address chooses another.")
+        say(f"This host has several networks. The cluster uses {kind} {address}, and not {others}.", _OTHER_ADDRESS)
     is_fixed = given is not None or len(candidates) > 1 or ":" in address
     return (_bind(address) if is_fixed else {}) | {"cluster.contacts": [str(Endpoint(address, GOSSIP_PORT))]}
 
@@ -223,7 +230,7 @@ def _settings_of_joining(token: Token, given: str | None) -> dict[str, Any]:
     address = given or next(filter(None, map(address_towards, _addresses_of(token))), None)
     has_several = len(choices.reachable(global_addresses())) > 1
     if given is None and address is not None and has_several:
-        say(f"This host has several networks. It uses {address}, which leads to the cluster; --address chooses another.")
+        say(f"This host has several networks. It uses {address}, which leads to the cluster.", _OTHER_ADDRESS)
     routes, managed = routed_networks(without_device=_DEVICE), token.settings.get("ipvs.managed")
     for text in managed if isinstance(managed, list) else ():
         with suppress(ValueError):  # the configuration is validated later
