@@ -238,3 +238,14 @@ def test_a_via_with_an_open_quote_is_a_usage_error(cli: Console, cluster: Cluste
 def test_a_rotation_dry_run_changes_nothing(keys: Any, cluster: Cluster) -> None:
     assert "3 nodes can be reached" in keys("rotate", "--dry-run").stderr
     assert cluster.all_hold([OLD])
+
+
+def test_rotate_takes_the_file_from_the_configuration(cli: Console, cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    config = cluster.directory / "config.toml"
+    monkeypatch.setattr("pyminuteman.cli.config_options.CONFIG", config)
+    words = ("rotate", "--dry-run", "--via", "true {name}", "--socket", str(cluster.running.path))
+    assert "name the key file" in cli(*words, group="keys", expect=2).stderr
+    config.write_text("cluster.insecure = true")
+    assert "has no cluster.key_file" in cli(*words, group="keys", expect=2).stderr
+    config.write_text(f'cluster.key_file = "{cluster.file}"')
+    assert f"3 nodes can be reached, with {cluster.file}" in cli(*words, group="keys").stderr

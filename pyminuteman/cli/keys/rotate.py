@@ -21,14 +21,13 @@ from typing import Final, NamedTuple
 import click
 
 from pyminuteman.api.client import DEFAULT_SOCKET, DaemonClient
-from pyminuteman.cli import completion, exit_codes
+from pyminuteman.cli import completion, config_options, exit_codes
 from pyminuteman.cli.application import Application, pass_application
 from pyminuteman.cli.daemon_api import socket_option
 from pyminuteman.cli.exit_codes import Stopped
 from pyminuteman.cli.keys.files import (
     add_keys,
     edit,
-    file_argument,
     find,
     keep_only,
     key_file_errors,
@@ -72,11 +71,11 @@ _STEPS: Final = (_HOLD, _USE, _REMOVE)
 @click.command(
     "rotate",
     epilog=examples(
-        "minuteman keys rotate /etc/minuteman/cluster.key",
-        "minuteman keys rotate /etc/minuteman/cluster.key --via 'ssh admin@{address} sudo'",
+        "minuteman keys rotate",
+        "minuteman keys rotate --via 'ssh admin@{address} sudo'",
     ),
 )
-@file_argument
+@click.argument("file", required=False, type=click.Path(readable=False))
 @click.option(
     "--to",
     "key_id",
@@ -105,7 +104,7 @@ _STEPS: Final = (_HOLD, _USE, _REMOVE)
 def rotate_command(
     application: Application,
     *,
-    file: str,
+    file: str | None,
     key_id: bytes | None,
     via: str,
     without: tuple[str, ...],
@@ -115,7 +114,7 @@ def rotate_command(
     """Change the key of the whole cluster.
 
     The command adds a new key to FILE on all nodes, switches them to it, and removes the old key. Run it as root on one node.
-    FILE must have the same path on all nodes.
+    FILE must have the same path on all nodes. By default it is the cluster.key_file of /etc/minuteman/config.toml.
 
     Each step finishes on every node before the next begins, so no node is cut off. If a node cannot be reached, the command
     stops and shows how to resume. The nodes also reload the rest of their configuration.
@@ -126,6 +125,8 @@ def rotate_command(
         prefix = shlex.split(via)
     except ValueError as error:
         raise click.UsageError(f"--via: {error}") from None
+    if file is None:
+        file = _configured_file()
     with DaemonClient(path) as client:
         rotation = _Rotation(application, client, file, prefix, frozenset(without))
         rotation.check(key_id)
@@ -145,6 +146,16 @@ def rotate_command(
         if gone := rotation.left_out():
             err(f"these nodes are cut off until they get this node's {file}: {', '.join(gone)}")
     return exit_codes.OK
+
+
+def _configured_file() -> str:
+    path = config_options.CONFIG
+    if not path.exists():
+        raise click.UsageError(f"name the key file, because there is no {path} to take it from")
+    file = config_options.load(path, {}).cluster.key_file
+    if file is None:
+        raise click.UsageError(f"name the key file, because {path} has no cluster.key_file")
+    return str(file)
 
 
 def _read(file: str, key_id: bytes) -> KeyEntry:
