@@ -67,6 +67,7 @@ class WebPage:
             for table, columns in self._look["columns"].items()
         }
         environment.filters |= {"value": _value, "counted": counted, "fragment": fragment, "event_mark": self._event_mark}
+        environment.filters["places"] = _places
         return environment.from_string(self._source)
 
     def _event_mark(self, event: schema.Event) -> str:
@@ -174,6 +175,11 @@ def counted(counts: schema.BackendCounts) -> str:
     """Format backend counts: ``3 of 4 backends in use``; mirrors ``counted`` in web/vips.js."""
     total = counts.in_ + counts.held + counts.out
     return f"{counts.in_} of {total} backend{'' if total == 1 else 's'} in use" if total else "no backends"
+
+
+def _places(vip: schema.VIP) -> str:
+    """Where clients reach a VIP without DNS; mirrors ``places`` in web/vips.js."""
+    return ", ".join(f"{vip.protocol}://{format_endpoint(address, vip.port)}" for address in vip.addresses) or vip.vip
 
 
 def _endpoint(backend: schema.Backend) -> str:

@@ -23,6 +23,9 @@ function counted(numbers) {
   return total ? `${numbers.in} of ${plural(total, "backend")} in use` : "no backends";
 }
 
+// Where clients reach a VIP without DNS.
+const places = (vip) => vip.addresses.map((address) => `${vip.protocol}://${addressOf({ address, port: vip.port })}`).join(", ") || vip.vip;
+
 export const reason = (backend) => {
   const parts = [backend.drain && backend.cause === "drained" ? "" : backend.reason];
   if (backend.detail !== backend.agent) parts.push(backend.detail); // the node is named beside it
@@ -100,7 +103,7 @@ class Line {
     this.asked = asked;
     const matches = (text) => text.toLowerCase().includes(wanted);
     // Only from its beginning, or a piece of the zone would match every named VIP.
-    const whole = !wanted || matches(vip.name) || vip.dns_name?.startsWith(wanted) || matches(vip.vip);
+    const whole = !wanted || matches(vip.name) || vip.dns_name?.startsWith(wanted) || matches(vip.vip) || matches(places(vip));
     this.rows = vip.backends.filter(
       (row) => (state === "" || row.state === state) && (whole || matches(addressOf(row)) || matches(row.node) || matches(reason(row))),
     );
@@ -108,7 +111,7 @@ class Line {
     setMark(this.mark, vip.state);
     setText(this.name, vip.name || vip.vip);
     set(this.name, "title", vip.name || vip.vip);
-    setText(this.address, vip.name ? vip.vip : "");
+    setText(this.address, vip.name ? places(vip) : "");
     setText(this.dnsName, vip.dns_name ?? "");
     this.dns.hidden = !vip.dns_name;
     setText(this.counts, counted(vip.counts));

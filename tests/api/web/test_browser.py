@@ -478,6 +478,23 @@ def test_filters(page: Browser, serve: Serve) -> None:
     )
 
 
+def test_a_named_vip_shows_its_addresses_and_standing_by_is_no_warning(page: Browser, serve: Serve) -> None:
+    cluster = PageCluster(3)
+    vip = cluster.vips[0]
+    vip |= {"vip": "tcp:///web@marathon:443", "addresses": ["198.19.0.7", "fd01:c::7"]}
+    for backend, cause in zip(vip["backends"], ("far", "backup", "unhealthy"), strict=False):
+        backend |= {"state": "held", "cause": cause}
+    marks = "return ['drained', 'held'].map(word => document.querySelectorAll(`.vip td .is-${word}`).length)"
+    for has_scripts in (False, True):
+        page.scripts(allowed=has_scripts)
+        serve(cluster)
+        page.scripts(allowed=True)
+        if has_scripts:
+            live(page)
+        assert "tcp://198.19.0.7:443, tcp://[fd01:c::7]:443" in page.text("#vips")
+        page.until("the marks", lambda: page.run(marks) == [2, 1])
+
+
 def test_a_full_dns_name_is_shown_and_found(page: Browser, serve: Serve) -> None:
     cluster = PageCluster(5)
     name = cluster.vips[0]["dns_name"] = "web.marathon.l4lb.minuteman.internal"
