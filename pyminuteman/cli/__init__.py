@@ -68,7 +68,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     try:
         check_extra("cli")
     except MissingExtra as error:
-        sys.stderr.write(f"minuteman: {error}\n")
+        sys.stderr.write(f"minuteman: this install has only the library, and the commands need its extra 'cli'.\n{error}\n")
         return 1
     words = list(sys.argv[1:] if arguments is None else arguments)
     if words == ["--version"]:

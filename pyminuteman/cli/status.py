@@ -115,8 +115,16 @@ def _tables(status: Plain, now: datetime) -> Iterator[str]:
     ]
     yield "kernel:" if kernels else "kernel: none"
     yield from (f"  {line}" for line in aligned(kernels))
-    yield "host:" if status["host"] else "host: not set up by the daemon"
-    yield from (f"  {line}" for line in aligned(_step(step) for step in status["host"]))
+    yield from _host(status["host"])
+
+
+def _host(steps: list[Plain]) -> Iterator[str]:
+    """A step gets a line of its own only if there is something to say about it."""
+    notable = [step for step in steps if step["reason"] or not step["ok"]]
+    yield "host:" if steps else "host: not set up by the daemon"
+    yield from (f"  {line}" for line in aligned(map(_step, notable)))
+    if rest := len(steps) - len(notable):
+        yield f"  {counted(rest, 'other step' if notable else 'step')} of the set-up ok"
 
 
 def _source_age(seconds: float | None) -> str:

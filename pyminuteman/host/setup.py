@@ -283,9 +283,10 @@ class HostSetup:
         return [*([StepStatus("mss clamp", ok=False, reason=reason)] if problem else []), *self.adoptions.status()]
 
     def status(self) -> tuple[StepStatus, ...]:
-        """The last result of each step."""
+        """The last result of each step. A sysctl that is left to the administrator is not listed: any value would pass as ok."""
         problems = dict(self._cache.problems)
-        names = list(dict.fromkeys([*(step.name for step in self.steps()), *problems]))
+        own = [step.name for step in self.steps() if not isinstance(step, SysctlStep) or step.setting.is_written]
+        names = list(dict.fromkeys([*own, *problems]))
         return tuple(StepStatus(name, name not in problems, problems.get(name, "")) for name in names)
 
     def _run_all(self, *actions: tuple[str, Callable[[], object]]) -> None:

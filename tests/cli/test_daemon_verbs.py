@@ -448,6 +448,8 @@ def test_rare_states_are_formatted() -> None:
     assert "sources: none" in said
     assert "kernel: none" in said
     assert "  dummy  not ok  no right" in said
+    status["host"] += [{"step": name, "ok": True, "reason": why} for name, why in (("a", ""), ("b", "is off"), ("c", ""))]
+    assert status_lines(status, now)[-3:] == [said[-1], "  b      ok      is off", "  2 other steps of the set-up ok"]
     vip = {"vip": "v", "name": "n", "addresses": [], "scheduler": "rr", "failed_open": ["all fail"], "backends": []}
     assert list(backend_lines({"vips": [vip], "refused": [], "conflicts": ["two say so"]}, now)) == [
         "v at no address  rr",

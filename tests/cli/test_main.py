@@ -17,6 +17,8 @@ from pyminuteman.cli.root import root
 
 COMMAND = [sys.executable, "-m", "pyminuteman"]
 
+ONLY_THE_LIBRARY = "minuteman: this install has only the library, and the commands need its extra 'cli'."
+
 
 def run(*words: str, **extra: Any) -> subprocess.CompletedProcess[str]:
     return subprocess.run([*COMMAND, *words], capture_output=True, text=True, timeout=60, check=False, **extra)
@@ -34,7 +36,8 @@ def test_without_the_extra(monkeypatch: pytest.MonkeyPatch, capsys: pytest.Captu
     monkeypatch.setattr("pyminuteman.extras.find_spec", lambda name: None if name == missing else object())
     assert main(["--version"]) == 1
     assert (
-        capsys.readouterr().err == f"minuteman: {missing} is not installed; install it with: pip install 'pyminuteman[cli]'\n"
+        capsys.readouterr().err
+        == f"{ONLY_THE_LIBRARY}\n{missing} is not installed; install it with: pip install 'pyminuteman[cli]'\n"
     )
 
 
@@ -43,11 +46,11 @@ def test_without_the_extra_as_a_process(tmp_path: Path) -> None:
     link = tmp_path / "pyminuteman"
     link.symlink_to(Path(__file__).parents[2] / "pyminuteman")
     done = subprocess.run(
-        [sys.executable, "-S", "-m", "pyminuteman", "--version"],
+        [sys.executable, "-S", "-m", "pyminuteman", "doctor"],
         capture_output=True, text=True, check=False, env={**os.environ, "PYTHONPATH": str(tmp_path)},
     )  # fmt: skip
     assert done.returncode == 1
-    assert done.stderr == "minuteman: click is not installed; install it with: pip install 'pyminuteman[cli]'\n"
+    assert done.stderr == f"{ONLY_THE_LIBRARY}\nclick is not installed; install it with: pip install 'pyminuteman[cli]'\n"
 
 
 def test_main_returns_the_code(capsys: pytest.CaptureFixture[str]) -> None:

@@ -18,10 +18,6 @@ from pyminuteman.vips.resolution import Exclusion, Reason, Resolution
 _REMEDIES: Final = {
     RefusalReason.NO_RULE: "Add a [[policy.rule]] for that source",
     RefusalReason.DENIED_ADDRESS: "Choose another address for the VIP",
-    RefusalReason.ADDRESS: (
-        "Add its network to ipvs.managed on every node. A source of labels, a source that only other nodes have, and any source "
-        "under a policy with its own rules need the network in the vip_networks of a [[policy.rule]]"
-    ),
     RefusalReason.NAME: "Set names = true in the source's [[policy.rule]]",
     RefusalReason.NO_NAME: "Choose a name of letters, digits and dashes",
     RefusalReason.PORT: "Add the port to the ports of the source's [[policy.rule]]",
@@ -35,8 +31,16 @@ _REMEDIES: Final = {
 def explain_refusal(refusal: Refusal) -> str:
     """What the policy has refused, why, and what allows it."""
     what = f"{refusal.vip}" if refusal.backend is None else f"backend {refusal.backend} of {refusal.vip}"
+    return f"{what}, from the source {refusal.claimant[0]}, is refused: {_reason_and_remedy(refusal)}"
+
+
+def _reason_and_remedy(refusal: Refusal) -> str:
     detail = f" ({refusal.detail})" if refusal.detail else ""
-    return f"{what}, from the source {refusal.claimant[0]}, is refused: {refusal.reason}{detail}. {_REMEDIES[refusal.reason]}"
+    if refusal.reason is not RefusalReason.ADDRESS:
+        return f"{refusal.reason}{detail}. {_REMEDIES[refusal.reason]}"
+    if refusal.detail == "allowed: none":  # as for labels by default, where ipvs.managed alone would not help
+        return "that source may not choose addresses. Use a name, or add the network to the vip_networks of a [[policy.rule]]"
+    return f"its address is out of range{detail}. Add its network to ipvs.managed on every node, and to vip_networks if you set that"
 
 
 def troubled_vips(observation: Observation) -> list[tuple[str, VIPKey, Resolution]]:
@@ -55,7 +59,11 @@ def failed_open(observation: Observation) -> Found:
         backends = observation.desired.resolutions[service.vip].vip.backends if service.reason is Reason.UNHEALTHY else ()
         checks = (observation.health_of(service.vip, backend.key) for backend in backends)
         why = next((f" ({health.reason})" for health in checks if health is not None and health.reason), "")
-        yield "failed_open", f"{service}{why}. 'minuteman trace' shows where its connections are lost"
+        if service.reason is Reason.UNHEALTHY:  # connections may well work, and trace sends no request
+            advice = "Repair the backends or correct the check; 'minuteman backends' shows each result"
+        else:
+            advice = "'minuteman trace' shows where its connections are lost"
+        yield "failed_open", f"{service}{why}. {advice}"
     yield from rest("failed_open", len(services), "services have no working backend; see 'minuteman backends'")
 
 

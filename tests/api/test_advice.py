@@ -1,0 +1,38 @@
+"""The advice for a refused address and for a VIP that fails open fits the cause."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from pyminuteman.api.problems.vips import explain_refusal, failed_open
+from pyminuteman.ipvs.service import ServiceKey
+from pyminuteman.vips.claims import Claim
+from pyminuteman.vips.model import VIP, Backend
+from pyminuteman.vips.policy import Networks, Policy, Rule
+from pyminuteman.vips.resolution import FailedOpen, Reason
+from tests.api.double import WEB, observation
+
+BACKEND = Backend("10.0.0.5", 80)
+CLAIM = Claim(VIP.tcp("10.200.0.1", 80, [BACKEND]), "files")
+
+
+@pytest.mark.parametrize(
+    ("networks", "words"),
+    [(["198.18.0.0/15"], "198.18.0.0/15). Add its network to ipvs.managed"), ([], "vip_networks of a [[policy.rule]]")],
+)
+def test_a_refused_address_gets_a_short_remedy(networks: list[str], words: str) -> None:
+    (refusal,) = Policy((Rule(vip_networks=Networks(*networks)),)).judge([CLAIM]).refusals
+    text = explain_refusal(refusal)
+    assert words in text
+    assert "claim" not in text
+    assert len(text.split()) <= 30
+
+
+@pytest.mark.parametrize("is_unhealthy", [True, False])
+def test_trace_is_not_advised_for_a_failed_check(*, is_unhealthy: bool) -> None:
+    reason = Reason.UNHEALTHY if is_unhealthy else Reason.EJECTED
+    desired = replace(observation().desired, failed_open=(FailedOpen(WEB, ServiceKey.tcp(str(WEB.host), WEB.port), reason),))
+    ((_, text),) = failed_open(observation(desired=desired))
+    assert ("correct the check" in text, "minuteman trace" in text) == (is_unhealthy, not is_unhealthy)
