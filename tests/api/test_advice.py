@@ -2,17 +2,14 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
-
 import pytest
 
 from pyminuteman.api.problems.vips import explain_refusal, failed_open
-from pyminuteman.ipvs.service import ServiceKey
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.model import VIP, Backend
 from pyminuteman.vips.policy import Networks, Policy, Rule
-from pyminuteman.vips.resolution import FailedOpen, Reason
-from tests.api.double import WEB, observation
+from tests.api.double import observation
+from tests.api.test_summary import HOSTS, ONE, THREE, TWO, desired
 
 BACKEND = Backend("10.0.0.5", 80)
 CLAIM = Claim(VIP.tcp("10.200.0.1", 80, [BACKEND]), "files")
@@ -32,7 +29,6 @@ def test_a_refused_address_gets_a_short_remedy(networks: list[str], words: str) 
 
 @pytest.mark.parametrize("is_unhealthy", [True, False])
 def test_trace_is_not_advised_for_a_failed_check(*, is_unhealthy: bool) -> None:
-    reason = Reason.UNHEALTHY if is_unhealthy else Reason.EJECTED
-    desired = replace(observation().desired, failed_open=(FailedOpen(WEB, ServiceKey.tcp(str(WEB.host), WEB.port), reason),))
-    ((_, text),) = failed_open(observation(desired=desired))
+    state = desired(unhealthy={(None, one) for one in (ONE, TWO, THREE)}) if is_unhealthy else desired(down=" ".join(HOSTS))
+    (_, text), *_ = failed_open(observation(desired=state))
     assert ("correct the check" in text, "minuteman trace" in text) == (is_unhealthy, not is_unhealthy)

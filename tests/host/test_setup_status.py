@@ -8,7 +8,7 @@ from pyminuteman.host.setup import HostSettings, HostSetup
 
 
 @pytest.mark.parametrize("forward", [False, True])
-def test_forwarding_is_listed_only_if_it_is_set_up(tmp_path, forward):
-    steps = {status.step for status in HostSetup(HostSettings(forward=forward), tmp_path).status()}
+def test_forwarding_is_listed_only_if_it_is_set_up(forward):
+    steps = {status.step for status in HostSetup(HostSettings(forward=forward)).status()}
     assert ("sysctl net.ipv4.ip_forward" in steps) == forward
     assert "sysctl net.ipv4.vs.conntrack" in steps

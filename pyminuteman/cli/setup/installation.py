@@ -14,7 +14,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
-from pyminuteman.addresses import WILDCARDS, Endpoint, parse_endpoint
+from pyminuteman.addresses import WILDCARDS, Endpoint
 from pyminuteman.api.client import DaemonClient
 from pyminuteman.api.client_errors import DaemonError
 from pyminuteman.cli.config_options import CONFIG, load
@@ -188,7 +188,7 @@ def require_tcp(config: Configuration) -> None:
     others = [one for one in _live_members(config) if not one["me"]][:_CONTACTS_MAX]
     problems = []
     for member in others:
-        endpoint = Endpoint(*parse_endpoint(member["endpoint"]))
+        endpoint = Endpoint.parse(member["endpoint"])
         reached = probe_tcp(endpoint, _CONNECT_SECONDS)
         if reached.seconds is None:
             problems.append(
