@@ -105,7 +105,7 @@ def parse_endpoint(text: str) -> tuple[str, int | None]:
 
 
 def parse_network(text: Network) -> tuple[int, int, int]:
-    """Return the family, the network's bits as an integer, and the prefix length of ``11.0.0.0/8``.
+    """Return the family, the network's bits as an integer, and the prefix length of ``198.18.0.0/15``.
 
     An address without ``/`` is the network of that one address.
 
@@ -181,7 +181,7 @@ class Endpoint(_Endpoint):
 
 _LABEL: Final = "[a-z0-9_][a-z0-9_-]{0,62}"
 _NAME: Final = re.compile(rf"(?=.{{1,253}}:)((?:{_LABEL}\.)*(?=[0-9_-]*[a-z]){_LABEL})\.?:([0-9]{{1,5}})", re.ASCII)
-"""The last label must contain a letter (RFC 1123, section 2.1): 11.0.0.256 is a typo, not a name."""
+"""The last label must contain a letter (RFC 1123, section 2.1): 198.18.0.256 is a typo, not a name."""
 
 
 class HostPort(NamedTuple):

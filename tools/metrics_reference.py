@@ -26,7 +26,7 @@ Dashboard: `contrib/grafana/minuteman.json`. Alert rules: `contrib/prometheus/mi
 an objective for `minuteman_programming_duration_seconds`.
 
 - Counters start at zero with the daemon; those of traffic with the kernel's row.
-- `service` is a named VIP's DNS name and port (`foo.marathon:80`), else `tcp://11.0.0.1:80`.
+- `service` is a named VIP's DNS name and port (`foo.marathon:80`), else `tcp://198.18.0.1:80`.
 - The other labels of traffic are those of node_exporter's `node_ipvs_*`, so both can be joined.
 - Each backend has eight rows: 10,000 backends behind 1,000 services make 85,000 lines (16 MB). `api.metrics_labels` without
   `remote_address` and `remote_port` sums them by service: 13,000 lines (1.8 MB).

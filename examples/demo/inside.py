@@ -30,9 +30,10 @@ from pyminuteman.testing.processes import die_with_parent
 _UP_SECONDS: Final = 120.0
 _CONTAINERS: Final = SIZE - 1
 """The node whose task is a container, where there can be one."""
+_RANGES: Final = {"ipvs.managed": "198.18.0.0/15", "names.ipv4_range": "198.19.0.1-198.19.255.255"}
 _POLICY: Final = """
 [[policy.rule]]
-vip_networks = ["11.0.0.0/8"]
+vip_networks = ["198.18.0.0/15"]
 """
 
 
@@ -109,7 +110,7 @@ def _set_up(stack: ExitStack, rate: float, descriptor: int, *, keep_going: bool,
     children = stack.enter_context(Children())
     client = children.fork("client", partial(load.generate, rate=rate))
     page = children.fork("page", relay)
-    cluster = stack.enter_context(DaemonCluster(SIZE, directory))
+    cluster = stack.enter_context(DaemonCluster(SIZE, directory, settings=_RANGES))
     tasks = stack.enter_context(Tasks(_containers(stack, cluster, in_guest=in_guest)))
     client.channel.send(netns=cluster.netns(CLIENT))
     cluster.start(range(SIZE))

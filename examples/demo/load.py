@@ -13,7 +13,7 @@ from typing import Final
 from demo.processes import Channel, now
 from pyminuteman.host.namespaces import enter
 
-VIP: Final = ("11.0.0.1", 80)
+VIP: Final = ("198.18.0.1", 80)
 DEADLINE_SECONDS: Final = 2.5
 """TCP sends its first segment again after a second, and then after two more: this gives it one more chance."""
 REPORT_SECONDS: Final = 0.1

@@ -81,7 +81,7 @@ def find_vip(text: str, observation: Observation) -> VIPKey:
     for key, resolution in observation.desired.resolutions.items():
         if any(text == service_text(service.key) for service, _ in resolution.services):
             return key
-    raise BadTarget(404, "no_such_vip", f"there is no VIP {_short(text)}", "see /v1/backends; for example tcp://11.0.0.1:80")
+    raise BadTarget(404, "no_such_vip", f"there is no VIP {_short(text)}", "see /v1/backends; for example tcp://198.18.0.1:80")
 
 
 def checked_reason(reason: str) -> str:

@@ -64,7 +64,7 @@ def traffic(observation: Observation, labels: tuple[str, ...]) -> Iterator[bytes
 
 
 def _service_name(key: ServiceKey, vips: Mapping[ServiceKey, VIPKey]) -> str:
-    """``foo.marathon:80`` for a named VIP, otherwise ``tcp://11.0.0.1:80``."""
+    """``foo.marathon:80`` for a named VIP, otherwise ``tcp://198.18.0.1:80``."""
     vip = vips.get(key)
     name = "" if vip is None else vip_name(vip)
     return f"{name}:{key.port}" if name else service_text(key)

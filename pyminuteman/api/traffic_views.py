@@ -16,7 +16,7 @@ _FIELDS: Final = ("connections", "in_bytes", "out_bytes", "in_packets", "out_pac
 
 
 def service_text(key: ServiceKey) -> str:
-    """Format a service key: ``tcp://11.0.0.1:80``; for a firewall mark ``fwmark://7`` or ``fwmark://7/ipv6``."""
+    """Format a service key: ``tcp://198.18.0.1:80``; for a firewall mark ``fwmark://7`` or ``fwmark://7/ipv6``."""
     if key.mark:
         return f"fwmark://{key.mark}" + ("/ipv6" if key.family == IPV6 else "")
     return "://".join(str(key).rsplit(" ", 1))

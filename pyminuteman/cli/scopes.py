@@ -13,7 +13,7 @@ _MARKS = re.compile(r"(0x[0-9a-fA-F]{1,8}|[0-9]{1,10})(?:-(0x[0-9a-fA-F]{1,8}|[0
 
 
 def parse_scope(words: Sequence[str]) -> Scope:
-    """The union of scopes such as ``11.0.0.0/8``, ``fwmark:7``, ``fwmark:1-9``, ``everything``.
+    """The union of scopes such as ``198.18.0.0/15``, ``fwmark:7``, ``fwmark:1-9``, ``everything``.
 
     Raises:
         ValueError: One is invalid, or there are none.
@@ -38,4 +38,6 @@ def _parse(word: str) -> Scope:
     try:
         return Scope.networks(word)
     except ValueError as error:
-        raise ValueError(f"scope {word!r} is not a network (11.0.0.0/8), fwmark:N, fwmark:A-B or everything: {error}") from None
+        raise ValueError(
+            f"scope {word!r} is not a network (198.18.0.0/15), fwmark:N, fwmark:A-B or everything: {error}"
+        ) from None

@@ -46,7 +46,7 @@ class _Known(NamedTuple):
         return f"{self.protocol}://{self.place}"
 
 
-@click.command("trace", epilog=examples("sudo minuteman trace 11.0.0.1:80", "sudo minuteman trace 11.0.0.1:80 --from web"))
+@click.command("trace", epilog=examples("sudo minuteman trace 198.18.0.1:80", "sudo minuteman trace 198.18.0.1:80 --from web"))
 @click.argument("vip", shell_complete=completion.vip)
 @click.option("--from", "origin", metavar="NAMESPACE|CONTAINER",
               help="Connect from this container or network namespace (a name in /run/netns, or a path). The default is this "
@@ -61,7 +61,7 @@ def trace_command(
 ) -> int:
     """Connect to a VIP and to each of its backends, and show at which step a connection is lost.
 
-    Give VIP as 11.0.0.1:80, as tcp://11.0.0.1:80, or as a name that the daemon knows. An address alone is enough if it has only
+    Give VIP as 198.18.0.1:80, as tcp://198.18.0.1:80, or as a name that the daemon knows. An address alone is enough if it has only
     one port. The command changes nothing on the host. The exit code is 1 if a connection is lost.
     """
     typed = normalize_vip(vip.strip().rstrip("/"))
@@ -152,7 +152,7 @@ def _by_name(typed: str, known: Sequence[_Known], refused: Sequence[Any], silenc
         if _label(entry["vip"]) == _label(typed):
             raise Stopped(f"the daemon has refused {entry['vip']}: {entry['reason']} ({entry['detail']})")
     if silence:
-        raise Stopped(f"{typed!r:.80} is not an address such as 11.0.0.1:80, and names need the daemon: {silence}")
+        raise Stopped(f"{typed!r:.80} is not an address such as 198.18.0.1:80, and names need the daemon: {silence}")
     raise Stopped(f"there is no VIP {typed!r:.80}; see 'minuteman vips list'")
 
 

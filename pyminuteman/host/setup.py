@@ -387,5 +387,5 @@ def _raise_all(step: str, errors: list[HostSetupError]) -> None:
 
 
 def _texts(addresses: Iterable[Address]) -> frozenset[str]:
-    check_list("addresses", addresses, "11.0.0.1")
+    check_list("addresses", addresses, "198.18.0.1")
     return frozenset(map(str, addresses))

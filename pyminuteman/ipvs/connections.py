@@ -77,7 +77,7 @@ class Connection:
         )
 
     def __str__(self) -> str:
-        """``TCP 10.0.0.9:4711 > 11.0.0.1:80 > 10.0.0.5:8080 ESTABLISHED 900``."""
+        """``TCP 10.0.0.9:4711 > 198.18.0.1:80 > 10.0.0.5:8080 ESTABLISHED 900``."""
         ends = (
             (self.client, self.client_port),
             (self.virtual, self.virtual_port),

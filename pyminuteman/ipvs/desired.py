@@ -98,5 +98,5 @@ def _check_mapping(desired: object) -> None:
         "desired",
         desired,
         Mapping,
-        'services with their destinations, such as {Service.tcp("11.0.0.1", 80): [Destination("10.0.0.5", 8080)]}',
+        'services with their destinations, such as {Service.tcp("198.18.0.1", 80): [Destination("10.0.0.5", 8080)]}',
     )

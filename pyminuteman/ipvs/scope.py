@@ -35,7 +35,7 @@ class Scope:
 
     @classmethod
     def networks(cls, *networks: Network) -> Scope:
-        """Services whose address lies in one of these (``"11.0.0.0/8"``, ``"fd00::/8"``). No firewall marks.
+        """Services whose address lies in one of these (``"198.18.0.0/15"``, ``"fd00::/8"``). No firewall marks.
 
         Raises:
             ValueError: One is not a network, or none was given.

@@ -142,7 +142,7 @@ class ServiceKey(records.Packed):
         return self
 
     def __str__(self) -> str:
-        """``tcp 11.0.0.1:80``, ``fwmark 7``, ``fwmark 8 (ipv6)``."""
+        """``tcp 198.18.0.1:80``, ``fwmark 7``, ``fwmark 8 (ipv6)``."""
         if self.mark:
             return f"fwmark {self.mark}" + (" (ipv6)" if self.family == IPV6 else "")
         name = self.protocol.name.lower() if isinstance(self.protocol, Protocol) else f"protocol {self.protocol}"
@@ -311,5 +311,5 @@ def key_of(service: Service | ServiceKey) -> ServiceKey:
     """The key of a service, or the key itself. Raises TypeError for anything else."""
     if isinstance(service, ServiceKey):
         return service
-    check_kind("service", service, Service, 'a Service or its key, such as ServiceKey.tcp("11.0.0.1", 80)')
+    check_kind("service", service, Service, 'a Service or its key, such as ServiceKey.tcp("198.18.0.1", 80)')
     return service.key

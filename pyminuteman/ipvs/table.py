@@ -107,7 +107,7 @@ class IPVSTable:
         clock: Callable[[], float] = time.monotonic,  # noqa: TID251 - this is the driver
         shuffle: Random | None = None,
     ) -> None:
-        check_kind("scope", scope, Scope, 'a Scope, such as Scope.networks("11.0.0.0/8") or Scope.everything()')
+        check_kind("scope", scope, Scope, 'a Scope, such as Scope.networks("198.18.0.0/15") or Scope.everything()')
         check_kind("drain", drain, DrainPolicy | None, "a DrainPolicy, such as DrainPolicy(timeout_seconds=60)")
         self.scope: Final = scope
         self._backend: TableBackend = backend if backend is not None else NetlinkBackend(netns=netns)

@@ -209,7 +209,7 @@ def _network(text: str) -> str:
     return text
 
 
-network: Final = parsed(_network, "a network", example="; networks are written as 11.0.0.0/8")
+network: Final = parsed(_network, "a network", example="; networks are written as 198.18.0.0/15")
 """A network, or one address."""
 
 

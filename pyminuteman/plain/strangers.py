@@ -30,7 +30,7 @@ _LINE_HINTS: Final = (
     (re.compile(r"^\s*(//|/\*)"), "JSON has no comments; in TOML, comments start with #"),
     (
         re.compile(_VALUE + r"(\d+\.\d+\.\d+\.\d|[0-9a-f:]{0,39}::|([0-9a-f]{1,4}:){4}|[a-z]{1,9}://)", re.IGNORECASE),
-        'an address goes in quotes, as in "10.0.0.5" or "tcp://11.0.0.1:80"',
+        'an address goes in quotes, as in "10.0.0.5" or "tcp://198.18.0.1:80"',
     ),
     (re.compile(_VALUE + r"\d[\d.]* ?[smhd]"), 'a time with a unit goes in quotes, as in "1m30s"'),
     (re.compile(r"=[\s\[]*(?!(true|false|inf|nan)\b)[A-Za-z/]"), 'text goes in quotes, as in name = "web"'),

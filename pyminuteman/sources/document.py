@@ -81,7 +81,7 @@ _FORWARDS: Final = {
     if method in {ForwardingMethod.MASQUERADE, ForwardingMethod.ROUTE, ForwardingMethod.TUNNEL}
 }
 _WHEN_ALL_FAIL: Final = {"keep": "keep", "refuse": "refuse"}
-_LISTEN: Final = "tcp://11.0.0.1:80, udp://[fd00::1]:53"
+_LISTEN: Final = "tcp://198.18.0.1:80, udp://[fd00::1]:53"
 _ADDRESS_SIGNS: Final = frozenset("0123456789abcdefABCDEF.:[]")
 
 

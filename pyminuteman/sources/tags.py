@@ -1,6 +1,6 @@
 """Tags of Consul services that ask for VIPs. Pure.
 
-``minuteman.vip=tcp://11.0.0.1:80`` claims a VIP; tags such as ``minuteman.drain=30`` are its settings. Case and surrounding
+``minuteman.vip=tcp://198.18.0.1:80`` claims a VIP; tags such as ``minuteman.drain=30`` are its settings. Case and surrounding
 whitespace in names are ignored. Container labels (:mod:`pyminuteman.sources.docker.labels`) use the same names.
 """
 
@@ -42,7 +42,7 @@ def _plain(tag: str) -> str:
 
 
 def is_claim(tag: str) -> bool:
-    """Whether a tag claims a VIP, including typos such as ``vip:tcp://11.0.0.1:80`` and ``vpi=tcp://11.0.0.1:80``."""
+    """Whether a tag claims a VIP, including typos such as ``vip:tcp://198.18.0.1:80`` and ``vpi=tcp://198.18.0.1:80``."""
     return tag.startswith("vip") or (not tag.startswith("check=") and ("tcp://" in tag or "udp://" in tag))
 
 
@@ -60,7 +60,7 @@ def claimed_key(tag: str) -> VIPKey:
 
 
 def vip_document(text: str, framework: str = FRAMEWORK) -> dict[str, object]:
-    """Convert ``tcp://11.0.0.1:80`` or ``udp://NAME:53`` to a VIP document without backends."""
+    """Convert ``tcp://198.18.0.1:80`` or ``udp://NAME:53`` to a VIP document without backends."""
     scheme, _, rest = trim_url(text).partition("://")
     host, _, port = rest.rpartition(":")
     if not host or _ADDRESS_SIGNS.issuperset(host) or _is_endpoint(rest):

@@ -31,7 +31,7 @@ class InvalidPolicyError(MinutemanError, ValueError):
 
 
 class Networks:
-    """A set of addresses, given as networks (``11.0.0.0/8``, ``fd00::/8``) or single addresses.
+    """A set of addresses, given as networks (``198.18.0.0/15``, ``fd00::/8``) or single addresses.
 
     Raises:
         InvalidPolicyError: A network is invalid, or has bits set beyond its prefix.

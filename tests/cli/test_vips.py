@@ -152,17 +152,16 @@ def test_example_vip_files(cli: Any) -> None:
     assert shown.stderr == ""
     lines = shown.stdout.splitlines()
     assert lines[:4] == [
-        "-A -t 11.0.0.1:443 -s mh -b mh-fallback,mh-port",
-        "-a -t 11.0.0.1:443 -r 10.0.0.5:8443 -m -w 2",
-        "-a -t 11.0.0.1:443 -r 10.0.0.6:8443 -m -w 1",
-        "-a -t 11.0.0.1:443 -r 10.0.0.7:8443 -m -w 0",
+        "-A -t 198.18.0.1:443 -s mh -b mh-fallback,mh-port",
+        "-a -t 198.18.0.1:443 -r 10.0.0.5:8443 -m -w 2",
+        "-a -t 198.18.0.1:443 -r 10.0.0.6:8443 -m -w 1",
+        "-a -t 198.18.0.1:443 -r 10.0.0.7:8443 -m -w 0",
     ]
     assert len([line for line in lines if line.startswith("-A")]) == 4
-    scope = ["--scope", "11.0.0.0/8", "--scope", "fd01:c::/64"]
-    cli("apply", f"--source=file:{EXAMPLES}", *scope, group="vips")
+    cli("apply", f"--source=file:{EXAMPLES}", group="vips")
     assert cli.rules == lines
     titles = [line for line in cli("show", f"--source=file:{EXAMPLES}", group="vips").stdout.splitlines() if line[0] != " "]
-    assert titles[0] == "tcp://11.0.0.1:443  mh (mh-fallback,mh-port) masquerade drain 60 s"
+    assert titles[0] == "tcp://198.18.0.1:443  mh (mh-fallback,mh-port) masquerade drain 60 s"
     assert titles[1] == "tcp://[fd01:c::443]:443  wlc persistent 300 masquerade"
 
 

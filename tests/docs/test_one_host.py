@@ -16,10 +16,10 @@ WORDS = {"10.0.0.": "10.61.0.", **LEGACY}
 TABLE = r"""
 sed -i 's/10\.0\.0\./10.0.0./' examples/vips.d/web.toml
 cat > web.toml <<'END'
-scope = { networks = ["11.0.0.0/24"] }
+scope = { networks = ["198.18.0.0/24"] }
 [[service]]
 protocol = "tcp"
-address = "11.0.0.1"
+address = "198.18.0.1"
 port = 80
 scheduler = "wlc"
 [[service.destination]]
@@ -28,14 +28,14 @@ port = 8080
 weight = 2
 END
 minuteman ipvs import - <<'END'
--A -t 11.0.0.9:80 -s wlc
+-A -t 198.18.0.9:80 -s wlc
 END
 """
 VIP_FILE = """
 mkdir -p /etc/minuteman/vips.d
 cat > /etc/minuteman/vips.d/web.toml <<'END'
 [[vip]]
-listen = "tcp://11.0.0.1:80"
+listen = "tcp://198.18.0.1:80"
 backend = [{ address = "10.0.0.2", port = 8080 }]
 END
 """
@@ -64,8 +64,8 @@ def one_host(machines: Machines) -> None:
         machines.prepare("web1", command)
     with machines.running("web1", balance, "as desired"):
         export, look = typed(page("desired-state"))
-        machines.prepare("web1", f"{export}; grep 11.0.0.1 table.toml")
-        machines.prepare("web1", f"{look.replace('443', '80')} | grep 11.0.0.1")
+        machines.prepare("web1", f"{export}; grep 198.18.0.1 table.toml")
+        machines.prepare("web1", f"{look.replace('443', '80')} | grep 198.18.0.1")
 
     pushed(machines)
     service(machines)
@@ -84,7 +84,7 @@ def pushed(machines: Machines) -> None:
 
 
 def service(machines: Machines) -> None:
-    machines.prepare("web2", VIP_FILE.replace("11.0.0.", "198.18.0."))
+    machines.prepare("web2", VIP_FILE)
     for command in typed(page("how-to/install-as-a-service"), "With configuration management"):
         machines.prepare("web2", command)
     for command in typed(page("how-to/install-as-a-service"), "Rights"):

@@ -74,7 +74,7 @@ def test_haproxy(engine: Dockerd, tmp_path: Path) -> None:
     text = (EXAMPLES / "expose/haproxy/haproxy.cfg").read_text().replace("maxconn 20000", "maxconn 400")
     (tmp_path / "haproxy.cfg").write_text(text)
     run(engine, tmp_path, *typed(EXAMPLES / "expose/haproxy/README.md"))
-    assert vips(engine) == {"tcp://11.0.0.9:80": [(HOST, 80)]}
+    assert vips(engine) == {"tcp://198.18.0.9:80": [(HOST, 80)]}
     for address in (HOST, PUBLIC):
         ask = partial(subprocess.run, [*engine.inside, "busybox", "wget", "-O-", f"http://{address}/"], capture_output=True)
         until(lambda ask=ask: b"503" in ask().stderr, "HAProxy says that no VIP answers here")

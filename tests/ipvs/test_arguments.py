@@ -62,7 +62,11 @@ WRONG: dict[str, tuple[Callable[[], object], type[Exception], str]] = {
         InvalidDestinationError,
         "Tunnel(TunnelType.GUE, 6080), not str",
     ),
-    "scope as a text": (lambda: table(scope="11.0.0.0/8"), TypeError, 'expected a Scope, such as Scope.networks("11.0.0.0/8")'),
+    "scope as a text": (
+        lambda: table(scope="11.0.0.0/8"),
+        TypeError,
+        'expected a Scope, such as Scope.networks("198.18.0.0/15")',
+    ),
     "no scope": (lambda: table(scope=None), TypeError, "expected a Scope"),
     "drain": (lambda: table(drain=60), TypeError, "DrainPolicy(timeout_seconds=60), not int"),
     "networks in a list": (lambda: Scope.networks(["11.0.0.0/8"]), TypeError, "as in Scope.networks(*networks), not ["),

@@ -229,12 +229,12 @@ def test_haproxy_on_an_edge_host(site: Site, client: Client, tmp_path: Path) -> 
         [
             "link add minuteman type dummy",
             "link set minuteman up",
-            "address add 11.0.0.1/32 dev minuteman",
-            "address add 11.0.0.2/32 dev minuteman",
+            "address add 198.18.0.1/32 dev minuteman",
+            "address add 198.18.0.2/32 dev minuteman",
         ],
         namespace=site.name("edge"),
     )
-    masquerade(site, "edge", "11.0.0.0/8")
+    masquerade(site, "edge", "198.18.0.0/15")
     site.converge("edge", example / "vips.toml")
     checked = subprocess.run(
         [tool("haproxy"), "-c", "-f", example / "haproxy.cfg"], capture_output=True, text=True, check=False
@@ -260,7 +260,7 @@ def test_haproxy_on_an_edge_host(site: Site, client: Client, tmp_path: Path) -> 
     )
     site.converge("edge", without)
     with site.inside("edge"), IPVSTable(scope=Scope.everything()) as table:
-        assert "-a -t 11.0.0.1:80 -r 10.0.0.12:8080 -m -w 0" in table.export()
+        assert "-a -t 198.18.0.1:80 -r 10.0.0.12:8080 -m -w 0" in table.export()
     assert {client.ask().split()[0] for _ in range(10)} == {"web1"}
 
 

@@ -90,7 +90,7 @@ def test_the_package_needs_few_others(debian: Path, shell: Shell, package: Path)
     assert installed(shell) - before == {"minuteman", "libnl-3-200", "libnl-genl-3-200", "libnl-route-3-200"}
     shell(f"PYTHONPATH=/usr/lib/minuteman python3 -W error -c '{LOADS}'")
     assert shell("minuteman --version") == f"minuteman {__version__}\n"
-    assert shell("minuteman vips show --source file:/srv/vips.toml -o ipvsadm").startswith("-A -t 11.0.0.1:443")
+    assert shell("minuteman vips show --source file:/srv/vips.toml -o ipvsadm").startswith("-A -t 198.18.0.1:443")
     assert shell("stat -c '%U %a' /etc/minuteman/vips.d; id -nu minuteman") == "root 755\nminuteman\n"
     shell("apt-get purge -y minuteman")
     assert not (debian / "usr/lib/minuteman").exists()

@@ -23,8 +23,8 @@ rm -f /var/lib/man-db/auto-update # the index of all of this machine's pages tak
 dpkg --force-unsafe-io -i {package} >&2
 minuteman --version
 minuteman ipvs info | head -1
-printf '%s' '-A -t 11.0.0.1:80 -s wlc
--a -t 11.0.0.1:80 -r 10.0.0.1:8080 -m -w 1
+printf '%s' '-A -t 198.18.0.1:80 -s wlc
+-a -t 198.18.0.1:80 -r 10.0.0.1:8080 -m -w 1
 ' | minuteman ipvs import -
 ipvsadm -Sn
 minuteman vips show --source file:{example} -o ipvsadm | head -1
@@ -65,9 +65,9 @@ def test_installed_used_and_purged(package: Path, request: pytest.FixtureRequest
     version, _, *rest = done.stdout.decode().splitlines()
     assert version == f"minuteman {__version__}"
     assert rest == [
-        "-A -t 11.0.0.1:80 -s wlc",
-        "-a -t 11.0.0.1:80 -r 10.0.0.1:8080 -m -w 1",
-        "-A -t 11.0.0.1:443 -s mh -b mh-fallback,mh-port",
+        "-A -t 198.18.0.1:80 -s wlc",
+        "-a -t 198.18.0.1:80 -r 10.0.0.1:8080 -m -w 1",
+        "-A -t 198.18.0.1:443 -s mh -b mh-fallback,mh-port",
         "minuteman:/var/lib/minuteman",
         "gone",
     ]

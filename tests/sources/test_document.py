@@ -106,7 +106,7 @@ def test_the_example_of_the_documentation_says_what_it_should() -> None:
         ({**WEB, "zzzz": 1}, "zzzz", "unknown key 'zzzz'; valid keys are backend, check, "),
         ({**WEB, "\x1b[31m": 1}, "'\\x1b[31m'", "unknown key '\\x1b[31m'"),
         ({"listen": 80}, "listen", "listen 80 is not a string"),
-        ({"listen": "11.0.0.1:80"}, "listen", "does not have the form tcp://11.0.0.1:80, udp://[fd00::1]:53"),
+        ({"listen": "11.0.0.1:80"}, "listen", "does not have the form tcp://198.18.0.1:80, udp://[fd00::1]:53"),
         ({"listen": "http://11.0.0.1:80"}, "listen", "does not have the form"),
         ({"listen": "tcp://"}, "listen", "does not have the form"),
         ({"listen": "tcp://11.0.0.1"}, "listen", "has no port"),

@@ -1,4 +1,4 @@
-// Links to one VIP or one node, for whoever is told of it: #vip=tcp://11.0.0.1:80, #node=web1. Who comes by one finds it open and in view.
+// Links to one VIP or one node, for whoever is told of it: #vip=tcp://198.18.0.1:80, #node=web1. Who comes by one finds it open and in view.
 
 import { part, setText } from "./dom.js";
 

@@ -68,8 +68,8 @@ class _Target:
 @click.command(
     "drain",
     epilog=examples(
-        "minuteman ipvs drain -t 11.0.0.1:80 -r 10.0.0.5:8080 --timeout 5m",
-        "minuteman ipvs drain -t 11.0.0.1:80 -r 10.0.0.5:8080 --undo --weight 2",
+        "minuteman ipvs drain -t 198.18.0.1:80 -r 10.0.0.5:8080 --timeout 5m",
+        "minuteman ipvs drain -t 198.18.0.1:80 -r 10.0.0.5:8080 --undo --weight 2",
     ),
 )
 @ipvs_options.with_service(required=True)

@@ -42,7 +42,7 @@ def _view(view: View) -> Callable[[Verb], Verb]:
     return click.option(f"--{view.value}", "view", flag_value=view.value, help=helps[view])
 
 
-@click.command("list", epilog=examples("minuteman ipvs list -t 11.0.0.1:80 --stats"))
+@click.command("list", epilog=examples("minuteman ipvs list -t 198.18.0.1:80 --stats"))
 @_view(View.STATISTICS)
 @_view(View.RATES)
 @_view(View.THRESHOLDS)

@@ -1,6 +1,6 @@
 """Labels of containers that ask for VIPs. Pure.
 
-``minuteman.vip=tcp://11.0.0.1:80`` claims a VIP, ``minuteman.port=8080`` selects the container port, and labels such as
+``minuteman.vip=tcp://198.18.0.1:80`` claims a VIP, ``minuteman.port=8080`` selects the container port, and labels such as
 ``minuteman.drain=30`` are settings, as in Consul tags. ``minuteman.web.vip``, ``minuteman.web.port`` and so on describe another
 VIP. ``VIP_0=web:80`` is read like a Mesos port label.
 

@@ -70,7 +70,7 @@ def test_the_page_shows_what_the_cluster_does() -> None:
             page.until("all alive", lambda: page.text("[data-note=members]") == "5 alive", SECONDS)
         with demo.paused():  # five
             page.until("a row for each task", lambda: sorted(rows(page)) == NAMES, SECONDS)
-            assert page.text(".vip summary .name") == "tcp://11.0.0.1:80"
+            assert page.text(".vip summary .name") == "tcp://198.18.0.1:80"
             page.until("rates", lambda: float(page.text(".top .rate").removesuffix(" conn/s")) > 10, SECONDS)
         with demo.paused():  # n2 is drained
             shows(page, ROWS, "10.61.0.3:8000", "0 of 1", "held", "new disk")
@@ -91,7 +91,7 @@ def test_the_page_shows_what_the_cluster_does() -> None:
             "n3 is marked down",
             "n3 is suspected",
             "an operator drains it",
-            "tcp://11.0.0.1:80, with",
+            "tcp://198.18.0.1:80, with",
         ]
         assert "host n3 is unreachable" in events
         places = [events.find(text) for text in told]
