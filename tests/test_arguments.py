@@ -134,7 +134,7 @@ async def test_what_is_shared_is_of_the_right_kind() -> None:
     source = PushSource()
     with pytest.raises(TypeError, match="a collection of VIP, not str"):
         source.push(["tcp://11.0.0.1:80"])
-    with pytest.raises(InvalidVIPError, match=r"such as VIPKey.parse\('tcp://11.0.0.1:80'\)"):
+    with pytest.raises(InvalidVIPError, match=r"such as VIPKey.parse\('tcp://198.18.0.1:80'\)"):
         VIP("tcp://11.0.0.1:80")
     with pytest.raises(InvalidVIPError, match=r"tcp://11.0.0.1:80: expected a collection of Backend"):
         VIP(VIPKey.tcp("11.0.0.1", 80), ["10.0.0.5:8080"])

@@ -23,7 +23,7 @@ from pyminuteman.cli.times import age
 from pyminuteman.strings import counted
 
 
-@click.command("backends", epilog=examples("minuteman backends tcp://11.0.0.1:80", "minuteman backends --out"))
+@click.command("backends", epilog=examples("minuteman backends tcp://198.18.0.1:80", "minuteman backends --out"))
 @click.argument("vip", required=False, shell_complete=completion.vip)
 @click.option(
     "--out",
@@ -36,7 +36,7 @@ from pyminuteman.strings import counted
 def backends_command(*, vip: str | None, out_only: bool, path: Path, form: str) -> None:
     """List the backends of all VIPs or of one VIP, and show why a backend is held or out.
 
-    Name a VIP as tcp://11.0.0.1:80, as 11.0.0.1:80, or by its name.
+    Name a VIP as tcp://198.18.0.1:80, as 198.18.0.1:80, or by its name.
 
     A backend that is "in" takes new connections. One that is "held" stays in the kernel with weight 0, so it keeps its open
     connections and gets no new ones. One that is "out" is not in the kernel. Connections are counted on this host only, and
@@ -72,7 +72,7 @@ def filter_backends(answer: dict[str, Any], vip: str | None, *, out_only: bool) 
 
 
 def normalize_vip(vip: str) -> str:
-    """Normalise ``[FD00::1]:80``, ``TCP://11.0.0.1:80`` or ``Web`` to the API's spelling."""
+    """Normalise ``[FD00::1]:80``, ``TCP://198.18.0.1:80`` or ``Web`` to the API's spelling."""
     scheme, separator, place = vip.strip().rpartition("://")
     try:
         address, port = parse_endpoint(place)

@@ -53,7 +53,7 @@ _vip = click.option(
     metavar="VIP",
     shell_complete=completion.vip,
     callback=lambda _context, _parameter, text: None if text is None else normalize_vip(text),
-    help="Apply this only to one VIP, such as tcp://11.0.0.1:80.",
+    help="Apply this only to one VIP, such as tcp://198.18.0.1:80.",
 )
 _wait = click.option(
     "--wait",

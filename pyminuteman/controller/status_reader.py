@@ -20,6 +20,7 @@ from pyminuteman.health.monitor import Health
 from pyminuteman.ipvs import ServiceKey, ServiceStatistics
 from pyminuteman.ipvs.traffic_history import TrafficSample
 from pyminuteman.sources.base import SourceStatus
+from pyminuteman.strings import abbreviate
 from pyminuteman.vips.model import BackendKey
 
 
@@ -99,9 +100,19 @@ async def observe(
         isolation=isolation,
         clones=node.clones.current(trio.current_time()),
         skews=dict(node.clocks.skews),
-        notices=notices,
+        notices=(*notices, *_closed_ports(node)),
         unmanaged=node.unmanaged(),
     )
+
+
+def _closed_ports(node: NodeRunner) -> list[tuple[str, str]]:
+    places = sorted(f"{one.record.name} at {one.record.endpoint}" for one in node.membership.unreachable_by_tcp())
+    if not places:
+        return []
+    text = (
+        f"this node cannot connect over TCP to {abbreviate(places)}, so VIPs may be missing there. Allow that port, both ways"
+    )
+    return [("tcp", text)]
 
 
 def _probes(states: BackendStates) -> dict[BackendKey, Health]:

@@ -1,7 +1,7 @@
 """An eventually consistent replicated store of per-node entries and shared CRDT values.
 
     async with open_store(membership, path=Path("/var/lib/minuteman/store.db")) as store:
-        await store.put_own("vips/tcp:11.0.0.1:80", b"10.0.0.5:8080")
+        await store.put_own("vips/tcp:198.18.0.1:80", b"10.0.0.5:8080")
 
 :class:`Store` is the interface of all engines. :func:`open_store` opens the gossip engine; ``kv.etcd`` has the other. Other
 modules of this package may change between releases.

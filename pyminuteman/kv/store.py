@@ -10,7 +10,7 @@ Invariants, of every engine:
 4. A write that breaks a limit raises a :class:`~pyminuteman.kv.errors.StoreLimitError` in the caller, and changes nothing.
 5. A slow watcher's backlog is bounded: changes are reported as a set of keys, then as "everything".
 
-Keys are 1 to 255 bytes of printable text, as in ``vips/tcp:11.0.0.1:80``; prefixes are plain string prefixes.
+Keys are 1 to 255 bytes of printable text, as in ``vips/tcp:198.18.0.1:80``; prefixes are plain string prefixes.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """The gossip engine: a replica on a membership, with trio.
 
     async with open_membership(...) as membership, open_store(membership, path=Path("/var/lib/minuteman/store.db")) as store:
-        await store.put_own("vips/tcp:11.0.0.1:80", b"...")
+        await store.put_own("vips/tcp:198.18.0.1:80", b"...")
         async with store.watch("vips/") as watch:
             async for changes in watch: ...
 

@@ -31,6 +31,7 @@ class BlockingMembership(Proxy):
         leave_at_end: bool
         members = same(Membership.members)
         route_to = same(Membership.route_to)
+        unreachable_by_tcp = same(Membership.unreachable_by_tcp)
         metrics = same(Membership.metrics)
         update = same(Membership.update)
         change_keys = same(Membership.change_keys)

@@ -41,6 +41,10 @@ _QUEUED_MAX_BYTES: Final = 64 * 1024 * 1024
 """Queued bytes over all receivers."""
 _CHUNK_BYTES: Final = 65536
 _SOURCES_MAX: Final = 4096
+_BLOCKED_SECONDS: Final = 15.0
+"""Connections that fail for this long are not explained by a restart of the receiver."""
+_FAILURE_KEPT_SECONDS: Final = 60.0
+"""A node that still lacks data asks for it again well within this time."""
 
 
 def _source_of(address: str) -> str:
@@ -95,6 +99,7 @@ class BulkExchange:
         self._take = take
         self._nursery: trio.Nursery | None = None
         self._outboxes: dict[Endpoint, _Outbox] = {}
+        self._failing: dict[Endpoint, tuple[float, float]] = {}  # the first and the last failure to connect
         self._queued_bytes = 0
         self._outgoing_slots = trio.Semaphore(_OUTGOING_MAX)
         self._incoming = 0
@@ -110,6 +115,15 @@ class BulkExchange:
             "bulk_queued_bytes": self._queued_bytes,
             "bulk_connections": self._incoming,
         }
+
+    def is_blocked(self, to: Endpoint, alive_since: float) -> bool:
+        """Whether connections to a member keep failing. Failures from before it was alive do not count."""
+        if to not in self._failing:
+            return False
+        first, last = self._failing[to]
+        if trio.current_time() - last > _FAILURE_KEPT_SECONDS:
+            return False
+        return last - max(first, alive_since) >= _BLOCKED_SECONDS
 
     def send(self, to: Endpoint, payload: bytes) -> None:
         outbox = self._outboxes.get(to)
@@ -157,10 +171,22 @@ class BulkExchange:
             self._queued_bytes -= sum(map(len, outbox.payloads))
             del self._outboxes[to]
 
+    async def _connect(self, to: Endpoint) -> trio.abc.Stream:
+        try:
+            with trio.fail_after(_HANDSHAKE_SECONDS):
+                stream = await self._transport.connect(to)
+        except (OSError, trio.TooSlowError):
+            now = trio.current_time()
+            self._failing = {peer: times for peer, times in self._failing.items() if now - times[1] <= _FAILURE_KEPT_SECONDS}
+            first, _ = self._failing.get(to, (now, now))
+            self._failing[to] = first, now
+            raise
+        self._failing.pop(to, None)
+        return stream
+
     async def _connect_and_deliver(self, to: Endpoint, outbox: _Outbox) -> None:
         session = StreamSession(self._ring, server=False)
-        with trio.fail_after(_HANDSHAKE_SECONDS):
-            stream = await self._transport.connect(to)
+        stream = await self._connect(to)
         try:
             with trio.fail_after(_HANDSHAKE_SECONDS):
                 await stream.send_all(session.client_hello())

@@ -66,7 +66,7 @@ class NodeLoop:
         self._ring = ring
         self._limit = datagram_max_bytes - ring.overhead
         self._notify = notify
-        self._bulk = BulkExchange(transport, ring, self._take_bulk, self._report_cipher_fault)
+        self.bulk = BulkExchange(transport, ring, self._take_bulk, self._report_cipher_fault)
         self._due = node.next_wake
         self._me = node.me
         self._self_peer = Peer(node.me.id, node.me.epoch, node.me.endpoint)
@@ -78,7 +78,7 @@ class NodeLoop:
 
     async def run(self) -> None:
         async with trio.open_nursery() as nursery:
-            await nursery.start(self._bulk.run)
+            await nursery.start(self.bulk.run)
             await self._run_datagrams()
 
     def perform(self, effects: Iterable[Effect]) -> None:
@@ -104,7 +104,7 @@ class NodeLoop:
             "messages_unknown_total": self._unknown,
             "messages_no_common_version_total": self._incompatible,
             "internal_faults_total": self._faults,
-            **self._bulk.metrics(),
+            **self.bulk.metrics(),
         }
 
     async def _run_datagrams(self) -> None:
@@ -215,4 +215,4 @@ class NodeLoop:
         for plain in datagrams:
             self._wire.send(plain, effect.to)
         for plain in payloads:
-            self._bulk.send(effect.to, plain)
+            self.bulk.send(effect.to, plain)

@@ -137,6 +137,11 @@ class Membership:
         """The nodes on the shortest path to a member, or None when there is no path."""
         return self._node.route_to(node)
 
+    def unreachable_by_tcp(self) -> list[Member]:
+        """The members that are alive, and to which this node's TCP connections keep failing."""
+        alive = (member for member in self.members().values() if member.status is MemberStatus.ALIVE)
+        return [member for member in alive if self._loop.bulk.is_blocked(member.record.endpoint, member.since)]
+
     def metrics(self) -> dict[str, int | float]:
         """Plain numbers by name; counters end in ``_total`` and begin at zero with this block."""
         metrics = self._loop.metrics()

@@ -14,6 +14,7 @@ from pyminuteman.config.settings import Configuration
 from pyminuteman.controller.claims.own import claims_of
 from pyminuteman.node import composition as make
 from pyminuteman.sources.base import Source, SourceState
+from pyminuteman.vips.check_files import closed_to_service
 
 _READ_SECONDS: Final = 10.0
 _POLL_SECONDS: Final = 0.02
@@ -36,6 +37,7 @@ def rehearse(config: Configuration, kinds: Collection[str]) -> list[Remark]:
                 source.name, state.vips, node="", own_addresses=(), publish="all", vouch=vouch, standing=lambda _: ()
             )
             texts = [*map(str, state.problems), *map(explain_refusal, policy.judge(claims, hosts).refusals)]
+            texts += closed_to_service(vip.settings.check for vip in state.vips)
         if len(texts) > LISTED_MAX:
             texts[LISTED_MAX:] = [f"{len(texts) - LISTED_MAX:,} more VIPs or backends would be left out"]
         remarks += [Remark(f"source[{index}]", text) for text in texts]

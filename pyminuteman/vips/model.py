@@ -112,7 +112,7 @@ class VIPKey:
         place = trim_url(place)
         protocol = Protocol.__members__.get(scheme.upper()) if scheme.islower() else None
         if protocol is None or not separator or len(text) > _KEY_TEXT_MAX:
-            msg = f"{text!r:.80} is not a VIP: expected tcp://11.0.0.1:80, tcp://[fd00::1]:80 or tcp:///foo@marathon:80"
+            msg = f"{text!r:.80} is not a VIP: expected tcp://198.18.0.1:80, tcp://[fd00::1]:80 or tcp:///foo@marathon:80"
             raise InvalidVIPError(msg)
         host, _, digits = place.rpartition(":")
         label, named, framework = host.rpartition("@")
@@ -136,7 +136,7 @@ class VIPKey:
         return self.protocol, named, (host.label, host.framework) if isinstance(host, VIPName) else (host,), self.port
 
     def __str__(self) -> str:
-        """``tcp://11.0.0.1:80``, ``tcp://[fd00::1]:80`` or ``tcp:///foo@marathon:80``."""
+        """``tcp://198.18.0.1:80``, ``tcp://[fd00::1]:80`` or ``tcp:///foo@marathon:80``."""
         host = self.host
         place = f"{host}:{self.port}" if isinstance(host, VIPName) else format_endpoint(host, self.port)
         return f"{self.protocol.name.lower()}://{place}"
@@ -293,7 +293,7 @@ class VIP:
 
     def __post_init__(self) -> None:
         if not isinstance(self.key, VIPKey):
-            raise InvalidVIPError(f"{self.key!r:.80} is not a VIPKey, such as VIPKey.parse('tcp://11.0.0.1:80')")
+            raise InvalidVIPError(f"{self.key!r:.80} is not a VIPKey, such as VIPKey.parse('tcp://198.18.0.1:80')")
         _check_text("principal", self.principal, empty=True)
         try:
             backends = tuple(sorted(self.backends, key=lambda backend: backend.key))

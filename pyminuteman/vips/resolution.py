@@ -117,7 +117,8 @@ class FailedOpen:
     reason: Reason
 
     def __str__(self) -> str:
-        return f"{self.vip} ({self.service}) fails open: all of its backends would be out, because {self.reason}"
+        where = "" if isinstance(self.vip.host, str) else f" ({self.service})"  # a name has a service in each family
+        return f"{self.vip}{where} fails open: all of its backends would be out, because {self.reason}"
 
 
 @dataclass(frozen=True, slots=True)

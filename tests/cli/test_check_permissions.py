@@ -45,3 +45,8 @@ def test_the_daemon_names_its_own_user(script, monkeypatch):
     monkeypatch.setattr(os, "getuid", lambda: pwd.getpwnam("nobody").pw_uid)
     with pytest.raises(InvalidHealthCheck, match=r"for the user nobody: .* has mode 0600"):
         check_files.require_files(HealthCheck("exec", command=(str(script),)))
+
+
+def test_check_config_judges_the_checks_of_vip_files(script, tmp_path, capsys):
+    (tmp_path / "v.toml").write_text(f'[[vip]]\nname = "web"\nport = 80\ncheck = "exec:{script}"')
+    assert "who cannot run" in warnings(tmp_path, capsys, f'[[source]]\nname = "files"\nplace = "file:{tmp_path}/v.toml"')

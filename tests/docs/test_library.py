@@ -58,7 +58,7 @@ def test_every_block_runs_as_pasted(tmp_path: Path, request: pytest.FixtureReque
     assert re.search(r"True \((<Destination [^>]+>(, )?){3}\)\n", table)
     assert drained == "['10.0.0.6']\n"
     assert (membership.splitlines()[0], store) == ("[]", "[b'1.4']\n")
-    assert source.startswith("tcp://11.0.0.1:443 ['10.0.0.5:8443', ")
+    assert source.startswith("tcp://198.18.0.1:443 ['10.0.0.5:8443', ")
 
 
 @pytest.mark.slow

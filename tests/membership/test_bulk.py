@@ -241,3 +241,25 @@ def test_token_buckets() -> None:
     for number in range(3, 6):
         buckets.take(f"10.0.0.{number}", 1.0)
     assert buckets.take("10.0.0.1", 1.0)
+
+
+@in_jumping_time
+async def test_a_port_is_blocked_only_while_connections_keep_failing() -> None:
+    async with two_nodes() as (one, _, network):
+        closed = Endpoint("10.0.0.3", 1)
+
+        async def is_blocked_after(seconds: int) -> bool:
+            for _ in range(seconds):
+                one.bulk.send(closed, b"data")
+                await trio.sleep(1)
+            return one.bulk.is_blocked(closed, 0)
+
+        assert not await is_blocked_after(10)
+        assert await is_blocked_after(20)
+        assert not one.bulk.is_blocked(closed, trio.current_time() - 5), "the member has only just returned"
+        await trio.sleep(70)
+        assert not await is_blocked_after(0)
+        assert not await is_blocked_after(10)
+        assert await is_blocked_after(20)
+        Node(network, str(closed), keyring())
+        assert not await is_blocked_after(10)

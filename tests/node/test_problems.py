@@ -89,6 +89,14 @@ async def test_a_clone_is_reported_by_both_copies_and_by_the_others(tmp_path):
                 assert all(words in text for words in (b.endpoint, copy.endpoint, "node.state_directory"))
 
 
+async def test_a_member_whose_tcp_port_is_blocked_is_named(monkeypatch):
+    async with member("a", FakeKernel()) as a, member("b", FakeKernel(), a) as b:
+        with monkeypatch.context() as patch:
+            patch.setattr("pyminuteman.membership.bulk.BulkExchange.is_blocked", lambda *_: True)
+            assert f"over TCP to b at {b.endpoint}" in await problem(a, "tcp")
+        await problem(a, "tcp", is_there=False)
+
+
 async def test_a_wrong_clock_is_reported_on_both_sides_until_it_is_set(monkeypatch):
     monkeypatch.setattr(clocks, "_ASK_AGAIN_SECONDS", 1.0)
     monkeypatch.setattr(clocks, "_ASK_SECONDS", 1.0)

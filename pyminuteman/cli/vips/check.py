@@ -16,7 +16,7 @@ from pyminuteman.cli.terminal import clean, out
 from pyminuteman.strings import counted
 
 
-@click.command("check", epilog=examples("minuteman vips check tcp://11.0.0.1:80", "minuteman vips check web --at-least 2"))
+@click.command("check", epilog=examples("minuteman vips check tcp://198.18.0.1:80", "minuteman vips check web --at-least 2"))
 @click.argument("vip", shell_complete=completion.vip)
 @click.option(
     "--at-least", type=click.IntRange(1), default=1, show_default=True, metavar="COUNT", help="How many backends must work."

@@ -100,7 +100,7 @@ def format_vips(state: DesiredState) -> Iterator[str]:
 
 
 def _title(resolution: Resolution) -> str:
-    """``tcp://11.0.0.1:80``, plus the addresses of a named VIP."""
+    """``tcp://198.18.0.1:80``, plus the addresses of a named VIP."""
     places = [format_endpoint(service.key.address, service.key.port) for service, _ in resolution.services]
     if not isinstance(resolution.vip.key.host, VIPName):
         return str(resolution.vip.key)
