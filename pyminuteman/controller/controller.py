@@ -33,6 +33,7 @@ from pyminuteman.controller.claims.reader import ClaimReader, StoreReader
 from pyminuteman.controller.desired_state import DesiredStateBuilder
 from pyminuteman.controller.drain_reports import Tables, has_connections
 from pyminuteman.controller.kernel.held_back import QUIET_SECONDS
+from pyminuteman.controller.kernel.intentions import Intentions
 from pyminuteman.controller.overrides import DRAIN, WEIGHT, Overrides, read_overrides
 from pyminuteman.controller.status import OverrideTarget
 from pyminuteman.health.monitor import Target as CheckTarget
@@ -251,9 +252,9 @@ class Controller:
         known_services = {service: rows for service, rows in state.services.items() if service.key not in self._in_kernel}
         return replace(state, services=known_services, unknown=frozenset((None,)))
 
-    def intentions(self) -> removals.Intentions:
+    def intentions(self) -> Intentions:
         """Which removals are meant. Ask directly after :meth:`look`."""
-        return removals.Intentions(
+        return Intentions(
             authors=self._builder.authors,
             written=self._store.get_all(removals.WRITTEN),
             refused=self._builder.refused_services(),

@@ -8,7 +8,7 @@ from operator import attrgetter
 from typing import Final
 
 from pyminuteman.controller.claims.entries import ClaimTable
-from pyminuteman.controller.removals import Author
+from pyminuteman.controller.kernel.intentions import Author
 from pyminuteman.ipvs import ServiceKey
 from pyminuteman.pieces import Pieces, at_once
 from pyminuteman.vips.claims import Claim

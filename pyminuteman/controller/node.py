@@ -38,6 +38,7 @@ from pyminuteman.controller.controller import Controller
 from pyminuteman.controller.desired_state import DesiredStateBuilder
 from pyminuteman.controller.event_log import EventLog
 from pyminuteman.controller.event_messages import is_about_member, member_event, override_events
+from pyminuteman.controller.kernel.intentions import Intentions
 from pyminuteman.controller.kernel.namespaces import Namespaces
 from pyminuteman.controller.kernel.own_ports import OwnPorts
 from pyminuteman.controller.kernel.reconciler import Reconciler
@@ -118,7 +119,7 @@ class NodeRunner:
         )
         self._own_reconcilers = tuple(parts.reconcilers.values())
         self._change_events = ChangeEvents(parts.events, lambda: self._own_reconcilers, parts.clock, self._host_names)
-        self._intentions: removals.Intentions | None = None
+        self._intentions: Intentions | None = None
         """As of the last refresh."""
         self._wake = trio.Event()
         self._woken_at: float | None = None

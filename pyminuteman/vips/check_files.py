@@ -23,7 +23,10 @@ def require_files(check: HealthCheck) -> None:
                 reason = f"{program!r} is not an executable program for the user {_user_name(os.getuid())}: {obstacle}"
                 raise InvalidHealthCheck("command", reason)
             hint = '; arguments go into a list, as in { kind = "exec", command = ["/bin/program", "{address}"] }'
-            raise InvalidHealthCheck("command", f"{program!r} is not an executable program" + hint * (" " in program))
+            path, blank, _ = program.partition(" ")  # what follows may be meant as arguments, which can be secret
+            if blank:
+                raise InvalidHealthCheck("command", f"{path + ' ...'!r} is not an executable program{hint}")
+            raise InvalidHealthCheck("command", f"{program!r} is not an executable program")
     if check.ca_file:
         from pyminuteman.tls import verifying_context  # noqa: PLC0415 - ssl is slow to import
 

@@ -6,7 +6,6 @@ import socket
 from dataclasses import replace
 
 import pytest
-from pyminuteman.cli.setup.token import Token
 
 from pyminuteman.addresses import Endpoint
 from pyminuteman.cli import main
@@ -14,6 +13,7 @@ from pyminuteman.cli.setup import installation
 from pyminuteman.membership import MemberStatus
 from pyminuteman.membership.security.key_file import save_key_file
 from pyminuteman.membership.security.keys import Key
+from pyminuteman.node.token import Token
 from tests.api.test_client import Running
 
 

@@ -211,7 +211,7 @@ async def test_watch_merges_sources_and_reports_conflicts(setting: Setting) -> N
         one.say(vip(WEB, 1))
         two.say(vip(WEB, 2, drain=9))
         await setting.becomes(*rows(WEB, 1, 2))
-        await setting.said("tcp://11.0.0.1:80: settings: ")
+        await setting.said("tcp://11.0.0.1:80: drain is 0 in source one and 9 in source two.")
 
 
 @pytest.mark.trio

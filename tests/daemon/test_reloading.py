@@ -266,7 +266,7 @@ async def test_a_reload_applies_publish_options(files: Files) -> None:
         operations = one.kernel.operations
         files.source("files", 'publish = "none"')
         assert (await one.reload()).changes == ('source.files.publish: "all" -> "none"',)
-        await until_async(lambda: not one.node.store.own())
+        await until_async(lambda: one.node.store.own().keys() <= {"written-sources"})
         files.source("files", 'publish = "own"')
         await one.reload()
         await until_async(lambda: bool(one.node.store.own()))

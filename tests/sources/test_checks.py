@@ -113,7 +113,7 @@ def test_a_disagreement_is_reported_without_its_secrets():
     ("lines", "words"),
     [
         ('[vip.check]\nkind = "http"\nport = 0', "line 5 (vip[0].check.port): port 0 is not a port"),
-        ('check = "exec:/bin/true -q"', "line 3 (vip[0].check): command '/bin/true -q' is not an executable program; arg"),
+        ('check = "exec:/bin/true quiet"', "line 3 (vip[0].check): command '/bin/true ...' is not an executable program; arg"),
         ('check = { kind = "https", ca_file = "/no/such" }', "line 3 (vip[0].check.ca_file): ca_file '/no/such' is not a file"),
         ('check = { kind = "https", ca_file = "/bin/true" }', "line 3 (vip[0].check.ca_file): ca_file '/bin/true' cannot be"),
         ('scheduler = "mh"\nslow_start = 5', "line 4 (vip[0].slow_start): a slow start works with"),

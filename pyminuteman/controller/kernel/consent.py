@@ -10,8 +10,8 @@ from collections.abc import Mapping
 from typing import NamedTuple
 
 from pyminuteman.controller.kernel.held_back import QUIET_SECONDS, Unsettled
+from pyminuteman.controller.kernel.intentions import Author, Intentions, confirmed_sizes, listed_backends
 from pyminuteman.controller.kernel.ledger import Ledger
-from pyminuteman.controller.removals import Author, Intentions, confirmed_sizes, listed_backends
 from pyminuteman.ipvs import ServiceKey
 from pyminuteman.vips.desired import DesiredState
 from pyminuteman.vips.model import VIPKey

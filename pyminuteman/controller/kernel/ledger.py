@@ -16,7 +16,7 @@ from pathlib import Path
 from struct import error as StructError  # noqa: N812 - it is a class
 from typing import Any, Final
 
-from pyminuteman.controller.removals import Author
+from pyminuteman.controller.kernel.intentions import Author
 from pyminuteman.errors import MinutemanError
 from pyminuteman.host.boot import boot_id as boot_id
 from pyminuteman.ipvs import ServiceKey

@@ -25,6 +25,7 @@ import trio
 
 from pyminuteman.controller.kernel.held_back import with_names_of
 from pyminuteman.controller.kernel.host_follower import HostChanges, HostFollower
+from pyminuteman.controller.kernel.intentions import NO_INTENTIONS, Intentions
 from pyminuteman.controller.kernel.ledger import Ledger, LedgerError
 from pyminuteman.controller.kernel.reporter import StatusReporter
 from pyminuteman.controller.kernel.resets import Resets
@@ -32,7 +33,6 @@ from pyminuteman.controller.kernel.rules_keeper import RulesKeeper
 from pyminuteman.controller.kernel.status import KernelStatus
 from pyminuteman.controller.kernel.sync import KernelSync, SyncResult
 from pyminuteman.controller.options import ReconcilerOptions
-from pyminuteman.controller.removals import NO_INTENTIONS, Intentions
 from pyminuteman.host.adoptions import Adoptions
 from pyminuteman.host.findings import StepStatus
 from pyminuteman.ipvs import DrainPolicy, IPVSError, IPVSTable, Scope, ServiceKey, ServiceStatistics

@@ -22,9 +22,9 @@ from typing import Any, NamedTuple
 
 from pyminuteman.controller.kernel.consent import Consent
 from pyminuteman.controller.kernel.held_back import Losses, Unsettled, known_out, packed_places, with_consent
+from pyminuteman.controller.kernel.intentions import NO_INTENTIONS, Intentions
 from pyminuteman.controller.kernel.ledger import Ledger, LedgerError
 from pyminuteman.controller.options import ReconcilerOptions
-from pyminuteman.controller.removals import NO_INTENTIONS, Intentions
 from pyminuteman.host.adoptions import Adoptions
 from pyminuteman.ipvs import (
     ApplyError,

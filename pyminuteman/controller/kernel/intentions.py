@@ -1,0 +1,71 @@
+"""What a sync is told of orders and confirmations. Pure.
+
+:mod:`pyminuteman.controller.removals` writes them to the store. This part needs none, and so ``vips apply`` loads none.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from types import MappingProxyType
+from typing import Final, NamedTuple
+
+from pyminuteman.addresses import NodeId
+from pyminuteman.ipvs import ServiceKey
+from pyminuteman.strings import parse_digits
+from pyminuteman.vips.desired import DesiredState
+from pyminuteman.vips.model import VIPKey
+
+
+class Author(NamedTuple):
+    """The node and the source that define a VIP."""
+
+    node: str
+    source: str
+
+
+class Intentions(NamedTuple):
+    """What a node knows of who wants what. It is immutable, because a sync reads it in a thread.
+
+    Attributes:
+        authors: Those of the present VIPs.
+        written: Each node's entry ``written-sources``.
+        refused: The services that the policy refuses in whole or in part, with their authors.
+        confirmations: Those that were given on other nodes, by name. None until the store has been read.
+    """
+
+    authors: Mapping[VIPKey, Author] = MappingProxyType({})
+    written: Mapping[NodeId, bytes] = MappingProxyType({})
+    refused: frozenset[tuple[Author, ServiceKey]] = frozenset()
+    confirmations: Mapping[str, bytes] | None = None
+
+    def giving_orders(self) -> set[Author]:
+        return {Author(str(node), source) for node, entry in self.written.items() for source in lines_of(entry)}
+
+
+NO_INTENTIONS: Final = Intentions()
+
+
+def lines_of(entry: bytes) -> list[str]:
+    """The lines of an entry or a register, whatever another node wrote."""
+    return entry.decode(errors="replace").splitlines()
+
+
+def listed_backends(state: DesiredState) -> dict[ServiceKey, int]:
+    """To how many backends the sources give a weight. Unlike the kernel's rows, this is the same on every host."""
+    return {
+        service.key: sum(backend.weight > 0 for backend in resolution.vip.backends)
+        for resolution in state.resolutions.values()
+        for service, _ in resolution.services
+    }
+
+
+def confirmed_sizes(confirmation: bytes, services: Iterable[ServiceKey]) -> dict[ServiceKey, int]:
+    """To how many backends it lets each of these services shrink. Never raises, whatever another node wrote."""
+    by_text = {key.packed.hex(): key for key in services}
+    sizes = {}
+    for line in lines_of(confirmation):
+        service, _, digits = line.partition(" ")
+        size = parse_digits(digits)
+        if service in by_text and size is not None:
+            sizes[by_text[service]] = size
+    return sizes
