@@ -29,7 +29,7 @@ def is_promised(value: object) -> bool:
 def callables() -> Iterator[tuple[str, Callable[..., Any]]]:
     for name, value in PROMISED.items():
         if inspect.isclass(value):
-            if hasattr(value, "_fields") or hasattr(value, "__struct_fields__"):  # named tuples and structs have no __init__
+            if hasattr(value, "_fields"):  # named tuples have no __init__
                 yield f"{name}.__init__", value
             for method, function in inspect.getmembers(value, lambda one: inspect.isfunction(one) or inspect.ismethod(one)):
                 if is_ours(function) and (method in {"__init__", "__call__"} or not method.startswith("_")):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import fields
 from typing import Annotated, Any, Final
 
 import msgspec
@@ -9,6 +10,7 @@ from msgspec import Struct
 
 from pyminuteman.api import schema
 from pyminuteman.api.answers import Error
+from pyminuteman.api.structs import json_name
 from pyminuteman.api.vip_views import LegacyVIP
 
 Plain = dict[str, Any]
@@ -95,6 +97,10 @@ def _schemas() -> Plain:
     listed = (list[LegacyVIP], NodeDrainRequest, BackendDrainRequest)
     (*_, legacy, node, backend), components = msgspec.json.schema_components([*_NAMED, *listed], ref_template="{name}")
     names = [item.__name__ for item in _NAMED]
+    for name in components.keys() & vars(schema).keys():
+        # msgspec lists a dataclass's fields with defaults last, but responses have them in the order of their definition.
+        properties = components[name]["properties"]
+        components[name]["properties"] = {field.name: properties[field.name] for field in fields(getattr(schema, name))}
 
     def convert(part: Any) -> Any:
         if isinstance(part, list):
@@ -103,7 +109,7 @@ def _schemas() -> Plain:
             return part
         if name := part.get("$ref"):
             return {"$ref": _REF + name} if name in names else convert(components[name])
-        converted = {key: convert(value) for key, value in part.items() if key not in {"title", "default", "anyOf"}}
+        converted = {json_name(key): convert(value) for key, value in part.items() if key not in {"title", "default", "anyOf"}}
         if "anyOf" in part:  # null goes last, whatever the version of msgspec
             converted["oneOf"] = sorted(convert(part["anyOf"]), key=lambda item: bool(item == {"type": "null"}))
         is_answer = "properties" in converted and "additionalProperties" not in converted

@@ -6,9 +6,10 @@ values are documented but not checked, because newer daemons may send new values
 
 from __future__ import annotations
 
+from dataclasses import field
 from typing import Annotated, Any
 
-from pyminuteman.api.structs import Meta, Struct, field
+from pyminuteman.api.structs import Meta, Struct
 
 
 def described(description: str = "", /, **keywords: object) -> Meta:
@@ -383,7 +384,7 @@ class Backend(Struct, kw_only=True):
 class BackendCounts(Struct):
     """Backend counts by state."""
 
-    in_: Count = field(name="in")
+    in_: Count  # "in" in JSON; it must stay the first field (see structs.with_json_names)
     held: Count
     out: Count
 
