@@ -15,6 +15,8 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
+from pyminuteman.forks import close_on_fork
+
 BACKLOG: Final = 64
 SOCKET_MODE: Final = 0o660
 
@@ -32,7 +34,7 @@ def listening_unix(path: Path, group: int | None = None, *, backlog: int = BACKL
         SocketProbeError: The existing socket cannot be probed, for example for lack of permission.
         OSError: It cannot be made. ``EADDRINUSE``: another process listens there.
     """
-    with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as listener:
+    with close_on_fork(socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)) as listener:
         _remove_stale(path)
         listener.bind(str(path))
         ours = path.lstat()
@@ -78,7 +80,7 @@ def listening_tcp(address: str, port: int, *, backlog: int = BACKLOG) -> Iterato
         OSError: The port is in use, or this host does not have the address yet.
     """
     family = socket.AF_INET6 if ":" in address else socket.AF_INET
-    with socket.socket(family, socket.SOCK_STREAM) as listener:
+    with close_on_fork(socket.socket(family, socket.SOCK_STREAM)) as listener:
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         if family == socket.AF_INET6:
             listener.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)

@@ -1,7 +1,7 @@
 """Health checks of a backend: a TCP connection, an HTTP request, or a command.
 
-The caller enforces the deadline by cancelling, which leaves no socket or process behind. No name is resolved and no shell is
-run. Replies are bounded, and shown without control characters.
+The caller enforces the deadline by cancelling, which leaves no socket or process behind. No name is resolved and no shell
+interprets a command. Replies are bounded, and shown without control characters.
 """
 
 from __future__ import annotations
@@ -13,10 +13,11 @@ import socket
 import ssl
 import struct
 import subprocess
+import threading
 from collections.abc import AsyncIterator, Sequence
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager, nullcontext, suppress
 from dataclasses import dataclass, field
-from errno import EADDRNOTAVAIL, EAGAIN, ECONNREFUSED, EMFILE, ENFILE, ENOBUFS, ENOMEM
+from errno import EADDRNOTAVAIL, EAGAIN, ECHILD, ECONNREFUSED, EMFILE, ENFILE, ENOBUFS, ENOMEM
 from functools import partial
 from typing import TYPE_CHECKING, Final, Protocol
 
@@ -27,6 +28,8 @@ from pyminuteman.arguments import check_list
 from pyminuteman.capabilities import drop_all_capabilities, in_own_thread
 from pyminuteman.errors import MinutemanError
 from pyminuteman.event_loop import check_trio
+from pyminuteman.exit_status import reporting, split_report
+from pyminuteman.forks import close_on_fork
 from pyminuteman.health.http_body import body_of
 from pyminuteman.health.hysteresis import InvalidCheckError
 from pyminuteman.health.results import Result
@@ -43,6 +46,8 @@ _REAP_SECONDS: Final = 1.0
 _LOCAL_ERRNOS: Final = {EMFILE, ENFILE, ENOBUFS, ENOMEM, EAGAIN, EADDRNOTAVAIL}
 _STATUS_LINE: Final = re.compile(rb"HTTP/1\.[01] ([1-5][0-9]{2})(?: [^\r\n]*)?\r?\n")
 _ENVIRONMENT: Final = {"PATH": "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "LANG": "C.UTF-8"}
+_status_was_taken: Final = threading.Event()
+"""Set once the program around us has collected one of our commands."""
 
 
 class CheckFailed(MinutemanError):
@@ -242,12 +247,19 @@ class CommandCheck:
             os.close(write)
         output = bytearray()
         async with trio.lowlevel.FdStream(read) as pipe:
-            await _until_ended(process, pipe, output)
+            with process.stderr or nullcontext():
+                code = await _until_ended(process, pipe, output)
+                if process.stderr is not None:
+                    os.set_blocking(process.stderr.fileno(), False)
+                    _, code = split_report(process.stderr.read() or b"")
             with suppress(BlockingIOError):  # output written just before it exited
                 output += os.read(pipe.fileno(), OUTPUT_MAX_BYTES)
         if len(output) > OUTPUT_MAX_BYTES:
             raise CheckFailed(f"{name} wrote more than {OUTPUT_MAX_BYTES} bytes")
-        code = process.returncode
+        if code is None:
+            if process.stderr is not None:
+                raise CheckFailed(f"{name} was killed{_shown(output)}")
+            raise OSError(ECHILD, f"another part of this program has collected the exit status of {name}")
         if code < 0:
             raise CheckFailed(f"{name} was killed by {_signal_name(-code)}{_shown(output)}")
         if code not in self.exit_codes:
@@ -256,12 +268,14 @@ class CommandCheck:
     def _start(self, output: int) -> subprocess.Popen[bytes]:
         """Drop this thread's capabilities for good, and start the command."""
         drop_all_capabilities()  # a failure here is a local error, and nothing is started
+        # A report costs a second process and hides the name of a signal, so it is used only where the status is at risk.
+        needs_report = _status_was_taken.is_set() or signal.getsignal(signal.SIGCHLD) != signal.SIG_DFL
         try:
-            return subprocess.Popen(  # noqa: S603 - no shell
-                self.command,
+            return subprocess.Popen(  # noqa: S603 - no shell interprets the words
+                reporting(self.command, merge_stderr=True) if needs_report else self.command,
                 stdin=subprocess.DEVNULL,
                 stdout=output,
-                stderr=output,
+                stderr=subprocess.PIPE if needs_report else output,
                 cwd="/",
                 env=_ENVIRONMENT | dict(self.environment),
                 start_new_session=True,
@@ -272,8 +286,8 @@ class CommandCheck:
             raise CheckFailed(f"{self.command[0]} cannot be run: {error.strerror}") from None
 
 
-async def _until_ended(process: subprocess.Popen[bytes], pipe: trio.lowlevel.FdStream, output: bytearray) -> None:
-    """Wait for the command to exit. Always kill its process group."""
+async def _until_ended(process: subprocess.Popen[bytes], pipe: trio.lowlevel.FdStream, output: bytearray) -> int | None:
+    """Wait for the command to exit, and return its status if we get it. Always kill its process group."""
     try:
         ended = os.pidfd_open(process.pid)  # fails when too many files are open, and on kernels older than 5.3
         try:
@@ -283,11 +297,29 @@ async def _until_ended(process: subprocess.Popen[bytes], pipe: trio.lowlevel.FdS
                 nursery.cancel_scope.cancel()
         finally:
             os.close(ended)
+    except ProcessLookupError:
+        pass  # it has ended, and the program has already collected it
     finally:
         _kill_group(process.pid)  # before reaping, while its pid cannot be reused
-        with trio.CancelScope(shield=True, deadline=trio.current_time() + _REAP_SECONDS):
-            while process.poll() is None:  # noqa: ASYNC110 - takes about a millisecond
-                await trio.sleep(_REAP_POLL_SECONDS)
+        code = await _reap(process)
+    return code
+
+
+async def _reap(process: subprocess.Popen[bytes]) -> int | None:
+    """Collect the exit status. ``Popen.poll`` would report 0 for a status that somebody else has taken."""
+    with trio.CancelScope(shield=True, deadline=trio.current_time() + _REAP_SECONDS):
+        while True:
+            try:
+                pid, status = os.waitpid(process.pid, os.WNOHANG)  # noqa: ASYNC222 - WNOHANG does not block
+            except ChildProcessError:
+                _status_was_taken.set()
+                process.poll()  # so that Popen stops waiting for it
+                return None
+            if pid:
+                process.returncode = os.waitstatus_to_exitcode(status)
+                return process.returncode
+            await trio.sleep(_REAP_POLL_SECONDS)
+    return None
 
 
 async def _collect(group: int, pipe: trio.lowlevel.FdStream, output: bytearray) -> None:
@@ -333,7 +365,7 @@ async def connected(
     """A new connection for each check: a reused one would not show whether new ones are accepted."""
     check_trio("a check")
     family = socket.AF_INET6 if parse_address(address)[0] == IPV6 else socket.AF_INET
-    with trio.socket.socket(family, kind) as sock:
+    with close_on_fork(trio.socket.socket(family, kind)) as sock:
         if kind == socket.SOCK_STREAM:
             # The kernel keeps our source port for a minute after the check. If Docker publishes that port, a restarting engine
             # could not bind it again, and the container would lose it: inet_csk_get_port() requires SO_REUSEADDR on both sockets.

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import shutil
+import signal
 import subprocess
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
@@ -12,6 +13,7 @@ from functools import partial
 from typing import Final
 
 from pyminuteman.capabilities import Capability, add_ambient, in_own_thread
+from pyminuteman.exit_status import reporting, split_report
 from pyminuteman.host.namespaces import in_namespace
 
 TIMEOUT_SECONDS: Final = 30.0
@@ -25,7 +27,7 @@ class Answer:
     """The result of a command."""
 
     code: int
-    """The exit code; 127 if there is no such program, 126 if it cannot be started, 124 after a timeout."""
+    """The exit code; 127 if there is no such program, 126 if it cannot be started, 125 if it is unknown, 124 after a timeout."""
     output: str = ""
     error: str = ""
     """Its stderr as one line, truncated."""
@@ -60,20 +62,28 @@ def _run(command: Sequence[str], stdin: str, extra: Mapping[str, str]) -> Answer
     with suppress(OSError):  # the program says what it lacks
         add_ambient({Capability.NET_ADMIN, Capability.NET_RAW})
     environment = {"PATH": _SYSTEM_PATHS, "LC_ALL": "C.UTF-8", "HOME": "/", **extra}
+    name = os.path.basename(command[0])  # noqa: PTH119
     try:
-        done = subprocess.run(  # noqa: S603 - a path that we have found, and arguments of our own
-            command,
-            input=stdin.encode(),
-            capture_output=True,
-            check=False,
-            timeout=TIMEOUT_SECONDS,
+        process = subprocess.Popen(  # noqa: S603 - a path that we have found, and arguments of our own
+            reporting(command),
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.PIPE,
             env=environment,
             cwd="/",
             start_new_session=True,  # so that ^C on the terminal cannot interrupt it half way
         )
-    except subprocess.TimeoutExpired:
-        return Answer(124, error=f"{os.path.basename(command[0])} did not end within {TIMEOUT_SECONDS:g} s")  # noqa: PTH119
     except OSError as error:
-        return Answer(126, error=f"{command[0]}: {error.strerror}")
-    stderr = " ".join(done.stderr.decode("utf-8", "replace").split())
-    return Answer(done.returncode, done.stdout.decode("utf-8", "replace"), stderr[:_ERROR_MAX])
+        return Answer(126, error=f"{error.filename or command[0]}: {error.strerror}")
+    with process:
+        try:
+            stdout, stderr = process.communicate(stdin.encode(), TIMEOUT_SECONDS)
+        except subprocess.TimeoutExpired:
+            with suppress(ProcessLookupError):
+                os.killpg(process.pid, signal.SIGKILL)
+            return Answer(124, error=f"{name} did not end within {TIMEOUT_SECONDS:g} s")
+    stderr, code = split_report(stderr)
+    if code is None:
+        return Answer(125, error=f"{name} ended without an exit status")
+    line = " ".join(stderr.decode("utf-8", "replace").split())
+    return Answer(code, stdout.decode("utf-8", "replace"), line[:_ERROR_MAX])

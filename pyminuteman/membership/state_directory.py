@@ -20,6 +20,7 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple, Self
 
 from pyminuteman.addresses import Endpoint, NodeId
+from pyminuteman.forks import close_on_fork
 from pyminuteman.membership.errors import HostNotReady
 from pyminuteman.membership.messages import Peer
 from pyminuteman.whole_file import set_aside, write_whole
@@ -63,6 +64,7 @@ class StateDirectory:
         except OSError as error:
             os.close(self._lock)
             raise HostNotReady(path, "", "another process uses this state directory: every node needs its own") from error
+        close_on_fork(self)
 
     def __enter__(self) -> Self:
         return self
@@ -70,10 +72,15 @@ class StateDirectory:
     def __exit__(self, *_: object) -> None:
         self.close()
 
+    def fileno(self) -> int:
+        """The lock's descriptor, or -1 once it is closed."""
+        return self._lock
+
     def close(self) -> None:
-        if self._lock >= 0:
-            os.close(self._lock)
-            self._lock = -1
+        lock, self._lock = self._lock, -1
+        if lock >= 0:
+            fcntl.flock(lock, fcntl.LOCK_UN)  # a child that was forked a moment ago may still share the lock
+            os.close(lock)
 
     def take_identity(self, wall_seconds: float, *, new: NodeId) -> Identity:
         """Start a new epoch and store the identity, with the id ``new`` if none is stored. A failed write is only logged.

@@ -21,6 +21,7 @@ from pyminuteman import routes
 from pyminuteman.addresses import GOSSIP_PORT, IPV4, IPV6, WILDCARDS, Endpoint, format_address, parse_address
 from pyminuteman.arguments import check_kind
 from pyminuteman.errors import ConfigurationError
+from pyminuteman.forks import close_on_fork
 from pyminuteman.membership.errors import HostNotReady
 from pyminuteman.membership.security.sealing import Buffer
 from pyminuteman.routes import is_loopback
@@ -222,7 +223,7 @@ class NetworkTransport:
 
     async def connect(self, to: Endpoint) -> trio.abc.Stream:
         target = self._targets.get(to) or self._target(to)
-        sock = trio.socket.socket(self._family, socket.SOCK_STREAM)
+        sock = close_on_fork(trio.socket.socket(self._family, socket.SOCK_STREAM))
         try:
             if self._source not in WILDCARDS:
                 await sock.bind((self._source, 0))
@@ -242,7 +243,7 @@ class NetworkTransport:
                 # Out of descriptors, or the peer has already gone. An immediate retry would not help.
                 await trio.sleep(_ACCEPT_PAUSE_SECONDS)
                 continue
-            return trio.SocketStream(sock), str(address[0]).removeprefix(_V4_MAPPED)
+            return trio.SocketStream(close_on_fork(sock)), str(address[0]).removeprefix(_V4_MAPPED)
 
     def close(self) -> None:
         if self._closed:
@@ -261,6 +262,8 @@ class NetworkTransport:
             with contextlib.ExitStack() as stack:
                 datagrams = stack.enter_context(socket.socket(self._family, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK))
                 listener = stack.enter_context(socket.socket(self._family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK))
+                close_on_fork(datagrams)
+                close_on_fork(listener)
                 if self._family == IPV6:
                     for sock in (datagrams, listener):
                         sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, not self._dual)

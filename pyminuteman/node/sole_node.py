@@ -15,6 +15,7 @@ from typing import Final, NoReturn
 import trio
 
 from pyminuteman.capabilities import Capability
+from pyminuteman.forks import close_on_fork
 from pyminuteman.ipvs import NetlinkBackend
 from pyminuteman.node.errors import AnotherNode
 from pyminuteman.peers import credentials_of
@@ -42,7 +43,7 @@ async def be_sole_node(
     if not isinstance(kernel, NetlinkBackend):
         task_status.started()
         return
-    with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK) as lock:
+    with close_on_fork(socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)) as lock:
         is_ours = await _acquire(lock, wait_seconds)
         task_status.started()
         if is_ours:
