@@ -66,6 +66,7 @@ test-all: test ## every test: `make test`, and then real servers, Docker, a brow
 
 test-long: ## what `make test-all` adds on the first kernel
 	@tools/install.sh dev
+	@tools/fetch_consul.sh
 	@$(PYTEST_TWICE) -q --numprocesses $(GUESTS) $(BY_FILE) -m long $(ARGS)
 
 test-qemu: ## the tests that matter most on a second kernel: Debian's own, of several CPUs and with nftables

@@ -38,7 +38,7 @@ LONG = {
     "failure detection in real time": ("membership/test_frozen_interpreter", "membership/test_pulse", "netns/"),
     "the tools that test and measure": ("benchmarks/", "soak/", "testing/"),
 }  # fmt: skip
-REAL_SERVERS = frozenset({"shared_etcd", "own_etcd", "running_dockerd"})
+REAL_SERVERS = frozenset({"shared_etcd", "own_etcd", "running_dockerd", "real_consul"})
 """Fixtures that start a server."""
 REAL_SIDES = {"contracts/test_store.": "etcd", "sources/test_docker.": "dockerd", "sources/test_kubernetes.": "real"}
 """Suites that a double and a real server both pass, each with the parameter that stands for the server."""

@@ -89,8 +89,12 @@ def test_the_example_of_the_documentation_says_what_it_should() -> None:
     settings = VIPSettings("mh", ServiceFlags.MH_PORT, Persistence(300, "24"), drain_seconds=30.0, check=check)
     assert state == SourceState(
         (
-            VIP(VIPKey.tcp("11.0.0.1", 80), (first, Backend("10.0.0.6", 80)), settings),
-            VIP(VIPKey.tcp(VIPName("/web", "minuteman"), 443), (), VIPSettings(forward=ForwardingMethod.ROUTE)),
+            VIP(VIPKey.tcp("198.18.0.1", 80), (first, Backend("10.0.0.6", 80)), settings),
+            VIP(
+                VIPKey.tcp(VIPName("/web", "minuteman"), 443),
+                (Backend("10.0.0.7", 443),),
+                VIPSettings(forward=ForwardingMethod.ROUTE),
+            ),
         )
     )
 

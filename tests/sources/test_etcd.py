@@ -97,7 +97,7 @@ async def test_the_documented_etcd_example_is_a_valid_vip(client: EtcdClient, pr
     environment = os.environ | {"ETCDCTL_API": "3", "ETCDCTL_ENDPOINTS": client.endpoint}
     await trio.run_process(["sh", "-c", command], env=environment, capture_stdout=True)
     async with source_of(client.endpoint, prefix).states() as states:
-        assert shown(await following(states)) == {"tcp://11.0.0.1:80": ["10.0.0.5"]}
+        assert shown(await following(states)) == {"tcp://198.18.0.1:80": ["10.0.0.5"]}
 
 
 @pytest.mark.trio
