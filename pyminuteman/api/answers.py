@@ -9,11 +9,11 @@ from types import GeneratorType
 from typing import Annotated, Any, Final, NamedTuple, Self
 
 import msgspec
-from msgspec import Struct
 from starlette.requests import Request
 from starlette.responses import Response
 
 from pyminuteman.api import schema
+from pyminuteman.api.structs import Struct, with_json_names
 from pyminuteman.errors import MinutemanError
 
 JSON: Final = "application/json"
@@ -62,9 +62,10 @@ _encode: Final = msgspec.json.Encoder().encode
 def _json(plain: object) -> bytes:
     """Encode as compact UTF-8 JSON. Lone surrogates are escaped rather than rejected."""
     try:
-        return _encode(plain)
+        encoded = _encode(plain)
     except UnicodeEncodeError:
-        return json.dumps(msgspec.to_builtins(plain), separators=(",", ":")).encode()
+        encoded = json.dumps(msgspec.to_builtins(plain), separators=(",", ":")).encode()
+    return with_json_names(encoded)
 
 
 def dump(plain: object) -> bytes:
@@ -86,11 +87,14 @@ def _pieces(plain: object) -> Iterator[bytes]:
             yield from _pieces(row)
             separator = b","
         yield b"]" if separator == b"," else b"[]"
-    elif isinstance(plain, Struct) and GeneratorType in map(type, values := msgspec.structs.astuple(plain)):
+    elif isinstance(plain, Struct) and GeneratorType in map(type, vars(plain).values()):
         separator = b"{"
-        for name, value in zip(plain.__struct_encode_fields__, values, strict=True):
-            yield separator + _json(name) + b":"
-            yield from _pieces(value)
+        for name, value in vars(plain).items():
+            if isinstance(value, GeneratorType):
+                yield separator + _json(name) + b":"
+                yield from _pieces(value)
+            else:
+                yield separator + _json({name: value})[1:-1]  # with_json_names needs the name and the value together
             separator = b","
         yield b"}"
     else:

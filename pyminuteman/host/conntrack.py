@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from typing import Final
 
+from pyminuteman.forks import close_on_fork
 from pyminuteman.host import nfnetlink
 from pyminuteman.host.errors import HostSetupError
 from pyminuteman.host.namespaces import in_namespace
@@ -27,7 +28,7 @@ def open_netfilter(netns: str | None) -> socket.socket:
     """
     opened = in_namespace(netns, lambda: socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, _NETLINK_NETFILTER))
     opened.settimeout(_TIMEOUT_SECONDS)
-    return opened
+    return close_on_fork(opened)
 
 
 def ask(netfilter: socket.socket, request: bytes) -> None:
