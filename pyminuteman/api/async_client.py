@@ -33,6 +33,7 @@ with needs_extra("client"):
     import msgspec
 
     from pyminuteman.api import schema
+    from pyminuteman.api.structs import with_python_names
     from pyminuteman.http_client import HttpClient, HttpError, HttpOptions, HttpResponse
 
 _VERSION: Final = 1
@@ -106,7 +107,7 @@ class AsyncDaemonClient:
         Args:
             node: Name, label or id.
             backend: Instead of a node, an address and port: ``10.0.0.5:8080``.
-            vip: Only behind this VIP: ``tcp://11.0.0.1:80``; None for all.
+            vip: Only behind this VIP: ``tcp://198.18.0.1:80``; None for all.
             reason: Shown with the drain on all nodes.
         """
         await self._post("/v1/drain", schema.Done, _target(node, backend, vip), reason=reason)
@@ -238,8 +239,9 @@ def _target(node: str, backend: str, vip: str | None) -> dict[str, str]:
 
 
 def _decode(body: bytes | str, shape: type[T], path: Path) -> T:
+    encoded = body.encode() if isinstance(body, str) else body
     try:
-        return msgspec.json.decode(body, type=shape)
+        return msgspec.json.decode(with_python_names(encoded), type=shape)
     except msgspec.ValidationError as error:
         raise _version_mismatch(path, str(error)) from None
     except (msgspec.DecodeError, RecursionError):

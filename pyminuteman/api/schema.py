@@ -6,9 +6,10 @@ values are documented but not checked, because newer daemons may send new values
 
 from __future__ import annotations
 
+from dataclasses import field
 from typing import Annotated, Any
 
-from pyminuteman.api.structs import Meta, Struct, field
+from pyminuteman.api.structs import Meta, Struct
 
 
 def described(description: str = "", /, **keywords: object) -> Meta:
@@ -29,7 +30,7 @@ Label = Annotated[str, described("A node's display name: its name, plus the firs
 MemberState = Annotated[str, described(enum=["alive", "suspect", "down", "left", "unheard"])]
 Cause = Annotated[str, described("Machine-readable reason, as in events and metrics; more values may be added.")]
 BackendText = Annotated[str, described("Address and port.", examples=["10.0.0.5:8080", "[fd00::5]:8080"])]
-VIPText = Annotated[str, described("The VIP that this applies to; null for all VIPs.", examples=["tcp://11.0.0.1:80"])]
+VIPText = Annotated[str, described("The VIP that this applies to; null for all VIPs.", examples=["tcp://198.18.0.1:80"])]
 
 
 class Answer(Struct, kw_only=True):
@@ -390,7 +391,7 @@ class Backend(Struct, kw_only=True):
 class BackendCounts(Struct):
     """Backend counts by state."""
 
-    in_: Count = field(name="in")
+    in_: Count  # "in" in JSON; it must stay the first field (see structs.with_json_names)
     held: Count
     out: Count
 
@@ -398,7 +399,7 @@ class BackendCounts(Struct):
 class VIP(Struct):
     """A VIP."""
 
-    vip: Annotated[str, described("Its key in requests: tcp://11.0.0.1:80, or tcp:///foo@marathon:80 for a named VIP.")]
+    vip: Annotated[str, described("Its key in requests: tcp://198.18.0.1:80, or tcp:///foo@marathon:80 for a named VIP.")]
     name: Annotated[str, described("The DNS name of a named VIP, without its zone.")]
     addresses: list[str]
     port: Port
@@ -492,7 +493,7 @@ class Destination(Struct):
 class Service(Struct):
     """A service."""
 
-    service: Annotated[str, described(examples=["tcp://11.0.0.1:80", "fwmark://7"])]
+    service: Annotated[str, described(examples=["tcp://198.18.0.1:80", "fwmark://7"])]
     vip: Annotated[str, described("Which VIP it is for; empty for none.")]
     connections_total: Count
     in_bytes_total: Count

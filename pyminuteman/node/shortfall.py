@@ -66,7 +66,7 @@ def _of_services(
 ) -> Iterator[tuple[str, str]]:
     """What keeps an accepted VIP out of the kernel."""
     kernel = observation.kernels[0]
-    if not resolution.services:
+    if resolution.vip.backends and not resolution.services:  # a name gets its address with its first backend
         yield "unaddressed", f"{key} has no address; see names.ipv4_range and names.ipv6_range"
     for service, rows in resolution.services:
         if service.key not in managed:

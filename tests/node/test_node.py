@@ -17,7 +17,7 @@ from pyminuteman.node.node import parts_of
 from pyminuteman.sources.base import SourceError
 from pyminuteman.sources.push import PushSource
 from pyminuteman.testing.fake_kernel import FakeKernel
-from pyminuteman.vips.model import VIPName, VIPSettings
+from pyminuteman.vips.model import VIPKey, VIPName, VIPSettings
 from tests.support.patience import PATIENT_NODE
 from tests.support.waiting import until_async
 
@@ -157,6 +157,16 @@ async def test_backends_that_were_halted_are_not_held_back():
         await node.set_vips([WEB])
         halted = [Backend(backend.address, backend.port, weight=0, is_halted=True) for backend in WEB.backends]
         assert await node.set_vips([WEB.with_backends(halted)]) is None
+        assert await node.set_vips([]) is None
+        await until_async(lambda: rows(kernel) == {})
+
+
+async def test_a_named_vip_can_be_scaled_to_no_backends_and_removed():
+    kernel, key = FakeKernel(), VIPKey.tcp(VIPName("web", "app"), 80)
+    async with open_node(kernel=kernel) as node:
+        await node.set_vips([VIP(key, WEB.backends)])
+        assert "11.0.0.0/8" in (await node.status()).advice[0]
+        assert await node.set_vips([VIP(key)]) is None
         assert await node.set_vips([]) is None
         await until_async(lambda: rows(kernel) == {})
 

@@ -20,7 +20,7 @@ class ConsulOptions:
     """Options of the Consul source.
 
     Attributes:
-        services: The VIP of each service: a document without backends, or a string as in tags (``tcp://11.0.0.1:80``).
+        services: The VIP of each service: a document without backends, or a string as in tags (``tcp://198.18.0.1:80``).
         tags: Whether services may claim VIPs by their tags, too.
         datacenter: Empty for the agent's own.
         keep_critical: Keep failing instances at weight 0 instead of removing them, so that their connections survive and a VIP

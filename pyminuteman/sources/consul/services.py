@@ -3,7 +3,7 @@
 A service becomes a VIP in one of two ways, and the first wins:
 
 - **mapped**: the source's options name the service and describe the VIP, except for its backends;
-- **tagged**: instances carry ``minuteman.vip=tcp://11.0.0.1:80`` (or ``tcp://web:80``), and more tags for settings. Only
+- **tagged**: instances carry ``minuteman.vip=tcp://198.18.0.1:80`` (or ``tcp://web:80``), and more tags for settings. Only
   instances with a VIP's tag are its backends, so a new version can move to a new VIP. The service is the VIP's principal.
 
 Tags and not meta, because the catalog lists only tags: a VIP must not vanish when none of its instances passes its checks.

@@ -89,7 +89,7 @@ class ConsulSource:
 
 
 def from_spec(spec: SourceSpec) -> Source:
-    """``consul:http://127.0.0.1:8500?services=web=tcp://11.0.0.1:80,dns=udp://dns:53``.
+    """``consul:http://127.0.0.1:8500?services=web=tcp://198.18.0.1:80,dns=udp://dns:53``.
 
     Options: the common HTTP ones, ``services``, ``tags``, ``critical`` and ``warning`` (``leave-out`` or ``keep``), ``agents``,
     ``datacenter``, ``wait`` and ``consistency``. See :class:`ConsulOptions`.
