@@ -133,9 +133,11 @@ def test_drop_ins_permit_what_they_are_for() -> None:
 
 
 def test_a_service_ends_for_a_restart_and_is_told_of_a_shutdown() -> None:
-    # The shell runs pending traps by number, so that of TERM pauses to let that of PWR go first.
-    traps = "trap 'sleep 0.2; echo to be back >&2; exit 0' TERM; trap 'echo with its host >&2; exit 0' PWR"
-    command = f'/bin/sh -c "{traps}; echo up >&2; while :; do sleep 0.1; done"'
+    # Like the daemon, it decides only when it has seen both signals, which may be handled in either order.
+    traps = (
+        "why() { echo to be back; }; runs() { true; }; trap 'runs() { false; }' TERM; trap 'why() { echo with its host; }' PWR"
+    )
+    command = f'/bin/sh -c "{traps}; echo up >&2; while runs; do sleep 0.1; done; why >&2"'
     with Systemd(command, settings=("Type=exec", "WatchdogSec=0")) as systemd:
 
         def has_said(*expected: str) -> None:
