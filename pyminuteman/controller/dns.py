@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Iterator, Mapping
-from contextlib import asynccontextmanager, suppress
-from typing import Final
+import socket
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
+from contextlib import asynccontextmanager
+from contextvars import ContextVar
+from errno import EADDRINUSE
+from typing import Final, NamedTuple
 
 import trio
 
@@ -19,13 +22,26 @@ from pyminuteman.vips.dns_forwarder import Forwarder
 
 _MAX_REPORTED: Final = 20
 _RETRY_SECONDS: Final = 2.0
+_STARTING_SECONDS: Final = 10.0
+"""How long queries wait for the first names: as long as glibc keeps asking."""
+
+
+class HeldSockets(NamedTuple):
+    """The sockets that the last daemon has left, and a way to leave ours to the next."""
+
+    inherited: Sequence[socket.socket]
+    hold: Callable[[Sequence[int]], object]
+
+
+HELD_SOCKETS: Final = ContextVar[HeldSockets]("held_sockets")
+"""Only the daemon sets this. A program that embeds a node keeps its service manager to itself."""
 
 
 class NameServer:
     """The daemon's DNS server.
 
     A name too long for the zone is reported once, and does not affect others. A port that cannot be bound is reported once and
-    retried.
+    retried, unless another program has it: that program must get it back after a pause.
 
     Raises:
         ConfigurationError: The zone is invalid.
@@ -38,12 +54,19 @@ class NameServer:
         self._responder = Responder(ZoneConfig(zone=zone, aliases=(DEFAULT_ZONE,), nameserver_addresses=(bind.address,)))
         self._server = DNSServer(self._responder, [bind])
         self._server.forwarder = Forwarder() if forward else None
+        self._server.inherited, self._server.on_bound = HELD_SOCKETS.get(HeldSockets((), tuple))
+        self._has_names = trio.Event()
         self._zone, self._emit = zone, emit
         self._too_long: set[str] = set()
         self._not_listening = ""
         self._published: Mapping[str, NameRecord] | None = None
 
+    @property
+    def names(self) -> Mapping[str, NameRecord]:
+        return self._published or {}
+
     def publish(self, state: DesiredState) -> None:
+        self._has_names.set()
         if state.names is self._published:  # as nearly always: names stay while backends come and go
             return
         self._published = state.names
@@ -67,19 +90,30 @@ class NameServer:
 
     async def run(self, *, task_status: trio.TaskStatus[tuple[Endpoint, ...]]) -> None:
         """Serve until cancelled. Counts as started even if the first bind fails: VIPs work without names."""
-        try:
-            await self._server.run(task_status=task_status)
-        except ConfigurationError as error:
-            # The server does not know the daemon's name for the setting.
-            reason = self._not_listening = f"names.dns_bind: {error.reason}"
-            self._emit("host", f"DNS queries are not answered yet: {reason}", {"reason": reason})
-        task_status.started(())
+        self._server.hold_until(self._has_names, _STARTING_SECONDS)
         async with trio.open_nursery() as nursery:
-            while self._not_listening:
+            is_settled = await self._listen(nursery)
+            task_status.started(() if self._not_listening else self._server.endpoints)
+            while not is_settled:
                 await trio.sleep(_RETRY_SECONDS)
-                with suppress(ConfigurationError):
-                    await nursery.start(self._server.run)
-                    self._not_listening = ""
+                is_settled = await self._listen(nursery)
+
+    async def _listen(self, nursery: trio.Nursery) -> bool:
+        """Try to start the server. Return False if that is to be tried again."""
+        try:
+            await nursery.start(self._server.run)
+        except ConfigurationError as error:
+            is_taken = isinstance(error.__cause__, OSError) and error.__cause__.errno == EADDRINUSE
+            # The server does not know the daemon's name for the setting.
+            reason = f"names.dns_bind: {error.reason}"
+            if is_taken:
+                reason += ". The port is left to the program that has it. Free it or choose another, and restart this node"
+            if reason != self._not_listening:
+                self._emit("host", f"DNS queries are not answered yet: {reason}", {"reason": reason})
+            self._not_listening = reason
+            return is_taken
+        self._not_listening = ""
+        return True
 
 
 @asynccontextmanager

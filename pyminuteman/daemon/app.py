@@ -10,8 +10,10 @@ from typing import Any, Final
 import trio
 
 from pyminuteman.config.settings import Configuration
+from pyminuteman.controller.dns import HELD_SOCKETS
 from pyminuteman.controller.restart import announce_shutdown
 from pyminuteman.daemon.heap import collect_daily, trim_heap
+from pyminuteman.daemon.held_sockets import held_sockets
 from pyminuteman.daemon.notify import Notifier
 from pyminuteman.daemon.reloading import Reloader
 from pyminuteman.daemon.signals import SIGNALS, SignalHandler
@@ -34,6 +36,7 @@ async def run(
         MinutemanError: The node cannot be started.
     """
     notifier = Notifier.from_environment()
+    HELD_SOCKETS.set(held_sockets(notifier, config.names.dns_bind))
     with trio.open_signal_receiver(*SIGNALS) as signals:
         async with trio.open_nursery() as outer:
             handler = SignalHandler(notifier, outer.cancel_scope)

@@ -11,7 +11,8 @@ from __future__ import annotations
 import os
 import socket
 import time
-from collections.abc import MutableMapping
+from array import array
+from collections.abc import MutableMapping, Sequence
 from typing import Final, Self
 
 import trio
@@ -105,6 +106,14 @@ class Notifier:
         self._status = _line(why)
         self._flush([f"EXTEND_TIMEOUT_USEC={_START_USEC}"])
 
+    def hold(self, name: str, descriptors: Sequence[int]) -> None:
+        """Ask the manager to pass these on to the next process of this service. It ignores those that it has already."""
+        self._flush(["FDSTORE=1", f"FDNAME={name}"], descriptors)
+
+    def release(self, name: str) -> None:
+        """Ask the manager to close the descriptors that it holds under this name."""
+        self._flush(["FDSTOREREMOVE=1", f"FDNAME={name}"])
+
     async def keep(self) -> None:
         """Ping the watchdog at twice the required rate, and retry undelivered messages, until cancelled."""
         while self.has_manager:
@@ -122,12 +131,13 @@ class Notifier:
         self._status = _line(status) or self._status
         self._flush([])
 
-    def _flush(self, more: list[str]) -> None:
+    def _flush(self, more: list[str], descriptors: Sequence[int] = ()) -> None:
         lines = [*self._state, *([f"STATUS={self._status}"] if self._status != self._sent_status else []), *more]
         if self._socket is None or not lines:
             return
+        rights = [(socket.SOL_SOCKET, socket.SCM_RIGHTS, array("i", descriptors))] if descriptors else []
         try:
-            self._socket.sendto("\n".join(lines).encode("utf-8", "replace"), self._address)
+            self._socket.sendmsg(["\n".join(lines).encode("utf-8", "replace")], rights, 0, self._address)
         except OSError as error:  # its queue is full, or it is gone, perhaps only re-executing
             self._failed(str(error))
             return

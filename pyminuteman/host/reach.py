@@ -28,7 +28,7 @@ _WHY_PORT: Final = "nodes use the gossip port for small messages over UDP and fo
 _WHY_API_PORT: Final = (
     "the API listens on this port as well as on its socket. If the port cannot be bound, the daemon does not start"
 )
-_WHY_DNS_PORT: Final = "VIP names are served there, over UDP and TCP: if the port cannot be bound, the daemon does not start"
+_WHY_DNS_PORT: Final = "VIP names are served there, over UDP and TCP. 'minuteman status' says whether the daemon has the port"
 _BOTH: Final = ((socket.SOCK_DGRAM, "udp"), (socket.SOCK_STREAM, "tcp"))
 _WHY_UDP: Final = (
     "nodes probe each other over UDP. If UDP is blocked, this node is marked down and all nodes stop using its backends"

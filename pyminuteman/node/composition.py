@@ -151,9 +151,11 @@ def reader_of(source: SourceConfig, node: NodeConfig | None = None, membership: 
         return PushSource(f"push:{source.name}")
     reader = parse_source(source.place if node is None else _with_agent(source, node))
     if source.kind == "docker" and membership is not None:
+        from pyminuteman.sources.docker.local_names import LocalNames  # noqa: PLC0415 - it needs an extra
         from pyminuteman.sources.docker.source import DockerSource  # noqa: PLC0415 - it needs an extra
 
         assert isinstance(reader, DockerSource)  # by its kind
+        reader.local_names = LocalNames()
         reader.member_addresses = lambda: (membership.me.endpoint.address, *membership.me.addresses)
     return reader
 

@@ -43,6 +43,7 @@ class Configurator:
 
     Attributes:
         config: The effective configuration.
+        readers: The sources in use, by name.
         kept_keys: A warning about keys that have left the file and are still accepted; empty if there are none.
 
     Raises:
@@ -54,6 +55,7 @@ class Configurator:
     ) -> None:
         self.config = config
         self.kept_keys = ""
+        self.readers: dict[str, Source] = {}
         self._runner = runner
         self._set_policy = set_policy
         self._removed: tuple[SourceConfig, ...] = ()
@@ -150,6 +152,8 @@ class Configurator:
         self._runner.wake()
 
     def _set_sources(self, readers: Mapping[str, Source]) -> None:
+        known = {**self.readers, **readers}
+        self.readers = {source.name: known[source.name] for source in self.config.sources}
         runner = self._runner
 
         def make_runner(name: str, source: Source) -> SourceRunner:

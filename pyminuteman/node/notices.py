@@ -9,6 +9,7 @@ from typing import Final, NoReturn
 import trio
 
 from pyminuteman.addresses import WILDCARDS, HostPort
+from pyminuteman.controller.dns import NameServer
 from pyminuteman.host.journal import Journal
 from pyminuteman.membership import Membership
 from pyminuteman.node.configurator import Configurator
@@ -31,6 +32,13 @@ _COUNTED: Final = {
         "this node's identity or its members cannot be stored. Check the free space and the owner of node.state_directory",
     ),
 }
+
+
+def name_collisions(configurator: Configurator, server: NameServer) -> Iterator[tuple[str, str]]:
+    """The names that VIPs take from this host's containers."""
+    for reader in configurator.readers.values():
+        if local_names := getattr(reader, "local_names", None):  # importing Docker's source needs an extra
+            yield from (("dns", text) for text in local_names.collisions(server.names))
 
 
 class Notices:

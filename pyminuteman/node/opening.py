@@ -40,7 +40,7 @@ from pyminuteman.node.errors import NotNow
 from pyminuteman.node.fake_checks import FakeChecks
 from pyminuteman.node.joining import keep_keys
 from pyminuteman.node.node import CLOSED, BlockingNode, Node, Parts, parts_of
-from pyminuteman.node.notices import Notices
+from pyminuteman.node.notices import Notices, name_collisions
 from pyminuteman.node.serving import serving
 from pyminuteman.node.shared_kernel import SharedKernel
 from pyminuteman.node.sole_node import be_sole_node
@@ -199,6 +199,8 @@ async def _open_parts(request: Request, kernel: TableBackend | None, stack: Asyn
         dns_metrics=names.metrics if names else dict,
         reporters=[notices.problems, common.problems, names.problems if names else tuple],
     )
+    if names:
+        running.reporters.append(partial(name_collisions, configurator, names))
     nursery = await stack.enter_async_context(open_background())
     nursery.start_soon(configurator.declare_sources)
     if request.is_program:

@@ -188,6 +188,16 @@ class Responder:
         self.counters["truncated"] += bool(wire[2] & 0x02)
         return query[:_ID_BYTES] + wire[_ID_BYTES:]
 
+    def failure(self, query: bytes) -> bytes | None:
+        """SERVFAIL for a valid query about our zones, and None for any other message. Nothing is counted."""
+        if len(query) < _HEADER.size or query[2] & 0x80:
+            return None
+        if self._make(query, stream=False)[1] not in {"noerror", "nodata", "nxdomain"}:
+            return None
+        response = dns.message.make_response(dns.message.from_wire(query), our_payload=PAYLOAD_MAX_BYTES, pad=0)
+        response.set_rcode(dns.rcode.SERVFAIL)
+        return response.to_wire()
+
     def _make(self, query: bytes, *, stream: bool) -> tuple[bytes, str]:
         _, flags, questions, answers, authorities, additionals = _HEADER.unpack_from(query)
         if dns.opcode.from_flags(flags) != dns.opcode.QUERY:
@@ -198,7 +208,7 @@ class Responder:
             message = dns.message.from_wire(query)
         except dns.message.UnknownTSIGKey:
             return _bare(flags, dns.rcode.NOTAUTH)
-        except (dns.exception.DNSException, ValueError):
+        except Exception:  # noqa: BLE001 - a query can make dnspython run the parser of any type of record
             return _bare(flags, dns.rcode.FORMERR)
         response = dns.message.make_response(message, our_payload=PAYLOAD_MAX_BYTES, pad=0)
         response.ednsflags |= message.ednsflags & dns.flags.DO  # RFC 3225, section 3: copied even if nothing is signed

@@ -5,21 +5,25 @@ With two, musl would ask both at once and take the first answer, which may be th
 
 from __future__ import annotations
 
-import re
 import socket
 from contextlib import suppress
 from ipaddress import ip_address
+from math import inf
 from pathlib import Path
 from typing import Final
 
 import trio
 
-_SERVER: Final = re.compile(r"^nameserver[ \t]+([^\s;#]+)", re.MULTILINE)
-_SERVERS_MAX: Final = 3
-"""As many as glibc uses (resolv.conf(5)). Without any, the server is this host."""
+from pyminuteman.vips.resolv_conf import RESOLV_CONF, ResolverSettings, read_resolv_conf
+
+_SILENT_SECONDS: Final = 30.0
+"""How long a silent server is asked last. After that, one query tries it in its own place."""
+_DATAGRAM_BYTES: Final = 512
+_TRUNCATED_RESPONSE: Final = 0x82
 _HEADER_BYTES: Final = 12
 _MESSAGE_MAX_BYTES: Final = 65535
 SERVFAIL, REFUSED = 2, 5
+_NOTIMP: Final = 4
 
 
 def rcode_of(message: bytes) -> int:
@@ -35,26 +39,42 @@ def may_forward(client: str, asked: str) -> bool:
 class Forwarder:
     """Asks the servers of a ``resolv.conf`` in turn. The file is read for each query, since DHCP and VPNs change it."""
 
-    def __init__(self, path: Path = Path("/etc/resolv.conf"), port: int = 53, timeout_seconds: float = 2.0) -> None:
+    def __init__(self, path: Path = RESOLV_CONF, port: int = 53, timeout_seconds: float | None = None) -> None:
         self._path, self._port, self._timeout_seconds = path, port, timeout_seconds
+        self._heard_at: dict[str, float] = {}
+        self._silent_until: dict[str, float] = {}
+        self._turn = 0
 
     async def ask(self, query: bytes, *, stream: bool) -> bytes | None:
         """The first useful answer, or else the last one; None if no server has answered."""
-        answer = None
-        for server in self._servers():
-            with trio.move_on_after(self._timeout_seconds), suppress(OSError, trio.BrokenResourceError):
-                reply = await self._exchange(server, query, stream=stream)
-                if len(reply) >= _HEADER_BYTES and reply[:2] == query[:2]:
-                    answer = reply
-            if answer is not None and rcode_of(answer) not in {SERVFAIL, REFUSED}:
+        settings, began, answer = read_resolv_conf(self._path), trio.current_time(), None
+        servers = self._in_order(settings) * settings.attempts
+        for at, server in enumerate(servers):
+            reply = b""
+            with (
+                trio.move_on_after(self._timeout_seconds or settings.timeout_seconds),
+                suppress(OSError, ValueError, trio.BrokenResourceError),
+            ):
+                reply = await self._exchange(server, query, stream=stream or settings.uses_tcp)
+            if not _answers(reply, query):
+                continue
+            answer = _as_datagram(reply, query) if settings.uses_tcp and not stream else reply
+            self._heard_at[server] = trio.current_time()
+            self._silent_until.pop(server, None)
+            if rcode_of(reply) not in {SERVFAIL, _NOTIMP, REFUSED}:
+                # Only now is it known that the name was not the reason for the others' silence.
+                silent = [other for other in servers[:at] if self._heard_at.get(other, -inf) < began]
+                self._silent_until.update(dict.fromkeys(silent, trio.current_time() + _SILENT_SECONDS))
                 break
         return answer
 
-    def _servers(self) -> list[str]:
-        with suppress(OSError):
-            if found := _SERVER.findall(self._path.read_text(encoding="ascii", errors="replace")):
-                return found[:_SERVERS_MAX]
-        return ["127.0.0.1"]
+    def _in_order(self, settings: ResolverSettings) -> list[str]:
+        self._turn = (self._turn + 1) % len(settings.servers) if settings.rotates else 0
+        servers, now = settings.servers[self._turn :] + settings.servers[: self._turn], trio.current_time()
+        ordered = sorted(servers, key=lambda server: self._silent_until.get(server, -inf) > now)
+        if ordered[0] in self._silent_until:  # other queries keep away while this one tries it
+            self._silent_until[ordered[0]] = now + _SILENT_SECONDS
+        return ordered
 
     async def _exchange(self, server: str, query: bytes, *, stream: bool) -> bytes:
         """Each query has a socket, and so a random port, of its own (RFC 5452)."""
@@ -64,7 +84,9 @@ class Forwarder:
             await sock.connect(place)
             if not stream:
                 await sock.send(query)
-                return await sock.recv(_MESSAGE_MAX_BYTES)
+                while True:
+                    if _answers(reply := await sock.recv(_MESSAGE_MAX_BYTES), query):
+                        return reply
             await trio.SocketStream(sock).send_all(len(query).to_bytes(2, "big") + query)
             reply = b""
             while len(reply) < 2 + int.from_bytes(reply[:2], "big"):
@@ -72,3 +94,12 @@ class Forwarder:
                     return b""
                 reply += piece
             return reply[2:]
+
+
+def _answers(reply: bytes, query: bytes) -> bool:
+    return len(reply) >= _HEADER_BYTES and reply[:2] == query[:2]
+
+
+def _as_datagram(reply: bytes, query: bytes) -> bytes:
+    """A reply that came over TCP, or, if it is too long, one that makes the client use TCP too (RFC 1035, 4.2.1)."""
+    return reply if len(reply) <= _DATAGRAM_BYTES else query[:2] + bytes([query[2] | _TRUNCATED_RESPONSE, 0]) + query[4:]

@@ -12,9 +12,11 @@ A UDP answer comes from the address that was asked, even if the server listens o
 
 from __future__ import annotations
 
+import logging
 import math
 import socket
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final, cast
@@ -25,6 +27,7 @@ from pyminuteman.addresses import IPV6, Endpoint, parse_address
 from pyminuteman.errors import ConfigurationError
 from pyminuteman.vips.dns import Responder
 from pyminuteman.vips.dns_forwarder import REFUSED, SERVFAIL, Forwarder, may_forward, rcode_of
+from pyminuteman.vips.dns_places import Places
 
 _BACKLOG: Final = 64
 _LENGTH_BYTES: Final = 2
@@ -33,11 +36,13 @@ _PORT_TRIES: Final = 32
 _IP_PKTINFO: Final = 8  # the socket module has it only from Python 3.12
 _ANCILLARY_BYTES: Final = 64
 _FORWARDING_MAX: Final = 256
-"""Datagrams that wait for the host's resolvers; each takes a descriptor. Further ones are answered with SERVFAIL."""
+"""Datagrams that wait for the host's resolvers, with a descriptor each, or for the first names. One without a place gets SERVFAIL."""
+_RECURSION_AVAILABLE: Final = 0x80
 _ERROR_PAUSE_SECONDS: Final = 0.05
 """Pause after a receive error, so that a persistent one does not spin."""
 
 _Ancillary = list[tuple[int, int, bytes]]
+_log = logging.getLogger("pyminuteman.vips")
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,6 +69,16 @@ class ServerLimits:
                 raise ConfigurationError(None, f"dns.{key}", f"{value!r} is not a number above 0")
 
 
+@dataclass(frozen=True, slots=True)
+class _Reply:
+    """The answer that can be given at once, and perhaps a way to wait for a better one."""
+
+    at_once: bytes
+    recursive: bool
+    better: Callable[[], Awaitable[bytes | None]] | None = None
+    is_forwarded: bool = False
+
+
 class DNSServer:
     """Serves DNS over UDP and TCP on one or more endpoints.
 
@@ -73,6 +88,8 @@ class DNSServer:
             ``connections_refused``, ``connections_timed_out``, ``connections_broken``, ``messages`` over TCP.
         forwarder: If it is set, queries for other zones go there, and are counted in ``forwarding``.
         forwarding: ``forwarded``, and ``forwarding_failed`` for those that got no answer or had no room.
+        inherited: Sockets that are bound already. Copies of them are used instead of new ones.
+        on_bound: Is given the descriptors of the sockets when serving begins.
     """
 
     def __init__(self, responder: Responder, endpoints: Sequence[Endpoint], limits: ServerLimits | None = None) -> None:
@@ -83,7 +100,13 @@ class DNSServer:
         self._limits = ServerLimits() if limits is None else limits
         self.forwarder: Forwarder | None = None
         self.forwarding: Final = {"forwarded": 0, "forwarding_failed": 0}
-        self._waiting = 0
+        self.inherited: Sequence[socket.socket] = ()
+        self.on_bound: Callable[[Sequence[int]], object] = tuple
+        self._places = Places()
+        self._has_names = trio.Event()
+        self._has_names.set()
+        self._names_deadline = -math.inf
+        self._faults: set[type] = set()
         self._open: dict[str, int] = {}
         outcomes = ("datagrams", "oversized", "unsent", "receive_errors", "messages")
         endings = ("connections", "connections_refused", "connections_timed_out", "connections_broken")
@@ -94,6 +117,10 @@ class DNSServer:
         """The number of open TCP connections."""
         return sum(self._open.values())
 
+    def hold_until(self, has_names: trio.Event, seconds: float) -> None:
+        """Make queries about our zones wait for the event. From ``seconds`` after this call, they get SERVFAIL instead."""
+        self._has_names, self._names_deadline = has_names, trio.current_time() + seconds
+
     async def run(self, *, task_status: trio.TaskStatus[tuple[Endpoint, ...]] = trio.TASK_STATUS_IGNORED) -> None:
         """Serve until cancelled. ``nursery.start`` returns the endpoints once they are bound.
 
@@ -103,8 +130,9 @@ class DNSServer:
         pairs: list[tuple[trio.socket.SocketType, trio.socket.SocketType]] = []
         try:
             for endpoint in self.endpoints:
-                pairs.append(await _bind(endpoint))  # noqa: PERF401 - those bound already are closed when one is not
+                pairs.append(await _bind(endpoint, self.inherited))  # noqa: PERF401 - those bound already are closed when one is not
             self.endpoints = tuple(Endpoint(*stream.getsockname()[:2]) for stream, _ in pairs)
+            self.on_bound([one.fileno() for pair in pairs for one in pair])
             async with trio.open_nursery() as nursery:
                 for _, datagrams in pairs:
                     nursery.start_soon(self._answer_datagrams, datagrams, nursery)
@@ -128,18 +156,27 @@ class DNSServer:
             if len(query) > self._limits.query_max_bytes:
                 self.counters["oversized"] += 1
                 continue
-            answer = self._responder.answer(query)
-            if answer is None:
-                continue
-            asked, source = _asked(ancillary)
-            send = partial(self._send, datagrams, source, peer)
-            if not self._takes_over(answer, cast("tuple[str, int]", peer)[0], asked):
-                await send(answer)
-            elif self._waiting < _FORWARDING_MAX:
-                self._waiting += 1
-                nursery.start_soon(self._forward_datagram, query, answer, send)
-            else:
-                await send(self._failure(answer))
+            with self._contained():
+                (asked, source), client = _asked(ancillary), cast("tuple[str, int]", peer)[0]
+                recursive = self._is_recursive(client, asked)
+                if (reply := self._reply(query, stream=False, recursive=recursive)) is None:
+                    continue
+                send = partial(self._send, datagrams, source, peer)
+                if reply.better is not None and (place := self._places.take(client, _FORWARDING_MAX)):
+                    nursery.start_soon(self._send_later, reply, client, place, send)
+                else:
+                    await send(self._finish(reply, None))
+
+    @contextmanager
+    def _contained(self) -> Iterator[None]:
+        """Let an unforeseen error cost only its query. Each kind is logged once, since a client can repeat it at will."""
+        try:
+            yield
+        except Exception as error:
+            self.counters["unsent"] += 1
+            if type(error) not in self._faults:
+                self._faults.add(type(error))
+                _log.exception("a DNS query could not be answered")
 
     async def _send(self, datagrams: trio.socket.SocketType, source: _Ancillary, peer: Any, answer: bytes) -> None:
         with trio.move_on_after(self._limits.idle_seconds) as scope:
@@ -149,26 +186,44 @@ class DNSServer:
                 self.counters["unsent"] += 1
         self.counters["unsent"] += scope.cancelled_caught
 
-    def _takes_over(self, answer: bytes, client: str, asked: str) -> bool:
-        """Whether the query is forwarded instead of being refused. If so, it is counted as that."""
-        if self.forwarder is None or rcode_of(answer) != REFUSED or not may_forward(client, asked):
-            return False
+    def _is_recursive(self, client: str, asked: str) -> bool:
+        return self.forwarder is not None and may_forward(client, asked)
+
+    def _reply(self, query: bytes, *, stream: bool, recursive: bool) -> _Reply | None:
+        if not self._has_names.is_set() and (failure := self._responder.failure(query)):
+            return _Reply(failure, recursive, partial(self._await_names, query, stream=stream))
+        answer = self._responder.answer(query, stream=stream)
+        if answer is None:
+            return None
+        if not recursive or rcode_of(answer) != REFUSED:
+            return _Reply(answer, recursive)
+        assert self.forwarder is not None  # or no client would get recursion
         self._responder.counters["refused"] -= 1
         self.forwarding["forwarded"] += 1
-        return True
+        failure = answer[:3] + bytes([answer[3] - REFUSED + SERVFAIL]) + answer[4:]
+        return _Reply(failure, recursive, partial(self.forwarder.ask, query, stream=stream), is_forwarded=True)
 
-    async def _forward_datagram(self, query: bytes, refusal: bytes, send: Callable[[bytes], Awaitable[None]]) -> None:
+    async def _await_names(self, query: bytes, *, stream: bool) -> bytes | None:
+        with trio.move_on_at(self._names_deadline):
+            await self._has_names.wait()
+        return self._responder.answer(query, stream=stream) if self._has_names.is_set() else None
+
+    async def _send_later(
+        self, reply: _Reply, client: str, place: trio.CancelScope, send: Callable[[bytes], Awaitable[None]]
+    ) -> None:
+        better = None
         try:
-            await send(await self._forward(query, refusal, stream=False))
+            with place, self._contained():
+                better = await reply.better() if reply.better else None
+            await send(self._finish(reply, better))
         finally:
-            self._waiting -= 1
+            self._places.release(client, place)
 
-    async def _forward(self, query: bytes, refusal: bytes, *, stream: bool) -> bytes:
-        return (self.forwarder and await self.forwarder.ask(query, stream=stream)) or self._failure(refusal)
-
-    def _failure(self, refusal: bytes) -> bytes:
-        self.forwarding["forwarding_failed"] += 1
-        return refusal[:3] + bytes([refusal[3] - REFUSED + SERVFAIL]) + refusal[4:]
+    def _finish(self, reply: _Reply, better: bytes | None) -> bytes:
+        """The answer to send. RA says that this client can have recursion, whether or not it was used (RFC 1034, 4.3.1)."""
+        self.forwarding["forwarding_failed"] += reply.is_forwarded and better is None
+        answer = better or reply.at_once
+        return answer[:3] + bytes([answer[3] | _RECURSION_AVAILABLE]) + answer[4:] if reply.recursive else answer
 
     async def _answer_stream(self, stream: trio.SocketStream) -> None:
         async with stream:
@@ -208,11 +263,13 @@ class DNSServer:
             if not query:
                 return
             self.counters["messages"] += 1
-            answer = self._responder.answer(query, stream=True)
+            answer = None
+            with self._contained():
+                recursive = self._is_recursive(client, stream.socket.getsockname()[0])
+                if reply := self._reply(query, stream=True, recursive=recursive):
+                    answer = self._finish(reply, await reply.better() if reply.better else None)
             if answer is None:
                 return
-            if self._takes_over(answer, client, stream.socket.getsockname()[0]):
-                answer = await self._forward(query, answer, stream=True)
             with trio.fail_after(self._limits.idle_seconds):
                 await stream.send_all(len(answer).to_bytes(_LENGTH_BYTES, "big") + answer)
 
@@ -241,8 +298,14 @@ async def _receive_exactly(stream: trio.SocketStream, size: int) -> bytes:
     return bytes(data)
 
 
-async def _bind(endpoint: Endpoint) -> tuple[trio.socket.SocketType, trio.socket.SocketType]:
+async def _bind(
+    endpoint: Endpoint, inherited: Sequence[socket.socket]
+) -> tuple[trio.socket.SocketType, trio.socket.SocketType]:
     """A listening TCP socket and a UDP socket on one port."""
+    held = {one.type: one for one in inherited if Endpoint(*one.getsockname()[:2]) == endpoint}
+    if held.keys() == {socket.SOCK_STREAM, socket.SOCK_DGRAM}:
+        adopt = trio.socket.from_stdlib_socket
+        return adopt(held[socket.SOCK_STREAM].dup()), adopt(held[socket.SOCK_DGRAM].dup())
     for left in reversed(range(_PORT_TRIES)):
         stream = await _bind_one(endpoint, trio.socket.SOCK_STREAM)
         try:
@@ -275,7 +338,7 @@ async def _bind_one(endpoint: Endpoint, kind: socket.SocketKind) -> trio.socket.
             sock.listen(_BACKLOG)
     except OSError as error:
         what = "TCP" if kind == trio.socket.SOCK_STREAM else "UDP"
-        raise ConfigurationError(None, "dns.listen", f"{endpoint} cannot be bound for {what}: {error.strerror}") from None
+        raise ConfigurationError(None, "dns.listen", f"{endpoint} cannot be bound for {what}: {error.strerror}") from error
     else:
         bound = True
         return sock

@@ -17,6 +17,7 @@ import trio
 
 from pyminuteman.addresses import Endpoint
 from pyminuteman.controller.dns import open_names
+from pyminuteman.vips import dns_server
 from pyminuteman.vips.desired import DesiredState, NameRecord
 from tests.conftest import ROOT
 from tests.support.tools import tool
@@ -96,7 +97,9 @@ async def test_names_are_in_the_zone_that_every_daemon_has_and_in_the_configured
 
 
 @pytest.mark.trio
-async def test_a_busy_dns_port_is_retried_without_blocking() -> None:
+async def test_an_address_that_is_not_there_yet_is_retried_without_blocking(monkeypatch: pytest.MonkeyPatch) -> None:
+    bind = dns_server._bind
+    monkeypatch.setattr(dns_server, "_bind", lambda place, held: bind(Endpoint("192.0.2.153", place.port), held))
     told: list[tuple[str, str]] = []
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as other:
         other.bind((ADDRESS, 0))
@@ -107,8 +110,9 @@ async def test_a_busy_dns_port_is_retried_without_blocking() -> None:
             assert names is not None
             names.publish(DesiredState(names={"foo": NameRecord(("11.0.0.1",))}))
             assert [kind for kind, _ in told] == ["host"]
-            assert "Address already in use" in told[0][1]
-            assert told[0][1].startswith(f"DNS queries are not answered yet: names.dns_bind: {ADDRESS}:{port} ")
+            assert "Cannot assign requested address" in told[0][1]
+            assert told[0][1].startswith(f"DNS queries are not answered yet: names.dns_bind: 192.0.2.153:{port} ")
+            monkeypatch.undo()
             other.close()
             with trio.fail_after(PATIENCE_SECONDS):
                 while True:

@@ -124,14 +124,17 @@ async def test_a_contact_without_an_address():
         assert "nowhere.invalid:61420 cannot be resolved" in await problem(node, "contact")
 
 
-async def test_a_dns_port_that_is_taken_is_a_problem_until_it_is_free(monkeypatch):
+async def test_a_dns_port_that_is_taken_is_left_to_its_owner(monkeypatch):
     monkeypatch.setattr(dns, "_RETRY_SECONDS", 0.05)
     with socket.create_server(("127.0.0.1", 0)) as taken:
         settings = {"names": {"dns_bind": f"127.0.0.1:{taken.getsockname()[1]}"}}
         async with open_node(kernel=FakeKernel(), settings=settings) as node:
             assert "names.dns_bind" in await problem(node, "dns")
+            place = taken.getsockname()
             taken.close()
-            await problem(node, "dns", is_there=False)
+            await trio.sleep(0.3)
+            socket.create_server(place).close()
+            assert "restart this node" in await problem(node, "dns")
 
 
 async def test_a_key_that_has_left_the_file_and_is_still_accepted(tmp_path):

@@ -107,7 +107,7 @@ def follow_the_page(image: str) -> None:
         run("modprobe", "ip_vs")  # the guest's modules are under /run, and the engine has another /run
         for command in (*modules_and_sysctls, start):
             shell(command.removeprefix("modprobe ip_vs && "))
-        server, zone = re.findall(r"dns(?:_search)?: (\S+)", advice)
+        server, zone = re.findall(r"dns(?:_search)?: \[?([^\s,]+)", advice)
         engine.run("first", {"minuteman.name": "web"}, "-p", "80")
         engine.run("client", {}, "--dns", server, "--dns-search", zone, "--dns-opt", "ndots:1")
         wait_for("first")

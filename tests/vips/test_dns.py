@@ -436,3 +436,12 @@ def test_query_outcomes_are_counted() -> None:
 def test_an_invalid_zone_is_refused(settings: dict[str, object], reason: str) -> None:
     with pytest.raises(ConfigurationError, match=reason):
         ZoneConfig(**settings)  # type: ignore[arg-type]
+
+
+def test_only_queries_about_our_zones_have_a_failure() -> None:
+    on, ours = Responder(), query(FOO, "A")
+    failure = on.failure(ours.to_wire())
+    assert failure is not None
+    assert ours.is_response(dns.message.from_wire(failure))
+    assert dns.message.from_wire(failure).rcode() == dns.rcode.SERVFAIL
+    assert [on.failure(other) for other in (b"", failure, query("example.org", "A").to_wire())] == [None] * 3

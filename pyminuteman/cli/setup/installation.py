@@ -25,15 +25,18 @@ from pyminuteman.cli.terminal import clean, out
 from pyminuteman.config.document import read_config
 from pyminuteman.config.settings import Configuration
 from pyminuteman.errors import ConfigurationError
-from pyminuteman.host.reach import probe_tcp
+from pyminuteman.host.findings import Severity
+from pyminuteman.host.reach import check_dns_port, probe_tcp
 from pyminuteman.host.survey import global_addresses
 from pyminuteman.membership.security.key_file import load_key_file, save_key_file
 from pyminuteman.membership.security.keys import Key
 from pyminuteman.plain.fields import Invalid, place_text
 from pyminuteman.routes import is_loopback
+from pyminuteman.vips.resolv_conf import read_resolv_conf
 
 _HOST_DNS: Final = "127.0.0.153"
 """For a host without containers. systemd-resolved has 127.0.0.53 and 127.0.0.54, and other resolvers 127.0.0.1."""
+_DNS_PORT: Final = 53
 _CONTACTS_MAX: Final = 5
 _POLL_SECONDS: Final = 0.3
 _CONNECT_SECONDS: Final = 4.0
@@ -97,14 +100,23 @@ def write_node(path: Path, keys: Sequence[Key], settings: Mapping[str, Any], *, 
 def _names(*, docker: bool) -> dict[str, Any]:
     """The settings of the DNS server, if anything on this host would ask it."""
     if not docker:
-        return {"names.dns_bind": _HOST_DNS} if machine.has_resolved() else {}
+        return {"names.dns_bind": _HOST_DNS} if machine.has_resolved() and _may_serve_dns(_HOST_DNS) else {}
     # Containers of every bridge network reach the gateway of the default one, which is the same on nearly all hosts.
     gateway = next((one.address for one in global_addresses() if one.device == "docker0"), None)
     if gateway is None:
         raise Stopped(
             "Docker has no docker0 bridge, which containers need to look up the names of VIPs. Start Docker, and run this again"
         )
-    return {"names.dns_bind": gateway, "names.forward": True}
+    return {"names.dns_bind": gateway, "names.forward": True} if _may_serve_dns(gateway) else {}
+
+
+def _may_serve_dns(address: str) -> bool:
+    """Whether no other program has the port. If one has, say what to do."""
+    server = Endpoint(address, _DNS_PORT)
+    is_taken = check_dns_port(server).severity is Severity.INFO
+    if is_taken:
+        say(*texts.dns_port_taken(server))
+    return not is_taken
 
 
 def start(path: Path, config: Configuration) -> bool:
@@ -231,8 +243,10 @@ def token_of(config: Configuration) -> Token:
 def advise(path: Path, config: Configuration) -> None:
     """Say how to make the first VIP."""
     server = config.names.dns_bind
-    if has_docker(config) and server is not None:
-        say("", *texts.container_advice(server.address))
+    if has_docker(config):
+        # A container's resolver can ask no other port.
+        address = server.address if server is not None and server.port == _DNS_PORT else None
+        say("", *texts.container_advice(address, read_resolv_conf().search))
     else:
         say(
             "",

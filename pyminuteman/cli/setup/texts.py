@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import re
+from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 from pyminuteman.addresses import Endpoint
@@ -82,19 +83,34 @@ def resolved_drop_in(server: Endpoint, zone: str) -> str:
     return "\n".join(lines) + "\n"
 
 
-def container_advice(dns_address: str) -> list[str]:
-    """How containers become a VIP, and how others find it."""
+def dns_port_taken(server: Endpoint) -> list[str]:
+    """What to do on a host that has a DNS server already."""
     return [
+        f"Another program has {server}, so this node gets no DNS server, and VIPs cannot be looked up by name here.",
+        f'To change that, set names.dns_bind = "{server.address}:5300", and let that program forward {DEFAULT_ZONE} there.',
+    ]
+
+
+def container_advice(dns_address: str | None, search: Sequence[str] = ()) -> list[str]:
+    """How containers become a VIP, and how others find it. ``dns_search`` replaces the host's domains, so it repeats them."""
+    labelling = [
         "To make a Compose service the VIP web, publish its port and give it a label:",
         "",
         '    ports: ["80"]',
         "    labels: {minuteman.name: web}",
+    ]
+    if dns_address is None:
+        return labelling
+    others = [domain for domain in search if domain != CONTAINER_ZONE and re.fullmatch(r"\w[\w.-]*", domain)]
+    domains = f"[{', '.join([CONTAINER_ZONE, *others])}]" if others else CONTAINER_ZONE
+    return [
+        *labelling,
         "",
         "A service with this block reaches it as http://web, on any host:",
         "",
         f"    dns: {dns_address}",
-        f"    dns_search: {CONTAINER_ZONE}",
+        f"    dns_search: {domains}",
         '    dns_opt: ["ndots:1"]',
         "",
-        "A service that is itself called web in the client's project hides the VIP, so give it another name.",
+        "For such a client, the VIP wins over a service called web in its own project. 'minuteman status' names each collision.",
     ]

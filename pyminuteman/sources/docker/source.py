@@ -56,6 +56,7 @@ from pyminuteman.sources.docker.containers import (
     with_gateway_bridge,
 )
 from pyminuteman.sources.docker.listening import Listening, without
+from pyminuteman.sources.docker.local_names import LocalNames
 from pyminuteman.sources.docker.own_ports import own_ports
 from pyminuteman.sources.docker.pid_file import PidFile
 from pyminuteman.sources.docker.vips import ContainerVIPs, HostNetwork
@@ -117,6 +118,7 @@ class DockerSource:
 
     Attributes:
         member_addresses: Returns the addresses of this host's node, first the one that the membership uses.
+        local_names: If it is set, it is told about all containers.
 
     Raises:
         ConfigurationError: The URL or a TLS file is invalid.
@@ -130,6 +132,7 @@ class DockerSource:
         self._random = Random() if random is None else random  # noqa: S311 - for jitter
         self._backoff = backoff
         self.member_addresses: Callable[[], Sequence[str]] = tuple
+        self.local_names: LocalNames | None = None
         names = ("streams", "events", "lists", "looks", "containers", "left_out", "too_large", "failures", "states")
         self.status = SourceStatus(counters=dict.fromkeys(names, 0))
         socket = self.options.http.unix_socket
@@ -262,6 +265,8 @@ class _Session:
                             partial(self._follow, response, watchdog, nursery),
                         ):
                             nursery.start_soon(self._do, work, nursery)
+                        if self._source.local_names is not None:
+                            nursery.start_soon(self._source.local_names.follow, self._description)
         if self._failure is not None:
             raise self._failure
         if not has_begun:
@@ -298,6 +303,8 @@ class _Session:
                 event = read_event(line)
                 if event is None:
                     continue
+                if self._source.local_names is not None:
+                    self._source.local_names.apply(event)
                 is_changed, needs_inspection = self._memory.containers.apply(event)
                 if is_changed:
                     self._changed.set()
@@ -330,6 +337,8 @@ class _Session:
         self._memory.containers.expect_list()
         answer = await self._json(f"{self._prefix}/containers/json", {"all": "true"})
         self._counters["lists"] += 1
+        if self._source.local_names is not None:
+            self._source.local_names.listed(answer)
         async with trio.open_nursery() as inspections:
             for container_id in self._memory.containers.listed(answer):
                 inspections.start_soon(self._inspect, container_id, nursery)
@@ -412,7 +421,7 @@ class _Session:
     async def _container(self, container_id: str) -> Container | None:
         self._counters["looks"] += 1
         try:
-            container = read_container(await self._json(f"{self._prefix}/containers/{quote(container_id, safe='')}/json"))
+            container = read_container(await self._description(container_id))
         except HttpError as error:
             if error.status == _NOT_FOUND:
                 return None
@@ -432,6 +441,9 @@ class _Session:
             if _GATEWAY_BRIDGE in self._drivers:
                 return with_gateway_bridge(container, await self._json(f"{self._prefix}/networks/{_GATEWAY_BRIDGE}"))
         return container
+
+    async def _description(self, container_id: str) -> object:
+        return await self._json(f"{self._prefix}/containers/{quote(container_id, safe='')}/json")
 
     async def _json(self, path: str, query: Mapping[str, str] | None = None) -> Any:
         wait = _TIMEOUTS_PER_RESPONSE * self._options.http.timeout_seconds

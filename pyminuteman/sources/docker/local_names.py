@@ -1,0 +1,89 @@
+"""The names that the engine's own DNS gives to containers, and their collisions with the names of VIPs.
+
+On a user-defined network, Docker answers for each container's name and aliases (docs.docker.com/engine/network). A client with our
+search domain tries that domain first (resolv.conf(5), ``ndots``), and so gets the VIP of the same name instead.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Awaitable, Callable, Container, Iterator
+from http import HTTPStatus
+from typing import Final, NoReturn
+
+import trio
+
+from pyminuteman.errors import MinutemanError
+from pyminuteman.http_client import HttpError
+from pyminuteman.sources.docker.containers import Event
+from pyminuteman.sources.docker.labels import FRAMEWORK, read_labels
+from pyminuteman.sources.lenient_json import labels, rows, table, text
+from pyminuteman.vips.names import dns_name
+
+_ACTIONS: Final = frozenset({"start", "restart", "restore", "die", "died", "rename", "connect", "disconnect"})
+_WITHOUT_NAMES: Final = frozenset({"bridge", "host", "none", "podman"})
+_RETRY_SECONDS: Final = 2.0
+_log = logging.getLogger("pyminuteman.sources")
+
+
+class LocalNames:
+    """Follows all running containers, also those without labels. It does so on the side, so that no VIP waits for it."""
+
+    def __init__(self) -> None:
+        self._known: dict[str, tuple[str, set[str]]] = {}
+        self._stale: set[str] = set()
+        self._changed = trio.Event()
+
+    def listed(self, answer: object) -> None:
+        """Apply ``/containers/json``."""
+        self._stale.update(self._known, (text(row.get("Id")) for row in rows(answer) if row.get("State") == "running"))
+        self._changed.set()
+
+    def apply(self, event: Event) -> None:
+        if event.action in _ACTIONS:
+            self._stale.add(event.container)
+            self._changed.set()
+
+    async def follow(self, inspect: Callable[[str], Awaitable[object]]) -> NoReturn:
+        """Inspect the containers that have changed, one at a time."""
+        while True:
+            if self._stale:
+                await trio.sleep(_RETRY_SECONDS)
+            else:
+                await self._changed.wait()
+            stale, self._stale, self._changed = self._stale, set(), trio.Event()
+            for container_id in stale:
+                try:
+                    self._take(container_id, await inspect(container_id))
+                except MinutemanError as error:
+                    if isinstance(error, HttpError) and error.status == HTTPStatus.NOT_FOUND:
+                        self._known.pop(container_id, None)
+                    else:
+                        self._stale.add(container_id)
+                except Exception as error:  # noqa: BLE001 - one container must not stop the source
+                    _log.warning("the names of container %.12s cannot be read: %s", container_id, type(error).__name__)
+
+    def _take(self, container_id: str, answer: object) -> None:
+        self._known.pop(container_id, None)
+        row = table(answer)
+        if table(row.get("State")).get("Status") not in {"running", "paused"}:
+            return
+        container, names = text(row.get("Name")).removeprefix("/"), set[str]()
+        for network, place in table(table(row.get("NetworkSettings")).get("Networks")).items():
+            if network not in _WITHOUT_NAMES:
+                aliases = table(place).get("Aliases")
+                names.update([container], map(text, aliases if isinstance(aliases, list) else ()))
+        if names:
+            groups = read_labels(container, labels(table(row.get("Config")).get("Labels")), {}).groups
+            own = {dns_name(one.host) for group in groups for one in group.listens if not isinstance(one.host, str)}
+            # A name with a dot is tried as it is before any search domain.
+            self._known[container_id] = container, {f"{name.lower()}.{FRAMEWORK}" for name in names if "." not in name} - own
+
+    def collisions(self, vip_names: Container[str]) -> Iterator[str]:
+        """Describe each container that has the name of a VIP which its own labels do not ask for."""
+        found = [(name, container) for container, names in self._known.values() for name in names if name in vip_names]
+        for name, container in sorted(found):
+            yield (
+                f"the VIP {name} takes the name {name.partition('.')[0]} from the container {container}: clients on that "
+                "container's network reach the VIP instead if they have our dns_search line. Rename the VIP or the service"
+            )
