@@ -1,6 +1,6 @@
 # The same on every host: two web servers behind the VIP "web", and a client that asks for it once a second.
 services:
-  server: # not "web": Docker's own DNS would answer for that name, with the containers of this host only
+  server:
     image: busybox
     # It answers with its container's id. After the signal to stop it serves on, until all hosts have heard of that.
     command: sh -c "hostname > /tmp/index.html; trap 'sleep 3; exit' TERM; httpd -f -h /tmp & wait"
@@ -11,7 +11,7 @@ services:
   client:
     image: busybox
     command: sh -c "trap exit TERM; while sleep 1; do wget -q -O - http://web; done"
-    # The block that "minuteman init --docker" prints.
+    # The block that "minuteman init --docker" prints. It adds the host's own search domains to dns_search.
     dns: 172.17.0.1
     dns_search: docker.l4lb.minuteman.internal
     dns_opt: ["ndots:1"]

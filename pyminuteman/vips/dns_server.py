@@ -172,7 +172,7 @@ class DNSServer:
         """Let an unforeseen error cost only its query. Each kind is logged once, since a client can repeat it at will."""
         try:
             yield
-        except Exception as error:
+        except Exception as error:  # noqa: BLE001 - no query may end the node
             self.counters["unsent"] += 1
             if type(error) not in self._faults:
                 self._faults.add(type(error))

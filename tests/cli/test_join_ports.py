@@ -10,10 +10,10 @@ import pytest
 from pyminuteman.addresses import Endpoint
 from pyminuteman.cli import main
 from pyminuteman.cli.setup import installation
-from pyminuteman.cli.setup.token import Token
 from pyminuteman.membership import MemberStatus
 from pyminuteman.membership.security.key_file import save_key_file
 from pyminuteman.membership.security.keys import Key
+from pyminuteman.node.token import Token
 from tests.api.test_client import Running
 
 

@@ -12,13 +12,13 @@ from operator import attrgetter
 import pytest
 
 from pyminuteman.cli.setup import choices, texts
-from pyminuteman.cli.setup.token import Token, read_token, shared_settings
 from pyminuteman.config.document import read_config
 from pyminuteman.config.load import all_remarks, load_config
 from pyminuteman.errors import ConfigurationError
 from pyminuteman.host.survey import HostAddress
 from pyminuteman.membership.security.key_file import load_key_file
 from pyminuteman.membership.security.keys import Key
+from pyminuteman.node.token import Token, read_token, shared_settings
 from tests.conftest import ROOT
 
 TOKEN = Token((Key.generate(),), ("10.0.0.1:61420",), {"cluster.name": "shop \N{SHOPPING TROLLEY}"}, has_docker=True)

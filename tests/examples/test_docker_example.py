@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import re
+import socket
 import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
 
+import dns.message
 import pytest
 
 from benchmarks.sources.engine_restart import restart, two_hosts
@@ -20,6 +22,7 @@ from tests.examples.docker_story import HOSTS, RESOLVER, tell
 from tests.support.machines import Machines
 from tests.support.systemd import Systemd
 from tests.support.tools import needs, tool
+from tests.support.waiting import PATIENCE_SECONDS
 
 pytestmark = [needs(why_no_dockerd()), pytest.mark.kernel(timeout=1800)]
 
@@ -85,6 +88,26 @@ def test_init_gives_the_real_unit_the_rights_that_it_needs() -> None:
         systemd.until(lambda: systemd.run(*minuteman, "status", check=False).startswith("running"), "all works")
         systemd.run(*minuteman, "init", "--docker")
         assert systemd.show("minuteman", "MainPID") == pid, "a second run changes nothing"
+        with cluster.inside(0):
+            client = stack.enter_context(socket.socket(type=socket.SOCK_DGRAM))
+        _a_restart_loses_no_query(systemd, client)
+
+
+def _a_restart_loses_no_query(systemd: Systemd, client: socket.socket) -> None:
+    pid = systemd.show("minuteman", "MainPID")
+    systemd.control("restart", "--no-block", "minuteman")
+    systemd.until(lambda: systemd.show("minuteman", "MainPID") != pid, "the old daemon has ended")
+    client.settimeout(3 * PATIENCE_SECONDS)
+    client.connect(("172.17.0.1", 53))
+    client.send(dns.message.make_query("web.docker.l4lb.minuteman.internal", "A").to_wire())
+    answer = dns.message.from_wire(client.recv(512))
+    assert answer.answer, answer
+    assert systemd.show("minuteman", "NFileDescriptorStore") == "2"
+    systemd.run("sed", "-i", "s/172.17.0.1/0.0.0.0/", "/etc/minuteman/config.toml")
+    systemd.control("restart", "minuteman")
+    assert systemd.run("ss", "-Hlntu", "sport = :53").count("0.0.0.0:53") == 2, "the old sockets have made way"
+    systemd.control("stop", "minuteman")
+    assert not systemd.run("ss", "-Hlntu", "sport = :53"), "a stopped service frees the port"
 
 
 def test_a_container_on_an_ipvlan_is_reached_at_its_own_address(engine: Dockerd) -> None:

@@ -66,7 +66,9 @@ async def test_a_client_with_all_places_gives_one_up(tmp_path, monkeypatch):
     monkeypatch.setattr(dns_server, "_FORWARDING_MAX", 4)
     async with forwarding(tmp_path, "127.0.0.9") as server:
         real = server.forwarder.ask
-        monkeypatch.setattr(server.forwarder, "ask", lambda query, **how: trio.sleep(inf) if b"lost" in query else real(query, **how))
+        monkeypatch.setattr(
+            server.forwarder, "ask", lambda query, **how: trio.Event().wait() if b"lost" in query else real(query, **how)
+        )
         with socket.socket(type=socket.SOCK_DGRAM) as greedy:
             greedy.bind(("127.0.0.6", 0))
             for _ in range(6):

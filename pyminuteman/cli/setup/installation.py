@@ -20,7 +20,6 @@ from pyminuteman.api.client_errors import DaemonError
 from pyminuteman.cli.config_options import CONFIG, load
 from pyminuteman.cli.exit_codes import Stopped
 from pyminuteman.cli.setup import machine, texts
-from pyminuteman.cli.setup.token import Token, shared_settings
 from pyminuteman.cli.terminal import clean, out
 from pyminuteman.config.document import read_config
 from pyminuteman.config.settings import Configuration
@@ -30,6 +29,7 @@ from pyminuteman.host.reach import check_dns_port, probe_tcp
 from pyminuteman.host.survey import global_addresses
 from pyminuteman.membership.security.key_file import load_key_file, save_key_file
 from pyminuteman.membership.security.keys import Key
+from pyminuteman.node.token import Token, shared_settings
 from pyminuteman.plain.fields import Invalid, place_text
 from pyminuteman.routes import is_loopback
 from pyminuteman.vips.resolv_conf import read_resolv_conf

@@ -18,7 +18,6 @@ from pyminuteman.cli.exit_codes import NeedsRoot, Stopped
 from pyminuteman.cli.options import Seconds, examples
 from pyminuteman.cli.setup import choices, installation, machine
 from pyminuteman.cli.setup.installation import say
-from pyminuteman.cli.setup.token import Token, read_token
 from pyminuteman.cli.terminal import err, out
 from pyminuteman.cli.vips.options import AddressType
 from pyminuteman.config.settings import Configuration
@@ -27,6 +26,7 @@ from pyminuteman.errors import ConfigurationError
 from pyminuteman.host.survey import global_addresses, routed_networks
 from pyminuteman.membership.security.key_file import load_key_file
 from pyminuteman.membership.security.keys import Key
+from pyminuteman.node.token import Token, read_token
 from pyminuteman.routes import address_towards, is_own, outward_addresses
 
 _DEVICE: Final = "minuteman"
