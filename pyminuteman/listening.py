@@ -10,10 +10,11 @@ import errno
 import os
 import socket
 import stat
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
+from contextvars import ContextVar
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from pyminuteman.forks import close_on_fork
 
@@ -88,3 +89,14 @@ def listening_tcp(address: str, port: int, *, backlog: int = BACKLOG) -> Iterato
         listener.listen(backlog)
         listener.setblocking(False)
         yield listener
+
+
+class HeldSockets(NamedTuple):
+    """The DNS sockets that the last daemon has left, and a way to leave ours to the next."""
+
+    inherited: Sequence[socket.socket]
+    hold: Callable[[Sequence[int]], object]
+
+
+HELD_SOCKETS: Final = ContextVar[HeldSockets]("held_sockets")
+"""Only the daemon sets this. A program that embeds a node keeps its service manager to itself."""

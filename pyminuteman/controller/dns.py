@@ -2,18 +2,17 @@
 
 from __future__ import annotations
 
-import socket
-from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Iterator, Mapping
 from contextlib import asynccontextmanager
-from contextvars import ContextVar
 from errno import EADDRINUSE
-from typing import Final, NamedTuple
+from typing import Final
 
 import trio
 
 from pyminuteman.addresses import Endpoint
 from pyminuteman.controller.event_log import Emit
 from pyminuteman.errors import ConfigurationError
+from pyminuteman.listening import HELD_SOCKETS, HeldSockets
 from pyminuteman.nurseries import open_background
 from pyminuteman.strings import abbreviate
 from pyminuteman.vips.allocation import DEFAULT_ZONE
@@ -24,17 +23,6 @@ _MAX_REPORTED: Final = 20
 _RETRY_SECONDS: Final = 2.0
 _STARTING_SECONDS: Final = 10.0
 """How long queries wait for the first names: as long as glibc keeps asking."""
-
-
-class HeldSockets(NamedTuple):
-    """The sockets that the last daemon has left, and a way to leave ours to the next."""
-
-    inherited: Sequence[socket.socket]
-    hold: Callable[[Sequence[int]], object]
-
-
-HELD_SOCKETS: Final = ContextVar[HeldSockets]("held_sockets")
-"""Only the daemon sets this. A program that embeds a node keeps its service manager to itself."""
 
 
 class NameServer:

@@ -10,7 +10,6 @@ from typing import Any, Final
 import trio
 
 from pyminuteman.config.settings import Configuration
-from pyminuteman.controller.dns import HELD_SOCKETS
 from pyminuteman.controller.restart import announce_shutdown
 from pyminuteman.daemon.heap import collect_daily, trim_heap
 from pyminuteman.daemon.held_sockets import held_sockets
@@ -18,6 +17,7 @@ from pyminuteman.daemon.notify import Notifier
 from pyminuteman.daemon.reloading import Reloader
 from pyminuteman.daemon.signals import SIGNALS, SignalHandler
 from pyminuteman.daemon.starting import enter, serving
+from pyminuteman.listening import HELD_SOCKETS
 from pyminuteman.node import open_node
 from pyminuteman.node.node import parts_of
 

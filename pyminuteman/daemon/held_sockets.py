@@ -10,8 +10,8 @@ import socket
 from typing import Final
 
 from pyminuteman.addresses import Endpoint
-from pyminuteman.controller.dns import HeldSockets
 from pyminuteman.daemon.notify import Notifier
+from pyminuteman.listening import HeldSockets
 
 _NAME: Final = "dns"
 _FIRST_DESCRIPTOR: Final = 3

@@ -63,7 +63,7 @@ class Forwarder:
             self._silent_until.pop(server, None)
             if rcode_of(reply) not in {SERVFAIL, _NOTIMP, REFUSED}:
                 # Only now is it known that the name was not the reason for the others' silence.
-                silent = [other for other in servers[:at] if self._heard_at.get(other, -inf) < began]
+                silent = [other for other in servers[:at] if self._heard_at.get(other, -inf) <= began]
                 self._silent_until.update(dict.fromkeys(silent, trio.current_time() + _SILENT_SECONDS))
                 break
         return answer

@@ -25,6 +25,7 @@ import trio
 
 from pyminuteman.addresses import IPV6, Endpoint, parse_address
 from pyminuteman.errors import ConfigurationError
+from pyminuteman.forks import close_on_fork
 from pyminuteman.vips.dns import Responder
 from pyminuteman.vips.dns_forwarder import REFUSED, SERVFAIL, Forwarder, may_forward, rcode_of
 from pyminuteman.vips.dns_places import Places
@@ -323,7 +324,7 @@ async def _bind_one(endpoint: Endpoint, kind: socket.SocketKind) -> trio.socket.
         family = parse_address(endpoint.address)[0]
     except ValueError as error:
         raise ConfigurationError(None, "dns.listen", str(error)) from None
-    sock, bound = trio.socket.socket(family, kind), False
+    sock, bound = close_on_fork(trio.socket.socket(family, kind)), False
     try:
         if family == IPV6:
             sock.setsockopt(trio.socket.IPPROTO_IPV6, trio.socket.IPV6_V6ONLY, 1)

@@ -16,8 +16,7 @@ def described(name, network="shop", labels=None, status="running"):
 
 
 @pytest.mark.trio
-@pytest.mark.usefixtures("autojump_clock")
-async def test_a_collision_is_named_while_it_lasts():
+async def test_a_collision_is_named_while_it_lasts(autojump_clock):  # noqa: ARG001 - trio takes its clock from the arguments
     names = LocalNames()
     engine = {"a": described("own"), "b": described("backend", labels={"minuteman.name": "db"}), "c": described("db", "bridge")}
 

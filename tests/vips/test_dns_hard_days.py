@@ -38,8 +38,7 @@ async def test_unusable_servers_are_passed_over(tmp_path, options):
         assert [await ask(server, OUTSIDE) for _ in range(2)] == [["192.0.2.80"]] * 2
 
 
-@pytest.mark.usefixtures("autojump_clock")
-async def test_a_slow_server_is_awaited_and_a_silent_one_remembered(tmp_path, monkeypatch):
+async def test_a_slow_server_is_awaited_and_a_silent_one_remembered(tmp_path, monkeypatch, autojump_clock):  # noqa: ARG001 - trio takes its clock from the arguments
     delays = {"127.0.0.8": 4.0, "127.0.0.9": 0.0}
     (tmp_path / "conf").write_text("".join(f"nameserver {one}\n" for one in delays))
     forwarder = Forwarder(tmp_path / "conf")
