@@ -15,6 +15,7 @@ from pyminuteman.controller.isolation import isolation
 from pyminuteman.controller.node import NodeRunner
 from pyminuteman.controller.node_api import NodeOperations, NoSuchThing, NotNow, Reloaded
 from pyminuteman.controller.outcomes import Outcome
+from pyminuteman.controller.restart import announce_shutdown
 from pyminuteman.controller.status import Observation, OverrideTarget
 from pyminuteman.controller.status_reader import now, observe
 from pyminuteman.ipvs import ServiceKey
@@ -100,6 +101,9 @@ class RunningNode(NodeOperations):
             if why and not reported:
                 self.node.events.emit("isolated", f"this node cannot reach any other node: {why}")
             reported = bool(why)
+
+    async def announce_shutdown(self) -> None:
+        await announce_shutdown(self.node.membership, self.node.store)
 
     def plain_config(self) -> Mapping[str, Any]:
         return self.plain()

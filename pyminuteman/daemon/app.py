@@ -10,12 +10,13 @@ from typing import Any, Final
 import trio
 
 from pyminuteman.config.settings import Configuration
-from pyminuteman.controller.restart import announce_shutdown
 from pyminuteman.daemon.heap import collect_daily, trim_heap
+from pyminuteman.daemon.held_sockets import held_sockets
 from pyminuteman.daemon.notify import Notifier
 from pyminuteman.daemon.reloading import Reloader
 from pyminuteman.daemon.signals import SIGNALS, SignalHandler
 from pyminuteman.daemon.starting import enter, serving
+from pyminuteman.listening import HELD_SOCKETS
 from pyminuteman.node import open_node
 from pyminuteman.node.node import parts_of
 
@@ -34,6 +35,7 @@ async def run(
         MinutemanError: The node cannot be started.
     """
     notifier = Notifier.from_environment()
+    HELD_SOCKETS.set(held_sockets(notifier, config.names.dns_bind))
     with trio.open_signal_receiver(*SIGNALS) as signals:
         async with trio.open_nursery() as outer:
             handler = SignalHandler(notifier, outer.cancel_scope)
@@ -56,6 +58,6 @@ async def run(
                     node.leave_at_end = handler.leaves
                     await trio.sleep(_SIGNAL_SECONDS)
                     if handler.host_shuts_down:
-                        await announce_shutdown(api.node.membership, api.node.store)
+                        await api.announce_shutdown()
             outer.cancel_scope.cancel()
     return handler.leaves
