@@ -117,8 +117,8 @@ def read_labels(name: str, labels: Iterable[tuple[str, str]], last: Mapping[Labe
             reader.unknown(key, word, value)
     of_ports = [(key, value) for key, value in ordered if _is_port_label(key, value)]
     if len(groups) + len(of_ports) > VIPS_MAX:
-        problem = "labels", f"they describe more than {VIPS_MAX} VIPs, so all are ignored"
-        return ContainerLabels((), (problem,), is_unclear=True, valid=())
+        too_many = "labels", f"they describe more than {VIPS_MAX} VIPs, so all are ignored"
+        return ContainerLabels((), (too_many,), is_unclear=True, valid=())
     port_reader = LabelReader((FRAMEWORK, name), last, legacy=False)
     read = port_reader.of_port("", of_ports)
     reader.valid += port_reader.valid
