@@ -22,7 +22,9 @@ from pyminuteman.api.answers import error_body
 from pyminuteman.api.auth import GuardLimits
 from pyminuteman.errors import ConfigurationError
 from pyminuteman.http_server import HttpServer, ServerLimits
-from tests.api.double import Double, observation
+from pyminuteman.vips.claims import Conflict
+from pyminuteman.vips.desired import DesiredState
+from tests.api.double import WEB, Double, observation
 from tests.api.wire import answered, http, read_until
 from tests.sources.support import SteadyClock, steady_clock
 from tests.support.waiting import PATIENCE_SECONDS, until_async
@@ -304,8 +306,8 @@ async def test_the_peer_with_most_idle_connections_loses_one(tmp_path: Path) -> 
 @pytest.mark.trio
 async def test_a_client_that_takes_nothing_is_cut_and_counted(steady_clock: SteadyClock, tmp_path: Path) -> None:
     del steady_clock
-    big = observation()
-    big = observation(desired=type(big.desired)(conflicts=("x" * 8_000_000,)))  # type: ignore[arg-type]
+    conflict = Conflict(WEB, "x" * 8_000_000, ("", "a", ""), ("", "b", ""))
+    big = observation(desired=DesiredState(conflicts=(conflict,)))
     async with opened(tmp_path, Double(big), limits=SOON) as (path, api), await trio.open_unix_socket(str(path)) as stream:
         await stream.send_all(http("GET", "/v1/backends"))
         await until_async(lambda: api.metrics()["slow_readers_total"] and not api.metrics()["connections_open"])

@@ -357,7 +357,7 @@ def members(work: Callable[[Endpoint], object], *, ring: Ring, address: str = "1
 
 def asked(contact: Endpoint, ring: Ring | None, *, silent: str = "") -> dict[str, tuple[Severity, str]]:
     """Check a contact. Only the ``silent`` probe (tcp, udp or mtu), which the test expects to time out, has a short timeout."""
-    tcp, udp = reach._tcp, reach.probe_udp
+    tcp, udp = reach.probe_tcp, reach.probe_udp
 
     def seconds(probe: str) -> float:
         return 0.3 if probe == silent else PATIENCE_SECONDS

@@ -39,7 +39,7 @@ for code in (3, 0) * 5:
     try:
         trio.run(CommandCheck(["/bin/sh", *words]).run)
     except CheckFailed as error:
-        assert (code, str(error)) == (3, "/bin/sh exited with status 3: $HOME; *")
+        assert (code, str(error)) == (3, "/bin/sh exited with status 3: ***")  # an unchanged argument is masked
     except ChildProcessError:
         unknown += 1
     else:
