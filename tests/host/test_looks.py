@@ -366,7 +366,7 @@ def asked(contact: Endpoint, ring: Ring | None, *, silent: str = "") -> dict[str
         return udp(contact, ring, size=size, timeout_seconds=seconds("mtu" if size else "udp"))
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(reach, "_tcp", lambda contact, _: tcp(contact, seconds("tcp")))
+        patch.setattr(reach, "probe_tcp", lambda contact, _: tcp(contact, seconds("tcp")))
         patch.setattr(reach, "probe_udp", probe_udp)
         return {found.id: (found.severity, found.what) for found in check_contact(contact, ring)}
 
