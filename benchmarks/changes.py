@@ -128,6 +128,9 @@ class ClusterStore(ReplicaReader):
         self.replica, self.limits = replica, replica.limits
         self._watches = Watches(replica.limits.watch_keys_max)
 
+    def get(self, owner: NodeId, key: str) -> bytes | None:
+        return self.get_all(key).get(owner)
+
     async def wait_ready(self) -> None:
         await trio.lowlevel.checkpoint()
 
