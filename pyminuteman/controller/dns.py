@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Iterator, Mapping
 from contextlib import asynccontextmanager
-from errno import EADDRINUSE
 from typing import Final
 
 import trio
@@ -91,7 +90,7 @@ class NameServer:
         try:
             await nursery.start(self._server.run)
         except ConfigurationError as error:
-            is_taken = isinstance(error.__cause__, OSError) and error.__cause__.errno == EADDRINUSE
+            is_taken = isinstance(error, PortTaken)
             # The server does not know the daemon's name for the setting.
             reason = f"names.dns_bind: {error.reason}"
             if is_taken:

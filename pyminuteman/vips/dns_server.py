@@ -18,6 +18,7 @@ import socket
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
+from errno import EADDRINUSE
 from functools import partial
 from typing import Any, Final, cast
 
@@ -68,6 +69,10 @@ class ServerLimits:
             value = getattr(self, key)
             if isinstance(value, bool) or not isinstance(value, int | float) or not 0 < value < math.inf:
                 raise ConfigurationError(None, f"dns.{key}", f"{value!r} is not a number above 0")
+
+
+class PortTaken(ConfigurationError):
+    """Another program has the port."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -339,7 +344,8 @@ async def _bind_one(endpoint: Endpoint, kind: socket.SocketKind) -> trio.socket.
             sock.listen(_BACKLOG)
     except OSError as error:
         what = "TCP" if kind == trio.socket.SOCK_STREAM else "UDP"
-        raise ConfigurationError(None, "dns.listen", f"{endpoint} cannot be bound for {what}: {error.strerror}") from error
+        failure = PortTaken if error.errno == EADDRINUSE else ConfigurationError
+        raise failure(None, "dns.listen", f"{endpoint} cannot be bound for {what}: {error.strerror}") from error
     else:
         bound = True
         return sock
