@@ -16,6 +16,7 @@ from pyminuteman.nurseries import open_background
 from pyminuteman.strings import abbreviate
 from pyminuteman.vips.allocation import DEFAULT_ZONE
 from pyminuteman.vips.desired import DesiredState, NameRecord
+from pyminuteman.vips.dns_errors import PortTaken
 from pyminuteman.vips.dns_forwarder import Forwarder
 
 _MAX_REPORTED: Final = 20

@@ -28,6 +28,7 @@ from pyminuteman.addresses import IPV6, Endpoint, parse_address
 from pyminuteman.errors import ConfigurationError
 from pyminuteman.forks import close_on_fork
 from pyminuteman.vips.dns import Responder
+from pyminuteman.vips.dns_errors import PortTaken
 from pyminuteman.vips.dns_forwarder import REFUSED, SERVFAIL, Forwarder, may_forward, rcode_of
 from pyminuteman.vips.dns_places import Places
 
@@ -69,10 +70,6 @@ class ServerLimits:
             value = getattr(self, key)
             if isinstance(value, bool) or not isinstance(value, int | float) or not 0 < value < math.inf:
                 raise ConfigurationError(None, f"dns.{key}", f"{value!r} is not a number above 0")
-
-
-class PortTaken(ConfigurationError):
-    """Another program has the port."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,0 +1,9 @@
+"""The DNS server's errors, which can be imported without dnspython."""
+
+from __future__ import annotations
+
+from pyminuteman.errors import ConfigurationError
+
+
+class PortTaken(ConfigurationError):
+    """Another program has the port."""
