@@ -46,7 +46,7 @@ class DesiredStateBuilder:
         self._whole: Judgement | None = _NOTHING
         self._new_authors: dict[VIPKey, Author | None] = {}
         self._with_refusals: set[str] = set()
-        self._refused: frozenset[tuple[Author, ServiceKey]] | None = None
+        self._refused: frozenset[tuple[Author, ServiceKey | None]] | None = None
 
     # Inputs
 
@@ -98,12 +98,13 @@ class DesiredStateBuilder:
     def refusals_at(self, place: str) -> tuple[Refusal, ...]:
         return self._judgements.get(place, _NOTHING).refusals
 
-    def refused_services(self) -> frozenset[tuple[Author, ServiceKey]]:
+    def refused_services(self) -> frozenset[tuple[Author, ServiceKey | None]]:
         """The services of which the policy refuses a claim or a backend, each with the author of that claim."""
         if self._refused is None:
             refusals = chain.from_iterable(self._judgements[place].refusals for place in self._with_refusals)
             vips = {(Author(refusal.node, refusal.claimant[0]), refusal.vip) for refusal in refusals}
-            self._refused = frozenset((author, key) for author, vip in vips for key in self.table.service_keys(vip))
+            # A refused name has lost its address, so it may have been any of its author's services.
+            self._refused = frozenset((author, key) for author, vip in vips for key in self.table.service_keys(vip) or (None,))
         return self._refused
 
     def take_refusals(self) -> list[Refusal]:

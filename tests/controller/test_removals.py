@@ -11,7 +11,8 @@ from pyminuteman.controller.kernel.ledger import Ledger
 from pyminuteman.kv import Assign, SharedKey
 from pyminuteman.sources.base import SourceState
 from pyminuteman.sources.push import PushSource
-from pyminuteman.vips.policy import Policy
+from pyminuteman.vips.model import VIP, VIPKey, VIPName
+from pyminuteman.vips.policy import Policy, Rule
 from tests.controller.kernel_rig import API, WEB, Rig, vip
 from tests.controller.virtual_cluster import open_cluster
 from tests.support.virtual_time import on_virtual_clock
@@ -127,6 +128,18 @@ async def test_a_loss_that_the_source_did_not_ask_for_is_no_order(fault) -> None
         await trio.sleep(5)
         assert two.rig.reconciler.status.held
         assert two.kernel.weights() == FOUR
+
+
+@on_virtual_clock
+async def test_a_name_that_the_policy_begins_to_refuse_is_no_order() -> None:
+    async with open_cluster() as cluster:
+        node = await cluster.start()
+        await say(node, VIP(VIPKey.tcp(VIPName("web", "app"), 80), vip(WEB, *FOUR).backends))
+        (service,) = node.runner.state.services
+        node.runner._builder.set_policy(Policy((Rule(source="other"),)))
+        node.runner.wake()
+        await trio.sleep(5)
+        assert node.kernel.weights(service.key) == FOUR
 
 
 @on_virtual_clock

@@ -54,7 +54,7 @@ class Consent:
 
     def is_ordered(self, key: ServiceKey) -> bool:
         author = self._ledger.author_of(key)
-        if (author, key) in self._intentions.refused:
+        if self._intentions.refused & {(author, key), (author, None)}:
             return False  # its author still wants it, and the policy may be the mistake
         return author in self._giving_orders
 

@@ -1,4 +1,4 @@
-"""What a sync is told of orders and confirmations. Pure.
+"""The orders and confirmations that a sync takes into account. Pure.
 
 :mod:`pyminuteman.controller.removals` writes them to the store. This part needs none, and so ``vips apply`` loads none.
 """
@@ -29,13 +29,13 @@ class Intentions(NamedTuple):
     Attributes:
         authors: Those of the present VIPs.
         written: Each node's entry ``written-sources``.
-        refused: The services that the policy refuses in whole or in part, with their authors.
+        refused: The services that the policy refuses in whole or in part, with their authors. None stands for any.
         confirmations: Those that were given on other nodes, by name. None until the store has been read.
     """
 
     authors: Mapping[VIPKey, Author] = MappingProxyType({})
     written: Mapping[NodeId, bytes] = MappingProxyType({})
-    refused: frozenset[tuple[Author, ServiceKey]] = frozenset()
+    refused: frozenset[tuple[Author, ServiceKey | None]] = frozenset()
     confirmations: Mapping[str, bytes] | None = None
 
     def giving_orders(self) -> set[Author]:
