@@ -13,7 +13,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from pyminuteman.api import schema
-from pyminuteman.api.structs import Struct, with_json_names
+from pyminuteman.api.structs import Struct
 from pyminuteman.errors import MinutemanError
 
 JSON: Final = "application/json"
@@ -62,10 +62,9 @@ _encode: Final = msgspec.json.Encoder().encode
 def _json(plain: object) -> bytes:
     """Encode as compact UTF-8 JSON. Lone surrogates are escaped rather than rejected."""
     try:
-        encoded = _encode(plain)
+        return _encode(plain)
     except UnicodeEncodeError:
-        encoded = json.dumps(msgspec.to_builtins(plain), separators=(",", ":")).encode()
-    return with_json_names(encoded)
+        return json.dumps(msgspec.to_builtins(plain), separators=(",", ":")).encode()
 
 
 def dump(plain: object) -> bytes:
@@ -94,7 +93,7 @@ def _pieces(plain: object) -> Iterator[bytes]:
                 yield separator + _json(name) + b":"
                 yield from _pieces(value)
             else:
-                yield separator + _json({name: value})[1:-1]  # with_json_names needs the name and the value together
+                yield separator + _json({name: value})[1:-1]
             separator = b","
         yield b"}"
     else:

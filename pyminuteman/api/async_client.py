@@ -33,7 +33,6 @@ with needs_extra("client"):
     import msgspec
 
     from pyminuteman.api import schema
-    from pyminuteman.api.structs import with_python_names
     from pyminuteman.http_client import HttpClient, HttpError, HttpOptions, HttpResponse
 
 _VERSION: Final = 1
@@ -239,9 +238,8 @@ def _target(node: str, backend: str, vip: str | None) -> dict[str, str]:
 
 
 def _decode(body: bytes | str, shape: type[T], path: Path) -> T:
-    encoded = body.encode() if isinstance(body, str) else body
     try:
-        return msgspec.json.decode(with_python_names(encoded), type=shape)
+        return msgspec.json.decode(body, type=shape)
     except msgspec.ValidationError as error:
         raise _version_mismatch(path, str(error)) from None
     except (msgspec.DecodeError, RecursionError):

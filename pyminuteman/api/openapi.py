@@ -10,7 +10,6 @@ from msgspec import Struct
 
 from pyminuteman.api import schema
 from pyminuteman.api.answers import Error
-from pyminuteman.api.structs import json_name
 from pyminuteman.api.vip_views import LegacyVIP
 
 Plain = dict[str, Any]
@@ -109,7 +108,7 @@ def _schemas() -> Plain:
             return part
         if name := part.get("$ref"):
             return {"$ref": _REF + name} if name in names else convert(components[name])
-        converted = {json_name(key): convert(value) for key, value in part.items() if key not in {"title", "default", "anyOf"}}
+        converted = {key: convert(value) for key, value in part.items() if key not in {"title", "default", "anyOf"}}
         if "anyOf" in part:  # null goes last, whatever the version of msgspec
             converted["oneOf"] = sorted(convert(part["anyOf"]), key=lambda item: bool(item == {"type": "null"}))
         is_answer = "properties" in converted and "additionalProperties" not in converted

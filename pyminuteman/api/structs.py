@@ -1,16 +1,11 @@
-"""The base of the response types, which are plain dataclasses in every install, and the names of their fields in JSON.
-
-One field has two names: ``counts.in`` in JSON is ``counts.in_`` in Python. msgspec cannot rename the field of a dataclass, so it is
-renamed in the encoded text. That cannot touch a string's content, where every quotation mark is escaped (RFC 8259, section 7).
-"""
+"""The base of the response types, which are plain dataclasses in every install. Their fields have the names of the HTTP API."""
 
 from __future__ import annotations
 
 import dataclasses
-import re
-from typing import TYPE_CHECKING, Any, ClassVar, Final, dataclass_transform
-
-_IN_OF_COUNTS: Final = re.compile(rb'("counts"\s*:\s*\{[^{}]*?"in)"')
+from functools import wraps
+from types import SimpleNamespace
+from typing import TYPE_CHECKING, Any, ClassVar, Self, dataclass_transform
 
 
 @dataclass_transform(field_specifiers=(dataclasses.field,))
@@ -20,27 +15,50 @@ class Struct:
     if TYPE_CHECKING:
         __dataclass_fields__: ClassVar[dict[str, dataclasses.Field[Any]]]
 
+    # Where msgspec was installed, these types used to be its structs, and programs may read how those describe themselves.
+    __struct_fields__: ClassVar[tuple[str, ...]] = ()
+    __struct_encode_fields__: ClassVar[tuple[str, ...]] = ()
+    __struct_defaults__: ClassVar[tuple[object, ...]] = ()
+    __struct_config__ = SimpleNamespace(frozen=False, eq=True, order=False, array_like=False, tag=None, tag_field=None)
+
     def __init_subclass__(cls, *, kw_only: bool = False) -> None:
         dataclasses.dataclass(cls, kw_only=kw_only)
+        fields = dataclasses.fields(cls)
+        cls.__struct_fields__ = tuple(field.name for field in fields)
+        cls.__struct_defaults__ = tuple(field.default for field in fields if field.default is not dataclasses.MISSING)
+        if "in_" in cls.__dataclass_fields__:
+            _use_keyword(cls, "in")
+        cls.__struct_encode_fields__ = tuple(cls.__dataclass_fields__)
+
+    def __copy__(self) -> Self:
+        return dataclasses.replace(self)
+
+    def __rich_repr__(self) -> list[tuple[str, object]]:
+        return [(name, getattr(self, name)) for name in self.__struct_fields__]
 
     def to_dict(self) -> dict[str, Any]:
-        """Like ``dataclasses.asdict``, but with the field names of the HTTP API."""
-        return dataclasses.asdict(self, dict_factory=lambda fields: {json_name(name): value for name, value in fields})
+        """The fields as plain values, as the HTTP API has them."""
+        return dataclasses.asdict(self)
 
 
-def json_name(attribute: str) -> str:
-    """The name of a field in the API."""
-    return "in" if attribute == "in_" else attribute
+def _use_keyword(cls: Any, keyword: str) -> None:
+    """Name a field by a keyword of Python, so that whatever reads or writes dataclasses uses the API's name.
 
+    The attribute and the argument with a trailing underscore stay, for use in code.
+    """
+    attribute, init = f"{keyword}_", cls.__init__
+    cls.__dataclass_fields__[attribute].name = keyword
+    cls.__dataclass_fields__ = {field.name: field for field in cls.__dataclass_fields__.values()}
+    cls.__annotations__[keyword] = cls.__annotations__[attribute]
+    setattr(cls, keyword, property(lambda self: getattr(self, attribute), lambda self, value: setattr(self, attribute, value)))
 
-def with_json_names(encoded: bytes) -> bytes:
-    """Turn the compact JSON of a response type into what the API sends."""
-    return encoded.replace(b'"counts":{"in_":', b'"counts":{"in":')
+    @wraps(init)
+    def accept_both(self: object, *values: object, **named: object) -> None:
+        if keyword in named:  # dataclasses.replace passes the old value under this name, beside a new one under the other
+            named.setdefault(attribute, named.pop(keyword))
+        init(self, *values, **named)
 
-
-def with_python_names(body: bytes) -> bytes:
-    """Turn what the API sends into JSON that can be decoded as a response type."""
-    return _IN_OF_COUNTS.sub(rb'\1_"', body)
+    cls.__init__ = accept_both
 
 
 try:

@@ -69,7 +69,7 @@ with ProcessPoolExecutor(1, get_context("fork")) as pool:
             sys.exit("the fork has released the lock of the open node")
 """
 RESULTS = """
-import dataclasses, json, sys, typing
+import copy, dataclasses, json, pickle, sys, typing
 if sys.argv[1] == "without":
     sys.modules["msgspec"] = None
 from pyminuteman import VIP, Backend, open_node
@@ -82,6 +82,14 @@ with open_node(kernel=FakeKernel()) as node:
         json.dumps(dataclasses.asdict(result))
         typing.get_type_hints(type(result))  # as web frameworks do
     assert vip.counts.in_ == vip.to_dict()["counts"]["in"] == 1
+    assert dataclasses.replace(vip.counts, held=2).in_ == 1 and dataclasses.replace(vip.counts, in_=2).in_ == 2
+    assert copy.copy(vip) == pickle.loads(pickle.dumps(vip)) == vip
+    assert {name: getattr(vip.counts, name) for name in vip.counts.__struct_fields__} == {"in_": 1, "held": 0, "out": 0}
+    if sys.argv[1] == "with":
+        import msgspec
+        encoded = msgspec.json.encode(vip)
+        assert json.loads(encoded)["counts"] == {"in": 1, "held": 0, "out": 0}
+        assert msgspec.json.decode(encoded, type=type(vip)) == vip
 """
 
 

@@ -7,8 +7,9 @@ from datetime import UTC, datetime, timedelta
 from random import Random
 from typing import Any
 
+from msgspec import convert
+
 from pyminuteman.api import schema
-from tests.support.responses import convert
 
 STARTED_AT = datetime.now(UTC) - timedelta(minutes=10)
 HOSTILE_SCRIPT = "globalThis.harmed=1"

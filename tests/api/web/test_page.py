@@ -13,6 +13,7 @@ from typing import Any
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from msgspec import convert
 
 from pyminuteman.api import schema
 from pyminuteman.api.assets import load_assets
@@ -20,7 +21,6 @@ from pyminuteman.api.auth import CONTENT_SECURITY_POLICY
 from pyminuteman.api.page import ROWS_MAX, TEXT_MAX, WebPage, counted, natural, sanitize
 from pyminuteman.controller.event_log import KINDS
 from tests.support.page_cluster import HOSTILE, PageCluster
-from tests.support.responses import convert
 
 AT = datetime(2026, 11, 26, 10, 31, 30, tzinfo=UTC)
 VOID = {"meta", "link", "input", "img"}
