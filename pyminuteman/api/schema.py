@@ -224,6 +224,7 @@ class Status(Answer, kw_only=True):
     summary: Summary = field(default_factory=Summary)
     dns: DNS | None = None
     advice: Annotated[list[str], described("What works, but had better be changed.")] = field(default_factory=list)
+    held_back_elsewhere: HeldBack | None = None
 
 
 # Members
@@ -391,7 +392,7 @@ class Backend(Struct, kw_only=True):
 class BackendCounts(Struct):
     """Backend counts by state."""
 
-    in_: Count  # "in" in JSON; it must stay the first field (see structs.with_json_names)
+    in_: Count  # the field is called "in", in JSON and for dataclasses.asdict
     held: Count
     out: Count
 
@@ -422,9 +423,7 @@ class VIP(Struct):
     dns_name: Annotated[str, described("The full DNS name of a named VIP; empty if no name leads to it.")] = ""
     settings: Annotated[
         dict[str, Any],
-        described(
-            "All settings, with the keys of a VIP file and without secrets. Of another node's check, only the kind is known."
-        ),
+        described("All settings, with the keys of a VIP file and without secrets."),
     ] = field(default_factory=dict)
 
 

@@ -18,6 +18,7 @@ from pyminuteman.controller.event_log import Event
 from pyminuteman.controller.kernel.status import KernelStatus
 from pyminuteman.controller.status import Names, Observation, Override, RunnerStatus, rfc3339
 from pyminuteman.membership import MemberStatus, Record
+from pyminuteman.strings import abbreviate
 
 T = TypeVar("T")
 _MAX_NAMES: Final = 5
@@ -70,7 +71,16 @@ def status_view(observation: Observation) -> schema.Status:
             names=[observation.full_name(name) for name in nsmallest(_MAX_NAMES, observation.desired.names)],
         ),
         advice=_advice(observation),
+        held_back_elsewhere=_held_back_elsewhere(observation, names),
     )
+
+
+def _held_back_elsewhere(observation: Observation, names: Names) -> schema.HeldBack | None:
+    held = observation.held_elsewhere
+    if held is None:
+        return None
+    losses = sorted(f"{loss} on {names(node)}" for node, loss in held.losses.items())
+    return schema.HeldBack(held.identity, abbreviate(losses), sorted(map(str, held.sizes)))
 
 
 def _advice(observation: Observation) -> list[str]:

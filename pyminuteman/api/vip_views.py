@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import replace
-from typing import Annotated, Any, NamedTuple
+from typing import Annotated, NamedTuple
 
 from pyminuteman.api import schema
 from pyminuteman.api.structs import Struct
@@ -87,18 +86,12 @@ class _ViewBuilder:
         self.claims: dict[VIPKey, list[Claim]] = {}
         for claim in observation.judgement.accepted:
             self.claims.setdefault(claim.vip.key, []).append(claim)
-        self.own_checks = {
-            (runner.name, vip.key): vip.settings.check
-            for runner in observation.runners
-            if runner.state is not None
-            for vip in runner.state.vips
-            if vip.settings.check is not None
-        }
 
     def vip(self, key: VIPKey, resolution: Resolution) -> schema.VIP:
         claims = self.claims.get(key, [])
         excluded = {exclusion.backend: exclusion for exclusion in resolution.exclusions}
         held = sum(exclusion.held for exclusion in excluded.values())
+        checks = (claim.shown_check for claim in claims if claim.check_kind is not None)
         name = vip_name(key)
         is_resolved = bool(resolution.services) and name in self.observation.desired.names
         return schema.VIP(
@@ -116,19 +109,8 @@ class _ViewBuilder:
             backends=lazy_list(self.backends(key, resolution, excluded)),
             state=vip_state(resolution),
             dns_name=self.observation.full_name(name) if is_resolved else "",
-            settings=self.settings(resolution, claims),
+            settings=shown_settings(resolution.vip.settings, next(checks, None)),
         )
-
-    def settings(self, resolution: Resolution, claims: Sequence[Claim]) -> dict[str, Any]:
-        """Only the kind of a check reaches the store, so the rest of it is taken from this node's own source."""
-        settings, kind = resolution.vip.settings, None
-        for claim in claims:
-            if claim.check_kind is not None:
-                kind = claim.check_kind
-                if check := self.own_checks.get((claim.source, claim.vip.key)):
-                    settings = replace(settings, check=check)
-                break
-        return shown_settings(settings, kind)
 
     def partly_listed(self, claims: Sequence[Claim]) -> dict[BackendKey, list[str]]:
         """The backends that only some of a VIP's defining nodes list, with the names of those."""

@@ -28,10 +28,10 @@ from pyminuteman.cli.terminal import clean, err, out
 @output("table", "json")
 @pass_application
 def confirm_command(application: Application, *, namespace: str | None, dry_run: bool, yes: bool, path: Path, form: str) -> int:
-    """Apply changes that the daemon is holding back because they would remove too much.
+    """Apply changes that this node or others hold back because they would remove too much.
 
     The command shows the changes and asks first. If they are no longer the same when you answer, it applies nothing. You
-    confirm once: the other nodes follow, and so does a node that is away at the moment.
+    confirm once, on any host: the other nodes follow, and so does a node that is away at the moment.
     """
 
     def view(status: Any) -> tuple[list[dict[str, Any]], set[str]]:
@@ -59,4 +59,6 @@ def confirm_command(application: Application, *, namespace: str | None, dry_run:
 
 def _describe(held: dict[str, Any]) -> list[str]:
     where = held["namespace"] or "this host"
+    if held.get("elsewhere"):
+        where = "other hosts"
     return [f"{where}: removes {held['text']}", *(f"{where}: {service}" for service in held["services"])]

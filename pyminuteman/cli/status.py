@@ -139,11 +139,13 @@ def _step(step: Plain) -> tuple[str, str, str]:
 
 def held_back(status: Plain) -> list[dict[str, Any]]:
     """The held-back plans, each with ``namespace``, ``id``, ``text`` and ``services``."""
-    return [
-        {"namespace": kernel["namespace"], **kernel["held_back"]}
-        for kernel in status["kernel"]
-        if kernel["held_back"] is not None
-    ]
+    plans = []
+    if elsewhere := status.get("held_back_elsewhere"):  # first, because confirming this node's own plan may change it
+        plans.append({"namespace": "", "elsewhere": True, **elsewhere})
+    for kernel in status["kernel"]:
+        if kernel["held_back"] is not None:
+            plans.append({"namespace": kernel["namespace"], **kernel["held_back"]})
+    return plans
 
 
 def _within(namespace: str) -> str:

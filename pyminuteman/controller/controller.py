@@ -279,6 +279,7 @@ class Controller:
             self._reader.ignored = ignored
             yield from self._reader.update(Changes(everything=True))
         ended += self.orphans.review(members, ignored, partial(self.states.answers, now=now), now)
+        self.steering.verdicts.repeated = self.orphans.published_vips
         self._dismiss([*ended, *self._left_behind(members, now)], now)
         yield from self._builder.judge_changes()
         return members

@@ -38,7 +38,7 @@ from pyminuteman.controller.controller import Controller
 from pyminuteman.controller.desired_state import DesiredStateBuilder
 from pyminuteman.controller.event_log import EventLog
 from pyminuteman.controller.event_messages import is_about_member, member_event, override_events
-from pyminuteman.controller.kernel.intentions import Intentions
+from pyminuteman.controller.kernel.intentions import HeldElsewhere, Intentions
 from pyminuteman.controller.kernel.namespaces import Namespaces
 from pyminuteman.controller.kernel.own_ports import OwnPorts
 from pyminuteman.controller.kernel.reconciler import Reconciler
@@ -115,7 +115,15 @@ class NodeRunner:
         self.publisher = Publisher(
             parts.store,
             parts.events.emit,
-            (*PREFIXES, *reports.PREFIXES, verdicts.PREFIX, ORPHANS, drain_reports.PREFIX, removals.WRITTEN),
+            (
+                *PREFIXES,
+                *reports.PREFIXES,
+                verdicts.PREFIX,
+                ORPHANS,
+                drain_reports.PREFIX,
+                removals.WRITTEN,
+                removals.HELD_BACK,
+            ),
         )
         self._own_reconcilers = tuple(parts.reconcilers.values())
         self._change_events = ChangeEvents(parts.events, lambda: self._own_reconcilers, parts.clock, self._host_names)
@@ -128,6 +136,7 @@ class NodeRunner:
         self._refreshed = trio.Event()
         self._drains_changed = trio.Event()
         self._drain_reports: dict[str, bytes] = {}
+        self._held_entry: dict[str, bytes] = {}
         self._sources = parts.sources
         self._source_nursery: trio.Nursery | None = None
 
@@ -209,6 +218,11 @@ class NodeRunner:
     def faults(self) -> Faults:
         return gather(self._builder.claims, self.overrides, self.health_reports, self.publisher.unpublished)
 
+    def held_elsewhere(self) -> HeldElsewhere | None:
+        own = self.reconcilers.get("")
+        held = None if own is None else own.status.held
+        return removals.held_elsewhere(self.store.get_all(removals.HELD_BACK), self.store.me, held)
+
     def unmanaged(self) -> tuple[str, ...]:
         """The desired services that the host's table may not have, unless they are excluded on purpose."""
         own, state = self.reconcilers.get(""), self.state
@@ -289,8 +303,17 @@ class NodeRunner:
         Raises:
             NotNow: Nothing is held back, or the held change has another identity.
         """
+        elsewhere = None if namespace else self.held_elsewhere()
+        if elsewhere is not None and elsewhere.identity == identity:
+            try:
+                await removals.confirm(self.store, elsewhere.sizes, at=self._parts.clock())
+            except StoreError as error:
+                raise NotNow(f"the confirmation cannot be sent to the other nodes: {error}") from error
+            return
         reconciler, where = self.reconcilers.get(namespace), namespace or "the host"
         held = None if reconciler is None else reconciler.status.held
+        if held is None and elsewhere is not None:
+            raise NotNow(f"the change that other nodes hold back is now {elsewhere.identity}: review it and confirm again")
         if reconciler is None or held is None:
             raise NotNow(f"nothing is held back in {where}")
         if not reconciler.confirm(identity):
@@ -301,7 +324,7 @@ class NodeRunner:
             await trio.lowlevel.checkpoint()
             return
         try:
-            await removals.confirm(self.store, [key for key, _ in held.losses], self.state, at=self._parts.clock())
+            await removals.confirm(self.store, removals.sizes_after(held, self.state), at=self._parts.clock())
         except StoreError as error:
             self.events.emit(
                 "refused",
@@ -370,6 +393,7 @@ class NodeRunner:
                 nursery.start_soon(runner.run)
             for reconciler in self._own_reconcilers:
                 nursery.start_soon(reconciler.run)
+                nursery.start_soon(self._watch_held_back, reconciler)
             if self._parts.namespaces is not None:
                 nursery.start_soon(self._parts.namespaces.run, self)
             if self._parts.own_ports is not None:
@@ -435,9 +459,8 @@ class NodeRunner:
         written = removals.written_entry(snapshots, self.store.get(self.store.me, removals.WRITTEN) or b"")
         if self._controller.set_local(claims.local.entries, claims.published.entries):
             self.wake()
-        return await self.publisher.publish(
-            claims.published, self._health_entries() | self._controller.orphans.entries | self._drain_reports | written
-        )
+        others = written | self._held_entry | self._drain_reports | self._controller.orphans.entries | self._health_entries()
+        return await self.publisher.publish(claims.published, others)
 
     def _health_entries(self) -> dict[str, bytes]:
         """Update the monitor's targets, and return the health entries to publish."""
@@ -452,6 +475,14 @@ class NodeRunner:
         with self.monitor.changes() as changes:
             async for _ in changes:
                 self.wake()
+                self.publish()
+
+    async def _watch_held_back(self, reconciler: Reconciler) -> None:
+        while True:
+            await reconciler.wait_synced()
+            entry = removals.held_entry(reconciler.status.held, self.state)
+            if entry != self._held_entry:
+                self._held_entry = entry
                 self.publish()
 
     async def _watch_drains(self) -> None:

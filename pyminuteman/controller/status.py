@@ -16,6 +16,7 @@ from typing import Final, NamedTuple, TypeAlias
 from pyminuteman.addresses import Endpoint, NodeId
 from pyminuteman.controller.backends.verdicts import Pair, VIPVerdict
 from pyminuteman.controller.clones import Clone
+from pyminuteman.controller.kernel.intentions import HeldElsewhere
 from pyminuteman.controller.kernel.status import KernelStatus
 from pyminuteman.controller.outcomes import Outcome
 from pyminuteman.health.monitor import Health
@@ -200,6 +201,7 @@ class Observation:
     state_times: Mapping[VIPKey, VIPTimes] = field(default_factory=dict)
     kernels: tuple[KernelStatus, ...] = ()
     """The host's own first, then namespaces by name."""
+    held_elsewhere: HeldElsewhere | None = None
     statistics: Mapping[ServiceKey, ServiceStatistics] = field(default_factory=dict)
     """Counters of the host's own table."""
     outcomes: Mapping[tuple[ServiceKey, BackendKey], Outcome] = field(default_factory=dict)

@@ -86,6 +86,7 @@ async def observe(
         retried=dict(node.prober.states.retried),
         state_times=node.state_times(),
         kernels=tuple(node.reconcilers[name].status for name in sorted(node.reconcilers)),
+        held_elsewhere=node.held_elsewhere(),
         statistics=counters,
         outcomes={} if outcomes is None else outcomes(),
         traffic=traffic,

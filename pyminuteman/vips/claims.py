@@ -6,9 +6,11 @@ and the conflict is reported.
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
+from pyminuteman.vips.check_document import plain_check
 from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey
 from pyminuteman.vips.shown import shown_backend, shown_settings, value_text
 
@@ -29,11 +31,19 @@ class Claim:
     is_orphan: bool = False
     """Whether its node has died, and it is kept only because its backends answer."""
     check_kind: str | None = None
-    """The kind of the VIP's own check, which is all that other nodes learn of it. None if it has no check of its own."""
+    """The kind of the VIP's own check. None if it has no check of its own."""
+    check_text: str = ""
+    """That check without its secrets, as JSON. Other nodes only show and compare it. Empty if an older node gave only the kind."""
 
     def __post_init__(self) -> None:
         if self.vip.settings.check is not None:
             object.__setattr__(self, "check_kind", self.vip.settings.check.kind)
+            object.__setattr__(self, "check_text", json.dumps(plain_check(self.vip.settings.check, secrets=False)))
+
+    @property
+    def shown_check(self) -> object:
+        """As much of the VIP's own check as is known, with the keys of a VIP file."""
+        return json.loads(self.check_text) if self.check_text else self.check_kind
 
     @property
     def claimant(self) -> tuple[str, str]:
@@ -111,8 +121,11 @@ def join(claims: Sequence[Claim]) -> tuple[VIP, tuple[Conflict, ...]]:
     conflicts: list[Conflict] = []
     backends: dict[BackendKey, tuple[Backend, Claim]] = {backend.key: (backend, first) for backend in first.vip.backends}
     for claim in others:
-        if claim.vip.settings != first.vip.settings or claim.check_kind != first.check_kind:
-            differences = _differences(*(shown_settings(one.vip.settings, one.check_kind) for one in (first, claim)))
+        checks = _comparable_checks(first, claim)
+        if claim.vip.settings != first.vip.settings or checks[0] != checks[1]:
+            differences = _differences(
+                shown_settings(first.vip.settings, checks[0]), shown_settings(claim.vip.settings, checks[1])
+            )
             conflicts.append(Conflict(first.vip.key, "settings", first.sort_key, claim.sort_key, differences))
         for backend in claim.vip.backends:
             known, origin = backends.setdefault(backend.key, (backend, claim))
@@ -122,6 +135,16 @@ def join(claims: Sequence[Claim]) -> tuple[VIP, tuple[Conflict, ...]]:
                     Conflict(first.vip.key, f"backend {backend.key}", origin.sort_key, claim.sort_key, differences)
                 )
     return first.vip.with_backends(backend for backend, _ in backends.values()), tuple(conflicts)
+
+
+def _comparable_checks(one: Claim, other: Claim) -> tuple[object, object]:
+    if one.check_kind != other.check_kind:
+        return one.check_kind, other.check_kind
+    if one.check_text == other.check_text:
+        return None, None
+    if not one.check_text or not other.check_text:
+        return None, None  # only the kind is known of one of them
+    return one.shown_check, other.shown_check
 
 
 def _differences(kept: Mapping[str, object], other: Mapping[str, object]) -> tuple[tuple[str, str, str], ...]:

@@ -6,12 +6,11 @@ import json
 from typing import Any
 
 from pyminuteman.plain.ipvs_words import flag_names, plain_persistence
-from pyminuteman.vips.check_document import plain_check
 from pyminuteman.vips.model import Backend, VIPSettings
 
 
-def shown_settings(settings: VIPSettings, check_kind: str | None) -> dict[str, Any]:
-    """Every setting, including the defaults. ``check_kind`` stands in for a check that only another node knows."""
+def shown_settings(settings: VIPSettings, check: object) -> dict[str, Any]:
+    """Every setting, including the defaults. The check is given apart, since the store has it only without secrets."""
     return {
         "scheduler": settings.scheduler,
         "flags": flag_names(settings.scheduler, settings.flags),
@@ -19,7 +18,7 @@ def shown_settings(settings: VIPSettings, check_kind: str | None) -> dict[str, A
         "forward": settings.forward.name.lower(),
         "drain": settings.drain_seconds,
         "second_chance": settings.second_chance,
-        "check": check_kind if settings.check is None else plain_check(settings.check, secrets=False),
+        "check": check,
         "when_all_fail": settings.when_all_fail,
         "cut_connections": settings.cut_connections,
         "slow_start": settings.slow_start_seconds,

@@ -13,7 +13,6 @@ from pyminuteman.cli.backends import why_out
 from pyminuteman.cli.vips.list import vip_lines
 from pyminuteman.config.document import read_config
 from pyminuteman.controller.restart import announce_shutdown
-from pyminuteman.controller.status_reader import observe
 from pyminuteman.node.common_settings import CommonSettings
 from pyminuteman.vips.claims import Claim, join
 from pyminuteman.vips.desired import DesiredState, NameRecord
@@ -22,13 +21,9 @@ from tests.api.double import observation
 from tests.api.test_problems import texts
 from tests.api.test_views import backends
 from tests.controller.kernel_rig import API, WEB, vip
-from tests.controller.test_removals import say
+from tests.controller.test_removals import say, seen_by
 from tests.controller.virtual_cluster import open_cluster
 from tests.support.virtual_time import on_virtual_clock, running
-
-
-async def seen_by(node):
-    return await observe(node.runner, cluster="c", engine="gossip", zone="z")
 
 
 async def listers(node):
@@ -61,13 +56,49 @@ def test_a_conflict_names_each_setting(settings, text) -> None:
     assert text in str(conflict)
 
 
+@on_virtual_clock
+async def test_checks_of_one_kind_are_compared_setting_by_setting() -> None:
+    async with open_cluster() as cluster:
+        one, two, three = [await cluster.start() for _ in range(3)]
+        await say(one, vip(WEB, 1, check=HealthCheck("tcp", port=81)))
+        await say(two, vip(WEB, 1, check=HealthCheck("tcp", port=82)))
+        (text,) = texts("conflict", await seen_by(three))
+        assert '{"kind": "tcp", "port": 81} on n1' in text
+        assert '{"kind": "tcp", "port": 82} on n2' in text
+        await say(two, vip(WEB, 1, check=HealthCheck("tcp", port=81)))
+        assert texts("conflict", await seen_by(three)) == []
+
+
+def test_an_older_node_that_gives_only_the_kind_of_a_check_causes_no_conflict() -> None:
+    newer = Claim(vip(WEB), node="a", check_kind="http", check_text='{"kind": "http", "path": "/up"}')
+    older = Claim(vip(WEB), node="b", check_kind="http")
+    assert (join([newer, older])[1], older.shown_check) == ((), "http")
+
+
+@on_virtual_clock
+async def test_a_node_that_starts_while_a_vips_host_is_away_gets_its_last_check_results() -> None:
+    async with open_cluster() as cluster:
+        one, _, three = [await cluster.start() for _ in range(3)]
+        cluster.refusing.add(12)
+        await say(three, vip(WEB, 11, 12, 13, check=HealthCheck("tcp", port=81), when_all_fail="refuse"))
+        await trio.sleep(10)
+        cluster.cut_off(three)
+        cluster.silent.add(3)
+        cluster.refusing.clear()  # like a replica: its port answers, and only the VIP's check can tell
+        await trio.sleep(200)
+        late = await cluster.start()
+        await trio.sleep(20)
+        for node in (one, late):
+            assert {host for host, weight in node.kernel.weights().items() if weight} == {11, 13}
+
+
 def test_every_setting_is_shown_and_no_secret() -> None:
     assert set(shown_settings(VIPSettings(), None)) == {one.name.removesuffix("_seconds") for one in fields(VIPSettings)}
     for check in (
         HealthCheck("exec", command=["/bin/true", "hush"]),
         HealthCheck("http", path="/?hush", headers={"A": "hush"}),
     ):
-        assert "hush" not in str(shown_settings(VIPSettings(check=check), None))
+        assert "hush" not in str(Claim(vip(WEB, check=check)).shown_check)
 
 
 @on_virtual_clock
@@ -76,8 +107,9 @@ async def test_a_host_that_shuts_down_leaves_its_vips_and_the_status_names_what_
         one, _, three = [await cluster.start() for _ in range(3)]
         outside = VIP.tcp("11.0.0.3", 80, [Backend("10.0.0.9", 80)])
         await say(three, vip(WEB, 1, 3, check=HealthCheck("tcp", rise=1)), vip(API, 1), outside)
-        for node, check in ((three, '{"kind": "tcp", "rise": 1}'), (one, "tcp")):
-            assert ["check", check] in [line.split(None, 1) for line in vip_lines(backends(await seen_by(node)), wide=True)]
+        for node in (three, one):
+            lines = vip_lines(backends(await seen_by(node)), wide=True)
+            assert ["check", '{"kind": "tcp", "rise": 1}'] in [line.split(None, 1) for line in lines]
         assert texts("check", await seen_by(one)) == []
         await announce_shutdown(three.runner.membership, three.runner.store)
         await trio.sleep(0.1)

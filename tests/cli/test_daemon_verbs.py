@@ -23,6 +23,7 @@ from pyminuteman.cli.backends import backend_lines
 from pyminuteman.cli.members_list import member_lines
 from pyminuteman.cli.status import status_lines
 from pyminuteman.cli.watch import event_line
+from pyminuteman.controller.kernel.intentions import HeldElsewhere
 from pyminuteman.controller.kernel.status import KernelStatus
 from pyminuteman.controller.node_api import NotNow, Reloaded
 from pyminuteman.controller.status import Override
@@ -256,6 +257,21 @@ def test_invalid_changes_are_refused(verb: Any, running: Running, words: list[st
 def test_two_nodes_of_one_name_are_told_apart_by_their_ids(verb: Any, running: Running) -> None:
     running.double.seen = replace(running.double.seen, me=record(ME, "two", "10.0.0.1"))
     assert f"2 nodes are called two: use its id: {ME}, {OTHER}" in verb("drain", "node", "two", expect=1).stderr
+
+
+def test_confirm_works_on_a_host_that_holds_nothing_back(verb: Any, running: Running, monkeypatch: pytest.MonkeyPatch) -> None:
+    confirmed = []
+
+    async def confirm(namespace: str, identity: str) -> None:
+        confirmed.append((namespace, identity))
+
+    monkeypatch.setattr(running.double, "confirm", confirm)
+    losses = dict.fromkeys(list(running.double.seen.members)[:1], str(HELD))
+    elsewhere = HeldElsewhere(HELD.identity, losses, dict(HELD.losses))
+    running.double.seen = replace(running.double.seen, held_elsewhere=elsewhere)
+    assert "the plan would remove 9 of 9 destinations (100 %) on two" in verb("status").stdout
+    assert "confirmed: other hosts: tcp 11.0.0.1:80" in verb("confirm", "--yes").stdout
+    assert confirmed == [("", HELD.identity)]
 
 
 def test_confirm_shows_what_is_held_back_first(

@@ -5,9 +5,13 @@ from __future__ import annotations
 import pytest
 import trio
 
+from pyminuteman.addresses import NodeId
+from pyminuteman.api.views import status_view
 from pyminuteman.controller import removals
 from pyminuteman.controller.claims.own import SourceSnapshot
 from pyminuteman.controller.kernel.ledger import Ledger
+from pyminuteman.controller.node_api import NotNow
+from pyminuteman.controller.status_reader import observe
 from pyminuteman.kv import Assign, SharedKey
 from pyminuteman.sources.base import SourceState
 from pyminuteman.sources.push import PushSource
@@ -43,6 +47,10 @@ async def say(node, *vips) -> None:
 async def confirm(node) -> None:
     await node.runner.confirm("", node.rig.reconciler.status.held.identity)
     await trio.sleep(5)
+
+
+async def seen_by(node):
+    return await observe(node.runner, cluster="c", engine="gossip", zone="z")
 
 
 async def restart(cluster, node):
@@ -171,3 +179,42 @@ def test_an_unread_source_gives_orders_only_if_the_store_remembers_it(state) -> 
     sources = [SourceSnapshot("files", state, gives_orders=True)]
     assert removals.written_entry(sources, b"") == {}
     assert removals.written_entry(sources, b"other\nfiles") == {removals.WRITTEN: b"files"}
+
+
+@on_virtual_clock
+async def test_a_loss_that_others_hold_back_is_shown_and_cannot_be_confirmed_once_it_has_changed() -> None:
+    async with open_cluster() as cluster:
+        one, two = await cluster.start(read(Registry())), await cluster.start()
+        await say(one, vip(WEB, *FOUR))
+        await say(one, vip(WEB, 11))
+        assert two.runner.held_elsewhere() is None, "its own confirmation releases the other node too"
+        late = await cluster.start(read(PushSource()))
+        await trio.sleep(5)
+        shown = status_view(await seen_by(late)).held_back_elsewhere
+        assert (shown.text.count("3 of 4 destinations (75 %) on n"), shown.services) == (2, [str(WEB)])
+        await say(one)
+        with pytest.raises(NotNow, match="review it and confirm again"):
+            await late.runner.confirm("", shown.id)
+        assert two.kernel.weights() == FOUR
+        await confirm(late)  # its table has lost the last backend, so it now holds that back itself
+        assert [node.kernel.weights() for node in (one, two, late)] == [None] * 3
+
+
+@on_virtual_clock
+async def test_a_host_that_never_had_the_vip_confirms_its_removal() -> None:
+    async with open_cluster() as cluster:
+        one, two = await cluster.start(read(Registry())), await cluster.start()
+        await say(one, vip(WEB, *FOUR))
+        await say(one)
+        late = await cluster.start(read(PushSource()))
+        await trio.sleep(5)
+        assert late.rig.reconciler.status.held is None
+        await late.runner.confirm("", status_view(await seen_by(late)).held_back_elsewhere.id)
+        await trio.sleep(5)
+        assert [node.kernel.weights() for node in (one, two)] == [None] * 2
+        assert late.runner.held_elsewhere() is None
+
+
+@pytest.mark.parametrize("entry", [b"", b"\xff", b"text\nzz 1", b"text\n00 1", b"text\n" + b"ff" * len(WEB.packed) + b" 1"])
+def test_a_malformed_entry_holds_nothing_back(entry) -> None:
+    assert removals.held_elsewhere({NodeId(bytes(16)): entry}, NodeId(b"a" * 16), None) is None

@@ -13,6 +13,7 @@ from pyminuteman.controller.backends.check_targets import CheckTargets, ListedVI
 from pyminuteman.controller.backends.reachability import hosts_with_tags
 from pyminuteman.controller.backends.verdicts import Verdicts, VIPVerdict
 from pyminuteman.controller.claims.entries import BACKUP, OPTIONS, ClaimTable, encode
+from pyminuteman.controller.claims.entries import CHECK as SHOWN_CHECK
 from pyminuteman.controller.claims.own import SourceSnapshot
 from pyminuteman.controller.claims.sources import Sources
 from pyminuteman.health.monitor import Health
@@ -83,6 +84,13 @@ def test_a_malformed_entry_is_reported_and_counts_as_absent(prefix, value):
     table = read([*ENTRIES.items(), (key, msgpack.packb(value))])
     assert [fault.key for fault in table.faults] == [key]
     assert table.all() == read([*ENTRIES.items(), (key, None)]).all() != read(ENTRIES.items()).all()
+
+
+@pytest.mark.parametrize("value", [b"{", b"\xff", b"[" * 4000, b'{"a": {"b": []}}', b"[[]]"])
+def test_a_malformed_check_is_reported_and_leaves_its_kind(value):
+    key = next(key for key in ENTRIES if key.startswith(SHOWN_CHECK))
+    table = read([*ENTRIES.items(), (key, value)])
+    assert ([fault.key for fault in table.faults], table.all()[0].shown_check) == ([key], "http")
 
 
 def test_options_of_a_later_version_or_of_the_former_scheduler_are_used_as_far_as_they_can_be():

@@ -9,6 +9,7 @@ publish ``verdict/VIP/BACKEND``: empty if it passes, and else the reason. VIP is
 3. When all verdicts have gone, the last one stays.
 4. A backend that has never had one is *awaited*: see :mod:`~pyminuteman.controller.backends.admission`.
 5. If the backend's own host publishes a verdict, the other claimants leave the checking to it.
+6. While all claimants of a VIP are away, the nodes that publish its claims repeat its last verdicts, for nodes that start later.
 """
 
 from __future__ import annotations
@@ -55,12 +56,14 @@ class Verdicts:
         current: The result of the last :meth:`decide`. The default check does not count for a backend that is in it.
         awaited: Those of its backends that have a check, but no verdict yet.
         delegated: The backends that their own hosts check.
+        repeated: The VIPs of absent nodes whose claims this node publishes.
     """
 
     def __init__(self, table: DesiredTable, me: NodeId | None = None) -> None:
         self.current: dict[Pair, VIPVerdict] = {}
         self.awaited: set[Pair] = set()
         self.delegated: frozenset[Pair] = frozenset()
+        self.repeated: frozenset[VIPKey] = frozenset()
         self._table, self._me = table, me
         self._published: dict[tuple[str, BackendKey], dict[NodeId, bytes]] = {}
 
@@ -111,15 +114,25 @@ class Verdicts:
         claimants: dict[VIPKey, set[str]] = {}
         for (identity, backend), values in self._published.items():
             for vip in self._table.vips_with(backend):
-                if _identity(vip) == identity:
-                    if vip not in claimants:
-                        claimants[vip] = {claim.node for claim in self._table.claims_on(vip)}
-                    if counting := {node: value for node, value in values.items() if str(node) in claimants[vip]}:
-                        yield (vip, backend), counting
+                if _identity(vip) != identity:
+                    continue
+                if self._is_orphaned(vip):
+                    yield (vip, backend), values
+                    continue
+                if vip not in claimants:
+                    claimants[vip] = {claim.node for claim in self._table.claims_on(vip)}
+                if counting := {node: value for node, value in values.items() if str(node) in claimants[vip]}:
+                    yield (vip, backend), counting
+
+    def _is_orphaned(self, vip: VIPKey) -> bool:
+        return all(claim.is_orphan for claim in self._table.claims_on(vip))
 
     def entries(self, own: Mapping[Pair, Health], undescribed: Container[VIPKey]) -> dict[str, bytes]:
         """This node's entries. An old one stays until its check has decided, or while no source describes its VIP."""
         entries: dict[str, bytes] = {}
+        for (vip, backend), last in self.current.items() if self.repeated else ():
+            if vip in self.repeated and self._is_orphaned(vip) and last.verdict is not Verdict.UNKNOWN:
+                entries[f"{PREFIX}{_identity(vip)}/{backend}"] = last.reason.encode()[:REASON_MAX_BYTES]
         for pair in {*own, *(pair for pair, _ in self._of_claimants() if pair[0] in undescribed)}:
             identity, found = _identity(pair[0]), _of_health(own.get(pair))
             if found is not None:

@@ -3,7 +3,8 @@
 A claim is a head, ``vip/ID``, and an entry for each backend, ``vip/ID/ADDRESS/PORT``. ID is 16 hexadecimal digits of a hash of
 the VIP, source and principal, so it is the same on every node. A backend being stopped also has ``halted/ID/ADDRESS/PORT``,
 and a VIP without a second chance has ``no-retry/ID``. The settings that older nodes do not know are a map in ``options/ID``. A
-backup has weight 0 in its entry, so that older nodes never use it, and its true weight in ``backup/ID/ADDRESS/PORT``.
+backup has weight 0 in its entry, so that older nodes never use it, and its true weight in ``backup/ID/ADDRESS/PORT``. A
+VIP's own check, without its secrets, is in ``check/ID``. It is shown and compared, and never run.
 
 1. Entries may arrive in any order: a backend is part of a claim only while its head is present.
 2. No entry raises: malformed ones are skipped, counted and reported with their owner. Extra trailing fields come from a later
@@ -12,6 +13,7 @@ backup has weight 0 in its entry, so that older nodes never use it, and its true
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 from hashlib import blake2b
@@ -34,7 +36,8 @@ HALTED: Final = "halted/"
 NO_RETRY: Final = "no-retry/"
 OPTIONS: Final = "options/"
 BACKUP: Final = "backup/"
-_EXTRAS: Final = (HALTED, NO_RETRY, OPTIONS, BACKUP)
+CHECK: Final = "check/"
+_EXTRAS: Final = (HALTED, NO_RETRY, OPTIONS, BACKUP, CHECK)
 """These are separate entries, because nodes of the first release drop a head or a backend that has an extra field."""
 PREFIXES: Final = (PREFIX, *_EXTRAS)
 _OPTION_FIELDS: Final = ("when_all_fail", "cut_connections", "slow_start_seconds", "prefer")
@@ -96,6 +99,8 @@ def encode(claims: Iterable[Claim]) -> dict[str, bytes]:
             entries[NO_RETRY + head.removeprefix(PREFIX)] = packb(True)
         if options := _plain_options(claim):
             entries[OPTIONS + head.removeprefix(PREFIX)] = packb(options)
+        if 0 < len(claim.check_text) <= ENTRY_MAX_BYTES:
+            entries[CHECK + head.removeprefix(PREFIX)] = claim.check_text.encode()
         for backend in vip.backends:
             local = None if backend.local is None else [backend.local.address, backend.local.port]
             vouched = backend_addresses(backend) <= claim.vouched
@@ -215,10 +220,12 @@ def _settings(plain: object) -> VIPSettings:
 
 def _decode_extra(key: str, value: bytes) -> Any:
     """Decode an entry under one of ``_EXTRAS``, or raise ValueError."""
-    if not key.startswith((OPTIONS, BACKUP)):
+    if not key.startswith((OPTIONS, BACKUP, CHECK)):
         return True
     if len(value) > ENTRY_MAX_BYTES:
         raise ValueError(f"the entry has {len(value)} bytes, and the limit is {ENTRY_MAX_BYTES}")
+    if key.startswith(CHECK):
+        return _check_text(value)
     plain = msgpack.unpackb(value, max_array_len=FIELDS_MAX, **_CAPS_WITH_MAPS)
     if key.startswith(BACKUP):
         return Backend("192.0.2.1", 1, plain).weight
@@ -226,6 +233,20 @@ def _decode_extra(key: str, value: bytes) -> Any:
         raise ValueError("invalid options")  # noqa: TRY004 - any malformed entry is a ValueError
     _with_options(_DEFAULTS, plain)
     return plain
+
+
+def _check_text(value: bytes) -> str:
+    """The text of a check: its kind, or a table whose values are at most flat lists or tables."""
+    try:
+        check = json.loads(value.decode())
+    except RecursionError:
+        raise ValueError("invalid check") from None
+    values = check.values() if isinstance(check, dict) else [check]
+    for part in values:
+        items = part.values() if isinstance(part, dict) else part
+        if isinstance(part, dict | list) and any(isinstance(item, dict | list) for item in items):
+            raise ValueError("invalid check")
+    return value.decode()
 
 
 def _with_options(settings: VIPSettings, options: Mapping[str, Any]) -> VIPSettings:
@@ -421,9 +442,9 @@ class ClaimTable:
                     settings = _with_options(settings, {**options, "slow_start_seconds": 0.0})
             vip = VIP(head.key, tuple(backends), settings, head.principal)
             vouched = frozenset(address for row in rows if row.vouched for address in backend_addresses(row.backend))
-            claim = self._claims[claim_id] = Claim(
-                vip, head.source, str(claim_id[0]), head.order, vouched, check_kind=options.get("check")
-            )
+            kind, text = options.get("check"), extras.get(CHECK + claim_id[1], "")
+            claim = Claim(vip, head.source, str(claim_id[0]), head.order, vouched, check_kind=kind, check_text=text)
+            self._claims[claim_id] = claim
         return claim
 
 

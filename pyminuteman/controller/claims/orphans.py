@@ -25,7 +25,7 @@ from pyminuteman.membership.effects import MemberStatus
 from pyminuteman.membership.members import Member
 from pyminuteman.verdict import Verdict
 from pyminuteman.vips.claims import Claim
-from pyminuteman.vips.model import VIP
+from pyminuteman.vips.model import VIP, VIPKey
 
 PREFIX: Final = "orphan/"
 COPIES: Final = 3
@@ -45,11 +45,13 @@ class Orphans:
     Attributes:
         kept: The orphans that are in the table.
         entries: Those of this node, to be published.
+        published_vips: The VIPs in those entries.
     """
 
     def __init__(self, store: StoreReader, claims: ClaimTable) -> None:
         self.kept: dict[_Id, Claim] = {}
         self.entries: dict[str, bytes] = {}
+        self.published_vips: frozenset[VIPKey] = frozenset()
         self._store, self._claims = store, claims
         self._adopted: dict[_Id, Claim] = {}
         self._copies = ClaimTable()
@@ -144,6 +146,7 @@ class Orphans:
                 published[owner, head] = claim
         if published != self._published:
             self._published = published
+            self.published_vips = frozenset(claim.vip.key for claim in published.values())
             self.entries = {
                 f"{PREFIX}{owner}/{key}": value
                 for (owner, _), claim in published.items()

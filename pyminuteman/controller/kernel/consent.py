@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from typing import NamedTuple
 
 from pyminuteman.controller.kernel.held_back import QUIET_SECONDS, Unsettled
-from pyminuteman.controller.kernel.intentions import Author, Intentions, confirmed_sizes, listed_backends
+from pyminuteman.controller.kernel.intentions import Author, Intentions, listed_backends, read_sizes
 from pyminuteman.controller.kernel.ledger import Ledger
 from pyminuteman.ipvs import ServiceKey
 from pyminuteman.vips.desired import DesiredState
@@ -81,7 +81,9 @@ class Consent:
 
     def _open_permits(self, confirmations: Mapping[str, bytes], now: float) -> None:
         for name in confirmations.keys() - self._ledger.confirmations:
-            for key, size in confirmed_sizes(confirmations[name], self._ledger.keys).items():
+            for key, size in read_sizes(confirmations[name]).items():
+                if key not in self._ledger:
+                    continue
                 earlier = self._permits.get(key)
                 smallest = size if earlier is None else min(size, earlier.size)
                 self._permits[key] = _Permit(smallest, now + QUIET_SECONDS)

@@ -5,7 +5,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+import struct
+from collections.abc import Mapping
 from types import MappingProxyType
 from typing import Final, NamedTuple
 
@@ -45,6 +46,20 @@ class Intentions(NamedTuple):
 NO_INTENTIONS: Final = Intentions()
 
 
+class HeldElsewhere(NamedTuple):
+    """The removals that other nodes hold back.
+
+    Attributes:
+        identity: A digest of ``sizes``, so that an operator confirms exactly what was shown.
+        losses: What each of those nodes would lose, in words.
+        sizes: How many backends each service would have left.
+    """
+
+    identity: str
+    losses: Mapping[NodeId, str]
+    sizes: Mapping[ServiceKey, int]
+
+
 def lines_of(entry: bytes) -> list[str]:
     """The lines of an entry or a register, whatever another node wrote."""
     return entry.decode(errors="replace").splitlines()
@@ -59,13 +74,21 @@ def listed_backends(state: DesiredState) -> dict[ServiceKey, int]:
     }
 
 
-def confirmed_sizes(confirmation: bytes, services: Iterable[ServiceKey]) -> dict[ServiceKey, int]:
-    """To how many backends it lets each of these services shrink. Never raises, whatever another node wrote."""
-    by_text = {key.packed.hex(): key for key in services}
+def read_sizes(confirmation: bytes) -> dict[ServiceKey, int]:
+    """To how many backends it lets each service shrink. Never raises, whatever another node wrote."""
     sizes = {}
     for line in lines_of(confirmation):
         service, _, digits = line.partition(" ")
         size = parse_digits(digits)
-        if service in by_text and size is not None:
-            sizes[by_text[service]] = size
+        key = _service_key(service)
+        if key is not None and size is not None:
+            sizes[key] = size
     return sizes
+
+
+def _service_key(text: str) -> ServiceKey | None:
+    try:
+        key = ServiceKey.from_packed(bytes.fromhex(text))
+        return ServiceKey(key.protocol, key.address, key.port)  # from_packed trusts its input
+    except (ValueError, KeyError, struct.error):
+        return None

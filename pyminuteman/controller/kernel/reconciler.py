@@ -157,6 +157,10 @@ class Reconciler:
         """Wait until a sync of the newest desired state and confirmation has been attempted."""
         await self._tried.wait()
 
+    async def wait_synced(self) -> None:
+        """Wait until the next sync has ended, or has failed."""
+        await self._synced_again.wait()
+
     async def wait_in_effect(self) -> None:
         """Like :meth:`caught_up`, and then wait until the host's addresses and packet filter have followed."""
         await self.caught_up()
