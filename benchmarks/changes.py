@@ -131,6 +131,9 @@ class ClusterStore(ReplicaReader):
     def get(self, owner: NodeId, key: str) -> bytes | None:
         return self.get_all(key).get(owner)
 
+    def metrics(self) -> dict[str, int | float]:
+        return self.replica.metrics()
+
     async def wait_ready(self) -> None:
         await trio.lowlevel.checkpoint()
 

@@ -139,12 +139,9 @@ def _step(step: Plain) -> tuple[str, str, str]:
 
 def held_back(status: Plain) -> list[dict[str, Any]]:
     """The held-back plans, each with ``namespace``, ``id``, ``text`` and ``services``."""
-    plans = []
-    if elsewhere := status.get("held_back_elsewhere"):  # first, because confirming this node's own plan may change it
-        plans.append({"namespace": "", "elsewhere": True, **elsewhere})
-    for kernel in status["kernel"]:
-        if kernel["held_back"] is not None:
-            plans.append({"namespace": kernel["namespace"], **kernel["held_back"]})
+    plans = [{"namespace": kernel["namespace"], **kernel["held_back"]} for kernel in status["kernel"] if kernel["held_back"]]
+    if elsewhere := status.get("held_back_elsewhere"):
+        plans.insert(0, {"namespace": "", "elsewhere": True, **elsewhere})  # confirming this node's own plan may change it
     return plans
 
 

@@ -13,7 +13,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from math import inf
 from typing import Any, Final
 
@@ -45,6 +45,7 @@ from pyminuteman.controller.kernel.reconciler import Reconciler
 from pyminuteman.controller.node_api import NotNow
 from pyminuteman.controller.overrides import Overrides
 from pyminuteman.controller.status import DrainProgress, Faults, Names, OverrideTarget
+from pyminuteman.controller.wakeups import Wakeups
 from pyminuteman.health.monitor import Health, Monitor
 from pyminuteman.host.findings import StepStatus
 from pyminuteman.ipvs import Scope
@@ -129,14 +130,14 @@ class NodeRunner:
         self._change_events = ChangeEvents(parts.events, lambda: self._own_reconcilers, parts.clock, self._host_names)
         self._intentions: Intentions | None = None
         """As of the last refresh."""
-        self._wake = trio.Event()
-        self._woken_at: float | None = None
+        self._wakeups = Wakeups(parts.store)
         self._publish = trio.Event()
         self._published = trio.Event()
         self._refreshed = trio.Event()
         self._drains_changed = trio.Event()
         self._drain_reports: dict[str, bytes] = {}
         self._held_entry: dict[str, bytes] = {}
+        self._unshared_results = 0
         self._sources = parts.sources
         self._source_nursery: trio.Nursery | None = None
 
@@ -216,7 +217,8 @@ class NodeRunner:
 
     @property
     def faults(self) -> Faults:
-        return gather(self._builder.claims, self.overrides, self.health_reports, self.publisher.unpublished)
+        faults = gather(self._builder.claims, self.overrides, self.health_reports, self.publisher.unpublished)
+        return replace(faults, unshared_results=self._unshared_results)
 
     def held_elsewhere(self) -> HeldElsewhere | None:
         own = self.reconcilers.get("")
@@ -358,9 +360,7 @@ class NodeRunner:
 
     def wake(self) -> None:
         """Schedule a refresh of the desired state."""
-        if self._woken_at is None:
-            self._woken_at = trio.current_time()
-        self._wake.set()
+        self._wakeups.wake()
 
     def publish(self) -> None:
         """Schedule publishing of this node's entries."""
@@ -459,8 +459,10 @@ class NodeRunner:
         written = removals.written_entry(snapshots, self.store.get(self.store.me, removals.WRITTEN) or b"")
         if self._controller.set_local(claims.local.entries, claims.published.entries):
             self.wake()
-        others = written | self._held_entry | self._drain_reports | self._controller.orphans.entries | self._health_entries()
-        return await self.publisher.publish(claims.published, others)
+        others = written | self._held_entry | self._drain_reports | self._controller.orphans.entries
+        room = self.publisher.room_beside(len(claims.published.entries) + len(others))
+        results, self._unshared_results = reports.fitting(self._health_entries(), room)
+        return await self.publisher.publish(claims.published, {**others, **results})
 
     def _health_entries(self) -> dict[str, bytes]:
         """Update the monitor's targets, and return the health entries to publish."""
@@ -520,7 +522,7 @@ class NodeRunner:
         async with self.store.watch() as watch:
             async for changes in watch:
                 await self._update(changes)
-                self.wake()
+                self._wakeups.wake_for(changes)
                 await trio.lowlevel.checkpoint()
 
     async def _update(self, changes: Changes) -> None:
@@ -560,10 +562,7 @@ class NodeRunner:
 
     async def _refresh_loop(self) -> None:
         while True:
-            with trio.move_on_at(self._controller.again_at):
-                await self._wake.wait()
-            self._wake = trio.Event()
-            since, self._woken_at = self._woken_at, None
+            since = await self._wakeups.wait(self._controller.again_at)
             refreshed, self._refreshed = self._refreshed, trio.Event()  # later waiters need the next round
             await self._refresh(since)
             refreshed.set()

@@ -133,6 +133,7 @@ class Faults:
         claims_total: The number of unreadable claim entries since the start.
         unpublished: VIPs that are not fully published, with the reason.
         newer: Entries from later versions, understood only in part.
+        unshared_results: Results of health checks that other nodes need, and for which the store has no room.
     """
 
     counts: Mapping[str, int] = field(default_factory=dict)
@@ -140,6 +141,7 @@ class Faults:
     claims_total: int = 0
     unpublished: Mapping[str, str] = field(default_factory=dict)
     newer: int = 0
+    unshared_results: int = 0
 
 
 @dataclass(frozen=True, slots=True)

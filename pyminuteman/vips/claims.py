@@ -117,7 +117,7 @@ def join(claims: Sequence[Claim]) -> tuple[VIP, tuple[Conflict, ...]]:
         raise ValueError("one or more claims of one VIP can be joined")
     if len(claims) == 1:
         return claims[0].vip, ()
-    first, *others = sorted(claims, key=lambda claim: claim.sort_key)
+    first, *others = _without_copies(sorted(claims, key=lambda claim: claim.sort_key))
     conflicts: list[Conflict] = []
     backends: dict[BackendKey, tuple[Backend, Claim]] = {backend.key: (backend, first) for backend in first.vip.backends}
     for claim in others:
@@ -135,6 +135,14 @@ def join(claims: Sequence[Claim]) -> tuple[VIP, tuple[Conflict, ...]]:
                     Conflict(first.vip.key, f"backend {backend.key}", origin.sort_key, claim.sort_key, differences)
                 )
     return first.vip.with_backends(backend for backend, _ in backends.values()), tuple(conflicts)
+
+
+def _without_copies(claims: Iterable[Claim]) -> Iterable[Claim]:
+    """The first of each group of equal claims. Those of nodes that read the same source share the VIP's object."""
+    distinct: dict[object, Claim] = {}
+    for claim in claims:
+        distinct.setdefault((id(claim.vip), claim.check_kind, claim.check_text), claim)
+    return distinct.values()
 
 
 def _comparable_checks(one: Claim, other: Claim) -> tuple[object, object]:

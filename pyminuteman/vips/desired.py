@@ -146,6 +146,9 @@ class DesiredTable:
         self._on_agent: dict[str, list[tuple[VIP, Backend]]] = {}
         """Results of :meth:`backends_on`, until a VIP changes. Each decision asks again about every silent host."""
         self._by_backend: dict[BackendKey, set[VIPKey]] = {}
+        self._backends: dict[VIPKey, dict[BackendKey, Backend]] = {}
+        self._claimants: dict[VIPKey, dict[BackendKey, frozenset[str]]] = {}
+        """Both are made on demand, and kept until the VIP's claims change. A search would be repeated for each failing backend."""
         self._by_name: dict[VIPName, set[VIPKey]] = {}
         self._reach: dict[str, Reach] = {}
         self._dns_names: dict[VIPName, str] = {}
@@ -187,6 +190,8 @@ class DesiredTable:
         if self._claims.get(key, ()) == stated:
             return
         self._on_agent.clear()
+        self._backends.pop(key, None)
+        self._claimants.pop(key, None)
         if not stated:
             self._leave(key)
             return
@@ -296,18 +301,24 @@ class DesiredTable:
 
     def placed(self, backend: BackendKey) -> dict[VIPKey, str]:
         """The VIPs that have this backend, each with the backend's host (empty if unspecified)."""
-        keys = self._by_backend.get(backend, ())
-        return {key: next(other.agent for other in self._vips[key].backends if other.key == backend) for key in keys}
+        return {key: self.backend(key, backend).agent for key in self.vips_with(backend)}
+
+    def backend(self, key: VIPKey, backend: BackendKey) -> Backend:
+        """A backend that the VIP has."""
+        index = self._backends.get(key)
+        if index is None:
+            index = self._backends[key] = {one.key: one for one in self._vips[key].backends}
+        return index[backend]
 
     def claimants(self, backend: BackendKey) -> dict[VIPKey, frozenset[str]]:
         """The VIPs that have this backend, each with the nodes that claim it."""
-        keys = self._by_backend.get(backend, ())
-        return {
-            key: frozenset(
-                claim.node for claim in self._claims[key] if any(other.key == backend for other in claim.vip.backends)
-            )
-            for key in keys
-        }
+        found = {}
+        for key in self.vips_with(backend):
+            index = self._claimants.get(key)
+            if index is None:
+                index = self._claimants[key] = _claimants_by_backend(self._claims[key])
+            found[key] = index[backend]
+        return found
 
     @property
     def agents(self) -> KeysView[str]:
@@ -460,6 +471,19 @@ class DesiredTable:
         self._unlink(before.key, gone.values())
         agents = {backend.agent for backend in gone.values()}
         self._link(after.key, [*new, *(backend for backend in after.backends if backend.agent in agents)])
+
+
+def _claimants_by_backend(claims: Sequence[Claim]) -> dict[BackendKey, frozenset[str]]:
+    alike: dict[int, list[Claim]] = {}
+    for claim in claims:
+        alike.setdefault(id(claim.vip), []).append(claim)  # equal claims of many nodes share one object
+    index: dict[BackendKey, frozenset[str]] = {}
+    for copies in alike.values():
+        nodes = frozenset(claim.node for claim in copies)
+        for backend in copies[0].vip.backends:
+            earlier = index.get(backend.key)
+            index[backend.key] = nodes if earlier is None else earlier | nodes
+    return index
 
 
 def _drop(index: dict[K, set[VIPKey]], at: K, key: VIPKey) -> None:

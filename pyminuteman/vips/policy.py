@@ -210,10 +210,16 @@ class Policy:
                     allowed.append(claim)
                 else:
                     refusals.append(refusal)
+            whole: set[tuple[int, frozenset[str]]] = set()
             for claim in allowed:
                 owner = allowed[0].claimant
-                if claim.claimant == owner:
+                copy = id(claim.vip), claim.vouched  # nodes that read the same source share the VIP's object
+                if claim.claimant == owner and copy in whole:
+                    accepted.append(claim)
+                elif claim.claimant == owner:
                     accepted.append(self._without_refused_backends(claim, hosts, refusals))
+                    if accepted[-1] is claim:
+                        whole.add(copy)
                 else:
                     source = f"source {owner[0] or '?'}"
                     detail = f"{place} belongs to " + (f"{owner[1]} ({source})" if owner[1] else source)

@@ -169,3 +169,9 @@ def _publishing(observation: Observation) -> Found:
         vip, reason = next(iter(faults.unpublished.items()))
         text = f"{len(faults.unpublished)} VIPs are not published completely, such as {vip}: {reason}"
         yield "untold", f"{text}. See store.limits"
+    if faults.unshared_results:
+        text = (
+            f"the store has no room for {counted(faults.unshared_results, 'result')} of this node's health checks, so other nodes "
+            "may use the wrong backends. Raise store.limits.own_keys_max and entries_max on all nodes"
+        )
+        yield "check", text

@@ -10,12 +10,15 @@ nodes can make the same check, the reason follows its name, as in ``[tcp] refuse
    containers' addresses repeat across hosts.
 3. A claimant's report applies to the VIPs that it claims. One good verdict from any claimant keeps a backend in service.
 4. A report on a backend of no VIP is not a fault: the claim may still be on its way.
+5. Results take only the room in the store that claims leave.
 """
 
 from __future__ import annotations
 
 import re
 from collections.abc import Callable, Collection, Container, Mapping
+from itertools import chain, groupby, islice
+from operator import attrgetter
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from pyminuteman.addresses import NodeId
@@ -87,6 +90,19 @@ def verdict_entries(
     return entries
 
 
+def fitting(results: Mapping[str, bytes], room: int) -> tuple[Mapping[str, bytes], int]:
+    """As many results as there is room for, failures first, and the number of the others that nodes will miss.
+
+    They do not miss that a default check passes, because they use a backend unless they hear that it fails.
+    """
+    if len(results) <= room:
+        return results, 0
+    needed = [key for key in results if not key.startswith(GOOD)]
+    needed.sort(key=lambda key: not results[key])
+    ranked = chain(needed, (key for key in results if key.startswith(GOOD)))
+    return {key: results[key] for key in islice(ranked, room)}, max(0, len(needed) - room)
+
+
 def path_of(target: CheckTarget | None) -> str:
     """The path of an HTTP check that a probe can repeat; empty for any other."""
     check = None if target is None else target.check
@@ -113,12 +129,16 @@ def read_reports(store: StoreReader, table: DesiredTable, addresses_of: Callable
     """Accept or reject the reports of all nodes. Never raises, whatever they wrote."""
     unhealthy: dict[Target, str | None] = {}
     faults: list[tuple[NodeId, str, str]] = []
-    for key, owner, value in store.entries(BAD):
-        if (backend := backend_in_key(key, BAD)) is not None:
-            good = set(map(str, store.get_all(f"{GOOD}{backend}")))
-            for vip, nodes in table.claimants(backend).items():
-                if str(owner) in nodes and good.isdisjoint(nodes):
-                    unhealthy[vip, backend] = _check(value)
+    for key, entries in groupby(store.entries(BAD), attrgetter("key")):
+        backend = backend_in_key(key, BAD)
+        if backend is None:
+            continue
+        good = set(map(str, store.get_all(GOOD + key.removeprefix(BAD))))
+        bad = list(entries)
+        for vip, nodes in table.claimants(backend).items():
+            last = next((entry for entry in reversed(bad) if str(entry.owner) in nodes), None)
+            if last is not None and good.isdisjoint(nodes):
+                unhealthy[vip, backend] = _check(last.value)
     for key, owner, value in store.entries(UNHEALTHY):
         backend, own = backend_in_key(key, UNHEALTHY), addresses_of(owner)
         if backend is None:

@@ -5,14 +5,12 @@ The work grows with the backends that are in trouble, not with those that are we
 
 from __future__ import annotations
 
-from bisect import bisect_left
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 from heapq import nsmallest
 from math import inf
-from operator import attrgetter
 from typing import Final
 
 from pyminuteman.controller.backends import roles, rule, siblings
@@ -35,7 +33,6 @@ _REFUSED_PAUSE_SECONDS, _SILENT_PAUSE_SECONDS = 0.1, 1.0
 _DAEMON_CHECKS_SECONDS: Final = 15.0
 """By this long after its return, a daemon has checked its own backends, and reported them."""
 _EJECTIONS: Final = frozenset({Trouble.OVERLOADED, Trouble.SILENT, Trouble.EJECTED})
-_KEY: Final = attrgetter("key")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -95,6 +92,8 @@ class BackendStates:
         self._standbys: set[Pair] = set()
         self._timing_out: set[BackendKey] = set()
         """The backends whose default check fails in a way that overload can explain too."""
+        self._good_siblings: dict[tuple[VIPKey, bool], bool] = {}
+        """By VIP and address family, within one decision. Each failing backend would search its VIP again."""
 
     # Deciding
 
@@ -159,15 +158,20 @@ class BackendStates:
         """Sort the failures of this node's default checks into proofs, and timeouts that probes must confirm."""
         failing: set[BackendKey] = set()
         self._timing_out = set()
-        for key, health in self._known.checks.items():
-            if health.verdict is not Verdict.BAD or not self._is_about_the_backend(key, health, now):
+        self._good_siblings = {}
+        failed = [(key, health) for key, health in self._known.checks.items() if health.confirmed and not health.healthy]
+        failed.sort(
+            key=lambda pair: -pair[1].since
+        )  # a sibling that has answered since the last failure clears all earlier ones
+        for key, health in failed:
+            if not self._is_about_the_backend(key, health, now):
                 continue
             may_be_overload = health.failure is Result.SILENT and self._known.only_connects(key)
             if not may_be_overload or key in self.failing:
                 failing.add(key)
                 continue
             for vip in self._tcp_vips_with(key)[:1]:
-                probes = self._probes_of(vip, _backend(vip, key))
+                probes = self._probes_of(vip, self.table.backend(vip.key, key))
                 self.probes.note_timeouts(key, health.reason, health.since)
                 (failing if rule.confirms(probes) else self._timing_out).add(key)
         self.failing = frozenset(failing)
@@ -188,6 +192,12 @@ class BackendStates:
         return any(self._has_good_sibling(vip, key, health.since, now) for vip in vips)
 
     def _has_good_sibling(self, vip: VIP, key: BackendKey, since: float, now: float) -> bool:
+        service = vip.key, ":" in key.address
+        if service not in self._good_siblings:
+            self._good_siblings[service] = self._find_good_sibling(vip, key, since, now)
+        return self._good_siblings[service]
+
+    def _find_good_sibling(self, vip: VIP, key: BackendKey, since: float, now: float) -> bool:
         checks = self._known.checks
         if any(backend.key in checks and checks[backend.key].verdict is Verdict.GOOD for backend in vip.backends):
             return True
@@ -214,14 +224,14 @@ class BackendStates:
             return
         for vip_key, key in self._standbys:  # a standby that has stopped is a problem
             vip = self.table.vips[vip_key]
-            yield vip, _backend(vip, key), None
+            yield vip, self.table.backend(vip.key, key), None
         for vip in map(self.table.vips.__getitem__, self.table.routed):  # their replies do not pass this host
             if vip.key.protocol is Protocol.TCP and vip.settings.second_chance:
                 yield from ((vip, backend, None) for backend in vip.backends)
         for (vip_key, key), check in self._reports.items():
             if check is not None and vip_key.protocol is Protocol.TCP:
                 vip = self.table.vips[vip_key]
-                yield vip, _backend(vip, key), check
+                yield vip, self.table.backend(vip.key, key), check
 
     def _has_check_seen_return(self, key: BackendKey, probes: BackendProbes) -> bool:
         health = self._known.checks.get(key)
@@ -302,7 +312,7 @@ class BackendStates:
         others_answer = {is_ipv6: self._others_answer(vip, silent, now, is_ipv6=is_ipv6) for is_ipv6 in (False, True)}
         troubles: dict[BackendKey, Trouble] = {}
         for key, probes in probed.items():
-            self._limit_own_path(_backend(vip, key), probes, now)
+            self._limit_own_path(self.table.backend(vip.key, key), probes, now)
             is_in_use = self.table.takes_connections(vip.key, key)
             if probes.is_on_probation and all(self.table.takes_connections(other, key) for other in self.table.vips_with(key)):
                 probes.flaps = 0  # it was needed, so it is forgiven
@@ -409,7 +419,7 @@ class BackendStates:
     def placed_at(self, place: BackendKey) -> list[tuple[VIP, Backend]]:
         """The backends that this host's kernel reaches at a place, each with its VIP."""
         table = self.table
-        placed = [(table.vips[key], _backend(table.vips[key], place)) for key in table.vips_with(place)]
+        placed = [(table.vips[key], table.backend(key, place)) for key in table.vips_with(place)]
         here = (pair for address in table.own_addresses for pair in table.backends_on(address))
         return placed or [(vip, backend) for vip, backend in here if backend.local == place]
 
@@ -434,7 +444,3 @@ class BackendStates:
 
 def _is_routed(vip: VIP) -> bool:
     return vip.settings.forward is not ForwardingMethod.MASQUERADE
-
-
-def _backend(vip: VIP, key: BackendKey) -> Backend:
-    return vip.backends[bisect_left(vip.backends, key, key=_KEY)]

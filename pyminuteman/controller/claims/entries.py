@@ -16,7 +16,9 @@ from __future__ import annotations
 import json
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
+from functools import lru_cache
 from hashlib import blake2b
+from itertools import islice
 from typing import Any, Final, NamedTuple, TypeVar
 
 import msgpack
@@ -47,6 +49,10 @@ ENTRY_MAX_BYTES: Final = 4096
 """Largest entry that is decoded, whatever the store allows: more than twice the longest that :func:`encode` makes."""
 FIELDS_MAX: Final = 64
 """Limit on the fields of an entry, with room for later versions."""
+_DECODED_KEPT: Final = 1 << 12
+"""Nodes that read the same source publish equal entries, which then share one decoded object."""
+_COPIES_TRIED: Final = 32
+"""Where each host claims its own backends, no two claims are equal, and comparing all would cost the square of their number."""
 _ID_DIGITS: Final = 16
 _HEAD_FIELDS: Final = 7
 _SETTINGS_FIELDS: Final = 6
@@ -158,6 +164,7 @@ def backend_addresses(backend: Backend) -> frozenset[str]:
 # Decoding
 
 
+@lru_cache(maxsize=_DECODED_KEPT)
 def decode_head(value: bytes) -> _Head:
     """Decode a head entry, or raise ValueError."""
     fields = _unpack(value, _HEAD_FIELDS)
@@ -175,6 +182,7 @@ def decode_head(value: bytes) -> _Head:
     return head
 
 
+@lru_cache(maxsize=_DECODED_KEPT)
 def decode_backend(key: str, value: bytes) -> _Row:
     """Decode a backend entry, or raise ValueError."""
     _, _, place = key.removeprefix(PREFIX).partition("/")
@@ -428,24 +436,35 @@ class ClaimTable:
     def _claim(self, claim_id: _ClaimId) -> Claim:
         claim = self._claims.get(claim_id) or self._orphans.get(claim_id)
         if claim is None:
-            head, by_key, extras = self._heads[claim_id], self._rows.get(claim_id, {}), self._extras.get(claim_id, {})
-            rows = by_key.values()
-            backends = [
-                _with_extras(row.backend, key.removeprefix(PREFIX), extras) if extras else row.backend
-                for key, row in by_key.items()
-            ]
-            settings = replace(head.settings, second_chance=False) if NO_RETRY + claim_id[1] in extras else head.settings
-            if options := extras.get(OPTIONS + claim_id[1], {}):
-                try:
-                    settings = _with_options(settings, options)
-                except ValueError:  # the head's new scheduler has arrived before the end of the slow start
-                    settings = _with_options(settings, {**options, "slow_start_seconds": 0.0})
-            vip = VIP(head.key, tuple(backends), settings, head.principal)
-            vouched = frozenset(address for row in rows if row.vouched for address in backend_addresses(row.backend))
-            kind, text = options.get("check"), extras.get(CHECK + claim_id[1], "")
-            claim = Claim(vip, head.source, str(claim_id[0]), head.order, vouched, check_kind=kind, check_text=text)
-            self._claims[claim_id] = claim
+            claim = self._claims[claim_id] = self._copy(claim_id) or self._build(claim_id)
         return claim
+
+    def _copy(self, claim_id: _ClaimId) -> Claim | None:
+        """The claim as a copy of another node's, if that has the same entries. Later steps recognise the VIP that they share."""
+        candidates = (other for other in self._by_place[place_of(self._heads[claim_id].key)] if other in self._claims)
+        for other in islice(candidates, _COPIES_TRIED):
+            if self._rows.get(other) != self._rows.get(claim_id):
+                continue
+            if self._heads[other] == self._heads[claim_id] and self._extras.get(other) == self._extras.get(claim_id):
+                return replace(self._claims[other], node=str(claim_id[0]))
+        return None
+
+    def _build(self, claim_id: _ClaimId) -> Claim:
+        head, by_key, extras = self._heads[claim_id], self._rows.get(claim_id, {}), self._extras.get(claim_id, {})
+        backends = [
+            _with_extras(row.backend, key.removeprefix(PREFIX), extras) if extras else row.backend
+            for key, row in by_key.items()
+        ]
+        settings = replace(head.settings, second_chance=False) if NO_RETRY + claim_id[1] in extras else head.settings
+        if options := extras.get(OPTIONS + claim_id[1], {}):
+            try:
+                settings = _with_options(settings, options)
+            except ValueError:  # the head's new scheduler has arrived before the end of the slow start
+                settings = _with_options(settings, {**options, "slow_start_seconds": 0.0})
+        vip = VIP(head.key, tuple(backends), settings, head.principal)
+        vouched = frozenset(address for row in by_key.values() if row.vouched for address in backend_addresses(row.backend))
+        kind, text = options.get("check"), extras.get(CHECK + claim_id[1], "")
+        return Claim(vip, head.source, str(claim_id[0]), head.order, vouched, check_kind=kind, check_text=text)
 
 
 def _drop(index: dict[K, set[_ClaimId]], at: K, claim_id: _ClaimId) -> None:

@@ -26,6 +26,10 @@ from pyminuteman.time_slice import TimeSlice
 _RETRY_SECONDS: Final = 5.0
 _FULL_RETRY_SECONDS: Final = 60.0
 """Retry interval when the store is full: nothing signals that other nodes have made room."""
+_RESERVED: Final = 2
+"""For the entries by which a node announces a restart or a shutdown."""
+_SHARE_OF_STORE: Final = 0.8
+"""The rest stays free for the new claims of other nodes, which cannot push this node's entries out."""
 _MAX_REPORTED: Final = 20
 _ENTRIES_AT_ONCE: Final = 1000
 """Entries per write: about 10 ms of the loop."""
@@ -50,6 +54,13 @@ class Publisher:
         self._reported_error = ""
         self.unpublished: Mapping[str, str] = {}
         """The VIPs and other entries that are not fully published, with the reason."""
+
+    def room_beside(self, entries: int) -> int:
+        """How many entries of less importance this node may publish beside so many others."""
+        limits = self._store.limits
+        of_others = int(self._store.metrics().get("store_entries", 0)) - len(self._before)
+        shared = int(limits.entries_max * _SHARE_OF_STORE) - of_others
+        return max(0, min(limits.own_keys_max - _RESERVED, shared) - entries)
 
     async def publish(self, claims: ClaimEntries, others: Mapping[str, bytes]) -> float | None:
         """Replace all entries under our prefixes. Calls must not overlap.

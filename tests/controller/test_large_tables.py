@@ -1,0 +1,141 @@
+"""What must not grow with the number of failing backends or of nodes, and what a full store keeps."""
+
+from __future__ import annotations
+
+import sys
+
+import pytest
+import trio
+
+from pyminuteman.addresses import NodeId
+from pyminuteman.controller.backends import reports
+from pyminuteman.controller.claims.entries import ClaimTable, encode
+from pyminuteman.health.monitor import Health
+from pyminuteman.health.options import SourceHealthConfig
+from pyminuteman.health.results import Result
+from pyminuteman.kv import StoreLimits
+from pyminuteman.vips.claims import Claim, join
+from pyminuteman.vips.model import VIP, Backend, VIPKey
+from pyminuteman.vips.policy import Networks, Policy, Rule
+from tests.api.test_problems import texts
+from tests.controller.kernel_rig import API, WEB, vip
+from tests.controller.test_controller import Node
+from tests.controller.test_removals import say, seen_by
+from tests.controller.virtual_cluster import open_cluster
+from tests.support.virtual_time import on_virtual_clock
+
+KEY = VIPKey.tcp("11.0.0.1", 80)
+SILENT = Health(healthy=False, confirmed=True, since=0, reason="no answer", failure=Result.SILENT)
+
+
+def calls_of(work) -> int:
+    """The number of function calls, which does not depend on the machine as a time would."""
+    count = 0
+
+    def note(_frame, event, _argument):
+        nonlocal count
+        count += event == "call"
+
+    sys.setprofile(note)
+    try:
+        work()
+    finally:
+        sys.setprofile(None)
+    return count
+
+
+def backends(size, agent=""):
+    return [Backend(f"10.0.{1 + at // 250}.{1 + at % 250}", 80, agent=agent) for at in range(size)]
+
+
+@pytest.mark.parametrize("evidence", [reports.BAD, reports.UNHEALTHY, "own checks"])
+def test_failing_backends_cost_no_more_than_their_number(evidence):
+    def cost(size):
+        listed = backends(size, agent="10.0.0.1")
+        entries = encode([Claim(VIP(KEY, listed), "file")])
+        results = {}
+        if evidence == "own checks":
+            results = {one.key: SILENT for one in listed}
+        else:
+            entries |= {f"{evidence}{one.key}": b"refused" for one in listed[::2]}
+        node = Node(entries)
+        node.begin()
+        work = node.controller.look([], results, 100.0)
+        return calls_of(lambda: list(work))
+
+    assert cost(400) < 5 * cost(100)
+
+
+def read_copies(vips):
+    table = ClaimTable()
+    for number, one in enumerate(vips, 1):
+        for key, value in encode([Claim(one, "consul")]).items():
+            table.update(NodeId(bytes([number]) * 16), key, value)
+    return table.all()
+
+
+def test_equal_claims_of_many_nodes_share_their_vip_and_make_one_conflict():
+    old, new = VIP(KEY, [Backend("10.0.0.5", 80)]), VIP(KEY, [Backend("10.0.0.5", 80, 7)])
+    claims = read_copies([old, new, old, new, new])
+    assert [claim.vip for claim in claims] == [old, new, old, new, new]
+    assert len({claim.node for claim in claims}) == 5
+    assert len({id(claim.vip) for claim in claims}) == 2
+    merged, conflicts = join(claims)
+    assert (merged, len(conflicts)) == (old, 1)
+
+
+def test_claims_with_the_same_backends_and_other_settings_are_no_copies():
+    vips = [vip(WEB, 11), vip(WEB, 11, scheduler="rr"), vip(WEB, 11, prefer="host")]
+    assert [claim.vip for claim in read_copies(vips)] == vips
+
+
+def test_each_copy_of_a_claim_loses_its_refused_backend():
+    policy = Policy((Rule(vip_networks=Networks("11.0.0.0/8"), backend_networks=Networks("10.0.0.0/8")),))
+    allowed, refused = Backend("10.0.0.5", 80), Backend("192.0.2.1", 80)
+    for listed in ([allowed], [allowed, refused]):
+        judgement = policy.judge(read_copies([VIP(KEY, listed)] * 3))
+        assert [claim.vip.backends for claim in judgement.accepted] == [(allowed,)] * 3
+
+
+@on_virtual_clock
+async def test_a_change_that_every_node_reports_takes_a_few_refreshes(monkeypatch):
+    async with open_cluster() as cluster:
+        watcher, *readers = [await cluster.start() for _ in range(13)]
+        for node in readers:
+            node.source.push([vip(WEB, 21, 22)])
+        await trio.sleep(30)
+        refreshes, refresh = [], watcher.runner._refresh
+        monkeypatch.setattr(watcher.runner, "_refresh", lambda since: refreshes.append(since) or refresh(since))
+        for node in readers:
+            node.source.push([vip(WEB, 21, 22, 23)])
+            await trio.sleep(0.02)
+            assert 23 in watcher.kernel.weights() or node is readers[0], "the first report counts at once"
+        await trio.sleep(1)
+        assert len(refreshes) <= 6
+        assert len(watcher.runner.judgement.accepted) == len(readers)
+        assert all(len(claim.vip.backends) == 3 for claim in watcher.runner.judgement.accepted), "the last one is not lost"
+
+
+def test_failures_are_shared_first_and_passing_default_checks_are_not_missed():
+    results = {f"{reports.GOOD}a": b"", "verdict/x/b": b"", f"{reports.BAD}c": b"refused"}
+    assert reports.fitting(results, 3) == (results, 0)
+    assert reports.fitting(results, 2) == ({f"{reports.BAD}c": b"refused", "verdict/x/b": b""}, 0)
+    assert reports.fitting(results, 1) == ({f"{reports.BAD}c": b"refused"}, 1)
+
+
+@pytest.mark.parametrize("limits", [StoreLimits(own_keys_max=20), StoreLimits(entries_max=22)], ids=["own", "all"])
+@on_virtual_clock
+async def test_results_of_checks_make_room_for_a_new_vip(limits):
+    async with open_cluster() as cluster:
+        node = await cluster.start(limits=limits)
+        node.configure(policy=SourceHealthConfig())
+        first = vip(WEB, *range(11, 21))
+        await say(node, first)
+        assert any(key.startswith(reports.GOOD) for key in node.runner.store.own())
+        await say(node, first, vip(API, 21, 22))
+        assert node.kernel.weights(API) == {21: 1, 22: 1}
+        assert texts("untold", await seen_by(node)) + texts("check", await seen_by(node)) == []
+        cluster.refusing.update(range(11, 19))
+        await trio.sleep(10)
+        (text,) = texts("check", await seen_by(node))
+        assert "the store has no room for" in text
