@@ -32,6 +32,7 @@ from pyminuteman.controller.claims.faults import gather
 from pyminuteman.controller.claims.orphans import PREFIX as ORPHANS
 from pyminuteman.controller.claims.publisher import Publisher
 from pyminuteman.controller.claims.sources import SourceRunner, Sources
+from pyminuteman.controller.claims.standby import PREFIX as READINGS
 from pyminuteman.controller.clocks import Clocks
 from pyminuteman.controller.clones import Clones
 from pyminuteman.controller.controller import Controller
@@ -60,6 +61,16 @@ from pyminuteman.vips.policy import Judgement
 from pyminuteman.vips.resolution import Target as WeightTarget
 from pyminuteman.vips.state_times import VIPTimes
 
+_PUBLISHED: Final = (
+    *PREFIXES,
+    *reports.PREFIXES,
+    verdicts.PREFIX,
+    ORPHANS,
+    READINGS,
+    drain_reports.PREFIX,
+    removals.WRITTEN,
+    removals.HELD_BACK,
+)
 _SETTLE_SECONDS: Final = 10.0
 """How long to wait at startup for the store, and then for the sources, before syncing what is known."""
 _DRAIN_POLL_SECONDS: Final = (1.0, 30.0)
@@ -113,19 +124,7 @@ class NodeRunner:
         self._checked: object = None
         self._last_published: object = None
         """The results of a refresh that this node's entries depend on."""
-        self.publisher = Publisher(
-            parts.store,
-            parts.events.emit,
-            (
-                *PREFIXES,
-                *reports.PREFIXES,
-                verdicts.PREFIX,
-                ORPHANS,
-                drain_reports.PREFIX,
-                removals.WRITTEN,
-                removals.HELD_BACK,
-            ),
-        )
+        self.publisher = Publisher(parts.store, parts.events.emit, _PUBLISHED)
         self._own_reconcilers = tuple(parts.reconcilers.values())
         self._change_events = ChangeEvents(parts.events, lambda: self._own_reconcilers, parts.clock, self._host_names)
         self._intentions: Intentions | None = None
@@ -454,7 +453,10 @@ class NodeRunner:
         sources = self._sources
         snapshots = sources.snapshots()
         claims = await in_slices(self._controller.own_claims(snapshots))
-        listed = [ListedVIPs(name, sources.health_of(name), vips) for name, vips in claims.accepted.items()]
+        standing_by = self._controller.standby.sources
+        listed = [
+            ListedVIPs(name, sources.health_of(name), vips, name not in standing_by) for name, vips in claims.accepted.items()
+        ]
         await in_slices(self._steering.follow(listed, sources.policy))
         written = removals.written_entry(snapshots, self.store.get(self.store.me, removals.WRITTEN) or b"")
         if self._controller.set_local(claims.local.entries, claims.published.entries):
@@ -576,7 +578,12 @@ class NodeRunner:
         controller, before = self._controller, self._builder.state
         state = await in_slices(controller.look(self._sources.snapshots(), self.monitor.known(), trio.current_time()))
         self.prober.wake()
-        to_publish = self._steering.outline(), controller.orphans.entries, self._builder.changed_verdicts
+        to_publish = (
+            self._steering.outline(),
+            controller.orphans.entries,
+            self._builder.changed_verdicts,
+            controller.standby.sources,
+        )
         if to_publish != self._last_published:
             self._last_published = to_publish
             self.publish()  # also starts and ends health checks

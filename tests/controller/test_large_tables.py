@@ -15,12 +15,13 @@ from pyminuteman.health.options import SourceHealthConfig
 from pyminuteman.health.results import Result
 from pyminuteman.kv import StoreLimits
 from pyminuteman.vips.claims import Claim, join
+from pyminuteman.vips.health_check import HealthCheck
 from pyminuteman.vips.model import VIP, Backend, VIPKey
 from pyminuteman.vips.policy import Networks, Policy, Rule
 from tests.api.test_problems import texts
 from tests.controller.kernel_rig import API, WEB, vip
 from tests.controller.test_controller import Node
-from tests.controller.test_removals import say, seen_by
+from tests.controller.test_removals import Registry, read, say, seen_by
 from tests.controller.virtual_cluster import open_cluster
 from tests.support.virtual_time import on_virtual_clock
 
@@ -114,6 +115,68 @@ async def test_a_change_that_every_node_reports_takes_a_few_refreshes(monkeypatc
         assert len(refreshes) <= 6
         assert len(watcher.runner.judgement.accepted) == len(readers)
         assert all(len(claim.vip.backends) == 3 for claim in watcher.runner.judgement.accepted), "the last one is not lost"
+
+
+async def registry_readers(cluster, count, *vips):
+    readers = [await cluster.start(read(Registry())) for _ in range(count)]
+    for node in readers:
+        node.configure(policy=SourceHealthConfig())
+        node.source.push(vips)
+    await trio.sleep(10)
+    return readers
+
+
+def publishers(nodes, prefix="vip/"):
+    return [node for node in nodes if any(key.startswith(prefix) for key in node.runner.store.own())]
+
+
+@on_virtual_clock
+async def test_three_nodes_publish_a_registry_that_all_read():
+    async with open_cluster() as cluster:
+        watcher = await cluster.start()
+        readers = await registry_readers(cluster, 6, vip(WEB, 21, 22))
+        three = publishers(readers)
+        assert len(three) == 3
+        assert publishers(readers, reports.GOOD) == three
+        for node in readers:  # as if they polled, each at another moment
+            await say(node, vip(WEB, 21, 23), vip(API, 24))
+            assert 23 in node.kernel.weights(), "it follows its own reading"
+            assert publishers(readers) == three
+        assert {host for host, weight in watcher.kernel.weights().items() if weight} == {21, 23}
+        assert watcher.kernel.weights(API) == {24: 1}
+
+
+@pytest.mark.parametrize("fault", ["die", "stop reading", "withdraw"])
+@on_virtual_clock
+async def test_others_take_over_when_the_publishers_of_a_registry(fault):
+    async with open_cluster() as cluster:
+        readers = await registry_readers(cluster, 7, vip(WEB, 21, 22))
+        watcher, three = await cluster.start(), publishers(readers)
+        others = [node for node in readers if node not in three]
+        for node in others:
+            node.source.push([vip(WEB, 21, 22, 23)])
+        for node in three:
+            if fault == "die":
+                cluster.cut_off(node)
+            elif fault == "withdraw":
+                node.source.push([])
+                await trio.sleep(1)
+        for _ in range(55):
+            await trio.sleep(1)
+            assert watcher.kernel.weights()[21]
+        assert len(publishers(others)) == 3
+        assert watcher.kernel.weights() == {21: 1, 22: 1, 23: 1}
+
+
+@pytest.mark.parametrize("what", ["a file", "a check", "nothing"])
+@on_virtual_clock
+async def test_no_node_stands_by_where_its_next_change_could_be_its_own(what):
+    async with open_cluster() as cluster:
+        nodes = [await cluster.start(None if what == "a file" else read(Registry())) for _ in range(5)]
+        listed = {"a file": vip(WEB, 21), "a check": vip(WEB, 21, check=HealthCheck("tcp")), "nothing": vip(WEB)}
+        for node in nodes:
+            await say(node, listed[what])
+        assert publishers(nodes) == nodes
 
 
 def test_failures_are_shared_first_and_passing_default_checks_are_not_missed():

@@ -27,11 +27,12 @@ _HERE: Final = ""
 
 
 class ListedVIPs(NamedTuple):
-    """The VIPs of one source, with its settings for checks."""
+    """The VIPs of one source, with its settings for checks. Other nodes use this node's results only if it publishes the claims."""
 
     source: str
     health: SourceHealthConfig
     vips: Collection[VIP]
+    is_published: bool = True
 
 
 def has_default_check(vip: VIP) -> bool:
@@ -63,11 +64,12 @@ class CheckTargets:
     def follow(self, sources: Iterable[ListedVIPs]) -> Pieces[None]:
         """Update from the sources' states. VIPs that are the same objects as before are skipped."""
         wanted: dict[str, _SourceBackends] = {}
-        for name, health, vips in sources:
+        for name, health, vips, is_published in sources:
             backends = self._wanted.get(name)
             if backends is None or backends.health != health:
                 backends = _SourceBackends(self._own, health)
             yield from backends.follow(vips)
+            backends.is_published = is_published
             wanted[name] = backends
         self._wanted = wanted
 
@@ -100,6 +102,13 @@ class CheckTargets:
             defaults.append(wanted.health)
         return targets
 
+    def unpublished(self, backends: Iterable[BackendKey]) -> set[BackendKey]:
+        """Those of these backends that none of this node's published claims has."""
+        published = [wanted for wanted in self._wanted.values() if wanted.is_published]
+        if len(published) == len(self._wanted):
+            return set()
+        return {key for key in backends if not any(wanted.has(key) for wanted in published)}
+
     def listed(self, backend: Backend) -> Target | None:
         """The target that this node's sources give a backend, wherever it is."""
         targets = (wanted.target(backend) for wanted in self._wanted.values() if wanted.has(backend.key))
@@ -119,6 +128,7 @@ class _SourceBackends:
 
     def __init__(self, own_addresses: Collection[str], health: SourceHealthConfig) -> None:
         self.health = health
+        self.is_published = True
         self.of_vips: dict[int, dict[Pair, Target]] = {}
         """By ``id`` of the VIP."""
         self._own = own_addresses

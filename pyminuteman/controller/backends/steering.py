@@ -200,6 +200,8 @@ class Steering:
         """The entries by which this node shares its results."""
         assert self._store is not None, "without a cluster nothing is published"
         defaults = self.of_backends(results)
+        for key in self._targets.unpublished(defaults.keys() - self._here):
+            del defaults[key]
         entries = reports.verdict_entries(self._store, self._defaults, defaults, here=self._here, failing=self.states.failing)
         return entries | self.verdicts.entries(self.of_vips(results), self._undescribed())
 

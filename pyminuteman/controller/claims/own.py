@@ -8,11 +8,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Container, Iterable
 from dataclasses import replace
+from hashlib import blake2b
 from typing import Final, NamedTuple, Protocol, TypeAlias
 
 from pyminuteman.addresses import NodeId
 from pyminuteman.controller.claims.entries import ClaimTable, backend_addresses, encode
 from pyminuteman.controller.options import Publish
+from pyminuteman.packing import packb
 from pyminuteman.pieces import Pieces
 from pyminuteman.sources.base import SourceState
 from pyminuteman.vips.claims import Claim, order_of_new_claim
@@ -22,6 +24,7 @@ from pyminuteman.vips.policy import Networks, Refusal, place_of
 Vouch: TypeAlias = bool | Networks
 """The backends that a source vouches for, so that the policy need not allow them: all, none, or those in these networks."""
 
+_DIGEST_BYTES: Final = 8
 _PIECE: Final = 64
 """Unchanged VIPs handled between two yields."""
 
@@ -82,15 +85,24 @@ def claim_entries(claims: Iterable[Claim]) -> ClaimEntries:
     return entries
 
 
+class Reading(NamedTuple):
+    """Claims from one registry, and a digest that is the same on each node that has the same ones."""
+
+    entries: ClaimEntries
+    digest: bytes
+
+
 class OwnClaims(NamedTuple):
     """The claims of a node: for all nodes, and for itself (``publish = "none"``). Both share one record of encoding errors.
 
     ``accepted`` has the VIPs of each source as far as the policy accepts them, with the checks that entries leave out.
+    ``readings`` has the claims of each registry that other nodes may publish in this node's place. They are in neither of the two.
     """
 
     published: ClaimEntries
     local: ClaimEntries
     accepted: dict[str, list[VIP]]
+    readings: dict[str, Reading]
 
 
 class _CacheEntry(NamedTuple):
@@ -108,6 +120,8 @@ class _CacheEntry(NamedTuple):
     accepted: VIP | None
     refusals: tuple[Refusal, ...]
     """They change when a new policy or a new host changes the verdict."""
+    digest: int
+    lists_other_hosts: bool
 
     def is_current(self, claims: ClaimTable, hosts: Collection[str], judge: Judge) -> bool:
         if judge.refusals_at(self.place) != self.refusals:
@@ -145,7 +159,7 @@ def own_claims(
     ``inherited`` holds source and VIP of claims from before the restart that no source has described since.
     """
     wrong: dict[str, str] = {}
-    result = OwnClaims(ClaimEntries({}, {}, wrong), ClaimEntries({}, {}, wrong), {})
+    result = OwnClaims(ClaimEntries({}, {}, wrong), ClaimEntries({}, {}, wrong), {}, {})
     before = {} if memory is None else memory.known
     after: dict[tuple[str, Publish, Vouch], dict[int, _CacheEntry]] = {}
     for source in sources:
@@ -168,11 +182,33 @@ def own_claims(
             now[id(vip)] = cached
             if cached.accepted is not None:
                 accepted.append(cached.accepted)
-            if cached.entries.names or cached.entries.wrong:
-                entries.add_all(cached.entries)
+        common = _common(source, now.values())
+        for cached in (one for key, one in now.items() if key not in common):
+            entries.add_all(cached.entries)
+        if common:
+            result.readings[source.name] = _reading(common.values(), wrong)
+        yield
     if memory is not None:
         memory.known = after
     return result
+
+
+def _common(source: SourceSnapshot, described: Collection[_CacheEntry]) -> dict[int, _CacheEntry]:
+    """Those of a source's VIPs that other nodes may publish in this node's place, by their ``id``."""
+    if source.publish != "all" or source.gives_orders:
+        return {}  # an order on one host must reach the others at once
+    if not any(one.lists_other_hosts for one in described):
+        return {}  # like Docker, it tells each node of its own host
+    # The results of a VIP's own check count only from its claimants, and a backend's own host saves the others that check.
+    return {id(one.vip): one for one in described if one.vip.settings.check is None}
+
+
+def _reading(described: Iterable[_CacheEntry], wrong: dict[str, str]) -> Reading:
+    entries, digest = ClaimEntries({}, {}, wrong), 0
+    for one in described:
+        entries.add_all(one.entries)
+        digest ^= one.digest
+    return Reading(entries, digest.to_bytes(_DIGEST_BYTES))
 
 
 def _describe(
@@ -198,9 +234,19 @@ def _describe(
     )
     agentless = tuple({backend.address for backend in vip.backends if not backend.agent})
     accepted = _as_far_as(vip, judge.would_accept(made[0])) if made else None
-    at_hosts = _among(agentless, hosts)
+    entries = claim_entries(made)
+    digest = blake2b(packb(list(entries.entries.items())), digest_size=_DIGEST_BYTES).digest()
     return _CacheEntry(
-        vip, place, claims.claims_at(place), agentless, at_hosts, claim_entries(made), accepted, judge.refusals_at(place)
+        vip=vip,
+        place=place,
+        standing=claims.claims_at(place),
+        agentless=agentless,
+        at_hosts=_among(agentless, hosts),
+        entries=entries,
+        accepted=accepted,
+        refusals=judge.refusals_at(place),
+        digest=int.from_bytes(digest),
+        lists_other_hosts=any((one.agent or one.address) not in own_addresses for one in vip.backends),
     )
 
 

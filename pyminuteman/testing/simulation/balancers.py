@@ -18,7 +18,7 @@ from pyminuteman.controller.backends.check_targets import ListedVIPs
 from pyminuteman.controller.backends.probes import Probes
 from pyminuteman.controller.backends.states import BackendStates
 from pyminuteman.controller.backends.steering import weights_in
-from pyminuteman.controller.claims import orphans
+from pyminuteman.controller.claims import orphans, standby
 from pyminuteman.controller.claims.entries import PREFIX, ClaimTable, changes
 from pyminuteman.controller.claims.own import SourceSnapshot
 from pyminuteman.controller.controller import RESTARTING, Controller
@@ -50,7 +50,7 @@ _POLICY: Final = Policy((Rule(vip_networks=Networks("11.0.0.0/8"), backend_netwo
 _JOIN_SECONDS: Final = 5.0
 _SETTLE_SECONDS: Final = 10.0
 _HEALTH: Final = SourceHealthConfig()
-_PREFIXES: Final = (PREFIX, *reports.PREFIXES, verdicts.PREFIX, orphans.PREFIX)
+_PREFIXES: Final = (PREFIX, *reports.PREFIXES, verdicts.PREFIX, orphans.PREFIX, standby.PREFIX)
 
 
 class ReplicaReader:
@@ -184,9 +184,13 @@ class BalancerCore(StoreCore):
         own_claims = at_once(self.controller.own_claims(snapshots))
         listed = [ListedVIPs(name, _HEALTH, vips) for name, vips in own_claims.accepted.items()]
         at_once(self.controller.steering.follow(listed, _HEALTH))
+        self.controller.set_local(own_claims.local.entries, own_claims.published.entries)
+        standing_by = self.controller.standby.sources
         effects = self._publish(own_claims.published.entries, now)
         state = at_once(self.controller.look(snapshots, self._checks.known(), now))
         effects += self._publish(own_claims.published.entries, now)  # verdicts and orphans come from the look
+        if self.controller.standby.sources != standing_by:
+            return effects + self._decide(now)  # its claims move between the store and this node
         self._kernel.expect(state)
         done = self._kernel.carry_out(self._table, state, audit=not self._is_audited, now=now)
         self._is_audited = True
