@@ -1,0 +1,165 @@
+"""Decides which of the checks that are due may start, so that nobody's hanging checks delay another's. Pure.
+
+1. There are ``concurrency`` places. A check gives up its place when it ends, or after :data:`PLACE_SECONDS`.
+2. A check that only connects needs no place, and neither does one whose last run timed out. Both do little but wait.
+3. A check holds descriptors until it ends. Those whose last run timed out get at most half of them.
+4. An owner starts no check while it holds as many descriptors as are still free, so it never gets more than half of them.
+5. A program runs at most ``concurrency`` times at once, since a process costs far more than a descriptor.
+6. Owners that wait take turns.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Hashable
+from enum import IntEnum, auto
+from math import inf
+from typing import Final, Generic, NamedTuple, TypeVar
+
+T = TypeVar("T", bound=Hashable)
+
+PLACE_SECONDS: Final = 0.05
+"""With 64 places, 1,280 hanging checks can start in a second. One core cannot make many more HTTP requests anyway."""
+_COMMAND_DESCRIPTORS: Final = 3
+_PROBE_DESCRIPTORS: Final = 512
+_DESCRIPTORS_MAX: Final = 16_384
+"""Enough for 10,000 silent backends. It bounds the memory where the limit of open files is huge."""
+
+
+def descriptor_budget(open_files_max: int) -> int:
+    """How many descriptors checks may hold: half of what the probes leave. A negative limit means that there is none."""
+    if open_files_max < 0:
+        return _DESCRIPTORS_MAX
+    half = (open_files_max - _PROBE_DESCRIPTORS) // 2
+    return min(_DESCRIPTORS_MAX, max(half, open_files_max // 4))
+
+
+class Need(IntEnum):
+    """What a check needs in order to start."""
+
+    DESCRIPTOR = auto()
+    PLACE = auto()
+    SPARE_DESCRIPTOR = auto()
+    """Its last run timed out."""
+
+
+class Owner(NamedTuple):
+    """Checks that share one queue and one share of the descriptors."""
+
+    name: Hashable
+    need: Need
+    is_program: bool = False
+
+    @property
+    def descriptors(self) -> int:
+        """How many each of its checks holds."""
+        return _COMMAND_DESCRIPTORS if self.is_program else 1
+
+
+class Turns(Generic[T]):
+    """The checks that run and those that wait. Times are seconds of a monotonic clock."""
+
+    def __init__(self, concurrency: int, descriptors: int) -> None:
+        self.running: dict[T, Owner] = {}
+        self.waiting: dict[T, float] = {}
+        """Since when each one waits."""
+        self._concurrency = concurrency
+        self._free = descriptors
+        self._spare = descriptors // 2
+        self._places: OrderedDict[T, float] = OrderedDict()
+        """When each is given up."""
+        self._counts: dict[Owner, int] = {}
+        self._queues: dict[Owner, OrderedDict[T, None]] = {}
+        self._rounds = OrderedDict((need, OrderedDict[Owner, None]()) for need in Need)
+        """The owners that wait. One that has used up its share is left out until one of its checks ends."""
+
+    @property
+    def due(self) -> float:
+        """When :meth:`take` may find a check even if none ends."""
+        times = (self._room_at(next(iter(owners))) for owners in self._rounds.values() if owners)
+        return min(times, default=inf)
+
+    def admit(self, check: T, owner: Owner, now: float) -> bool:
+        """Return True if the check may start at once. Otherwise it waits for :meth:`take`."""
+        if not self.running and not self.waiting:
+            return True
+        owners = self._rounds[owner.need]
+        is_next = not owners and owner not in self._queues
+        if is_next and self._has_share(owner) and self._room_at(owner) <= now:
+            return True
+        self._queues.setdefault(owner, OrderedDict())[check] = None
+        self.waiting[check] = now
+        owners.setdefault(owner)
+        return False
+
+    def take(self, now: float) -> T | None:
+        """Remove and return a waiting check that may start now."""
+        for owners in self._rounds.values():
+            while owners:
+                owner = next(iter(owners))
+                if self._room_at(owner) > now:
+                    break
+                if not self._has_share(owner):
+                    del owners[owner]
+                    continue
+                owners.move_to_end(owner)
+                self._rounds.move_to_end(owner.need)
+                check = next(iter(self._queues[owner]))
+                self.withdraw(check, owner)
+                return check
+        return None
+
+    def withdraw(self, check: T, owner: Owner) -> None:
+        """Remove a check from the queue, if it waits."""
+        if self.waiting.pop(check, None) is None:
+            return
+        queue = self._queues[owner]
+        del queue[check]
+        if not queue:
+            del self._queues[owner]
+            self._rounds[owner.need].pop(owner, None)
+
+    def hold(self, check: T, owner: Owner, now: float) -> None:
+        """Count a check that was allowed to start, and has not ended at once."""
+        self.running[check] = owner
+        self._counts[owner] = self._counts.get(owner, 0) + 1
+        self._free -= owner.descriptors
+        if owner.need is Need.SPARE_DESCRIPTOR:
+            self._spare -= owner.descriptors
+        if owner.need is Need.PLACE:
+            if len(self._places) == self._concurrency:
+                self._places.popitem(last=False)  # its time is over, or this check would not have been allowed
+            self._places[check] = now + PLACE_SECONDS
+
+    def release(self, check: T) -> None:
+        """Give back what a check holds, if anything."""
+        owner = self.running.pop(check, None)
+        if owner is None:
+            return
+        self._places.pop(check, None)
+        self._free += owner.descriptors
+        if owner.need is Need.SPARE_DESCRIPTOR:
+            self._spare += owner.descriptors
+        self._counts[owner] -= 1
+        if not self._counts[owner]:
+            del self._counts[owner]
+        if owner in self._queues:
+            self._rounds[owner.need].setdefault(owner)
+
+    def _has_share(self, owner: Owner) -> bool:
+        count = self._counts.get(owner, 0)
+        if owner.is_program and count >= self._concurrency:
+            return False
+        return count * owner.descriptors < self._room(owner)
+
+    def _room(self, owner: Owner) -> int:
+        if owner.need is Need.SPARE_DESCRIPTOR:
+            return min(self._free, self._spare)
+        return self._free
+
+    def _room_at(self, owner: Owner) -> float:
+        if self._room(owner) <= 0:  # a command may overdraw by two, or it could wait for ever behind smaller checks
+            return inf
+        if owner.need is Need.PLACE and len(self._places) == self._concurrency:
+            return next(iter(self._places.values()))
+        return -inf
