@@ -153,6 +153,7 @@ HEALTH: Final = Part(
         "unconfirmed": "Backends without a verdict yet.",
         "running": "Running checks.",
         "waiting": "Waiting checks.",
+        "late": "Checks that stay well behind their interval.",
         "checks_total": "Checks made.",
         "passed_total": "Passed checks.",
         "failed_total": "Failed checks.",
@@ -165,6 +166,7 @@ HEALTH: Final = Part(
     names={
         "running": "minuteman_health_checks_running",
         "waiting": "minuteman_health_checks_waiting",
+        "late": "minuteman_health_checks_late",
         "passed_total": "minuteman_health_checks_passed_total",
         "failed_total": "minuteman_health_checks_failed_total",
         "timed_out_total": "minuteman_health_checks_timed_out_total",

@@ -24,18 +24,26 @@ class Attempt(NamedTuple):
 async def attempt(check: Check, timeout_seconds: float) -> Attempt:
     """Run a check once."""
     began = trio.current_time()
-    result: Result | None = Result.PASSED
-    reason = ""
     with trio.move_on_after(timeout_seconds) as scope:
         try:
             await check.run()
-        except CheckFailed as error:
-            result, reason = error.result, str(error)
-        except Exception as error:  # noqa: BLE001 - not the backend's fault; the next check may work
-            result, reason = None, f"{NOT_MADE}: {type(error).__name__}: {error}"
+        except Exception as error:  # noqa: BLE001 - unless it is a failed check, the next one may work
+            return failed(error, trio.current_time() - began)
     took = trio.current_time() - began
-    if not scope.cancelled_caught:
-        return Attempt(result, reason, took)
-    if took > timeout_seconds * (1 + _STALL_FRACTION):
-        return Attempt(None, f"this process did not run for {took - timeout_seconds:.1f} s", took)
-    return Attempt(Result.SILENT, f"no answer within {timeout_seconds:g} s", took)
+    if scope.cancelled_caught:
+        return timed_out(timeout_seconds, took)
+    return Attempt(Result.PASSED, "", took)
+
+
+def failed(error: Exception, took_seconds: float) -> Attempt:
+    """The outcome of a check that ended with an error. Only :class:`CheckFailed` is the backend's fault."""
+    if isinstance(error, CheckFailed):
+        return Attempt(error.result, str(error), took_seconds)
+    return Attempt(None, f"{NOT_MADE}: {type(error).__name__}: {error}", took_seconds)
+
+
+def timed_out(timeout_seconds: float, took_seconds: float) -> Attempt:
+    """The outcome of a check that had no answer by its deadline."""
+    if took_seconds > timeout_seconds * (1 + _STALL_FRACTION):
+        return Attempt(None, f"this process did not run for {took_seconds - timeout_seconds:.1f} s", took_seconds)
+    return Attempt(Result.SILENT, f"no answer within {timeout_seconds:g} s", took_seconds)

@@ -48,6 +48,7 @@ _REAP_POLL_SECONDS: Final = 0.005
 _REAP_SECONDS: Final = 1.0
 """How long to wait for a killed command. One stuck on a broken disk is reaped later."""
 _LOCAL_ERRNOS: Final = {EMFILE, ENFILE, ENOBUFS, ENOMEM, EAGAIN, EADDRNOTAVAIL}
+_RESET_ON_CLOSE: Final = struct.pack("ii", 1, 0)
 _STATUS_LINE: Final = re.compile(rb"HTTP/1\.[01] ([1-5][0-9]{2})(?: [^\r\n]*)?\r?\n")
 _ENVIRONMENT: Final = {"PATH": "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "LANG": "C.UTF-8"}
 _status_was_taken: Final = threading.Event()
@@ -382,20 +383,25 @@ async def connected(
     family = socket.AF_INET6 if parse_address(address)[0] == IPV6 else socket.AF_INET
     with close_on_fork(trio.socket.socket(family, kind)) as sock:
         if kind == socket.SOCK_STREAM:
-            # The kernel keeps our source port for a minute after the check. If Docker publishes that port, a restarting engine
-            # could not bind it again, and the container would lose it: inet_csk_get_port() requires SO_REUSEADDR on both sockets.
-            sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        if half_open:
-            # MariaDB blocks a host after 100 connections that say nothing. Without quick acknowledgements Linux holds the last
-            # packet of the handshake back for 200 ms (tcp_rcv_synsent_state_process), and closing sends a reset in its place.
-            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK, 0)
-            sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+            set_options(sock, half_open=half_open)
         try:
             await sock.connect((address, port))
         except OSError as error:
             raise failure_of(error, address, port) from None
         refuse_itself(sock)
         yield sock
+
+
+def set_options(sock: socket.SocketType | trio.socket.SocketType, *, half_open: bool) -> None:
+    """Prepare the TCP socket of a check."""
+    # The kernel keeps our source port for a minute after the check. If Docker publishes that port, a restarting engine
+    # could not bind it again, and the container would lose it: inet_csk_get_port() requires SO_REUSEADDR on both sockets.
+    sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    if half_open:
+        # MariaDB blocks a host after 100 connections that say nothing. Without quick acknowledgements Linux holds the last
+        # packet of the handshake back for 200 ms (tcp_rcv_synsent_state_process), and closing sends a reset in its place.
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK, 0)
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET_ON_CLOSE)
 
 
 def failure_of(error: OSError, address: str, port: int) -> Exception:
@@ -406,7 +412,7 @@ def failure_of(error: OSError, address: str, port: int) -> Exception:
     return kind(f"{format_endpoint(address, port)}: {os.strerror(error.errno or 0)}")
 
 
-def refuse_itself(sock: trio.socket.SocketType) -> None:
+def refuse_itself(sock: socket.SocketType | trio.socket.SocketType) -> None:
     """Fail the check if the socket is connected to itself.
 
     On loopback, a connection to an unused port in the ephemeral range may get that same port as its source. TCP's simultaneous

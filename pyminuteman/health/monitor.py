@@ -1,36 +1,44 @@
 """Runs many health checks at once, and keeps the state of each backend.
 
-1. Each backend has one check at a time, with a deadline. A check waits for a place only behind its like: those whose last
-   run timed out have a concurrency limit of their own, and so has each class of timeouts.
+1. Each backend has one check at a time, with a deadline. One task starts all checks that are due, in batches, as far as
+   :mod:`pyminuteman.health.turns` allows.
 2. A check is *void* if this process was stalled or could not run it (no free descriptor). It is counted and repeated.
 3. The monitor never waits for a subscriber, and queues only the latest state of each backend.
 """
 
 from __future__ import annotations
 
-from bisect import bisect_left
-from collections import defaultdict
+import resource
 from collections.abc import AsyncIterator, Callable, Hashable, Mapping
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
+from math import floor, inf
 from random import Random
-from typing import Any, Final, Generic, Self, TypeVar
+from typing import Any, Final, Generic, NoReturn, Self, TypeVar
 
 import trio
 
 from pyminuteman.event_loop import check_trio
-from pyminuteman.health.attempts import Attempt, attempt
+from pyminuteman.health.attempts import Attempt
 from pyminuteman.health.checks import Check
 from pyminuteman.health.hysteresis import CheckPolicy, Hysteresis, InvalidCheckError
+from pyminuteman.health.lateness import Lateness
+from pyminuteman.health.owners import owner_of
 from pyminuteman.health.results import Result
+from pyminuteman.health.runner import BATCH, Runner
+from pyminuteman.health.timetable import Timetable
+from pyminuteman.health.turns import Need, Turns, descriptor_budget
 from pyminuteman.nurseries import open_background
 from pyminuteman.verdict import Verdict
 
 K = TypeVar("K", bound=Hashable)
 
 _CONCURRENCY_MAX: Final = 10_000
-_TIMEOUT_CLASSES: Final = (4.0, 16.0, 64.0)
-"""Their upper ends, in seconds. The default timeout is in the first."""
+_TICK_SECONDS: Final = 0.05
+"""Checks that only connect start at multiples of this, since waking up costs more than such a check does."""
+_SHORT_TICK_SECONDS: Final = 0.005
+_SHORT_PAUSE_SECONDS: Final = 0.4
+"""Below this, the longer tick would shorten the pause between two checks too much."""
 _COUNTERS: Final = ("checks", "passed", "failed", "timed_out", "void", "became_healthy", "became_unhealthy", "coalesced")
 
 
@@ -67,14 +75,25 @@ class Health:
         return Verdict.of(self.healthy if self.confirmed else None)
 
 
-class _TargetState:
-    def __init__(self, target: Target, rng: Random, now: float, before: Health | None) -> None:
+class _TargetState(Generic[K]):
+    __slots__ = ("due", "first_owner", "health", "hysteresis", "key", "owner", "started_at", "target")
+
+    def __init__(self, key: K, target: Target, rng: Random, now: float, before: Health | None) -> None:
+        self.key = key
         self.target = target
-        self.scope = trio.CancelScope()
         self.hysteresis = Hysteresis(target.policy, rng, now)
-        self.hung = False
+        self.owner = self.first_owner = owner_of(target.check, target.policy.timeout_seconds)
+        self.due = self.started_at = inf
         self.health = before or Health(self.hysteresis.healthy, confirmed=False, since=now)
         self.hysteresis.healthy, self.hysteresis.confirmed = self.health.healthy, self.health.confirmed
+
+    def plan(self, now: float) -> None:
+        """Set ``due``. It is rounded down, so that a failure is never noticed later than the policy says."""
+        due = self.hysteresis.due
+        if self.first_owner.need is Need.DESCRIPTOR:
+            tick = _SHORT_TICK_SECONDS if due - now < _SHORT_PAUSE_SECONDS else _TICK_SECONDS
+            due = floor(due / tick) * tick
+        self.due = due
 
     def note(self, now: float, last: Attempt) -> bool:
         """Update ``health``; return whether the state changed or was confirmed."""
@@ -154,39 +173,50 @@ class Monitor(Generic[K]):
         """Gives what is run in place of a check. It is internal: a node whose kernel is a double sets it."""
         self._nursery = nursery
         self._rng = dice
-        self._lanes = defaultdict[tuple[bool, int], trio.CapacityLimiter](lambda: trio.CapacityLimiter(concurrency))
-        self._watched: dict[K, _TargetState] = {}
+        self._timetable: Timetable[_TargetState[K]] = Timetable()
+        open_files_max, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+        self._turns: Turns[_TargetState[K]] = Turns(concurrency, descriptor_budget(open_files_max))
+        self._runner: Runner[_TargetState[K]] = Runner(self._end)
+        self._lateness: Lateness[_TargetState[K]] = Lateness()
+        self._clock = trio.lowlevel.current_clock()
+        self._watched: dict[K, _TargetState[K]] = {}
+        # These repeat what ``_watched`` holds, so that frequent questions need no loop over all backends.
+        self._targets: dict[K, Target] = {}
+        self._known: dict[K, Health] = {}
+        self._healthy = 0
+        self._unconfirmed = 0
         self._readers: set[Changes[K]] = set()
         self._counts = dict.fromkeys(_COUNTERS, 0)
+        nursery.start_soon(self._keep_checking)
 
     def watch(self, targets: Mapping[K, Target]) -> None:
         """Replace the set of targets.
 
         A target whose check or policy changes keeps its verdict until the new check decides otherwise.
         """
-        before: dict[K, Health] = {}
-        for key in [key for key, watched in self._watched.items() if targets.get(key) != watched.target]:
-            watched = self._watched.pop(key)
-            watched.scope.cancel()
-            if key in targets:
-                before[key] = watched.health
-                continue
+        previous, self._targets = self._targets, dict(targets)
+        if previous == self._targets:
+            return
+        for key in previous.keys() - self._targets.keys():
+            self._remove(key)
             for reader in self._readers:
                 reader.forget(key)
         now = trio.current_time()
-        for key, target in targets.items():
-            if key not in self._watched:
-                self._watched[key] = watched = _TargetState(target, self._rng, now, before.get(key))
-                self._nursery.start_soon(self._keep_checking, key, watched)
+        for key, target in self._targets.items():
+            old = previous.get(key)
+            if old is None:
+                self._add(_TargetState(key, target, self._rng, now, None), now)
+            elif old is not target and old != target:
+                self._add(_TargetState(key, target, self._rng, now, self._remove(key)), now)
+        self._runner.wake(self._due())
 
     def health(self, key: K) -> Health | None:
         """A backend's health; None if it is not checked."""
-        watched = self._watched.get(key)
-        return None if watched is None else watched.health
+        return self._known.get(key)
 
     def known(self) -> dict[K, Health]:
         """The current health of all checked backends."""
-        return {key: watched.health for key, watched in self._watched.items()}
+        return self._known.copy()
 
     def effective_weight(self, key: K, weight: int) -> int:
         """The weight as configured, and 0 when the backend is unhealthy. One that is not checked keeps its weight."""
@@ -199,40 +229,119 @@ class Monitor(Generic[K]):
 
     def metrics(self) -> dict[str, float]:
         """Gauges, and counters since the start (``_total``)."""
-        states = [watched.health for watched in self._watched.values()]
         return {
-            "targets": len(states),
-            "healthy": sum(state.healthy for state in states),
-            "unconfirmed": sum(not state.confirmed for state in states),
-            "running": sum(lane.borrowed_tokens for lane in self._lanes.values()),
-            "waiting": sum(lane.statistics().tasks_waiting for lane in self._lanes.values()),
+            "targets": len(self._watched),
+            "healthy": self._healthy,
+            "unconfirmed": self._unconfirmed,
+            "running": len(self._turns.running),
+            "waiting": len(self._turns.waiting),
+            "late": self._lateness.count(self._turns.waiting.items(), self._clock.current_time()),
             **{f"{name}_total": count for name, count in self._counts.items()},
         }
 
-    async def _keep_checking(self, key: K, watched: _TargetState) -> None:
-        with watched.scope:
-            while True:
-                await trio.sleep_until(watched.hysteresis.due)
-                async with self._lanes[watched.hung, bisect_left(_TIMEOUT_CLASSES, watched.target.policy.timeout_seconds)]:
-                    last = await attempt(self.substitute(watched.target.check), watched.target.policy.timeout_seconds)
-                watched.hung = last.result is Result.SILENT
-                self._record(key, watched, last)
+    def _add(self, watched: _TargetState[K], now: float) -> None:
+        self._watched[watched.key] = watched
+        self._known[watched.key] = watched.health
+        self._tally(watched.health, 1)
+        watched.plan(now)
+        self._timetable.add(watched, watched.due)
 
-    def _record(self, key: K, watched: _TargetState, last: Attempt) -> None:
-        if self._watched.get(key) is not watched:
-            return  # the target was removed just as its result arrived
-        now, state, passed = trio.current_time(), watched.hysteresis, last.result is Result.PASSED
+    def _remove(self, key: K) -> Health:
+        watched = self._watched.pop(key)
+        self._timetable.discard(watched, watched.due)
+        self._turns.withdraw(watched, watched.owner)
+        self._turns.release(watched)
+        self._runner.cancel(watched)
+        self._lateness.forget(watched)
+        self._tally(watched.health, -1)
+        return self._known.pop(key)
+
+    def _tally(self, health: Health, step: int) -> None:
+        self._healthy += step * health.healthy
+        self._unconfirmed += step * (not health.confirmed)
+
+    def _due(self) -> float:
+        if self._turns.waiting:
+            return min(self._timetable.due, self._turns.due)
+        return self._timetable.due
+
+    async def _keep_checking(self) -> NoReturn:
+        try:
+            while True:
+                await self._runner.wait(self._due())
+                self._start_waiting()
+                self._start_due()
+        finally:
+            self._runner.close()
+            for watched in list(self._turns.running):
+                self._turns.release(watched)
+
+    def _start_waiting(self) -> None:
+        for _ in range(BATCH):
+            now = self._clock.current_time()
+            watched = self._turns.take(now)
+            if watched is None:
+                return
+            if (last := self._start(watched, now)) is not None:
+                self._record(watched, last, now)
+
+    def _start_due(self) -> None:
+        # System calls push our code out of the processor's caches, so the bookkeeping before and after has loops of its own.
+        now = self._clock.current_time()
+        ended = []
+        for watched in self._timetable.take(now, BATCH):
+            if not self._turns.admit(watched, watched.owner, now):
+                continue
+            if (last := self._start(watched, now)) is not None:
+                ended.append((watched, last))
+        now = self._clock.current_time()
+        for watched, last in ended:
+            self._record(watched, last, now)
+
+    def _start(self, watched: _TargetState[K], now: float) -> Attempt | None:
+        """Start a check, and return its outcome if it has ended at once."""
+        watched.started_at = now
+        target = watched.target
+        last = self._runner.start(self._nursery, watched, self.substitute(target.check), target.policy.timeout_seconds)
+        if last is None:
+            self._turns.hold(watched, watched.owner, now)
+        self._runner.collect()
+        return last
+
+    def _end(self, watched: _TargetState[K], last: Attempt) -> None:
+        self._turns.release(watched)
+        self._record(watched, last, self._clock.current_time())
+        self._runner.wake(self._due())
+
+    def _record(self, watched: _TargetState[K], last: Attempt, now: float) -> None:
+        state, passed = watched.hysteresis, last.result is Result.PASSED
+        if state.confirmed:  # the first checks of many new backends all come at once
+            self._lateness.note_start(
+                watched, watched.started_at - watched.due, state.policy.interval_seconds, watched.started_at
+            )
+        is_silent = last.result is Result.SILENT
         counts = self._counts
         counts["checks"] += 1
         counts["void" if last.result is None else "passed" if passed else "failed"] += 1
-        counts["timed_out"] += watched.hung
+        if is_silent:
+            counts["timed_out"] += 1
+            watched.owner = watched.owner._replace(need=Need.SPARE_DESCRIPTOR)
+        elif last.result is not None:
+            watched.owner = watched.first_owner
         if last.result is None:
             state.postpone(now)
-        elif state.record(passed, now, is_silent=watched.hung):
+        elif state.record(passed, now, is_silent=is_silent):
             counts["became_healthy" if passed else "became_unhealthy"] += 1
-        if watched.note(now, last):
+        watched.plan(now)
+        self._timetable.add(watched, watched.due)
+        before = watched.health
+        is_news = watched.note(now, last)
+        self._known[watched.key] = watched.health
+        if is_news:
+            self._tally(before, -1)
+            self._tally(watched.health, 1)
             for reader in self._readers:
-                counts["coalesced"] += not reader.put(key, watched.health)
+                counts["coalesced"] += not reader.put(watched.key, watched.health)
 
 
 @asynccontextmanager
@@ -242,8 +351,9 @@ async def open_monitor(*, concurrency: int = 64, dice: Random | None = None) -> 
     For type checkers, declare the key type first: ``monitor: Monitor[str]``.
 
     Args:
-        concurrency: Concurrent checks, 1 to 10,000, plus as many for backends whose last check timed out. Checks with
-            timeouts above 4, 16 and 64 seconds are counted apart. Each uses a descriptor; a command uses three and a process.
+        concurrency: How many checks start at the same time, 1 to 10,000. A check stops counting after 50 ms; those that only
+            connect or whose last run timed out do not count. It also limits how many copies of one program run at once.
+            All checks together use at most half of the process's limit of open files.
         dice: For the jitter of intervals.
 
     Raises:

@@ -13,6 +13,7 @@ from pyminuteman.health.checks import Check, CommandCheck, HTTPCheck, TCPCheck
 from pyminuteman.health.exchanges import DatagramCheck, DNSCheck, StreamCheck
 from pyminuteman.health.hysteresis import CheckPolicy, InvalidCheckError
 from pyminuteman.health.monitor import Target
+from pyminuteman.health.wrapped import Wrapped
 from pyminuteman.ipvs import Protocol
 from pyminuteman.tls import verifying_context
 from pyminuteman.vips.health_check import HealthCheck
@@ -78,15 +79,11 @@ def _check(check: HealthCheck, address: str, port: int, protocol: Protocol, poli
 
 
 @dataclass(frozen=True, slots=True)
-class _AtOtherPort:
+class _AtOtherPort(Wrapped):
     """A check that is not made at the backend's own endpoint. Other nodes do not repeat it, and the policy may forbid it."""
 
-    check: Check
     place: BackendKey
     is_at_its_host: bool
-
-    async def run(self) -> None:
-        await self.check.run()
 
 
 @dataclass(frozen=True, slots=True)
@@ -96,6 +93,14 @@ class _OverTLS:
     request: HTTPCheck
     ca_file: str
     verify: bool
+
+    @property
+    def address(self) -> str:
+        return self.request.address
+
+    @property
+    def port(self) -> int:
+        return self.request.port
 
     async def run(self) -> None:
         await replace(self.request, tls=tls_context(self.ca_file, verify=self.verify)).run()

@@ -81,6 +81,7 @@ async def test_a_backend_falls_after_three_failures_and_rises_after_two_successe
         "unconfirmed": 0,
         "running": 0,
         "waiting": 0,
+        "late": 0,
         "checks_total": 7,
         "passed_total": 4,
         "failed_total": 3,
@@ -121,15 +122,14 @@ async def test_hung_checks_do_not_delay_others(autojump_clock: MockClock) -> Non
     targets = {f"bad{n}": Target(check, POLICY) for n, check in enumerate(bad)}
     async with open_monitor(concurrency=4, dice=Random(1)) as monitor:
         monitor.watch(targets | {"good": Target(good, POLICY)})
-        await trio.sleep(60)  # by now each has hung once, in the lane of the innocent
+        await trio.sleep(60)  # by now each has hung once, and needs no place
         start = len(good.asked)
         await trio.sleep(300)
         gaps = [later - earlier for earlier, later in pairwise(good.asked[start - 1 :])]
         assert len(gaps) > 20
         assert max(gaps) <= 11 + 0.02
         metrics = monitor.metrics()
-        assert metrics["running"] <= 8
-        assert metrics["waiting"] > 50
+        assert (metrics["waiting"], metrics["late"]) == (0, 0), "those that hang keep their interval too"
         assert all(not known(monitor, key).healthy for key in targets)
         bad[0].answer = "+"
         await until_async(lambda: known(monitor, "bad0").healthy)

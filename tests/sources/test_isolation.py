@@ -156,7 +156,8 @@ def checks(monkeypatch):
         made.add(repr(check))
         return Attempt(Result.PASSED, took_seconds=0.003)
 
-    monkeypatch.setattr("pyminuteman.health.monitor.attempt", attempt)
+    monkeypatch.setattr("pyminuteman.health.runner.attempt", attempt)
+    monkeypatch.setattr("pyminuteman.health.runner.plain_connection", lambda _check: None)
     return made
 
 
