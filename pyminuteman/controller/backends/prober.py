@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import dataclass
 from math import inf
 from random import Random
 from typing import Final, NoReturn
@@ -11,9 +12,11 @@ import trio
 
 from pyminuteman.controller.backends.probes import Probe, Probes
 from pyminuteman.controller.backends.states import BackendStates
-from pyminuteman.health.attempts import Attempt, attempt
+from pyminuteman.health.attempts import Attempt, timed_out
 from pyminuteman.health.checks import Check, HTTPCheck, TCPCheck
 from pyminuteman.health.results import Result
+from pyminuteman.health.runner import BATCH, Runner
+from pyminuteman.health.timetable import Timetable
 from pyminuteman.vips.desired import DesiredTable
 
 _AT_ONCE: Final = 256
@@ -30,15 +33,15 @@ def check_of(probe: Probe) -> Check:
     return TCPCheck(address, port, probe.refusal_passes, half_open=True)
 
 
-class _Answer:
-    """The outcome of a probe. As a check, it passes once the probe has ended."""
+@dataclass(frozen=True, slots=True, eq=False)
+class _Run:
+    """One run of a probe. Two probes can be equal, and runs cannot."""
 
-    def __init__(self) -> None:
-        self.ended = trio.Event()
-        self.attempt: Attempt | None = None
+    probe: Probe
 
-    async def run(self) -> None:
-        await self.ended.wait()
+    @property
+    def deadline(self) -> float:
+        return self.probe.began_at + self.probe.timeout_seconds
 
 
 class Prober:
@@ -53,53 +56,73 @@ class Prober:
         self.listeners: list[Callable[[], object]] = []
         self._make_check = make_check
         self._running = 0
-        self._listening: dict[trio.CancelScope, None] = {}
-        self._sleep = trio.CancelScope()
+        self._deadlines: Timetable[_Run] = Timetable()
+        self._listening: dict[_Run, None] = {}
+        self._runner: Runner[_Run] = Runner(self._end)
 
     def wake(self) -> None:
         """Follow the schedule, which may have changed."""
-        self._sleep.deadline = self.states.probes.due if self._running < _AT_ONCE else inf
+        self._runner.wake(self._due())
 
     async def run(self) -> NoReturn:
         """Probe until cancelled."""
         async with trio.open_nursery() as nursery:
-            while True:
-                for probe in self.states.probes.take(trio.current_time(), _AT_ONCE - self._running):
-                    self._running += 1
-                    nursery.start_soon(self._run, probe)
-                with trio.CancelScope() as self._sleep:
-                    self.wake()
-                    await trio.sleep_forever()
+            try:
+                while True:
+                    self._start_due(nursery)
+                    if await self._runner.wait(self._due()):
+                        self._miss_overdue()
+            finally:
+                self._runner.close()
 
-    async def _run(self, probe: Probe) -> None:
-        probes, answer = self.states.probes, _Answer()
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._connect, probe, answer)
-            waited = await attempt(answer, probe.timeout_seconds)
-            result, reason, _ = answer.attempt or waited
-            self._running -= 1
-            self._tell(is_news=probes.record(probe, result, reason, trio.current_time()))
-            if answer.attempt is not None:
+    def _due(self) -> float:
+        start = self.states.probes.due if self._running < _AT_ONCE else inf
+        return min(start, self._deadlines.due)
+
+    def _start_due(self, nursery: trio.Nursery) -> None:
+        for _ in range(min(BATCH, _AT_ONCE - self._running)):
+            # One at a time, because a probe's round trip counts from the moment at which it is taken.
+            taken = self.states.probes.take(trio.current_time(), 1)
+            if not taken:
                 return
-            self._listen(nursery.cancel_scope)
-        self._listening.pop(nursery.cancel_scope, None)
-        self._record_late(probe, answer)
+            run = _Run(taken[0])
+            self._running += 1
+            self._deadlines.add(run, run.deadline)
+            last = self._runner.start(nursery, run, self._make_check(run.probe), run.probe.listen_seconds)
+            if last is not None:
+                self._end(run, last)
+            self._runner.collect()
 
-    async def _connect(self, probe: Probe, answer: _Answer) -> None:
-        answer.attempt = await attempt(self._make_check(probe), probe.listen_seconds)
-        answer.ended.set()
+    def _miss_overdue(self) -> None:
+        now = trio.current_time()
+        for run in self._deadlines.take(now, _AT_ONCE):
+            self._listen(run)
+            self._record(run.probe, timed_out(run.probe.timeout_seconds, now - run.probe.began_at))
 
-    def _listen(self, scope: trio.CancelScope) -> None:
+    def _listen(self, run: _Run) -> None:
         if len(self._listening) >= _LISTENING_MAX:
             oldest = next(iter(self._listening))
             del self._listening[oldest]
-            oldest.cancel()
-        self._listening[scope] = None
+            self._runner.cancel(oldest)
+        self._listening[run] = None
 
-    def _record_late(self, probe: Probe, answer: _Answer) -> None:
-        result, reason, _ = answer.attempt or Attempt(None)
-        if result is not None and result is not Result.SILENT:
-            self._tell(is_news=self.states.probes.record_late(probe, result, reason, trio.current_time()))
+    def _end(self, run: _Run, last: Attempt) -> None:
+        if run in self._listening:
+            del self._listening[run]
+            self._record_late(run.probe, last)
+            return
+        self._deadlines.discard(run, run.deadline)
+        if last.result is Result.SILENT:  # a stall is measured by the probe's timeout, not by how long it listens
+            last = timed_out(run.probe.timeout_seconds, last.took_seconds)
+        self._record(run.probe, last)
+
+    def _record(self, probe: Probe, last: Attempt) -> None:
+        self._running -= 1
+        self._tell(is_news=self.states.probes.record(probe, last.result, last.reason, trio.current_time()))
+
+    def _record_late(self, probe: Probe, last: Attempt) -> None:
+        if last.result is not None and last.result is not Result.SILENT:
+            self._tell(is_news=self.states.probes.record_late(probe, last.result, last.reason, trio.current_time()))
 
     def _tell(self, *, is_news: bool) -> None:
         for listener in self.listeners if is_news else ():
