@@ -105,6 +105,20 @@ def of_backends(observation: Observation) -> Found:
     checks = [*observation.health.items(), *((key, found.own) for (_, key), found in observation.verdicts.items() if found.own)]
     if unchecked := [(key, health.reason) for key, health in checks if health.reason.startswith(NOT_MADE)]:
         yield "check", f"{counted(len(unchecked), 'backend')} cannot be checked, such as {unchecked[0][0]}: {unchecked[0][1]}"
+    yield from _late_checks(observation)
+
+
+def _late_checks(observation: Observation) -> Found:
+    late = int(observation.health_metrics.get("late", 0))
+    if not late:
+        return
+    if observation.health_metrics.get("waiting"):
+        cause = (
+            "Too many checks run at once. Raise health.concurrency and the limit of open files, or shorten the checks' timeouts"
+        )
+    else:
+        cause = "This node lacks processor time. Give it more, or raise health.interval_seconds and the intervals of the VIPs' checks"
+    yield "check", f"the health checks of {counted(late, 'backend')} run late, so failures are noticed late. {cause}"
 
 
 def _why(observation: Observation, exclusion: Exclusion) -> str:

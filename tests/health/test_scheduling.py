@@ -1,0 +1,190 @@
+"""Hanging checks delay no others, connections need no task, and checks that stay behind are reported."""
+
+from __future__ import annotations
+
+import os
+import resource
+import socket
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from errno import EMFILE
+from itertools import pairwise
+from math import inf
+
+import pytest
+import trio
+from trio.testing import wait_all_tasks_blocked
+
+from pyminuteman.api.problems.vips import of_backends
+from pyminuteman.controller.backends.prober import Prober
+from pyminuteman.health.attempts import attempt
+from pyminuteman.health.checks import TCPCheck
+from pyminuteman.health.hysteresis import CheckPolicy
+from pyminuteman.health.monitor import Target, open_monitor
+from pyminuteman.health.results import Result
+from pyminuteman.health.targets import _AtOtherPort
+from pyminuteman.vips.desired import DesiredTable
+from pyminuteman.vips.model import BackendKey
+from tests.api.double import observation
+from tests.support.virtual_time import on_virtual_clock, running
+from tests.support.waiting import PATIENCE_SECONDS, until_async
+
+AT_ONCE = CheckPolicy(interval_seconds=0.05, timeout_seconds=PATIENCE_SECONDS, rise=1, fall=1)
+
+
+@dataclass
+class Slow:
+    address: str
+    port: int
+    seconds: float = inf
+    starts: list[float] = field(default_factory=list)
+
+    async def run(self) -> None:
+        self.starts.append(trio.current_time())
+        await trio.sleep(self.seconds)
+
+
+class Tasks(trio.abc.Instrument):
+    spawned = 0
+
+    def task_spawned(self, task) -> None:
+        del task
+        self.spawned += 1
+
+
+@contextmanager
+def silent_port():
+    """Linux drops the SYNs for a port whose queue is full."""
+    with socket.create_server(("127.0.0.1", 0), backlog=0) as server, socket.create_connection(server.getsockname()):
+        yield server
+
+
+def descriptors() -> int:
+    return len(os.listdir("/proc/self/fd"))  # noqa: PTH208 - only the number matters
+
+
+@pytest.mark.parametrize("seconds", [1, 3, 3600])
+@pytest.mark.parametrize(("hosts", "open_files"), [(1, 1024), (1, 65536), (500, 65536)])
+@on_virtual_clock
+async def test_the_first_hang_of_many_checks_delays_no_other(seconds, hosts, open_files, monkeypatch) -> None:
+    monkeypatch.setattr(resource, "getrlimit", lambda _: (open_files, open_files))
+    policy = CheckPolicy(timeout_seconds=seconds, interval_seconds=1, jitter=0)
+    good = Slow("host0", 81, 0)
+    crowd = {number: Target(Slow(f"host{number % hosts}", 80), policy) for number in range(500)}
+    async with open_monitor() as monitor:
+        monitor.watch({"good": Target(good, policy)})
+        await trio.sleep(5)
+        monitor.watch({"good": Target(good, policy)} | crowd)
+        for _ in range(10):
+            await trio.sleep(1)
+            assert monitor.metrics()["running"] <= open_files // 4
+    assert len(good.starts) >= 14
+    assert max(later - earlier for earlier, later in pairwise(good.starts)) <= 1.11
+
+
+@on_virtual_clock
+async def test_checks_that_stay_behind_are_a_problem_until_they_catch_up() -> None:
+    targets = {number: Target(Slow(f"host{number}", 80, 0.04)) for number in range(100)}
+    async with open_monitor(concurrency=1) as monitor:
+        monitor.watch(targets)
+        await trio.sleep(8)
+        assert monitor.metrics()["late"] == 0
+        await trio.sleep(30)
+        problems = [text for _, text in of_backends(observation(health_metrics=monitor.metrics())) if "late" in text]
+        assert len(problems) == 1
+        assert "checks of 100 backends run late" in problems[0]
+        assert "health.concurrency" in problems[0]
+        monitor.watch({0: targets[0]})
+        await trio.sleep(5)
+        assert monitor.metrics()["late"] == 0
+
+
+@pytest.mark.parametrize(("waiting", "fix"), [(0, "processor time"), (7, "health.concurrency")])
+def test_the_advice_for_late_checks_fits_the_cause(waiting, fix) -> None:
+    assert any(fix in text for _, text in of_backends(observation(health_metrics={"late": 3, "waiting": waiting})))
+
+
+@on_virtual_clock
+async def test_one_stall_makes_no_check_late() -> None:
+    async with open_monitor() as monitor:
+        monitor.watch({number: Target(Slow(f"host{number}", 80, 0.01)) for number in range(200)})
+        await trio.sleep(5)
+        trio.lowlevel.current_clock().jump(30)
+        for _ in range(100):
+            await trio.sleep(0.1)
+            assert monitor.metrics()["late"] == 0
+
+
+@pytest.mark.trio
+async def test_connections_need_no_task_and_end_as_a_single_check_does() -> None:
+    with socket.create_server(("127.0.0.1", 0), backlog=1000) as server, socket.socket() as unheard:
+        unheard.bind(("127.0.0.1", 0))
+        checks = [
+            TCPCheck(*server.getsockname()),
+            TCPCheck(*server.getsockname(), half_open=True),
+            TCPCheck(*unheard.getsockname()),
+            TCPCheck(*unheard.getsockname(), refusal_passes=True),
+            _AtOtherPort(TCPCheck(*unheard.getsockname()), BackendKey(*unheard.getsockname()), is_at_its_host=False),
+        ]
+        alone = [await attempt(check, PATIENCE_SECONDS) for check in checks]
+        async with open_monitor() as monitor:
+            trio.lowlevel.add_instrument(tasks := Tasks())
+            monitor.watch({number: Target(check, AT_ONCE) for number, check in enumerate(checks)})
+            await until_async(lambda: not monitor.metrics()["unconfirmed"])
+            found = [(health.failure or Result.PASSED, health.reason) for health in monitor.known().values()]
+    assert found == [(one.result, one.reason) for one in alone]
+    assert tasks.spawned == 0
+
+
+@pytest.mark.parametrize(("seconds", "reason"), [(1.1, "no answer within 1 s"), (3, "this process did not run for 2.0 s")])
+@pytest.mark.trio
+async def test_a_silent_connection_times_out_unless_this_process_stalled(seconds, reason, mock_clock) -> None:
+    with silent_port() as server:
+        before = descriptors()
+        async with open_monitor() as monitor:
+            monitor.watch({"web": Target(TCPCheck(*server.getsockname()))})
+            for step in (0.5, seconds):
+                mock_clock.jump(step)
+                await wait_all_tasks_blocked()
+            assert monitor.health("web").reason == reason
+            mock_clock.jump(1)
+            await wait_all_tasks_blocked()
+            assert monitor.metrics()["running"] == 1
+            monitor.watch({})
+            assert descriptors() == before + 1, "only the epoll is left"
+        assert descriptors() == before
+
+
+@pytest.mark.trio
+async def test_a_connection_without_a_descriptor_is_void(monkeypatch) -> None:
+    def refuse(*_):
+        raise OSError(EMFILE, os.strerror(EMFILE))
+
+    monkeypatch.setattr("pyminuteman.health.connector.Socket", refuse)
+    async with open_monitor() as monitor:
+        monitor.watch({"web": Target(TCPCheck("127.0.0.1", 1), AT_ONCE)})
+        await until_async(lambda: monitor.metrics()["void_total"])
+        assert monitor.health("web").healthy
+        assert monitor.health("web").reason == "the check could not be made: OSError: [Errno 24] Too many open files"
+
+
+@pytest.mark.trio
+async def test_a_probe_that_was_missed_still_hears_a_late_answer(mock_clock) -> None:
+    with silent_port() as server:
+        key, prober = BackendKey(*server.getsockname()), Prober(DesiredTable())
+        probes = prober.states.probes.backend(key, key)
+        async with running(prober.run):
+            await wait_all_tasks_blocked()
+            trio.lowlevel.add_instrument(tasks := Tasks())
+            prober.states.probes.ask(key, trio.current_time())
+            prober.wake()
+            for _ in range(2):
+                await wait_all_tasks_blocked()
+                mock_clock.jump(0.21)
+            await wait_all_tasks_blocked()
+            assert (probes.result, probes.reason) == (Result.SILENT, "no answer within 0.2 s")
+            assert prober.states.probes.probes_total == 2
+            prober.listeners.append((told := trio.Event()).set)
+            server.accept()[0].close()  # the SYN that Linux repeats now finds room
+            await told.wait()
+            assert (probes.result, prober.states.probes.probes_total, tasks.spawned) == (Result.PASSED, 2, 0)
