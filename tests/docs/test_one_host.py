@@ -78,7 +78,7 @@ def pushed(machines: Machines) -> None:
     )
     lines = page("sources/push").read_text().splitlines()
     places = [line.strip() for line in lines if line.startswith("    push:")]
-    for place, send in zip(places, typed(page("sources/push")), strict=True):
+    for place, send in zip(places, typed(page("sources/push"), "Without the daemon"), strict=True):
         with machines.running("web1", f"minuteman vips apply --watch --source {place}", "push"):
             machines.prepare("web1", f"{send} | grep '\"vips\": *1'")
 

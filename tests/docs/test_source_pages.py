@@ -1,7 +1,7 @@
 """Each source's page, typed into a whole node with its policy, gives a VIP with a backend in use.
 
-Only paths and the addresses of servers are replaced. The pages for Docker, Kubernetes and pushing need a real kernel, and
-``test_commands.TYPED`` names their tests.
+Only paths and the addresses of servers are replaced. The pages for Docker and Kubernetes, and pushing without a daemon, need a
+real kernel, and ``test_commands.TYPED`` names their tests.
 """
 
 from __future__ import annotations
@@ -20,6 +20,9 @@ import pytest
 import trio
 
 from pyminuteman import open_node
+from pyminuteman.api import ApiOptions, open_api
+from pyminuteman.config.load import load_config
+from pyminuteman.node.node import parts_of
 from pyminuteman.testing.consul_double import ConsulDouble
 from pyminuteman.testing.etcd_server import EtcdMember
 from pyminuteman.testing.fake_kernel import FakeKernel
@@ -173,3 +176,19 @@ def test_a_token_that_loses_node_read_has_the_effect_that_the_page_describes(rea
         else:
             until(lambda: bool(node.status().problems))
             assert in_use(node) == {WEB}
+
+
+@pytest.mark.trio
+async def test_pushing_to_the_daemon(tmp_path: Path) -> None:
+    path = tmp_path / "api.sock"
+    (tmp_path / "vips.json").write_text(json.dumps(tomllib.loads(vip_file())))
+    (command,) = typed(PAGES / "push.md", "With the daemon")
+    command = command.replace("/run/minuteman/api.sock", str(path)).replace("curl", f"{tool('curl', 'curl')} --fail", 1)
+    # A program takes no pushed documents, so the node is opened from a file, as the daemon opens it.
+    config = tmp_path / "config.toml"
+    config.write_text(f'[node]\nbind = "127.0.0.1:0"\nstate_directory = "{tmp_path}"\n{first_toml("push.md")}')
+    async with open_node(kernel=FakeKernel(), settings=load_config(config)) as node:
+        async with open_api(parts_of(node).running, ApiOptions(socket=path)):
+            await trio.run_process(["/bin/sh", "-c", command], cwd=tmp_path, capture_stdout=True)
+        await node.wait_balanced()
+        assert WEB in {f"{one.address}:{one.port}" for vip in await node.vips() for one in vip.backends if one.state == "in"}
