@@ -49,16 +49,15 @@ def leave_command(application: Application, *, seconds: float, yes: bool, path: 
     'systemctl disable minuteman', or the daemon starts again at the next boot.
     """
     process = _daemon(path)
-    try:
-        with DaemonClient(path, timeout_seconds=_ANSWER_SECONDS) as client:
-            _, is_program = ask(client, "/v1/config", lambda answer: answer["config"].get("embedded"))
-            if is_program:  # the signal would kill it, or mean something else to it
-                raise Stopped("this node runs inside a program; to leave, that program must set leave_at_end and end")
+    with DaemonClient(path, timeout_seconds=_ANSWER_SECONDS) as client:
+        _require_daemon(client)
+        try:
             _, name = ask(client, "/v1/members", lambda answer: answer["members"][0]["label"])
             # Scripts that were written before there was a question must go on working.
             confirm_removal(application, client, name, f"let {name} leave", yes=yes or not application.can_ask)
-    except DaemonError as error:
-        err(f"cannot tell which VIPs will be removed: {error}")
+        except DaemonError as error:
+            err(f"cannot tell which VIPs will be removed: {error}")
+            application.confirm(["the VIPs that only this node defines"], "leave anyway", yes=yes or not application.can_ask)
     try:
         signal.pidfd_send_signal(process, signal.SIGUSR2)
     except PermissionError:
@@ -71,6 +70,21 @@ def leave_command(application: Application, *, seconds: float, yes: bool, path: 
         raise Stopped(f"the daemon was asked to leave, and has not ended after {seconds:g} s: see its log")
     err("this node has left the cluster, and its daemon has ended")
     return exit_codes.OK
+
+
+def _require_daemon(client: DaemonClient) -> None:
+    """Raise unless the process says that it is a daemon. The signal would kill a program, or mean something else to it."""
+    try:
+        _, is_program = ask(client, "/v1/config", lambda answer: answer["config"].get("embedded"))
+    except DaemonForbidden:
+        raise
+    except DaemonError as error:
+        raise DaemonUnreachable(
+            f"{error}. The node was not asked to leave, because it may run inside a program. "
+            "Try again or, if you know that it is the daemon, send it SIGUSR2"
+        ) from None
+    if is_program:
+        raise Stopped("this node runs inside a program; to leave, that program must set leave_at_end and end")
 
 
 def _daemon(path: Path) -> int:
