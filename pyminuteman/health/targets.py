@@ -33,15 +33,22 @@ def target_of(
     policy = _policy(check, defaults)
     # A container's other ports need not be published, so they are checked at its own address.
     inside = backend.local if check.port and backend.agent in own_addresses else None
-    if check.port and inside is None and backend.container_address is not None:
+    if inside is None and _is_only_inside(check, backend, protocol):
         if not backend.container_address or backend.agent not in own_addresses:
-            return Target(
-                Forbidden(f"port {check.port} of its container is not published, and out of this node's reach"), policy
-            )
-        inside = BackendKey(backend.container_address, check.port)
+            reason = f"port {check.port} of its container is out of this node's reach, and is not known to be published"
+            return Target(Forbidden(reason), policy)
+        inside = BackendKey(backend.container_address, backend.port)  # only its address counts
     place = BackendKey((inside or backend).address, check.port or backend.port)
     made = _check(check, place.address, place.port, protocol, policy)
     return Target(made if place == backend.key else _AtOtherPort(made, place, place.address == backend.agent), policy)
+
+
+def _is_only_inside(check: HealthCheck, backend: Backend, protocol: Protocol) -> bool:
+    """Whether the check's port at the backend's address would be that of a container's host."""
+    if not check.port or backend.container_address is None:
+        return False
+    transport = {"udp": Protocol.UDP, "dns": protocol}.get(check.kind, Protocol.TCP)
+    return (transport, check.port) not in backend.published_ports
 
 
 @lru_cache(maxsize=1024)

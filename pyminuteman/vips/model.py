@@ -177,9 +177,11 @@ class Backend:
     backup: bool = False
     """Whether it takes connections only while no ordinary backend works."""
     container_address: str | None = field(default=None, repr=False)
-    """Set by a source if the port of the VIP's check is inside a container, and not published: where the container's own host
+    """Set by a source if the port of a check may be inside a container, and not published: where the container's own host
     reaches it, or empty if it cannot. Other nodes do not learn it.
     """
+    published_ports: frozenset[tuple[Protocol, int]] = field(default=frozenset(), repr=False)
+    """With ``container_address``: the ports at ``address`` that lead to the same port of the container."""
     key: BackendKey = field(init=False, repr=False, compare=False)
 
     if TYPE_CHECKING:  # the constructor accepts more types than the fields hold
@@ -194,6 +196,7 @@ class Backend:
             is_halted: bool = False,
             backup: bool = False,
             container_address: str | None = None,
+            published_ports: frozenset[tuple[Protocol, int]] = frozenset(),
         ) -> None: ...
 
     def __post_init__(self) -> None:

@@ -10,14 +10,15 @@ from pyminuteman.controller.backends.check_targets import ListedVIPs
 from pyminuteman.controller.backends.steering import Steering, weights_in
 from pyminuteman.health.monitor import Health
 from pyminuteman.health.options import SourceHealthConfig
-from pyminuteman.ipvs import Destination, ForwardingMethod, IPVSTable, Scope, Service, ServiceKey
+from pyminuteman.health.targets import Forbidden
+from pyminuteman.ipvs import Destination, ForwardingMethod, IPVSTable, Protocol, Scope, Service, ServiceKey
 from pyminuteman.pieces import at_once
 from pyminuteman.testing.fake_kernel import FakeKernel
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.health_check import HealthCheck
-from pyminuteman.vips.model import VIP, BackendKey, VIPKey, VIPSettings
+from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey, VIPName, VIPSettings
 from pyminuteman.vips.resolution import Reach
-from tests.controller.backends import FAILED, WEB, Host, backend, key, web
+from tests.controller.backends import FAILED, HERE, WEB, Host, backend, key, web
 
 UNDECIDED = Health(healthy=True, confirmed=False, since=0)
 PASSES = Health(healthy=True, confirmed=True, since=0, has_passed=True)
@@ -148,3 +149,20 @@ def test_the_check_of_a_backend_is_its_vips_own_or_the_default_or_none() -> None
     assert check_of(web(1), "") is None
     assert check_of(web(1, check=HealthCheck("")), "syn") is None
     assert check_of(VIP.udp("198.18.0.1", 53, [backend(1)]), "syn") is None
+
+
+def test_the_port_of_a_default_check_is_not_looked_for_on_the_host_of_a_container_from_the_store() -> None:
+    def published(host: str, ipv6: str) -> tuple[Backend, Backend]:
+        return Backend(host, 8080, agent=host, local=BackendKey("172.17.0.2", 80)), Backend(ipv6, 8080, agent=host)
+
+    here, there = published(HERE, "fd00::1"), published("10.0.0.99", "fd00::99")
+    servers = Backend(HERE, 81, agent=HERE), Backend("fd00::1", 81, agent=HERE)
+    vip = VIP(VIPKey(Protocol.TCP, VIPName("web", "minuteman"), 80), (*here, *there, *servers))
+    host = Host(vip)
+    steering = Steering(host.states, permitted=lambda target: target)
+    at_once(steering.follow([], SourceHealthConfig(check=HealthCheck("tcp", port=9000))))
+    places = {key: str(target.check.place) for key, target in steering.checks().items()}
+    assert [places[one.key] for one in here] == ["172.17.0.2:9000"] * 2
+    assert [places[one.key] for one in servers] == [f"{HERE}:9000", "[fd00::1]:9000"]
+    assert all(isinstance(steering.check_of(vip.key, one).check, Forbidden) for one in there)
+    assert steering.check_of(WEB, servers[0]) == steering.check_of(vip.key, servers[0])

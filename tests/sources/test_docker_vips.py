@@ -13,6 +13,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from pyminuteman.controller.backends.check_targets import default_target
+from pyminuteman.health.options import SourceHealthConfig
+from pyminuteman.health.targets import Forbidden
 from pyminuteman.ipvs.service import Protocol
 from pyminuteman.sources.base import SourceError, SourceState
 from pyminuteman.sources.docker import containers
@@ -33,6 +36,7 @@ from pyminuteman.sources.docker.containers import (
 from pyminuteman.sources.docker.labels import has_claims
 from pyminuteman.sources.docker.vips import ContainerVIPs, HostNetwork
 from pyminuteman.verdict import Verdict
+from pyminuteman.vips.health_check import HealthCheck
 
 EVERY = "0.0.0.0"  # noqa: S104 - published at every address
 VIP = {"minuteman.vip": "tcp://11.0.0.1:80"}
@@ -240,6 +244,23 @@ def test_a_port_that_only_this_host_reaches_is_not_given_out(address: str, said:
 
 def test_the_address_of_the_host_is_given_out_although_a_bridge_has_it() -> None:
     assert backends_of(container(published={"80/tcp": [{"HostIp": "10.0.0.5", "HostPort": "8080"}]})) == [PUBLISHED]
+
+
+@pytest.mark.parametrize(
+    ("is_rootless", "ports", "places"),
+    [
+        (False, {}, ["172.17.0.2:9000", "172.17.0.2:9000"]),
+        (True, {}, [None, None]),
+        (True, {"9000/udp": [{"HostPort": "9000"}]}, [None, None]),
+        (True, {"9000/tcp": [{"HostPort": "9000"}]}, ["10.0.0.5:9000", "[fd00::5]:9000"]),
+    ],
+)
+def test_the_port_of_a_default_check_is_the_containers(is_rootless: bool, ports: dict[str, Any], places: list[Any]) -> None:
+    web = container(labels={"minuteman.vip": "tcp://web:80"}, published={"80/tcp": [{"HostPort": "8080"}], **ports})
+    (vip,) = state_of(web, surroundings=replace(HERE, is_rootless=is_rootless)).vips
+    health = SourceHealthConfig(check=HealthCheck("tcp", port=9000))
+    checks = [default_target(health, backend, HERE.hosts).check for backend in vip.backends]
+    assert [None if isinstance(check, Forbidden) else str(check.place) for check in checks] == places
 
 
 def test_a_rootless_container_must_publish_the_port_of_its_check() -> None:

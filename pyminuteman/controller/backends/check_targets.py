@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Collection, Container, Iterable, Iterator
+from dataclasses import replace
 from itertools import chain
 from typing import Final, NamedTuple
 
@@ -43,6 +44,27 @@ def default_target(health: SourceHealthConfig, backend: Backend, own_addresses: 
     """That check of one backend; None if ``health`` has none for TCP."""
     check = health.default_check
     return target_of(check, health, backend, Protocol.TCP, own_addresses) if suits(check, Protocol.TCP) else None
+
+
+def with_container(backend: Backend, vip: VIP) -> Backend:
+    """A backend from the store, with the address of its container if the VIP shows that it has one.
+
+    The store has only ``local``. A container without IPv6 lacks that on its IPv6 backend, but has it on the IPv4 one.
+    """
+    if backend.local is not None:
+        return replace(backend, container_address=backend.local.address)
+    if ":" not in backend.address:
+        return backend
+    for other in vip.backends:
+        if other.local is None or ":" in other.address:
+            continue
+        if (other.agent, other.port) == (backend.agent, backend.port):
+            return replace(backend, container_address=other.local.address)
+    return backend
+
+
+def _ways_to(backend: Backend) -> tuple[object, ...]:
+    return backend.local, backend.agent, backend.container_address, backend.published_ports
 
 
 def checks_of_vip(vip: VIP, health: SourceHealthConfig, own_addresses: Container[str]) -> dict[Pair, Target]:
@@ -134,7 +156,7 @@ class _SourceBackends:
     def target(self, backend: Backend) -> Target | None:
         """Cached, because building a check validates it. A container may keep its key and get another address."""
         known = self._targets.get(backend.key)
-        if known is None or (known[0].local, known[0].agent) != (backend.local, backend.agent):
+        if known is None or _ways_to(known[0]) != _ways_to(backend):
             known = self._targets[backend.key] = backend, default_target(self.health, backend, self._own)
         return known[1]
 

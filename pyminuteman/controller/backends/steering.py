@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING
 from pyminuteman.addresses import NodeId
 from pyminuteman.controller.backends import reports
 from pyminuteman.controller.backends.admission import Admission
-from pyminuteman.controller.backends.check_targets import CheckTargets, ListedVIPs, default_target
+from pyminuteman.controller.backends.check_targets import CheckTargets, ListedVIPs, default_target, with_container
 from pyminuteman.controller.backends.hosts import HostNews
 from pyminuteman.controller.backends.states import BackendStates, Knowledge
 from pyminuteman.controller.backends.verdicts import Pair, Verdicts
@@ -139,7 +139,10 @@ class Steering:
             return None  # another node makes the VIP's check, or it is switched off
         if vip.protocol is not Protocol.TCP:
             return None
-        target = self._targets.listed(backend) or default_target(self._health, backend, self._own_addresses)
+        target = self._targets.listed(backend)
+        if target is None:
+            placed = self._placed(backend, self._table.vips[vip]) if vip in self._table.vips else backend
+            target = default_target(self._health, placed, self._own_addresses)
         return None if target is None else self._permitted(target)
 
     def outline(self) -> object:
@@ -151,7 +154,16 @@ class Steering:
         """The backends on this host that have the default check, whoever claims them."""
         placed = chain.from_iterable(self._table.backends_on(address) for address in self._table.own_addresses)
         others = self.verdicts.current
-        return [backend for vip, backend in placed if vip.key.protocol is Protocol.TCP and (vip.key, backend.key) not in others]
+        return [
+            self._placed(backend, vip)
+            for vip, backend in placed
+            if vip.key.protocol is Protocol.TCP
+            if (vip.key, backend.key) not in others
+        ]
+
+    def _placed(self, backend: Backend, vip: VIP) -> Backend:
+        """A backend of the table, prepared so that the port of the default check is not looked for on its container's host."""
+        return with_container(backend, vip) if self._health.default_check.port else backend
 
     def _of_vips(self) -> dict[Pair, Target]:
         """Of the checks that our sources give to single VIPs, those to make."""

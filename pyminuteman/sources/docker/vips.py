@@ -211,27 +211,33 @@ class _Claims:
         """Add what no document can say: whether the container is stopping, and where the port of its check is."""
         if container.phase is not Phase.RUNNING:
             backend = replace(backend, is_halted=True)
-        check = vip.settings.check
-        if check is None or not check.port:
-            return backend
-        protocol = {"udp": Protocol.UDP, "dns": vip.key.protocol}.get(check.kind, Protocol.TCP)
-        if _leads_to(container, backend.address, (protocol, check.port)):
+        if _has_address(container, backend.address):
             return backend
         inside = [] if self._host_network.is_rootless else self._host_network.addresses(container, _BRIDGES)
-        if not inside:
-            reason = f"this container is checked from outside: publish the check's port as -p {check.port}:{check.port}, or omit that port"
-            self._problems.append(SourceProblem(_where(container, "check"), reason))
-        return replace(backend, container_address=inside[0] if inside else "")
+        published = _published_ports(container, backend.address)
+        check = vip.settings.check
+        if check is not None and check.port and not inside:
+            protocol = {"udp": Protocol.UDP, "dns": vip.key.protocol}.get(check.kind, Protocol.TCP)
+            if (protocol, check.port) not in published:
+                reason = f"this container is checked from outside: publish the check's port as -p {check.port}:{check.port}, or omit that port"
+                self._problems.append(SourceProblem(_where(container, "check"), reason))
+        # Also without a check of the VIP's own: the default check, which a source does not know, may have a port.
+        return replace(backend, container_address=inside[0] if inside else "", published_ports=published)
 
 
-def _leads_to(container: Container, address: str, port: PortKey) -> bool:
-    """Whether this port of a backend's address belongs to the container, and not to its host."""
+def _has_address(container: Container, address: str) -> bool:
+    """Whether all ports of a backend's address belong to the container."""
     if container.mode == "host":
         return True
-    if any(address in place.addresses for place in container.places):
-        return True
+    return any(address in place.addresses for place in container.places)
+
+
+def _published_ports(container: Container, address: str) -> frozenset[PortKey]:
+    """The ports of a host's address that lead to the same port of the container."""
     covering = {"", address, WILDCARDS[":" in address]}
-    return any(one.port == port[1] and one.address in covering for one in container.ports.get(port, ()))
+    return frozenset(
+        port for port, bindings in container.ports.items() for one in bindings if one.port == port[1] if one.address in covering
+    )
 
 
 def _where(container: Container, label: str) -> str:
