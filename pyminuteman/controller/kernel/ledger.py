@@ -4,13 +4,14 @@
 2. A ledger from another boot owns nothing. It only tells that a service which somebody has restored was ours before.
 3. A damaged ledger is renamed and reported (:attr:`Ledger.problem`); ownership is then uncertain until the process ends.
 4. While it cannot be written (a full disk), no service is added; existing ones are still maintained.
-5. It also keeps notes for :mod:`~pyminuteman.controller.kernel.consent`. Earlier releases ignore them, and write none.
+5. It also keeps notes for :mod:`~pyminuteman.controller.kernel.consent`, and the DNS names of the services, which
+   a kept service needs after a restart. Earlier releases ignore the notes, and write none.
 """
 
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
 from struct import error as StructError  # noqa: N812 - it is a class
@@ -19,7 +20,8 @@ from typing import Any, Final
 from pyminuteman.controller.kernel.intentions import Author
 from pyminuteman.errors import MinutemanError
 from pyminuteman.host.boot import boot_id as boot_id
-from pyminuteman.ipvs import ServiceKey
+from pyminuteman.ipvs import Protocol, ServiceKey
+from pyminuteman.vips.desired import NameRecord
 from pyminuteman.whole_file import set_aside, write_whole
 
 _VERSION: Final = 1
@@ -29,6 +31,14 @@ _UNKNOWN: Final = "services that differ from the desired state are left alone, s
 
 def _keys(plain: Any) -> frozenset[ServiceKey]:
     return frozenset(ServiceKey.from_packed(bytes.fromhex(text)) for text in plain["services"])
+
+
+def _name_record(plain: Any) -> NameRecord:
+    record = NameRecord(tuple(plain["addresses"]), tuple((Protocol(protocol), port) for protocol, port in plain["ports"]))
+    for address in record.addresses:
+        for protocol, port in record.ports:
+            ServiceKey(protocol, address, port)  # a damaged note must raise here, and not in a sync
+    return record
 
 
 class LedgerError(MinutemanError):
@@ -48,6 +58,7 @@ class Ledger:
         self._keys: frozenset[ServiceKey] = frozenset()
         self.of_last_boot: frozenset[ServiceKey] = frozenset()
         self.confirmations: frozenset[str] = frozenset()
+        self.names: Mapping[str, NameRecord] = {}
         self._authors: dict[ServiceKey, Author] = {}
         self._is_written = True
         if path is not None:
@@ -75,6 +86,14 @@ class Ledger:
         """Note the confirmations that have been seen."""
         if names != self.confirmations:
             self.confirmations, self._is_written = names, False
+
+    def note_names(self, names: Mapping[str, NameRecord]) -> None:
+        """Note the DNS names that are served."""
+        if names is self.names:
+            return
+        if names != self.names:
+            self._is_written = False
+        self.names = names
 
     def add(self, keys: Iterable[ServiceKey]) -> None:
         """Record services before they are created. On :class:`LedgerError` they are not recorded."""
@@ -123,6 +142,8 @@ class Ledger:
             self.confirmations = frozenset(map(str, plain.get("confirmations", ())))
             for row in plain.get("authors", ()):
                 self._authors.update(dict.fromkeys(_keys(row), Author(str(row["node"]), str(row["source"]))))
+        with suppress(ValueError, TypeError, KeyError, AttributeError, MinutemanError, StructError):  # kept services lack names
+            self.names = {name: _name_record(record) for name, record in plain.get("names", {}).items()}
 
     def _write_file(self, path: Path, keys: frozenset[ServiceKey]) -> None:
         plain = {"version": _VERSION, "boot": self._boot, "services": sorted(key.packed.hex() for key in keys)}
@@ -133,6 +154,8 @@ class Ledger:
             plain["authors"] = [{**author._asdict(), "services": sorted(by_author[author])} for author in sorted(by_author)]
         if self.confirmations:
             plain["confirmations"] = sorted(self.confirmations)
+        if self.names:
+            plain["names"] = {name: {"addresses": one.addresses, "ports": one.ports} for name, one in self.names.items()}
         try:
             write_whole(path, json.dumps(plain).encode())
         except OSError as error:

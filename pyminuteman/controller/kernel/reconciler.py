@@ -4,7 +4,8 @@ It schedules syncs, which :class:`~pyminuteman.controller.kernel.sync.KernelSync
 
 1. Nothing happens before the first desired state. Of those that arrive during a sync, only the newest is applied.
 2. A failed sync is retried with back-off, after re-reading the table.
-3. DNS names follow the kernel and the host, so none leads to an unserved address. A kept service keeps its name.
+3. DNS names follow the kernel and the host, so none leads to an unserved address. A kept service keeps its name,
+   even across a restart.
 4. If another program keeps changing our services, audits slow down until one finds nothing to repair.
 5. The clients of a backend that is removed with its connections get a reset. A removed VIP keeps its address until then.
 """
@@ -115,7 +116,7 @@ class Reconciler:
         self._clock = clock
         self._rng = Random() if rng is None else rng  # noqa: S311 - jitter, no secret
         self._host = None if host is None else HostFollower(host, on_errors=self._reporter.host, limiter=limiter, rng=self._rng)
-        self._published = DesiredState()
+        self._published = DesiredState(names=ledger.names)
         self.served: frozenset[ServiceKey] = frozenset()
         """Our services in the kernel as of the last sync. The same object while unchanged."""
         self._open_table = open_table

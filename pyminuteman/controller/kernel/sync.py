@@ -21,7 +21,7 @@ from itertools import chain
 from typing import Any, NamedTuple
 
 from pyminuteman.controller.kernel.consent import Consent
-from pyminuteman.controller.kernel.held_back import Losses, Unsettled, known_out, packed_places, with_consent
+from pyminuteman.controller.kernel.held_back import Losses, Unsettled, known_out, packed_places, with_consent, with_names_of
 from pyminuteman.controller.kernel.intentions import NO_INTENTIONS, Intentions
 from pyminuteman.controller.kernel.ledger import Ledger, LedgerError
 from pyminuteman.controller.options import ReconcilerOptions
@@ -350,12 +350,13 @@ class KernelSync:
         gone = [key for key in listed if key not in present and key not in keys]
         if gone and self._adoptions is not None:
             self._adoptions.release(gone)
+        self._kept = part.others(self._kept) | kept
+        self._ledger.note_names(with_names_of(DesiredState(names=self._ledger.names), state, self._kept).names)
         ledger_error = self._strike(gone)
         for key in tuple(self._ours) if part.keys is None else part.keys:
             self._ours.pop(key, None)
         self._ours.update((service.key, (service, rows)) for service, rows in services.items())
         self._foreign = (*sorted({*foreign, *part.others(self._foreign)}),)
-        self._kept = part.others(self._kept) | kept
         done = SyncResult(
             made,
             report,
