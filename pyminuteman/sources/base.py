@@ -57,12 +57,14 @@ class SourceState:
         unknown: VIPs with an invalid description and no last good one; nodes that serve them carry on. Contains None if the VIP
             cannot be identified: then no VIP that may belong to this source is removed.
         own_ports: This host's published ports as VIPs, while the container engine may not forward them. Local kernel only.
+        rivals: Other principals' descriptions of VIPs in ``vips``, best first. A node uses one if its policy refuses the winner.
     """
 
     vips: tuple[VIP, ...] = ()
     problems: tuple[SourceProblem, ...] = ()
     unknown: frozenset[VIPKey | None] = frozenset()
     own_ports: tuple[VIP, ...] = ()
+    rivals: tuple[VIP, ...] = field(default=(), repr=False)
 
     @classmethod
     def of(cls, vips: Iterable[VIP], problems: Iterable[SourceProblem] = (), unknown: Iterable[VIPKey | None] = ()) -> Self:

@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Collection
+from dataclasses import replace
 from random import Random
+
+import pytest
 
 from pyminuteman.addresses import NodeId
 from pyminuteman.controller.claims.entries import ClaimTable, encode
@@ -14,7 +17,7 @@ from pyminuteman.sources.base import SourceState
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.desired import DesiredTable
 from pyminuteman.vips.model import VIP, Backend, VIPKey
-from pyminuteman.vips.policy import Policy
+from pyminuteman.vips.policy import Networks, Policy, Rule
 
 ME, OTHER = NodeId(b"\1" * 16), NodeId(b"\2" * 16)
 HERE, THERE = "10.0.0.1", "10.0.0.2"
@@ -125,3 +128,29 @@ def test_a_claim_that_cannot_be_encoded_is_reported_and_the_others_are_kept() ->
     good = Claim(vip(1), "web")
     found = claim_entries([Claim(vip(0), "\ud800"), good])
     assert (found.entries, list(found.wrong)) == (encode([good]), [str(KEYS[0])])
+
+
+ALLOWED, DENIED = (Backend(HERE, 80),), (Backend("192.0.2.1", 80),)
+
+
+@pytest.mark.parametrize(
+    ("first", "rival", "holder", "publish", "winner"),
+    [
+        pytest.param(("a", ALLOWED), ("b", ALLOWED), "b", "all", "a", id="both are accepted"),
+        pytest.param(("stranger", ALLOWED), ("b", ALLOWED), "", "all", "b", id="the claim is refused"),
+        pytest.param(("a", DENIED), ("b", ALLOWED), "", "all", "b", id="all backends are refused"),
+        pytest.param(("a", DENIED), ("stranger", ALLOWED), "", "all", "a", id="the rival is refused too"),
+        pytest.param(("a", ()), ("b", ALLOWED), "a", "all", "a", id="the holder's backends are down"),
+        pytest.param(("a", ()), ("b", ALLOWED), "b", "all", "b", id="a claimant without backends takes nothing"),
+        pytest.param(("a", (Backend(THERE, 80),)), ("b", ALLOWED), "", "own", None, id="the winner is on another host"),
+    ],
+)
+def test_a_rival_gets_the_vip_of_a_refused_claimant(first, rival, holder, publish, winner) -> None:
+    rule = Rule(vip_networks=Networks("11.0.0.0/8"), backend_networks=Networks("10.0.0.0/8"))
+    policy = Policy((replace(rule, principal="a"), replace(rule, principal="b")))
+    claims = table((ME, Claim(VIP(KEYS[0], principal=holder), "s", str(ME)))) if holder else ClaimTable()
+    one, other = (VIP(KEYS[0], backends, principal=principal) for principal, backends in (first, rival))
+    source = SourceSnapshot("s", SourceState((one,), rivals=(other, vip(1))), publish)
+    judge = DesiredStateBuilder(claims, DesiredTable(), policy)
+    found = at_once(own_claims([source], claims, node=ME, judge=judge, own_addresses={HERE}, hosts={THERE}, inherited=()))
+    assert [accepted.principal for accepted in found.accepted["s"]] == ([winner] if winner else [])

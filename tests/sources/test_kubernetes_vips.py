@@ -164,6 +164,7 @@ def test_a_service_cannot_take_the_address_of_another(mine: Json) -> None:
     owners = {str(vip.key.host): vip.principal for vip in state.vips}
     assert owners == {"10.96.1.2": "a", "192.0.2.7": "a"} | ({} if mine else {"10.96.1.1": "default"})
     assert "Service a/thief: tcp://10.96.1.1:80 already belongs to Service default/web" in map(str, state.problems)
+    assert [(vip.key.host, vip.principal) for vip in state.rivals] == [("192.0.2.7", "default")]
     assert told(vips, thief) == of(thief)
 
 

@@ -1,13 +1,15 @@
 """Builds this node's claims, as store entries, from the states of its sources. Pure.
 
 The previous claims stay for a source that has not been read yet, and for VIPs whose description is invalid. Each claim is also
-judged before it is published, so that health checks are made only for what the policy accepts.
+judged before it is published, so that health checks are made only for what the policy accepts. A VIP whose claimant
+the policy refuses goes to the first of its rivals in that source that the policy accepts.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Container, Iterable
+from collections.abc import Callable, Collection, Container, Iterable, Sequence
 from dataclasses import replace
+from functools import partial
 from typing import Final, NamedTuple, Protocol, TypeAlias
 
 from pyminuteman.addresses import NodeId
@@ -156,10 +158,12 @@ def own_claims(
             yield
         options = source.name, source.publish, source.vouch
         was, now = before.get(options, {}), after.setdefault(options, {})
-        for count, vip in enumerate(() if state is None else state.vips):
+        describe = partial(_describe, source, claims=claims, node=node, own_addresses=own_addresses, hosts=hosts, judge=judge)
+        vips = () if state is None else (yield from _winners(source.name, state, claims, describe))
+        for count, vip in enumerate(vips):
             cached = was.get(id(vip))
             if cached is None or not cached.is_current(claims, hosts, judge):
-                fresh = _describe(source, vip, claims, node=node, own_addresses=own_addresses, hosts=hosts, judge=judge)
+                fresh = describe(vip)
                 # The store holds the old keys and values: equal new ones would be a second copy.
                 cached = fresh._replace(entries=cached.entries) if cached and cached.entries == fresh.entries else fresh
                 yield
@@ -173,6 +177,45 @@ def own_claims(
     if memory is not None:
         memory.known = after
     return result
+
+
+def _winners(
+    source: str, state: SourceState, claims: ClaimTable, describe: Callable[[VIP], _CacheEntry]
+) -> Pieces[Sequence[VIP]]:
+    """A source's VIPs, with rivals in place of those that the policy refuses. The source cannot know which those are."""
+    if not state.rivals:
+        return state.vips
+    winners = {vip.key: vip for vip in state.vips}
+    described: dict[VIPKey, _CacheEntry] = {}  # a large VIP may have many rivals
+    for rival in state.rivals:
+        if rival.key not in winners:
+            continue  # its description is invalid, so the VIP stays as it is
+        is_holder = any(claim.claimant == (source, rival.principal) for claim in claims.claims(rival.key))
+        if rival.key not in described:
+            described[rival.key] = describe(winners[rival.key])
+        entry = describe(rival)
+        if _gives_way(described[rival.key], entry, to_holder=is_holder):
+            winners[rival.key], described[rival.key] = rival, entry
+        yield
+    return list(winners.values())
+
+
+def _gives_way(first: _CacheEntry, rival: _CacheEntry, *, to_holder: bool) -> bool:
+    if not rival.entries.names or not first.entries.names:
+        return False  # this node publishes only its own backends, and the policy has not been asked
+    if _is_refused(rival):
+        return False
+    if _is_refused(first):
+        return True
+    # Otherwise a claimant with refused backends would get the VIP whenever its backends are down.
+    return to_holder and not first.vip.backends
+
+
+def _is_refused(entry: _CacheEntry) -> bool:
+    """Whether the policy refuses the claim, or every one of its backends."""
+    if entry.accepted is None:
+        return True
+    return bool(entry.vip.backends) and not entry.accepted.backends
 
 
 def _describe(

@@ -15,7 +15,7 @@ An invalid tag changes nothing: known VIPs keep their settings, even if no tag n
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 from typing import Final
 
@@ -80,7 +80,7 @@ def assemble(
     for service, tags in tagged.items():
         with claims.alone(service):
             tags.claim(claims)
-    return SourceState.of(claims.vips.values(), claims.problems, claims.unknown)
+    return replace(SourceState.of(claims.vips.values(), claims.problems, claims.unknown), rivals=tuple(claims.rivals))
 
 
 _BACKUP: Final = "backup"
@@ -88,13 +88,14 @@ _BACKUP: Final = "backup"
 
 
 class _Claims:
-    """Assigns each VIP to the service that had it before, or else to the first that claims it."""
+    """Assigns each VIP to the service that had it before, or else to the first that claims it. The others are its rivals."""
 
     def __init__(self, *, with_agents: bool, hidden: Collection[str]) -> None:
         self._with_agents = with_agents
         self._hidden = hidden
         self._owners: dict[VIPKey, str] = {}
         self.vips: dict[VIPKey, VIP] = {}
+        self.rivals: list[VIP] = []
         self.problems: list[SourceProblem] = []
         self.unknown: set[VIPKey | None] = set()
 
@@ -106,7 +107,7 @@ class _Claims:
             self.unknown.add(None)
             return
         if self._owners.get(key, service) != service:
-            self.problem(service, f"{key} already belongs to service {self._owners[key]}")
+            self._add_rival(service, key, document, backends, principal)
             return
         if service in self._hidden and not backends:
             self.unknown.add(key)  # it may have hidden backends
@@ -118,6 +119,19 @@ class _Claims:
             self.unknown.add(key)
             return
         self._owners[key], self.vips[key] = service, vip
+
+    def _add_rival(
+        self, service: str, key: VIPKey, document: Mapping[str, object], backends: Sequence[Instance], principal: str
+    ) -> None:
+        reason = f"{key} already belongs to service {self._owners[key]}"
+        if key in self.vips and not self.vips[key].principal:  # the operator has mapped it, so no tag may ever take it
+            self.problem(service, reason)
+            return
+        self.problem(service, f"{reason}, unless the policy refuses that one")
+        with suppress(SourceError, InvalidVIPError):  # reported once the service has the VIP
+            self.rivals.append(
+                replace(_with_backends(document, backends, [], with_agents=self._with_agents), principal=principal)
+            )
 
     def reserve(self, key: VIPKey, service: str) -> None:
         self._owners.setdefault(key, service)

@@ -16,7 +16,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from random import Random
 from typing import Final, NoReturn
 from urllib.parse import quote
@@ -294,4 +294,5 @@ class _Run:
         reason = f"only {SERVICES_MAX} services are watched: first those in the option services, then others in name order"
         problems += [SourceProblem(f"service {name}", reason) for name in self._left_out]
         problems += [SourceProblem(what, reason) for what, reason in self._partial.items()]
-        return SourceState.of(state.vips, problems, state.unknown | ({None} if _CATALOG in self._lost else set()))
+        unknown = state.unknown | ({None} if _CATALOG in self._lost else set())
+        return replace(SourceState.of(state.vips, problems, unknown), rivals=state.rivals)

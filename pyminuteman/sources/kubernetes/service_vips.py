@@ -93,6 +93,7 @@ class ServiceVIPs:
         self._vips: dict[VIPKey, VIP] = {}
         """Sorted by key."""
         self._conflicts: dict[VIPKey, list[SourceProblem]] = {}
+        self._rivals: dict[VIPKey, list[VIP]] = {}
         self._left_out: dict[Name, list[SourceProblem]] = {}
 
     @property
@@ -136,12 +137,18 @@ class ServiceVIPs:
                 is_ordered &= key in self._vips
                 self._vips[key] = vip
             self._conflicts.pop(key, None)
+            self._rivals.pop(key, None)
             if others := claims[1:]:
                 reason = f"{key} already belongs to Service {claims[0].service}"
+                # Whatever the policy says, a Service must not get the address that the cluster has given to another.
+                if rivals := [claim.vip for claim in others if claim.vip is not None and claim.origin == claims[0].origin]:
+                    self._rivals[key] = rivals
+                    reason += ", unless the policy refuses that one"
                 self._conflicts[key] = [SourceProblem(f"Service {claim.service}", reason) for claim in others]
         if not is_ordered:
             self._vips = dict(sorted(self._vips.items(), key=lambda item: item[0].sort_key))
-        return SourceState(tuple(self._vips.values()), self._problems(), self._unknown())
+        losers = tuple(vip for key in sorted(self._rivals, key=lambda key: key.sort_key) for vip in self._rivals[key])
+        return SourceState(tuple(self._vips.values()), self._problems(), self._unknown(), rivals=losers)
 
     def _claim(self, name: Name) -> set[VIPKey]:
         """Recompute a Service's claims; return the affected keys."""

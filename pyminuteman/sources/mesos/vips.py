@@ -1,7 +1,8 @@
 """Builds VIPs from tasks, independently of their order. Pure.
 
 A VIP with an address gets backends of its own family only; a named VIP gets both. If two frameworks claim one address, the
-lower id wins and the other is reported. Mesos assigns ids in registration order, so all nodes agree.
+lower id wins and the other is reported. Mesos assigns ids in registration order, so all nodes agree. The others are
+its :attr:`~pyminuteman.sources.base.SourceState.rivals`.
 """
 
 from __future__ import annotations
@@ -27,16 +28,18 @@ class TaskVIPs:
         problems: Skipped items, sorted by location.
         warnings: Labels that were accepted but should be rewritten, sorted likewise.
         unknown: VIPs that have only unusable claims; see :attr:`~pyminuteman.sources.base.SourceState.unknown`.
+        rivals: The claims of the frameworks that lost a VIP, best first.
     """
 
     vips: tuple[VIP, ...] = ()
     problems: tuple[SourceProblem, ...] = ()
     warnings: tuple[SourceProblem, ...] = ()
     unknown: frozenset[VIPKey | None] = frozenset()
+    rivals: tuple[VIP, ...] = ()
 
     @property
     def state(self) -> SourceState:
-        return SourceState(self.vips, self.problems, self.unknown)
+        return SourceState(self.vips, self.problems, self.unknown, rivals=self.rivals)
 
 
 @dataclass(slots=True)
@@ -65,7 +68,7 @@ def vips_of(tasks: Iterable[Task], *, ipv6: bool = True, settings: VIPSettings |
             claims.add(task)
     vips = claims.settle(settings or VIPSettings())
     unknown = frozenset(claims.unknown) - {vip.key for vip in vips}
-    return TaskVIPs(vips, tuple(sorted(claims.problems)), tuple(sorted(claims.warnings)), unknown)
+    return TaskVIPs(vips, tuple(sorted(claims.problems)), tuple(sorted(claims.warnings)), unknown, tuple(claims.rivals))
 
 
 class _UnknownPlaceError(InvalidVIPError):
@@ -78,6 +81,7 @@ class _Claims:
     def __init__(self, *, ipv6: bool) -> None:
         self._ipv6 = ipv6
         self._claims: dict[VIPKey, dict[str, _Claim]] = {}
+        self.rivals: list[VIP] = []
         self.problems: set[SourceProblem] = set()
         self.warnings: set[SourceProblem] = set()
         self.unknown: set[VIPKey | None] = set()
@@ -111,11 +115,11 @@ class _Claims:
         vips = []
         for key in sorted(self._claims, key=lambda key: key.sort_key):
             claims = self._claims[key]
-            holder = min(claims, key=lambda framework: (claims[framework].framework_id, framework))
-            for framework, claim in claims.items():
-                if framework != holder:
-                    reason = f"{key} belongs to framework {holder!r}; {framework!r} cannot have it as well"
-                    self.problems.add(SourceProblem(claim.where, reason))
+            holder, *others = sorted(claims, key=lambda framework: (claims[framework].framework_id, framework))
+            for framework in others:
+                reason = f"{key} belongs to framework {holder!r}; {framework!r} gets it only if the policy refuses that one"
+                self.problems.add(SourceProblem(claims[framework].where, reason))
+                self.rivals.append(VIP(key, tuple(claims[framework].backends.values()), settings, framework))
             vips.append(VIP(key, tuple(claims[holder].backends.values()), settings, holder))
         return tuple(vips)
 
