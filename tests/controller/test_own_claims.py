@@ -150,7 +150,7 @@ def test_a_rival_gets_the_vip_of_a_refused_claimant(first, rival, holder, publis
     policy = Policy((replace(rule, principal="a"), replace(rule, principal="b")))
     claims = table((ME, Claim(VIP(KEYS[0], principal=holder), "s", str(ME)))) if holder else ClaimTable()
     one, other = (VIP(KEYS[0], backends, principal=principal) for principal, backends in (first, rival))
-    source = SourceSnapshot("s", SourceState((one,), rivals=(other, vip(1))), publish)
+    source = SourceSnapshot("s", SourceState((one,), rivals=(replace(other, principal="nobody"), other, vip(1))), publish)
     judge = DesiredStateBuilder(claims, DesiredTable(), policy)
     found = at_once(own_claims([source], claims, node=ME, judge=judge, own_addresses={HERE}, hosts={THERE}, inherited=()))
     assert [accepted.principal for accepted in found.accepted["s"]] == ([winner] if winner else [])
