@@ -188,8 +188,8 @@ def test_a_vip_and_a_node_have_links(page: Browser, serve: Serve) -> None:
         "return at && box.top >= 0 && box.top < innerHeight && [at.open ?? 'row', at.innerText]"
     )
     for link, opened, text in (
-        ("#vip=tcp://11.0.1.49:80", True, "service-298.marathon"),
-        ("#vip=service-299.marathon", True, "tcp://11.0.1.50:80"),
+        ("#vip=tcp://198.18.1.49:80", True, "service-298.marathon"),
+        ("#vip=service-299.marathon", True, "tcp://198.18.1.50:80"),
         (f"#node={cluster.names[cluster.ids[299]]}", "row", "10.0.1.50:61420"),
     ):
         page.open(f"{server.url}{link}")

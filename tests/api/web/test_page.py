@@ -96,7 +96,7 @@ def test_the_first_line_summarises_problems() -> None:
     assert re.match(f"node-3 down since {since} web.marathon: 3 of 4 backends[ a-z]* api.marathon: ", said)
     assert "node-4 drained by anna: new disk since " in said
     assert "well" not in read.text
-    assert {"#node=node-3", "#vip=tcp://11.0.0.1:443"} <= {one["href"] for one in read.having("a")}
+    assert {"#node=node-3", "#vip=tcp://198.18.0.1:443"} <= {one["href"] for one in read.having("a")}
 
 
 def test_events_are_strictly_by_time() -> None:
@@ -187,7 +187,7 @@ def test_the_page_explains_why_a_backend_is_out() -> None:
 def test_the_page_lists_problems() -> None:
     cluster = PageCluster(3, vips=1, backends=2)
     cluster.problems = [{"kind": "source", "text": "the source web is stale"}]
-    cluster.held_back = {"id": "0" * 16, "text": "8 of 12 destinations would go", "services": ["tcp://11.0.0.1:443"]}
+    cluster.held_back = {"id": "0" * 16, "text": "8 of 12 destinations would go", "services": ["tcp://198.18.0.1:443"]}
     cluster.vips[0]["failed_open"] = ["every backend is unhealthy"]
     cluster.sources[0].update(
         state="stale", age_seconds=None, reason="no answer", problems=[{"where": "line 3", "reason": "no address"}]
@@ -208,14 +208,14 @@ def test_the_page_lists_problems() -> None:
     )
     status["kernel"].append({**status["kernel"][0], "namespace": "green", "held_back": None, "foreign": []})
     status["host"][0].update(ok=False, reason="no module ip_vs")
-    backends = {**cluster.backends(), "conflicts": ["two schedulers for 11.0.0.1"], "refused": [
-        {"vip": "tcp://11.0.0.9:80", "claimant": {"source": "web", "principal": ""}, "node": "node-2", "reason": "denied", "detail": "rule 1", "backend": None},
-        {"vip": "tcp://11.0.0.8:80", "claimant": {"source": "web", "principal": ""}, "node": "node-2", "reason": "denied", "detail": "", "backend": None},
+    backends = {**cluster.backends(), "conflicts": ["two schedulers for 198.18.0.1"], "refused": [
+        {"vip": "tcp://198.18.0.9:80", "claimant": {"source": "web", "principal": ""}, "node": "node-2", "reason": "denied", "detail": "rule 1", "backend": None},
+        {"vip": "tcp://198.18.0.8:80", "claimant": {"source": "web", "principal": ""}, "node": "node-2", "reason": "denied", "detail": "", "backend": None},
     ]}  # fmt: skip
     read = Reader(rendered(cluster, status=status, backends=backends))
     for expected in (
-        "the source web is stale", "no backend works, so failing ones stay in use: every backend is unhealthy", "tcp://11.0.0.9:80, claimed by web on node-2: denied (rule 1)",
-        "tcp://11.0.0.8:80, claimed by web on node-2: denied", "two schedulers for 11.0.0.1", "contradict each other: 3", "no module ip_vs",
+        "the source web is stale", "no backend works, so failing ones stay in use: every backend is unhealthy", "tcp://198.18.0.9:80, claimed by web on node-2: denied (rule 1)",
+        "tcp://198.18.0.8:80, claimed by web on node-2: denied", "two schedulers for 198.18.0.1", "contradict each other: 3", "no module ip_vs",
     ):  # fmt: skip
         assert expected in read.text
     assert read.row("web")[2:] == ["stale", "1", "-", "no answer; line 3: no address"]
@@ -246,7 +246,7 @@ def test_long_lists_are_collapsed_and_excess_rows_counted() -> None:
     assert all("open" in attributes for attributes in few.having("details") if attributes["class"] == "vip")
     cluster = PageCluster(70, vips=3, backends=ROWS_MAX + 7)
     cluster.vips.append(
-        {**cluster.vips[0], "vip": "tcp://11.0.0.9:80", "name": "", "backends": cluster.vips[0]["backends"][:2]}
+        {**cluster.vips[0], "vip": "tcp://198.18.0.9:80", "name": "", "backends": cluster.vips[0]["backends"][:2]}
     )
     many = Reader(rendered(cluster))
     assert not any("open" in attributes for attributes in many.having("details"))
