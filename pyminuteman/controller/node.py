@@ -53,7 +53,7 @@ from pyminuteman.ipvs import Scope
 from pyminuteman.kv.errors import StoreError
 from pyminuteman.kv.store import Changes, Store
 from pyminuteman.membership import EpochTaken, Member, Membership, MemberStatus, MemberUp, MemberUpdated
-from pyminuteman.time_slice import in_slices
+from pyminuteman.time_slice import Rest, in_slices
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.desired import DesiredState
 from pyminuteman.vips.model import BackendKey, VIPKey
@@ -436,11 +436,13 @@ class NodeRunner:
             self._publish = trio.Event()
             published, self._published = self._published, trio.Event()  # later waiters need the next round
             before, doubts = doubts, [None if runner.state is None else runner.state.unknown for runner in self.runners]
+            rest = Rest()
             seconds = await self._publish_claims()
             if doubts != before:  # a source that turns out to be empty changes no claim, but no longer keeps services
                 await self._update(Changes(frozenset(self.store.own())))
                 self.wake()
             published.set()
+            await rest.take()
             if seconds is not None:
                 with trio.move_on_after(seconds):
                     await self._publish.wait()
@@ -566,13 +568,15 @@ class NodeRunner:
         while True:
             since = await self._wakeups.wait(self._controller.again_at)
             refreshed, self._refreshed = self._refreshed, trio.Event()  # later waiters need the next round
+            rest = Rest()
             await self._refresh(since)
             refreshed.set()
             if not self.ready.is_set():
                 for reconciler in self._own_reconcilers:
                     await reconciler.settled.wait()
                 self.ready.set()
-            await trio.lowlevel.checkpoint()
+                continue  # the first round is always long
+            await rest.take()
 
     async def _refresh(self, since: float | None) -> None:
         controller, before = self._controller, self._builder.state

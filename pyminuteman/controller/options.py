@@ -50,8 +50,9 @@ class SourceConfig:
     """The kind and location of the source, as ``KIND:PLACE?OPTIONS``. Use ``push:`` for documents that you send to ``PUT
     /v1/sources/NAME``."""
     publish: Publish = setting("all", word("all", "own", "none"))
-    """Which of the source's backends this node publishes to the others. ``all`` publishes everything. ``own`` publishes only
-    the backends on this host, which suits a source that every node reads. With ``none``, only this node uses the source."""
+    """Which of the source's backends this node publishes to the others. ``all`` publishes everything, unless three other
+    nodes already publish the same reading of a registry. ``own`` publishes only the backends on this host. With ``none``, only
+    this node uses the source."""
     on_silence: Literal["keep", "withdraw"] = setting("keep", word("keep", "withdraw"))
     """Whether to keep or withdraw the source's VIPs after it has failed for ``silence_seconds``. Choose ``withdraw`` only if
     outdated VIPs are worse than none."""

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import sys
+from types import SimpleNamespace
 
 import pytest
 import trio
 
+from pyminuteman import time_slice
 from pyminuteman.addresses import NodeId
 from pyminuteman.controller.backends import reports
 from pyminuteman.controller.claims.entries import ClaimTable, encode
@@ -202,3 +204,14 @@ async def test_results_of_checks_make_room_for_a_new_vip(limits):
         await trio.sleep(10)
         (text,) = texts("check", await seen_by(node))
         assert "the store has no room for" in text
+
+
+@pytest.mark.parametrize(("elapsed", "busy", "rests"), [(0.3, 0.3, 0.6), (5, 5, 1), (0.02, 0.02, 0), (30, 0.01, 0)])
+@on_virtual_clock
+async def test_a_loop_rests_after_long_work_and_not_after_a_pause(monkeypatch, elapsed, busy, rests):
+    monkeypatch.setattr(time_slice, "time", SimpleNamespace(thread_time=iter([0, busy]).__next__))
+    rest = time_slice.Rest()
+    await trio.sleep(elapsed)
+    began = trio.current_time()
+    await rest.take()
+    assert trio.current_time() - began == pytest.approx(rests)

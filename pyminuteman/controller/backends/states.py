@@ -181,10 +181,12 @@ class BackendStates:
         counts = partial(
             rule.is_about_the_backend,
             health.failure,
-            has_answered=health.has_passed or self._known.has_verdict(key),
+            has_answered=health.has_passed,
             is_routed=bool(vips) and all(map(_is_routed, vips)),
         )
         if counts(sibling_answers=False):
+            return True
+        if self._known.has_verdict(key):  # it has answered before a restart. This is asked last, because it reads the store.
             return True
         self.again_at = min(self.again_at, now + DEAD_SECONDS)  # another kind of failure is no news to the monitor
         if not counts(sibling_answers=True):
