@@ -21,7 +21,7 @@ from pyminuteman.host.files import (
 from pyminuteman.host.findings import Finding, Severity
 from pyminuteman.host.journal import Journal, check_journal
 from pyminuteman.host.kernel_modules import check_schedulers
-from pyminuteman.host.limits import all_limits, check_idle_connections
+from pyminuteman.host.limits import all_limits, check_idle_connections, check_iptables
 from pyminuteman.host.managers import check_managers
 from pyminuteman.host.namespace_directory import check_namespaces
 from pyminuteman.host.network_settings import (
@@ -139,6 +139,7 @@ def _checks(options: HostCheckOptions) -> Iterable[tuple[str, Callable[[], Itera
     yield "network.firewall", lambda: check_firewall(options.managed, forward=options.host.forward, netns=netns)
     yield "limits", lambda: all_limits(options.nodes, netns)
     yield "limits.idle", lambda: [check_idle_connections(options.tcp_timeout_seconds, netns)]
+    yield "limits.iptables", lambda: filter(None, [check_iptables(options.host.parts, netns)])
     if options.namespaces is not None:
         namespaces = options.namespaces
         yield "namespaces", lambda: check_namespaces(namespaces)

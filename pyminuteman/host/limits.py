@@ -1,4 +1,4 @@
-"""Checks the sizes of kernel tables: ports, conntrack, neighbours, file descriptors; and how long IPVS keeps idle connections."""
+"""Checks the sizes of kernel tables: ports, conntrack, neighbours, file descriptors, iptables; and how long IPVS keeps idle connections."""
 
 from __future__ import annotations
 
@@ -7,10 +7,14 @@ from collections.abc import Iterable
 from typing import Final
 
 from pyminuteman.host.errors import HostSetupError
+from pyminuteman.host.filtering import Listed, Parts
 from pyminuteman.host.findings import Finding, Severity
+from pyminuteman.host.firewall import IPTablesEngine, NftEngine, engines_with_rules
 from pyminuteman.host.namespaces import in_namespace
 from pyminuteman.host.sysctls import read_sysctl
+from pyminuteman.host.tools import find
 from pyminuteman.ipvs import IPVSTable, IPVSUnavailableError, NotPermitted, Scope
+from pyminuteman.strings import counted
 
 TIME_WAIT_SECONDS: Final = 60
 """How long a socket that closed first keeps its port (TCP_TIMEWAIT_LEN in include/net/tcp.h)."""
@@ -48,6 +52,13 @@ _WHY_IDLE: Final = (
     "after IPVS has forgotten a connection, the client's next request is reset and anything that the server sends is "
     "lost. This affects connection pools and subscriptions, unless they send keepalives in time"
 )
+IPTABLES_MANY_VIPS: Final = 100
+"""From about here on, a new connection costs more through iptables' rules than through HAProxy. At 300 its cost has doubled."""
+_WHY_IPTABLES: Final = (
+    "iptables has several rules for each VIP, and tries them one by one. With 300 VIPs, a new connection takes twice the "
+    "processor time that it takes with one. nftables looks VIPs up in sets"
+)
+_MOVE_TO_NFTABLES: Final = 'make sure that host.masquerade is not "iptables", and restart the daemon, which moves the rules'
 
 
 def connection_rate(first_port: int, last_port: int, seconds: float) -> float:
@@ -157,3 +168,34 @@ def all_limits(nodes: int, netns: str | None = None) -> Iterable[Finding]:
     except HostSetupError as error:
         yield Finding("limits.neighbours", Severity.INFO, error.reason, _WHY_NEIGHBOURS)
     yield check_descriptors()
+
+
+def check_iptables(parts: Parts, netns: str | None = None) -> Finding | None:
+    """Advise nftables if iptables has rules for many VIPs; None if it has none of ours.
+
+    ``parts`` are the rules that nftables would have to take over.
+    """
+    if not parts:
+        return None  # this set-up has no rules, so any that exist are another's
+    # Not by the settings: with "auto", the daemon may have chosen iptables before nftables was installed.
+    if "iptables" not in engines_with_rules(netns):
+        return None
+    count = _vip_count(IPTablesEngine(netns).left())
+    what = f"iptables has rules for {counted(count, 'VIP')}"
+    if count < IPTABLES_MANY_VIPS:
+        return Finding("limits.iptables", Severity.OK, what, _WHY_IPTABLES)
+    what += " and tries them one by one, which slows down every new connection to a VIP"
+    return Finding("limits.iptables", Severity.INFO, what, _WHY_IPTABLES, _way_to_nftables(parts, netns))
+
+
+def _vip_count(content: Listed) -> int:
+    # Only the guard has a rule for each port. Without it, the addresses are all that is listed.
+    return max(len(content.ports), len(content.addresses) + len(content.shared))
+
+
+def _way_to_nftables(parts: Parts, netns: str | None) -> str:
+    if find("nft") is None:
+        return f"install nftables (apt-get install nftables), {_MOVE_TO_NFTABLES}"
+    if refusal := NftEngine(netns).probe(parts):
+        return f"nftables would be faster, but does not work here ({refusal}); use a kernel that has nf_tables with NAT"
+    return f"nftables works here: {_MOVE_TO_NFTABLES}"

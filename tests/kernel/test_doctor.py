@@ -18,7 +18,9 @@ from click.testing import CliRunner, Result
 from pyminuteman.cli.application import Application
 from pyminuteman.cli.root import root
 from pyminuteman.host.journal import Journal, namespace_id
+from pyminuteman.host.setup import HostSettings, HostSetup
 from pyminuteman.host.sysctls import read_sysctl, write_sysctl
+from pyminuteman.ipvs import ServiceKey
 from pyminuteman.membership import Key, save_key_file
 from tests.support.host_namespaces import Inside
 from tests.support.kernel import ip, ipvsadm
@@ -338,3 +340,14 @@ def test_bad_values_are_findings_or_errors_and_no_tracebacks(doctor: Doctor) -> 
     assert "is not a valid device name" in doctor("--device", "no/name", "--fix", expect=1).stderr
     assert "cannot be opened" in doctor("--netns", "/no/such", "--fix", expect=1).stderr
     assert "could not be checked" in doctor("--netns", "/no/such").stdout
+
+
+def test_many_vips_in_iptables_get_advice_and_no_error(doctor: Doctor) -> None:
+    doctor("--fix", "--masquerade", "iptables", expect=0)
+    with HostSetup(HostSettings(masquerade="iptables")) as setup:
+        setup.before_ipvs([], [ServiceKey.tcp("11.0.0.1", port) for port in range(1, 101)])
+    shown = doctor("--fix", "--masquerade", "iptables", expect=0).stdout
+    advice, fix = shown[shown.index("info     iptables has rules for 100 VIPs") :].splitlines()[:2]
+    assert advice.endswith("[limits.iptables]")
+    assert "nftables" in fix
+    doctor("--undo", "--masquerade", "iptables", expect=0)
