@@ -31,7 +31,7 @@ SECOND_CHANCE_ON_QEMU := not (test_second_chance.py and iptables) or (host-ipv4 
 # What a wheel is built from. The whole checkout would send the engine its virtual environment and guest kernels too.
 IMAGE_SOURCES := pyproject.toml setup.py MANIFEST.in README.md LICENSE NOTICE contrib csrc docs/man pyminuteman tools
 
-.PHONY: help install demo quick coverage test test-all test-long test-qemu test-install test-kubernetes mutants simulate headline soak bench bench-membership bench-store bench-sources bench-kubernetes bench-failures bench-datapath docs screenshots deb image dist lint lowest clean
+.PHONY: help install demo quick coverage test test-all test-long test-qemu test-install test-kubernetes mutants simulate headline soak bench bench-membership bench-store bench-sources bench-kubernetes bench-failures bench-datapath bench-scale docs screenshots deb image dist lint lowest clean
 
 help: ## this list
 	@sed -n 's/^\([a-z-]*\):.*## /  make \1|/p' Makefile | column -t -s '|'
@@ -133,6 +133,11 @@ bench-datapath: ## what a connection and a megabyte cost the processor: direct, 
 	@tools/install.sh bench
 	@tools/install.sh qemu
 	@$(VENV)/python benchmarks/datapath/run.py $(ARGS)
+
+bench-scale: ## idle cost and the time to notice a dead backend, up to 10,000 backends, beside HAProxy and keepalived; needs root
+	@tools/install.sh bench
+	@tools/fetch_guest_kernel.sh
+	@$(VENV)/python benchmarks/scale/run.py $(ARGS)
 
 docs: ## the library's reference, with signatures and docstrings, in build/docs
 	@tools/install.sh dev
