@@ -180,6 +180,18 @@ def test_a_restart_leaves_a_refusing_vip_as_the_kernel_has_it(kernel, weight):
     assert node.controller.steering.checks() == {}, "its source has not been read"
 
 
+def test_only_known_verdicts_of_an_absent_nodes_vip_are_repeated():
+    judge, unchecked = Judge(), Backend("10.0.0.6", 80)
+    claim = Claim(VIP(PRIMARY, (DB, unchecked), VIPSettings(check=CHECK)), node=str(A), is_orphan=True)
+    judge.table.replace([claim])
+    judge.verdicts.repeated = frozenset({PRIMARY})
+    judge.hear({STRANGER: FAILS})
+    judge.verdicts.decide({}, {})
+    assert list(judge.verdicts.entries({}, ()).values()) == [b"503"]
+    judge.table.replace([replace(claim, is_orphan=False)])
+    assert judge.verdicts.entries({}, ()) == {}, "its node is back"
+
+
 def test_checking_is_left_to_the_backends_own_host():
     for own_address, live, delegated in (("10.0.0.1", [A], {PAIR}), ("10.0.0.1", [], set()), (DB.agent, [A], set())):
         judge = Judge(own_address)
