@@ -1,8 +1,9 @@
 """Gives the failing connections of one network namespace another backend: the tasks and I/O.
 
 The packet filter reports them (:mod:`pyminuteman.host.second_chance.rules`), :mod:`~pyminuteman.controller.backends.chances`
-decides, and conntrack entries that stand in the way are deleted (:mod:`~pyminuteman.controller.kernel.stale_flows`). Whatever
-fails here is reported and retried; IPVS does not depend on it.
+decides, and conntrack entries that stand in the way are deleted (:mod:`~pyminuteman.controller.kernel.stale_flows`). Then
+the clients are nudged (:mod:`~pyminuteman.controller.backends.nudges`). Whatever fails here is reported and retried; IPVS does not
+depend on it.
 """
 
 from __future__ import annotations
@@ -49,6 +50,10 @@ _UNTRACKED: Final = (
     f"off, because {_CONNTRACK} is 0. To switch it on, make sure that conntrack's table can hold all connections of this host, "
     f"and type: sysctl -w {_CONNTRACK}=1"
 )
+_UNNUDGED: Final = (
+    "a client had to wait a second for another backend, because the daemon could not send to it ({error}). "
+    "Make sure that this host has a route to its clients, and that the daemon may open TCP connections to them"
+)
 
 
 class SecondChance:
@@ -87,6 +92,8 @@ class SecondChance:
         where = f"namespace {self._name}: " if self._name else ""
         # Not a fault: set-up reports the setting where it needs it, and a director may have left it off on purpose.
         off = [StepStatus(STEP, ok=True, reason=where + _UNTRACKED)] if self._is_untracked else []
+        if self._listener is not None and (error := self._listener.carriers.error):  # the connection was rescued all the same
+            off.append(StepStatus(STEP, ok=True, reason=where + _UNNUDGED.format(error=error)))
         failed = [StepStatus(step, ok=False, reason=where + reason) for step, reason in self._problems.items()]
         return off + failed + self._extras()
 
@@ -96,7 +103,11 @@ class SecondChance:
         return rules is not None and rules.audit()
 
     def metrics(self) -> dict[str, float]:
-        counts = self._chances.counts | {"overflows": 0 if self._listener is None else self._listener.overflows}
+        counts = self._chances.counts | {"overflows": 0, "nudges": 0, "missed_nudges": self._chances.nudges.missed}
+        if self._listener is not None:
+            counts["overflows"] = self._listener.overflows
+            counts["nudges"] = self._listener.carriers.sent
+            counts["missed_nudges"] += self._listener.carriers.lost
         return {f"{name}_total": count for name, count in counts.items()}
 
     def follow(self, state: DesiredState, served: frozenset[ServiceKey], *, audit: bool) -> None:
@@ -115,6 +126,7 @@ class SecondChance:
             if self._rules_written.is_set():
                 self._rules_written = trio.Event()
         chances.resolutions, self._served = state.resolutions, served
+        self._nudge()
 
     async def caught_up(self) -> None:
         """Wait until the rules for the last state have been written, or that has failed."""
@@ -199,18 +211,28 @@ class SecondChance:
 
     def _hold(self, failure: Failure) -> bool:
         """Pass a report on; return whether its packet waits for a decision."""
-        attempt, packet = failure
-        if attempt is not None and packet is None:
+        attempt, packet, is_icmp = failure
+        if attempt is None:
+            return False
+        if packet is None:
             self._chances.unanswered(attempt, trio.current_time())
-        return attempt is not None and packet is not None and self._chances.refused(attempt, packet, trio.current_time())
+            return False
+        return self._chances.refused(attempt, packet, trio.current_time(), is_icmp=is_icmp)
 
     def _settle(self) -> None:
         if self._listener is not None:
             for packet, passes in self._chances.settle(trio.current_time()):
                 self._listener.decide(packet, passes=passes)
             self._prober.wake()
+        self._nudge()
         if self._chances.untold:
             self._retried.set()
+
+    def _nudge(self) -> None:
+        """Send the nudges that are due. Their carriers wake :meth:`_listen`, which then sends the next ones."""
+        nudges = self._chances.take_nudges(trio.current_time())
+        if nudges and self._listener is not None:
+            self._listener.carriers.send(nudges)
 
     async def _tell(self) -> NoReturn:
         """Emit an event for each backend whose connections were retried, a few at a time. The counters have them all."""
@@ -240,7 +262,7 @@ class SecondChance:
                     continue
                 self._problems.pop("conntrack", None)
                 for flow in deleted if is_tcp else ():
-                    self._chances.moved(Attempt(flow.client, flow.server), trio.current_time())
+                    self._chances.moved(Attempt(flow.client, flow.server), flow.target, trio.current_time())
             self._settle()
 
     async def _in_thread(self, work: Callable[[], object]) -> None:

@@ -15,7 +15,7 @@ from pyminuteman.ipvs.service import ServiceKey
 
 RESET_MARK: Final = 0x6D
 """The firewall mark of the packets that reset a cut connection whose client is on this host, and so has the VIP as its address.
-The guard lets them pass. It has none of the bits that Kubernetes, CNI, Calico, Cilium and Tailscale use."""
+The carriers of nudges have it too. The guard lets them pass. It has none of the bits that Kubernetes, CNI, Calico, Cilium and Tailscale use."""
 
 
 class Port(NamedTuple):

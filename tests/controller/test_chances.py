@@ -6,12 +6,16 @@ from math import inf
 
 import pytest
 
+from pyminuteman.controller.backends import nudges
 from pyminuteman.controller.backends.chances import CHANCES_MAX, HOLD_SECONDS, Chances
+from pyminuteman.host.second_chance.nudge import Nudge
 from pyminuteman.host.second_chance.packets import Attempt
 from pyminuteman.vips.model import VIP, Backend, VIPKey
 from tests.controller.backends import HERE, REFUSED, SILENT, WEB, Host, backend, key, web
 
 VIP_PLACE = ("11.0.0.1", 80)
+CLIENT = ("10.9.9.9", 1000)
+TO_FIRST = Attempt(CLIENT, ("10.0.0.1", 80))
 
 
 class Kernel(Host):
@@ -20,17 +24,22 @@ class Kernel(Host):
         self.chances = Chances(self.states)
         self.chances.services = {(vip.key.host, vip.key.port): vip.key for vip in vips}
 
-    def refuses(self, server, port: int = 1000) -> tuple[str, float]:
+    def refuses(self, server, port: int = 1000, *, is_icmp: bool = False) -> tuple[str, float]:
         """What becomes of a refusal, and after how long."""
         began, self.chances.resolutions = self.now, self.state.resolutions
         place = (f"10.0.0.{server}", 80) if isinstance(server, int) else server
-        if not self.chances.refused(Attempt(("10.9.9.9", port), place), b"id", self.now):
+        if not self.chances.refused(Attempt(("10.9.9.9", port), place), b"id", self.now, is_icmp=is_icmp):
             return "passes", 0.0
         while not (decisions := self.chances.settle(self.now)):
             self.run(min(0.01, self.chances.due - self.now))
         ((packet, passes),) = decisions
         assert (packet, self.chances.due) == (b"id", inf)
         return "passes" if passes else "dropped", round(self.now - began, 2)
+
+    def nudges(self) -> list[Nudge]:
+        """The nudges that are due once the kernel has the last decision."""
+        self.chances.resolutions = self.state.resolutions
+        return self.chances.take_nudges(self.now)
 
 
 def test_a_refusal_is_dropped_once_another_backend_has_answered() -> None:
@@ -132,7 +141,73 @@ def test_a_connection_is_counted_once_and_held_refusals_can_be_released() -> Non
     kernel = Kernel(web())
     kernel.refuses(1)
     for port in (1000, 1001):
-        kernel.chances.moved(Attempt(("10.9.9.9", port), ("10.0.0.1", 80)), kernel.now)
+        kernel.chances.moved(Attempt(("10.9.9.9", port), ("10.0.0.1", 80)), VIP_PLACE, kernel.now)
     assert kernel.chances.counts["retried"] == 2
     assert kernel.chances.refused(Attempt(("10.9.9.9", 5), ("10.0.0.2", 80)), b"id", kernel.now)
     assert (kernel.chances.release(), kernel.chances.settle(kernel.now)) == ([b"id"], [])
+
+
+def test_a_client_is_nudged_once_and_not_before_the_kernel_has_its_backend_out() -> None:
+    kernel = Kernel(web())
+    kernel.answers[key(1)] = REFUSED
+    kernel.refuses(1)
+    assert kernel.chances.take_nudges(kernel.now) == []
+    assert kernel.nudges() == [Nudge(VIP_PLACE, CLIENT)]
+    assert (kernel.nudges(), kernel.chances.nudges.missed) == ([], 0)
+
+
+def test_a_client_is_not_nudged_back_to_a_backend_that_stays_in_use() -> None:
+    kernel = Kernel(web())
+    assert (kernel.refuses(1)[0], kernel.nudges()) == ("dropped", [])
+    kernel.run(nudges.WAIT_SECONDS)
+    kernel.fails(REFUSED, 1)
+    assert (kernel.nudges(), kernel.chances.nudges.missed) == ([], 1)
+
+
+def test_after_an_icmp_error_a_client_is_nudged_when_conntrack_has_forgotten_it() -> None:
+    kernel = Kernel(web())
+    kernel.answers[key(1)] = REFUSED
+    assert (kernel.refuses(1, is_icmp=True)[0], kernel.nudges()) == ("dropped", [])
+    kernel.chances.moved(TO_FIRST, ("11.0.0.9", 80), kernel.now)  # a VIP that has gone meanwhile
+    assert kernel.nudges() == []
+    kernel.chances.moved(TO_FIRST, VIP_PLACE, kernel.now)
+    assert kernel.nudges() == [Nudge(VIP_PLACE, CLIENT)]
+
+
+def test_a_client_whose_refusal_is_held_and_then_passes_is_not_nudged() -> None:
+    kernel = Kernel(web(2))
+    kernel.fails(REFUSED, 1)
+    kernel.run(5)
+    assert kernel.out() == {1: "ejected"}
+    kernel.answers[key(2)] = REFUSED
+    kernel.chances.refused(TO_FIRST, b"id", kernel.now, is_icmp=True)
+    kernel.chances.moved(TO_FIRST, VIP_PLACE, kernel.now)
+    assert kernel.nudges() == []
+    while not (decisions := kernel.chances.settle(kernel.now)):
+        kernel.run(0.01)
+    assert decisions == [(b"id", True)]
+    assert kernel.chances.take_nudges(kernel.now) == []
+
+
+def test_a_reset_names_no_vip_so_each_that_has_another_backend_nudges() -> None:
+    kernel = Kernel(web(), web(2, VIPKey.tcp("11.0.0.2", 80)), web(1, VIPKey.tcp("11.0.0.3", 80)))
+    kernel.answers[key(1)] = REFUSED
+    kernel.refuses(1)
+    assert sorted(kernel.nudges()) == [Nudge(VIP_PLACE, CLIENT), Nudge(("11.0.0.2", 80), CLIENT)]
+
+
+def test_a_nudge_comes_only_from_a_service_of_the_clients_address_family() -> None:
+    kernel = Kernel(web())
+    kernel.chances.nudges.add(Attempt(("fd00::9", 1000), ("fd00::1", 80)), (WEB,), kernel.now)
+    assert kernel.nudges() == []
+
+
+def test_nudges_have_limits_and_those_beyond_them_are_counted() -> None:
+    kernel = Kernel(web())
+    kernel.fails(REFUSED, 1)
+    waiting = kernel.chances.nudges
+    waiting.add(TO_FIRST, (WEB,) * (nudges.VIPS_MAX + 1), kernel.now)
+    for port in range(nudges.WAITING_MAX + 1):
+        waiting.add(Attempt(("10.9.9.9", port), TO_FIRST.server), (WEB,), kernel.now)
+    batches = [len(batch) for batch in iter(kernel.nudges, [])]
+    assert (max(batches), sum(batches), waiting.missed) == (nudges.AT_ONCE, nudges.WAITING_MAX, 2)

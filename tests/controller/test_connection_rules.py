@@ -31,6 +31,7 @@ class Firewall:
     """Stands for the packet filter, its silent listener and the bridge, and drives the tasks that keep them."""
 
     slot = 0
+    carriers = SimpleNamespace(error="")
 
     def __init__(self, quiet: socket.socket) -> None:
         self.fileno = quiet.fileno

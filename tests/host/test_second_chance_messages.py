@@ -12,7 +12,8 @@ from pyminuteman.host import nfnetlink
 from pyminuteman.host.iptables_rules import parse_saved
 from pyminuteman.host.nfnetlink import NESTED, Flow, attribute
 from pyminuteman.host.second_chance import rules
-from pyminuteman.host.second_chance.packets import Attempt, attempt_of
+from pyminuteman.host.second_chance.nudge import Nudge, packet_of
+from pyminuteman.host.second_chance.packets import Attempt, attempt_of, is_icmp
 
 SYN, REFUSAL = 0x02, 0x14
 PAIRS = [(("10.0.0.1", 40000), ("10.0.0.2", 80)), (("fd00::1", 40000), ("fd00::2", 80))]
@@ -37,6 +38,24 @@ def test_a_syn_its_reset_and_its_icmp_error_name_one_attempt(client, server) -> 
     syn = tcp(client, server, SYN, 77)
     error = ip(server[0], client[0], 58 if ":" in client[0] else 1, bytes(8) + syn[:-12])  # only 8 bytes of TCP need be quoted
     assert {attempt_of(packet) for packet in (syn, tcp(server, client, REFUSAL, 0), error)} == {Attempt(client, server)}
+    assert (is_icmp(error), is_icmp(tcp(server, client, REFUSAL, 0))) == (True, False)
+
+
+def ones_complement_sum(data: bytes) -> int:
+    total = sum(struct.unpack(f">{len(data) // 2}H", data))
+    while total >> 16:
+        total = (total & 0xFFFF) + (total >> 16)
+    return total
+
+
+@pytest.mark.parametrize(("client", "vip"), PAIRS)
+def test_a_nudge_is_a_reset_that_acknowledges_0_with_right_checksums(client, vip) -> None:
+    packet = packet_of(Nudge(vip, client))
+    header, segment = packet[:-20], packet[-20:]
+    assert attempt_of(packet) == Attempt(client, vip)
+    assert struct.unpack(">4xIIBB6x", segment) == (0, 0, 0x50, REFUSAL)
+    assert ones_complement_sum(packed(vip[0]) + packed(client[0]) + struct.pack(">II", 20, 6) + segment) == 0xFFFF
+    assert ":" in vip[0] or ones_complement_sum(header) == 0xFFFF
 
 
 @pytest.mark.parametrize(("client", "server"), PAIRS)

@@ -7,11 +7,14 @@ import json
 import re
 import signal
 import socket
+import struct
 import subprocess
 import sys
 import threading
 import time
 from collections.abc import Iterator
+from concurrent.futures import Future, ThreadPoolExecutor
+from itertools import count
 from pathlib import Path
 from typing import Any
 
@@ -19,10 +22,12 @@ import pytest
 
 from pyminuteman.api.client import DaemonClient
 from pyminuteman.api.routes import _METRICS_SECONDS
+from pyminuteman.capabilities import Capability
 from pyminuteman.host import firewall
 from pyminuteman.host.findings import Severity
 from pyminuteman.host.second_chance.filter import check_second_chance, remove_leftovers
 from pyminuteman.host.second_chance.listener import Listener
+from pyminuteman.host.second_chance.nudge import Nudge, packet_of
 from pyminuteman.host.second_chance.rules import SLOTS
 from pyminuteman.host.setup import HostSettings, HostSetup
 from pyminuteman.host.sysctls import write_sysctl
@@ -30,6 +35,7 @@ from pyminuteman.ipvs import ServiceKey
 from pyminuteman.testing.daemon_cluster import DaemonCluster
 from tests.support.balanced_host import (
     CONTAINER,
+    FAMILIES,
     FIRST,
     HOST,
     LONG_HOLD,
@@ -49,6 +55,12 @@ STARTER = ("-c", f"{LONG_HOLD}; from pyminuteman.testing.warm_starter import mai
 BOTH, RESCUED = ["n1", "n2"], ["n2", "n2"]
 CLIENTS = {"host": HOST, "container": CONTAINER, "outside": OUTSIDE}
 versions = pytest.mark.parametrize("version", [4, 6], ids=["ipv4", "ipv6"])
+REPEAT_SECONDS = 0.99
+"""A client's own timer repeats no SYN sooner, so a retried connection that took less was nudged. A busy machine can spoil any one
+try, and tests therefore wait until one succeeds."""
+LOW_PORTS = count(80)
+TOTAL_RETRANSMISSIONS = struct.Struct("100xI")
+"""``tcpi_total_retrans`` of ``struct tcp_info``."""
 
 
 class Site(BalancedHost):
@@ -62,16 +74,56 @@ class Site(BalancedHost):
     def is_reported(self, port: int, node: int = HOST) -> bool:
         """Whether the rules of the second chance have this port."""
         if self.engine == "nft":
-            return f" . {port}" in self.rules(node).partition("table inet minuteman_retry")[2].partition("\n}")[0]
+            table = self.rules(node).partition("table inet minuteman_retry")[2].partition("\n}")[0]
+            return re.search(rf" \. {port}\b", table) is not None
         return f"--ctorigdstport {port} -g MINUTEMAN-RETRY" in self.rules(node)
 
-    def vip(self, version: int, nodes: tuple[int, ...] = (FIRST, SECOND)) -> tuple[int, list[Server]]:
+    def vip(self, version: int, nodes: tuple[int, ...] = (FIRST, SECOND), port: int = 0) -> tuple[int, list[Server]]:
         """A new VIP that works, and its servers."""
-        port = self.new_port()
+        port = port or self.new_port()
         servers = [self.serve(node, version, port) for node in nodes]
         self.claim(version, port, nodes)
         until(lambda: self.is_reported(port), lambda: self.cluster.log(HOST)[-3000:])
         return port, servers
+
+    @contextlib.contextmanager
+    def fault(self, server: Server, version: int, port: int, fault: str) -> Iterator[None]:
+        """Close the server of FIRST, or put a firewall with this target before it."""
+        if fault == "closed":
+            server.close()
+            yield
+            return
+        with self.firewall(FIRST, version, f"INPUT -p tcp --dport {port} -j {fault}"):
+            yield
+
+    @contextlib.contextmanager
+    def stateful_firewall(self, node: int, version: int) -> Iterator[None]:
+        with self.firewall(node, version, "INPUT -p tcp -m conntrack --ctstate INVALID -j DROP"):
+            yield
+
+    def rescues_at_once(self, version: int, client: int, fault: str, port: int = 0) -> bool:
+        """Connect to a new VIP until its bad backend is out. All must succeed; return whether one of them was nudged."""
+        port, (first, _) = self.vip(version, port=port)
+
+        def is_nudged(sock: socket.socket) -> bool:
+            with sock:
+                began = time.perf_counter()
+                sock.connect((VIPS[version], port))
+                seconds = time.perf_counter() - began
+                info = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, TOTAL_RETRANSMISSIONS.size)
+                sock.sendall(b"who")
+                assert sock.recv(99) == b"n2"
+            return TOTAL_RETRANSMISSIONS.unpack(info) == (1,) and seconds < REPEAT_SECONDS
+
+        tries: list[Future[bool]] = []
+        with self.fault(first, version, port, fault), ThreadPoolExecutor(32) as pool:
+
+            def is_out() -> bool:
+                tries.append(pool.submit(is_nudged, self.socket(client, version)))
+                return 0 in self.weights(port)
+
+            until(is_out, "the backend is out")
+        return sum(one.result() for one in tries) > 0
 
     def backend(self, port: int, node: int = FIRST) -> dict[str, Any]:
         rows = [row for vip in self.cluster.ask(HOST, "/v1/backends")["vips"] for row in vip["backends"]]
@@ -128,11 +180,7 @@ def test_a_connection_that_meets_a_bad_backend_gets_another(site: Site, version:
     port, (first, _) = site.vip(version)
     twice = (CLIENTS[client],) * 2
     assert site.who(version, port, twice) == BOTH
-    with contextlib.ExitStack() as stack:
-        if fault == "closed":
-            first.close()
-        else:
-            stack.enter_context(site.firewall(FIRST, version, f"INPUT -p tcp --dport {port} -j {fault}"))
+    with site.fault(first, version, port, fault):
         began = time.perf_counter()
         assert site.who(version, port, twice) == RESCUED
         repeats = int(time.perf_counter() - began)  # at most: a client repeats its SYN after a second or more
@@ -144,6 +192,49 @@ def test_a_connection_that_meets_a_bad_backend_gets_another(site: Site, version:
         site.serve(FIRST, version, port)
     if client == "host":  # its return is the same for all
         until(lambda: site.who(version, port) == BOTH, "it is back")
+    if repeats:  # a silent port always costs the first client its second, but not those that come later
+        until(lambda: site.rescues_at_once(version, CLIENTS[client], fault), "a client need not wait for its own timer")
+
+
+@pytest.mark.parametrize(
+    ("version", "client", "fault"), [(4, "host", "closed"), (6, "outside", "closed"), (4, "container", "DROP")]
+)
+def test_a_nudge_comes_from_a_low_port_and_passes_a_stateful_firewall(
+    site: Site, version: int, client: str, fault: str
+) -> None:
+    status = Path(f"/proc/{site.cluster.pid(HOST)}/status").read_text()
+    (capabilities,) = re.findall(r"CapPrm:\s+(\w+)", status)
+    assert not int(capabilities, 16) >> Capability.NET_BIND_SERVICE & 1
+    with site.stateful_firewall(CLIENTS[client], version):
+        until(lambda: site.rescues_at_once(version, CLIENTS[client], fault, next(LOW_PORTS)), "a client is nudged")
+
+
+@versions
+def test_a_client_that_ignores_its_nudge_is_rescued_by_its_next_syn(site: Site, version: int) -> None:
+    port, (first, _) = site.vip(version)
+    first.close()
+    deaf = f"INPUT -p tcp --sport {port} --tcp-flags RST RST -j DROP"  # its firewall has seen the nudge, but its TCP has not
+    with site.stateful_firewall(OUTSIDE, version), site.firewall(OUTSIDE, version, deaf):
+        assert site.who(version, port, (OUTSIDE, OUTSIDE)) == RESCUED
+
+
+def test_a_nudged_client_whose_second_backend_refuses_too_gets_the_third(site: Site) -> None:
+    port, (own, first, _) = site.vip(4, (HOST, FIRST, SECOND))
+    own.close()
+    first.close()
+    for _ in range(3):
+        assert site.who(4, port, (CONTAINER,)) == ["n2"]
+
+
+def test_a_nudge_that_comes_too_late_does_not_harm_the_connection(site: Site) -> None:
+    port, _ = site.vip(4)
+    with site.stateful_firewall(OUTSIDE, 4), site.socket(OUTSIDE, 4) as client:
+        client.connect((VIPS[4], port))
+        with site.cluster.namespaces.inside(SECOND), socket.socket(FAMILIES[4], socket.SOCK_RAW, socket.IPPROTO_RAW) as raw:
+            raw.sendto(packet_of(Nudge((VIPS[4], port), client.getsockname())), (site.address(OUTSIDE, 4), 0))
+        for _ in range(2):
+            client.sendall(b"who")
+            assert client.recv(99).decode() in BOTH
 
 
 @versions

@@ -4,6 +4,8 @@
 2. A refusal is dropped once a backend of the VIP has answered a probe just now. It passes once all have failed a probe.
    If neither is clear within :data:`HOLD_SECONDS`, it passes only if no backend is left that was working when last seen.
 3. A connection gets :data:`CHANCES_MAX` further chances.
+4. Its client is nudged (:mod:`~pyminuteman.controller.backends.nudges`) once conntrack has forgotten it. A reset has ended the
+   entry by itself. After an ICMP error or silence the entry must be deleted first, which :meth:`Chances.moved` reports.
 
 A report names the backend, but not the VIP. If several VIPs use that backend, an alternative behind any of them is enough. At
 worst, a client of another one is then refused a second later.
@@ -16,9 +18,11 @@ from collections.abc import Mapping
 from math import inf
 from typing import Final, NamedTuple
 
+from pyminuteman.controller.backends.nudges import Nudges
 from pyminuteman.controller.backends.states import BackendStates
 from pyminuteman.health.results import Result
 from pyminuteman.host.nfnetlink import Place
+from pyminuteman.host.second_chance.nudge import Nudge
 from pyminuteman.host.second_chance.packets import Attempt
 from pyminuteman.ipvs import ForwardingMethod, Protocol
 from pyminuteman.verdict import Verdict
@@ -43,6 +47,7 @@ class _Held(NamedTuple):
     packet: bytes
     attempt: Attempt
     at: float
+    is_icmp: bool
 
 
 class _Tried(NamedTuple):
@@ -58,6 +63,7 @@ class Chances:
         resolutions: Those that the kernel has; likewise.
         counts: See :data:`COUNTERS`.
         untold: The connections to each backend that were retried since the caller last emptied this.
+        nudges: The retried connections whose clients have not been nudged yet.
     """
 
     def __init__(self, states: BackendStates) -> None:
@@ -65,6 +71,7 @@ class Chances:
         self.resolutions: Mapping[VIPKey, Resolution] = {}
         self.counts = dict.fromkeys(COUNTERS, 0)
         self.untold: Counter[BackendKey] = Counter()
+        self.nudges = Nudges()
         self._states = states
         self._held: dict[tuple[Place, tuple[VIPKey, ...]], list[_Held]] = {}
         self._tried: dict[Place, _Tried] = {}
@@ -86,7 +93,7 @@ class Chances:
         for vip, backend in placed:
             self._states.suspect(vip, [backend], Result.SILENT, now)
 
-    def refused(self, attempt: Attempt, packet: bytes, now: float) -> bool:
+    def refused(self, attempt: Attempt, packet: bytes, now: float, *, is_icmp: bool = False) -> bool:
         """Record a refusal. Return True if :meth:`settle` will decide on it. Return False if the caller must let it pass now."""
         self.counts["refusals"] += 1
         if (vip := self._vip_at(attempt.server)) is not None:  # IPVS has found no route to the backend that it chose
@@ -102,7 +109,7 @@ class Chances:
         if not vips or len(self._earlier(attempt, now)) >= CHANCES_MAX:
             self.counts["passed"] += 1
             return False
-        self._held.setdefault((attempt.server, tuple(vips)), []).append(_Held(packet, attempt, now))
+        self._held.setdefault((attempt.server, tuple(vips)), []).append(_Held(packet, attempt, now, is_icmp))
         return True
 
     def settle(self, now: float) -> list[Decision]:
@@ -112,24 +119,34 @@ class Chances:
             others = self._alternatives(server, keys, waiting[0].at)
             verdict = self._any_answers(others, waiting[0].at, now)
             while waiting and (verdict is not Verdict.UNKNOWN or now >= waiting[0].at + HOLD_SECONDS):
-                packet, attempt, _ = waiting.pop(0)
+                packet, attempt, _, is_icmp = waiting.pop(0)
                 is_retried = self._any_may_answer(others) if verdict is Verdict.UNKNOWN else verdict is Verdict.GOOD
                 decisions.append((packet, not is_retried))
-                if is_retried:
-                    self._retry(attempt, now)
-                else:
+                if not is_retried:
                     self.counts["passed"] += 1
+                    self.nudges.discard(attempt)
+                    continue
+                self._retry(attempt, now)
+                if not is_icmp:
+                    self.nudges.add(attempt, keys, now)
             if not waiting:
                 del self._held[server, keys]
         return decisions
+
+    def take_nudges(self, now: float) -> list[Nudge]:
+        """The nudges to send now. Ask after :meth:`settle`, and whenever ``resolutions`` have changed."""
+        held = {one.attempt for waiting in self._held.values() for one in waiting}
+        return self.nudges.take(self.resolutions, held, now)
 
     def release(self) -> list[bytes]:
         """Give up all held refusals."""
         held, self._held = self._held, {}
         return [one.packet for waiting in held.values() for one in waiting]
 
-    def moved(self, attempt: Attempt, now: float) -> None:
-        """Count a connection that was waiting for a backend when that was taken out."""
+    def moved(self, attempt: Attempt, service: Place, now: float) -> None:
+        """Note a connection that was waiting for a backend when that was taken out, now that its conntrack entry is deleted."""
+        if service in self.services:
+            self.nudges.add(attempt, (self.services[service],), now)
         if attempt.server not in self._earlier(attempt, now):  # one that an ICMP error has refused is counted already
             self._retry(attempt, now)
 

@@ -1,7 +1,7 @@
 """The socket on which the packet filter reports failing connections (``net/netfilter/nfnetlink_{queue,log}.c``).
 
 A refusal is *queued*: the kernel holds the packet until we let it pass or drop it. A repeated SYN is only *logged*, so that we
-never delay it.
+never delay it. Our own nudges pass through the queue too (:mod:`~pyminuteman.host.second_chance.carriers`).
 """
 
 from __future__ import annotations
@@ -16,7 +16,8 @@ from pyminuteman.host import nfnetlink
 from pyminuteman.host.conntrack import DATAGRAM_MAX_BYTES, ask, open_netfilter
 from pyminuteman.host.errors import HostSetupError
 from pyminuteman.host.nfnetlink import ACKNOWLEDGE, LOG, QUEUE, attribute
-from pyminuteman.host.second_chance.packets import COPY_BYTES, Attempt, attempt_of
+from pyminuteman.host.second_chance.carriers import Carriers
+from pyminuteman.host.second_chance.packets import COPY_BYTES, Attempt, attempt_of, is_icmp
 from pyminuteman.host.second_chance.rules import SLOTS, STEP, queue_number
 
 QUEUED_MAX: Final = 512
@@ -37,6 +38,7 @@ class Failure(NamedTuple):
 
     attempt: Attempt | None
     packet: bytes | None = None
+    is_icmp: bool = False
 
 
 class Listener:
@@ -44,6 +46,7 @@ class Listener:
 
     Attributes:
         overflows: How often the socket's buffer was full, so that reports were lost.
+        carriers: Sends nudges, which leave with the next :meth:`receive`.
 
     Raises:
         HostSetupError: The kernel lacks a module, or all slots are taken.
@@ -59,6 +62,7 @@ class Listener:
             except OSError as error:
                 raise HostSetupError(STEP, f"the kernel cannot report failing connections: {error}", _MODULES) from error
             self.slot = slot
+            self.carriers = Carriers(queue_number(slot), netns)
             return
         numbers = f"{queue_number(SLOTS[0])} to {queue_number(SLOTS[-1])}"
         hint = "it needs CAP_NET_ADMIN, and a queue number that no other program uses"
@@ -85,19 +89,34 @@ class Listener:
                 self.overflows += 1
                 continue
             failures += [_failure(kind, payload) for kind, payload in nfnetlink.messages(datagram) if kind in {QUEUE, LOG}]
-        return failures
+        return [failure for failure in failures if not self._replace_carrier(failure)]
 
     def decide(self, packet: bytes, *, passes: bool) -> None:
         """Let a refusal pass to the client, or drop it."""
-        verdict = attribute(_VERDICT_HEADER, int(passes).to_bytes(4) + packet)  # NF_DROP is 0, NF_ACCEPT 1
+        self._send_verdict(packet, passes=passes)
+
+    def _replace_carrier(self, failure: Failure) -> bool:
+        """Turn a carrier into its nudge; return whether the packet was one."""
+        if failure.attempt is None or failure.packet is None:
+            return False
+        nudge = self.carriers.replacement(failure.attempt)
+        if nudge is None:
+            return False
+        self._send_verdict(failure.packet, passes=True, more=attribute(_QUEUED_PAYLOAD, nudge))
+        return True
+
+    def _send_verdict(self, packet: bytes, *, passes: bool, more: bytes = b"") -> None:
+        verdict = attribute(_VERDICT_HEADER, int(passes).to_bytes(4) + packet) + more  # NF_DROP is 0, NF_ACCEPT 1
         with suppress(OSError):  # without a verdict the client repeats its SYN, and the next refusal passes
             self._socket.send(nfnetlink.request(_QUEUE_VERDICT, verdict, number=queue_number(self.slot)))
 
 
 def _failure(kind: int, payload: bytes) -> Failure:
     found = nfnetlink.attributes_of_message(payload)
-    attempt = attempt_of(found.get(_QUEUED_PAYLOAD if kind == QUEUE else _LOGGED_PAYLOAD, b""))
-    return Failure(attempt, found[_PACKET_HEADER][:4] if kind == QUEUE else None)
+    if kind == LOG:
+        return Failure(attempt_of(found.get(_LOGGED_PAYLOAD, b"")))
+    content = found.get(_QUEUED_PAYLOAD, b"")
+    return Failure(attempt_of(content), found[_PACKET_HEADER][:4], is_icmp(content))
 
 
 def _bound(netns: str | None, number: int) -> socket.socket:

@@ -42,6 +42,11 @@ def attempt_of(packet: bytes) -> Attempt | None:
     return None if any(rest[_SEQUENCE]) else Attempt(receiver, sender)
 
 
+def is_icmp(packet: bytes) -> bool:
+    """Whether a refusal is an ICMP error, and not a reset."""
+    return _ip(packet)[0] in _ICMP
+
+
 def _ip(packet: bytes) -> tuple[int, str, str, bytes]:
     """Protocol, source, destination and payload. The protocol is 0 if the packet is too short."""
     if len(packet) >= 20 and packet[0] >> 4 == 4:  # noqa: PLR2004 - IPv4 and its shortest header

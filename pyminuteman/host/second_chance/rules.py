@@ -10,6 +10,8 @@ They are at the priority of ``mangle``, after conntrack and before IPVS sees a r
 - **A SYN that this host drops itself.** Its entry is never confirmed (nf_confirm is the last hook), so SYNs are noted when IPVS
   sends them, and forgotten when they reach postrouting.
 
+The carriers of our own nudges are queued too (:mod:`~pyminuteman.host.second_chance.carriers`).
+
 The rules belong to the process that listens, and are apart from those of host set-up: a kernel that lacks one of their modules
 loses nothing else. Several processes on one host each have a *slot*, which is part of all names and numbers.
 """
@@ -21,7 +23,7 @@ from collections.abc import Collection, Mapping
 from typing import Any, Final
 
 from pyminuteman.addresses import GOSSIP_PORT, canonical_address
-from pyminuteman.host.filtering import family_of
+from pyminuteman.host.filtering import RESET_MARK, family_of
 from pyminuteman.host.iptables_rules import COMMENT, SavedRules
 from pyminuteman.host.nfnetlink import Place
 
@@ -30,7 +32,7 @@ SLOTS: Final = range(8)
 NFT_MODULES: Final = ("nft_ct", "nft_limit", "nft_log", "nft_queue")
 IPTABLES_MODULES: Final = (
     *("iptable_mangle", "xt_conntrack", "xt_ipvs", "xt_limit", "xt_hashlimit", "xt_recent", "xt_connlabel"),
-    *("xt_NFLOG", "xt_NFQUEUE"),
+    *("xt_mark", "xt_NFLOG", "xt_NFQUEUE"),
 )
 _REFUSALS_PER_SECOND: Final = 1000
 _SYNS_PER_SECOND: Final = 100
@@ -45,7 +47,7 @@ _HOOKS: Final = ("input", "forward", "output")
 
 
 def queue_number(slot: int) -> int:
-    """The number of a slot's queue and log group. It is far from 0, where other programs begin."""
+    """The number of a slot's queue and log group, and the port of its carriers. It is far from 0, where other programs begin."""
     return GOSSIP_PORT + slot
 
 
@@ -128,7 +130,12 @@ def _nft_chains(slot: int) -> dict[str, list[str]]:
         ],
         "input": opening,
         "forward": opening,
-        "output": ["ct status & assured == assured accept", f"{syn} ct status & confirmed == 0 goto sending", "goto opening"],
+        "output": [
+            "ct status & assured == assured accept",
+            f"meta mark {RESET_MARK:#x} tcp dport {number} queue num {number} bypass",
+            f"{syn} ct status & confirmed == 0 goto sending",
+            "goto opening",
+        ],
         "postrouting": sent,
     }
 
@@ -166,6 +173,7 @@ def _iptables_chains(slot: int, version: int, services: Collection[Place]) -> di
     return {
         chain: [
             "-i lo -j RETURN",  # it has been seen in OUTPUT
+            f"{syn} --dport {number} -m mark --mark {RESET_MARK:#x} {queue}",
             f"{syn} {confirmed} -m conntrack ! --ctstatus SEEN_REPLY -g {chain}-VIPS",
             # SYNs are noted by the backend's address only, and two may be on their way on different processors.
             f"{syn} -m ipvs --ipvs {unsent} --set {unsent} --rcheck --hitcount 3 -g {chain}-VIPS",
