@@ -14,7 +14,7 @@ HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[1]
 sys.path.insert(0, str(ROOT))  # an uninstalled tree will do
 
-from benchmarks.failures.layout import LANES, PATIENCE_SECONDS, REQUESTS_PER_SECOND, SLOW_SECONDS, Lane  # noqa: E402
+from benchmarks.failures.layout import LANES, PATIENCE_SECONDS, REQUESTS_PER_SECOND, SLOW_SECONDS, WORK_SECONDS, Lane  # noqa: E402
 from benchmarks.failures.tally import LAST_SECONDS  # noqa: E402
 from benchmarks.machine import measured_on  # noqa: E402
 from benchmarks.tables import fill, number, report, table, write_page  # noqa: E402
@@ -49,6 +49,26 @@ def overview(rows: Iterable[Row]) -> str:
             for row in rows
         ),
     )
+
+
+def slowest_cell(figures: Row | None) -> str:
+    if figures is None:
+        return "-"
+    seconds = figures.get("slowest_seconds")  # results of older runs lack it
+    return "-" if seconds is None else f"{seconds * 1000:,.0f} ms"
+
+
+def slowest_answers(rows: Iterable[Row]) -> list[str]:
+    """A table of the rows that have this figure; none if no row has it."""
+    lines = []
+    for row in rows:
+        cells = [slowest_cell(row["lanes"].get(lane)) for lane in LANES]
+        if set(cells) != {"-"}:
+            lines.append([row["title"], *cells])
+    if not lines:
+        return []
+    heading = [f"slowest answer (a backend needs {WORK_SECONDS * 1000:g} ms) when", *(lane.title for lane in LANES.values())]
+    return [table(heading, lines)]
 
 
 def details(rows: Mapping[str, Row], lanes: Mapping[str, Lane] = LANES) -> str:
@@ -105,13 +125,15 @@ def markdown(data: Mapping[str, Any]) -> str:
         f'if it succeeds after more than {SLOW_SECONDS:g} s. "To the end" means that requests still failed in the last {LAST_SECONDS:g} s. '
         "A dash marks a lane that did not take part. Each row is one run."
     )
-    parts = [overview(rows.values()), legend, *(f"**{doubt}**" for doubt in doubts(rows)), details(rows), *origins(rows)]
+    parts = [overview(rows.values()), legend, *slowest_answers(rows.values())]
+    parts += [*(f"**{doubt}**" for doubt in doubts(rows)), details(rows), *origins(rows)]
     return "\n\n".join(parts) + "\n"
 
 
 def short(data: Mapping[str, Any]) -> str:
     rows = {name: data["scenarios"][name] for name in IN_README if name in data["scenarios"]}
-    return "\n\n".join([overview(rows.values()), *(f"**{doubt}**" for doubt in doubts(rows))]) + "\n"
+    parts = [overview(rows.values()), *slowest_answers(rows.values()), *(f"**{doubt}**" for doubt in doubts(rows))]
+    return "\n\n".join(parts) + "\n"
 
 
 def save(data: Mapping[str, Any], results: Path = RESULTS, readme: Path = ROOT / "README.md") -> None:

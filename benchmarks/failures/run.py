@@ -172,7 +172,9 @@ def main() -> int:
             print(error, file=sys.stderr)
             broken.append(name)
             continue
-        cells = "; ".join(f"{lane} {report.cell(figures)}" for lane, figures in rows[name]["lanes"].items())
+        cells = "; ".join(
+            f"{lane} {report.cell(figures)}, {report.slowest_cell(figures)}" for lane, figures in rows[name]["lanes"].items()
+        )
         print(f"{cells} [{time.perf_counter() - began:.0f} s]", file=sys.stderr)
     if rows:
         print(report.markdown({"scenarios": rows}))

@@ -32,11 +32,13 @@ def tally(requests: Sequence[Request], fault: float, end: float) -> dict[str, An
     counted = [request for request in requests if request.ended >= fault and request.began <= end]
     failed = [request for request in counted if request.error]
     last = max((request.began for request in failed), default=None)
+    slowest = max((request.ended - request.began for request in counted if not request.error), default=None)
     return {
         "requests": len(counted),
         "failed_attempts": sum(not request.accepted for request in failed),
         "failed_accepted": sum(request.accepted for request in failed),
         "slow": sum(not request.error and request.ended - request.began > SLOW_SECONDS for request in counted),
+        "slowest_seconds": None if slowest is None else round(slowest, 3),
         "errors": dict(Counter(request.error for request in failed)),
         "last_failure_seconds": None if last is None else round(max(0.0, last - fault), 1),
         "to_the_end": last is not None and last > max(fault, end - LAST_SECONDS),

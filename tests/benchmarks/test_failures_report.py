@@ -51,6 +51,23 @@ def test_failures_go_on_to_the_end_by_when_they_began(began: float, shown: str) 
     assert report.cell(figures(Request(1, began, began + 5, error="timeout"))) == shown
 
 
+def test_the_slowest_answer_is_that_of_a_request_which_succeeded() -> None:
+    failed = Request(1, 11, 16, error="timeout")
+    assert report.slowest_cell(figures(failed, Request(2, 11, 12.1), Request(3, 11, 11.2))) == "1,100 ms"
+    assert report.slowest_cell(figures(failed)) == "-"
+
+
+def test_rows_that_were_saved_without_the_slowest_answer_are_left_out_of_its_table() -> None:
+    new = row("new") | {"lanes": {"wlc": figures(Request(1, 11, 11.25))}}
+    old = row("old") | {"lanes": {"wlc": figures()}}
+    del old["lanes"]["wlc"]["slowest_seconds"]
+    assert report.slowest_answers([old]) == []
+    for render in (report.markdown, report.short):
+        text = render({"scenarios": {"killed": new, "reboot": old}})
+        assert "| new | 250 ms | - | - | - |" in text
+        assert "| old | - |" not in text
+
+
 def test_haproxy_tells_which_clients_reached_a_backend() -> None:
     assert peers.reached_a_backend("10000 0\n10001 -1\nServer lane/b3 is DOWN\n10002 1003\n") == {10000, 10002}
 
