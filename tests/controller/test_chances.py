@@ -159,8 +159,9 @@ def test_a_client_is_nudged_once_and_not_before_the_kernel_has_its_backend_out()
 def test_a_client_is_not_nudged_back_to_a_backend_that_stays_in_use() -> None:
     kernel = Kernel(web())
     assert (kernel.refuses(1)[0], kernel.nudges()) == ("dropped", [])
-    kernel.run(nudges.WAIT_SECONDS)
     kernel.fails(REFUSED, 1)
+    kernel.run(nudges.WAIT_SECONDS)
+    assert kernel.out() == {1: "ejected"}, "but the client has repeated its SYN by now"
     assert (kernel.nudges(), kernel.chances.nudges.missed) == ([], 1)
 
 
@@ -205,6 +206,7 @@ def test_a_nudge_comes_only_from_a_service_of_the_clients_address_family() -> No
 def test_nudges_have_limits_and_those_beyond_them_are_counted() -> None:
     kernel = Kernel(web())
     kernel.fails(REFUSED, 1)
+    kernel.run(1)
     waiting = kernel.chances.nudges
     waiting.add(TO_FIRST, (WEB,) * (nudges.VIPS_MAX + 1), kernel.now)
     for port in range(nudges.WAITING_MAX + 1):

@@ -51,13 +51,25 @@ from tests.support.waiting import PATIENCE_SECONDS, until
 
 pytestmark = pytest.mark.kernel
 
-STARTER = ("-c", f"{LONG_HOLD}; from pyminuteman.testing.warm_starter import main; main()")
+STARTER = f"{LONG_HOLD}; from pyminuteman.testing.warm_starter import main; main()"
+UNPRIVILEGED = """
+from pyminuteman.daemon.privileges import drop, needed
+from pyminuteman.testing import warm_starter
+
+def enter(netns, enter=warm_starter.enter):
+    enter(netns)
+    drop(needed(legacy_iptables={is_legacy}))
+
+warm_starter.enter = enter
+"""
+"""Python that leaves a daemon the capabilities of the systemd unit, and for iptables-legacy those of its drop-in."""
 BOTH, RESCUED = ["n1", "n2"], ["n2", "n2"]
 CLIENTS = {"host": HOST, "container": CONTAINER, "outside": OUTSIDE}
 versions = pytest.mark.parametrize("version", [4, 6], ids=["ipv4", "ipv6"])
 REPEAT_SECONDS = 0.99
 """A client's own timer repeats no SYN sooner, so a retried connection that took less was nudged. A busy machine can spoil any one
 try, and tests therefore wait until one succeeds."""
+MISSED = "second_chance_missed_nudges_total"
 LOW_PORTS = count(80)
 TOTAL_RETRANSMISSIONS = struct.Struct("100xI")
 """``tcpi_total_retrans`` of ``struct tcp_info``."""
@@ -142,11 +154,12 @@ class Site(BalancedHost):
 
 
 @contextlib.contextmanager
-def new_site(engine: str, directory: Path) -> Iterator[Site]:
+def new_site(engine: str, directory: Path, first: str = "") -> Iterator[Site]:
     # Without checks, nothing but the second chance can keep a client away from a bad backend.
     settings = {"host.masquerade": engine, "health.check": "", "ipvs.managed": "11.0.0.0/8,fd01::/16"}
+    starter = ("-c", first + STARTER)
     with (
-        DaemonCluster(SIZE, directory, settings=settings, ipv6=True, starter=STARTER) as cluster,
+        DaemonCluster(SIZE, directory, settings=settings, ipv6=True, starter=starter) as cluster,
         contextlib.ExitStack() as stack,
     ):
         with cluster.namespaces.inside(HOST):
@@ -160,7 +173,8 @@ def new_site(engine: str, directory: Path) -> Iterator[Site]:
 
 @pytest.fixture(scope="module", params=["nft", "iptables"])
 def site(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
-    with new_site(request.param, tmp_path_factory.mktemp("site")) as made:
+    first = UNPRIVILEGED.format(is_legacy=request.param == "iptables")
+    with new_site(request.param, tmp_path_factory.mktemp("site"), first) as made:
         made.cluster.start([HOST])
         made.cluster.wait_until(lambda: made.cluster.ask(HOST, "/v1/status"), "the daemon answers", 120)
         yield made
@@ -204,7 +218,7 @@ def test_a_nudge_comes_from_a_low_port_and_passes_a_stateful_firewall(
 ) -> None:
     status = Path(f"/proc/{site.cluster.pid(HOST)}/status").read_text()
     (capabilities,) = re.findall(r"CapPrm:\s+(\w+)", status)
-    assert not int(capabilities, 16) >> Capability.NET_BIND_SERVICE & 1
+    assert not int(capabilities, 16) & 1 << Capability.NET_BIND_SERVICE
     with site.stateful_firewall(CLIENTS[client], version):
         until(lambda: site.rescues_at_once(version, CLIENTS[client], fault, next(LOW_PORTS)), "a client is nudged")
 
@@ -292,6 +306,7 @@ def test_good_connections_and_their_resets_are_not_reported(site: Site, version:
                 client.recv(99)
     after = site.counters()
     del before["probes_total"], after["probes_total"]  # other tests have left backends that are out
+    del before[MISSED], after[MISSED]  # and connections, which are counted with the next report or decision
     assert after == before
 
 

@@ -46,7 +46,7 @@ class Nudges:
     """The connections of one network namespace that wait for a nudge.
 
     Attributes:
-        missed: Those that got none, because of a limit or because the kernel kept their backend.
+        missed: Those that got none, because of a limit or because the kernel kept their backend. :meth:`take` counts the latter.
     """
 
     def __init__(self) -> None:
