@@ -113,9 +113,21 @@ class Site(BalancedHost):
         with self.firewall(node, version, "INPUT -p tcp -m conntrack --ctstate INVALID -j DROP"):
             yield
 
-    def rescues_at_once(self, version: int, client: int, fault: str, port: int = 0) -> bool:
-        """Connect to a new VIP until its bad backend is out. All must succeed; return whether one of them was nudged."""
+    def nudge_arrives(self, version: int, client: int, fault: str, port: int = 0) -> bool:
+        """Have a connection to a new VIP rescued, and return whether its client got a nudge. Its own timer may come first."""
         port, (first, _) = self.vip(version, port=port)
+        with self.capture(client, version) as capture, self.fault(first, version, port, fault):
+            assert self.who(version, port, (client, client)) == RESCUED
+            return has_nudge(capture, version, port)
+
+    def capture(self, node: int, version: int) -> socket.socket:
+        """A socket for the TCP packets that pass the node's firewall."""
+        with self.cluster.namespaces.inside(node):
+            return socket.socket(FAMILIES[version], socket.SOCK_RAW, socket.IPPROTO_TCP)
+
+    def rescues_at_once(self, version: int, client: int, fault: str) -> bool:
+        """Connect to a new VIP until its bad backend is out. All must succeed; return whether a nudge sped one of them up."""
+        port, (first, _) = self.vip(version)
 
         def is_nudged(sock: socket.socket) -> bool:
             with sock:
@@ -151,6 +163,17 @@ class Site(BalancedHost):
         with DaemonClient(self.cluster.socket(HOST), timeout_seconds=PATIENCE_SECONDS) as client:
             text = client.text("/metrics")
         return dict(re.findall(r"(?m)^minuteman_(second_chance_\w+|probes_total) (\S+)", text))
+
+
+def has_nudge(capture: socket.socket, version: int, port: int) -> bool:
+    capture.settimeout(5)
+    with contextlib.suppress(TimeoutError):
+        for _ in range(1000):  # probes pass it too
+            packet, sender = capture.recvfrom(99)
+            segment = packet[20:] if version == 4 else packet
+            if (sender[0], *struct.unpack_from(">H2xIIxB", segment)) == (VIPS[version], port, 0, 0, 0x14):
+                return True
+    return False
 
 
 @contextlib.contextmanager
@@ -194,7 +217,7 @@ def test_a_connection_that_meets_a_bad_backend_gets_another(site: Site, version:
     port, (first, _) = site.vip(version)
     twice = (CLIENTS[client],) * 2
     assert site.who(version, port, twice) == BOTH
-    with site.fault(first, version, port, fault):
+    with site.capture(CLIENTS[client], version) as capture, site.fault(first, version, port, fault):
         began = time.perf_counter()
         assert site.who(version, port, twice) == RESCUED
         repeats = int(time.perf_counter() - began)  # at most: a client repeats its SYN after a second or more
@@ -202,12 +225,29 @@ def test_a_connection_that_meets_a_bad_backend_gets_another(site: Site, version:
         row = site.backend(port)
         assert (row["cause"], row["ejections"]) == ("ejected", 1)
         assert row["retried"] <= max(1, repeats)
+        is_nudged = has_nudge(capture, version, port)
     if fault == "closed":
         site.serve(FIRST, version, port)
     if client == "host":  # its return is the same for all
         until(lambda: site.who(version, port) == BOTH, "it is back")
-    if repeats:  # a silent port always costs the first client its second, but not those that come later
-        until(lambda: site.rescues_at_once(version, CLIENTS[client], fault), "a client need not wait for its own timer")
+    if not is_nudged:
+        until(lambda: site.nudge_arrives(version, CLIENTS[client], fault), "a client gets a nudge")
+
+
+@pytest.mark.parametrize(
+    ("version", "client", "fault"),
+    [
+        (4, "outside", "closed"),
+        (6, "host", "closed"),
+        (6, "container", "REJECT"),
+        (4, "host", "REJECT"),
+        (6, "outside", "DROP"),
+    ],
+)
+def test_a_nudged_client_does_not_wait_for_its_timer(site: Site, version: int, client: str, fault: str) -> None:
+    """`make test-qemu` leaves this out, because an emulated machine may never decide within a second."""
+    with site.stateful_firewall(CLIENTS[client], version):
+        until(lambda: site.rescues_at_once(version, CLIENTS[client], fault), "a client repeats its SYN early")
 
 
 @pytest.mark.parametrize(
@@ -220,7 +260,7 @@ def test_a_nudge_comes_from_a_low_port_and_passes_a_stateful_firewall(
     (capabilities,) = re.findall(r"CapPrm:\s+(\w+)", status)
     assert not int(capabilities, 16) & 1 << Capability.NET_BIND_SERVICE
     with site.stateful_firewall(CLIENTS[client], version):
-        until(lambda: site.rescues_at_once(version, CLIENTS[client], fault, next(LOW_PORTS)), "a client is nudged")
+        until(lambda: site.nudge_arrives(version, CLIENTS[client], fault, next(LOW_PORTS)), "a client gets a nudge")
 
 
 @versions
