@@ -7,11 +7,14 @@ import json
 import re
 import signal
 import socket
+import struct
 import subprocess
 import sys
 import threading
 import time
 from collections.abc import Iterator
+from concurrent.futures import Future, ThreadPoolExecutor
+from itertools import count
 from pathlib import Path
 from typing import Any
 
@@ -19,10 +22,12 @@ import pytest
 
 from pyminuteman.api.client import DaemonClient
 from pyminuteman.api.routes import _METRICS_SECONDS
+from pyminuteman.capabilities import Capability
 from pyminuteman.host import firewall
 from pyminuteman.host.findings import Severity
 from pyminuteman.host.second_chance.filter import check_second_chance, remove_leftovers
 from pyminuteman.host.second_chance.listener import Listener
+from pyminuteman.host.second_chance.nudge import Nudge, packet_of
 from pyminuteman.host.second_chance.rules import SLOTS
 from pyminuteman.host.setup import HostSettings, HostSetup
 from pyminuteman.host.sysctls import write_sysctl
@@ -30,6 +35,7 @@ from pyminuteman.ipvs import ServiceKey
 from pyminuteman.testing.daemon_cluster import DaemonCluster
 from tests.support.balanced_host import (
     CONTAINER,
+    FAMILIES,
     FIRST,
     HOST,
     LONG_HOLD,
@@ -45,10 +51,28 @@ from tests.support.waiting import PATIENCE_SECONDS, until
 
 pytestmark = pytest.mark.kernel
 
-STARTER = ("-c", f"{LONG_HOLD}; from pyminuteman.testing.warm_starter import main; main()")
+STARTER = f"{LONG_HOLD}; from pyminuteman.testing.warm_starter import main; main()"
+UNPRIVILEGED = """
+from pyminuteman.daemon.privileges import drop, needed
+from pyminuteman.testing import warm_starter
+
+def enter(netns, enter=warm_starter.enter):
+    enter(netns)
+    drop(needed(legacy_iptables={is_legacy}))
+
+warm_starter.enter = enter
+"""
+"""Python that leaves a daemon the capabilities of the systemd unit, and for iptables-legacy those of its drop-in."""
 BOTH, RESCUED = ["n1", "n2"], ["n2", "n2"]
 CLIENTS = {"host": HOST, "container": CONTAINER, "outside": OUTSIDE}
 versions = pytest.mark.parametrize("version", [4, 6], ids=["ipv4", "ipv6"])
+REPEAT_SECONDS = 0.99
+"""A client's own timer repeats no SYN sooner, so a retried connection that took less was nudged. A busy machine can spoil any one
+try, and tests therefore wait until one succeeds."""
+MISSED = "second_chance_missed_nudges_total"
+LOW_PORTS = count(80)
+TOTAL_RETRANSMISSIONS = struct.Struct("100xI")
+"""``tcpi_total_retrans`` of ``struct tcp_info``."""
 
 
 class Site(BalancedHost):
@@ -62,16 +86,68 @@ class Site(BalancedHost):
     def is_reported(self, port: int, node: int = HOST) -> bool:
         """Whether the rules of the second chance have this port."""
         if self.engine == "nft":
-            return f" . {port}" in self.rules(node).partition("table inet minuteman_retry")[2].partition("\n}")[0]
+            table = self.rules(node).partition("table inet minuteman_retry")[2].partition("\n}")[0]
+            return re.search(rf" \. {port}\b", table) is not None
         return f"--ctorigdstport {port} -g MINUTEMAN-RETRY" in self.rules(node)
 
-    def vip(self, version: int, nodes: tuple[int, ...] = (FIRST, SECOND)) -> tuple[int, list[Server]]:
+    def vip(self, version: int, nodes: tuple[int, ...] = (FIRST, SECOND), port: int = 0) -> tuple[int, list[Server]]:
         """A new VIP that works, and its servers."""
-        port = self.new_port()
+        port = port or self.new_port()
         servers = [self.serve(node, version, port) for node in nodes]
         self.claim(version, port, nodes)
         until(lambda: self.is_reported(port), lambda: self.cluster.log(HOST)[-3000:])
         return port, servers
+
+    @contextlib.contextmanager
+    def fault(self, server: Server, version: int, port: int, fault: str) -> Iterator[None]:
+        """Close the server of FIRST, or put a firewall with this target before it."""
+        if fault == "closed":
+            server.close()
+            yield
+            return
+        with self.firewall(FIRST, version, f"INPUT -p tcp --dport {port} -j {fault}"):
+            yield
+
+    @contextlib.contextmanager
+    def stateful_firewall(self, node: int, version: int) -> Iterator[None]:
+        with self.firewall(node, version, "INPUT -p tcp -m conntrack --ctstate INVALID -j DROP"):
+            yield
+
+    def nudge_arrives(self, version: int, client: int, fault: str, port: int = 0) -> bool:
+        """Have a connection to a new VIP rescued, and return whether its client got a nudge. Its own timer may come first."""
+        port, (first, _) = self.vip(version, port=port)
+        with self.capture(client, version) as capture, self.fault(first, version, port, fault):
+            assert self.who(version, port, (client, client)) == RESCUED
+            return has_nudge(capture, version, port)
+
+    def capture(self, node: int, version: int) -> socket.socket:
+        """A socket for the TCP packets that pass the node's firewall."""
+        with self.cluster.namespaces.inside(node):
+            return socket.socket(FAMILIES[version], socket.SOCK_RAW, socket.IPPROTO_TCP)
+
+    def rescues_at_once(self, version: int, client: int, fault: str) -> bool:
+        """Connect to a new VIP until its bad backend is out. All must succeed; return whether a nudge sped one of them up."""
+        port, (first, _) = self.vip(version)
+
+        def is_nudged(sock: socket.socket) -> bool:
+            with sock:
+                began = time.perf_counter()
+                sock.connect((VIPS[version], port))
+                seconds = time.perf_counter() - began
+                info = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, TOTAL_RETRANSMISSIONS.size)
+                sock.sendall(b"who")
+                assert sock.recv(99) == b"n2"
+            return TOTAL_RETRANSMISSIONS.unpack(info) == (1,) and seconds < REPEAT_SECONDS
+
+        tries: list[Future[bool]] = []
+        with self.fault(first, version, port, fault), ThreadPoolExecutor(32) as pool:
+
+            def is_out() -> bool:
+                tries.append(pool.submit(is_nudged, self.socket(client, version)))
+                return 0 in self.weights(port)
+
+            until(is_out, "the backend is out")
+        return sum(one.result() for one in tries) > 0
 
     def backend(self, port: int, node: int = FIRST) -> dict[str, Any]:
         rows = [row for vip in self.cluster.ask(HOST, "/v1/backends")["vips"] for row in vip["backends"]]
@@ -89,12 +165,24 @@ class Site(BalancedHost):
         return dict(re.findall(r"(?m)^minuteman_(second_chance_\w+|probes_total) (\S+)", text))
 
 
+def has_nudge(capture: socket.socket, version: int, port: int) -> bool:
+    capture.settimeout(5)
+    with contextlib.suppress(TimeoutError):
+        for _ in range(1000):  # probes pass it too
+            packet, sender = capture.recvfrom(99)
+            segment = packet[20:] if version == 4 else packet
+            if (sender[0], *struct.unpack_from(">H2xIIxB", segment)) == (VIPS[version], port, 0, 0, 0x14):
+                return True
+    return False
+
+
 @contextlib.contextmanager
-def new_site(engine: str, directory: Path) -> Iterator[Site]:
+def new_site(engine: str, directory: Path, first: str = "") -> Iterator[Site]:
     # Without checks, nothing but the second chance can keep a client away from a bad backend.
     settings = {"host.masquerade": engine, "health.check": "", "ipvs.managed": "11.0.0.0/8,fd01::/16"}
+    starter = ("-c", first + STARTER)
     with (
-        DaemonCluster(SIZE, directory, settings=settings, ipv6=True, starter=STARTER) as cluster,
+        DaemonCluster(SIZE, directory, settings=settings, ipv6=True, starter=starter) as cluster,
         contextlib.ExitStack() as stack,
     ):
         with cluster.namespaces.inside(HOST):
@@ -108,7 +196,8 @@ def new_site(engine: str, directory: Path) -> Iterator[Site]:
 
 @pytest.fixture(scope="module", params=["nft", "iptables"])
 def site(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
-    with new_site(request.param, tmp_path_factory.mktemp("site")) as made:
+    first = UNPRIVILEGED.format(is_legacy=request.param == "iptables")
+    with new_site(request.param, tmp_path_factory.mktemp("site"), first) as made:
         made.cluster.start([HOST])
         made.cluster.wait_until(lambda: made.cluster.ask(HOST, "/v1/status"), "the daemon answers", 120)
         yield made
@@ -128,11 +217,7 @@ def test_a_connection_that_meets_a_bad_backend_gets_another(site: Site, version:
     port, (first, _) = site.vip(version)
     twice = (CLIENTS[client],) * 2
     assert site.who(version, port, twice) == BOTH
-    with contextlib.ExitStack() as stack:
-        if fault == "closed":
-            first.close()
-        else:
-            stack.enter_context(site.firewall(FIRST, version, f"INPUT -p tcp --dport {port} -j {fault}"))
+    with site.capture(CLIENTS[client], version) as capture, site.fault(first, version, port, fault):
         began = time.perf_counter()
         assert site.who(version, port, twice) == RESCUED
         repeats = int(time.perf_counter() - began)  # at most: a client repeats its SYN after a second or more
@@ -140,10 +225,70 @@ def test_a_connection_that_meets_a_bad_backend_gets_another(site: Site, version:
         row = site.backend(port)
         assert (row["cause"], row["ejections"]) == ("ejected", 1)
         assert row["retried"] <= max(1, repeats)
+        is_nudged = has_nudge(capture, version, port)
     if fault == "closed":
         site.serve(FIRST, version, port)
     if client == "host":  # its return is the same for all
         until(lambda: site.who(version, port) == BOTH, "it is back")
+    if not is_nudged:
+        until(lambda: site.nudge_arrives(version, CLIENTS[client], fault), "a client gets a nudge")
+
+
+@pytest.mark.parametrize(
+    ("version", "client", "fault"),
+    [
+        (4, "outside", "closed"),
+        (6, "host", "closed"),
+        (6, "container", "REJECT"),
+        (4, "host", "REJECT"),
+        (6, "outside", "DROP"),
+    ],
+)
+def test_a_nudged_client_does_not_wait_for_its_timer(site: Site, version: int, client: str, fault: str) -> None:
+    """`make test-qemu` leaves this out, because an emulated machine may never decide within a second."""
+    with site.stateful_firewall(CLIENTS[client], version):
+        until(lambda: site.rescues_at_once(version, CLIENTS[client], fault), "a client repeats its SYN early")
+
+
+@pytest.mark.parametrize(
+    ("version", "client", "fault"), [(4, "host", "closed"), (6, "outside", "closed"), (4, "container", "DROP")]
+)
+def test_a_nudge_comes_from_a_low_port_and_passes_a_stateful_firewall(
+    site: Site, version: int, client: str, fault: str
+) -> None:
+    status = Path(f"/proc/{site.cluster.pid(HOST)}/status").read_text()
+    (capabilities,) = re.findall(r"CapPrm:\s+(\w+)", status)
+    assert not int(capabilities, 16) & 1 << Capability.NET_BIND_SERVICE
+    with site.stateful_firewall(CLIENTS[client], version):
+        until(lambda: site.nudge_arrives(version, CLIENTS[client], fault, next(LOW_PORTS)), "a client gets a nudge")
+
+
+@versions
+def test_a_client_that_ignores_its_nudge_is_rescued_by_its_next_syn(site: Site, version: int) -> None:
+    port, (first, _) = site.vip(version)
+    first.close()
+    deaf = f"INPUT -p tcp --sport {port} --tcp-flags RST RST -j DROP"  # its firewall has seen the nudge, but its TCP has not
+    with site.stateful_firewall(OUTSIDE, version), site.firewall(OUTSIDE, version, deaf):
+        assert site.who(version, port, (OUTSIDE, OUTSIDE)) == RESCUED
+
+
+def test_a_nudged_client_whose_second_backend_refuses_too_gets_the_third(site: Site) -> None:
+    port, (own, first, _) = site.vip(4, (HOST, FIRST, SECOND))
+    own.close()
+    first.close()
+    for _ in range(3):
+        assert site.who(4, port, (CONTAINER,)) == ["n2"]
+
+
+def test_a_nudge_that_comes_too_late_does_not_harm_the_connection(site: Site) -> None:
+    port, _ = site.vip(4)
+    with site.stateful_firewall(OUTSIDE, 4), site.socket(OUTSIDE, 4) as client:
+        client.connect((VIPS[4], port))
+        with site.cluster.namespaces.inside(SECOND), socket.socket(FAMILIES[4], socket.SOCK_RAW, socket.IPPROTO_RAW) as raw:
+            raw.sendto(packet_of(Nudge((VIPS[4], port), client.getsockname())), (site.address(OUTSIDE, 4), 0))
+        for _ in range(2):
+            client.sendall(b"who")
+            assert client.recv(99).decode() in BOTH
 
 
 @versions
@@ -201,6 +346,7 @@ def test_good_connections_and_their_resets_are_not_reported(site: Site, version:
                 client.recv(99)
     after = site.counters()
     del before["probes_total"], after["probes_total"]  # other tests have left backends that are out
+    del before[MISSED], after[MISSED]  # and connections, which are counted with the next report or decision
     assert after == before
 
 
