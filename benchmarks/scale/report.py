@@ -1,4 +1,4 @@
-"""The figures of a run as markdown: on stdout, and in results/scale.md.
+"""The figures of a run as markdown: on stdout, in results/scale.md, and in short in the project's README.
 
 ``python -m benchmarks.scale.report --save`` writes them again from ``results/scale.json``.
 """
@@ -19,9 +19,10 @@ sys.path.insert(0, str(ROOT))  # an uninstalled tree will do
 
 from benchmarks.machine import measured_on  # noqa: E402
 from benchmarks.scale.plan import LANES, STATES  # noqa: E402
-from benchmarks.tables import number, report, table, write_page  # noqa: E402
+from benchmarks.tables import fill, number, report, table, write_page  # noqa: E402
 
 RESULTS = HERE / "results" / "scale.json"
+MARKS = ("<!-- scale figures -->", "<!-- /scale figures -->")
 SUMMARY_CHARACTERS = 400
 HEADING = (
     "balancer",
@@ -106,8 +107,25 @@ def markdown(data: Mapping[str, Any]) -> str:
     return "\n\n".join(filter(None, parts)) + "\n"
 
 
-def save(data: Mapping[str, Any], results: Path = RESULTS) -> None:
+def short_cell(run: Run | None, data: Mapping[str, Any]) -> str:
+    if run is None or "processor_percent" not in run:
+        return "-"
+    noticed, _ = notice_cells(run["notice_seconds"], data["notice_limit_seconds"])
+    return f"{number(run['processor_percent'])} %, {run['resident_mb']:,.0f} MB, {noticed} s"
+
+
+def short(data: Mapping[str, Any]) -> str:
+    runs = {(run["size"], run["state"], run["lane"]): run for run in data["runs"]}
+    rows = []
+    for size, is_failing in sorted({(size, state != "healthy") for size, state, _ in runs}):
+        cells = [short_cell(runs.get((size, "failing" if is_failing else "healthy", lane)), data) for lane in LANES]
+        rows.append([f"{size:,}, half of them failing" if is_failing else f"{size:,}", *cells])
+    return table(["backends", *LANES.values()], rows) + "\n"
+
+
+def save(data: Mapping[str, Any], results: Path = RESULTS, readme: Path = ROOT / "README.md") -> None:
     write_page(results.with_suffix(".md"), "What many backends cost", "make bench-scale", markdown(data))
+    fill(readme, *MARKS, short(data))
 
 
 if __name__ == "__main__":

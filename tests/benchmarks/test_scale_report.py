@@ -53,7 +53,10 @@ def test_half_of_each_vip_fails_and_the_victims_leave_one_backend(size: int) -> 
 
 
 def test_an_overloaded_daemon_is_shown_as_it_is(tmp_path: Path) -> None:
-    report.save(data_of(OVERLOADED), tmp_path / "scale.json")
+    readme = tmp_path / "README.md"
+    readme.write_text("".join(report.MARKS))
+    report.save(data_of(OVERLOADED), tmp_path / "scale.json", readme)
+    assert "| 10,000, half of them failing | 99.9 %, 164 MB, 11.0 s | - | - |" in readme.read_text()
     page = (tmp_path / "scale.md").read_text()
     assert "| pyminuteman | 10,000 | 99.9 | 164 | 11.0 | over 20 | 40 | 60 | 1,200 |" in page
     assert "had not settled after 30 s" in page
