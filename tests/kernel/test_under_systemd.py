@@ -6,23 +6,41 @@ Of the unit, the command is another, and what hides the directories in which thi
 from __future__ import annotations
 
 import json
+import socket
 import sys
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager
+from itertools import count
 from pathlib import Path
 
 import pytest
 
+from pyminuteman.host.namespaces import in_namespace
 from pyminuteman.ipvs import IPVSTable, Scope
 from pyminuteman.testing import owned_namespaces
 from pyminuteman.testing.owned_namespaces import run_lines
 from tests.support.kernel import ipvsadm
 from tests.support.systemd import ROOT, Systemd
+from tests.support.waiting import PATIENCE_SECONDS
 
 pytestmark = pytest.mark.kernel
 
 SERVICE = f"{sys.executable} -m tests.support.confined"
 ALLOWED = {"drop", "converge", "device", "store", "listen", "read configuration", "watch", "seal", "certificates", "modules"}
+WITHOUT_CHECKS = """
+node.bind = "10.0.0.1"
+cluster.insecure = true
+ipvs.managed = ["198.18.0.0/15"]
+health.check = ""
+source = [{ name = "files", place = "file:/etc/minuteman/vips.d" }]
+"""
+TWO_BACKENDS = """
+[[vip]]
+listen = "tcp://198.18.0.1:80"
+scheduler = "rr"
+backend = [{{ address = "10.0.0.2", port = 8080 }}, {{ address = "10.0.0.2", port = {closed} }}]
+"""
 FORBIDDEN = {
     "sysctl": "EROFS",
     "configuration": "EACCES",
@@ -164,3 +182,31 @@ def test_a_permanent_failure_is_not_restarted(code: int, again: bool) -> None:
             systemd.until(lambda: systemd.show("minuteman", "ActiveState") in {"failed", "inactive"}, "it is given up")
             assert systemd.show("minuteman", "NRestarts") == "0"
         assert systemd.show("minuteman", "ExecMainStatus") in {str(code), "0"}
+
+
+def test_a_refused_client_of_port_80_is_nudged_under_the_unit() -> None:
+    command = f"{sys.executable} -m pyminuteman run --config /etc/minuteman/config.toml"
+    with other_namespace() as path, Systemd(command, drop_ins=("iptables.conf",)) as systemd:
+        name = Path(path).name
+        run_lines([f"link add lan type veth peer name lan netns {name}", "address add 10.0.0.1/24 dev lan", "link set lan up"])
+        run_lines(["address add 10.0.0.2/24 dev lan", "link set lan up"], namespace=name)
+        systemd.write("/etc/minuteman/config.toml", WITHOUT_CHECKS)
+        systemd.write("/etc/minuteman/vips.d/web.toml", "vip = []")
+        systemd.control("start", "minuteman")
+        closed_ports = count(9000)
+
+        def is_rescued_at_once() -> bool:
+            """With a new backend that refuses. A busy machine can spoil any one try."""
+            closed = next(closed_ports)
+            systemd.write("/etc/minuteman/vips.d/web.toml", TWO_BACKENDS.format(closed=closed))
+            systemd.until(lambda: f"10.0.0.2:{closed} -m -w 1" in ipvsadm("-Sn"), "the kernel has the backend")
+            systemd.until(lambda: "--ctorigdstport 80" in systemd.run("iptables-legacy-save"), "refusals are reported")
+            slowest = 0.0
+            for _ in range(2):
+                began = time.perf_counter()
+                socket.create_connection(("198.18.0.1", 80), PATIENCE_SECONDS).close()
+                slowest = max(slowest, time.perf_counter() - began)
+            return f"10.0.0.2:{closed} -m -w 0" in ipvsadm("-Sn") and slowest < 0.99  # no timer repeats a SYN sooner
+
+        with in_namespace(path, lambda: socket.create_server(("10.0.0.2", 8080))):
+            systemd.until(is_rescued_at_once, "a client repeats its SYN early")
