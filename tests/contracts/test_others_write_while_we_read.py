@@ -63,6 +63,9 @@ def reader(request: pytest.FixtureRequest) -> Iterator[Reader]:
             reader = Reader(backend, others)
             relay.between = reader.between
             yield reader
+            # A dump counts the services of all namespaces (ip_vs_genl_dump_services). If the kernel removed ours later, with
+            # their namespace, that would hide rows from the next test.
+            reader.write(*map(RemoveService, others.read()))
         return
     fake = FakeKernel()
     if request.param == "fake":
