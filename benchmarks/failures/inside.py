@@ -23,7 +23,7 @@ from benchmarks.hosts import VIP_PORT, configure, run_on, second_chance_filter, 
 from pyminuteman.testing.daemon_cluster import DaemonCluster
 
 _WARM_UP_SECONDS = 3.0  # longer than the time between two checks, so that each backend has had one
-_RULES_SECONDS = 5.0
+_RULES_SECONDS = 30.0  # all daemons start at once, on one processor
 
 
 def start_daemons(cluster: DaemonCluster, scenario: Scenario, backends: Sequence[str]) -> list[int]:
