@@ -6,32 +6,15 @@ import socket
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import AbstractAsyncContextManager
 from dataclasses import replace
-from functools import partial
-from pathlib import Path
-from random import Random
 from typing import Final
-
-import trio
 
 from pyminuteman.addresses import WILDCARDS
 from pyminuteman.config.settings import Configuration, NodeConfig
-from pyminuteman.controller.backends.prober import Prober
 from pyminuteman.controller.claims.entries import ClaimTable
 from pyminuteman.controller.claims.own import Vouch
 from pyminuteman.controller.claims.sources import PublishOptions, SourceRunner, Sources
 from pyminuteman.controller.desired_state import DesiredStateBuilder
-from pyminuteman.controller.event_log import Emit
-from pyminuteman.controller.kernel.ledger import Ledger
-from pyminuteman.controller.kernel.namespaces import ManagedNamespace, Namespaces, Place
-from pyminuteman.controller.kernel.own_ports import OwnPorts
-from pyminuteman.controller.kernel.reconciler import Reconciler
-from pyminuteman.controller.kernel.resets import Resets
-from pyminuteman.controller.kernel.rules_keeper import RulesKeeper
-from pyminuteman.controller.kernel.shortcuts import WithShortcuts
 from pyminuteman.controller.options import SourceConfig
-from pyminuteman.controller.second_chance import SecondChance
-from pyminuteman.host.setup import HostSettings, HostSetup
-from pyminuteman.ipvs import IPVSTable, Scope, TableBackend
 from pyminuteman.kv import GossipStore, Store, open_store
 from pyminuteman.kv.replica import ALONE_SECONDS
 from pyminuteman.membership import Keyring, Membership, load_key_file, open_membership
@@ -39,7 +22,7 @@ from pyminuteman.sources.base import Source
 from pyminuteman.sources.options import parse_source
 from pyminuteman.sources.push import PushSource
 from pyminuteman.vips.address_book import AddressBook
-from pyminuteman.vips.desired import DesiredState, DesiredTable
+from pyminuteman.vips.desired import DesiredTable
 from pyminuteman.vips.policy import ANYBODY, Networks, Policy, Rule
 
 _OPERATOR_KINDS: Final = frozenset({"file", "ipvsadm", "push", "http", "https", "etcd"})
@@ -203,105 +186,3 @@ def vouch_of(config: Configuration, source: SourceConfig) -> Vouch:
         return source.kind in _ORCHESTRATOR_KINDS
     bounds = [text for rule in config.policy.rules if rule.source == source.name for text in rule.backend_networks.texts]
     return Networks(*bounds) if bounds else True
-
-
-def host_settings(config: Configuration) -> HostSettings:
-    """The settings for host set-up. Whether the host routes for others is left to its administrator."""
-    return replace(config.host, ipv6=config.ipvs.has_ipv6)
-
-
-def namespaces(config: Configuration, emit: Emit, prober: Prober) -> Namespaces | None:
-    """Build the manager of other network namespaces; None if none are configured."""
-    if config.namespaces.directory is None:
-        return None
-    ledgers = config.node.state_directory / "namespaces"
-    return Namespaces(
-        config.namespaces.directory, make=partial(_manage_namespace, config, emit, prober), ledgers=ledgers, emit=emit
-    )
-
-
-def _manage_namespace(config: Configuration, emit: Emit, prober: Prober, place: Place) -> ManagedNamespace:
-    """Build the reconciler and set-up of a namespace.
-
-    Its packet filter gets only the MSS clamp and the second chance: connections come from the namespace's own address, and it routes
-    for nobody. Set-up changes are not journalled, since they vanish with the namespace.
-    """
-    host = config.host
-    own = host_settings(config)
-    is_silent = own.announce == "none"
-    inside = replace(own, masquerade="none", portmap_bypass=False) if is_silent else replace(own, announce="inside")
-    setup = HostSetup(inside, netns=place.path) if host.setup else None
-
-    kept = reconciler(
-        config,
-        emit=emit,
-        name=place.name,
-        host=setup,
-        prober=prober,
-        netns=place.path,
-        ledger=place.ledger,
-        limiter=place.limiter,
-    )
-    return ManagedNamespace(kept, setup)
-
-
-def own_ports(config: Configuration, emit: Emit, kernel: TableBackend | None = None) -> OwnPorts:
-    """Build the forwarder that keeps host ports of containers working while their engine is down. It excludes VIP networks."""
-    scope = Scope.networks("0.0.0.0/0", "::/0") - config.ipvs.services
-    ledger = config.node.state_directory / "own-ports.json"
-    config = replace(config, ipvs=replace(config.ipvs, scope=scope, adopt="no", max_loss_percent=100.0))
-    return OwnPorts(
-        reconciler(config, emit=emit, name="own ports", ledger=ledger, kernel=kernel), has_leftovers=ledger.exists()
-    )
-
-
-def reconciler(
-    config: Configuration,
-    *,
-    emit: Emit,
-    name: str = "",
-    host: HostSetup | None = None,
-    synced: Callable[[DesiredState], object] | None = None,
-    kernel: TableBackend | None = None,
-    prober: Prober | None = None,
-    netns: str | None = None,
-    ledger: Path | None = None,
-    limiter: trio.CapacityLimiter | None = None,
-) -> Reconciler:
-    """Build the reconciler of a namespace, by default the host's own. With ``prober``, its connections get a second chance.
-
-    ``kernel`` is a double. It has no connections, and the host's own must not be touched in its name.
-    """
-    masquerade = config.host.masquerade
-    engine = None if not config.host.setup else "auto" if masquerade == "none" else masquerade
-    retrying = keeper = None
-
-    def tell(text: str) -> None:
-        emit("host", f"{name}: {text}" if name else text, {"namespace": name})
-
-    if prober is not None and kernel is None:
-        extras = list if host is None else host.shortcomings
-        retrying = SecondChance(prober, engine=engine, emit=emit, name=name, netns=netns, limiter=limiter, extras=extras)
-    if host is not None and retrying is not None:
-        keeper = RulesKeeper(
-            {"the VIPs": host.restore_rules, "the second chance": retrying.restore_rules},
-            tell=tell,
-            netns=netns,
-            services=host.settings.parts.guard,
-            limiter=limiter,
-        )
-    has_containers = host is not None and netns is None and host.settings.parts.masquerade
-    return Reconciler(
-        name,
-        open_table=lambda scope, drain: IPVSTable(scope=scope, drain=drain, netns=netns, backend=kernel, shuffle=Random()),  # noqa: S311 - no secret
-        second_chance=WithShortcuts(retrying) if retrying is not None and has_containers else retrying,
-        rules=keeper,
-        resets=Resets(tell, netns, limiter) if kernel is None else None,
-        adoptions=host.adoptions if host is not None and host.settings.parts.masquerade else None,
-        ledger=Ledger(ledger or config.node.state_directory / "ledger.json"),
-        options=config.ipvs,
-        emit=emit,
-        host=host,
-        synced=synced,
-        limiter=limiter,
-    )

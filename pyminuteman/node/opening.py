@@ -33,6 +33,7 @@ from pyminuteman.host.setup import HostSetup
 from pyminuteman.ipvs import NetlinkBackend, TableBackend
 from pyminuteman.membership import Membership
 from pyminuteman.node import composition as make
+from pyminuteman.node import kernel_parts
 from pyminuteman.node.arguments import Request, read_arguments
 from pyminuteman.node.common_settings import CommonSettings
 from pyminuteman.node.configurator import Configurator
@@ -157,7 +158,7 @@ async def _open_parts(request: Request, kernel: TableBackend | None, stack: Asyn
     setup = journal = None
     if config.host.setup and kernel is None:
         journal = Journal(config.node.state_directory)
-        setup = stack.enter_context(HostSetup(make.host_settings(config), journal=journal))
+        setup = stack.enter_context(HostSetup(kernel_parts.host_settings(config), journal=journal))
         # Meanwhile the store catches up with the cluster.
         await _set_up(setup, events, is_daemon=not request.is_program)
     names = await stack.enter_async_context(
@@ -167,7 +168,7 @@ async def _open_parts(request: Request, kernel: TableBackend | None, stack: Asyn
     fake = None if kernel is None else FakeChecks(kernel, settings_name_a_check=request.names_a_check)
     prober = Prober(builder.table, make_check=check_of if fake is None else fake.probe)
     synced = names.publish if names else None
-    reconciler = make.reconciler(config, emit=events.emit, host=setup, synced=synced, prober=prober, kernel=double)
+    reconciler = kernel_parts.reconciler(config, emit=events.emit, host=setup, synced=synced, prober=prober, kernel=double)
     runner = NodeRunner(
         NodeParts(
             membership=membership,
@@ -178,8 +179,8 @@ async def _open_parts(request: Request, kernel: TableBackend | None, stack: Asyn
             events=events,
             prober=prober,
             host_status=setup.status if setup is not None else tuple,
-            namespaces=make.namespaces(config, events.emit, prober),
-            own_ports=make.own_ports(config, events.emit, double),
+            namespaces=kernel_parts.namespaces(config, events.emit, prober),
+            own_ports=kernel_parts.own_ports(config, events.emit, double),
             own_addresses=partial(make.own_addresses, config, membership),
         )
     )
