@@ -6,26 +6,17 @@ host's byte order, and values in network order.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from struct import Struct
 from typing import Final, NamedTuple
 
 from pyminuteman.addresses import IPV4, IPV6, format_address
+from pyminuteman.host.netlink import ACKNOWLEDGE, DUMP, NESTED, attribute, attributes, message
 
 CONNTRACK: Final = 1 << 8
 QUEUE: Final = 3 << 8
 LOG: Final = 4 << 8
 """The subsystems, as the high byte of a message's type."""
-ERROR: Final = 2
-DONE: Final = 3
-ACKNOWLEDGE: Final = 0x4
-DUMP: Final = 0x300
-NESTED: Final = 0x8000
-_REQUEST: Final = 0x1
-_HEADER: Final = Struct("=IHHII")
 _SUBHEADER: Final = Struct(">BBH")
-_ATTRIBUTE: Final = Struct("=HH")
-_ERRNO: Final = Struct("=i")
 
 _CT_GET, _CT_DELETE = 1, 2
 _ORIGINAL, _REPLY, _STATUS, _ID, _ZONE, _FILTER, _STATUS_MASK = 1, 2, 3, 12, 18, 25, 26
@@ -55,39 +46,9 @@ class Flow(NamedTuple):
     identity: bytes = b""
 
 
-def attribute(kind: int, value: bytes) -> bytes:
-    """Encode one attribute, padded to four bytes."""
-    return _ATTRIBUTE.pack(_ATTRIBUTE.size + len(value), kind) + value + bytes(-len(value) % 4)
-
-
 def request(kind: int, body: bytes, *, flags: int = 0, family: int = 0, number: int = 0) -> bytes:
     """Encode a request. ``number`` is that of the queue or the log group."""
-    size = _HEADER.size + _SUBHEADER.size + len(body)
-    return _HEADER.pack(size, kind, _REQUEST | flags, 0, 0) + _SUBHEADER.pack(family, 0, number) + body
-
-
-def messages(datagram: bytes) -> Iterator[tuple[int, bytes]]:
-    """The type and payload of each message in a datagram."""
-    at = 0
-    while at + _HEADER.size <= len(datagram):
-        size, kind, *_ = _HEADER.unpack_from(datagram, at)
-        yield kind, datagram[at + _HEADER.size : at + size]
-        at += max(_HEADER.size, size + -size % 4)
-
-
-def errno_of(payload: bytes) -> int:
-    """The error number in a message of type :data:`ERROR` or :data:`DONE`; 0 for success."""
-    return -int(_ERRNO.unpack_from(payload)[0])
-
-
-def attributes(data: bytes, at: int = 0) -> dict[int, bytes]:
-    """Decode attributes by their type."""
-    found: dict[int, bytes] = {}
-    while at + _ATTRIBUTE.size <= len(data):
-        size, kind = _ATTRIBUTE.unpack_from(data, at)
-        found[kind & 0x3FFF] = data[at + _ATTRIBUTE.size : at + size]
-        at += max(_ATTRIBUTE.size, size + -size % 4)
-    return found
+    return message(kind, flags, _SUBHEADER.pack(family, 0, number) + body)
 
 
 def attributes_of_message(payload: bytes) -> dict[int, bytes]:

@@ -16,11 +16,10 @@ from pathlib import Path
 from struct import Struct
 from typing import Final, NamedTuple
 
-from pyminuteman.host import nfnetlink
+from pyminuteman.host import netlink, nfnetlink
 from pyminuteman.host.namespaces import in_namespace
 from pyminuteman.libc import libc
 
-_NETLINK_NETFILTER: Final = 12
 _GET_GENERATION: Final = 10 << 8 | 16  # NFNL_SUBSYS_NFTABLES, NFT_MSG_GETGEN
 _GENERATION_ID: Final = 1
 _GET_INFO, _GET_ENTRIES = 64, 65
@@ -89,7 +88,7 @@ class RulesetWatch:
 
     def _open(self, *, services: bool) -> None:
         with suppress(OSError):
-            sock = self._stack.enter_context(socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, _NETLINK_NETFILTER))
+            sock = self._stack.enter_context(netlink.open_socket(netlink.NETFILTER))
             sock.setblocking(False)  # the kernel answers within the call that asks
             self._nft = sock if _generation(sock) else None  # otherwise each question would start modprobe
         for legacy in _LEGACY:
@@ -114,8 +113,8 @@ class RulesetWatch:
 def _generation(sock: socket.socket) -> bytes:
     """The number of nftables' last transaction; empty if the kernel refuses."""
     sock.send(nfnetlink.request(_GET_GENERATION, b""))
-    kind, payload = next(nfnetlink.messages(sock.recv(4096)))
-    return b"" if kind == nfnetlink.ERROR else nfnetlink.attributes_of_message(payload).get(_GENERATION_ID, b"")
+    kind, payload = next(netlink.messages(sock.recv(4096)))
+    return b"" if kind == netlink.ERROR else nfnetlink.attributes_of_message(payload).get(_GENERATION_ID, b"")
 
 
 def _table(legacy: _Legacy, sock: socket.socket, name: bytes) -> object:

@@ -2,24 +2,19 @@
 
 from __future__ import annotations
 
-import os
 import socket
-from collections.abc import Iterator
 from ipaddress import IPv4Network, ip_address
 from struct import Struct
 from typing import Final, NamedTuple
 
-from pyminuteman.host.nfnetlink import DONE, DUMP, ERROR, attributes, errno_of, messages
+from pyminuteman.host.netlink import DUMP, attributes, request
 
 _GET_ADDRESS, _GET_ROUTE = 22, 26
-_REQUEST: Final = Struct("=IHHIIB11x")
-"""A netlink header, and a family at the head of an otherwise empty ``ifaddrmsg`` or ``rtmsg``."""
 _ADDRESS: Final = Struct("=BBBBI")
 _ROUTE_BYTES: Final = 12
 _IFA_ADDRESS, _IFA_LOCAL, _RTA_DST, _RTA_OIF = 1, 2, 1, 4
 _SHORT_LIVED: Final = 0x01 | 0x20
 """IFA_F_SECONDARY, which is IFA_F_TEMPORARY in IPv6, and IFA_F_DEPRECATED."""
-_TIMEOUT_SECONDS: Final = 10.0
 
 
 class HostAddress(NamedTuple):
@@ -32,7 +27,7 @@ class HostAddress(NamedTuple):
 def global_addresses() -> list[HostAddress]:
     """The lasting addresses of global scope, IPv4 first. Raises OSError."""
     found = []
-    for payload in _dump(_GET_ADDRESS, socket.AF_UNSPEC):
+    for payload in request(_GET_ADDRESS, DUMP, bytes(_ADDRESS.size)):
         family, _, flags, scope, index = _ADDRESS.unpack_from(payload)
         values = attributes(payload, _ADDRESS.size)
         if family in {socket.AF_INET, socket.AF_INET6} and not scope and not flags & _SHORT_LIVED:
@@ -46,23 +41,9 @@ def global_addresses() -> list[HostAddress]:
 def routed_networks(without_device: str) -> list[IPv4Network]:
     """The destinations of the IPv4 routes in all tables, except those through one device. Raises OSError."""
     found = []
-    for payload in _dump(_GET_ROUTE, socket.AF_INET):
+    for payload in request(_GET_ROUTE, DUMP, bytes((socket.AF_INET,)).ljust(_ROUTE_BYTES, b"\0")):
         values = attributes(payload, _ROUTE_BYTES)
         index = Struct("=I").unpack(values.get(_RTA_OIF, bytes(4)))[0]
         if not index or socket.if_indextoname(index) != without_device:
             found.append(IPv4Network((values.get(_RTA_DST, bytes(4)), payload[1])))
     return found
-
-
-def _dump(kind: int, family: int) -> Iterator[bytes]:
-    with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_CLOEXEC, socket.NETLINK_ROUTE) as sock:
-        sock.settimeout(_TIMEOUT_SECONDS)
-        sock.send(_REQUEST.pack(_REQUEST.size, kind, DUMP | 1, 1, 0, family))
-        while True:
-            for answered, payload in messages(sock.recv(1 << 16)):
-                if answered not in {DONE, ERROR}:
-                    yield payload
-                elif number := errno_of(payload):
-                    raise OSError(number, os.strerror(number))
-                else:
-                    return

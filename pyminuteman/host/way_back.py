@@ -11,7 +11,6 @@ host's own packet and always arrives. The reply is forwarded, and two things sto
 
 from __future__ import annotations
 
-import os
 import socket
 from collections.abc import Collection, Iterator
 from contextlib import suppress
@@ -23,7 +22,7 @@ from pyminuteman.addresses import IPV4, IPV6, canonical_address, format_address
 from pyminuteman.host.errors import HostSetupError
 from pyminuteman.host.filtering import family_of
 from pyminuteman.host.iptables_rules import COMMENT, parse_saved
-from pyminuteman.host.nfnetlink import ACKNOWLEDGE, DONE, DUMP, ERROR, NESTED, attribute, attributes, errno_of, messages
+from pyminuteman.host.netlink import ACKNOWLEDGE, DUMP, NESTED, attribute, attributes, request
 from pyminuteman.host.sysctls import read_sysctl
 from pyminuteman.host.tools import run
 
@@ -35,14 +34,13 @@ _TOOL: Final = {4: "iptables", 6: "ip6tables"}
 _ISOLATED: Final = "with Docker before 28, containers cannot reach a VIP's backends in other networks of this host"
 
 # The numbers and layouts of include/uapi/linux/{netlink,rtnetlink,neighbour,if_link}.h.
-_HEADER, _NEIGHBOUR, _LINK, _INDEX = Struct("=IHHII"), Struct("=BxxxiHBB"), Struct("=BxHiII"), Struct("=I")
-_REQUEST, _SET_LINK, _GET_NEIGHBOURS = 1, 19, 30
+_NEIGHBOUR, _LINK, _INDEX = Struct("=BxxxiHBB"), Struct("=BxHiII"), Struct("=I")
+_SET_LINK, _GET_NEIGHBOURS = 19, 30
 _NDA_DST, _NDA_LLADDR, _NDA_MASTER = 1, 2, 9
 _IFLA_PROTINFO, _IFLA_BRPORT_MODE = 12, 4
 _AF_BRIDGE: Final = 7
 _NUD_PERMANENT: Final = 0x80
 _DISCARD_PORT: Final = 9
-_NETLINK_SECONDS: Final = 5.0
 
 
 def accept_replies(vips: Collection[str], version: int, netns: str | None = None) -> bool:
@@ -114,12 +112,9 @@ def set_hairpin(containers: Collection[str]) -> frozenset[str]:
     if not wanted:
         return frozenset()
     try:
-        with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, socket.NETLINK_ROUTE) as kernel:
-            kernel.settimeout(_NETLINK_SECONDS)
-            ports = _bridge_ports(kernel)
-            mode = attribute(_IFLA_PROTINFO | NESTED, attribute(_IFLA_BRPORT_MODE, b"\1"))
-            for port in {ports[address] for address in wanted & ports.keys()}:
-                _ask(kernel, _SET_LINK, ACKNOWLEDGE, _LINK.pack(_AF_BRIDGE, 0, port, 0, 0) + mode)
+        ports = _bridge_ports()
+        for port in {ports[address] for address in wanted & ports.keys()}:
+            _set_hairpin(port)
     except OSError as error:
         reason = f"a container cannot reach itself through its VIP: hairpin mode cannot be set ({error.strerror or error})"
         raise HostSetupError(STEP, reason, "run as root, or with CAP_NET_ADMIN") from error
@@ -130,35 +125,31 @@ def set_hairpin(containers: Collection[str]) -> frozenset[str]:
     return unknown
 
 
-def _bridge_ports(kernel: socket.socket) -> dict[str, int]:
+def _set_hairpin(port: int) -> None:
+    mode = attribute(_IFLA_PROTINFO | NESTED, attribute(_IFLA_BRPORT_MODE, b"\1"))
+    try:
+        request(_SET_LINK, ACKNOWLEDGE, _LINK.pack(_AF_BRIDGE, 0, port, 0, 0) + mode)
+    except OSError as error:
+        if error.errno != ENODEV:  # a container may end at any time
+            raise
+
+
+def _bridge_ports() -> dict[str, int]:
     """The index of the bridge port behind which each neighbour is."""
     learnt = {
         (_INDEX.unpack(about[_NDA_MASTER])[0], about[_NDA_LLADDR]): port
-        for port, state, about in _neighbours(kernel, _AF_BRIDGE)
+        for port, state, about in _neighbours(_AF_BRIDGE)
         if _NDA_MASTER in about and not state & _NUD_PERMANENT
     }
     return {
         format_address(about[_NDA_DST]): learnt[device, about[_NDA_LLADDR]]
         for family in (IPV4, IPV6)
-        for device, _, about in _neighbours(kernel, family)
+        for device, _, about in _neighbours(family)
         if (device, about.get(_NDA_LLADDR)) in learnt
     }
 
 
-def _neighbours(kernel: socket.socket, family: int) -> Iterator[tuple[int, int, dict[int, bytes]]]:
-    for payload in _ask(kernel, _GET_NEIGHBOURS, DUMP, _NEIGHBOUR.pack(family, 0, 0, 0, 0)):
+def _neighbours(family: int) -> Iterator[tuple[int, int, dict[int, bytes]]]:
+    for payload in request(_GET_NEIGHBOURS, DUMP, _NEIGHBOUR.pack(family, 0, 0, 0, 0)):
         _, device, state, _, _ = _NEIGHBOUR.unpack_from(payload)
         yield device, state, attributes(payload, _NEIGHBOUR.size)
-
-
-def _ask(kernel: socket.socket, kind: int, flags: int, body: bytes) -> list[bytes]:
-    kernel.send(_HEADER.pack(_HEADER.size + len(body), kind, _REQUEST | flags, 0, 0) + body)
-    payloads: list[bytes] = []
-    while True:
-        for answer, payload in messages(kernel.recv(1 << 16)):
-            if answer not in {DONE, ERROR}:
-                payloads.append(payload)
-            elif (code := errno_of(payload)) not in {0, ENODEV}:  # a container may end at any time
-                raise OSError(code, os.strerror(code))
-            else:
-                return payloads

@@ -8,9 +8,10 @@ import struct
 import pytest
 
 from pyminuteman.addresses import IPV4, IPV6
-from pyminuteman.host import nfnetlink
+from pyminuteman.host import netlink, nfnetlink
 from pyminuteman.host.iptables_rules import parse_saved
-from pyminuteman.host.nfnetlink import NESTED, Flow, attribute
+from pyminuteman.host.netlink import NESTED, attribute
+from pyminuteman.host.nfnetlink import Flow
 from pyminuteman.host.second_chance import rules
 from pyminuteman.host.second_chance.nudge import Nudge, packet_of
 from pyminuteman.host.second_chance.packets import Attempt, attempt_of, is_icmp
@@ -79,7 +80,7 @@ def test_a_listed_flow_is_deleted_by_its_tuple_and_its_id(client, server) -> Non
     listed = entry(client, (server[0], 53), server, 0b1010)
     flow = nfnetlink.flow_of(listed)
     assert flow[:5] == (17, client, (server[0], 53), server, True)
-    ((kind, payload),) = nfnetlink.messages(nfnetlink.delete_flow(flow))
+    ((kind, payload),) = netlink.messages(nfnetlink.delete_flow(flow))
     assert (kind, payload[0]) == (0x102, IPV6 if ":" in client[0] else IPV4)
     assert nfnetlink.attributes_of_message(payload) == {1: listed[1], 12: b"abcd"}
     assert nfnetlink.flow_of({1: listed[1]}) is None
@@ -91,9 +92,9 @@ def test_no_request_can_flush_the_whole_table() -> None:
 
 
 def test_a_listing_asks_for_unanswered_entries_only_if_told_to() -> None:
-    asked = [next(nfnetlink.messages(nfnetlink.list_flows(IPV4, 6, unanswered=one)))[1] for one in (False, True)]
+    asked = [next(netlink.messages(nfnetlink.list_flows(IPV4, 6, unanswered=one)))[1] for one in (False, True)]
     assert [set(nfnetlink.attributes_of_message(payload)) for payload in asked] == [{1, 25}, {1, 3, 25, 26}]
-    assert nfnetlink.errno_of(struct.pack("=i", -2)) == 2
+    assert netlink.errno_of(struct.pack("=i", -2)) == 2
 
 
 SERVICES = {("11.0.0.1", 80), ("fd01::1", 80)}

@@ -13,9 +13,10 @@ from errno import ENOBUFS
 from typing import Final, NamedTuple
 
 from pyminuteman.host import nfnetlink
-from pyminuteman.host.conntrack import DATAGRAM_MAX_BYTES, ask, open_netfilter
+from pyminuteman.host.conntrack import open_netfilter
 from pyminuteman.host.errors import HostSetupError
-from pyminuteman.host.nfnetlink import ACKNOWLEDGE, LOG, QUEUE, attribute
+from pyminuteman.host.netlink import ACKNOWLEDGE, DATAGRAM_MAX_BYTES, ask, attribute, messages
+from pyminuteman.host.nfnetlink import LOG, QUEUE
 from pyminuteman.host.second_chance.carriers import Carriers
 from pyminuteman.host.second_chance.packets import COPY_BYTES, Attempt, attempt_of, is_icmp
 from pyminuteman.host.second_chance.rules import SLOTS, STEP, queue_number
@@ -88,7 +89,7 @@ class Listener:
                     raise
                 self.overflows += 1
                 continue
-            failures += [_failure(kind, payload) for kind, payload in nfnetlink.messages(datagram) if kind in {QUEUE, LOG}]
+            failures += [_failure(kind, payload) for kind, payload in messages(datagram) if kind in {QUEUE, LOG}]
         return [failure for failure in failures if not self._replace_carrier(failure)]
 
     def decide(self, packet: bytes, *, passes: bool) -> None:

@@ -17,16 +17,14 @@ from typing import Final, NamedTuple
 
 from pyminuteman.addresses import Endpoint, format_address, parse_address
 from pyminuteman.host import nfnetlink, tools
-from pyminuteman.host.nfnetlink import NESTED, attribute, attributes
+from pyminuteman.host.netlink import ACKNOWLEDGE, DUMP, NESTED, NETFILTER, attribute, attributes, request
 from pyminuteman.host.trace import iptables_save, nft_listing
 from pyminuteman.host.trace.legs import LOOPBACK
 from pyminuteman.host.trace.rules import Table
 
-_ROUTE, _NETFILTER = 0, 12
 _GET_ADDRESS, _GET_ROUTE, _GET_FLOW = 22, 26, nfnetlink.CONNTRACK | 1
 _DESTINATION, _DEVICE, _SOURCE = 1, 4, 7
 _LOCAL_ROUTE: Final = 2
-_TIMEOUT_SECONDS: Final = 5.0
 
 
 class Route(NamedTuple):
@@ -36,26 +34,12 @@ class Route(NamedTuple):
     source: str
 
 
-def _ask(protocol: int, kind: int, body: bytes, flags: int = nfnetlink.ACKNOWLEDGE) -> list[bytes]:
-    answers: list[bytes] = []
-    with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, protocol) as netlink:
-        netlink.settimeout(_TIMEOUT_SECONDS)
-        netlink.send(struct.pack("=IHHII", 16 + len(body), kind, 1 | flags, 0, 0) + body)
-        while True:
-            for answer, payload in nfnetlink.messages(netlink.recv(65536)):
-                if answer not in {nfnetlink.ERROR, nfnetlink.DONE}:
-                    answers.append(payload)
-                elif errno := nfnetlink.errno_of(payload):
-                    raise OSError(errno, os.strerror(errno))
-                else:
-                    return answers
-
-
 def route_to(address: str) -> Route | None:
     """What ``ip route get`` shows; None if there is no route, or only one that discards."""
     family, packed = parse_address(address)
+    question = struct.pack("BB10x", family, 8 * len(packed)) + attribute(_DESTINATION, packed)
     try:
-        (answer,) = _ask(_ROUTE, _GET_ROUTE, struct.pack("BB10x", family, 8 * len(packed)) + attribute(_DESTINATION, packed))
+        (answer,) = request(_GET_ROUTE, ACKNOWLEDGE, question)
         found = attributes(answer, 12)
         index = int.from_bytes(found[_DEVICE], sys.byteorder)
         device = LOOPBACK if answer[7] == _LOCAL_ROUTE else socket.if_indextoname(index)
@@ -67,7 +51,7 @@ def route_to(address: str) -> Route | None:
 def networks() -> list[tuple[str, IPv4Interface | IPv6Interface]]:
     """Each device with its addresses that are in a network with others. So VIPs are left out."""
     found = []
-    for answer in _ask(_ROUTE, _GET_ADDRESS, bytes(8), nfnetlink.DUMP):
+    for answer in request(_GET_ADDRESS, DUMP, bytes(8)):
         family, length, _, scope, index = struct.unpack_from("=BBBBI", answer)
         packed = attributes(answer, 8).get(1, b"")
         if family in {socket.AF_INET, socket.AF_INET6} and scope == 0 and length < 8 * len(packed):
@@ -87,7 +71,7 @@ def translated_port(protocol: int, client: Endpoint, target: Endpoint) -> int | 
     ports = attribute(1, bytes((protocol,))) + attribute(2, client.port.to_bytes(2)) + attribute(3, target.port.to_bytes(2))
     original = attribute(1 | NESTED, attribute(1 | NESTED, addresses) + attribute(2 | NESTED, ports))
     try:
-        (answer,) = _ask(_NETFILTER, _GET_FLOW, struct.pack("B3x", family) + original)
+        (answer,) = request(_GET_FLOW, ACKNOWLEDGE, struct.pack("B3x", family) + original, protocol=NETFILTER)
     except OSError:
         return None
     reply = attributes(nfnetlink.attributes_of_message(answer)[2])
@@ -125,6 +109,6 @@ def firewall(version: int) -> tuple[list[Table], list[str]]:
 def _has_nftables() -> bool:
     """Whether there is any table (NFT_MSG_GETTABLE). If there is none, two programs need not be started."""
     try:
-        return bool(_ask(_NETFILTER, 10 << 8 | 1, bytes(4), nfnetlink.DUMP))
+        return bool(request(10 << 8 | 1, DUMP, bytes(4), protocol=NETFILTER))
     except OSError as error:
         return isinstance(error, PermissionError)  # the programs then report it
