@@ -29,18 +29,18 @@ from pyminuteman.strings import abbreviate, counted
     "--out",
     "out_only",
     is_flag=True,
-    help="Show only the backends that take no new connections, which are those that are held or out.",
+    help="Show only the backends that take no new connections, which are those that are quiesced or out.",
 )
 @socket_option
 @output("table", "json")
 def backends_command(*, vip: str | None, out_only: bool, path: Path, form: str) -> None:
-    """List the backends of all VIPs or of one VIP, and show why a backend is held or out.
+    """List the backends of all VIPs or of one VIP, and show why a backend is quiesced or out.
 
     Name a VIP as tcp://198.18.0.1:80, as 198.18.0.1:80, or by its name.
 
-    A backend that is "in" takes new connections. One that is "held" stays in the kernel with weight 0, so it keeps its open
-    connections and gets no new ones. One that is "out" is not in the kernel. Connections are counted on this host only, and
-    shown as active+inactive.
+    A backend that is "in" takes new connections. One that is "quiesced" stays in the kernel with weight 0, so it keeps its open
+    connections and gets no new ones; -o json calls this state "held". One that is "out" is not in the kernel. Connections are
+    counted on this host only, and shown as active+inactive.
     """
 
     def view(answer: Any) -> tuple[dict[str, Any], list[str]]:
@@ -119,7 +119,13 @@ def _backend_row(backend: Plain, now: datetime) -> tuple[str, ...]:
     connections = backend["connections"]
     open_ = "" if connections is None else f"{connections['active']}+{connections['inactive']} connections"
     place = format_endpoint(backend["address"], backend["port"])
-    return f"-> {place}", backend["node"] or backend["agent"] or "-", backend["state"], weight, open_, why_out(backend, now)
+    return f"-> {place}", backend["node"] or backend["agent"] or "-", state_word(backend), weight, open_, why_out(backend, now)
+
+
+def state_word(backend: Plain) -> str:
+    """A backend's state for people, to whom "held" means a change that waits for confirmation."""
+    state: str = backend["state"]
+    return "quiesced" if state == "held" else state
 
 
 def why_out(backend: Plain, now: datetime) -> str:

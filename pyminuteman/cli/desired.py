@@ -1,6 +1,6 @@
 """Conversion of services and destinations to and from plain data (JSON, TOML). Pure.
 
-The format (docs/desired-state.md, desired.schema.json) covers everything the kernel can hold, and :func:`to_plain`
+The format (docs/without-a-daemon.md, desired.schema.json) covers everything the kernel can hold, and :func:`to_plain`
 round-trips through :func:`from_plain`. ``statistics`` and ``kernel`` are ignored on input.
 """
 

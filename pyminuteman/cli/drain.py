@@ -14,7 +14,7 @@ from pyminuteman.addresses import format_endpoint, parse_endpoint
 from pyminuteman.api.client import DaemonClient
 from pyminuteman.cli import completion, exit_codes
 from pyminuteman.cli.application import Application, pass_application
-from pyminuteman.cli.backends import names_of, normalize_vip
+from pyminuteman.cli.backends import names_of, normalize_vip, state_word
 from pyminuteman.cli.daemon_api import ask, socket_option
 from pyminuteman.cli.drains.list import list_command
 from pyminuteman.cli.drains.waiting import run_and_undrain, wait_until_unused
@@ -216,7 +216,7 @@ def _lines(change: _Change) -> list[str]:
             if other["state"] == "in" and (vip["vip"], other["address"], other["port"]) not in concerned
         ]
         last = "" if others or row["state"] != "in" else _LAST
-        lines.append(f"{vip['vip']} -> {format_endpoint(row['address'], row['port'])} ({row['state']}){last}")
+        lines.append(f"{vip['vip']} -> {format_endpoint(row['address'], row['port'])} ({state_word(row)}){last}")
     return lines
 
 

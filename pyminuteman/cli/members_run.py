@@ -205,7 +205,7 @@ class NodeProgram:
         except MinutemanError as error:
             err(f"minuteman: {error}; keeping the previous keys")
             return
-        err(f"minuteman: holding the keys {', '.join(key.hex() for key in keyring.key_ids)}; the first seals")
+        err(f"minuteman: now has the keys {', '.join(key.hex() for key in keyring.key_ids)}; the first seals")
         for key in kept:
             err(f"minuteman: {key.hex()} is not in the file, but is kept while other nodes use it: read the file again later")
 

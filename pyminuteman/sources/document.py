@@ -6,7 +6,7 @@
    with the error so that the VIP is not removed.
 4. Only a document in a file of this host may name a program as a check. Others come from the network, or from labels.
 
-Key names match those of desired IPVS tables (docs/desired-state.md).
+Key names match those of desired IPVS tables (docs/without-a-daemon.md).
 """
 
 from __future__ import annotations

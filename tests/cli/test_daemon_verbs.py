@@ -116,6 +116,7 @@ def test_why_a_backend_is_out(verb: Any, running: Running) -> None:
     assert one.endswith("(disk)")
     assert re.search(r"its check failed \d+d ago: refused", two)
     assert "weight 7 set by ann " in two
+    assert "  quiesced  " in two
     assert "  out  " in three
     assert any(line.startswith("refused: tcp://169.254.169.254:80, from web at two: ") for line in said)
 
@@ -137,7 +138,7 @@ def test_backends_of_one_vip_and_only_those_that_are_out(verb: Any) -> None:
 
 def test_vips_and_members(verb: Any, cli: Console, running: Running) -> None:
     said = verb("vips", "list").stdout.splitlines()
-    assert said[0].split() == ["VIP", "IN", "HELD", "OUT", "ADDRESSES", "SOURCES"]
+    assert said[0].split() == ["VIP", "IN", "QUIESCED", "OUT", "ADDRESSES", "SOURCES"]
     assert next(line for line in said if line.startswith("tcp://11.0.0.1:80 ")).split()[1:] == [
         "1",
         "1",
@@ -186,7 +187,7 @@ def test_control_characters_in_names_do_not_reach_the_terminal(verb: Any, runnin
 def test_draining_a_node_asks_and_shows_its_backends(verb: Any, cli: Console, running: Running) -> None:
     refused = verb("drain", "node", "two", "--reason", "disk", expect=2)
     assert "drain node two with 2 backends?" in refused.stderr
-    assert "tcp://11.0.0.1:80 -> 10.0.0.2:8080 (" in refused.stderr
+    assert "tcp://11.0.0.1:80 -> 10.0.0.2:8080 (quiesced)" in refused.stderr
     assert running.double.done == []
     cli.interactive = True
     assert "not confirmed" in verb("drain", "node", "two", stdin="n\n", expect=2).stderr

@@ -144,7 +144,7 @@ def test_keys_status_shows_who_uses_and_lacks_each_key(keys: Any, cli: Console, 
         ["two", "alive", str(OLD), str(NEW)],
     ]
     assert f"{NEW}: used by 1 node; lacked by three (down)\n" in said.stderr
-    assert f"{OLD}: used by 2 nodes, held by all\n" in said.stderr
+    assert f"{OLD}: used by 2 nodes; all nodes have it\n" in said.stderr
     rows = json.loads(keys("status", "-o", "json").stdout)["nodes"]
     assert rows[1]["uses"] == str(OLD)
     assert rows[0]["holds"] == [str(NEW), str(OLD)]
@@ -185,7 +185,7 @@ def test_a_rotation_of_the_whole_cluster(keys: Any, cluster: Cluster) -> None:
     assert new != OLD
     assert cluster.all_hold([new])
     assert said == (
-        f"3 nodes can be reached, with {cluster.file}\nall hold {new}\nall use {new}\nall hold only {new}\n"
+        f"3 nodes can be reached, with {cluster.file}\nall have {new}\nall use {new}\nall have only {new}\n"
     )  # fmt: skip
     assert new.text not in cluster.log, "a key is no argument"
     steps = [line.split()[2:4] for line in cluster.log.splitlines() if " keys " in line]

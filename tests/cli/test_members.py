@@ -170,7 +170,7 @@ def test_keys_are_read_again_and_rotated(start: Start, tmp_path: Path) -> None:
     change([old, new])
     change([new, old])
     change([new])
-    wait_talk(one, f"holding the keys {new}; the first seals")
+    wait_talk(one, f"now has the keys {new}; the first seals")
     newer = Key.generate()
     change([new, newer])
     change_one(one, [newer])  # too early: the other one still seals with the key that is gone from the file

@@ -9,7 +9,11 @@ const TEXT_MAX = 500; // as page.py has it
 const UNSEEN = /[\u0000-\u0008\u000b-\u001f\u007f-\u009f\u200e\u200f\u2028-\u202e\u2066-\u2069\ufeff]/g;
 
 // What page.json says, which the page that the server rendered goes by as well.
-export const { shapes: SHAPES, events: EVENTS, columns: COLUMNS, meant: MEANT } = JSON.parse(document.body.dataset.look);
+const look = JSON.parse(document.body.dataset.look);
+export const { shapes: SHAPES, events: EVENTS, columns: COLUMNS, meant: MEANT } = look;
+
+// A backend's state for people, to whom "held" means a change that waits for confirmation.
+export const backendWord = (state) => (Object.hasOwn(look.backend_words, state) ? look.backend_words[state] : state);
 
 export function shown(value) {
   let text = String(value ?? "");

@@ -1,6 +1,6 @@
 // Tables, as page.json describes them: the same columns as in the page that the server rendered, and some that only scripts can fill.
 
-import { MEANT, h, keyed, mark, set, setText } from "./dom.js";
+import { MEANT, backendWord, h, keyed, mark, set, setText } from "./dom.js";
 import { when } from "./format.js";
 import { fragment } from "./links.js";
 
@@ -10,7 +10,7 @@ const node = (name) => (name ? h("a", { href: fragment("node", name) }, name) : 
 // What a column has as its "as": from the value, and the row that it is of.
 const FORMS = {
   mark: (word) => mark(word),
-  state: (word, row) => mark(MEANT.includes(row.cause) ? "drained" : word, word),
+  state: (word, row) => mark(MEANT.includes(row.cause) ? "drained" : word, backendWord(word)),
   time: (moment) => (moment ? time(moment) : "-"),
   node,
   member: (name, row) =>

@@ -1,7 +1,7 @@
 // The VIPs with their backends: a line each, that opens to a table. Lines and rows are in an order that does not change while one looks;
 // a table is made when it is opened, and curves are drawn where they are seen, so that thousands of backends cost what is on the screen.
 
-import { COLUMNS, h, keyed, mark, set, setMark, setNote, setText, takeOver, tools } from "./dom.js";
+import { COLUMNS, backendWord, h, keyed, mark, set, setMark, setNote, setText, takeOver, tools } from "./dom.js";
 import { bytes, count, natural, plural } from "./format.js";
 import { fragment } from "./links.js";
 import { ROWS_FIRST, worstFirst } from "./members.js";
@@ -121,7 +121,7 @@ class Line {
     const said = vip.failed_open.length
       ? `no backend works, so failing ones stay in use: ${vip.failed_open.join(", ")}`
       : first
-        ? `${addressOf(first)} ${first.state}: ${reason(first)}`
+        ? `${addressOf(first)} ${backendWord(first.state)}: ${reason(first)}`
         : "";
     set(this.why, "class", vip.failed_open.length ? "why always" : "why"); // else the open table says it
     setText(this.why, troubled.length > 1 && !vip.failed_open.length ? `${said}, and ${troubled.length - 1} more` : said);
@@ -164,7 +164,7 @@ export class VIPs {
     const options = [
       ["", "All states"],
       ["in", "In use"],
-      ["held", "Held at weight 0"],
+      ["held", "Quiesced (weight 0)"],
       ["out", "Out"],
     ];
     this.state = h(

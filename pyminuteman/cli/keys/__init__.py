@@ -12,7 +12,7 @@ import click
 from pyminuteman.cli.groups import LazyGroup
 
 VERBS: Final = {
-    "status": ("pyminuteman.cli.keys.status", "Show which keys each node uses and holds."),
+    "status": ("pyminuteman.cli.keys.status", "Show which keys each node has, and which one it uses."),
     "rotate": ("pyminuteman.cli.keys.rotate", "Change the key of the whole cluster over ssh."),
     "generate": ("pyminuteman.cli.keys.files", "Create a key file."),
     "list": ("pyminuteman.cli.keys.files", "List the ids of the keys in a file."),

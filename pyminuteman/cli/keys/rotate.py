@@ -62,10 +62,10 @@ class _Step(NamedTuple):
     """Whether a node has completed it, given the new key's id."""
 
 
-_HOLD: Final = _Step("hold", lambda node, key: key in node.keys)
+_ADD: Final = _Step("have", lambda node, key: key in node.keys)
 _USE: Final = _Step("use", lambda node, key: node.uses == key)
-_REMOVE: Final = _Step("hold only", lambda node, key: node.keys == (key,))
-_STEPS: Final = (_HOLD, _USE, _REMOVE)
+_REMOVE: Final = _Step("have only", lambda node, key: node.keys == (key,))
+_STEPS: Final = (_ADD, _USE, _REMOVE)
 
 
 @click.command(
@@ -243,7 +243,7 @@ class _Rotation:
             return ""
         # Without --force, nodes refuse to cut off those left out. Earlier releases have neither the check nor the option.
         forced = ["--force"] if self.without else []
-        if step is _HOLD:
+        if step is _ADD:
             failed = self._command(node, "keys", "add", self.file, "--stdin", stdin=format_key_file([entry]))
         elif step is _USE:
             failed = self._command(node, "keys", "use", self.file, str(entry.key), *forced)

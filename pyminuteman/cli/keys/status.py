@@ -1,4 +1,4 @@
-"""``minuteman keys status``: which node uses and holds which key."""
+"""``minuteman keys status``: which node has and uses which key."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def status_command(*, path: Path, form: str) -> None:
         ]
         out(json.dumps({"version": 1, "nodes": rows}, indent=2))
         return
-    rows_ = [("NODE", "STATUS", "USES", "HOLDS AS WELL")]
+    rows_ = [("NODE", "STATUS", "USES", "ALSO HAS")]
     rows_ += [
         (node.label + ("*" if node.is_local else ""), node.status, node.uses or "-", " ".join(node.keys[1:])) for node in nodes
     ]
@@ -55,5 +55,5 @@ def _summary(nodes: Sequence[Holder]) -> Iterator[str]:
     for key in keys:
         lacking = [str(node) for node in nodes if key not in node.keys]
         yield f"{key}: used by {counted(sum(node.uses == key for node in nodes), 'node')}" + (
-            f"; lacked by {', '.join(lacking)}" if lacking else ", held by all"
+            f"; lacked by {', '.join(lacking)}" if lacking else "; all nodes have it"
         )

@@ -22,7 +22,7 @@ from pyminuteman.vips.shown import value_text
 @output("table", "wide", "json")
 @pass_application
 def list_command(application: Application, *, path: Path, form: str) -> None:
-    """List the daemon's VIPs, how many of their backends are in, held and out, and which sources define them.
+    """List the daemon's VIPs, how many of their backends are in, quiesced and out, and which sources define them.
 
     -o wide also shows the nodes that publish each VIP, and all its settings. To see each backend and why it is out, use
     'minuteman backends'.
@@ -37,7 +37,7 @@ def list_command(application: Application, *, path: Path, form: str) -> None:
 def vip_lines(backends: Plain, *, wide: bool) -> Iterator[str]:
     """A line per VIP. ``wide`` adds the claiming nodes and the settings."""
     rows: list[Sequence[object]] = [
-        ("VIP", "IN", "HELD", "OUT", "ADDRESSES", "SOURCES", *(("SCHEDULER", "CLAIMED BY") if wide else ()))
+        ("VIP", "IN", "QUIESCED", "OUT", "ADDRESSES", "SOURCES", *(("SCHEDULER", "CLAIMED BY") if wide else ()))
     ]
     for vip in backends["vips"]:
         states = [backend["state"] for backend in vip["backends"]]

@@ -485,6 +485,7 @@ def test_a_named_vip_shows_its_addresses_and_standing_by_is_no_warning(page: Bro
     for backend, cause in zip(vip["backends"], ("far", "backup", "unhealthy"), strict=False):
         backend |= {"state": "held", "cause": cause}
     marks = "return ['drained', 'held'].map(word => document.querySelectorAll(`.vip td .is-${word}`).length)"
+    words = "return [...document.querySelectorAll('.vip td :is(.is-drained, .is-held)')].map(n => n.textContent)"
     for has_scripts in (False, True):
         page.scripts(allowed=has_scripts)
         serve(cluster)
@@ -493,6 +494,7 @@ def test_a_named_vip_shows_its_addresses_and_standing_by_is_no_warning(page: Bro
             live(page)
         assert "tcp://198.19.0.7:443, tcp://[fd01:c::7]:443" in page.text("#vips")
         page.until("the marks", lambda: page.run(marks) == [2, 1])
+        assert page.run(words) == ["quiesced"] * 3
 
 
 def test_a_full_dns_name_is_shown_and_found(page: Browser, serve: Serve) -> None:

@@ -73,9 +73,9 @@ def test_the_page_shows_what_the_cluster_does() -> None:
             assert page.text(".vip summary .name") == "tcp://198.18.0.1:80"
             page.until("rates", lambda: float(page.text(".top .rate").removesuffix(" conn/s")) > 10, SECONDS)
         with demo.paused():  # n2 is drained
-            shows(page, ROWS, "10.61.0.3:8000", "0 of 1", "held", "new disk")
+            shows(page, ROWS, "10.61.0.3:8000", "0 of 1", "quiesced", "new disk")
         with demo.paused():  # the task of n1 is dead
-            shows(page, ROWS, "10.61.0.2:8000", "0 of 1", "held", "it fails its health check")
+            shows(page, ROWS, "10.61.0.2:8000", "0 of 1", "quiesced", "it fails its health check")
         with demo.paused():  # n3 is dead
             shows(page, ROWS, "10.61.0.4:8000", "0 of 1", "out", "its host is out of reach")
             shows(page, LABELS, "n3, down")

@@ -180,6 +180,7 @@ def test_the_page_explains_why_a_backend_is_out() -> None:
         "[fd01::5]:8080": "",
     }
     assert read.row("10.0.0.7:8080")[-3] == "-"
+    assert "quiesced" in read.row("10.0.0.7:8080")
     checks = [read.row(place)[5] for place in ("10.0.0.5:8080", "10.0.0.8:8080", "[fd01::5]:8080")]
     assert checks == ["failed 09:30:00", "failed on node-2", "passed 11-25 09:30:00"]
 
