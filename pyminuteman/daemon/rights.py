@@ -5,7 +5,7 @@ from __future__ import annotations
 from pyminuteman.capabilities import Capability
 from pyminuteman.config.settings import Configuration
 from pyminuteman.daemon.privileges import needed
-from pyminuteman.host.firewall import takes_raw_sockets
+from pyminuteman.host.filter.firewall import takes_raw_sockets
 from pyminuteman.host.rights import first_free_port
 
 

@@ -7,9 +7,9 @@ from collections.abc import Iterable
 from typing import Final
 
 from pyminuteman.host.errors import HostSetupError
-from pyminuteman.host.filtering import Listed, Parts
+from pyminuteman.host.filter.firewall import IPTablesEngine, NftEngine, engines_with_rules
+from pyminuteman.host.filter.sets import Listed, Parts
 from pyminuteman.host.findings import Finding, Severity
-from pyminuteman.host.firewall import IPTablesEngine, NftEngine, engines_with_rules
 from pyminuteman.host.namespaces import in_namespace
 from pyminuteman.host.sysctls import read_sysctl
 from pyminuteman.host.tools import find

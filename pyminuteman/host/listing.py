@@ -14,9 +14,9 @@ from functools import partial
 
 from pyminuteman.host.adoptions import Adoptions
 from pyminuteman.host.announcements import VIPAddresses
-from pyminuteman.host.filtering import NOTHING, Listed, Port
-from pyminuteman.host.firewall import VIPFirewall
-from pyminuteman.host.firewall_step import read_table
+from pyminuteman.host.filter.firewall import VIPFirewall
+from pyminuteman.host.filter.sets import NOTHING, Listed, Port
+from pyminuteman.host.filter.step import read_table
 from pyminuteman.host.links import Announce
 from pyminuteman.host.options import HostSettings
 from pyminuteman.ipvs import ServiceKey

@@ -5,10 +5,10 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 from typing import Final, Literal
 
-from pyminuteman.host.filtering import Parts
+from pyminuteman.host.filter.sets import EngineName as EngineName
+from pyminuteman.host.filter.sets import Parts
 from pyminuteman.plain.readers import setting, switch, text, word
 
-EngineName = Literal["auto", "nft", "iptables"]
 DEVICE: Final = "minuteman"
 """The default device name; the predecessors used it too, so their tools still find the device."""
 _DEVICE_NAME: Final = text(

@@ -23,17 +23,17 @@ from typing import Self
 
 from pyminuteman.addresses import Address
 from pyminuteman.arguments import check_list
-from pyminuteman.host import way_back
 from pyminuteman.host.adoptions import Adoptions
 from pyminuteman.host.announcements import VIPAddresses
-from pyminuteman.host.clamp_rules import MODULES
 from pyminuteman.host.device import AnnouncementStep, DummyDevice
 from pyminuteman.host.errors import HostSetupError
-from pyminuteman.host.filtering import Listed
+from pyminuteman.host.filter import containers
+from pyminuteman.host.filter.clamp import MODULES
+from pyminuteman.host.filter.firewall import EngineName, VIPFirewall
+from pyminuteman.host.filter.sets import Listed
+from pyminuteman.host.filter.step import FirewallStep, masquerade_finding
 from pyminuteman.host.findings import Finding
 from pyminuteman.host.findings import StepStatus as StepStatus  # its old place
-from pyminuteman.host.firewall import EngineName, VIPFirewall
-from pyminuteman.host.firewall_step import FirewallStep, masquerade_finding
 from pyminuteman.host.journal import Journal
 from pyminuteman.host.kernel_modules import IPVSStep
 from pyminuteman.host.links import Announce, Links
@@ -194,8 +194,8 @@ class HostSetup:
             self._cache = _Cache()
             undone, failed = undo_steps(self.steps())
             try:
-                if self.settings.parts.masquerade and sum(way_back.accept_replies((), one, self.netns) for one in (4, 6)):
-                    undone.append(way_back.STEP)
+                if self.settings.parts.masquerade and sum(containers.accept_replies((), one, self.netns) for one in (4, 6)):
+                    undone.append(containers.STEP)
             except HostSetupError as error:
                 failed.append(str(error))
             if failed:

@@ -11,7 +11,7 @@ import trio
 import trio.testing
 
 from pyminuteman.controller.kernel.rules_keeper import RulesKeeper
-from pyminuteman.host.ruleset_watch import RulesetWatch
+from pyminuteman.host.filter.watch import RulesetWatch
 from tests.support.host_namespaces import Inside, greeting, own_namespace
 from tests.support.tools import tool
 

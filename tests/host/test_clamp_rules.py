@@ -6,8 +6,8 @@ from dataclasses import replace
 
 import pytest
 
-from pyminuteman.host import clamp_rules, iptables_rules
-from pyminuteman.host.filtering import NOTHING, Listed, Parts, Port
+from pyminuteman.host.filter import clamp, iptables_rules
+from pyminuteman.host.filter.sets import NOTHING, Listed, Parts, Port
 from tests.host.test_iptables_rules import OTHERS, carried_out
 
 THEIRS = {"mangle": {"POSTROUTING": ["-j MARK --set-mark 1"]}}
@@ -18,19 +18,19 @@ WANTED = Listed(frozenset({"11.0.0.1"}), shared=frozenset({WEB, DNS}), marks=fro
 @pytest.mark.parametrize("all_but", [None, frozenset({"12.0.0.1"})])
 def test_the_clamp_is_installed_once_and_removed_cleanly(all_but: frozenset[str] | None) -> None:
     content = replace(WANTED, all_but=all_but)
-    saved = carried_out(THEIRS, clamp_rules.install(4, content, THEIRS))
-    assert carried_out(saved, clamp_rules.install(4, content, saved)) == saved
-    assert [clamp_rules.is_whole(4, saved, other) for other in (content, NOTHING)] == [True, False]
-    assert clamp_rules.addresses(saved) == {"11.0.0.1"}
-    assert carried_out(saved, clamp_rules.remove(saved)) == THEIRS
-    assert clamp_rules.remove(THEIRS) == ""
+    saved = carried_out(THEIRS, clamp.install(4, content, THEIRS))
+    assert carried_out(saved, clamp.install(4, content, saved)) == saved
+    assert [clamp.is_whole(4, saved, other) for other in (content, NOTHING)] == [True, False]
+    assert clamp.addresses(saved) == {"11.0.0.1"}
+    assert carried_out(saved, clamp.remove(saved)) == THEIRS
+    assert clamp.remove(THEIRS) == ""
 
 
 def test_updates_of_the_clamp_equal_a_fresh_install() -> None:
     before = Listed(frozenset({"11.0.0.2"}))
-    saved = carried_out(THEIRS, clamp_rules.install(4, before, THEIRS))
-    assert clamp_rules.is_whole(4, carried_out(saved, clamp_rules.update(4, WANTED, before)), WANTED)
-    add, remove = clamp_rules.probe()
+    saved = carried_out(THEIRS, clamp.install(4, before, THEIRS))
+    assert clamp.is_whole(4, carried_out(saved, clamp.update(4, WANTED, before)), WANTED)
+    add, remove = clamp.probe()
     assert carried_out(carried_out(THEIRS, add), remove) == THEIRS
 
 

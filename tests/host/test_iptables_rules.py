@@ -8,7 +8,7 @@ from itertools import product
 import pytest
 
 from pyminuteman.host import iptables_rules as rules
-from pyminuteman.host.filtering import NOTHING, Listed, Parts
+from pyminuteman.host.filter.sets import NOTHING, Listed, Parts
 from pyminuteman.ipvs import ServiceKey
 
 WANTED = Listed.of(["11.0.0.9"], [ServiceKey.tcp("11.0.0.1", 80), ServiceKey.sctp("11.0.0.1", 9), ServiceKey.udp("fd01::1", 0)])

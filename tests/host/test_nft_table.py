@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from pyminuteman.host import nft_table
-from pyminuteman.host.filtering import NOTHING, Listed, Parts, Port, family_of
+from pyminuteman.host.filter import nft_table
+from pyminuteman.host.filter.sets import NOTHING, Listed, Parts, Port, family_of
 from pyminuteman.ipvs import ServiceKey
 
 WANTED = Listed.of(

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from pyminuteman.host.filtering import Parts, Port
+from pyminuteman.host.filter.sets import Parts, Port
 from pyminuteman.host.options import HostSettings
 from pyminuteman.ipvs import ServiceKey
 

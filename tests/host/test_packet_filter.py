@@ -12,11 +12,11 @@ from collections.abc import Iterator
 
 import pytest
 
-from pyminuteman.host import nft_table
 from pyminuteman.host.errors import HostSetupError
-from pyminuteman.host.filtering import Listed, Parts
-from pyminuteman.host.firewall import Engine, IPTablesEngine, NftEngine, VIPFirewall, choose
-from pyminuteman.host.firewall_step import FirewallStep
+from pyminuteman.host.filter import nft_table
+from pyminuteman.host.filter.firewall import Engine, IPTablesEngine, NftEngine, VIPFirewall, choose
+from pyminuteman.host.filter.sets import Listed, Parts
+from pyminuteman.host.filter.step import FirewallStep
 from pyminuteman.host.journal import Journal
 from pyminuteman.ipvs import ServiceKey
 from tests.support import host_namespaces
@@ -258,7 +258,7 @@ def test_thousands_are_listed_in_one_transaction(firewall: VIPFirewall) -> None:
 
 def test_without_a_tool_that_works_the_error_says_why(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("pyminuteman.host.tools.find", lambda _name: None)
-    monkeypatch.setattr("pyminuteman.host.firewall.find", lambda _name: None)
+    monkeypatch.setattr("pyminuteman.host.filter.firewall.find", lambda _name: None)
     with pytest.raises(HostSetupError, match=r"(?s)there is no nft.*no iptables-restore.*apt-get install nftables"):
         choose("auto")
 

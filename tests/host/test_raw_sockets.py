@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from pyminuteman.host.firewall import EngineName, takes_raw_sockets
+from pyminuteman.host.filter.firewall import EngineName, takes_raw_sockets
 
 
 @pytest.mark.parametrize(
@@ -30,5 +30,7 @@ def test_raw_socket_need_follows_from_the_installed_tools(
         (tmp_path / program).touch()
         if link != program:
             (tmp_path / link).symlink_to(program)
-    monkeypatch.setattr("pyminuteman.host.firewall.find", lambda wanted: str(tmp_path / wanted) if wanted in programs else None)
+    monkeypatch.setattr(
+        "pyminuteman.host.filter.firewall.find", lambda wanted: str(tmp_path / wanted) if wanted in programs else None
+    )
     assert takes_raw_sockets(name) is expected

@@ -9,7 +9,7 @@ import pytest
 
 from pyminuteman.addresses import IPV4, IPV6
 from pyminuteman.host import netlink, nfnetlink
-from pyminuteman.host.iptables_rules import parse_saved
+from pyminuteman.host.filter.iptables_rules import parse_saved
 from pyminuteman.host.netlink import NESTED, attribute
 from pyminuteman.host.nfnetlink import Flow
 from pyminuteman.host.second_chance import rules

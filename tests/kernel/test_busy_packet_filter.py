@@ -16,7 +16,8 @@ import trio
 from pyminuteman.controller.kernel.ledger import Ledger
 from pyminuteman.controller.kernel.reconciler import Reconciler
 from pyminuteman.controller.options import ReconcilerOptions
-from pyminuteman.host import firewall, tools
+from pyminuteman.host import tools
+from pyminuteman.host.filter import firewall
 from pyminuteman.host.journal import Journal
 from pyminuteman.host.setup import HostSettings, HostSetup
 from pyminuteman.ipvs import IPVSTable

@@ -21,8 +21,8 @@ sys.path.insert(0, str(Path(__file__).parents[2]))  # benchmarks are no part of 
 from benchmarks.sources.docker_guest import HALVES, answer, connected
 from benchmarks.sources.docker_stage import LABELS, DockerStage, open_stage
 from benchmarks.sources.engine_restart import two_hosts
+from pyminuteman.host.filter.containers import accept_replies
 from pyminuteman.host.namespaces import in_namespace
-from pyminuteman.host.way_back import accept_replies
 from pyminuteman.testing.docker_engine import Dockerd, why_no_dockerd
 from pyminuteman.testing.pytest_kernel import require_guest
 from tests.conftest import ROOT

@@ -16,7 +16,7 @@ from typing import Any
 
 import pytest
 
-from pyminuteman.host import clamp_rules, firewall
+from pyminuteman.host.filter import clamp, firewall
 from pyminuteman.host.setup import HostSettings, HostSetup
 from pyminuteman.ipvs import Destination, IPVSTable, Scope, Service, ServiceKey
 from pyminuteman.testing.daemon_cluster import DaemonCluster
@@ -286,7 +286,7 @@ def test_without_the_clamps_module_all_else_works(monkeypatch: pytest.MonkeyPatc
     keys = [ServiceKey.tcp(VIPS[4], 80)]
     with HostSetup(HostSettings(masquerade="iptables")) as setup:
         with monkeypatch.context() as patch:
-            patch.setattr(clamp_rules, "_TARGET", "-j ABSENT")
+            patch.setattr(clamp, "_TARGET", "-j ABSENT")
             assert all(finding.ok for finding in setup.set_up())
             setup.after_ipvs([VIPS[4]], keys)
             assert all(step.ok for step in setup.status())

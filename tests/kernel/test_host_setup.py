@@ -18,8 +18,8 @@ from typing import Any
 import pytest
 
 from pyminuteman.host.errors import HostSetupError
-from pyminuteman.host.filtering import Parts
-from pyminuteman.host.firewall import IPTablesEngine, NftEngine, choose
+from pyminuteman.host.filter.firewall import IPTablesEngine, NftEngine, choose
+from pyminuteman.host.filter.sets import Parts
 from pyminuteman.host.journal import Journal
 from pyminuteman.host.setup import HostSettings, HostSetup
 from pyminuteman.host.sysctls import read_sysctl, write_sysctl
@@ -412,8 +412,8 @@ def test_a_step_that_fails_leaves_the_host_as_it_was(tmp_path: Path, monkeypatch
     def refuse(*_: object) -> None:
         raise HostSetupError("firewall", "no")
 
-    monkeypatch.setattr("pyminuteman.host.firewall.IPTablesEngine.install", refuse)
-    monkeypatch.setattr("pyminuteman.host.firewall.NftEngine.install", refuse)
+    monkeypatch.setattr("pyminuteman.host.filter.firewall.IPTablesEngine.install", refuse)
+    monkeypatch.setattr("pyminuteman.host.filter.firewall.NftEngine.install", refuse)
     with HostSetup(SETTINGS, journal=Journal(tmp_path)) as setup:
         with pytest.raises(HostSetupError, match="firewall: no"):
             setup.set_up()

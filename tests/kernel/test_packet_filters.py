@@ -15,7 +15,7 @@ from typing import Any
 
 import pytest
 
-from pyminuteman.host import firewall
+from pyminuteman.host.filter import firewall
 from pyminuteman.host.setup import HostSettings, HostSetup
 from pyminuteman.host.sysctls import write_sysctl
 from pyminuteman.ipvs import Destination, IPVSTable, Scope, Service

@@ -23,7 +23,7 @@ import pytest
 from pyminuteman.api.client import DaemonClient
 from pyminuteman.api.routes import _METRICS_SECONDS
 from pyminuteman.capabilities import Capability
-from pyminuteman.host import firewall
+from pyminuteman.host.filter import firewall
 from pyminuteman.host.findings import Severity
 from pyminuteman.host.second_chance.filter import check_second_chance, remove_leftovers
 from pyminuteman.host.second_chance.listener import Listener

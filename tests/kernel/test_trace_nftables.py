@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from pyminuteman.host.firewall import NftEngine
+from pyminuteman.host.filter.firewall import NftEngine
 from pyminuteman.host.setup import HostSettings
 from tests.support.balanced_host import CONTAINER, HOST
 from tests.support.traced_host import TracedHost, host_without_daemon

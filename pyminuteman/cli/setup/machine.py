@@ -12,8 +12,9 @@ from pathlib import Path
 from typing import Final
 
 from pyminuteman.cli.exit_codes import Stopped
-from pyminuteman.host import firewall, tools
+from pyminuteman.host import tools
 from pyminuteman.host.errors import HostSetupError
+from pyminuteman.host.filter import firewall
 from pyminuteman.vips.check_files import SERVICE_USER
 from pyminuteman.whole_file import write_whole
 

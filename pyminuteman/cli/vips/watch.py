@@ -36,7 +36,7 @@ from pyminuteman.health.monitor import Monitor, open_monitor
 from pyminuteman.health.options import SourceHealthConfig
 from pyminuteman.health.results import NOT_MADE
 from pyminuteman.health.targets import permitted
-from pyminuteman.host.found_rules import FoundRules
+from pyminuteman.host.filter.found import FoundRules
 from pyminuteman.ipvs import (
     ApplyError,
     ApplyReport,

@@ -17,7 +17,7 @@ import trio
 
 from pyminuteman.addresses import format_endpoint
 from pyminuteman.host.errors import HostSetupError
-from pyminuteman.host.filtering import RESET_MARK
+from pyminuteman.host.filter.sets import RESET_MARK
 from pyminuteman.host.namespaces import in_namespace
 from pyminuteman.ipvs import ServiceKey
 from pyminuteman.ipvs.connections import Connection

@@ -1,6 +1,6 @@
 """Puts our packet filter rules back soon after another program has removed or replaced them.
 
-1. At rest it only compares a cheap mark of the ruleset (:mod:`pyminuteman.host.ruleset_watch`). A change makes it look closely.
+1. At rest it only compares a cheap mark of the ruleset (:mod:`pyminuteman.host.filter.watch`). A change makes it look closely.
 2. The mark is taken before the look, so no change is missed. Our own repair therefore causes one more look, which finds nothing.
 3. If a program keeps removing the rules, that is reported once, and repairs slow down for as long as it lasts.
 """
@@ -17,7 +17,7 @@ from typing import Final, NoReturn
 import trio
 
 from pyminuteman.host.errors import HostSetupError
-from pyminuteman.host.ruleset_watch import RulesetWatch
+from pyminuteman.host.filter.watch import RulesetWatch
 from pyminuteman.sources.backoff import Backoff
 
 _POLL_SECONDS: Final = 0.5

@@ -1,4 +1,4 @@
-"""Keeps the way back open for the containers that this host reaches at their own address (:mod:`pyminuteman.host.way_back`).
+"""Keeps the way back open for the containers that this host reaches at their own address.
 
 1. A host without such backends is not touched.
 2. A VIP keeps its rule for as long as it is served, since removed backends still finish their connections.
@@ -15,9 +15,10 @@ import trio
 
 from pyminuteman.controller.kernel.reconciler import SecondChanceTask
 from pyminuteman.host.errors import HostSetupError
-from pyminuteman.host.filtering import family_of
+from pyminuteman.host.filter.containers import STEP, accept_replies
+from pyminuteman.host.filter.sets import family_of
 from pyminuteman.host.findings import StepStatus
-from pyminuteman.host.way_back import STEP, accept_replies, set_hairpin
+from pyminuteman.host.hairpin import set_hairpin
 from pyminuteman.ipvs import ServiceKey
 from pyminuteman.vips.desired import DesiredState
 from pyminuteman.vips.model import BackendKey, VIPKey

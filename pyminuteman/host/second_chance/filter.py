@@ -9,10 +9,10 @@ from contextlib import closing, suppress
 from pathlib import Path
 from typing import Final
 
-from pyminuteman.host import iptables_rules
 from pyminuteman.host.errors import HostSetupError
+from pyminuteman.host.filter import iptables_rules
+from pyminuteman.host.filter.firewall import VARIANTS, run_iptables, run_nft
 from pyminuteman.host.findings import Finding, Severity
-from pyminuteman.host.firewall import VARIANTS, run_iptables, run_nft
 from pyminuteman.host.nfnetlink import Place
 from pyminuteman.host.options import EngineName
 from pyminuteman.host.second_chance import rules

@@ -23,8 +23,8 @@ from collections.abc import Collection, Mapping
 from typing import Any, Final
 
 from pyminuteman.addresses import GOSSIP_PORT, canonical_address
-from pyminuteman.host.filtering import RESET_MARK, family_of
-from pyminuteman.host.iptables_rules import COMMENT, SavedRules
+from pyminuteman.host.filter.iptables_rules import COMMENT, SavedRules
+from pyminuteman.host.filter.sets import RESET_MARK, family_of
 from pyminuteman.host.nfnetlink import Place
 
 STEP: Final = "second chance"

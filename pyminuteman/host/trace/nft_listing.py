@@ -8,7 +8,7 @@ from functools import partial
 from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
 from typing import Any, Final
 
-from pyminuteman.host.nft_table import TABLE
+from pyminuteman.host.filter.nft_table import TABLE
 from pyminuteman.host.trace.rules import Action, BaseChain, Packet, Rule, Table, Test
 
 _VERSIONS: Final = {"ip": frozenset({4}), "ip6": frozenset({6}), "inet": frozenset({4, 6})}

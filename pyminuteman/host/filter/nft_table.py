@@ -37,7 +37,7 @@ from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
 from pyminuteman.addresses import canonical_address
-from pyminuteman.host.filtering import RESET_MARK, Listed, Parts, Port, family_of
+from pyminuteman.host.filter.sets import RESET_MARK, Listed, Parts, Port, family_of
 
 FAMILY: Final = "inet"
 TABLE: Final = "minuteman"

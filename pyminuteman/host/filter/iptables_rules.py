@@ -24,7 +24,7 @@ from dataclasses import replace
 from typing import Final
 
 from pyminuteman.addresses import canonical_address
-from pyminuteman.host.filtering import RESET_MARK, Listed, Parts, Port, family_of
+from pyminuteman.host.filter.sets import RESET_MARK, Listed, Parts, Port, family_of
 
 COMMENT: Final = "minuteman"
 """The comment on our rules in built-in chains."""

@@ -8,11 +8,12 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from dataclasses import dataclass
-from typing import Final, NamedTuple, Self
+from typing import Final, Literal, NamedTuple, Self
 
 from pyminuteman.addresses import IPV4, parse_address
 from pyminuteman.ipvs.service import ServiceKey
 
+EngineName = Literal["auto", "nft", "iptables"]
 RESET_MARK: Final = 0x6D
 """The firewall mark of the packets that reset a cut connection whose client is on this host, and so has the VIP as its address.
 The carriers of nudges have it too. The guard lets them pass. It has none of the bits that Kubernetes, CNI, Calico, Cilium and Tailscale use."""

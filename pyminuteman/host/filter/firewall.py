@@ -14,10 +14,10 @@ from operator import or_
 from pathlib import Path
 from typing import Any, Final, Literal, Protocol, TypeVar
 
-from pyminuteman.host import clamp_rules, iptables_rules, nft_table
 from pyminuteman.host.errors import HostSetupError
-from pyminuteman.host.filtering import NOTHING, Listed, Parts, family_of
-from pyminuteman.host.options import EngineName as EngineName
+from pyminuteman.host.filter import clamp, iptables_rules, nft_table
+from pyminuteman.host.filter.sets import NOTHING, Listed, Parts, family_of
+from pyminuteman.host.filter.sets import EngineName as EngineName
 from pyminuteman.host.tools import Answer, find, run
 
 STEP: Final = "firewall"
@@ -171,14 +171,14 @@ class IPTablesEngine:
             saved = self._saved(version, parts)
             self._restore(version, iptables_rules.install(version, content, parts, saved))
             if self._clamps(version, parts):
-                self._restore(version, clamp_rules.install(version, content, saved))
+                self._restore(version, clamp.install(version, content, saved))
 
     def update(self, more: Listed, less: Listed, parts: Parts) -> None:
         self._check_versions(more, parts)
         for version in self._versions:
             self._restore(version, iptables_rules.update(version, more, less, parts))
             if self._clamps(version, parts):
-                self._restore(version, clamp_rules.update(version, more, less))
+                self._restore(version, clamp.update(version, more, less))
 
     def read(self, parts: Parts) -> Listed | None:
         self._require(parts)
@@ -193,12 +193,12 @@ class IPTablesEngine:
     def _parse(self, by_version: Mapping[int, iptables_rules.SavedRules], parts: Parts) -> Listed | None:
         current: list[Listed] = []
         for version, saved in by_version.items():
-            content = Listed(clamp_rules.addresses(saved)) if _is_clamp_only(parts) else iptables_rules.listed(saved)
+            content = Listed(clamp.addresses(saved)) if _is_clamp_only(parts) else iptables_rules.listed(saved)
             if content.all_but is not None and parts.clamp:  # the catch-all may be the only other rule
-                content = replace(content, addresses=content.addresses | clamp_rules.addresses(saved))
+                content = replace(content, addresses=content.addresses | clamp.addresses(saved))
             if not iptables_rules.is_whole(version, saved, parts):
                 return None
-            if self._clamps(version, parts) and not clamp_rules.is_whole(version, saved, content):
+            if self._clamps(version, parts) and not clamp.is_whole(version, saved, content):
                 return None
             current.append(content)
         return reduce(or_, current) if len({content.all_but is None for content in current}) == 1 else None
@@ -209,13 +209,13 @@ class IPTablesEngine:
     def clamp_problem(self, *, again: bool = False) -> str:
         if again:
             for version in [version for version, error in self._clamp_errors.items() if error]:
-                self._clamp_errors[version] = self._try_texts(self._variant or "", version, clamp_rules.probe())
+                self._clamp_errors[version] = self._try_texts(self._variant or "", version, clamp.probe())
         errors = [f"IPv{version}: {error}" for version, error in self._clamp_errors.items() if error]
-        return f"iptables refuses its rules ({'; '.join(errors)}); modprobe -a {clamp_rules.MODULES}" if errors else ""
+        return f"iptables refuses its rules ({'; '.join(errors)}); modprobe -a {clamp.MODULES}" if errors else ""
 
     def _clamps(self, version: int, parts: Parts) -> bool:
         if parts.clamp and version not in self._clamp_errors:
-            self._clamp_errors[version] = self._try_texts(self._variant or "", version, clamp_rules.probe())
+            self._clamp_errors[version] = self._try_texts(self._variant or "", version, clamp.probe())
         return parts.clamp and not self._clamp_errors[version]
 
     def left(self) -> Listed:
@@ -227,7 +227,7 @@ class IPTablesEngine:
         removed = False
         for version in self._versions:
             saved = self._saved(version, Parts(clamp=True))
-            if text := iptables_rules.remove(saved) + clamp_rules.remove(saved):
+            if text := iptables_rules.remove(saved) + clamp.remove(saved):
                 self._restore(version, text)
                 removed = True
         return removed
@@ -250,7 +250,7 @@ class IPTablesEngine:
     def _try(self, variant: str, version: int, parts: Parts) -> str:
         if not _is_clamp_only(parts):
             return self._try_texts(variant, version, iptables_rules.probe(version, parts))
-        if not (error := self._try_texts(variant, version, clamp_rules.probe())):
+        if not (error := self._try_texts(variant, version, clamp.probe())):
             self._clamp_errors[version] = ""
         return error
 

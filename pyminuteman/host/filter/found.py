@@ -10,9 +10,9 @@ from collections.abc import Iterable
 from dataclasses import astuple, replace
 from pathlib import Path
 
-from pyminuteman.host.filtering import Listed, Parts
-from pyminuteman.host.firewall import Engine, IPTablesEngine, NftEngine, engines_with_rules
-from pyminuteman.host.firewall_step import FirewallStep
+from pyminuteman.host.filter.firewall import Engine, IPTablesEngine, NftEngine, engines_with_rules
+from pyminuteman.host.filter.sets import Listed, Parts
+from pyminuteman.host.filter.step import FirewallStep
 from pyminuteman.host.journal import Journal, namespace_id
 
 

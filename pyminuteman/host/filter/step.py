@@ -1,4 +1,4 @@
-"""The packet filter as a step of set-up; see :mod:`pyminuteman.host.firewall` for what it does."""
+"""The packet filter as a step of set-up; see :mod:`pyminuteman.host.filter.firewall` for what it does."""
 
 from __future__ import annotations
 
@@ -7,9 +7,9 @@ from dataclasses import replace
 from typing import Final
 
 from pyminuteman.host.errors import HostSetupError
-from pyminuteman.host.filtering import NOTHING, Listed, Parts, Port
+from pyminuteman.host.filter.firewall import EngineName, VIPFirewall, choose
+from pyminuteman.host.filter.sets import NOTHING, Listed, Parts, Port
 from pyminuteman.host.findings import Finding, Severity
-from pyminuteman.host.firewall import EngineName, VIPFirewall, choose
 from pyminuteman.host.journal import Journal, namespace_id
 from pyminuteman.ipvs import ForwardingMethod, IPVSError, IPVSTable, IPVSUnavailableError, Scope, Snapshot
 from pyminuteman.strings import abbreviate

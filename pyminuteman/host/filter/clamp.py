@@ -12,8 +12,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Final
 
-from pyminuteman.host.filtering import Listed, family_of
-from pyminuteman.host.iptables_rules import COMMENT, PROBE_CHAIN, SavedRules, destination_match, without_implied
+from pyminuteman.host.filter.iptables_rules import COMMENT, PROBE_CHAIN, SavedRules, destination_match, without_implied
+from pyminuteman.host.filter.sets import Listed, family_of
 
 MODULES: Final = "iptable_mangle ip6table_mangle xt_TCPMSS xt_ipvs"
 _SELECT, _CLAMP = "MINUTEMAN-MSS", "MINUTEMAN-CLAMP"
