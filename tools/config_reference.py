@@ -1,6 +1,7 @@
 """Write what is known of the daemon's configuration to where people and programs read it: python tools/config_reference.py.
 
-That is docs/reference/configuration.md, the comments of examples/config/full.toml (its values stay), and the JSON Schema in the package.
+That is docs/reference/configuration.md, docs/internals/membership-settings.md, the comments of examples/config/full.toml (its values stay),
+and the JSON Schema in the package.
 With ``--check`` nothing is written, and the exit code is 1 when something is out of date.
 """
 
@@ -14,6 +15,7 @@ import sys
 import textwrap
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import fields, is_dataclass
+from functools import cache
 from pathlib import Path
 from typing import Any, Final
 
@@ -25,6 +27,7 @@ from pyminuteman.plain.readers import Reader
 
 ROOT: Final = Path(__file__).resolve().parents[1]
 REFERENCE: Final = ROOT / "docs/reference/configuration.md"
+MEMBERSHIP: Final = ROOT / "docs/internals/membership-settings.md"
 EXAMPLE: Final = ROOT / "examples/config/full.toml"
 SCHEMA: Final = ROOT / "pyminuteman/daemon/config.schema.json"
 _WIDTH: Final = 118
@@ -80,6 +83,17 @@ The daemon only warns about names or rules in networks that are not managed, rul
 
 `minuteman reload`, `SIGHUP` or `POST /v1/reload` reload the sections that are marked "Applies on reload" below, and the key, token and
 certificate files. A reload applies either all changes or none ([details](../internals/daemon.md#reloading)), and lists the changes that need a restart.
+"""
+
+_MEMBERSHIP_HEAD: Final = """# Membership settings
+
+This page lists the keys of `[membership]` in the daemon's [configuration file](../reference/configuration.md). They tune the protocol by which
+nodes keep track of each other. Try another `node.profile` before you change any of them. `tools/config_reference.py` writes this page.
+"""
+
+_MEMBERSHIP_POINTER: Final = """## `[membership]`
+
+This table overrides single constants of `node.profile`, and is rarely needed. [Membership settings](../internals/membership-settings.md) lists its keys.
 """
 
 _SECTIONS: Final[Mapping[str, str]] = {
@@ -187,6 +201,7 @@ def for_people(text: str) -> str:
     return re.sub(r"\bNone\b", "Empty", text)
 
 
+@cache
 def texts() -> dict[str, str]:
     """What every key means."""
     said = {section: field_texts(kind) for section, kind in SECTIONS.items()}
@@ -263,23 +278,25 @@ def header(section: str) -> str:
 
 
 def reference() -> str:
-    """The page for people."""
-    known, meanings = defaults(), texts()
-    parts = [_HEAD]
-    for section, keys in KEYS.items():
-        parts += [f"## `{header(section)}`\n", f"{intro(section)} {applies(section, keys)}\n"]
-        parts += ["| Key | Accepted | Default | Meaning |", "|---|---|---|---|"]
-        for key, reader in keys.items():
-            name = f"{section}.{key}"
-            cells = (
-                f"`{key}`",
-                re.sub(r"^an? |absolute |, or empty$", "", kind_text(reader.schema)),
-                default_text(name, known),
-                brief(name, meanings[name]),
-            )
-            parts.append(f"| {' | '.join(cell.replace('|', chr(92) + '|') for cell in cells)} |")
-        parts.append("")
-    return "\n".join(parts)
+    """The page for people, without the membership's tuning keys."""
+    return "\n".join([_HEAD, *(_MEMBERSHIP_POINTER if section == "membership" else section_text(section) for section in KEYS)])
+
+
+def section_text(section: str) -> str:
+    """A table of the file: its heading, its purpose, and a row for each key."""
+    known, meanings, keys = defaults(), texts(), KEYS[section]
+    parts = [f"## `{header(section)}`\n", f"{intro(section)} {applies(section, keys)}\n"]
+    parts += ["| Key | Accepted | Default | Meaning |", "|---|---|---|---|"]
+    for key, reader in keys.items():
+        name = f"{section}.{key}"
+        cells = (
+            f"`{key}`",
+            re.sub(r"^an? |absolute |, or empty$", "", kind_text(reader.schema)),
+            default_text(name, known),
+            brief(name, meanings[name]),
+        )
+        parts.append(f"| {' | '.join(cell.replace('|', chr(92) + '|') for cell in cells)} |")
+    return "\n".join(parts) + "\n"
 
 
 def applies(section: str, keys: Iterable[str]) -> str:
@@ -351,6 +368,7 @@ def _table_schema(section: str, meanings: Mapping[str, str], known: Mapping[str,
 def written() -> Iterator[tuple[Path, str]]:
     """All that is written."""
     yield REFERENCE, reference()
+    yield MEMBERSHIP, f"{_MEMBERSHIP_HEAD}\n{section_text('membership')}"
     yield EXAMPLE, example(EXAMPLE.read_text())
     yield SCHEMA, json.dumps(schema(), indent=2) + "\n"
 

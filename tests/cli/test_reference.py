@@ -12,7 +12,7 @@ import pytest
 from pyminuteman.cli.root import root
 from tests.conftest import ROOT
 
-CLI = (ROOT / "docs/cli.md").read_text()
+CLI = (ROOT / "docs/cli.md").read_text() + (ROOT / "docs/without-a-daemon.md").read_text()
 
 
 @pytest.fixture

@@ -110,7 +110,8 @@ def test_every_field_has_a_key_but_for_tables_and_what_is_for_programs_only():
 
 
 def test_the_reference_has_every_key_and_no_other():
-    text = (REPOSITORY / "docs/reference/configuration.md").read_text()
+    pages = ("docs/reference/configuration.md", "docs/internals/membership-settings.md")
+    text = "".join((REPOSITORY / page).read_text() for page in pages)
     section, said, rule = "", set(), ("", "")
     for line in text.splitlines():
         if header := re.match(r"## `\[+([a-z.]+)\]+`", line):

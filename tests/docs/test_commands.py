@@ -22,7 +22,6 @@ TYPED = {
     "README.md": "packaging/pages_as_typed.py",
     "docs/cli.md": "docs/test_one_host.py",
     "docs/demo.md": "examples/test_demo.py",
-    "docs/desired-state.md": "docs/test_one_host.py",
     "docs/doctor.md": "docs/test_one_host.py",
     "docs/how-to/drain.md": "docs/test_one_host.py",
     "docs/how-to/install-as-a-service.md": "packaging/fresh_debian.py",
@@ -34,6 +33,7 @@ TYPED = {
     "docs/sources/push.md": "docs/test_one_host.py",
     "docs/tutorial.md": "packaging/fresh_debian.py",
     "docs/web-page.md": "packaging/pages_as_typed.py",
+    "docs/without-a-daemon.md": "docs/test_one_host.py",
     "examples/expose/haproxy/README.md": "examples/test_docker_examples.py",
 }
 """Who carries out the commands of each page that has blocks of them."""

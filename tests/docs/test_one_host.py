@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import shlex
 from pathlib import Path
 
 import pytest
 
 from tests.conftest import ROOT
-from tests.support.documents import Step, steps, typed
+from tests.support.documents import Step, blocks, steps, typed
 from tests.support.machines import Machines
 
 LEGACY = {f"iptables{verb}": f"iptables-legacy{verb}" for verb in ("-save", "-restore", " -t")}
@@ -15,18 +16,6 @@ WORDS = {"10.0.0.": "10.61.0.", **LEGACY}
 """The machines of the test have other addresses, and their kernel has no nftables."""
 TABLE = r"""
 sed -i 's/10\.0\.0\./10.0.0./' examples/vips.d/web.toml
-cat > web.toml <<'END'
-scope = { networks = ["198.18.0.0/24"] }
-[[service]]
-protocol = "tcp"
-address = "198.18.0.1"
-port = 80
-scheduler = "wlc"
-[[service.destination]]
-address = "10.0.0.5"
-port = 8080
-weight = 2
-END
 minuteman ipvs import - <<'END'
 -A -t 198.18.0.9:80 -s wlc
 END
@@ -45,25 +34,38 @@ def page(name: str) -> Path:
     return ROOT / f"docs/{name}.md"
 
 
+WITHOUT_A_DAEMON = page("without-a-daemon")
+
+
+def write_file(machines: Machines, name: str, section: str) -> None:
+    """Give web1 the file that a section of the page on one host shows."""
+    (lines,) = (lines for title, kind, _, lines in blocks(WITHOUT_A_DAEMON) if (title, kind) == (section, "toml"))
+    machines.prepare("web1", "\n".join([f"cat > {name} <<'END'", *lines, "END"]))
+
+
 def one_host(machines: Machines) -> None:
     """On web1, and the service on web2."""
-    doctor, cli = page("doctor"), page("cli")
+    doctor = page("doctor")
     for step in steps(doctor):
         machines.carry_out(step, codes={1, 3})
     for command in typed(doctor):
         machines.carry_out(Step(0, "", "web1", command, ("...",)), codes={0, 1, 3})
 
+    for_bash, *_ = typed(page("cli"))
+    machines.prepare("web1", f"bash -c {shlex.quote(f'{for_bash}; complete -p minuteman')}")
+
     machines.prepare("web1", TABLE)
-    for step in steps(cli):
+    write_file(machines, "table.toml", "`minuteman ipvs`")
+    for step in steps(WITHOUT_A_DAEMON):
         if "ipvs drain" in step.command:
-            machines.prepare("web1", "minuteman ipvs apply web.toml --yes")
+            machines.prepare("web1", "minuteman ipvs apply table.toml --yes")
         machines.carry_out(step)
     machines.prepare("web1", VIP_FILE)
-    *once, balance = typed(cli, "`apply`")
-    for command in once:
-        machines.prepare("web1", command)
+    repair, announce, *_ = typed(WITHOUT_A_DAEMON, "A first VIP")
+    machines.prepare("web1", f"{repair} && {announce}")
+    (balance,) = typed(WITHOUT_A_DAEMON, "`minuteman vips`")
     with machines.running("web1", balance, "as desired"):
-        export, look = typed(page("desired-state"))
+        export, look = typed(WITHOUT_A_DAEMON, "`minuteman ipvs`")
         machines.prepare("web1", f"{export}; grep 198.18.0.1 table.toml")
         machines.prepare("web1", f"{look.replace('443', '80')} | grep 198.18.0.1")
 

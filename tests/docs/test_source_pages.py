@@ -46,9 +46,9 @@ def first_toml(page: str) -> str:
     return (PAGES / page).read_text().partition("```toml")[2].partition("```")[0]
 
 
-def first_place(page: str, location: object) -> str:
+def first_place(page: str, location: object, kind: str = r"\w+") -> str:
     """The first example of a ``place`` on a page, with its servers or its path replaced."""
-    place = re.findall(r"(?m)^    (\w+:\S+)", (PAGES / page).read_text())[0]
+    place = re.findall(rf"(?m)^    ({kind}:\S+)", (PAGES / page).read_text())[0]
     replaced, count = re.subn(r"(,?https?://[\w.:]+)+|/etc/\S+", str(location), place, count=1)
     assert count
     return replaced
@@ -121,7 +121,8 @@ async def test_marathon() -> None:
     task = {"id": "web.1", "appId": "/web", "host": "10.0.0.5", "ports": [8080], "state": "TASK_RUNNING"}
     app = {"id": "/web", "portDefinitions": [{"port": 0, "protocol": "tcp", "labels": {"VIP_0": "/web:80"}}], "tasks": [task]}
     async with open_marathon_double(MarathonDouble(app)) as double:
-        assert await trio.to_thread.run_sync(backends_with, with_source(first_place("marathon.md", double.server.url))) == {WEB}
+        place = first_place("mesos.md", double.server.url, "marathon")
+        assert await trio.to_thread.run_sync(backends_with, with_source(place)) == {WEB}
 
 
 @pytest.mark.trio
@@ -130,6 +131,8 @@ async def test_mesos() -> None:
     double.state = json.loads((ROOT / "tests/data/minuteman/named-base-vips.json").read_text())
     async with open_mesos_double(double):
         assert await trio.to_thread.run_sync(backends_with, with_source(first_place("mesos.md", double.url)))
+        first = tomllib.loads(first_toml("mesos.md").replace("http://127.0.0.1:5051", double.url))
+        assert await trio.to_thread.run_sync(backends_with, first)
 
 
 @pytest.mark.trio

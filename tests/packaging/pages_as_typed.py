@@ -16,8 +16,8 @@ from typing import Final
 from tests.conftest import ROOT
 from tests.docs.test_how_to import TUTORIAL, WORDS, begin, operate
 from tests.docs.test_migration import move_from_dcos_net, move_from_keepalived
+from tests.docs.test_one_host import WITHOUT_A_DAEMON, one_host, write_file
 from tests.docs.test_one_host import WORDS as WORDS_OF_ONE_HOST
-from tests.docs.test_one_host import one_host
 from tests.examples.docker_story import HOSTS, OUTSIDE, RESOLVER, tell
 from tests.support.documents import Step, blocks, steps, typed
 from tests.support.machines import Machines
@@ -104,7 +104,6 @@ def readme(system: Path) -> None:
         with tempfile.TemporaryDirectory() as directory, Machines(NAMES, Path(directory), WORDS, system=system) as machines:
             for number, name in enumerate(NAMES, 5):
                 machines.prepare(name, SERVER.format(number=number))
-            machines.prepare("web1", f"cat > web.toml <<'END'\n{file(CLUSTER)}\nEND")
             story(machines)
 
 
@@ -117,6 +116,7 @@ def both_answer(machines: Machines, machine: str, ask: str) -> None:
 
 
 def cluster(machines: Machines) -> None:
+    machines.prepare("web1", f"cat > web.toml <<'END'\n{file(CLUSTER)}\nEND")
     for step in steps(README):
         answers(machines, step.machine, step.command.replace(" --docker", "", 1))
     ask, look, drain = typed(README, CLUSTER)
@@ -130,7 +130,8 @@ def cluster(machines: Machines) -> None:
 
 
 def without_a_daemon(machines: Machines) -> None:
-    repair, announce, balance, ask = typed(README, "One host without a daemon")
+    write_file(machines, "web.toml", "A first VIP")
+    repair, announce, balance, ask = typed(WITHOUT_A_DAEMON, "A first VIP")
     machines.prepare("web1", repair)
     machines.prepare("web1", announce)
     with machines.running("web1", balance, "as desired"):
