@@ -17,7 +17,7 @@ from pyminuteman.errors import ConfigurationError
 from pyminuteman.plain.fields import Invalid, as_table, get, number, place_text
 from pyminuteman.plain.text import parse
 from pyminuteman.vips.model import WEIGHT_MAX
-from pyminuteman.vips.resolution import Target
+from pyminuteman.vips.resolution import BackendTarget
 
 T = TypeVar("T")
 _PLAN_ID: Final = re.compile("[0-9a-f]{16}")
@@ -35,7 +35,7 @@ class MarkRequest:
 class WeightRequest:
     """A weight override; None restores the source's weight."""
 
-    target: Target
+    target: BackendTarget
     weight: int | None
     reason: str
 
@@ -129,5 +129,5 @@ def _node(text: str, observation: Observation) -> NodeId:
     return _checked(lambda: find_node(text, observation))
 
 
-def _target(row: Mapping[str, Any], observation: Observation) -> Target:
+def _target(row: Mapping[str, Any], observation: Observation) -> BackendTarget:
     return _checked(lambda: find_backend(get(row, "backend", (), str), get(row, "vip", (), str, ""), observation))

@@ -11,7 +11,7 @@ from pyminuteman.api.traffic_views import service_text
 from pyminuteman.controller.node_api import NoSuchThing
 from pyminuteman.controller.status import Observation
 from pyminuteman.vips.model import BackendKey, InvalidVIPError, VIPKey
-from pyminuteman.vips.resolution import Target
+from pyminuteman.vips.resolution import BackendTarget
 
 _TEXT_MAX: Final = 500
 _REASON_MAX: Final = 500
@@ -44,7 +44,7 @@ def find_node(text: str, observation: Observation) -> NodeId:
     return matches[0]
 
 
-def find_backend(text: str, vip_text: str, observation: Observation) -> Target:
+def find_backend(text: str, vip_text: str, observation: Observation) -> BackendTarget:
     """Find a backend by address and port, behind one VIP or, if ``vip_text`` is empty, behind all."""
     try:
         address, port = parse_endpoint(text)

@@ -37,7 +37,7 @@ from pyminuteman.controller.kernel.held_back import QUIET_SECONDS
 from pyminuteman.controller.kernel.intentions import Intentions
 from pyminuteman.controller.overrides import DRAIN, WEIGHT, Overrides, read_overrides
 from pyminuteman.controller.status import OverrideTarget
-from pyminuteman.health.monitor import Target as CheckTarget
+from pyminuteman.health.monitor import Target
 from pyminuteman.health.targets import permitted
 from pyminuteman.ipvs import Protocol, ServiceKey
 from pyminuteman.kv.store import Changes
@@ -49,7 +49,7 @@ from pyminuteman.verdict import Verdict
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.desired import DesiredState
 from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey
-from pyminuteman.vips.resolution import Target
+from pyminuteman.vips.resolution import BackendTarget
 
 RESTARTING: Final = "restarting/daemon"
 """The key by which a node announces that its daemon is restarting."""
@@ -103,7 +103,7 @@ class Controller:
         self._began_cut_off = False
         self._strangers: dict[str, Gossip] = {}
         """Hosts of backends that were no members at startup, and have not answered since."""
-        self._out_at_start: dict[str, set[Target]] = {}
+        self._out_at_start: dict[str, set[BackendTarget]] = {}
         """By the address of such a host, until it is a member."""
         self._dismissed: dict[BackendKey, float] = {}
         self._withdrawing: dict[NodeId, tuple[float | None, list[Claim]]] = {}
@@ -173,7 +173,7 @@ class Controller:
         """Whether a daemon on the host with this address checks its backends, or will when it is back."""
         return host in self._own or (host in self._hosts and host not in self.states.hosts.unattended)
 
-    def _permitted(self, target: CheckTarget) -> CheckTarget:
+    def _permitted(self, target: Target) -> Target:
         """The check itself, or one that says why the policy forbids it."""
         return permitted(target, self._builder.policy.guarded_ports, self._builder.hosts)
 

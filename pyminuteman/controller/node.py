@@ -58,7 +58,7 @@ from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.desired import DesiredState
 from pyminuteman.vips.model import BackendKey, VIPKey
 from pyminuteman.vips.policy import Judgement
-from pyminuteman.vips.resolution import Target as WeightTarget
+from pyminuteman.vips.resolution import BackendTarget
 from pyminuteman.vips.state_times import VIPTimes
 
 _PUBLISHED: Final = (
@@ -253,12 +253,12 @@ class NodeRunner:
     async def undrain(self, target: OverrideTarget, *, by: str, reason: str) -> None:
         await self._write_override(overrides.undrain(self.store, target, by=by, reason=reason, at=self._parts.clock()))
 
-    async def set_weight(self, target: WeightTarget, weight: int, *, by: str, reason: str) -> None:
+    async def set_weight(self, target: BackendTarget, weight: int, *, by: str, reason: str) -> None:
         await self._write_override(
             overrides.set_weight(self.store, target, weight, by=by, reason=reason, at=self._parts.clock())
         )
 
-    async def clear_weight(self, target: WeightTarget, *, by: str, reason: str) -> None:
+    async def clear_weight(self, target: BackendTarget, *, by: str, reason: str) -> None:
         await self._write_override(overrides.clear_weight(self.store, target, by=by, reason=reason, at=self._parts.clock()))
 
     async def forget(self, node: NodeId, *, by: str) -> None:

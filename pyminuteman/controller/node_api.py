@@ -11,7 +11,7 @@ from pyminuteman.controller.event_log import EventLog
 from pyminuteman.controller.status import Observation, OverrideTarget
 from pyminuteman.errors import MinutemanError
 from pyminuteman.sources.base import SourceState
-from pyminuteman.vips.resolution import Target
+from pyminuteman.vips.resolution import BackendTarget
 
 
 class NoSuchThing(MinutemanError):
@@ -51,10 +51,10 @@ class NodeOperations(Protocol):
     async def undrain(self, target: OverrideTarget, *, by: str, reason: str) -> None:
         """Undo a drain."""
 
-    async def set_weight(self, target: Target, weight: int, *, by: str, reason: str) -> None:
+    async def set_weight(self, target: BackendTarget, weight: int, *, by: str, reason: str) -> None:
         """Give a backend this weight (0 to 65535) in place of its source's."""
 
-    async def clear_weight(self, target: Target, *, by: str, reason: str) -> None:
+    async def clear_weight(self, target: BackendTarget, *, by: str, reason: str) -> None:
         """Use the source's weight again."""
 
     async def forget(self, node: NodeId, *, by: str) -> None:

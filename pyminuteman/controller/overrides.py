@@ -26,7 +26,7 @@ from pyminuteman.kv.store import Store
 from pyminuteman.membership.records import MSGPACK_CAPS
 from pyminuteman.packing import packb
 from pyminuteman.vips.model import WEIGHT_MAX, Backend
-from pyminuteman.vips.resolution import Adjustments, Target
+from pyminuteman.vips.resolution import Adjustments, BackendTarget
 
 DRAIN: Final = "drain/"
 WEIGHT: Final = "weight/"
@@ -49,8 +49,8 @@ class Overrides:
     """
 
     node_drains: Mapping[NodeId, Override] = field(default_factory=dict)
-    backend_drains: Mapping[Target, Override] = field(default_factory=dict)
-    weights: Mapping[Target, tuple[int, Override]] = field(default_factory=dict)
+    backend_drains: Mapping[BackendTarget, Override] = field(default_factory=dict)
+    weights: Mapping[BackendTarget, tuple[int, Override]] = field(default_factory=dict)
     undone: Mapping[str, tuple[OverrideTarget, Override]] = field(default_factory=dict)
     malformed: int = 0
     faults: tuple[tuple[str, str], ...] = ()
@@ -69,8 +69,8 @@ class Overrides:
 def read_overrides(shared: Mapping[SharedKey, SharedValue]) -> Overrides:
     """Decode the overrides among shared values. Never raises, whatever other nodes wrote."""
     node_drains: dict[NodeId, Override] = {}
-    backend_drains: dict[Target, Override] = {}
-    weights: dict[Target, tuple[int, Override]] = {}
+    backend_drains: dict[BackendTarget, Override] = {}
+    weights: dict[BackendTarget, tuple[int, Override]] = {}
     undone: dict[str, tuple[OverrideTarget, Override]] = {}
     malformed = 0
     faults: list[tuple[str, str]] = []
@@ -106,13 +106,13 @@ async def undrain(store: Store, target: OverrideTarget, *, by: str, reason: str,
     await _undo(store, drain_key(target), target, Override(by, at, reason))
 
 
-async def set_weight(store: Store, target: Target, weight: int, *, by: str, reason: str, at: float) -> None:
+async def set_weight(store: Store, target: BackendTarget, weight: int, *, by: str, reason: str, at: float) -> None:
     """Give a backend this weight in place of its source's. Raises InvalidVIPError unless it is 0 to 65535."""
     Adjustments(weights={target: weight})  # validates the weight; readers would reject an invalid one
     await store.update(_weight_key(target), Assign(_packed(target, Override(by, at, reason), weight)))
 
 
-async def clear_weight(store: Store, target: Target, *, by: str, reason: str, at: float) -> None:
+async def clear_weight(store: Store, target: BackendTarget, *, by: str, reason: str, at: float) -> None:
     """Remove a backend's weight override, if there is one."""
     await _undo(store, _weight_key(target), target, Override(by, at, reason))
 
@@ -145,11 +145,11 @@ def drain_key(target: OverrideTarget) -> SharedKey:
     return SharedKey.register(f"{_NODE}{target}" if isinstance(target, NodeId) else _name(_BACKEND, target))
 
 
-def _weight_key(target: Target) -> SharedKey:
+def _weight_key(target: BackendTarget) -> SharedKey:
     return SharedKey.register(_name(WEIGHT, target))
 
 
-def _name(prefix: str, target: Target) -> str:
+def _name(prefix: str, target: BackendTarget) -> str:
     vip, backend = target
     head = f"{prefix}{backend.address}/{backend.port}/"
     text = "*" if vip is None else str(vip)
@@ -168,7 +168,7 @@ def _is_undone(value: SharedValue) -> bool:
 class _Record(NamedTuple):
     override: Override
     weight: int | None
-    target: Target | None
+    target: BackendTarget | None
     undone: bool
 
 

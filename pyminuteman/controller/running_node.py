@@ -23,7 +23,7 @@ from pyminuteman.ipvs.traffic_history import TrafficHistory
 from pyminuteman.sources.base import SourceState
 from pyminuteman.sources.push import PushSource
 from pyminuteman.vips.model import BackendKey
-from pyminuteman.vips.resolution import Target
+from pyminuteman.vips.resolution import BackendTarget
 
 _POLL_SECONDS: Final = 1.0
 
@@ -120,10 +120,10 @@ class RunningNode(NodeOperations):
     async def undrain(self, target: OverrideTarget, *, by: str, reason: str) -> None:
         await self.node.undrain(target, by=by, reason=reason)
 
-    async def set_weight(self, target: Target, weight: int, *, by: str, reason: str) -> None:
+    async def set_weight(self, target: BackendTarget, weight: int, *, by: str, reason: str) -> None:
         await self.node.set_weight(target, weight, by=by, reason=reason)
 
-    async def clear_weight(self, target: Target, *, by: str, reason: str) -> None:
+    async def clear_weight(self, target: BackendTarget, *, by: str, reason: str) -> None:
         await self.node.clear_weight(target, by=by, reason=reason)
 
     async def forget(self, node: NodeId, *, by: str) -> None:

@@ -30,7 +30,7 @@ from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.desired import DesiredState
 from pyminuteman.vips.model import BackendKey, VIPKey
 from pyminuteman.vips.policy import Judgement
-from pyminuteman.vips.resolution import Target
+from pyminuteman.vips.resolution import BackendTarget
 from pyminuteman.vips.state_times import VIPTimes
 
 _FIRST_ZONE: Final = "l4lb.minuteman"
@@ -72,7 +72,7 @@ class Override:
     reason: str = ""
 
 
-OverrideTarget: TypeAlias = NodeId | Target
+OverrideTarget: TypeAlias = NodeId | BackendTarget
 """A node with all its backends; or a backend, behind one VIP or (with None) behind all."""
 
 
@@ -186,8 +186,8 @@ class Observation:
     orphans: tuple[Claim, ...] = ()
     """The claims of dead nodes that are kept because their backends answer."""
     node_drains: Mapping[NodeId, Override] = field(default_factory=dict)
-    backend_drains: Mapping[Target, Override] = field(default_factory=dict)
-    weights: Mapping[Target, tuple[int, Override]] = field(default_factory=dict)
+    backend_drains: Mapping[BackendTarget, Override] = field(default_factory=dict)
+    weights: Mapping[BackendTarget, tuple[int, Override]] = field(default_factory=dict)
     drain_progress: Mapping[OverrideTarget, DrainProgress] = field(default_factory=dict)
     faults: Faults = field(default_factory=Faults)
     health: Mapping[BackendKey, Health] = field(default_factory=dict)
@@ -197,7 +197,7 @@ class Observation:
     """For each backend that fails its checks, a reporting node and the reason."""
     probes: Mapping[BackendKey, Health] = field(default_factory=dict)
     """This host's last probe of each backend that it has recently had a reason to probe."""
-    ejections: Mapping[Target, int] = field(default_factory=dict)
+    ejections: Mapping[BackendTarget, int] = field(default_factory=dict)
     retried: Mapping[BackendKey, int] = field(default_factory=dict)
     """The connections to each backend that got a second chance."""
     state_times: Mapping[VIPKey, VIPTimes] = field(default_factory=dict)

@@ -21,7 +21,7 @@ from pyminuteman.node.errors import NotDrained, NotReady
 from pyminuteman.strings import abbreviate
 from pyminuteman.verdict import Verdict
 from pyminuteman.vips.model import Backend, BackendKey, VIPKey
-from pyminuteman.vips.resolution import Reason, Resolution, Target
+from pyminuteman.vips.resolution import BackendTarget, Reason, Resolution
 
 Observe = Callable[[], Awaitable[Observation]]
 
@@ -59,7 +59,7 @@ def _deadline(seconds: float) -> trio.CancelScope:
     return trio.move_on_after(seconds)
 
 
-def _places(observation: Observation, target: Target) -> list[tuple[Resolution, Backend]]:
+def _places(observation: Observation, target: BackendTarget) -> list[tuple[Resolution, Backend]]:
     """A backend behind each of the VIPs that are meant."""
     only, key = target
     meant = (resolution for vip, resolution in observation.desired.resolutions.items() if only in {None, vip})

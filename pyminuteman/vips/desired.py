@@ -32,7 +32,16 @@ from pyminuteman.pieces import Pieces, at_once
 from pyminuteman.vips.address_book import AddressBook
 from pyminuteman.vips.claims import Claim, Conflict, join
 from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey, VIPName
-from pyminuteman.vips.resolution import Adjustments, Conditions, Exclusion, FailedOpen, Reach, Resolution, Target, resolve
+from pyminuteman.vips.resolution import (
+    Adjustments,
+    BackendTarget,
+    Conditions,
+    Exclusion,
+    FailedOpen,
+    Reach,
+    Resolution,
+    resolve,
+)
 from pyminuteman.vips.slow_start import SlowStarts
 from pyminuteman.vips.sorted_map import SortedMap
 
@@ -224,7 +233,7 @@ class DesiredTable:
 
     def adjust(self, adjustments: Adjustments) -> None:
         before, self._adjustments = self._adjustments, adjustments
-        targets: set[Target] = set(before.unhealthy ^ adjustments.unhealthy) | (before.drained ^ adjustments.drained)
+        targets: set[BackendTarget] = set(before.unhealthy ^ adjustments.unhealthy) | (before.drained ^ adjustments.drained)
         targets |= (before.ejected ^ adjustments.ejected) | (before.waiting ^ adjustments.waiting)
         targets |= before.other_roles ^ adjustments.other_roles
         targets |= {target for target, _ in before.troubles.items() ^ adjustments.troubles.items()}

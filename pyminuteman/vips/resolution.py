@@ -27,8 +27,10 @@ from pyminuteman.vips.model import VIP, WEIGHT_MAX, Backend, BackendKey, Invalid
 
 _ROWS_KEPT: Final = 1 << 15
 """The size of the destination cache. The desired state holds those in use anyway, so an entry adds about 200 bytes."""
-Target = tuple[VIPKey | None, BackendKey]
+BackendTarget = tuple[VIPKey | None, BackendKey]
 """A backend behind one VIP; or, with None, behind every VIP that has it."""
+Target = BackendTarget
+"""Its released name. Elsewhere in the package, ``Target`` is what a health monitor checks."""
 
 
 class Reach(IntEnum):
@@ -129,23 +131,23 @@ class Adjustments:
         InvalidVIPError: A weight out of its range.
     """
 
-    unhealthy: frozenset[Target] = frozenset()
+    unhealthy: frozenset[BackendTarget] = frozenset()
     """Backends that fail their health checks."""
-    drained: frozenset[Target] = frozenset()
+    drained: frozenset[BackendTarget] = frozenset()
     """Backends that operators take out of service, keeping their connections."""
     drained_agents: frozenset[str] = frozenset()
     """Hosts whose backends are all drained, by address in canonical form."""
-    weights: Mapping[Target, int] = field(default_factory=dict)
+    weights: Mapping[BackendTarget, int] = field(default_factory=dict)
     """Operator weights, 0 to 65535. A weight for one VIP takes precedence over one for all VIPs."""
     silent: Mapping[BackendKey, Reach] = field(default_factory=dict)
     """The reachability of single backends, where it is worse than that of their hosts."""
-    ejected: frozenset[Target] = frozenset()
+    ejected: frozenset[BackendTarget] = frozenset()
     """Backends that this host cannot connect to."""
-    waiting: frozenset[Target] = frozenset()
+    waiting: frozenset[BackendTarget] = frozenset()
     """Backends that have been out, and have not answered for long enough since."""
-    other_roles: frozenset[Target] = frozenset()
+    other_roles: frozenset[BackendTarget] = frozenset()
     """Those of ``unhealthy`` that fail because they have another role, as a replica fails the check of the primary's VIP."""
-    troubles: Mapping[Target, Trouble] = field(default_factory=dict)
+    troubles: Mapping[BackendTarget, Trouble] = field(default_factory=dict)
     """What else speaks against backends. Unlike the sets above, this can also say that something is only a doubt."""
 
     def __post_init__(self) -> None:

@@ -18,7 +18,7 @@ from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.desired import DesiredState, DesiredTable
 from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey, VIPName
 from pyminuteman.vips.policy import Judgement
-from pyminuteman.vips.resolution import Adjustments, Reach, Target
+from pyminuteman.vips.resolution import Adjustments, BackendTarget, Reach
 from pyminuteman.vips.state_times import VIPTimes
 from tests.api.double import CLOCK, DEAD, OTHER, WALL, observation, record
 
@@ -30,7 +30,7 @@ UP = {"two": MemberStatus.ALIVE, "three": MemberStatus.ALIVE}
 
 
 def desired(
-    down: str = "", unhealthy: set[Target] = frozenset(), drained: set[Target] = frozenset(), weight: int = 1
+    down: str = "", unhealthy: set[BackendTarget] = frozenset(), drained: set[BackendTarget] = frozenset(), weight: int = 1
 ) -> DesiredState:
     """Web on three hosts, and another VIP on the first of them."""
     table = DesiredTable()

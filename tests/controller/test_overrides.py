@@ -22,7 +22,7 @@ from pyminuteman.kv import Assign, GossipStore, SharedKey, open_store
 from pyminuteman.membership import open_membership
 from pyminuteman.testing.memory_transport import MemoryNetwork
 from pyminuteman.vips.model import BackendKey, InvalidVIPError, VIPKey, VIPName
-from pyminuteman.vips.resolution import Target
+from pyminuteman.vips.resolution import BackendTarget
 from tests.support.hostile import nearly
 from tests.support.virtual_time import on_virtual_clock
 
@@ -30,7 +30,7 @@ NODE = NodeId(b"n" * 16)
 BACKEND = BackendKey("10.0.0.1", 8080)
 WEB = VIPKey.tcp("11.0.0.1", 80)
 LONG = VIPKey.tcp(VIPName("/" + "x" * 200, "y" * 200), 80)
-TARGETS: list[Target] = [(None, BACKEND), (WEB, BACKEND), (LONG, BackendKey("fd00::1", 1))]
+TARGETS: list[BackendTarget] = [(None, BACKEND), (WEB, BACKEND), (LONG, BackendKey("fd00::1", 1))]
 
 
 @asynccontextmanager

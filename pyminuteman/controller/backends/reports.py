@@ -24,12 +24,11 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from pyminuteman.addresses import NodeId
 from pyminuteman.controller.backends.verdicts import REASON_MAX_BYTES, backend_in_key
 from pyminuteman.health.checks import HTTPCheck, TCPCheck
-from pyminuteman.health.monitor import Health
-from pyminuteman.health.monitor import Target as CheckTarget
+from pyminuteman.health.monitor import Health, Target
 from pyminuteman.verdict import Verdict
 from pyminuteman.vips.desired import DesiredTable
 from pyminuteman.vips.model import BackendKey
-from pyminuteman.vips.resolution import Target
+from pyminuteman.vips.resolution import BackendTarget
 
 if TYPE_CHECKING:  # `vips apply --watch` has no store, and need not load one
     from pyminuteman.controller.claims.reader import StoreReader
@@ -53,7 +52,7 @@ class HealthReports(NamedTuple):
         faults: Owner, key and reason of each rejected report.
     """
 
-    unhealthy: Mapping[Target, str | None] = {}
+    unhealthy: Mapping[BackendTarget, str | None] = {}
     faults: tuple[tuple[NodeId, str, str], ...] = ()
 
 
@@ -70,7 +69,7 @@ def own_verdicts(store: StoreReader, backend: BackendKey) -> dict[str, bytes]:
 
 def verdict_entries(
     store: StoreReader,
-    targets: Mapping[BackendKey, CheckTarget],
+    targets: Mapping[BackendKey, Target],
     known: Mapping[BackendKey, Health],
     *,
     here: Container[BackendKey],
@@ -103,7 +102,7 @@ def fitting(results: Mapping[str, bytes], room: int) -> tuple[Mapping[str, bytes
     return {key: results[key] for key in islice(ranked, room)}, max(0, len(needed) - room)
 
 
-def path_of(target: CheckTarget | None) -> str:
+def path_of(target: Target | None) -> str:
     """The path of an HTTP check that a probe can repeat; empty for any other."""
     check = None if target is None else target.check
     if isinstance(check, HTTPCheck) and check == HTTPCheck(address=check.address, port=check.port, path=check.path):
@@ -111,7 +110,7 @@ def path_of(target: CheckTarget | None) -> str:
     return ""
 
 
-def _name(target: CheckTarget) -> str:
+def _name(target: Target) -> str:
     if isinstance(target.check, TCPCheck):
         return "[tcp] "
     path = path_of(target)
@@ -127,7 +126,7 @@ def _check(value: bytes) -> str | None:
 
 def read_reports(store: StoreReader, table: DesiredTable, addresses_of: Callable[[NodeId], Collection[str]]) -> HealthReports:
     """Accept or reject the reports of all nodes. Never raises, whatever they wrote."""
-    unhealthy: dict[Target, str | None] = {}
+    unhealthy: dict[BackendTarget, str | None] = {}
     faults: list[tuple[NodeId, str, str]] = []
     for key, entries in groupby(store.entries(BAD), attrgetter("key")):
         backend = backend_in_key(key, BAD)

@@ -24,7 +24,7 @@ from pyminuteman.verdict import Verdict
 from pyminuteman.vips.choice import Trouble
 from pyminuteman.vips.desired import DesiredTable
 from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey
-from pyminuteman.vips.resolution import Adjustments, Reach, Target, place_of_backend
+from pyminuteman.vips.resolution import Adjustments, BackendTarget, Reach, place_of_backend
 
 _ORPHAN_SECONDS: Final = 8.0
 _SUSPECTS_MAX: Final = 256
@@ -55,7 +55,7 @@ class Knowledge:
     checks: Mapping[BackendKey, Health] = field(default_factory=dict)
     only_connects: Callable[[BackendKey], bool] = lambda _backend: False
     has_verdict: Callable[[BackendKey], bool] = lambda _backend: False
-    reports: Mapping[Target, str | None] = field(default_factory=dict)
+    reports: Mapping[BackendTarget, str | None] = field(default_factory=dict)
     path_of: Callable[[Backend], str] = lambda _backend: ""
     operator: Adjustments = field(default_factory=Adjustments)
     of_vips: Mapping[Pair, VIPVerdict] = field(default_factory=dict)
@@ -81,7 +81,7 @@ class BackendStates:
         self.hosts = HostStates(table, probes)
         self.failing: frozenset[BackendKey] = frozenset()
         self.ejected: frozenset[Pair] = frozenset()
-        self.ejections: Counter[Target] = Counter()
+        self.ejections: Counter[BackendTarget] = Counter()
         self.retried: Counter[BackendKey] = Counter()
         self.ejections_total = 0
         self.again_at = inf
@@ -105,7 +105,7 @@ class BackendStates:
         self._follow_checks(now)
         self._standbys = roles.possible_standbys(known.of_vips, self.table)
         self._watch(now)
-        troubles: dict[Target, Trouble] = dict(known.unadmitted.items())
+        troubles: dict[BackendTarget, Trouble] = dict(known.unadmitted.items())
         unhealthy: set[Pair] = set()
         for vip_key, keys in self._troubled().items():
             vip = self.table.vips[vip_key]
@@ -349,7 +349,7 @@ class BackendStates:
         if news is None or news.gossip is Gossip.ALIVE:
             probes.own_path_until = min(probes.own_path_until, now + _DAEMON_CHECKS_SECONDS)
 
-    def _count_ejections(self, troubles: Mapping[Target, Trouble], unhealthy: Collection[Pair]) -> None:
+    def _count_ejections(self, troubles: Mapping[BackendTarget, Trouble], unhealthy: Collection[Pair]) -> None:
         silent_or_refusing = {(vip, key) for (vip, key), trouble in troubles.items() if vip and trouble in _EJECTIONS}
         self.ejected = frozenset(silent_or_refusing.difference(unhealthy))
         for pair in self.ejected:
