@@ -41,7 +41,7 @@ from pyminuteman.controller.desired_state import DesiredStateBuilder
 from pyminuteman.controller.event_log import EventLog
 from pyminuteman.controller.kernel.ledger import Ledger
 from pyminuteman.controller.kernel.reconciler import Reconciler
-from pyminuteman.controller.node import NodeParts, NodeRunner
+from pyminuteman.controller.loop import NodeParts, NodeRunner
 from pyminuteman.controller.options import Publish, ReconcilerOptions
 from pyminuteman.daemon.heap import collect_daily
 from pyminuteman.health.monitor import Monitor, Target

@@ -94,14 +94,14 @@ CODES = {"ctrl-c": 130, "exit": 3, "error": 4, "cancel": 5}
 )
 async def test_however_a_program_ends_it_says_goodbye_and_keeps_its_exception(what, form, how):
     async with open_node(name="witness", bind="127.0.0.1:0", kernel=FakeKernel(), settings=PATIENT_NODE) as witness:
-        runner = parts_of(witness).running.node
+        runner = parts_of(witness).runner
         command = [sys.executable, "-W", "error", "-c", PROGRAM, what, form, how, witness.endpoint]
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
         child = await trio.lowlevel.open_process(command, **pipes)
         try:
             with trio.fail_after(120):
                 assert await child.stdout.receive_some()
-                await until_async(lambda: [one.status for one in runner.members().values()] == [MemberStatus.ALIVE])
+                await until_async(lambda: [one.status for one in runner.controller.members().values()] == [MemberStatus.ALIVE])
                 await child.stdin.send_all(b"\n")
                 if how == "ctrl-c":
                     while b"waiting" not in await child.stdout.receive_some():
@@ -117,7 +117,7 @@ async def test_however_a_program_ends_it_says_goodbye_and_keeps_its_exception(wh
         if what == "node":
             await until_async(lambda: runner.store.get_all(RESTARTING))
         else:
-            await until_async(lambda: [one.status for one in runner.members().values()] == [MemberStatus.LEFT])
+            await until_async(lambda: [one.status for one in runner.controller.members().values()] == [MemberStatus.LEFT])
 
 
 SIGNAL_THAT_WAKES_NOBODY = """

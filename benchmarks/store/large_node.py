@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
-from typing import Any
 
 import trio
 
@@ -44,7 +42,6 @@ class LargeNode:
     """What the API asks of a node."""
 
     backends: int
-    pushed_sources: Sequence[str] = ()
     events: EventLog = field(default_factory=EventLog)
 
     def __post_init__(self) -> None:
@@ -107,6 +104,3 @@ class LargeNode:
         await trio.lowlevel.checkpoint()
         moment = Moment(_wall(), trio.current_time())
         return replace(self._seen, moment=moment, statistics=self._statistics if statistics else {})
-
-    def plain_config(self) -> dict[str, Any]:
-        return {}

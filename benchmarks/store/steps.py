@@ -20,7 +20,7 @@ import time
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 from statistics import median
-from typing import Any
+from typing import Any, cast
 
 import trio
 
@@ -36,6 +36,7 @@ from pyminuteman.addresses import NodeId  # noqa: E402
 from pyminuteman.api import ApiOptions, open_api  # noqa: E402
 from pyminuteman.api.auth import GuardLimits  # noqa: E402
 from pyminuteman.api.page import WebPage  # noqa: E402
+from pyminuteman.controller.node_api import NodeAPI, NodeOperations  # noqa: E402
 from pyminuteman.kv.codec import encode  # noqa: E402
 from pyminuteman.kv.messages import Change, LogPart  # noqa: E402
 from pyminuteman.kv.owner_liveness import Presence  # noqa: E402
@@ -218,7 +219,8 @@ async def answer_costs(watch: Watch, backends: int, turns: int) -> dict[str, Any
 
         found = {}
         try:
-            async with open_api(node, ApiOptions(socket=path), page=WebPage(), guard_limits=GuardLimits(seconds=300)):
+            served = NodeAPI(events=node.events, observe=node.observe, commands=cast("NodeOperations", None))  # it is only read
+            async with open_api(served, ApiOptions(socket=path), page=WebPage(), guard_limits=GuardLimits(seconds=300)):
                 for name, targets in ANSWERS.items():
                     await trio.to_thread.run_sync(client.ask, targets[-1])
                     for turn in range(turns):

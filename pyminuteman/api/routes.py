@@ -134,24 +134,26 @@ class Routes:
 
     async def _drain(self, request: Request) -> Response:
         change = await read_mark(request, await self._node.observe())
-        await self._apply(self._node.drain(change.target, by=await _caller(request), reason=change.reason))
+        await self._apply(self._node.commands.drain(change.target, by=await _caller(request), reason=change.reason))
         return _done(schema.Done())
 
     async def _undrain(self, request: Request) -> Response:
         change = await read_mark(request, await self._node.observe())
-        await self._apply(self._node.undrain(change.target, by=await _caller(request), reason=change.reason))
+        await self._apply(self._node.commands.undrain(change.target, by=await _caller(request), reason=change.reason))
         return _done(schema.Done())
 
     async def _weight(self, request: Request) -> Response:
         change, who = await read_weight(request, await self._node.observe()), await _caller(request)
         if change.weight is None:
-            await self._apply(self._node.clear_weight(change.target, by=who, reason=change.reason))
+            await self._apply(self._node.commands.clear_weight(change.target, by=who, reason=change.reason))
         else:
-            await self._apply(self._node.set_weight(change.target, change.weight, by=who, reason=change.reason))
+            await self._apply(self._node.commands.set_weight(change.target, change.weight, by=who, reason=change.reason))
         return _done(schema.Done())
 
     async def _forget(self, request: Request) -> Response:
-        await self._apply(self._node.forget(await read_forget(request, await self._node.observe()), by=await _caller(request)))
+        await self._apply(
+            self._node.commands.forget(await read_forget(request, await self._node.observe()), by=await _caller(request))
+        )
         return _done(schema.Done())
 
     async def _reload(self, request: Request) -> Response:
@@ -166,13 +168,13 @@ class Routes:
         )
 
     async def _confirm(self, request: Request) -> Response:
-        await self._apply(self._node.confirm(*await read_confirm(request)))
+        await self._apply(self._node.commands.confirm(*await read_confirm(request)))
         return _done(schema.Done())
 
     async def _push(self, request: Request) -> Response:
         name = request.path_params["name"]
-        if name not in self._node.pushed_sources:
-            names = ", ".join(self._node.pushed_sources) or "none"
+        if name not in self._node.pushed_sources():
+            names = ", ".join(self._node.pushed_sources()) or "none"
             hint = f"push sources: {names}; define one with place = 'push:' in the configuration"
             raise ApiError(404, "no_such_source", f"there is no push source {name[:100]!r}", hint)
         body = await read_body(request)
@@ -189,7 +191,7 @@ class Routes:
 
     def _push_now(self, name: str, state: SourceState) -> bool:
         self._writes += 1
-        return self._node.push(name, state)
+        return self._node.commands.push(name, state)
 
     async def _apply(self, operation: Awaitable[Any]) -> Any:
         try:

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Protocol
+
+import trio
 
 from pyminuteman.addresses import NodeId
 from pyminuteman.controller.event_log import EventLog
@@ -60,13 +62,6 @@ class NodeOperations(Protocol):
     async def forget(self, node: NodeId, *, by: str) -> None:
         """Forget a dead member on all nodes, with its claims."""
 
-    async def reload(self) -> Reloaded:
-        """Reload the configuration.
-
-        Raises:
-            MinutemanError: The configuration, or a file that it names, is invalid. Nothing was changed.
-        """
-
     async def confirm(self, namespace: str, identity: str) -> None:
         """Apply the change held back in a namespace, if it has this identity."""
 
@@ -74,19 +69,30 @@ class NodeOperations(Protocol):
         """Replace the state of a push source; return whether it changed."""
 
 
-class NodeAPI(NodeOperations, Protocol):
-    """A node's commands and status."""
-
-    @property
-    def events(self) -> EventLog:
-        """The event log."""
-
-    @property
-    def pushed_sources(self) -> Sequence[str]:
-        """Names of the sources that states can be pushed to."""
-
-    async def observe(self, *, statistics: bool = False) -> Observation:
+class _Observe(Protocol):
+    async def __call__(self, *, statistics: bool = False) -> Observation:
         """The node's current status; with ``statistics``, including the kernel's counters."""
 
-    def plain_config(self) -> Mapping[str, Any]:
-        """The configuration, without secrets."""
+
+async def _refuse_reload() -> Reloaded:
+    await trio.lowlevel.checkpoint()
+    raise NotNow("this node has no configuration file to read again")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class NodeAPI:
+    """What the HTTP API is given of a node. The last three differ between the daemon and a program.
+
+    Attributes:
+        plain_config: Returns the configuration, without secrets.
+        pushed_sources: Returns the names of the sources that clients may push states to.
+        reload: Reloads the configuration. If that or a file that it names is invalid, it raises
+            :class:`~pyminuteman.errors.MinutemanError` and changes nothing.
+    """
+
+    events: EventLog
+    observe: _Observe
+    commands: NodeOperations
+    plain_config: Callable[[], Mapping[str, Any]] = dict
+    pushed_sources: Callable[[], Sequence[str]] = tuple
+    reload: Callable[[], Awaitable[Reloaded]] = _refuse_reload

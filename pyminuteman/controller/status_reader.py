@@ -3,22 +3,29 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Mapping
-from dataclasses import replace
-from types import MappingProxyType
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass, field, replace
 from typing import Final
 
 import trio
 
 from pyminuteman import __version__
 from pyminuteman.addresses import Endpoint
+from pyminuteman.controller import drain_reports, removals
+from pyminuteman.controller.backends import reports
 from pyminuteman.controller.backends.states import BackendStates
-from pyminuteman.controller.node import NodeRunner
+from pyminuteman.controller.backends.verdicts import Pair, VIPVerdict
+from pyminuteman.controller.claims.faults import gather
+from pyminuteman.controller.isolation import isolation
+from pyminuteman.controller.kernel.intentions import HeldElsewhere
+from pyminuteman.controller.loop import NodeRunner
 from pyminuteman.controller.outcomes import Outcome
-from pyminuteman.controller.status import Moment, Observation, RunnerStatus, StoreSummary
+from pyminuteman.controller.status import DrainProgress, Faults, Moment, Observation, OverrideTarget, RunnerStatus, StoreSummary
 from pyminuteman.health.monitor import Health
-from pyminuteman.ipvs import ServiceKey, ServiceStatistics
-from pyminuteman.ipvs.traffic_history import TrafficSample
+from pyminuteman.host.findings import StepStatus
+from pyminuteman.ipvs import Scope, ServiceKey, ServiceStatistics
+from pyminuteman.ipvs.traffic_history import TrafficHistory
+from pyminuteman.membership import MemberStatus
 from pyminuteman.sources.base import SourceStatus
 from pyminuteman.strings import abbreviate
 from pyminuteman.vips.model import BackendKey
@@ -32,81 +39,169 @@ def now() -> Moment:
 _SOFTWARE: Final = f"pyminuteman {__version__}"
 
 
-async def observe(
-    node: NodeRunner,
-    *,
-    cluster: str,
-    engine: str,
-    zone: str,
-    dns_bind: Endpoint | None = None,
-    has_default_range: bool = False,
-    statistics: bool = False,
-    outcomes: Callable[[], Mapping[tuple[ServiceKey, BackendKey], Outcome]] | None = None,
-    isolation: str = "",
-    notices: tuple[tuple[str, str], ...] = (),
-    traffic: tuple[TrafficSample, ...] = (),
-    dns_metrics: Mapping[str, float] = MappingProxyType({}),
-) -> Observation:
-    """Take a consistent snapshot of a node. Only the kernel's counters are awaited, and only with ``statistics``."""
-    counters: Mapping[ServiceKey, ServiceStatistics] = {}
+@dataclass(kw_only=True)
+class StatusReader:
+    """Reads the status from the control loop, and from the parts that run beside it.
+
+    Attributes:
+        engine: The store's engine, ``gossip`` or ``etcd``.
+        zone: The DNS zone of named VIPs.
+        dns_bind: Where the DNS server listens; None if there is none.
+        has_default_range: Whether nobody has set ``names.ipv4_range``.
+        reporters: Each returns the present problems of a part, as kind and text.
+    """
+
+    runner: NodeRunner
+    cluster: str
+    engine: str
+    zone: str
+    dns_bind: Endpoint | None = None
+    has_default_range: bool = False
+    outcomes: Callable[[], Mapping[tuple[ServiceKey, BackendKey], Outcome]] = dict
+    traffic: TrafficHistory = field(default_factory=TrafficHistory)
+    dns_metrics: Callable[[], Mapping[str, float]] = dict
+    reporters: list[Callable[[], Iterable[tuple[str, str]]]] = field(default_factory=list)
+
+    async def observe(self, *, statistics: bool = False) -> Observation:
+        """Take a consistent snapshot. Only the kernel's counters are awaited, and only with ``statistics``."""
+        node = self.runner
+        counters: Mapping[ServiceKey, ServiceStatistics] = {}
+        own = node.reconcilers.get("")
+        if statistics and own is not None:
+            counters = await own.statistics()
+        membership, store, monitor = node.membership, node.store, node.monitor
+        controller, members = node.controller, node.controller.members()
+        notices = [notice for report in self.reporters for notice in report()]
+        store_metrics = store.metrics()
+        problem = store.problem
+        return Observation(
+            moment=now(),
+            software=_SOFTWARE,
+            started_at=node.started_at,
+            cluster=self.cluster,
+            me=membership.me,
+            members={key: member for key, member in members.items() if key != membership.me.id},
+            neighbours=tuple(peer.id for peer in membership.active_view),
+            store=StoreSummary(
+                self.engine, ready=not problem, problem=problem, entries=int(store_metrics.get("store_entries", 0))
+            ),
+            runners=tuple(
+                RunnerStatus(
+                    runner.name,
+                    runner.source.name,
+                    runner.state,
+                    _copied(runner.source.status),
+                    runner.stale,
+                    runner.age_seconds,
+                )
+                for runner in node.runners
+            ),
+            desired=node.state,
+            judgement=node.parts.builder.judgement,
+            orphans=tuple(controller.orphans.kept.values()),
+            node_drains=dict(controller.overrides.node_drains),
+            backend_drains=dict(controller.overrides.backend_drains),
+            weights=dict(controller.overrides.weights),
+            drain_progress=drain_progress(node),
+            faults=_faults(node),
+            health=default_checks(node),
+            verdicts=vip_verdicts(node),
+            failed_checks=reports.reasons(store) if statistics else {},
+            probes=_probes(node.prober.states),
+            ejections=dict(node.prober.states.ejections),
+            retried=dict(node.prober.states.retried),
+            state_times=node.change_events.state_times.known(),
+            kernels=tuple(node.reconcilers[name].status for name in sorted(node.reconcilers)),
+            held_elsewhere=held_elsewhere(node),
+            statistics=counters,
+            outcomes=self.outcomes(),
+            traffic=self.traffic.samples,
+            host=_host_steps(node),
+            membership_metrics=membership.metrics(),
+            store_metrics=store_metrics,
+            health_metrics=monitor.metrics(),
+            dns_metrics=self.dns_metrics(),
+            second_chance_metrics=_second_chance_metrics(node),
+            event_counts=dict(node.events.counts),
+            zone=self.zone,
+            dns_bind=self.dns_bind,
+            has_default_range=self.has_default_range,
+            shut_down=controller.shut_down(members),
+            isolation=self.isolation(),
+            clones=node.clones.current(trio.current_time()),
+            skews=dict(node.clocks.skews),
+            notices=(*notices, *_closed_ports(node)),
+            unmanaged=_unmanaged(node),
+        )
+
+    def isolation(self) -> str:
+        """Why this node is isolated; empty if it is not."""
+        membership, moment = self.runner.membership, now()
+        return isolation(
+            membership.me,
+            self.runner.controller.members().values(),
+            membership.contacts,
+            membership.metrics(),
+            started_at=moment.clock - (moment.wall - self.runner.started_at),
+            now=moment.clock,
+            wall=moment.wall,
+        )
+
+
+def default_checks(node: NodeRunner) -> Mapping[BackendKey, Health]:
+    """The results of this node's default checks."""
+    return node.controller.steering.of_backends(node.monitor.known())
+
+
+def vip_verdicts(node: NodeRunner) -> Mapping[Pair, VIPVerdict]:
+    """The verdicts of the checks that belong to one VIP, with this node's latest results."""
+    steering = node.controller.steering
+    own = steering.of_vips(node.monitor.known())
+    return {pair: found._replace(own=own.get(pair)) for pair, found in steering.verdicts.current.items()}
+
+
+def drain_progress(node: NodeRunner) -> Mapping[OverrideTarget, DrainProgress]:
+    """What the nodes that are present have reported on each drain."""
+    drains = node.controller.overrides.drains
+    if not drains:
+        return {}
+    gone = {MemberStatus.DOWN, MemberStatus.LEFT}
+    present = {key for key, member in node.controller.members().items() if member.status not in gone}
+    present.add(node.membership.me.id)
+    return {
+        target: drain_reports.progress(drain, node.store.get_all(drain_reports.report_key(target)), present)
+        for target, drain in drains.items()
+    }
+
+
+def held_elsewhere(node: NodeRunner) -> HeldElsewhere | None:
+    """The removal that other nodes hold back, unless a confirmation of this node's own would release it."""
     own = node.reconcilers.get("")
-    if statistics and own is not None:
-        counters = await own.statistics()
-    membership, store, monitor = node.membership, node.store, node.monitor
-    store_metrics = store.metrics()
-    problem = store.problem
-    return Observation(
-        moment=now(),
-        software=_SOFTWARE,
-        started_at=node.started_at,
-        cluster=cluster,
-        me=membership.me,
-        members={key: member for key, member in node.members().items() if key != membership.me.id},
-        neighbours=tuple(peer.id for peer in membership.active_view),
-        store=StoreSummary(engine, ready=not problem, problem=problem, entries=int(store_metrics.get("store_entries", 0))),
-        runners=tuple(
-            RunnerStatus(
-                runner.name, runner.source.name, runner.state, _copied(runner.source.status), runner.stale, runner.age_seconds
-            )
-            for runner in node.runners
-        ),
-        desired=node.state,
-        judgement=node.judgement,
-        orphans=node.orphans,
-        node_drains=dict(node.overrides.node_drains),
-        backend_drains=dict(node.overrides.backend_drains),
-        weights=dict(node.overrides.weights),
-        drain_progress=node.drain_progress(),
-        faults=node.faults,
-        health=node.default_checks,
-        verdicts=node.vip_verdicts,
-        failed_checks=node.failed_checks() if statistics else {},
-        probes=_probes(node.prober.states),
-        ejections=dict(node.prober.states.ejections),
-        retried=dict(node.prober.states.retried),
-        state_times=node.state_times(),
-        kernels=tuple(node.reconcilers[name].status for name in sorted(node.reconcilers)),
-        held_elsewhere=node.held_elsewhere(),
-        statistics=counters,
-        outcomes={} if outcomes is None else outcomes(),
-        traffic=traffic,
-        host=tuple(node.host),
-        membership_metrics=membership.metrics(),
-        store_metrics=store_metrics,
-        health_metrics=monitor.metrics(),
-        dns_metrics=dns_metrics,
-        second_chance_metrics=_second_chance_metrics(node),
-        event_counts=dict(node.events.counts),
-        zone=zone,
-        dns_bind=dns_bind,
-        has_default_range=has_default_range,
-        shut_down=node.shut_down(),
-        isolation=isolation,
-        clones=node.clones.current(trio.current_time()),
-        skews=dict(node.clocks.skews),
-        notices=(*notices, *_closed_ports(node)),
-        unmanaged=node.unmanaged(),
-    )
+    held = None if own is None else own.status.held
+    return removals.held_elsewhere(node.store.get_all(removals.HELD_BACK), node.store.me, held)
+
+
+def _faults(node: NodeRunner) -> Faults:
+    controller = node.controller
+    faults = gather(node.parts.builder.claims, controller.overrides, controller.steering.reports, node.publisher.unpublished)
+    return replace(faults, unshared_results=node.unshared_results)
+
+
+def _unmanaged(node: NodeRunner) -> tuple[str, ...]:
+    """The desired services that the host's table may not have, unless they are excluded on purpose."""
+    own, state = node.reconcilers.get(""), node.state
+    if own is None or own.status.services >= len(state.services):  # as nearly always, which saves the search
+        return ()
+    excluded = Scope.networks(*own.options.exclude) if own.options.exclude else ()
+    keys = (service.key for service in state.services)
+    return tuple(str(key) for key in keys if key not in own.options.services and key not in excluded)
+
+
+def _host_steps(node: NodeRunner) -> tuple[StepStatus, ...]:
+    namespaces = node.parts.namespaces
+    followers = filter(None, (reconciler.second_chance for reconciler in node.reconcilers.values()))
+    retrying = {step.step: step for follower in followers for step in follower.status()}  # namespaces tend to fail alike
+    return (*node.parts.host_status(), *(() if namespaces is None else namespaces.status()), *retrying.values())
 
 
 def _closed_ports(node: NodeRunner) -> list[tuple[str, str]]:

@@ -46,18 +46,23 @@ async def run(
                 node = await enter(stack, lambda: open_node(settings=config), notifier)
                 parts = parts_of(node)
                 reloader = Reloader(parts=parts, load=load)
-                parts.running.reporters.append(reloader.problems)
-                api = replace(parts.running, plain=lambda: plain(parts.configurator.config), reloading=reloader.reload)
+                parts.status.reporters.append(reloader.problems)
+                api = replace(
+                    parts.api(),
+                    plain_config=lambda: plain(parts.configurator.config),
+                    pushed_sources=parts.commands.pushed_sources,
+                    reload=reloader.reload,
+                )
                 async with serving(api, config.api, reloader):
                     with trio.CancelScope() as running:
                         handler.started(reloader, running)
-                        await api.node.ready.wait()
-                        notifier.ready(f"{api.node.membership.me.name} in {config.cluster.name}")
+                        await parts.runner.ready.wait()
+                        notifier.ready(f"{parts.runner.membership.me.name} in {config.cluster.name}")
                         trim_heap()  # release what imports and the first reading of sources have freed
                         await trio.sleep_forever()
                     node.leave_at_end = handler.leaves
                     await trio.sleep(_SIGNAL_SECONDS)
                     if handler.host_shuts_down:
-                        await api.announce_shutdown()
+                        await parts.commands.announce_shutdown()
             outer.cancel_scope.cancel()
     return handler.leaves

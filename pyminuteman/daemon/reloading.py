@@ -76,7 +76,7 @@ class Reloader:
                 keys = configurator.change_keys(pending.prepared)
             except MinutemanError as error:
                 self._failure = str(error)
-                self.parts.running.events.emit("reload", f"nothing was changed: {error}", {"error": str(error)})
+                self.parts.runner.events.emit("reload", f"nothing was changed: {error}", {"error": str(error)})
                 raise
             reloaded = self._apply(pending, keys)
             await configurator.finish()
@@ -95,7 +95,7 @@ class Reloader:
         )
 
     def _apply(self, pending: _PendingReload, keys: list[str]) -> Reloaded:
-        running, configurator = self.parts
+        events, configurator = self.parts.runner.events, self.parts.configurator
         # Compare with the effective configuration, not the last one read: then reverting a key works, and a pending restart
         # is reported on every reload.
         lines, restart = describe_changes(configurator.config, pending.loaded)
@@ -106,5 +106,5 @@ class Reloader:
         pending.apply_api()
         configurator.apply(pending.prepared)
         text = "; ".join([*lines, *(f"{line} (takes a restart)" for line in restart)])
-        running.events.emit("reload", text or "read again: nothing has changed", {"changes": lines, "restart": restart})
+        events.emit("reload", text or "read again: nothing has changed", {"changes": lines, "restart": restart})
         return Reloaded(tuple(lines), tuple(restart), tuple(map(str, pending.remarks)))

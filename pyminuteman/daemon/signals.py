@@ -11,10 +11,10 @@ from typing import Final
 
 import trio
 
-from pyminuteman.controller.running_node import RunningNode
 from pyminuteman.daemon.notify import Notifier
 from pyminuteman.daemon.reloading import Reloader
 from pyminuteman.errors import MinutemanError
+from pyminuteman.node.node import Parts
 
 SIGNALS: Final = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2, signal.SIGPWR)
 _log = logging.getLogger("pyminuteman.daemon")
@@ -65,7 +65,7 @@ class SignalHandler:
         if reloader is None:
             _log.warning("%s changes nothing: the daemon has not started yet", signal.Signals(number).name)
         elif number == signal.SIGUSR1:
-            _log_state(reloader.parts.running)
+            _log_state(reloader.parts)
         else:
             self._notifier.reloading()
             with suppress(MinutemanError):  # already reported as an event
@@ -73,8 +73,8 @@ class SignalHandler:
             self._notifier.ready()
 
 
-def _log_state(running: RunningNode) -> None:
-    node = running.node
+def _log_state(parts: Parts) -> None:
+    node = parts.runner
     kernels = {name: reconciler.status for name, reconciler in node.reconcilers.items()}
     state = {name or "host": [status.services, status.destinations, status.error] for name, status in kernels.items()}
     _log.warning("state: %s", json.dumps({"vips": len(node.state.resolutions), "kernel": state}))

@@ -15,7 +15,7 @@ import trio
 
 from pyminuteman.api import ApiOptions, open_api
 from pyminuteman.api.page import WebPage
-from pyminuteman.controller.running_node import RunningNode
+from pyminuteman.controller.node_api import NodeAPI
 from pyminuteman.daemon.notify import Notifier
 from pyminuteman.daemon.privileges import User
 from pyminuteman.daemon.reloading import Reloader
@@ -55,7 +55,7 @@ async def enter(stack: AsyncExitStack, open_part: Callable[[], AbstractAsyncCont
 
 
 @asynccontextmanager
-async def serving(node: RunningNode, options: ApiOptions, reloader: Reloader) -> AsyncIterator[None]:
+async def serving(node: NodeAPI, options: ApiOptions, reloader: Reloader) -> AsyncIterator[None]:
     """Serve the API during the block, which is entered after the first attempt to open it, successful or not.
 
     Raises:
@@ -71,7 +71,7 @@ async def serving(node: RunningNode, options: ApiOptions, reloader: Reloader) ->
 
 
 async def _serve(
-    node: RunningNode,
+    node: NodeAPI,
     options: ApiOptions,
     reloader: Reloader,
     ending: trio.Event,

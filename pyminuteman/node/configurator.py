@@ -15,7 +15,7 @@ import trio
 
 from pyminuteman.config.settings import Configuration
 from pyminuteman.controller.claims.sources import SourceRunner
-from pyminuteman.controller.node import NodeRunner
+from pyminuteman.controller.loop import NodeRunner
 from pyminuteman.controller.options import SourceConfig
 from pyminuteman.kv import StoreError
 from pyminuteman.membership.security.key_file import KeyEntry, load_key_entries, revoked_in

@@ -9,7 +9,7 @@ import trio
 
 from pyminuteman.controller.backends.prober import check_of
 from pyminuteman.controller.backends.probes import Probe
-from pyminuteman.controller.node import NodeRunner
+from pyminuteman.controller.loop import NodeRunner
 from pyminuteman.health.checks import Check, CheckFailed
 from pyminuteman.health.targets import Forbidden
 from pyminuteman.ipvs import TableBackend

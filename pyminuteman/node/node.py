@@ -15,8 +15,11 @@ from pyminuteman.api.views import drains_view, held_back_view, members_view, sta
 from pyminuteman.api.vip_views import backends_view
 from pyminuteman.arguments import check_kind
 from pyminuteman.bridge.proxies import Proxy
-from pyminuteman.controller.running_node import RunningNode
+from pyminuteman.controller.commands import Commands
+from pyminuteman.controller.loop import NodeRunner
+from pyminuteman.controller.node_api import NodeAPI
 from pyminuteman.controller.status import Observation, OverrideTarget
+from pyminuteman.controller.status_reader import StatusReader
 from pyminuteman.node.composition import PROGRAM
 from pyminuteman.node.configurator import Configurator
 from pyminuteman.node.errors import NotBalanced, NotNow
@@ -40,10 +43,16 @@ _POLL_SECONDS: Final = 0.002
 
 
 class Parts(NamedTuple):
-    """What the daemon needs beyond the methods of a :class:`Node`, to serve HTTP and to reload."""
+    """What a :class:`Node` works with. The daemon uses them too, to serve HTTP and to reload."""
 
-    running: RunningNode
+    runner: NodeRunner
+    status: StatusReader
+    commands: Commands
     configurator: Configurator
+
+    def api(self) -> NodeAPI:
+        """What every HTTP API of this node has. Its owner adds the configuration, reloads and pushes."""
+        return NodeAPI(events=self.runner.events, observe=self.status.observe, commands=self.commands)
 
 
 def parts_of(node: Node) -> Parts:
@@ -64,7 +73,7 @@ class Node:
 
     def __init__(self, parts: Parts, closed: trio.Event) -> None:
         self.leave_at_end = False
-        self._parts, self._running, self._runner = parts, parts.running, parts.running.node
+        self._parts, self._runner, self._commands = parts, parts.runner, parts.commands
         self._closed = closed
         self._wanted: SourceState | None = None
 
@@ -96,7 +105,7 @@ class Node:
         for check in {vip.settings.check for vip in wanted.vips if vip.settings.check is not None}:
             require_files(check)  # not in a thread, so that concurrent calls take effect in their order
         self._wanted = wanted
-        self._running.push(PROGRAM, self._wanted)
+        self._commands.push(PROGRAM, self._wanted)
         return await self._wait({PROGRAM}, timeout_seconds)
 
     async def wait_balanced(self, *, timeout_seconds: float = _WAIT_SECONDS) -> schema.HeldBack | None:
@@ -130,7 +139,8 @@ class Node:
         is_doubtful = bool(reconciler.status.error) or not self._runner.store.is_complete
         statistics = await reconciler.statistics(fresh=True) if is_doubtful else {}
         observation = replace(await self._observe(), statistics=statistics)
-        problems = shortfall(observation, sources, reconciler.options.services, self._runner.set_up, is_read=is_doubtful)
+        set_up = self._runner.parts.host_status()
+        problems = shortfall(observation, sources, reconciler.options.services, set_up, is_read=is_doubtful)
         if not is_in_time:
             problems.append(schema.Problem("timeout", f"the VIPs have not reached the kernel within {seconds:g} s"))
         if problems:
@@ -169,7 +179,7 @@ class Node:
 
     def events(self, since: int | None = None) -> EventStream:
         """Events from now on, or those after the id ``since``. With 0, they begin at the node's start."""
-        log = self._running.events
+        log = self._runner.events
         return EventStream(log, log.newest if since is None else min(since, log.newest), self._closed.is_set)
 
     # Operations
@@ -187,7 +197,7 @@ class Node:
             NoSuchThing: There is no such node, backend or VIP.
             NotNow: The store cannot be written.
         """
-        await self._running.drain(await self._target(node, backend, vip), by=await _user(), reason=checked_reason(reason))
+        await self._commands.drain(await self._target(node, backend, vip), by=await _user(), reason=checked_reason(reason))
         await self._applied()
 
     async def wait_drained(
@@ -204,7 +214,7 @@ class Node:
 
     async def undrain(self, *, node: str = "", backend: str = "", vip: str | None = None, reason: str = "") -> None:
         """Undo a drain. Name the target as in :meth:`drain`."""
-        await self._running.undrain(await self._target(node, backend, vip), by=await _user(), reason=checked_reason(reason))
+        await self._commands.undrain(await self._target(node, backend, vip), by=await _user(), reason=checked_reason(reason))
         await self._applied()
 
     async def set_weight(self, backend: str, weight: int | None, *, vip: str | None = None, reason: str = "") -> None:
@@ -213,14 +223,14 @@ class Node:
             raise ValueError(f"weight: expected a whole number from 0 to {WEIGHT_MAX}, or None, not {weight!r}")
         target = find_backend(str(backend), str(vip or ""), await self._observe())
         if weight is None:
-            await self._running.clear_weight(target, by=await _user(), reason=checked_reason(reason))
+            await self._commands.clear_weight(target, by=await _user(), reason=checked_reason(reason))
         else:
-            await self._running.set_weight(target, weight, by=await _user(), reason=checked_reason(reason))
+            await self._commands.set_weight(target, weight, by=await _user(), reason=checked_reason(reason))
         await self._applied()
 
     async def forget(self, node: str) -> None:
         """Forget a dead member, by name, label or id, on all nodes. What only it claimed is removed."""
-        await self._running.forget(find_node(str(node), await self._observe()), by=await _user())
+        await self._commands.forget(find_node(str(node), await self._observe()), by=await _user())
         await self._applied()
 
     async def confirm(self, held_back: schema.HeldBack, *, namespace: str = "") -> None:
@@ -231,7 +241,7 @@ class Node:
         """
         self._must_be_open()
         check_kind("held_back", held_back, schema.HeldBack, "the result of set_vips, or kernel[0].held_back of the status")
-        await self._running.confirm(namespace, held_back.id)
+        await self._commands.confirm(namespace, held_back.id)
         await self._applied()
 
     async def reload_keys(self) -> list[str]:
@@ -250,7 +260,7 @@ class Node:
 
     async def _observe(self, *, statistics: bool = False) -> Observation:
         self._must_be_open()
-        return await self._running.observe(statistics=statistics)
+        return await self._parts.status.observe(statistics=statistics)
 
     async def _target(self, node: str, backend: str, vip: str | None) -> OverrideTarget:
         if bool(node) == bool(backend) or (node and vip):

@@ -19,12 +19,13 @@ from pyminuteman.bridge.opening import for_any_caller
 from pyminuteman.config.checks import remarks
 from pyminuteman.config.settings import Configuration
 from pyminuteman.controller.backends.prober import Prober, check_of
+from pyminuteman.controller.commands import Commands
 from pyminuteman.controller.connection_watch import ConnectionWatch
 from pyminuteman.controller.dns import open_names
 from pyminuteman.controller.event_log import EventLog
-from pyminuteman.controller.node import NodeParts, NodeRunner
+from pyminuteman.controller.loop import NodeParts, NodeRunner
 from pyminuteman.controller.restart import announce_exit, clear_restart
-from pyminuteman.controller.running_node import RunningNode
+from pyminuteman.controller.status_reader import StatusReader
 from pyminuteman.extras import check_extra
 from pyminuteman.health.monitor import open_monitor
 from pyminuteman.host.errors import HostSetupError
@@ -39,6 +40,7 @@ from pyminuteman.node.common_settings import CommonSettings
 from pyminuteman.node.configurator import Configurator
 from pyminuteman.node.errors import NotNow
 from pyminuteman.node.fake_checks import FakeChecks
+from pyminuteman.node.isolation_watch import watch_isolation
 from pyminuteman.node.joining import keep_keys
 from pyminuteman.node.node import CLOSED, BlockingNode, Node, Parts, parts_of
 from pyminuteman.node.notices import Notices, name_collisions
@@ -190,8 +192,9 @@ async def _open_parts(request: Request, kernel: TableBackend | None, stack: Asyn
     watch = ConnectionWatch(reader, round_trips=runner.round_trips)
     notices = Notices(membership, configurator, journal)
     common = CommonSettings(membership, config)
-    running = RunningNode(
-        node=runner,
+    # A part beside the control loop is made above, gives the status its figures and problems here, and gets a task below.
+    status = StatusReader(
+        runner=runner,
         cluster=config.cluster.name,
         engine=config.store.engine,
         zone=config.names.zone,
@@ -202,24 +205,25 @@ async def _open_parts(request: Request, kernel: TableBackend | None, stack: Asyn
         reporters=[notices.problems, common.problems, names.problems if names else tuple],
     )
     if names:
-        running.reporters.append(partial(name_collisions, configurator, names))
+        status.reporters.append(partial(name_collisions, configurator, names))
+    commands = Commands(runner)
     nursery = await stack.enter_async_context(open_background())
     nursery.start_soon(configurator.declare_sources)
     if request.is_program:
         nursery.start_soon(configurator.trust_declared_sources)
-        nursery.start_soon(_begin_without_vips, running)
+        nursery.start_soon(_begin_without_vips, runner, commands)
     nursery.start_soon(runner.run)
     nursery.start_soon(notices.run)
     nursery.start_soon(common.run)
     nursery.start_soon(watch.run)
     nursery.start_soon(watch.follow, events)
-    nursery.start_soon(watch_traffic, traffic_reader, running.traffic, reconciler)
-    nursery.start_soon(running.watch_isolation)
+    nursery.start_soon(watch_traffic, traffic_reader, status.traffic, reconciler)
+    nursery.start_soon(watch_isolation, status.isolation, events)
     nursery.start_soon(clear_restart, store, runner.ready)
     closed = trio.Event()
     stack.callback(events.wake_readers)
     stack.callback(closed.set)
-    opened.append(Node(Parts(running, configurator), closed))
+    opened.append(Node(Parts(runner, status, commands, configurator), closed))
     return opened[0]
 
 
@@ -246,15 +250,15 @@ async def _set_up(setup: HostSetup, events: EventLog, *, is_daemon: bool) -> Non
             events.emit("host", finding.what)
 
 
-async def _begin_without_vips(running: RunningNode) -> None:
+async def _begin_without_vips(runner: NodeRunner, commands: Commands) -> None:
     """If the program's previous run set no VIPs, this one has none until it sets some.
 
     A source that was never read may want anything. It would keep services in the kernel that the cluster has dropped while this
     node was away, for as long as a program runs that only follows the others.
     """
-    runner = running.node
     await runner.store.wait_ready()
     await runner.wait_applied()
     (source,) = (source for source in runner.runners if source.name == make.PROGRAM)
-    if source.source.status.last_good_at is None and not runner.claims_of(make.PROGRAM):
-        running.push(make.PROGRAM, SourceState())
+    earlier_claims = runner.parts.builder.claims.claims_by(runner.store.me, make.PROGRAM)
+    if source.source.status.last_good_at is None and not earlier_claims:
+        commands.push(make.PROGRAM, SourceState())

@@ -2,19 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from contextlib import AbstractAsyncContextManager
+from dataclasses import replace
 
 from pyminuteman.config.description import describe
-from pyminuteman.controller.running_node import RunningNode
 from pyminuteman.node.node import Parts
 from pyminuteman.node.socket_directory import make_directories
-
-
-class _ProgramAPI(RunningNode):
-    @property
-    def pushed_sources(self) -> Sequence[str]:
-        return ()  # a client must not replace the VIPs of set_vips behind the program's back
 
 
 def serving(parts: Parts) -> AbstractAsyncContextManager[object]:
@@ -23,7 +16,8 @@ def serving(parts: Parts) -> AbstractAsyncContextManager[object]:
     from pyminuteman.api.page import WebPage  # noqa: PLC0415
 
     config = parts.configurator.config
-    node = _ProgramAPI(**vars(parts.running))
-    node.plain = lambda: describe(config) | {"embedded": True}  # so that 'minuteman leave' does not signal the program
+    # It takes no pushes: a client must not replace the VIPs of set_vips behind the program's back.
+    # "embedded" keeps 'minuteman leave' from signalling the program.
+    node = replace(parts.api(), plain_config=lambda: describe(config) | {"embedded": True})
     make_directories(config.api.socket)
     return open_api(node, config.api, page=WebPage())

@@ -12,7 +12,7 @@ import trio
 from pyminuteman.addresses import NodeId
 from pyminuteman.api.targets import BadTarget, find_backend
 from pyminuteman.arguments import check_kind
-from pyminuteman.controller.node import NodeRunner
+from pyminuteman.controller.loop import NodeRunner
 from pyminuteman.controller.status import Observation, OverrideTarget
 from pyminuteman.health.attempts import attempt
 from pyminuteman.health.results import Result

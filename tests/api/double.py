@@ -183,7 +183,6 @@ class Double:
     seen: Observation = field(default_factory=observation)
     events: Log = field(default_factory=Log)
     done: list[tuple[Any, ...]] = field(default_factory=list)
-    pushed_sources: Sequence[str] = ("pushed",)
     looks: int = 0
     stuck: bool = False
     broken_configuration: str = ""
@@ -198,6 +197,13 @@ class Double:
         if self.stuck:
             await trio.sleep_forever()
         return self.seen if statistics else replace(self.seen, statistics={})
+
+    @property
+    def commands(self) -> Double:
+        return self
+
+    def pushed_sources(self) -> Sequence[str]:
+        return ("pushed",)
 
     def plain_config(self) -> dict[str, Any]:
         return {"node": {"name": "one"}}

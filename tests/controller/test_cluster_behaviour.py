@@ -11,7 +11,7 @@ import trio
 
 from pyminuteman.controller.claims.sources import PublishOptions
 from pyminuteman.controller.node_api import NoSuchThing, NotNow
-from pyminuteman.controller.running_node import RunningNode
+from pyminuteman.controller.status_reader import default_checks, drain_progress
 from pyminuteman.health.options import SourceHealthConfig
 from pyminuteman.ipvs import Destination, ServiceKey
 from pyminuteman.kv import StoreLimits
@@ -47,14 +47,10 @@ async def two_nodes() -> AsyncIterator[tuple[Cluster, Node, Node]]:
         yield cluster, one, two
 
 
-def api_of(node: Node) -> RunningNode:
-    return RunningNode(node=node.runner, cluster="test", engine="gossip", zone="test")
-
-
 @on_virtual_clock
 async def test_drains_and_weights_are_applied_and_undone_on_every_node() -> None:
     async with two_nodes() as (_, one, two):
-        api = api_of(one)
+        api = one.commands
         for command, weights in (
             (lambda: api.set_weight(SECOND, 7, **ANN), {1: 1, 2: 7}),
             (lambda: api.drain(SECOND, **ANN), {1: 1, 2: 0}),
@@ -66,7 +62,7 @@ async def test_drains_and_weights_are_applied_and_undone_on_every_node() -> None
             await command()
             await all_have([one, two], weights)
         assert [two.events.counts[kind] for kind in ("drained", "undrained", "weight")] == [2, 2, 2]
-        assert len(two.runner.overrides.undone) == 3
+        assert len(two.runner.controller.overrides.undone) == 3
 
 
 @on_virtual_clock
@@ -74,7 +70,7 @@ async def test_a_drain_of_one_vip_leaves_the_backend_in_the_others() -> None:
     async with two_nodes() as (_, one, two):
         one.source.push([vip(WEB, 1, 2), vip(API, 1, 2)])
         for key, other in ((WEB, {1: 1, 2: 1}), (API, {1: 1, 2: 0})):
-            await two.runner.drain((VIPKey.tcp(key.address, 80), SECOND[1]), **ANN)
+            await two.commands.drain((VIPKey.tcp(key.address, 80), SECOND[1]), **ANN)
             await all_have([one, two], {1: 1, 2: 0})
             await all_have([one, two], other, API)
 
@@ -83,13 +79,13 @@ async def test_a_drain_of_one_vip_leaves_the_backend_in_the_others() -> None:
 async def test_a_drain_is_finished_when_no_node_has_a_connection_left() -> None:
     async with two_nodes() as (_, one, two):
         two.kernel.connect(WEB, ROW, active=1)
-        await one.runner.drain(SECOND, **ANN)
+        await one.commands.drain(SECOND, **ANN)
         await trio.sleep(3)
-        progress = one.runner.drain_progress()[SECOND]
+        progress = drain_progress(one.runner)[SECOND]
         assert (progress.connected, progress.unknown) == ({two.id}, set())
         two.kernel.connect(WEB, ROW, active=0, inactive=3)
-        await until_async(lambda: not one.runner.drain_progress()[SECOND].connected, seconds=2)
-        assert not one.runner.drain_progress()[SECOND].unknown
+        await until_async(lambda: not drain_progress(one.runner)[SECOND].connected, seconds=2)
+        assert not drain_progress(one.runner)[SECOND].unknown
 
 
 @on_virtual_clock
@@ -97,11 +93,11 @@ async def test_a_drain_does_not_look_finished_while_the_statistics_cannot_be_rea
     async with two_nodes() as (_, one, two):
         two.kernel.connect(WEB, ROW, active=1)
         two.kernel.denied = True
-        await one.runner.drain(SECOND, **ANN)
+        await one.commands.drain(SECOND, **ANN)
         await trio.sleep(3)
-        assert one.runner.drain_progress()[SECOND].unknown == {two.id}
+        assert drain_progress(one.runner)[SECOND].unknown == {two.id}
         two.kernel.denied = False
-        await until_async(lambda: one.runner.drain_progress()[SECOND].connected == {two.id}, seconds=2)
+        await until_async(lambda: drain_progress(one.runner)[SECOND].connected == {two.id}, seconds=2)
 
 
 @on_virtual_clock
@@ -116,11 +112,11 @@ async def test_a_drain_waits_for_connections_in_other_namespaces() -> None:
             await inner.reconciler.caught_up()
             assert (inner.kernel.weights(), inner.reconciler.options.drain_seconds) == ({1: 1, 2: 1}, 9)
             inner.kernel.connect(WEB, ROW, active=1)
-            await node.runner.drain(SECOND, **ANN)
+            await node.commands.drain(SECOND, **ANN)
             await trio.sleep(3)
-            assert (inner.kernel.weights(), node.runner.drain_progress()[SECOND].connected) == ({1: 1, 2: 0}, {node.id})
+            assert (inner.kernel.weights(), drain_progress(node.runner)[SECOND].connected) == ({1: 1, 2: 0}, {node.id})
             node.runner.dismiss(inner.reconciler)
-            await until_async(lambda: not node.runner.drain_progress()[SECOND].connected, seconds=2)
+            await until_async(lambda: not drain_progress(node.runner)[SECOND].connected, seconds=2)
 
 
 @on_virtual_clock
@@ -143,33 +139,37 @@ async def test_the_backend_of_a_dead_host_gets_weight_0_and_is_then_removed_and_
 async def test_only_a_member_that_is_down_can_be_forgotten_and_no_drain_waits_for_it() -> None:
     async with open_cluster() as cluster:
         one, two, three = [await cluster.start() for _ in range(3)]
-        await until_async(lambda: len(one.runner.members()) == 2)
+        await until_async(lambda: len(one.runner.controller.members()) == 2)
         for alive in (one, two):
             with pytest.raises(NotNow):
-                await one.runner.forget(alive.id, by="ann")
+                await one.commands.forget(alive.id, by="ann")
         cluster.cut_off(two)
-        await until_async(lambda: one.runner.members()[two.id].status is MemberStatus.DOWN)
-        await one.runner.drain(two.id, **ANN)
-        await until_async(lambda: two.id in three.runner.overrides.drains and not three.runner.drain_progress()[two.id].unknown)
-        await api_of(one).forget(two.id, by="ann")
-        await until_async(lambda: set(three.runner.members()) == {one.id} and not three.runner.overrides.drains)
+        await until_async(lambda: one.runner.controller.members()[two.id].status is MemberStatus.DOWN)
+        await one.commands.drain(two.id, **ANN)
+        await until_async(
+            lambda: two.id in three.runner.controller.overrides.drains and not drain_progress(three.runner)[two.id].unknown
+        )
+        await one.commands.forget(two.id, by="ann")
+        await until_async(
+            lambda: set(three.runner.controller.members()) == {one.id} and not three.runner.controller.overrides.drains
+        )
         cluster.network.mend()
-        await until_async(lambda: two.id in three.runner.members() and not three.runner.store.shared("forgotten/"))
+        await until_async(lambda: two.id in three.runner.controller.members() and not three.runner.store.shared("forgotten/"))
 
 
 @on_virtual_clock
 async def test_a_host_checks_its_own_backend_whoever_claims_it_and_all_nodes_follow() -> None:
     async with two_nodes() as (cluster, one, two):
         two.configure(policy=SourceHealthConfig())
-        await until_async(lambda: [health.has_passed for health in two.runner.default_checks.values()] == [True])
-        assert list(two.runner.default_checks) == [SECOND[1]]
+        await until_async(lambda: [health.has_passed for health in default_checks(two.runner).values()] == [True])
+        assert list(default_checks(two.runner)) == [SECOND[1]]
         cluster.refusing.add(2)
         await all_have([one, two], {1: 1, 2: 0})
-        assert (await api_of(one).observe(statistics=True)).failed_checks[SECOND[1]][0] == two.id
+        assert (await one.status.observe(statistics=True)).failed_checks[SECOND[1]][0] == two.id
         cluster.refusing.clear()
         await all_have([one, two], {1: 1, 2: 1}, seconds=20)
         two.configure(policy=SourceHealthConfig(check=""))
-        await until_async(lambda: not two.runner.default_checks, seconds=5)
+        await until_async(lambda: not default_checks(two.runner), seconds=5)
 
 
 @on_virtual_clock
@@ -179,7 +179,7 @@ async def test_a_backend_on_a_host_without_a_daemon_is_checked_by_its_claimant()
         one.source.push([vip(WEB, 1, 2, 9)])
         cluster.refusing.add(9)
         await all_have([one, two], {1: 1, 2: 1, 9: 0})
-        assert {key.address for key in one.runner.default_checks} == {"10.0.0.1", "10.0.0.9"}
+        assert {key.address for key in default_checks(one.runner)} == {"10.0.0.1", "10.0.0.9"}
 
 
 @on_virtual_clock
@@ -217,13 +217,13 @@ async def test_a_push_is_in_the_kernel_when_the_wait_for_it_ends() -> None:
         node = await cluster.start(rig=Rig(host=True, exclude=("11.9.0.0/16",)))
         outside, excluded = ServiceKey.tcp("12.0.0.1", 80), ServiceKey.tcp("11.9.0.1", 80)
         with pytest.raises(NoSuchThing):
-            api_of(node).push("other", SourceState())
+            node.commands.push("other", SourceState())
         state = SourceState.of([vip(WEB, 1), vip(outside, 1), vip(excluded, 1)])
-        assert api_of(node).push("web", state)
+        assert node.commands.push("web", state)
         await until_async(lambda: node.runner.runners[0].state == state)
         await node.runner.wait_applied()
         assert (node.kernel.weights(), node.rig.host.addresses) == ({1: 1}, {WEB.address})
-        assert node.runner.unmanaged() == (str(outside),)
+        assert (await node.status.observe()).unmanaged == (str(outside),)
 
 
 @on_virtual_clock
@@ -237,8 +237,8 @@ async def test_an_operator_confirms_a_loss_by_its_identity_and_can_ask_for_a_rep
         identity = node.rig.reconciler.status.held.identity
         for wrong in (("", "other"), ("other", identity)):
             with pytest.raises(NotNow):
-                await api_of(node).confirm(*wrong)
-        await api_of(node).confirm("", identity)
+                await node.commands.confirm(*wrong)
+        await node.commands.confirm("", identity)
         await all_have([node], {1: 1})
         node.kernel.services.clear()
         node.runner.resync()

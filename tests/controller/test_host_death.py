@@ -135,9 +135,9 @@ async def test_a_host_that_came_back_without_backends_can_die_again(nursery: tri
 async def test_a_node_logs_the_name_of_a_member_that_is_gone(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.INFO, "pyminuteman.daemon")
     async with open_node(name="a", bind="127.0.0.1:0", kernel=FakeKernel(), settings=PATIENT_NODE) as a:
-        runner = parts_of(a).running.node
+        runner = parts_of(a).runner
         async with open_node(name="b", bind="127.0.0.2:0", contacts=[a.endpoint], kernel=FakeKernel(), leave_at_end=True):
-            await until_async(runner.members)
+            await until_async(runner.controller.members)
             there = tuple(Backend("10.0.0.2", 8000 + port, agent="127.0.0.2") for port in range(25))
             await a.set_vips([VIP(WEB, (*there, Backend("10.0.0.9", 80)))])
         await until_async(lambda: runner.events.counts["backend_out"] >= 25)

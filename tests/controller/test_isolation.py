@@ -14,10 +14,11 @@ from pyminuteman.addresses import Endpoint, NodeId
 from pyminuteman.api.problems import problems
 from pyminuteman.controller.event_log import EventLog
 from pyminuteman.controller.isolation import GRACE_SECONDS, isolation
-from pyminuteman.controller.running_node import RunningNode
 from pyminuteman.controller.status import StoreSummary
+from pyminuteman.controller.status_reader import StatusReader
 from pyminuteman.kv import open_store
 from pyminuteman.membership import Key, Keyring, Member, Membership, MemberStatus, open_membership
+from pyminuteman.node.isolation_watch import watch_isolation
 from tests.api.double import observation, record
 from tests.support.waiting import until_async
 
@@ -103,10 +104,10 @@ async def test_isolation_is_reported_once_per_occurrence(autojump_clock: MockClo
     autojump_clock.jump(1000)  # the members have been unheard for a long time
     events, members = EventLog(), [member(2, MemberStatus.UNHEARD)]
     membership = SimpleNamespace(me=ME, contacts=(), members=lambda: dict(enumerate(members)), metrics=dict)
-    node: Any = SimpleNamespace(membership=membership, members=membership.members, events=events, started_at=0.0)
-    subject = RunningNode(node=node, cluster="", engine="", zone="", plain=dict, reloading=trio.sleep_forever)  # type: ignore[arg-type]
+    node: Any = SimpleNamespace(membership=membership, controller=membership, started_at=0.0)
+    status = StatusReader(runner=node, cluster="", engine="", zone="")
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(subject.watch_isolation)
+        nursery.start_soon(watch_isolation, status.isolation, events)
         await trio.sleep(2.5)
         assert [(one.kind, "web2" in one.text) for one in events.since(0)] == [("isolated", True)]
         members[0] = member(2, MemberStatus.ALIVE)

@@ -115,8 +115,10 @@ async def test_a_change_that_every_node_reports_takes_a_few_refreshes(monkeypatc
             assert 23 in watcher.kernel.weights() or node is readers[0], "the first report counts at once"
         await trio.sleep(1)
         assert len(refreshes) <= 6
-        assert len(watcher.runner.judgement.accepted) == len(readers)
-        assert all(len(claim.vip.backends) == 3 for claim in watcher.runner.judgement.accepted), "the last one is not lost"
+        assert len(watcher.runner.parts.builder.judgement.accepted) == len(readers)
+        assert all(len(claim.vip.backends) == 3 for claim in watcher.runner.parts.builder.judgement.accepted), (
+            "the last one is not lost"
+        )
 
 
 async def registry_readers(cluster, count, *vips):

@@ -14,16 +14,19 @@ import trio.testing
 
 from pyminuteman.addresses import Endpoint, NodeId
 from pyminuteman.controller import forgotten
+from pyminuteman.controller.backends import reports
 from pyminuteman.controller.backends.prober import Prober
 from pyminuteman.controller.claims.entries import ClaimTable
 from pyminuteman.controller.claims.sources import PublishOptions, SourceRunner, Sources
+from pyminuteman.controller.commands import Commands
 from pyminuteman.controller.desired_state import DesiredStateBuilder
 from pyminuteman.controller.event_log import EventLog
 from pyminuteman.controller.kernel.ledger import Ledger
 from pyminuteman.controller.kernel.reconciler import Reconciler
-from pyminuteman.controller.node import NodeParts, NodeRunner
+from pyminuteman.controller.loop import NodeParts, NodeRunner
 from pyminuteman.controller.node_api import NotNow
 from pyminuteman.controller.options import ReconcilerOptions
+from pyminuteman.controller.status_reader import drain_progress
 from pyminuteman.health.monitor import open_monitor
 from pyminuteman.health.options import SourceHealthConfig
 from pyminuteman.ipvs import Destination, IPVSTable, Scope, ServiceKey
@@ -54,6 +57,7 @@ class Host:
 
     def __init__(self, name: str, node: NodeRunner, kernel: FakeKernel, source: PushSource, stop: trio.CancelScope) -> None:
         self.name, self.node, self.kernel, self.source, self.stop = name, node, kernel, source, stop
+        self.commands = Commands(node)
 
     def weights(self) -> dict[str, int]:
         """What the kernel has behind the VIP: destinations with their weights."""
@@ -152,18 +156,18 @@ async def test_overrides_are_applied_and_undone_on_every_node(tmp_path: Path) ->
         one.source.push([vip(Backend("10.0.0.1", 8080), Backend("10.0.0.2", 8080), Backend("10.0.0.7", 8080))])
         await until_async(lambda: len(one.weights()) == len(two.weights()) == 3)
         target = (None, BackendKey("10.0.0.7", 8080))
-        await two.node.drain(target, by="ann", reason="disk")
+        await two.commands.drain(target, by="ann", reason="disk")
         await until_async(lambda: one.weights()["10.0.0.7:8080"] == 0 == two.weights()["10.0.0.7:8080"])
-        assert one.node.overrides.backend_drains[target].by == "ann"
-        await one.node.undrain(target, by="ann", reason="")
+        assert one.node.controller.overrides.backend_drains[target].by == "ann"
+        await one.commands.undrain(target, by="ann", reason="")
         await until_async(lambda: one.weights()["10.0.0.7:8080"] == 1 == two.weights()["10.0.0.7:8080"])
-        await one.node.set_weight((WEB, BackendKey("10.0.0.7", 8080)), 9, by="ann", reason="")
+        await one.commands.set_weight((WEB, BackendKey("10.0.0.7", 8080)), 9, by="ann", reason="")
         await until_async(lambda: two.weights()["10.0.0.7:8080"] == 9)
-        await one.node.clear_weight((WEB, BackendKey("10.0.0.7", 8080)), by="ann", reason="")
+        await one.commands.clear_weight((WEB, BackendKey("10.0.0.7", 8080)), by="ann", reason="")
         await until_async(lambda: two.weights()["10.0.0.7:8080"] == 1)
-        await one.node.drain(two.node.membership.me.id, by="ann", reason="reboot")
+        await one.commands.drain(two.node.membership.me.id, by="ann", reason="reboot")
         await until_async(lambda: one.weights()["10.0.0.2:8080"] == 0 == two.weights()["10.0.0.2:8080"])
-        await two.node.undrain(two.node.membership.me.id, by="ann", reason="")
+        await two.commands.undrain(two.node.membership.me.id, by="ann", reason="")
         await until_async(lambda: set(one.weights().values()) == {1})
 
 
@@ -172,7 +176,7 @@ async def test_every_node_sees_the_drain_progress(tmp_path: Path) -> None:
     async with cluster(3, tmp_path) as hosts:
         one, two, three = hosts
         one.source.push([vip(Backend("10.0.0.1", 8080), Backend("10.0.0.2", 8080))])
-        await until_async(lambda: all(len(host.weights()) == 2 and len(host.node.members()) == 2 for host in hosts))
+        await until_async(lambda: all(len(host.weights()) == 2 and len(host.node.controller.members()) == 2 for host in hosts))
         service, row = ServiceKey.tcp("11.0.0.1", 80), Destination("10.0.0.2", 8080)
         for host in (one, three):
             host.kernel.connect(service, row, active=2)
@@ -181,17 +185,17 @@ async def test_every_node_sees_the_drain_progress(tmp_path: Path) -> None:
         def connected(drained: object = target) -> list[set[str] | None]:
             """What each node knows of it: None while it does not know of all."""
             names = {host.node.membership.me.id: host.name for host in hosts}
-            found = [host.node.drain_progress()[drained] for host in hosts]
+            found = [drain_progress(host.node)[drained] for host in hosts]
             return [None if one.unknown else {names[node] for node in one.connected} for one in found]
 
-        await two.node.drain(target, by="ann", reason="")
-        await until_async(lambda: all(target in host.node.overrides.drains for host in hosts))
+        await two.commands.drain(target, by="ann", reason="")
+        await until_async(lambda: all(target in host.node.controller.overrides.drains for host in hosts))
         await until_async(lambda: connected() == [{"n1", "n3"}] * 3)
         one.kernel.connect(service, row, active=0, inactive=5)
         await until_async(lambda: connected() == [{"n3"}] * 3)
         node = two.node.membership.me.id
-        await two.node.drain(node, by="ann", reason="reboot")  # whose backend that is
-        await until_async(lambda: all(node in host.node.overrides.drains for host in hosts))
+        await two.commands.drain(node, by="ann", reason="reboot")  # whose backend that is
+        await until_async(lambda: all(node in host.node.controller.overrides.drains for host in hosts))
         await until_async(lambda: connected(node) == [{"n3"}] * 3)
         three.kernel.connect(service, row, active=0)
         await until_async(lambda: connected() == [set()] * 3 == connected(node))
@@ -208,9 +212,11 @@ async def test_a_drain_is_not_judged_by_counters_from_before_it(tmp_path: Path) 
         await until_async(lambda: len(host.weights()) == 2)
         host.kernel.connect(ServiceKey.tcp("11.0.0.1", 80), Destination("10.0.0.2", 8080), active=2)
         target = (None, BackendKey("10.0.0.2", 8080))
-        await host.node.drain(target, by="ann", reason="")
-        await until_async(lambda: target in host.node.overrides.drains and not host.node.drain_progress()[target].unknown)
-        assert host.node.drain_progress()[target].connected == {host.node.membership.me.id}
+        await host.commands.drain(target, by="ann", reason="")
+        await until_async(
+            lambda: target in host.node.controller.overrides.drains and not drain_progress(host.node)[target].unknown
+        )
+        assert drain_progress(host.node)[target].connected == {host.node.membership.me.id}
 
 
 def told(node: NodeRunner) -> list[str]:
@@ -224,16 +230,16 @@ async def test_every_node_reports_once_who_set_and_undid_an_override(tmp_path: P
         backend = (None, BackendKey("10.0.0.7", 8080))
         expected = []
         for verb, text in (
-            (one.node.drain(backend, by="ann", reason="disk"), "10.0.0.7:8080 is drained by ann: disk"),
-            (two.node.undrain(backend, by="bob", reason="done"), "10.0.0.7:8080 is put back by bob: done"),
-            (two.node.set_weight(backend, 9, by="ann", reason=""), "10.0.0.7:8080 is given weight 9 by ann"),
-            (one.node.clear_weight(backend, by="bob", reason=""), "10.0.0.7:8080 has its source's weight again by bob"),
+            (one.commands.drain(backend, by="ann", reason="disk"), "10.0.0.7:8080 is drained by ann: disk"),
+            (two.commands.undrain(backend, by="bob", reason="done"), "10.0.0.7:8080 is put back by bob: done"),
+            (two.commands.set_weight(backend, 9, by="ann", reason=""), "10.0.0.7:8080 is given weight 9 by ann"),
+            (one.commands.clear_weight(backend, by="bob", reason=""), "10.0.0.7:8080 has its source's weight again by bob"),
         ):
             await verb
             expected.append(text)
             await until_async(lambda: told(one.node) == expected == told(two.node))
-        await one.node.undrain(backend, by="ann", reason="")  # which it is already
-        await two.node.drain(one.node.membership.me.id, by="ann", reason="")
+        await one.commands.undrain(backend, by="ann", reason="")  # which it is already
+        await two.commands.drain(one.node.membership.me.id, by="ann", reason="")
         await until_async(lambda: len(told(one.node)) == 5 == len(told(two.node)))
         assert told(one.node)[-1] == f"{one.node.membership.me.name} is drained by ann"
 
@@ -242,12 +248,12 @@ async def test_every_node_reports_once_who_set_and_undid_an_override(tmp_path: P
 async def test_a_restarted_node_applies_old_overrides_without_events(tmp_path: Path) -> None:
     async with cluster(1, tmp_path) as (one,):
         backend = (None, BackendKey("10.0.0.7", 8080))
-        await one.node.drain(backend, by="ann", reason="disk")
+        await one.commands.drain(backend, by="ann", reason="disk")
         await until_async(lambda: len(told(one.node)) == 1)
-        anew = NodeRunner(replace(one.node._parts, events=EventLog()))
-        await one.node.set_weight(backend, 9, by="ann", reason="")
+        anew = NodeRunner(replace(one.node.parts, events=EventLog()))
+        await one.commands.set_weight(backend, 9, by="ann", reason="")
         await anew._update(Changes(everything=True))
-        assert list(anew.overrides.backend_drains) == [backend] == list(anew.overrides.weights)
+        assert list(anew.controller.overrides.backend_drains) == [backend] == list(anew.controller.overrides.weights)
         assert told(anew) == ["10.0.0.7:8080 is given weight 9 by ann"]
         await anew._update(Changes(everything=True))
         assert len(told(anew)) == 1
@@ -257,13 +263,13 @@ async def test_a_restarted_node_applies_old_overrides_without_events(tmp_path: P
 async def test_undo_records_are_removed_by_a_command_an_hour_later(tmp_path: Path) -> None:
     async with cluster(2, tmp_path) as (one, two):
         first, second = ((None, BackendKey("10.0.0.7", port)) for port in (1, 2))
-        for verb in (one.node.drain, one.node.undrain):
+        for verb in (one.commands.drain, one.commands.undrain):
             await verb(first, by="ann", reason="")
-        await until_async(lambda: [target for target, _ in two.node.overrides.undone.values()] == [first])
-        now = two.node._parts.clock() + 3601
-        two.node._parts.clock = lambda: now
-        await two.node.drain(second, by="ann", reason="")
-        await until_async(lambda: not one.node.overrides.undone and not two.node.overrides.undone)
+        await until_async(lambda: [target for target, _ in two.node.controller.overrides.undone.values()] == [first])
+        now = two.node.parts.clock() + 3601
+        two.node.parts.clock = lambda: now
+        await two.commands.drain(second, by="ann", reason="")
+        await until_async(lambda: not one.node.controller.overrides.undone and not two.node.controller.overrides.undone)
         assert [text.split()[0] for text in told(one.node)] == ["10.0.0.7:1", "10.0.0.7:1", "10.0.0.7:2"]
 
 
@@ -273,7 +279,7 @@ async def test_a_second_claimant_is_refused_everywhere_and_reported(tmp_path: Pa
         one.source.push([vip(Backend("10.0.0.1", 8080))])
         await until_async(lambda: len(one.weights()) == len(two.weights()) == 1)
         two.source.push([VIP(WEB, (Backend("10.0.0.2", 8080),), principal="thief")])
-        await until_async(lambda: bool(one.node.judgement.refusals and two.node.judgement.refusals))
+        await until_async(lambda: bool(one.node.parts.builder.judgement.refusals and two.node.parts.builder.judgement.refusals))
         assert one.weights() == two.weights() == {"10.0.0.1:8080": 1}
         await until_async(lambda: one.node.events.counts["refused"] == two.node.events.counts["refused"] == 1)
 
@@ -299,7 +305,7 @@ async def test_unpublished_claims_apply_only_locally(tmp_path: Path) -> None:
             lambda: set(one.weights()) == {"10.0.0.1:8080", "10.0.0.7:8080"} and set(two.weights()) == {"10.0.0.2:8080"}
         )
         assert one.node.store.entries("vip/") == two.node.store.entries("vip/") == []
-        await two.node.drain(one.node.membership.me.id, by="ann", reason="")  # marks bear on it as on all
+        await two.commands.drain(one.node.membership.me.id, by="ann", reason="")  # marks bear on it as on all
         await until_async(lambda: one.weights()["10.0.0.1:8080"] == 0)
         one.source.push([])
         await until_async(lambda: one.weights() == {} and len(two.weights()) == 1)
@@ -329,12 +335,12 @@ async def test_only_its_own_host_can_report_a_backend_unhealthy(tmp_path: Path) 
         one.source.push([vip(*backends)])
         weights = {"10.0.0.1:8080": 1, "10.0.0.2:8080": 1, "172.17.0.2:80": 0}
         await until_async(lambda: one.weights() == two.weights() == weights)
-        assert [owner for owner, *_ in one.node.health_reports.faults] == [two.node.membership.me.id]
+        assert [owner for owner, *_ in one.node.controller.steering.reports.faults] == [two.node.membership.me.id]
         await two.node.store.put_own("unhealthy/10.0.0.2:8080", b"refused")
         await until_async(lambda: one.weights()["10.0.0.2:8080"] == 0 == two.weights()["10.0.0.2:8080"])
         assert one.weights()["10.0.0.1:8080"] == 1
-        assert one.node.failed_checks()[backends[1].key] == (two.node.membership.me.id, "refused")
-        times = one.node.state_times()[vip(*backends).key]
+        assert reports.reasons(one.node.store)[backends[1].key] == (two.node.membership.me.id, "refused")
+        times = one.node.change_events.state_times.known()[vip(*backends).key]
         assert times.of(backends[0].key) <= times.of(backends[1].key)
 
 
@@ -382,16 +388,16 @@ async def test_another_namespace_gets_the_hosts_desired_state_and_options(tmp_pa
 async def test_only_a_member_that_is_gone_can_be_forgotten_and_then_is_on_all_nodes(tmp_path: Path) -> None:
     async with cluster(3, tmp_path) as (one, two, three):
         gone = three.node.membership.me.id
-        await until_async(lambda: len(one.node.members()) == len(two.node.members()) == 2)
-        await one.node.drain(gone, by="ann", reason="")
+        await until_async(lambda: len(one.node.controller.members()) == len(two.node.controller.members()) == 2)
+        await one.commands.drain(gone, by="ann", reason="")
         for node in (gone, one.node.membership.me.id):
             with pytest.raises(NotNow, match="alive, not down"):
-                await one.node.forget(node, by="ann")
+                await one.commands.forget(node, by="ann")
         three.stop.cancel()
         await three.node.membership.leave()
-        await until_async(lambda: one.node.members()[gone].status.value == "left")
-        await one.node.forget(gone, by="ann")
-        await until_async(lambda: gone not in two.node.members() and not two.node.overrides.drains)
+        await until_async(lambda: one.node.controller.members()[gone].status.value == "left")
+        await one.commands.forget(gone, by="ann")
+        await until_async(lambda: gone not in two.node.controller.members() and not two.node.controller.overrides.drains)
 
 
 @pytest.mark.trio

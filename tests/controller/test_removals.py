@@ -11,7 +11,7 @@ from pyminuteman.controller import removals
 from pyminuteman.controller.claims.own import SourceSnapshot
 from pyminuteman.controller.kernel.ledger import Ledger
 from pyminuteman.controller.node_api import NotNow
-from pyminuteman.controller.status_reader import observe
+from pyminuteman.controller.status_reader import held_elsewhere
 from pyminuteman.kv import Assign, SharedKey
 from pyminuteman.sources.base import SourceState
 from pyminuteman.sources.push import PushSource
@@ -45,12 +45,12 @@ async def say(node, *vips) -> None:
 
 
 async def confirm(node) -> None:
-    await node.runner.confirm("", node.rig.reconciler.status.held.identity)
+    await node.commands.confirm("", node.rig.reconciler.status.held.identity)
     await trio.sleep(5)
 
 
 async def seen_by(node):
-    return await observe(node.runner, cluster="c", engine="gossip", zone="z")
+    return await node.status.observe()
 
 
 async def restart(cluster, node):
@@ -131,7 +131,7 @@ async def test_a_loss_that_the_source_did_not_ask_for_is_no_order(fault) -> None
         if fault == "store":
             await one.runner.store.change_own(dict.fromkeys(one.runner.store.own()))
         else:
-            two.runner._builder.set_policy(Policy())
+            two.runner.parts.builder.set_policy(Policy())
             two.runner.wake()
         await trio.sleep(5)
         assert two.rig.reconciler.status.held
@@ -144,7 +144,7 @@ async def test_a_name_that_the_policy_begins_to_refuse_is_no_order() -> None:
         node = await cluster.start()
         await say(node, VIP(VIPKey.tcp(VIPName("web", "app"), 80), vip(WEB, *FOUR).backends))
         (service,) = node.runner.state.services
-        node.runner._builder.set_policy(Policy((Rule(source="other"),)))
+        node.runner.parts.builder.set_policy(Policy((Rule(source="other"),)))
         node.runner.wake()
         await trio.sleep(5)
         assert node.kernel.weights(service.key) == FOUR
@@ -187,14 +187,14 @@ async def test_a_loss_that_others_hold_back_is_shown_and_cannot_be_confirmed_onc
         one, two = await cluster.start(read(Registry())), await cluster.start()
         await say(one, vip(WEB, *FOUR))
         await say(one, vip(WEB, 11))
-        assert two.runner.held_elsewhere() is None, "its own confirmation releases the other node too"
+        assert held_elsewhere(two.runner) is None, "its own confirmation releases the other node too"
         late = await cluster.start(read(PushSource()))
         await trio.sleep(5)
         shown = status_view(await seen_by(late)).held_back_elsewhere
         assert (shown.text.count("3 of 4 destinations (75 %) on n"), shown.services) == (2, [str(WEB)])
         await say(one)
         with pytest.raises(NotNow, match="review it and confirm again"):
-            await late.runner.confirm("", shown.id)
+            await late.commands.confirm("", shown.id)
         assert two.kernel.weights() == FOUR
         await confirm(late)  # its table has lost the last backend, so it now holds that back itself
         assert [node.kernel.weights() for node in (one, two, late)] == [None] * 3
@@ -209,10 +209,10 @@ async def test_a_host_that_never_had_the_vip_confirms_its_removal() -> None:
         late = await cluster.start(read(PushSource()))
         await trio.sleep(5)
         assert late.rig.reconciler.status.held is None
-        await late.runner.confirm("", status_view(await seen_by(late)).held_back_elsewhere.id)
+        await late.commands.confirm("", status_view(await seen_by(late)).held_back_elsewhere.id)
         await trio.sleep(5)
         assert [node.kernel.weights() for node in (one, two)] == [None] * 2
-        assert late.runner.held_elsewhere() is None
+        assert held_elsewhere(late.runner) is None
 
 
 @pytest.mark.parametrize("entry", [b"", b"\xff", b"text\nzz 1", b"text\n00 1", b"text\n" + b"ff" * len(WEB.packed) + b" 1"])

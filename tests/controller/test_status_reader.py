@@ -12,20 +12,26 @@ import trio
 from pyminuteman.addresses import Endpoint
 from pyminuteman.api.views import status_view
 from pyminuteman.controller.backends.prober import Prober
-from pyminuteman.controller.clones import Clones
+from pyminuteman.controller.claims.entries import PREFIXES, ClaimTable
+from pyminuteman.controller.claims.sources import SourceRunner, Sources
+from pyminuteman.controller.commands import Commands
+from pyminuteman.controller.desired_state import DesiredStateBuilder
+from pyminuteman.controller.event_log import EventLog
 from pyminuteman.controller.kernel.status import KernelStatus
-from pyminuteman.controller.node_api import NoSuchThing, NotNow
-from pyminuteman.controller.running_node import RunningNode
-from pyminuteman.controller.status import Faults, Override
-from pyminuteman.controller.status_reader import observe
+from pyminuteman.controller.loop import NodeParts, NodeRunner
+from pyminuteman.controller.node_api import NodeAPI, NoSuchThing, NotNow
+from pyminuteman.controller.overrides import Overrides
+from pyminuteman.controller.status import Override
+from pyminuteman.controller.status_reader import StatusReader
 from pyminuteman.health.monitor import Target, open_monitor
 from pyminuteman.kv import open_store
+from pyminuteman.kv.store import Changes
 from pyminuteman.membership import open_membership
 from pyminuteman.sources.base import SourceState
 from pyminuteman.sources.push import PushSource
-from pyminuteman.vips.desired import DesiredState, DesiredTable
-from pyminuteman.vips.policy import Judgement
-from tests.api.double import ONE, OTHER, WALL, Double, Log, observation, unix_api
+from pyminuteman.vips.desired import DesiredTable
+from pyminuteman.vips.policy import Policy
+from tests.api.double import ONE, OTHER, WALL, Double, observation, unix_api
 from tests.support.patience import PATIENT_CONFIG
 
 
@@ -45,10 +51,22 @@ class Check:
         await trio.lowlevel.checkpoint()
 
 
-def quiet_parts(monitor: Any) -> dict[str, Any]:
-    """The checks of a node, and the parts that have nothing to report."""
-    quiet = {"vip_verdicts": {}, "clones": Clones(), "clocks": SimpleNamespace(skews={}), "unmanaged": tuple}
-    return {"monitor": monitor, "default_checks": monitor.known(), **quiet}
+def runner_of(membership: Any, store: Any, monitor: Any, sources: dict[str, Any], reconcilers: dict[str, Any]) -> NodeRunner:
+    """A control loop that is not started."""
+    table, events = DesiredTable(), EventLog()
+    runners = [SourceRunner(name, source, events=events, changed=lambda: None) for name, source in sources.items()]
+    return NodeRunner(
+        NodeParts(
+            membership=membership,
+            store=store,
+            builder=DesiredStateBuilder(ClaimTable(), table, Policy()),
+            monitor=monitor,
+            reconcilers=reconcilers,
+            events=events,
+            prober=Prober(table),
+            sources=Sources(runners=runners),
+        )
+    )
 
 
 @pytest.mark.trio
@@ -65,39 +83,22 @@ async def test_observe_reads_real_components() -> None:
         source, reconciler = PushSource(), Reconciler("")
         monitor.watch({ONE: Target(Check())})
         mark = Override("root", WALL)
-        node: Any = SimpleNamespace(
-            started_at=WALL,
-            membership=one,
-            members=one.members,
-            shut_down=frozenset,
-            held_elsewhere=lambda: None,
-            orphans=(),
-            prober=Prober(DesiredTable()),
-            store=store,
-            runners=[SimpleNamespace(name="pushed", source=source, state=None, stale=False, age_seconds=None)],
-            state=DesiredState(),
-            judgement=Judgement(),
-            overrides=SimpleNamespace(node_drains={OTHER: mark}, backend_drains={}, weights={}),
-            drain_progress=dict,
-            faults=Faults({"claim": 3}),
-            **quiet_parts(monitor),
-            failed_checks=dict,
-            state_times=dict,
-            reconcilers={"ns": Reconciler("ns"), "": reconciler},
-            host=[SimpleNamespace(step="dummy", ok=True, reason="")],
-            events=Log(),
-        )
-        seen = await observe(node, cluster="test", engine="gossip", zone="z")
+        node = runner_of(one, store, monitor, {"pushed": source}, {"ns": Reconciler("ns"), "": reconciler})
+        for number in range(3):
+            await store.put_own(f"{PREFIXES[0]}{number}", b"\xff")
+        await node._update(Changes(everything=True))
+        node.controller.overrides = Overrides(node_drains={OTHER: mark})
+        status = StatusReader(runner=node, cluster="test", engine="gossip", zone="z")
+        seen = await status.observe()
         assert (reconciler.asked, seen.statistics) == (0, {})
-        full = await observe(
-            node, cluster="test", engine="gossip", zone="z", statistics=True, outcomes=lambda: observation().outcomes
-        )
+        status.outcomes = lambda: observation().outcomes
+        full = await status.observe(statistics=True)
         assert (reconciler.asked, len(full.statistics), len(full.outcomes)) == (1, 1, 1)
     assert set(seen.members) == {two.me.id}
     assert seen.neighbours == (two.me.id,)
     assert [one.namespace for one in seen.kernels] == ["", "ns"]
     assert list(seen.health) == [ONE]
-    assert seen.faults.counts == {"claim": 3}
+    assert seen.faults.counts == {"claim": 3, "mark": 0, "health": 0}
     assert seen.node_drains == {OTHER: mark}
     assert seen.software.split()[0] == "pyminuteman"
     source.status.counters["pushes"] = 99
@@ -116,43 +117,30 @@ async def test_a_node_is_served(tmp_path: Path) -> None:
         open_store(one) as store,
         open_monitor() as monitor,
     ):
-        node: Any = SimpleNamespace(
-            started_at=WALL,
-            membership=one,
-            members=one.members,
-            shut_down=frozenset,
-            held_elsewhere=lambda: None,
-            orphans=(),
-            prober=Prober(DesiredTable()),
-            store=store,
-            runners=[
-                SimpleNamespace(name="pushed", source=source, state=None, stale=False, age_seconds=None),
-                SimpleNamespace(name="other", source=observation().runners[0], state=None, stale=False, age_seconds=None),
-            ],
-            state=DesiredState(),
-            judgement=Judgement(),
-            overrides=SimpleNamespace(node_drains={}, backend_drains={}, weights={}),
-            drain_progress=dict,
-            faults=Faults(),
-            **quiet_parts(monitor),
-            failed_checks=dict,
-            state_times=dict,
-            reconcilers={},
-            host=[],
-            events=double.events,
-            **{verb: getattr(double, verb) for verb in ("drain", "undrain", "set_weight", "clear_weight", "confirm")},
+        other = SimpleNamespace(name="file:x", status=source.status)
+        node = runner_of(one, store, monitor, {"pushed": source, "other": other}, {})
+        commands = Commands(node)
+        subject = NodeAPI(
+            events=node.events,
+            observe=StatusReader(runner=node, cluster="test", engine="gossip", zone="z").observe,
+            commands=commands,
+            plain_config=lambda: {"a": 1},
+            pushed_sources=commands.pushed_sources,
+            reload=double.reload,
         )
-        node.runners[1].source = SimpleNamespace(name="file:x", status=source.status)
-        subject = RunningNode(
-            node=node, cluster="test", engine="gossip", zone="z", plain=lambda: {"a": 1}, reloading=double.reload
-        )
+
+        async def post(path: str, **body: Any) -> Overrides:
+            await client.json("POST", path, body=body)
+            await node._update(Changes(everything=True))
+            return node.controller.overrides
+
         async with unix_api(tmp_path, subject) as (client, _):  # type: ignore[arg-type]
             assert (await client.json("GET", "/v1/config"))["config"] == {"a": 1}
-            await client.json("POST", "/v1/drain", body={"node": "one"})
-            await client.json("POST", "/v1/undrain", body={"node": "one"})
-            node.overrides.weights[None, ONE] = (1, Override("root", WALL))
-            await client.json("POST", "/v1/weight", body={"backend": str(ONE), "weight": 1})
-            await client.json("POST", "/v1/weight", body={"backend": str(ONE), "weight": None})
+            assert list((await post("/v1/drain", node="one")).drains) == [one.me.id]
+            assert not (await post("/v1/undrain", node="one")).drains
+            node.controller.overrides.weights[None, ONE] = (1, Override("root", WALL))  # no VIP lists it
+            assert (await post("/v1/weight", backend=str(ONE), weight=2)).weights[None, ONE][0] == 2
+            assert not (await post("/v1/weight", backend=str(ONE), weight=None)).weights
             await client.json("POST", "/v1/reload")
             await client.json("PUT", "/v1/sources/pushed", body={"vip": []})
             async with client.stream("GET", "/metrics") as response:
@@ -160,8 +148,8 @@ async def test_a_node_is_served(tmp_path: Path) -> None:
         assert "minuteman_api_requests_total " in text
         assert 'minuteman_events_total{kind="drained"} 1' in text
         with pytest.raises(NoSuchThing):
-            subject.push("other", SourceState())
+            commands.push("other", SourceState())
         with pytest.raises(NotNow):
-            await subject.confirm("", "0" * 16)
-    assert [verb for verb, *_ in double.done] == ["drain", "undrain", "weight", "clear", "reload"]
+            await commands.confirm("", "0" * 16)
+    assert double.done == [("reload",)]
     assert source.status.counters["pushes"] == 1

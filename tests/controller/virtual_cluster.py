@@ -16,9 +16,11 @@ from pyminuteman.addresses import Endpoint, NodeId
 from pyminuteman.controller.backends.prober import Prober
 from pyminuteman.controller.claims.entries import ClaimTable
 from pyminuteman.controller.claims.sources import PublishOptions, SourceRunner, Sources
+from pyminuteman.controller.commands import Commands
 from pyminuteman.controller.desired_state import DesiredStateBuilder
 from pyminuteman.controller.event_log import EventLog
-from pyminuteman.controller.node import NodeParts, NodeRunner
+from pyminuteman.controller.loop import NodeParts, NodeRunner
+from pyminuteman.controller.status_reader import StatusReader
 from pyminuteman.health.checks import ConnectionRefused, TCPCheck
 from pyminuteman.health.monitor import open_monitor
 from pyminuteman.kv import StoreLimits, open_store
@@ -48,6 +50,14 @@ class Node:
     @property
     def id(self) -> NodeId:
         return self.runner.membership.me.id
+
+    @property
+    def commands(self) -> Commands:
+        return Commands(self.runner)
+
+    @property
+    def status(self) -> StatusReader:
+        return StatusReader(runner=self.runner, cluster="c", engine="gossip", zone="z")
 
     def reader(self, name: str, source: Source) -> SourceRunner:
         return SourceRunner(name, source, events=self.events, changed=lambda: self.runner.publish())  # noqa: PLW0108 - made later

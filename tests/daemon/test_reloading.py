@@ -14,6 +14,7 @@ import trio
 from pyminuteman.config.load import load_config
 from pyminuteman.config.settings import Configuration
 from pyminuteman.controller.node_api import Reloaded
+from pyminuteman.controller.status_reader import default_checks, vip_verdicts
 from pyminuteman.daemon.reloading import Reloader
 from pyminuteman.errors import ConfigurationError, MinutemanError
 from pyminuteman.membership import Key, KeyringError, save_key_file
@@ -77,7 +78,7 @@ class Bench:
     """The node at work."""
 
     def __init__(self, files: Files, reloading: Reloader, kernel: FakeKernel) -> None:
-        self.files, self.reloading, self.kernel, self.node = files, reloading, kernel, reloading.parts.running.node
+        self.files, self.reloading, self.kernel, self.node = files, reloading, kernel, reloading.parts.runner
 
     async def reload(self) -> Reloaded:
         return await self.reloading.reload()
@@ -128,7 +129,7 @@ async def test_reloads_that_change_nothing_write_nothing(files: Files) -> None:
     files.source("more", 'publish = "all"\n[source.health]\ncheck = "exec:/bin/true"\ntimeout_seconds = 60\nfall = 9')
     files.vips("more", VIPKey.tcp("11.0.0.2", 80), 1, 2)
     async with bench(files) as one:
-        await until_async(lambda: [health.confirmed for health in one.node.default_checks.values()] == [True, True])
+        await until_async(lambda: [health.confirmed for health in default_checks(one.node).values()] == [True, True])
         # Between the first pass and the second, the unchecked backend was out. The kernel may not have caught up with either yet.
         await one.looked()
         await until_async(lambda: list(one.weights().values()) == [1, 1, 1])
@@ -357,10 +358,10 @@ async def test_of_two_sources_that_want_a_backend_the_first_that_has_it_checked_
     async with bench(files) as one:
         await until_async(lambda: len(one.weights()) == 3)
         await until_async(
-            lambda: [(health.healthy, health.confirmed) for health in one.node.default_checks.values()] == [(True, True)]
+            lambda: [(health.healthy, health.confirmed) for health in default_checks(one.node).values()] == [(True, True)]
         )
         await until_async(
-            lambda: [found.own.healthy for found in one.node.vip_verdicts.values() if found.own] == [False]
+            lambda: [found.own.healthy for found in vip_verdicts(one.node).values() if found.own] == [False]
         )  # the third's own
         (files.directory / "sick-8080").touch()
         await until_async(lambda: any(key.startswith("unhealthy/") for key in one.node.store.own()))

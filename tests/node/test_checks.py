@@ -13,6 +13,7 @@ from pyminuteman import VIP, Backend, HealthCheck, open_node
 from pyminuteman.api.application import open_api
 from pyminuteman.api.options import ApiOptions
 from pyminuteman.config.description import describe
+from pyminuteman.controller.status_reader import vip_verdicts
 from pyminuteman.node.node import parts_of
 from pyminuteman.testing.fake_kernel import FakeKernel
 from pyminuteman.vips.health_check import InvalidHealthCheck
@@ -36,8 +37,11 @@ def nowhere():
 
 
 def serving(node, directory):
-    running, configurator = parts_of(node)
-    return open_api(replace(running, plain=lambda: describe(configurator.config)), ApiOptions(socket=directory / "api.sock"))
+    parts = parts_of(node)
+    return open_api(
+        replace(parts.api(), plain_config=lambda: describe(parts.configurator.config)),
+        ApiOptions(socket=directory / "api.sock"),
+    )
 
 
 async def minuteman(directory, *words, expect=0):
@@ -67,7 +71,7 @@ async def test_a_replica_is_no_problem_until_it_has_no_role_at_all(tmp_path):
     replicas = VIP.tcp("198.18.0.2", 80, [ONE, TWO], by_file(tmp_path, "replica"))
 
     def in_other_roles():
-        return sum(one.has_other_role for one in parts_of(node).running.node.state.exclusions)
+        return sum(one.has_other_role for one in parts_of(node).runner.state.exclusions)
 
     async with open_node(kernel=FakeKernel(real_checks=True)) as node:
         await node.set_vips([primary, replicas])
@@ -103,8 +107,8 @@ async def test_no_secret_of_a_check_is_shown_or_leaves_its_node(tmp_path, caplog
         member("b", FakeKernel(), a, settings={"health": {"check": "http:/up?key=hush"}}) as b,
     ):
         await a.set_vips([VIP.tcp("198.18.0.1", 80, [Backend("10.0.0.5", 80)], settings)])
-        await until_async(lambda: any("unreachable" in one.reason for one in parts_of(b).running.node.vip_verdicts.values()))
-        assert b"hush" not in b"".join(parts_of(a).running.node.store.own().values())
+        await until_async(lambda: any("unreachable" in one.reason for one in vip_verdicts(parts_of(b).runner).values()))
+        assert b"hush" not in b"".join(parts_of(a).runner.store.own().values())
         for name, node in (("a", a), ("b", b)):
             async with serving(node, tmp_path):
                 await minuteman(tmp_path, "dump", "--output", str(tmp_path / name))

@@ -271,7 +271,7 @@ async def test_a_reader_that_falls_behind_learns_what_it_has_missed():
     async with open_node(kernel=FakeKernel()) as node:
         events = node.events()
         for _ in range(2500):
-            parts_of(node).running.events.emit("host", "noise")
+            parts_of(node).runner.events.emit("host", "noise")
         missed, first = await anext(events), await anext(events)
         assert (missed.kind, missed.data["to"] + 1) == ("missed", first.id)
 
@@ -341,7 +341,7 @@ async def test_programs_and_daemons_serve_each_others_vips_with_default_policies
         await program.set_vips([VIP.tcp("11.0.0.2", 80, [TWO])])
         await until_async(lambda: rows(of_daemon).keys() == rows(of_program).keys() == {"11.0.0.1:80", "11.0.0.2:80"})
         async with member("labels", FakeKernel(), daemon, sources={"containers": labels}):
-            await until_async(lambda: parts_of(program).running.node.judgement.refusals)
+            await until_async(lambda: parts_of(program).runner.parts.builder.judgement.refusals)
             assert (await program.backends()).refused
             assert "11.0.0.3:80" not in rows(of_program)
 
@@ -367,8 +367,8 @@ async def test_a_revoked_key_is_dropped_although_its_thief_is_a_live_member(tmp_
             name="thief", bind="127.0.0.1:0", contacts=[node.endpoint], keyring=Keyring([old], cluster="minuteman")
         ) as thief,
     ):
-        await until_async(lambda: thief.me.id in parts_of(node).running.node.membership.reachable)
-        membership = parts_of(node).running.node.membership
+        await until_async(lambda: thief.me.id in parts_of(node).runner.membership.reachable)
+        membership = parts_of(node).runner.membership
         save_key_file(path, [new])
         assert f"keys remove {path} {old} --force" in (await node.reload_keys())[-1]
         assert membership.me.keys == (new.id, old.id)

@@ -61,7 +61,7 @@ async def test_a_vip_that_the_policy_allows_outside_the_managed_networks():
 async def test_a_dead_member_is_named_until_it_is_forgotten():
     async with member("a", FakeKernel()) as a, member("witness", FakeKernel(), a):
         async with member("b", FakeKernel(), a):
-            await until_async(lambda: len(parts_of(a).running.node.members()) == 2)
+            await until_async(lambda: len(parts_of(a).runner.controller.members()) == 2)
         with trio.fail_after(90):
             while not re.search(r"(?m)^b at .* is down", await problem(a, "member")):  # noqa: ASYNC110 - it is suspect first
                 await trio.sleep(0.05)
@@ -101,7 +101,7 @@ async def test_a_wrong_clock_is_reported_on_both_sides_until_it_is_set(monkeypat
     monkeypatch.setattr(clocks, "_ASK_AGAIN_SECONDS", 1.0)
     monkeypatch.setattr(clocks, "_ASK_SECONDS", 1.0)
     async with member("a", FakeKernel()) as a, member("b", FakeKernel(), a) as b:
-        measuring = parts_of(b).running.node.clocks
+        measuring = parts_of(b).runner.clocks
         measuring._wall = lambda: time.time() - 600  # noqa: TID251 - the subject
         assert "10 minutes ahead of that of b" in await problem(a, "clock")
         assert "10 minutes behind that of a" in await problem(b, "clock")
@@ -119,7 +119,7 @@ async def test_a_node_from_the_future_is_reported_by_both_sides(tmp_path):
 async def test_a_contact_without_an_address():
     async with open_node(kernel=FakeKernel(), bind="127.0.0.1:0") as node:
         await node.wait_balanced()
-        membership = parts_of(node).running.node.membership
+        membership = parts_of(node).runner.membership
         membership._contacts = Contacts([HostPort("nowhere.invalid", 61420)])  # a real look-up would leave this machine
         assert "nowhere.invalid:61420 cannot be resolved" in await problem(node, "contact")
 
@@ -146,7 +146,7 @@ async def test_a_key_that_has_left_the_file_and_is_still_accepted(tmp_path):
             name="b", bind="127.0.0.1:0", contacts=[node.endpoint], keyring=Keyring([old], cluster="minuteman")
         ) as b,
     ):
-        await until_async(lambda: b.me.id in parts_of(node).running.node.membership.reachable)
+        await until_async(lambda: b.me.id in parts_of(node).runner.membership.reachable)
         save_key_file(path, [Key.generate()])
         await node.reload_keys()
         assert "--force" in await problem(node, "key")

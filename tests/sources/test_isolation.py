@@ -176,7 +176,7 @@ async def node_with_two_sources(cluster):
 async def test_a_refused_or_invalid_item_harms_no_other(read, seed, checks) -> None:
     async with open_cluster() as cluster:
         node, other = await node_with_two_sources(cluster)
-        node.runner._builder.set_policy(Policy((replace(POLICY.rules[0], names=False),)))  # much odd text is a valid name
+        node.runner.parts.builder.set_policy(Policy((replace(POLICY.rules[0], names=False),)))  # much odd text is a valid name
         other.push(read(GOOD))
         await trio.sleep(3)
         assert (node.kernel.weights(WEB), node.kernel.weights(API), len(checks)) == ({5: 1}, {5: 1}, 2)
@@ -191,7 +191,7 @@ async def test_a_refused_or_invalid_item_harms_no_other(read, seed, checks) -> N
             other.push(state)
             await trio.sleep(3)
             assert (dict(node.runner.state.services), checks) == before, repr(item)[:200]
-            assert state.problems or node.runner.judgement.refusals, "it is not silent"
+            assert state.problems or node.runner.parts.builder.judgement.refusals, "it is not silent"
 
 
 @pytest.mark.parametrize("read", WITH_SETTINGS)
@@ -219,7 +219,7 @@ async def test_checks_follow_the_verdict_of_the_policy(checks) -> None:
         node.source.push([])
         assert await checked() == {81}
         for policy, ports in ((Policy(), set()), (POLICY, {81})):
-            node.runner._builder.set_policy(policy)
+            node.runner.parts.builder.set_policy(policy)
             node.runner.wake()
             assert await checked() == ports
 

@@ -66,7 +66,7 @@ class Place:
 
 
 class ReconcilerRegistry(Protocol):
-    """The part of :class:`~pyminuteman.controller.node.NodeRunner` that reconcilers are registered with."""
+    """The part of :class:`~pyminuteman.controller.loop.NodeRunner` that reconcilers are registered with."""
 
     def admit(self, reconciler: Reconciler) -> None:
         """Send the reconciler the current and all later desired states."""

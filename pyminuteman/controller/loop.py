@@ -1,4 +1,7 @@
-"""A running node: the tasks and I/O around :class:`~pyminuteman.controller.controller.Controller`, which decides.
+"""The control loop: the tasks that feed :class:`~pyminuteman.controller.controller.Controller`, and hand its decisions on.
+
+A node has three layers. The controller decides, and does no I/O. :class:`NodeRunner` runs it. On top, a program's ``Node`` and
+the HTTP API both read :mod:`~pyminuteman.controller.status_reader` and call :mod:`~pyminuteman.controller.commands`.
 
 1. A change only wakes :meth:`NodeRunner._refresh_loop`, which handles all pending changes together. A burst costs one refresh, and a
    silent member is acted on in the same turn of the loop.
@@ -11,16 +14,15 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from math import inf
-from typing import Any, Final
+from typing import Final
 
 import trio
 
-from pyminuteman.addresses import NodeId
-from pyminuteman.controller import drain_reports, forgotten, overrides, removals
+from pyminuteman.controller import drain_reports, forgotten, removals
 from pyminuteman.controller.backends import reports, verdicts
 from pyminuteman.controller.backends.check_targets import ListedVIPs
 from pyminuteman.controller.backends.prober import Prober
@@ -28,7 +30,6 @@ from pyminuteman.controller.backends.reachability import addresses_of
 from pyminuteman.controller.backends.steering import CheckKey, KernelTable
 from pyminuteman.controller.change_events import ChangeEvents
 from pyminuteman.controller.claims.entries import PREFIXES
-from pyminuteman.controller.claims.faults import gather
 from pyminuteman.controller.claims.orphans import PREFIX as ORPHANS
 from pyminuteman.controller.claims.publisher import Publisher
 from pyminuteman.controller.claims.sources import SourceRunner, Sources
@@ -39,27 +40,20 @@ from pyminuteman.controller.controller import Controller
 from pyminuteman.controller.desired_state import DesiredStateBuilder
 from pyminuteman.controller.event_log import EventLog
 from pyminuteman.controller.event_messages import is_about_member, member_event, override_events
-from pyminuteman.controller.kernel.intentions import HeldElsewhere, Intentions
+from pyminuteman.controller.kernel.intentions import Intentions
 from pyminuteman.controller.kernel.namespaces import Namespaces
 from pyminuteman.controller.kernel.own_ports import OwnPorts
 from pyminuteman.controller.kernel.reconciler import Reconciler
-from pyminuteman.controller.node_api import NotNow
-from pyminuteman.controller.overrides import Overrides
-from pyminuteman.controller.status import DrainProgress, Faults, Names, OverrideTarget
+from pyminuteman.controller.status import Names
 from pyminuteman.controller.wakeups import Wakeups
-from pyminuteman.health.monitor import Health, Monitor
+from pyminuteman.health.monitor import Monitor
 from pyminuteman.host.findings import StepStatus
-from pyminuteman.ipvs import Scope
 from pyminuteman.kv.errors import StoreError
 from pyminuteman.kv.store import Changes, Store
-from pyminuteman.membership import EpochTaken, Member, Membership, MemberStatus, MemberUp, MemberUpdated
+from pyminuteman.membership import EpochTaken, Membership, MemberUp, MemberUpdated
 from pyminuteman.time_slice import Rest, in_slices
-from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.desired import DesiredState
-from pyminuteman.vips.model import BackendKey, VIPKey
-from pyminuteman.vips.policy import Judgement
-from pyminuteman.vips.resolution import BackendTarget
-from pyminuteman.vips.state_times import VIPTimes
+from pyminuteman.vips.model import BackendKey
 
 _PUBLISHED: Final = (
     *PREFIXES,
@@ -75,8 +69,6 @@ _SETTLE_SECONDS: Final = 10.0
 """How long to wait at startup for the store, and then for the sources, before syncing what is known."""
 _DRAIN_POLL_SECONDS: Final = (1.0, 30.0)
 """Minimum and maximum interval of drain polls. Each reads the whole table, and operators mostly wait on recent drains."""
-_UNDONE_SECONDS: Final = 3600.0
-"""How long undo records stay in the store, for nodes that see them late."""
 
 
 @dataclass(kw_only=True)
@@ -102,10 +94,14 @@ class NodeParts:
 
 
 class NodeRunner:
-    """A cluster node. :meth:`run` does the work; the rest is status and operator commands. For use in one trio loop."""
+    """Runs the tasks of a node's control loop. For use in one trio loop.
+
+    Attributes:
+        unshared_results: How many results of health checks the store had no room for, at the last publication.
+    """
 
     def __init__(self, parts: NodeParts) -> None:
-        self._parts = parts
+        self.parts = parts
         self.membership = parts.membership
         self.store = parts.store
         self.monitor = parts.monitor
@@ -117,16 +113,16 @@ class NodeRunner:
         self._builder = parts.builder
         self.prober = parts.prober
         self.clones, self.clocks = Clones(), Clocks(parts.membership)
-        self._controller = Controller(parts.store, parts.builder, parts.prober.states, parts.membership.members)
-        self._controller.tags = dict(parts.membership.me.tags)
-        self._steering = self._controller.steering
+        self.controller = Controller(parts.store, parts.builder, parts.prober.states, parts.membership.members)
+        self.controller.tags = dict(parts.membership.me.tags)
+        self._steering = self.controller.steering
         self.check_of = self._steering.check_of
         self._checked: object = None
         self._last_published: object = None
         """The results of a refresh that this node's entries depend on."""
         self.publisher = Publisher(parts.store, parts.events.emit, _PUBLISHED)
         self._own_reconcilers = tuple(parts.reconcilers.values())
-        self._change_events = ChangeEvents(parts.events, lambda: self._own_reconcilers, parts.clock, self._host_names)
+        self.change_events = ChangeEvents(parts.events, lambda: self._own_reconcilers, parts.clock, self._host_names)
         self._intentions: Intentions | None = None
         """As of the last refresh."""
         self._wakeups = Wakeups(parts.store)
@@ -136,147 +132,24 @@ class NodeRunner:
         self._drains_changed = trio.Event()
         self._drain_reports: dict[str, bytes] = {}
         self._held_entry: dict[str, bytes] = {}
-        self._unshared_results = 0
+        self.unshared_results = 0
         self._sources = parts.sources
         self._source_nursery: trio.Nursery | None = None
-
-    # Status
 
     @property
     def runners(self) -> Sequence[SourceRunner]:
         return self._sources.runners
 
     @property
-    def overrides(self) -> Overrides:
-        return self._controller.overrides
-
-    @property
-    def health_reports(self) -> reports.HealthReports:
-        return self._steering.reports
-
-    @property
-    def default_checks(self) -> Mapping[BackendKey, Health]:
-        """The results of this node's default checks."""
-        return self._steering.of_backends(self.monitor.known())
+    def state(self) -> DesiredState:
+        """The desired state as of the last refresh."""
+        return self._builder.state
 
     def round_trips(self) -> dict[str, float]:
         """How long the handshakes of this node's last default checks took, by the address that the kernel sends to."""
         return self._steering.round_trips(self.monitor.known())
 
-    @property
-    def vip_verdicts(self) -> Mapping[verdicts.Pair, verdicts.VIPVerdict]:
-        """Those of the checks that belong to one VIP, with this node's latest results."""
-        own = self._steering.of_vips(self.monitor.known())
-        return {pair: found._replace(own=own.get(pair)) for pair, found in self._steering.verdicts.current.items()}
-
-    def members(self) -> dict[NodeId, Member]:
-        """The other members, without those that an operator has forgotten."""
-        return self._controller.members()
-
-    def shut_down(self) -> frozenset[NodeId]:
-        return self._controller.shut_down(self.members())
-
-    def _host_names(self) -> dict[str, str]:
-        records = [member.record for member in self.members().values()]
-        names = Names([self.membership.me, *records])
-        return {address: names(record.id) for record in records for address in addresses_of(record)}
-
-    def drain_progress(self) -> Mapping[OverrideTarget, DrainProgress]:
-        drains = self.overrides.drains
-        gone = {MemberStatus.DOWN, MemberStatus.LEFT}
-        present = (node for node, member in self.members().items() if member.status not in gone) if drains else ()
-        nodes = {self.membership.me.id, *present}
-        return {
-            target: drain_reports.progress(drain, self.store.get_all(drain_reports.report_key(target)), nodes)
-            for target, drain in drains.items()
-        }
-
-    def failed_checks(self) -> Mapping[BackendKey, tuple[NodeId, str]]:
-        return reports.reasons(self.store)
-
-    def state_times(self) -> Mapping[VIPKey, VIPTimes]:
-        return self._change_events.state_times.known()
-
-    @property
-    def state(self) -> DesiredState:
-        """The desired state as of the last refresh."""
-        return self._builder.state
-
-    @property
-    def judgement(self) -> Judgement:
-        return self._builder.judgement
-
-    def claims_of(self, source: str) -> list[Claim]:
-        """This node's claims from one source, which may be from before its restart."""
-        return self._builder.claims.claims_by(self.store.me, source)
-
-    @property
-    def orphans(self) -> tuple[Claim, ...]:
-        return tuple(self._controller.orphans.kept.values())
-
-    @property
-    def faults(self) -> Faults:
-        faults = gather(self._builder.claims, self.overrides, self.health_reports, self.publisher.unpublished)
-        return replace(faults, unshared_results=self._unshared_results)
-
-    def held_elsewhere(self) -> HeldElsewhere | None:
-        own = self.reconcilers.get("")
-        held = None if own is None else own.status.held
-        return removals.held_elsewhere(self.store.get_all(removals.HELD_BACK), self.store.me, held)
-
-    def unmanaged(self) -> tuple[str, ...]:
-        """The desired services that the host's table may not have, unless they are excluded on purpose."""
-        own, state = self.reconcilers.get(""), self.state
-        if own is None or own.status.services >= len(state.services):  # as nearly always, which saves the search
-            return ()
-        excluded = Scope.networks(*own.options.exclude) if own.options.exclude else ()
-        keys = (service.key for service in state.services)
-        return tuple(str(key) for key in keys if key not in own.options.services and key not in excluded)
-
-    @property
-    def set_up(self) -> Sequence[StepStatus]:
-        """The steps without which VIPs do not work on this host."""
-        return self._parts.host_status()
-
-    @property
-    def host(self) -> Sequence[StepStatus]:
-        namespaces = self._parts.namespaces
-        followers = filter(None, (reconciler.second_chance for reconciler in self.reconcilers.values()))
-        retrying = {step.step: step for follower in followers for step in follower.status()}  # namespaces tend to fail alike
-        return [*self.set_up, *(() if namespaces is None else namespaces.status()), *retrying.values()]
-
-    # Operator commands
-
-    async def drain(self, target: OverrideTarget, *, by: str, reason: str) -> None:
-        await self._write_override(overrides.drain(self.store, target, by=by, reason=reason, at=self._parts.clock()))
-
-    async def undrain(self, target: OverrideTarget, *, by: str, reason: str) -> None:
-        await self._write_override(overrides.undrain(self.store, target, by=by, reason=reason, at=self._parts.clock()))
-
-    async def set_weight(self, target: BackendTarget, weight: int, *, by: str, reason: str) -> None:
-        await self._write_override(
-            overrides.set_weight(self.store, target, weight, by=by, reason=reason, at=self._parts.clock())
-        )
-
-    async def clear_weight(self, target: BackendTarget, *, by: str, reason: str) -> None:
-        await self._write_override(overrides.clear_weight(self.store, target, by=by, reason=reason, at=self._parts.clock()))
-
-    async def forget(self, node: NodeId, *, by: str) -> None:
-        """Forget a dead member on all nodes, with its claims and its drain.
-
-        Raises:
-            NotNow: It is not dead, as far as this node knows; or the store cannot be written.
-        """
-        member, now = self.members().get(node), self._parts.clock()
-        if node == self.store.me or (member is not None and member.status not in {MemberStatus.DOWN, MemberStatus.LEFT}):
-            status = MemberStatus.ALIVE if member is None else member.status
-            raise NotNow(
-                f"this member is {status.value}, not down; to remove a running node, run 'minuteman leave' on its host"
-            )
-        await self._write_override(forgotten.forget(self.store, node, at=now))
-        await self.undrain(node, by=by, reason="the member was forgotten")
-        name = str(node) if member is None else member.record.name
-        self.events.emit("member_left", f"{name} was forgotten by {by or 'an operator'}", {"node": str(node), "name": name})
+    # Sources
 
     def set_sources(self, sources: Sources) -> None:
         """Replace the sources: start new ones, stop removed ones and withdraw their claims."""
@@ -297,49 +170,6 @@ class NodeRunner:
         for reconciler in self.reconcilers.values():
             reconciler.wake(audit=True)
         self.wake()
-
-    async def confirm(self, namespace: str, identity: str) -> None:
-        """Apply the change that is held back in a namespace. That of the host's own is applied on all other nodes too.
-
-        Raises:
-            NotNow: Nothing is held back, or the held change has another identity.
-        """
-        elsewhere = None if namespace else self.held_elsewhere()
-        if elsewhere is not None and elsewhere.identity == identity:
-            try:
-                await removals.confirm(self.store, elsewhere.sizes, at=self._parts.clock())
-            except StoreError as error:
-                raise NotNow(f"the confirmation cannot be sent to the other nodes: {error}") from error
-            return
-        reconciler, where = self.reconcilers.get(namespace), namespace or "the host"
-        held = None if reconciler is None else reconciler.status.held
-        if held is None and elsewhere is not None:
-            raise NotNow(f"the change that other nodes hold back is now {elsewhere.identity}: review it and confirm again")
-        if reconciler is None or held is None:
-            raise NotNow(f"nothing is held back in {where}")
-        if not reconciler.confirm(identity):
-            raise NotNow(
-                f"the held change in {where} is now {held.identity}, and would remove {held}: review it and confirm again"
-            )
-        if namespace:
-            await trio.lowlevel.checkpoint()
-            return
-        try:
-            await removals.confirm(self.store, removals.sizes_after(held, self.state), at=self._parts.clock())
-        except StoreError as error:
-            self.events.emit(
-                "refused",
-                f"the confirmation applies only here, so repeat it on the other nodes: {error}",
-                {"error": str(error)},
-            )
-
-    async def _write_override(self, write: Any) -> None:
-        try:
-            await write
-        except StoreError as error:
-            raise NotNow(str(error)) from error
-        with suppress(StoreError):  # retried with the next override
-            await overrides.forget(self.store, before=self._parts.clock() - _UNDONE_SECONDS)
 
     # Other namespaces
 
@@ -393,11 +223,11 @@ class NodeRunner:
             for reconciler in self._own_reconcilers:
                 nursery.start_soon(reconciler.run)
                 nursery.start_soon(self._watch_held_back, reconciler)
-            if self._parts.namespaces is not None:
-                nursery.start_soon(self._parts.namespaces.run, self)
-            if self._parts.own_ports is not None:
-                nursery.start_soon(self._parts.own_ports.run)
-            nursery.start_soon(self._change_events.run)
+            if self.parts.namespaces is not None:
+                nursery.start_soon(self.parts.namespaces.run, self)
+            if self.parts.own_ports is not None:
+                nursery.start_soon(self.parts.own_ports.run)
+            nursery.start_soon(self.change_events.run)
             nursery.start_soon(self._watch_health)
             nursery.start_soon(self.prober.run)
             with trio.move_on_after(_SETTLE_SECONDS):
@@ -407,7 +237,7 @@ class NodeRunner:
                 while not all(runner.is_settled for runner in self.runners):  # noqa: ASYNC110 - sources do not signal failures
                     await trio.sleep(0.02)
             await self._update(Changes(everything=True))  # load this node's claims from before the restart
-            await in_slices(self._controller.begin(await self._in_kernel(), trio.current_time()))
+            await in_slices(self.controller.begin(await self._in_kernel(), trio.current_time()))
             await self._publish_claims()
             await self._update(Changes(everything=True))  # so that the first refresh sees the new claims
             nursery.start_soon(self._publish_loop)
@@ -450,22 +280,22 @@ class NodeRunner:
 
     async def _publish_claims(self) -> float | None:
         """Publish this node's entries and update its local claims. Return the seconds until a retry, if one is needed."""
-        if self._parts.own_ports is not None:
-            self._parts.own_ports.want([runner.state for runner in self.runners])
+        if self.parts.own_ports is not None:
+            self.parts.own_ports.want([runner.state for runner in self.runners])
         sources = self._sources
         snapshots = sources.snapshots()
-        claims = await in_slices(self._controller.own_claims(snapshots))
-        standing_by = self._controller.standby.sources
+        claims = await in_slices(self.controller.own_claims(snapshots))
+        standing_by = self.controller.standby.sources
         listed = [
             ListedVIPs(name, sources.health_of(name), vips, name not in standing_by) for name, vips in claims.accepted.items()
         ]
         await in_slices(self._steering.follow(listed, sources.policy))
         written = removals.written_entry(snapshots, self.store.get(self.store.me, removals.WRITTEN) or b"")
-        if self._controller.set_local(claims.local.entries, claims.published.entries):
+        if self.controller.set_local(claims.local.entries, claims.published.entries):
             self.wake()
-        others = written | self._held_entry | self._drain_reports | self._controller.orphans.entries
+        others = written | self._held_entry | self._drain_reports | self.controller.orphans.entries
         room = self.publisher.room_beside(len(claims.published.entries) + len(others))
-        results, self._unshared_results = reports.fitting(self._health_entries(), room)
+        results, self.unshared_results = reports.fitting(self._health_entries(), room)
         return await self.publisher.publish(claims.published, {**others, **results})
 
     def _health_entries(self) -> dict[str, bytes]:
@@ -500,9 +330,11 @@ class NodeRunner:
 
     async def _report_on_drains(self) -> float:
         """Update the drain reports; return the seconds until the next poll."""
-        now, (min_seconds, max_seconds) = self._parts.clock(), _DRAIN_POLL_SECONDS
+        now, (min_seconds, max_seconds) = self.parts.clock(), _DRAIN_POLL_SECONDS
         drains = {
-            target: drain for target, drain in self.overrides.drains.items() if now - drain.at < drain_reports.REPORTED_SECONDS
+            target: drain
+            for target, drain in self.controller.overrides.drains.items()
+            if now - drain.at < drain_reports.REPORTED_SECONDS
         }
         tables = []
         for reconciler in tuple(self.reconcilers.values()) if drains else ():
@@ -510,7 +342,7 @@ class NodeRunner:
             tables.append(await reconciler.statistics(fresh=True))
             if reconciler.status.services and not tables[-1]:
                 return min_seconds  # the statistics are unavailable
-        left = {target for target in drains if self._controller.has_connections(target, tables)}
+        left = {target for target in drains if self.controller.has_connections(target, tables)}
         reports = {
             drain_reports.report_key(target): drain_reports.report(drain, connected=target in left)
             for target, drain in drains.items()
@@ -530,14 +362,14 @@ class NodeRunner:
                 await trio.lowlevel.checkpoint()
 
     async def _update(self, changes: Changes) -> None:
-        before = await in_slices(self._controller.update(changes))
-        if self.store.me in self._controller.forgotten:
+        before = await in_slices(self.controller.update(changes))
+        if self.store.me in self.controller.forgotten:
             with suppress(StoreError):  # tried again with the next change
                 await forgotten.remember(self.store, self.store.me)
         if before is not None:
             self._drains_changed.set()
             names = Names([self.membership.me, *(member.record for member in self.membership.members().values())])
-            for event in override_events(before, self.overrides, since=self.started_at, names=names):
+            for event in override_events(before, self.controller.overrides, since=self.started_at, names=names):
                 self.events.emit(*event)
 
     async def _watch_members(self) -> None:
@@ -555,9 +387,9 @@ class NodeRunner:
 
     def _follow_address(self) -> None:
         """Let the backends at this host's new address be its own, if it has one."""
-        own = self._parts.own_addresses()
+        own = self.parts.own_addresses()
         if own is not None and own != self._builder.table.own_addresses:
-            self._controller.set_own_addresses(own)
+            self.controller.set_own_addresses(own)
             self.events.emit("host", f"this node's address is now {self.membership.me.endpoint}")
             self.publish()
             self.wake()
@@ -566,7 +398,7 @@ class NodeRunner:
 
     async def _refresh_loop(self) -> None:
         while True:
-            since = await self._wakeups.wait(self._controller.again_at)
+            since = await self._wakeups.wait(self.controller.again_at)
             refreshed, self._refreshed = self._refreshed, trio.Event()  # later waiters need the next round
             rest = Rest()
             await self._refresh(since)
@@ -579,7 +411,7 @@ class NodeRunner:
             await rest.take()
 
     async def _refresh(self, since: float | None) -> None:
-        controller, before = self._controller, self._builder.state
+        controller, before = self.controller, self._builder.state
         state = await in_slices(controller.look(self._sources.snapshots(), self.monitor.known(), trio.current_time()))
         self.prober.wake()
         to_publish = (
@@ -594,4 +426,9 @@ class NodeRunner:
         self._intentions = controller.intentions()
         for reconciler in self.reconcilers.values():
             reconciler.want(state, since=since, intentions=self._intentions)
-        self._change_events.note(before, state, self._builder.take_refusals(), controller.states.hosts.reach)
+        self.change_events.note(before, state, self._builder.take_refusals(), controller.states.hosts.reach)
+
+    def _host_names(self) -> dict[str, str]:
+        records = [member.record for member in self.controller.members().values()]
+        names = Names([self.membership.me, *records])
+        return {address: names(record.id) for record in records for address in addresses_of(record)}

@@ -1,0 +1,127 @@
+"""What operators and programs can tell a running node to do.
+
+Most commands only write to the store. The control loop of every node, this one included, then finds them there.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Sequence
+from contextlib import suppress
+from typing import Final
+
+import trio
+
+from pyminuteman.addresses import NodeId
+from pyminuteman.controller import forgotten, overrides, removals
+from pyminuteman.controller.loop import NodeRunner
+from pyminuteman.controller.node_api import NodeOperations, NoSuchThing, NotNow
+from pyminuteman.controller.restart import announce_shutdown
+from pyminuteman.controller.status import OverrideTarget
+from pyminuteman.controller.status_reader import held_elsewhere
+from pyminuteman.kv.errors import StoreError
+from pyminuteman.membership import MemberStatus
+from pyminuteman.sources.base import SourceState
+from pyminuteman.sources.push import PushSource
+from pyminuteman.vips.resolution import BackendTarget
+
+_UNDONE_SECONDS: Final = 3600.0
+"""How long undo records stay in the store, for nodes that see them late."""
+
+
+class Commands(NodeOperations):
+    """The commands of one node. For use in its trio loop."""
+
+    def __init__(self, runner: NodeRunner) -> None:
+        self._runner = runner
+        self._store = runner.store
+
+    async def drain(self, target: OverrideTarget, *, by: str, reason: str) -> None:
+        await self._write_override(overrides.drain(self._store, target, by=by, reason=reason, at=self._now()))
+
+    async def undrain(self, target: OverrideTarget, *, by: str, reason: str) -> None:
+        await self._write_override(overrides.undrain(self._store, target, by=by, reason=reason, at=self._now()))
+
+    async def set_weight(self, target: BackendTarget, weight: int, *, by: str, reason: str) -> None:
+        await self._write_override(overrides.set_weight(self._store, target, weight, by=by, reason=reason, at=self._now()))
+
+    async def clear_weight(self, target: BackendTarget, *, by: str, reason: str) -> None:
+        await self._write_override(overrides.clear_weight(self._store, target, by=by, reason=reason, at=self._now()))
+
+    async def forget(self, node: NodeId, *, by: str) -> None:
+        """Forget a dead member on all nodes, with its claims and its drain.
+
+        Raises:
+            NotNow: It is not dead, as far as this node knows; or the store cannot be written.
+        """
+        member, now = self._runner.controller.members().get(node), self._now()
+        if node == self._store.me or (member is not None and member.status not in {MemberStatus.DOWN, MemberStatus.LEFT}):
+            status = MemberStatus.ALIVE if member is None else member.status
+            raise NotNow(
+                f"this member is {status.value}, not down; to remove a running node, run 'minuteman leave' on its host"
+            )
+        await self._write_override(forgotten.forget(self._store, node, at=now))
+        await self.undrain(node, by=by, reason="the member was forgotten")
+        name = str(node) if member is None else member.record.name
+        self._runner.events.emit(
+            "member_left", f"{name} was forgotten by {by or 'an operator'}", {"node": str(node), "name": name}
+        )
+
+    async def confirm(self, namespace: str, identity: str) -> None:
+        """Apply the change that is held back in a namespace. That of the host's own is applied on all other nodes too.
+
+        Raises:
+            NotNow: Nothing is held back, or the held change has another identity.
+        """
+        elsewhere = None if namespace else held_elsewhere(self._runner)
+        if elsewhere is not None and elsewhere.identity == identity:
+            try:
+                await removals.confirm(self._store, elsewhere.sizes, at=self._now())
+            except StoreError as error:
+                raise NotNow(f"the confirmation cannot be sent to the other nodes: {error}") from error
+            return
+        reconciler, where = self._runner.reconcilers.get(namespace), namespace or "the host"
+        held = None if reconciler is None else reconciler.status.held
+        if held is None and elsewhere is not None:
+            raise NotNow(f"the change that other nodes hold back is now {elsewhere.identity}: review it and confirm again")
+        if reconciler is None or held is None:
+            raise NotNow(f"nothing is held back in {where}")
+        if not reconciler.confirm(identity):
+            raise NotNow(
+                f"the held change in {where} is now {held.identity}, and would remove {held}: review it and confirm again"
+            )
+        if namespace:
+            await trio.lowlevel.checkpoint()
+            return
+        try:
+            await removals.confirm(self._store, removals.sizes_after(held, self._runner.state), at=self._now())
+        except StoreError as error:
+            self._runner.events.emit(
+                "refused",
+                f"the confirmation applies only here, so repeat it on the other nodes: {error}",
+                {"error": str(error)},
+            )
+
+    def pushed_sources(self) -> Sequence[str]:
+        """The names of the sources that :meth:`push` takes."""
+        return tuple(runner.name for runner in self._runner.runners if isinstance(runner.source, PushSource))
+
+    def push(self, source: str, state: SourceState) -> bool:
+        for runner in self._runner.runners:
+            if runner.name == source and isinstance(runner.source, PushSource):
+                return runner.source.push(state)
+        raise NoSuchThing(f"there is no source {source!r} that accepts pushes")
+
+    async def announce_shutdown(self) -> None:
+        """Have the other nodes take this host's backends out, until its node starts again."""
+        await announce_shutdown(self._runner.membership, self._store)
+
+    async def _write_override(self, write: Awaitable[object]) -> None:
+        try:
+            await write
+        except StoreError as error:
+            raise NotNow(str(error)) from error
+        with suppress(StoreError):  # retried with the next override
+            await overrides.forget(self._store, before=self._now() - _UNDONE_SECONDS)
+
+    def _now(self) -> float:
+        return self._runner.parts.clock()
