@@ -331,6 +331,8 @@ async def test_each_source_uses_its_own_health_check(files: Files) -> None:
         await one.reload()
         await until_async(lambda: one.weights() == {**general, "11.0.0.2:80 1": 0, "11.0.0.2:80 3": 1})
         files.sections["health"] = files.sections["health"].replace("fall = 1", "fall = 3")
+        # A backend has weight 0 before its first check too, so the weights do not prove that all have been checked.
+        await until_async(lambda: all(health.confirmed for health in one.node.monitor.known().values()))
         before = dict(one.node.monitor.known())
         assert (await one.reload()).changes == ("health.fall: 1 -> 3",)
         await one.looked()
