@@ -22,25 +22,18 @@ from pyminuteman.ipvs.destination import Destination, ForwardingMethod
 from pyminuteman.ipvs.errors import IPVSError
 from pyminuteman.ipvs.service import Persistence, Protocol, Service, ServiceFlags, ServiceKey
 from pyminuteman.plain import typed
-from pyminuteman.plain.fields import Invalid, Place, as_table, choice, get, ip_address, number, place_text, seconds, short
+from pyminuteman.plain.fields import Invalid, Place, as_table, choice, get, ip_address, number, place_text, short
 from pyminuteman.plain.ipvs_words import (
-    FORWARD_WORDS,
-    FORWARDS,
     PROTOCOLS,
     check_port,
-    flag_names,
-    plain_persistence,
-    read_flags,
-    read_persistence,
-    read_scheduler,
 )
 from pyminuteman.plain.text import decode, parse
 from pyminuteman.sources.base import SourceError, SourceProblem, SourceState
 from pyminuteman.strings import trim_url
-from pyminuteman.vips.check_document import host_file_in, plain_check, read_check
+from pyminuteman.vips.check_document import host_file_in
 from pyminuteman.vips.health_check import HealthCheck, InvalidHealthCheck
 from pyminuteman.vips.model import (
-    SLOW_START_MAX_SECONDS,
+    DRAIN_MAX_SECONDS,
     VIP,
     WEIGHT_MAX,
     Backend,
@@ -51,11 +44,12 @@ from pyminuteman.vips.model import (
     VIPSettings,
 )
 from pyminuteman.vips.names import read_name
+from pyminuteman.vips.settings import BY_KEY, plain_settings, read_settings
 
 FRAMEWORK_DEFAULT: Final = "minuteman"
 DOCUMENT_MAX_BYTES: Final = 64 << 20
 """Size limit for documents received over the network."""
-DRAIN_SECONDS_MAX: Final = 86400
+DRAIN_SECONDS_MAX: Final = DRAIN_MAX_SECONDS
 VIPS_MAX: Final = 100_000
 """Per document; more than one kernel needs. Reading a tenth of it, with five backends each, takes two seconds as JSON."""
 BACKENDS_MAX: Final = 10_000
@@ -63,24 +57,12 @@ BACKENDS_MAX: Final = 10_000
 
 KEYS: Final[Mapping[str, frozenset[str]]] = {
     "": frozenset({"version", "vip"}),
-    "vip": frozenset(
-        {
-            *("listen", "name", "framework", "protocol", "port"),
-            *("scheduler", "flags", "persistence", "forward", "drain", "second_chance", "backend"),
-            *("check", "when_all_fail", "cut_connections", "slow_start", "prefer"),
-        }
-    ),
+    "vip": frozenset({"listen", "name", "framework", "protocol", "port", "backend", *BY_KEY}),
     "backend": frozenset({"address", "port", "weight", "agent", "local", "backup"}),
 }
 """The allowed keys of each kind of table. Those of ``persistence`` are :data:`PERSISTENCE_KEYS`."""
 
 _PORTS: Final = (1, PORT_MAX)
-_FORWARDS: Final = {
-    name: method
-    for name, method in FORWARDS.items()
-    if method in {ForwardingMethod.MASQUERADE, ForwardingMethod.ROUTE, ForwardingMethod.TUNNEL}
-}
-_WHEN_ALL_FAIL: Final = {"keep": "keep", "refuse": "refuse"}
 _LISTEN: Final = "tcp://198.18.0.1:80, udp://[fd00::1]:53"
 _ADDRESS_SIGNS: Final = frozenset("0123456789abcdefABCDEF.:[]")
 
@@ -279,7 +261,7 @@ def _key_by_address(listen: str) -> VIPKey:
 
 
 def _vip(row: Mapping[str, Any], key: VIPKey, place: Place, require_files: Callable[[HealthCheck], None] | None = None) -> VIP:
-    settings = _settings(row, key, place, _check(row.get("check"), (*place, "check"), require_files))
+    settings = _settings(row, key, place, require_files)
     rows = get(row, "backend", place, list, [])
     if len(rows) > BACKENDS_MAX:
         raise Invalid((*place, "backend"), f"there are {len(rows)} backends; a VIP may have at most {BACKENDS_MAX}")
@@ -294,46 +276,26 @@ def _vip(row: Mapping[str, Any], key: VIPKey, place: Place, require_files: Calla
     return VIP(key, tuple(backends.values()), settings)
 
 
-def _check(value: object, place: Place, require_files: Callable[[HealthCheck], None] | None) -> HealthCheck | None:
-    if value is None:
-        return None
-    if require_files is None and (what := host_file_in(value)):
-        raise Invalid(place, f"a check can name {what} only in a file on the node, or in [source.health] of its configuration")
-    check = read_check(value, place)
-    if require_files is not None:
+def _settings(
+    row: Mapping[str, Any], key: VIPKey, place: Place, require_files: Callable[[HealthCheck], None] | None
+) -> VIPSettings:
+    """Read the settings, and check what depends on the VIP's key or on where the document comes from."""
+    check, of_check = row.get("check"), (*place, "check")
+    if require_files is None and (what := host_file_in(check)):
+        reason = f"a check can name {what} only in a file on the node, or in [source.health] of its configuration"
+        raise Invalid(of_check, reason)
+    settings = read_settings(row, place)
+    if require_files is not None and settings.check is not None:
         try:
-            require_files(check)
+            require_files(settings.check)
         except InvalidHealthCheck as error:
-            raise Invalid((*place, error.key) if isinstance(value, dict) else place, str(error)) from None
-    return check
-
-
-def _settings(row: Mapping[str, Any], key: VIPKey, place: Place, check: HealthCheck | None) -> VIPSettings:
-    scheduler = read_scheduler(row, place)
-    flags, persistence = read_flags(row, place, scheduler), read_persistence(row, place)
-    drain = seconds(row, "drain", place, DRAIN_SECONDS_MAX)
-    forward = choice(row, "forward", place, _FORWARDS, "masquerade", also=FORWARD_WORDS)
+            raise Invalid((*of_check, error.key) if isinstance(check, dict) else of_check, str(error)) from None
+    persistence = settings.persistence
     # A named VIP has no address family yet; only a prefix length above 32 implies IPv6.
     is_ipv6 = ":" in key.host if isinstance(key.host, str) else persistence is not None and _is_for_ipv6(persistence.netmask)
-    if refusal := _service_refusal(key.protocol, is_ipv6, scheduler, flags, persistence):
+    if refusal := _service_refusal(key.protocol, is_ipv6, settings.scheduler, settings.flags, persistence):
         raise Invalid(place, refusal)
-    prefer = get(row, "prefer", place, str, "")
-    try:
-        return VIPSettings(
-            scheduler,
-            flags,
-            persistence,
-            forward,
-            drain,
-            second_chance=get(row, "second_chance", place, bool, default=True),
-            check=check,
-            when_all_fail=choice(row, "when_all_fail", place, _WHEN_ALL_FAIL, "keep"),
-            cut_connections=get(row, "cut_connections", place, bool, default=False),
-            slow_start_seconds=seconds(row, "slow_start", place, SLOW_START_MAX_SECONDS),
-            prefer="host" if typed.word(prefer) == "host" else prefer,
-        )
-    except InvalidVIPError as error:  # the readers have checked all other keys
-        raise Invalid((*place, "prefer" if str(error).startswith("prefer") else "slow_start"), str(error)) from None
+    return settings
 
 
 # Validate by constructing the IPVS objects. Cached, because that is slow and most are alike.
@@ -397,30 +359,13 @@ def _local(row: Mapping[str, Any], place: Place) -> BackendKey | None:
 
 def plain_vip(vip: VIP) -> dict[str, Any]:
     """The inverse of :func:`parse_vip`. Optional settings are omitted when unset."""
-    key, settings = vip.key, vip.settings
+    key = vip.key
     if isinstance(key.host, VIPName):
         plain: dict[str, Any] = {"name": key.host.label, "framework": key.host.framework, "port": key.port}
         plain |= {"protocol": Protocol(key.protocol).name.lower()}
     else:
         plain = {"listen": str(key)}
-    plain["scheduler"] = settings.scheduler
-    if settings.flags:
-        plain["flags"] = flag_names(settings.scheduler, settings.flags)
-    if settings.persistence:
-        plain["persistence"] = {k: v for k, v in (plain_persistence(settings.persistence) or {}).items() if v is not None}
-    plain["forward"] = settings.forward.name.lower()
-    if not settings.second_chance:
-        plain["second_chance"] = False
-    if settings.check is not None:
-        plain["check"] = plain_check(settings.check)
-    optional = {
-        "drain": settings.drain_seconds,
-        "when_all_fail": settings.refuses and settings.when_all_fail,
-        "cut_connections": settings.cut_connections,
-        "slow_start": settings.slow_start_seconds,
-        "prefer": settings.prefer,
-    }
-    plain |= {name: value for name, value in optional.items() if value}
+    plain |= plain_settings(vip.settings)
     plain["backend"] = [_plain_backend(backend) for backend in vip.backends]
     return plain
 

@@ -7,25 +7,20 @@ whitespace in names are ignored. Container labels (:mod:`pyminuteman.sources.doc
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from contextlib import suppress
 from typing import Final
 
 from pyminuteman.addresses import parse_endpoint
-from pyminuteman.errors import ConfigurationError
-from pyminuteman.plain.text import parse
 from pyminuteman.sources.base import SourceError
 from pyminuteman.sources.document import parse_vip
 from pyminuteman.strings import trim_url
 from pyminuteman.vips.health_check import HealthCheck, without_secrets
 from pyminuteman.vips.model import VIPKey
+from pyminuteman.vips.settings import BY_KEY
 
 TAG_PREFIX: Final = "minuteman."
 FRAMEWORK: Final = "consul"
 """The framework of named VIPs that come from tags."""
-SETTINGS: Final = (
-    *("scheduler", "flags", "persistence", "forward", "drain", "second_chance"),
-    *("check", "when_all_fail", "cut_connections", "slow_start", "prefer"),
-)
+SETTINGS: Final = tuple(BY_KEY)
 VALUE_MAX: Final = 4096
 """Characters in one label or tag. A check with a long token takes a quarter of that."""
 VIPS_MAX: Final = 100
@@ -78,26 +73,14 @@ def vip_document(text: str, framework: str = FRAMEWORK) -> dict[str, object]:
 
 def setting(name: str, value: str) -> object:
     """Convert a tag's value to its document form. Numbers and durations can stay strings."""
-    if name == "flags":
-        return [flag for flag in value.split(",") if flag]
-    if name == "check" and value.startswith("{") and len(value) <= VALUE_MAX:
-        return _table(value)
-    return {"timeout": value} if name == "persistence" else value  # so that errors mention the timeout
+    if len(value) > VALUE_MAX:  # not worth parsing
+        return value
+    return BY_KEY[name].of_tag(value)
 
 
 def shown_value(name: str, value: str) -> str:
     """A setting's value for a message. A check's table or query may hold a secret."""
     return without_secrets(value[:_SHOWN]) if name == "check" else value[:_SHOWN]
-
-
-def _table(text: str) -> object:
-    """A table in the syntax of TOML or of JSON. Any other text is returned for the caller to reject."""
-    with suppress(ConfigurationError):
-        return parse("json", text, "")
-    with suppress(ConfigurationError):
-        # On one line, so that the text cannot go on as a document. There, tomllib takes quadratic memory for a dotted key.
-        return parse("toml", "table = " + " ".join(text.split("\n")), "")["table"]
-    return text
 
 
 def wrong_settings(document: Mapping[str, object], settings: Mapping[str, str]) -> dict[str, str]:

@@ -24,7 +24,7 @@ WEIGHT_MAX: Final = 65535
 _KEY_TEXT_MAX: Final = 1024  # a key prints as half of that at most
 _TEXT_MAX_BYTES: Final = 255
 """Longest label, framework or principal, in UTF-8: the limit of a DNS name."""
-_DRAIN_MAX_SECONDS: Final = 86400
+DRAIN_MAX_SECONDS: Final = 86400
 SLOW_START_MAX_SECONDS: Final = 3600
 _SPREADING: Final = ("wlc", "wrr", "lc", "rr", "sed", "nq", "twos")
 """The schedulers that ``slow_start`` may replace with ``wrr``. The others tie clients to backends, or fill one after another."""
@@ -218,6 +218,8 @@ class Backend:
 class VIPSettings:
     """A VIP's load-balancing settings. The defaults are Minuteman's."""
 
+    # Each field needs a row in pyminuteman.vips.settings.
+
     scheduler: str = "wlc"
     flags: ServiceFlags = ServiceFlags.NONE
     persistence: Persistence | None = None
@@ -245,7 +247,7 @@ class VIPSettings:
 
     def __post_init__(self) -> None:
         for seconds, what, maximum in (
-            (self.drain_seconds, "to drain", _DRAIN_MAX_SECONDS),
+            (self.drain_seconds, "to drain", DRAIN_MAX_SECONDS),
             (self.slow_start_seconds, "for a slow start", SLOW_START_MAX_SECONDS),
         ):
             if isinstance(seconds, bool) or not isinstance(seconds, int | float) or not 0 <= seconds <= maximum:

@@ -5,25 +5,13 @@ from __future__ import annotations
 import json
 from typing import Any
 
-from pyminuteman.plain.ipvs_words import flag_names, plain_persistence
 from pyminuteman.vips.model import Backend, VIPSettings
+from pyminuteman.vips.settings import SETTINGS
 
 
 def shown_settings(settings: VIPSettings, check: object) -> dict[str, Any]:
     """Every setting, including the defaults. The check is given apart, since the store has it only without secrets."""
-    return {
-        "scheduler": settings.scheduler,
-        "flags": flag_names(settings.scheduler, settings.flags),
-        "persistence": plain_persistence(settings.persistence),
-        "forward": settings.forward.name.lower(),
-        "drain": settings.drain_seconds,
-        "second_chance": settings.second_chance,
-        "check": check,
-        "when_all_fail": settings.when_all_fail,
-        "cut_connections": settings.cut_connections,
-        "slow_start": settings.slow_start_seconds,
-        "prefer": settings.prefer,
-    }
+    return {setting.key: check if setting.key == "check" else setting.plain(settings) for setting in SETTINGS}
 
 
 def shown_backend(backend: Backend) -> dict[str, Any]:

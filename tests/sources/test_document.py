@@ -311,8 +311,7 @@ def test_the_words_are_those_of_desired_tables() -> None:
     from pyminuteman.cli.desired import KEYS as TABLE_KEYS  # noqa: PLC0415 - only here: no source needs the command line
 
     table, vip = TABLE_KEYS["service"], module.KEYS["vip"]
-    of_health = {"second_chance", "check", "when_all_fail", "cut_connections", "slow_start", "prefer"}
-    assert vip - {"listen", "name", "framework", "forward", "drain", "backend"} - of_health <= table
+    assert {"protocol", "port", "scheduler", "flags", "persistence"} <= vip & table
     assert module.KEYS["backend"] - {"agent", "local", "backup"} <= TABLE_KEYS["destination"]
     assert TABLE_KEYS["persistence"] == ipvs_words.PERSISTENCE_KEYS
 

@@ -10,15 +10,15 @@ from pyminuteman.cli.desired import to_plain
 from pyminuteman.controller.kernel.held_back import describe_loss
 from pyminuteman.ipvs import Destination, Scope, Service
 from pyminuteman.ipvs.shrinkage import Shrinkage
-from pyminuteman.plain.ipvs_words import flag_names
 from pyminuteman.plain.typed import SCHEDULERS
 from pyminuteman.sources.base import SourceProblem
 from pyminuteman.sources.document import plain_vip
 from pyminuteman.strings import abbreviate
 from pyminuteman.vips.desired import DesiredState
-from pyminuteman.vips.model import VIP, VIPKey, VIPName
+from pyminuteman.vips.model import VIPKey, VIPName
 from pyminuteman.vips.policy import forbidden_kind
 from pyminuteman.vips.resolution import Reason, Resolution
+from pyminuteman.vips.settings import settings_text
 
 
 def remarks(state: DesiredState) -> list[str]:
@@ -89,7 +89,7 @@ def format_vips(state: DesiredState) -> Iterator[str]:
     """Yield a line for each VIP with its settings, followed by its backends."""
     for resolution in state.resolutions.values():
         vip = resolution.vip
-        yield f"{_title(resolution)}  {_settings(vip)}"
+        yield f"{_title(resolution)}  {settings_text(vip.settings)}"
         notes = {exclusion.backend: str(exclusion.reason) for exclusion in resolution.exclusions}
         for backend in vip.backends:
             note = notes.get(backend.key, "")
@@ -105,30 +105,6 @@ def _title(resolution: Resolution) -> str:
     if not isinstance(resolution.vip.key.host, VIPName):
         return str(resolution.vip.key)
     return f"{resolution.vip.key} at {', '.join(places) or 'no address'}"
-
-
-def _settings(vip: VIP) -> str:
-    """``mh (mh-port) persistent 300 masquerade drain 30 s``."""
-    settings = vip.settings
-    words = [settings.scheduler]
-    if settings.flags:
-        words.append(f"({','.join(flag_names(settings.scheduler, settings.flags))})")
-    if settings.persistence:
-        words.append(f"persistent {settings.persistence.timeout_seconds}")
-    words.append(settings.forward.name.lower())
-    if settings.drain_seconds:
-        words.append(f"drain {settings.drain_seconds:g} s")
-    optional = {
-        f"check {settings.check}": settings.check,
-        "refuses when all fail": settings.refuses,
-        "cuts connections": settings.cut_connections,
-        f"slow start {settings.slow_start_seconds:g} s": settings.slow_start_seconds,
-        f"prefers {settings.prefer}": settings.prefer,
-    }
-    words += [text for text, value in optional.items() if value]
-    if not settings.second_chance:
-        words.append("no second chance")
-    return " ".join(words)
 
 
 def plain_state(state: DesiredState, problems: Mapping[str, tuple[SourceProblem, ...]]) -> dict[str, Any]:

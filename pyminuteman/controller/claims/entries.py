@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import lru_cache
 from hashlib import blake2b
@@ -32,6 +33,7 @@ from pyminuteman.strings import parse_digits
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey, VIPName, VIPSettings
 from pyminuteman.vips.policy import place_of
+from pyminuteman.vips.settings import DEFAULTS, SETTINGS
 
 PREFIX: Final = "vip/"
 HALTED: Final = "halted/"
@@ -42,7 +44,10 @@ CHECK: Final = "check/"
 _EXTRAS: Final = (HALTED, NO_RETRY, OPTIONS, BACKUP, CHECK)
 """These are separate entries, because nodes of the first release drop a head or a backend that has an extra field."""
 PREFIXES: Final = (PREFIX, *_EXTRAS)
-_OPTION_FIELDS: Final = ("when_all_fail", "cut_connections", "slow_start_seconds", "prefer")
+_PLACED_FIELDS: Final = ("scheduler", "flags", "persistence", "forward", "drain_seconds", "second_chance", "check")
+"""The settings that released nodes expect in the head or in an entry of their own. This list never grows."""
+_OPTION_FIELDS: Final = tuple(setting.field for setting in SETTINGS if setting.field not in _PLACED_FIELDS)
+"""All other settings. Their values are stored as the model has them, so they must be numbers, texts or booleans."""
 FAULTS_KEPT: Final = 100
 """Malformed entries reported individually; further ones are only counted."""
 ENTRY_MAX_BYTES: Final = 4096
@@ -59,7 +64,6 @@ _SETTINGS_FIELDS: Final = 6
 _BACKEND_FIELDS: Final = 4
 _ORDER_MAX: Final = 1 << 32
 _SOURCE_MAX_BYTES: Final = 255
-_DEFAULTS: Final = VIPSettings()
 _CAPS_WITH_MAPS: Final[Mapping[str, Any]] = {**MSGPACK_CAPS, "max_map_len": FIELDS_MAX, "object_hook": None}
 
 
@@ -142,7 +146,7 @@ def plain_key(key: VIPKey) -> list[Any]:
 
 
 def _plain_settings(settings: VIPSettings) -> list[Any] | None:
-    if settings == _DEFAULTS:
+    if settings == DEFAULTS:
         return None
     persistence = settings.persistence
     kept = (None, None) if persistence is None else (persistence.timeout_seconds, persistence.netmask)
@@ -151,7 +155,7 @@ def _plain_settings(settings: VIPSettings) -> list[Any] | None:
 
 def _plain_options(claim: Claim) -> dict[str, object]:
     settings = claim.vip.settings
-    options = {name: value for name in _OPTION_FIELDS if (value := getattr(settings, name)) != getattr(_DEFAULTS, name)}
+    options = {name: value for name in _OPTION_FIELDS if (value := getattr(settings, name)) != getattr(DEFAULTS, name)}
     return options if claim.check_kind is None else {**options, "check": claim.check_kind}
 
 
@@ -216,7 +220,7 @@ def parse_key(protocol: Any, host: Any, port: Any) -> VIPKey:
 
 def _settings(plain: object) -> VIPSettings:
     if plain is None:
-        return _DEFAULTS
+        return DEFAULTS
     if not isinstance(plain, list) or len(plain) < _SETTINGS_FIELDS:
         raise ValueError("invalid settings")
     scheduler, flags, timeout, netmask, forward, drain_seconds = plain[:_SETTINGS_FIELDS]
@@ -239,7 +243,7 @@ def _decode_extra(key: str, value: bytes) -> Any:
         return Backend("192.0.2.1", 1, plain).weight
     if not isinstance(plain, dict) or not isinstance(plain.get("check", ""), str):
         raise ValueError("invalid options")  # noqa: TRY004 - any malformed entry is a ValueError
-    _with_options(_DEFAULTS, plain)
+    replace(DEFAULTS, **{name: plain[name] for name in _OPTION_FIELDS if name in plain})  # validates them
     return plain
 
 
@@ -258,7 +262,12 @@ def _check_text(value: bytes) -> str:
 
 
 def _with_options(settings: VIPSettings, options: Mapping[str, Any]) -> VIPSettings:
-    return replace(settings, **{name: options[name] for name in _OPTION_FIELDS if name in options})
+    """Add the options that fit. One may not, as when a head's new scheduler arrives before the end of the slow start."""
+    for name in _OPTION_FIELDS:
+        if name in options:
+            with suppress(ValueError):
+                settings = replace(settings, **{name: options[name]})
+    return settings
 
 
 def _with_extras(backend: Backend, place: str, extras: Mapping[str, Any]) -> Backend:
@@ -456,11 +465,8 @@ class ClaimTable:
             for key, row in by_key.items()
         ]
         settings = replace(head.settings, second_chance=False) if NO_RETRY + claim_id[1] in extras else head.settings
-        if options := extras.get(OPTIONS + claim_id[1], {}):
-            try:
-                settings = _with_options(settings, options)
-            except ValueError:  # the head's new scheduler has arrived before the end of the slow start
-                settings = _with_options(settings, {**options, "slow_start_seconds": 0.0})
+        options = extras.get(OPTIONS + claim_id[1], {})
+        settings = _with_options(settings, options)
         vip = VIP(head.key, tuple(backends), settings, head.principal)
         vouched = frozenset(address for row in by_key.values() if row.vouched for address in backend_addresses(row.backend))
         kind, text = options.get("check"), extras.get(CHECK + claim_id[1], "")
