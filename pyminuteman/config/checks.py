@@ -20,6 +20,7 @@ from pyminuteman.host.options import HostConfig
 from pyminuteman.membership.own_record import checked_tags
 from pyminuteman.plain.fields import Invalid, Place, closest, short
 from pyminuteman.routes import is_loopback
+from pyminuteman.sources.kinds import kind_of
 from pyminuteman.sources.options import parse_source
 from pyminuteman.vips.allocation import AddressRange
 from pyminuteman.vips.policy import ANYBODY, Networks
@@ -228,9 +229,9 @@ def _about_sources(config: Configuration) -> Remarks:
         key, rest = f"source[{index}].place", source.place.partition(":")[2]
         if _PASSWORD.search(source.place):
             yield key, "a password in a URL can be read by everybody who can read this file; use token-file"
-        if source.kind in {"file", "ipvsadm"} and not rest.strip().startswith("/"):
+        if kind_of(source.kind).is_path and not rest.strip().startswith("/"):
             yield key, f"{short(rest)} is relative to the daemon's working directory: use an absolute path"
-        if source.kind in {"http", "https"}:
+        if kind_of(source.kind).is_url:
             names = {pair.partition("=")[0] for pair in urlsplit(source.place).query.split("&")}
             if lost := sorted(names & _HTTP_OPTIONS):
                 yield key, f"{', '.join(lost)} after ? go to the server; put the options of this source after #"

@@ -18,7 +18,7 @@ from pyminuteman.node.joining import add_settings
 from pyminuteman.node.token import Token
 from pyminuteman.plain.fields import Invalid, place_text
 from pyminuteman.sources.base import Source
-from pyminuteman.sources.options import KINDS
+from pyminuteman.sources.kinds import load_kind
 
 NETWORK: Final = "198.18.0.0/15"
 """Managed beside the daemon's default. It belongs to nobody on the Internet (RFC 2544)."""
@@ -166,6 +166,6 @@ def _with_places(config: Configuration, readers: Mapping[str, Source]) -> Config
 
     def placed(source: SourceConfig) -> SourceConfig:
         named = replace(source, place=readers[source.name].name) if source.name in readers else source
-        return named if named.kind in KINDS else source
+        return named if load_kind(named.kind) else source
 
     return replace(config, sources=tuple(map(placed, config.sources)))

@@ -19,16 +19,12 @@ from pyminuteman.kv import GossipStore, Store, open_store
 from pyminuteman.kv.replica import ALONE_SECONDS
 from pyminuteman.membership import Keyring, Membership, load_key_file, open_membership
 from pyminuteman.sources.base import Source
+from pyminuteman.sources.kinds import kind_of
 from pyminuteman.sources.options import parse_source
 from pyminuteman.sources.push import PushSource
 from pyminuteman.vips.address_book import AddressBook
 from pyminuteman.vips.desired import DesiredTable
 from pyminuteman.vips.policy import ANYBODY, Networks, Policy, Rule
-
-_OPERATOR_KINDS: Final = frozenset({"file", "ipvsadm", "push", "http", "https", "etcd"})
-"""Kinds of sources in which operators themselves write VIPs and backends."""
-_ORCHESTRATOR_KINDS: Final = frozenset({"mesos", "marathon", "docker"})
-"""Kinds that take task and host addresses from their own records, not from the tasks."""
 
 PROGRAM: Final = "program"
 """The name of the source that holds the VIPs of :meth:`pyminuteman.node.Node.set_vips`."""
@@ -102,7 +98,7 @@ def builder(config: Configuration, own: frozenset[str]) -> DesiredStateBuilder:
 
 def is_written(source: SourceConfig) -> bool:
     """Whether operators or their programs write a source's VIPs themselves."""
-    return source.kind in _OPERATOR_KINDS
+    return kind_of(source.kind).vouches_for == "everything"
 
 
 def policy_of(config: Configuration, written_elsewhere: Iterable[str] = ()) -> Policy:
@@ -171,10 +167,19 @@ def sources(
         elif reader is not None:
             runner.reopen(reader)
         runner.set_silence(source.silence_seconds, withdraws=source.on_silence == "withdraw")
+        runner.is_registry = _is_registry(source, runner.source)
         runners.append(runner)
     options = {source.name: PublishOptions(source.publish, vouch=vouch_of(config, source)) for source in config.sources}
     health = {source.name: config.health_of(source.name) for source in config.sources}
     return Sources(runners=runners, options=options, health=health, policy=config.health)
+
+
+def _is_registry(source: SourceConfig, reader: Source) -> bool:
+    if isinstance(reader, PushSource):
+        return False
+    if source.is_pushed:  # a program's object of no known kind, which may well ask a server
+        return True
+    return kind_of(source.kind).is_registry
 
 
 def vouch_of(config: Configuration, source: SourceConfig) -> Vouch:
@@ -183,6 +188,6 @@ def vouch_of(config: Configuration, source: SourceConfig) -> Vouch:
     An operator-written source may use any address, unless a rule that names it sets ``backend_networks``.
     """
     if not is_written(source):
-        return source.kind in _ORCHESTRATOR_KINDS
+        return kind_of(source.kind).vouches_for == "backends"
     bounds = [text for rule in config.policy.rules if rule.source == source.name for text in rule.backend_networks.texts]
     return Networks(*bounds) if bounds else True

@@ -21,6 +21,9 @@ from pyminuteman.errors import ConfigurationError
 from pyminuteman.extras import MissingExtra, needs_extra
 from pyminuteman.plain import typed
 from pyminuteman.plain.fields import closest, short
+from pyminuteman.sources.kinds import KINDS as KINDS
+from pyminuteman.sources.kinds import kind_names, kind_of, load_kind
+from pyminuteman.sources.kinds import register as register
 
 if TYPE_CHECKING:
     from pyminuteman.http_client import HttpOptions
@@ -28,22 +31,6 @@ if TYPE_CHECKING:
 
 SourceFactory = Callable[["SourceSpec"], "Source"]
 
-KINDS: Final[dict[str, str]] = {
-    "file": "pyminuteman.sources.file:from_spec",
-    "ipvsadm": "pyminuteman.sources.ipvsadm_rules:from_spec",
-    "http": "pyminuteman.sources.http:from_spec",
-    "https": "pyminuteman.sources.http:from_spec",
-    "push": "pyminuteman.sources.push_server:from_spec",
-    "etcd": "pyminuteman.sources.etcd:from_spec",
-    "consul": "pyminuteman.sources.consul:from_spec",
-    "mesos": "pyminuteman.sources.mesos:from_spec",
-    "marathon": "pyminuteman.sources.mesos.marathon:from_spec",
-    "docker": "pyminuteman.sources.docker.source:from_spec",
-    "kubernetes": "pyminuteman.sources.kubernetes.source:from_spec",
-}
-"""The ``MODULE:FACTORY`` of each kind of source."""
-
-_WITH_DEFAULT_PLACE: Final = frozenset({"docker", "kubernetes"})
 _SECONDS_MAX: Final = 86400.0
 _CUT_PASSWORD: Final = re.compile(r"://[^/?#@,:\[]*:(?!\d*(?:[/?#,]|$))[^/?#@]*[/?#].*@")
 """A password with a character that ends a URL's authority (RFC 3986, section 3.2). Its rest would be taken for a path or option."""
@@ -53,23 +40,6 @@ def masked(text: str) -> str:
     """Mask what may be user info or a query, in a text that was meant as a URL but may not parse as one."""
     text = re.sub(r"(?s)^([\w:+.-]*//)?.*@", r"\1***@", text)
     return re.sub(r"(?s)\?.+", "?***", text)
-
-
-def register(kind: str, factory: str) -> None:
-    """Add a kind of source of your own.
-
-    Args:
-        kind: The part before the colon: lower-case letters.
-        factory: ``MODULE:FUNCTION``, imported when it is needed.
-
-    Raises:
-        ConfigurationError: The kind is invalid or already registered.
-    """
-    if kind in KINDS or not (kind.isascii() and kind.isalpha() and kind.islower()):
-        raise ConfigurationError(
-            None, kind, "is not a valid new kind of source (lower-case letters, and none of " + ", ".join(KINDS) + ")"
-        )
-    KINDS[kind] = factory
 
 
 @dataclass(slots=True)
@@ -179,15 +149,16 @@ def parse_source(text: str | os.PathLike[str]) -> Source:
     kind, colon, rest = text.strip().partition(":")
     kind, rest = typed.word(kind), rest.strip()
     text = f"{kind}:{rest}" if colon else text
-    if not colon or kind not in KINDS:
+    if not colon or not load_kind(kind):
         raise ConfigurationError(None, "source", _unknown(text, kind))
     if _CUT_PASSWORD.search(text):
         raise ConfigurationError(None, f"source {kind}: place", "in a password, write / as %2F, ? as %3F and # as %23")
-    place, _, options = (text if kind in {"http", "https"} else rest).partition("#" if kind in {"http", "https"} else "?")
+    is_url = kind_of(kind).is_url
+    place, _, options = text.partition("#") if is_url else rest.partition("?")
     spec = SourceSpec(kind, place, _options(kind, options))
-    if not (rest and place) and kind not in _WITH_DEFAULT_PLACE:
+    if not (rest and place) and not kind_of(kind).has_default_place:
         raise spec.fail("place", f"there is nothing after {kind}:")
-    if kind not in {"http", "https"} and "=" in place.partition("#")[2]:
+    if not is_url and "=" in place.partition("#")[2]:
         raise spec.fail("place", f"options go after ?, not after # as in {short(masked(place))}")
     if not place.isprintable():
         raise spec.fail("place", f"{short(masked(place))} is not printable text")
@@ -197,10 +168,11 @@ def parse_source(text: str | os.PathLike[str]) -> Source:
 
 
 def _unknown(text: str, kind: str) -> str:
-    known = f"a source is KIND:PLACE, and the kinds are {', '.join(sorted(KINDS))}"
+    names = kind_names()
+    known = f"a source is KIND:PLACE, and the kinds are {', '.join(names)}"
     if text.startswith(("/", ".", "~")) or not text.partition(":")[1]:
         return f"{short(masked(text))} has no kind; {known}. For files: {short('file:' + masked(text))}"
-    close = closest(kind, KINDS)
+    close = closest(kind, names)
     return f"kind {short(kind)} is not known{f' (did you mean {close!r}?)' if close else ''}; {known}"
 
 

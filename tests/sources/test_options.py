@@ -12,12 +12,12 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from pyminuteman.errors import ConfigurationError
-from pyminuteman.sources import options as module
 from pyminuteman.sources.file import FileSource
 from pyminuteman.sources.http import HttpSource
 from pyminuteman.sources.options import KINDS, SourceSpec, parse_source, register
 from pyminuteman.sources.push import PushSource
 from tests.sources.support import keys, reading, write
+from tests.support.source_packages import own_kinds
 
 
 @pytest.mark.parametrize(
@@ -149,8 +149,8 @@ def factory(spec: SourceSpec) -> PushSource:
     return PushSource(f"{spec.kind}:{spec.place}+{spec.text('a')}+{spec.number('n', 1, 0, 9)}")
 
 
+@own_kinds()
 def test_kinds_of_others_are_found_by_their_dotted_names(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "KINDS", dict(KINDS))
     monkeypatch.setitem(sys.modules, "kinds_of_others", sys.modules[__name__])
     register("ours", "kinds_of_others:factory")
     assert parse_source("ours:there?a=b%26c&n=3").name == "ours:there+b&c+3"

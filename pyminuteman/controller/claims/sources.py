@@ -30,8 +30,6 @@ _REPORT_AFTER_SECONDS: Final = 5.0
 """Shorter failures, such as one lost request, are not reported."""
 _RAISED: Final = "it has raised an internal error, and is reopened every few seconds; the log has the cause"
 _EMPTY: Final = SourceState()
-_ORDERING_KINDS: Final = ("file:", "ipvsadm:", "push:")
-"""Any other source is asked, and an empty answer may be a fault of its server."""
 
 _log = logging.getLogger("pyminuteman.daemon")
 
@@ -45,6 +43,8 @@ class SourceRunner:
         self.last: SourceState | None = None
         self.stale = False
         self.withdrawn = False
+        self.is_registry = not isinstance(source, PushSource)
+        """Whether an empty answer may be a fault of its server. A node sets this from the source's kind."""
         self._before_reopen: SourceState | None = None
         """The last state from before :meth:`reopen`."""
         self._events = events
@@ -76,7 +76,7 @@ class SourceRunner:
         """Whether what it no longer lists was certainly removed on purpose."""
         if self.withdrawn:
             return False
-        return isinstance(self.source, PushSource) or self.source.name.startswith(_ORDERING_KINDS)
+        return not self.is_registry
 
     def retry(self) -> None:
         """Reopen a failing source at once, re-reading its files."""
