@@ -23,6 +23,7 @@ from pyminuteman.sources.consul.services import (
 )
 from pyminuteman.sources.document import parse_vip
 from pyminuteman.vips.model import Backend, VIPKey, VIPName
+from pyminuteman.vips.settings import BY_KEY
 
 VIP_TAG = "minuteman.vip=tcp://11.0.0.1:80"
 
@@ -278,10 +279,8 @@ def test_times_may_have_units() -> None:
 def test_an_unknown_tag_is_reported_and_ignored() -> None:
     state = tagged(instance(1, "vip=tcp://11.0.0.1:80", "schedular=rr"))
     assert len(state.vips) == 1
-    assert (
-        "unknown tag 'minuteman.schedular=rr'; valid tags are backup, check, cut_connections, drain, flags, forward, persistence, "
-        in reasons(state)
-    )
+    valid = ", ".join(sorted({"backup", "vip", *BY_KEY}))
+    assert f"unknown tag 'minuteman.schedular=rr'; valid tags are {valid}" in reasons(state)
 
 
 def test_where_instances_disagree_the_first_has_it() -> None:

@@ -51,7 +51,7 @@ async def test_a_source_that_was_written_down_gives_states(tmp_path: Path) -> No
     [
         (
             "",
-            "'' has no kind; a source is KIND:PLACE, and the kinds are consul, docker, etcd, file, http, https, ipvsadm, kubernetes, marathon, mesos, push",
+            f"'' has no kind; a source is KIND:PLACE, and the kinds are {', '.join(sorted(KINDS))}.",
         ),
         ("/etc/vips.d", "'/etc/vips.d' has no kind; a source is KIND:PLACE, and the kinds are"),
         ("/etc/vips.d", "For files: 'file:/etc/vips.d'"),
