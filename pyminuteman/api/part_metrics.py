@@ -85,7 +85,7 @@ MEMBERSHIP: Final = Part(
         "repairs_total": "Comparisons of differing tables.",
         "outdone_total": "Times that another process used this node's id, so that this node moved to a later epoch.",
         "refutations_total": "Suspicions of this node that it refuted.",
-        "datagrams_malformed_total": "Datagrams that were authentic but held no valid message.",
+        "datagrams_malformed_total": "Datagrams that were authentic but contained no valid message.",
         "datagrams_under_our_id_total": "Datagrams from another node that uses this node's id.",
         "datagrams_epoch_ahead_total": "Datagrams whose epoch was too far in the future.",
         "datagrams_old_epoch_total": "Datagrams from an earlier run of a node.",

@@ -3,17 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Final
 
 from pyminuteman.addresses import WILDCARDS, Endpoint
 from pyminuteman.config.checks import Remark
 from pyminuteman.config.settings import Configuration
 from pyminuteman.extras import MissingExtra, check_extra
 from pyminuteman.routes import address_towards, is_own
+from pyminuteman.sources.kinds import kind_of
 from pyminuteman.vips.check_files import closed_to_service, require_files
 from pyminuteman.vips.health_check import InvalidHealthCheck
-
-_LOCAL_KINDS: Final = frozenset({"file", "ipvsadm"})
 
 
 def host_remarks(config: Configuration) -> Iterator[Remark]:
@@ -37,7 +35,7 @@ def host_remarks(config: Configuration) -> Iterator[Remark]:
         check_extra("daemon")
     except MissingExtra as error:
         yield Remark("minuteman run", str(error))
-    if any(source.kind in _LOCAL_KINDS for source in config.sources):
+    if local_kinds := {source.kind for source in config.sources if kind_of(source.kind).is_path}:
         from pyminuteman.node.rehearsal import rehearse  # noqa: PLC0415 - slow to import
 
-        yield from rehearse(config, _LOCAL_KINDS)
+        yield from rehearse(config, local_kinds)
