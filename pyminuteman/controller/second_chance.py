@@ -20,6 +20,8 @@ import trio
 from pyminuteman.controller.backends.chances import Chances, has_second_chance
 from pyminuteman.controller.backends.prober import Prober
 from pyminuteman.controller.event_log import Emit
+from pyminuteman.controller.kernel.problems import Problems
+from pyminuteman.controller.kernel.rules_keeper import RuleSet
 from pyminuteman.controller.kernel.stale_flows import FlowChanges
 from pyminuteman.host.conntrack import delete_flows
 from pyminuteman.host.errors import HostSetupError
@@ -59,8 +61,7 @@ _UNNUDGED: Final = (
 class SecondChance:
     """Follows a reconciler. ``engine`` is None where no rules may be added; stale flows are deleted all the same.
 
-    For use in one trio loop. ``name`` is that of the namespace, and empty for the host's own. ``extras`` reports on the
-    namespace's other rules that VIPs can do without.
+    For use in one trio loop. ``name`` is that of the namespace, and empty for the host's own.
     """
 
     def __init__(
@@ -72,16 +73,15 @@ class SecondChance:
         name: str = "",
         netns: str | None = None,
         limiter: trio.CapacityLimiter | None = None,
-        extras: Callable[[], list[StepStatus]] = list,
     ) -> None:
         self._prober, self._engine, self._emit, self._name, self._netns = prober, engine, emit, name, netns
-        self._limiter, self._extras = limiter, extras
+        self._limiter = limiter
         self._chances = Chances(prober.states)
         self._flows = FlowChanges()
         self._served: frozenset[ServiceKey] = frozenset()
         self._listener: Listener | None = None
         self._filter: RetryFilter | None = None
-        self._problems: dict[str, str] = {}
+        self._problems = Problems(name)
         self._rules_changed, self._flows_changed, self._retried = trio.Event(), trio.Event(), trio.Event()
         self._rules_written = trio.Event()
         self._rules_written.set()
@@ -89,16 +89,18 @@ class SecondChance:
 
     def status(self) -> list[StepStatus]:
         """What does not work, with its cause and its fix."""
-        where = f"namespace {self._name}: " if self._name else ""
+        where = self._problems.where
         # Not a fault: set-up reports the setting where it needs it, and a director may have left it off on purpose.
         off = [StepStatus(STEP, ok=True, reason=where + _UNTRACKED)] if self._is_untracked else []
         if self._listener is not None and (error := self._listener.carriers.error):  # the connection was rescued all the same
             off.append(StepStatus(STEP, ok=True, reason=where + _UNNUDGED.format(error=error)))
-        failed = [StepStatus(step, ok=False, reason=where + reason) for step, reason in self._problems.items()]
-        return off + failed + self._extras()
+        return off + self._problems.status()
 
-    def restore_rules(self) -> bool:
-        """Put the rules back if another program has changed them; return whether it had. Blocks, and may raise HostSetupError."""
+    @property
+    def rule_set(self) -> RuleSet:
+        return RuleSet("the second chance", STEP, self._restore_rules)
+
+    def _restore_rules(self) -> bool:
         rules = self._filter
         return rules is not None and rules.audit()
 
@@ -178,7 +180,7 @@ class SecondChance:
                 self._report(STEP, error)
             else:
                 failures = 0
-                self._problems.pop(STEP, None)
+                self._problems.clear(STEP)
             if not self._rules_changed.is_set():
                 self._rules_written.set()
 
@@ -260,7 +262,7 @@ class SecondChance:
                 except HostSetupError as error:
                     self._report("conntrack", error)
                     continue
-                self._problems.pop("conntrack", None)
+                self._problems.clear("conntrack")
                 for flow in deleted if is_tcp else ():
                     self._chances.moved(Attempt(flow.client, flow.server), flow.target, trio.current_time())
             self._settle()
@@ -269,9 +271,7 @@ class SecondChance:
         await trio.to_thread.run_sync(work, limiter=self._limiter)
 
     def _report(self, step: str, error: HostSetupError) -> None:
-        reason = "; ".join(filter(None, (error.reason, error.hint)))
-        if self._problems.get(step) != reason:
-            self._problems[step] = reason
+        if reason := self._problems.note(step, error):
             self._announce("host", step, reason)
 
     def _announce(self, kind: str, step: str, text: str) -> None:

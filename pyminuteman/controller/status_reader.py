@@ -199,9 +199,11 @@ def _unmanaged(node: NodeRunner) -> tuple[str, ...]:
 
 def _host_steps(node: NodeRunner) -> tuple[StepStatus, ...]:
     namespaces = node.parts.namespaces
-    followers = filter(None, (reconciler.second_chance for reconciler in node.reconcilers.values()))
-    retrying = {step.step: step for follower in followers for step in follower.status()}  # namespaces tend to fail alike
-    return (*node.parts.host_status(), *(() if namespaces is None else namespaces.status()), *retrying.values())
+    set_up = node.parts.host_status()
+    failing = {step.step for step in set_up if not step.ok}
+    reported = (step for reconciler in node.reconcilers.values() for step in reconciler.host_status())
+    others = {step.step: step for step in reported if step.step not in failing}  # namespaces tend to fail alike
+    return (*set_up, *(() if namespaces is None else namespaces.status()), *others.values())
 
 
 def _closed_ports(node: NodeRunner) -> list[tuple[str, str]]:

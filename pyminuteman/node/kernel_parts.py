@@ -18,9 +18,10 @@ from pyminuteman.controller.kernel.namespaces import ManagedNamespace, Namespace
 from pyminuteman.controller.kernel.own_ports import OwnPorts
 from pyminuteman.controller.kernel.reconciler import Reconciler
 from pyminuteman.controller.kernel.resets import Resets
-from pyminuteman.controller.kernel.rules_keeper import RulesKeeper
-from pyminuteman.controller.kernel.shortcuts import WithShortcuts
+from pyminuteman.controller.kernel.rules_keeper import RuleSet, RulesKeeper
+from pyminuteman.controller.kernel.shortcuts import Shortcuts
 from pyminuteman.controller.second_chance import SecondChance
+from pyminuteman.host.filter import containers
 from pyminuteman.host.setup import HostSettings, HostSetup
 from pyminuteman.ipvs import IPVSTable, Scope, TableBackend
 from pyminuteman.vips.desired import DesiredState
@@ -95,27 +96,26 @@ def reconciler(
     """
     masquerade = config.host.masquerade
     engine = None if not config.host.setup else "auto" if masquerade == "none" else masquerade
-    retrying = keeper = None
+    retrying = keeper = shortcuts = None
 
     def tell(text: str) -> None:
         emit("host", f"{name}: {text}" if name else text, {"namespace": name})
 
     if prober is not None and kernel is None:
-        extras = list if host is None else host.shortcomings
-        retrying = SecondChance(prober, engine=engine, emit=emit, name=name, netns=netns, limiter=limiter, extras=extras)
+        retrying = SecondChance(prober, engine=engine, emit=emit, name=name, netns=netns, limiter=limiter)
     if host is not None and retrying is not None:
-        keeper = RulesKeeper(
-            {"the VIPs": host.restore_rules, "the second chance": retrying.restore_rules},
-            tell=tell,
-            netns=netns,
-            services=host.settings.parts.guard,
-            limiter=limiter,
-        )
-    has_containers = host is not None and netns is None and host.settings.parts.masquerade
+        rule_sets = [RuleSet("the VIPs", "firewall", host.restore_rules, host.shortcomings), retrying.rule_set]
+        replies = containers.ReplyRules()
+        if netns is None:
+            rule_sets.append(RuleSet(f"the chain {containers.CHAIN}", containers.STEP, replies.restore))
+        keeper = RulesKeeper(rule_sets, tell=tell, name=name, netns=netns, services=host.settings.parts.guard, limiter=limiter)
+        if netns is None and host.settings.parts.masquerade:
+            shortcuts = Shortcuts(replies, partial(keeper.look_at, containers.STEP))
     return Reconciler(
         name,
         open_table=lambda scope, drain: IPVSTable(scope=scope, drain=drain, netns=netns, backend=kernel, shuffle=Random()),  # noqa: S311 - no secret
-        second_chance=WithShortcuts(retrying) if retrying is not None and has_containers else retrying,
+        second_chance=retrying,
+        shortcuts=shortcuts,
         rules=keeper,
         resets=Resets(tell, netns, limiter) if kernel is None else None,
         adoptions=host.adoptions if host is not None and host.settings.parts.masquerade else None,

@@ -17,7 +17,9 @@ import trio
 from pyminuteman.controller import second_chance
 from pyminuteman.controller.backends.prober import Prober
 from pyminuteman.controller.kernel import rules_keeper, shortcuts
+from pyminuteman.controller.kernel.rules_keeper import RuleSet, RulesKeeper
 from pyminuteman.host.errors import HostSetupError
+from pyminuteman.host.findings import StepStatus
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.desired import DesiredTable
 from pyminuteman.vips.model import VIP, BackendKey
@@ -36,30 +38,33 @@ class Firewall:
     def __init__(self, quiet: socket.socket) -> None:
         self.fileno = quiet.fileno
         self.retried: set[str] = set()
-        self.open_vips: set[str] = set()
         self.hairpins: set[str] = set()
         self.conntrack = "1"
         self.is_locked = False
         self.writes = 0
         self.table = DesiredTable(own_addresses=["10.0.0.1"])
-        self.task = shortcuts.WithShortcuts(
-            second_chance.SecondChance(Prober(self.table), engine="nftables", emit=lambda *_: None)
-        )
+        self.task = second_chance.SecondChance(Prober(self.table), engine="nftables", emit=lambda *_: None)
+        self.wanted: list[frozenset[str]] = []
+        self.written: list[frozenset[str]] = []
+        self.shortcuts = shortcuts.Shortcuts(self, lambda: self.written.append(self.wanted[-1]))
 
     async def follow(self, *vips: VIP, served: Collection[object] = (WEB, API), audit: bool = False) -> None:
         self.table.replace(map(Claim, vips))
-        self.task.follow(self.table.refresh(lambda _: Reach.UP), frozenset(served), audit=audit)
+        state = self.table.refresh(lambda _: Reach.UP)
+        for follower in (self.task, self.shortcuts):
+            follower.follow(state, frozenset(served), audit=audit)
         await self.task.caught_up()
 
     def set_to(self, places: Collection[tuple[str, int]]) -> None:
         self._write()
         self.retried = {address for address, _ in places}
 
-    def accept_replies(self, vips: Collection[str], _version: int) -> None:
-        self._write()
-        self.open_vips = set(vips)
+    def want(self, vips: frozenset[str], _served: object) -> None:
+        self.wanted.append(vips)
 
     def set_hairpin(self, containers: Collection[str]) -> frozenset[str]:
+        if containers:
+            self._write()
         self.hairpins |= set(containers)
         return frozenset()
 
@@ -84,9 +89,8 @@ async def keeping() -> AsyncIterator[Firewall]:
         patch.setattr(second_chance, "RetryFilter", lambda *_: firewall)
         patch.setattr(second_chance, "read_sysctl", lambda *_: firewall.conntrack)
         patch.setattr(second_chance, "delete_flows", lambda *_, **__: [])
-        patch.setattr(shortcuts, "accept_replies", firewall.accept_replies)
         patch.setattr(shortcuts, "set_hairpin", firewall.set_hairpin)
-        async with running(firewall.task.run):
+        async with running(firewall.task.run), running(firewall.shortcuts.run):
             yield firewall
 
 
@@ -99,7 +103,7 @@ async def test_only_served_vips_that_ask_for_a_second_chance_have_rules_and_only
         assert firewall.retried == {API.address}
         writes = firewall.writes
         await trio.sleep(600)
-        assert (firewall.writes, firewall.task.status(), firewall.open_vips, firewall.hairpins) == (writes, [], set(), set())
+        assert (firewall.writes, firewall.task.status(), any(firewall.written), firewall.hairpins) == (writes, [], False, set())
     assert firewall.retried == set()
 
 
@@ -125,24 +129,22 @@ async def test_there_are_no_rules_while_conntrack_is_off_and_the_status_says_so(
 
 
 @on_virtual_clock
-async def test_the_way_back_from_a_local_container_stays_open_for_as_long_as_its_vip_is_served() -> None:
+async def test_a_local_container_gets_hairpin_mode_and_a_rule_for_its_vip() -> None:
     plain = vip(WEB, 1, second_chance=False)
     mapped = replace(plain, backends=(replace(plain.backends[0], local=BackendKey("172.17.0.2", 80)),))
     async with keeping() as firewall:
         firewall.is_locked = True
-        await firewall.follow(mapped)
-        await until_async(firewall.task.status)
+        served = frozenset({WEB})
+        await firewall.follow(mapped, served=served)
+        await until_async(firewall.shortcuts.status)
         firewall.is_locked = False
-        await until_async(lambda: not firewall.task.status())
-        assert (firewall.open_vips, firewall.hairpins) == ({WEB.address}, {"172.17.0.2"})
-        await firewall.follow()  # its connections are draining
-        await trio.sleep(1)
-        assert firewall.open_vips == {WEB.address}
-        firewall.open_vips.clear()  # by another program
-        await firewall.follow(audit=True)
-        await until_async(lambda: firewall.open_vips == {WEB.address})
-        await firewall.follow(served=(), audit=True)
-        await until_async(lambda: not firewall.open_vips)
+        await until_async(lambda: not firewall.shortcuts.status())
+        assert (firewall.written, firewall.hairpins) == ([{WEB.address}], {"172.17.0.2"})
+        await firewall.follow(mapped, served=served)
+        assert len(firewall.written) == 1
+        await firewall.follow(mapped, served=served, audit=True)
+        await firewall.follow(plain, served=served)
+        assert firewall.written == [{WEB.address}, {WEB.address}, set()]
 
 
 @on_virtual_clock
@@ -159,7 +161,43 @@ async def test_removed_rules_are_restored_at_once_again_after_a_fight_has_ended(
         await until_async(lambda: rules.are_there)
         return trio.current_time() - began < 1
 
-    async with running(rules_keeper.RulesKeeper({"all": restore}, tell=lambda _: None).run):
+    async with running(RulesKeeper([RuleSet("all", "all", restore)], tell=lambda _: None).run):
         assert [await is_restored_at_once() for _ in range(12)] == [True] * 10 + [False] * 2
         await trio.sleep(20)
         assert [await is_restored_at_once() for _ in range(3)] == [True] * 3
+
+
+@on_virtual_clock
+async def test_a_rule_set_that_cannot_be_written_shows_in_the_status_and_delays_no_other(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    rules = SimpleNamespace(
+        are_there=True, is_locked=True, attempts=0, changes=0, mark=lambda: rules.changes, close=lambda: None
+    )
+    monkeypatch.setattr(rules_keeper, "RulesetWatch", lambda *_, **__: rules)
+
+    def restore() -> bool:
+        were_there, rules.are_there = rules.are_there, True
+        return not were_there
+
+    def refuse() -> bool:
+        rules.attempts += 1
+        rules.changes += 1  # as a write does that fails half way
+        if rules.is_locked:
+            raise HostSetupError("firewall", "it is locked", "wait")
+        return False
+
+    told: list[str] = []
+    keeper = RulesKeeper([RuleSet("some", "first", refuse), RuleSet("others", "second", restore)], tell=told.append, name="web")
+    async with running(keeper.run):
+        await trio.sleep(200)
+        assert keeper.status() == [StepStatus("first", ok=False, reason="namespace web: it is locked; wait")]
+        assert told == ["the packet filter rules of some could not be checked or written: it is locked; wait"]
+        assert 8 <= rules.attempts <= 14
+        rules.are_there, rules.changes = False, rules.changes + 1
+        await trio.sleep(1)
+        assert told[1:] == ["another program removed or changed our packet filter rules; restored those of others"]
+        rules.is_locked = False
+        keeper.look_at("first")
+        await trio.sleep(0.01)
+        assert keeper.status() == []

@@ -10,7 +10,7 @@ import pytest
 import trio
 import trio.testing
 
-from pyminuteman.controller.kernel.rules_keeper import RulesKeeper
+from pyminuteman.controller.kernel.rules_keeper import RuleSet, RulesKeeper
 from pyminuteman.host.filter.watch import RulesetWatch
 from tests.support.host_namespaces import Inside, greeting, own_namespace
 from tests.support.tools import tool
@@ -57,7 +57,7 @@ def test_nothing_is_done_at_rest_and_a_fight_slows_down(there: Inside) -> None:
     async def main() -> None:
         nonlocal is_fighting
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(RulesKeeper({"the VIPs": restore}, tell=told.append, netns=there.path).run)
+            nursery.start_soon(RulesKeeper([RuleSet("the VIPs", "firewall", restore)], tell=told.append, netns=there.path).run)
             await pass_time(30)
             assert (len(looks), told) == (1, [])
             is_fighting = True

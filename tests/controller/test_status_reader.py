@@ -39,6 +39,7 @@ class Reconciler:
     def __init__(self, name: str) -> None:
         self.status = KernelStatus(namespace=name)
         self.asked, self.second_chance = 0, None
+        self.host_status = list
 
     async def statistics(self) -> Any:
         self.asked += 1

@@ -205,7 +205,7 @@ def test_jumps_that_others_pushed_down_are_first_again() -> None:
         pytest.skip(reason)
     firewall = VIPFirewall(engine, PARTS)
     firewall.set_to(ALL)
-    command = "iptables" + (engine._variant or "")
+    command = engine._tools[0].name
     subprocess.run([tool(command), "-t", "nat", "-I", "OUTPUT", "-p", "tcp", "--dport", "9", "-j", "ACCEPT"], check=True)
     assert engine.read(PARTS) is None
     assert firewall.audit(ALL)
@@ -257,8 +257,7 @@ def test_thousands_are_listed_in_one_transaction(firewall: VIPFirewall) -> None:
 
 
 def test_without_a_tool_that_works_the_error_says_why(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("pyminuteman.host.tools.find", lambda _name: None)
-    monkeypatch.setattr("pyminuteman.host.filter.firewall.find", lambda _name: None)
+    monkeypatch.setattr("pyminuteman.host.tools._SYSTEM_PATHS", "/no/such/directory")
     with pytest.raises(HostSetupError, match=r"(?s)there is no nft.*no iptables-restore.*apt-get install nftables"):
         choose("auto")
 

@@ -27,10 +27,8 @@ def test_raw_socket_need_follows_from_the_installed_tools(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, programs: dict[str, str], name: EngineName, expected: bool
 ) -> None:
     for link, program in programs.items():
-        (tmp_path / program).touch()
+        (tmp_path / program).touch(0o755)
         if link != program:
             (tmp_path / link).symlink_to(program)
-    monkeypatch.setattr(
-        "pyminuteman.host.filter.firewall.find", lambda wanted: str(tmp_path / wanted) if wanted in programs else None
-    )
+    monkeypatch.setattr("pyminuteman.host.tools._SYSTEM_PATHS", str(tmp_path))
     assert takes_raw_sockets(name) is expected

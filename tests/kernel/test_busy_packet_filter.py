@@ -17,7 +17,6 @@ from pyminuteman.controller.kernel.ledger import Ledger
 from pyminuteman.controller.kernel.reconciler import Reconciler
 from pyminuteman.controller.options import ReconcilerOptions
 from pyminuteman.host import tools
-from pyminuteman.host.filter import firewall
 from pyminuteman.host.journal import Journal
 from pyminuteman.host.setup import HostSettings, HostSetup
 from pyminuteman.ipvs import IPVSTable
@@ -49,7 +48,7 @@ def _endless_wait_for_the_lock(monkeypatch: pytest.MonkeyPatch) -> None:
         return tools.run(command, **options)
 
     monkeypatch.setattr(tools, "TIMEOUT_SECONDS", 3600.0)
-    monkeypatch.setattr(firewall, "run", run)
+    monkeypatch.setattr("pyminuteman.host.filter.tool.run", run)
 
 
 @pytest.mark.usefixtures("_endless_wait_for_the_lock")

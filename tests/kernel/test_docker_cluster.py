@@ -21,7 +21,7 @@ sys.path.insert(0, str(Path(__file__).parents[2]))  # benchmarks are no part of 
 from benchmarks.sources.docker_guest import HALVES, answer, connected
 from benchmarks.sources.docker_stage import LABELS, DockerStage, open_stage
 from benchmarks.sources.engine_restart import two_hosts
-from pyminuteman.host.filter.containers import accept_replies
+from pyminuteman.host.filter.containers import remove_rules
 from pyminuteman.host.namespaces import in_namespace
 from pyminuteman.testing.docker_engine import Dockerd, why_no_dockerd
 from pyminuteman.testing.pytest_kernel import require_guest
@@ -224,6 +224,6 @@ def test_containers_reach_a_vip_from_their_own_network_from_another_and_from_a_b
             cluster.signal(node, signal.SIGTERM)
             cluster.wait_ended(node, 120)
         assert asked_from(engine, "other") == {"web1", "web2"}, "the way back stays open while no daemon runs"
-        accept_replies((), 4, cluster.netns(0))
+        remove_rules(cluster.netns(0))
         assert "minuteman" not in output("iptables", "-S", "DOCKER-USER")
         engine.remove_all()

@@ -249,7 +249,7 @@ def test_rules_for_all_services_are_replaced_without_a_gap(ask: Ask, table: IPVS
     assert not iptables.probe(Parts())
     for kind in ("iptables", "ip6tables"):
         text = f"*nat\n-F MINUTEMAN-MASQUERADE\n-A MINUTEMAN-MASQUERADE {every}\nCOMMIT\n"
-        subprocess.run([f"{kind}{iptables._variant}-restore", "--noflush"], input=text, text=True, check=True)
+        subprocess.run([f"{kind}{iptables._tools[0].variant}-restore", "--noflush"], input=text, text=True, check=True)
     assert ask(VIP, OTHER, VIP6, OTHER6) == [SEEN, SEEN, SEEN6, SEEN6]
     with HostSetup(settings) as setup:
         setup.set_up()

@@ -128,7 +128,7 @@ def engine(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> s
     """A packet filter that host set-up is made to use; its probe says whether this kernel has it."""
     kind: str = request.param
     if kind != "nft":
-        monkeypatch.setattr(firewall, "VARIANTS", (kind.removeprefix("iptables"),))
+        monkeypatch.setattr("pyminuteman.host.filter.tool.VARIANTS", (kind.removeprefix("iptables"),))
     chosen = firewall.NftEngine() if kind == "nft" else firewall.IPTablesEngine()
     if reason := chosen.probe(HostSettings().parts):
         pytest.skip(f"host set-up cannot use {kind} on this kernel: {reason}")

@@ -82,7 +82,7 @@ def has_only_legacy_iptables() -> bool:
     except HostSetupError:  # no tool works, and the daemon's status will say so
         return False
     # If nft is here and was passed over, the kernel lacks parts of nftables, and then iptables-nft fails too.
-    return tools.find("nft") is not None or "nf_tables" not in tools.run(["iptables", "--version"]).output
+    return tools.find("nft") is not None or firewall.takes_raw_sockets("iptables")
 
 
 def create(path: Path, text: str) -> bool:

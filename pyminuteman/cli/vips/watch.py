@@ -27,7 +27,7 @@ from pyminuteman.controller.backends.steering import CheckKey, KernelTable, Resu
 from pyminuteman.controller.kernel.ledger import Ledger
 from pyminuteman.controller.kernel.reconciler import Reconciler
 from pyminuteman.controller.kernel.resets import Resets
-from pyminuteman.controller.kernel.rules_keeper import RulesKeeper
+from pyminuteman.controller.kernel.rules_keeper import RuleSet, RulesKeeper
 from pyminuteman.controller.kernel.sync import SyncResult
 from pyminuteman.controller.options import ReconcilerOptions
 from pyminuteman.controller.second_chance import SecondChance
@@ -149,17 +149,17 @@ class WatchCommand:
             err("no second chance: backends cannot be probed from here; run this command in the namespace, by ip netns exec")
         second_chance = SecondChance(prober, engine="auto", emit=lambda _kind, text, _data: err(text))
         found = FoundRules(application.netns, _STATE_DIRECTORY)
-        restorers = {
-            "the VIPs": lambda: found.restore(key.address for key in reconciler.served),
-            "the second chance": second_chance.restore_rules,
-        }
+        rule_sets = [
+            RuleSet("the VIPs", "firewall", lambda: found.restore(key.address for key in reconciler.served)),
+            second_chance.rule_set,
+        ]
         reconciler: Reconciler = Reconciler(
             "",
             open_table=lambda scope, drain: IPVSTable(
                 scope=scope, backend=backend, drain=drain, clock=application.clock, shuffle=self.rng
             ),
             second_chance=second_chance if self._is_own_kernel(backend) else None,
-            rules=RulesKeeper(restorers, tell=err, netns=application.netns) if isinstance(backend, NetlinkBackend) else None,
+            rules=RulesKeeper(rule_sets, tell=err, netns=application.netns) if isinstance(backend, NetlinkBackend) else None,
             resets=Resets(err, application.netns) if isinstance(backend, NetlinkBackend) else None,
             ledger=Ledger(None),
             options=ReconcilerOptions(

@@ -31,6 +31,7 @@ from pyminuteman.controller.kernel.ledger import Ledger, LedgerError
 from pyminuteman.controller.kernel.reporter import StatusReporter
 from pyminuteman.controller.kernel.resets import Resets
 from pyminuteman.controller.kernel.rules_keeper import RulesKeeper
+from pyminuteman.controller.kernel.shortcuts import Shortcuts
 from pyminuteman.controller.kernel.status import KernelStatus
 from pyminuteman.controller.kernel.sync import KernelSync, SyncResult
 from pyminuteman.controller.options import ReconcilerOptions
@@ -90,6 +91,7 @@ class Reconciler:
         emit: Callable[[str, str, Mapping[str, Any]], object],
         host: HostChanges | None = None,
         second_chance: SecondChanceTask | None = None,
+        shortcuts: Shortcuts | None = None,
         rules: RulesKeeper | None = None,
         resets: Resets | None = None,
         adoptions: Adoptions | None = None,
@@ -105,7 +107,7 @@ class Reconciler:
         self.settled = trio.Event()
         """Set once the first desired state was applied, was held back, or failed."""
         self._kernel = KernelSync(ledger, options, adoptions, None if resets is None else resets.note)
-        self._rules, self._resets = rules, resets
+        self._shortcuts, self._rules, self._resets = shortcuts, rules, resets
         self._next_options = options
         self._reporter = StatusReporter(name, emit)
         self._synced = synced
@@ -191,6 +193,11 @@ class Reconciler:
     def status(self) -> KernelStatus:
         return self._reporter.status
 
+    def host_status(self) -> list[StepStatus]:
+        """What does not work beside the table: the rule sets, the second chance, and the way back from containers."""
+        parts = (self._rules, self.second_chance, self._shortcuts)
+        return [step for part in parts if part is not None for step in part.status()]
+
     def failed(self, error: str) -> None:
         """Record why the reconciler could not be run."""
         self._reporter.error(error)
@@ -258,7 +265,7 @@ class Reconciler:
         try:
             self._reporter.ledger_problem(kernel.ledger_problem)
             async with trio.open_nursery() as nursery:
-                for part in (self._host, self.second_chance, self._rules, self._resets):
+                for part in (self._host, self.second_chance, self._shortcuts, self._rules, self._resets):
                     if part is not None:
                         nursery.start_soon(part.run)
                 await self._sync_loop(table)
@@ -363,8 +370,9 @@ class Reconciler:
 
     def _follow(self, done: SyncResult, state: DesiredState, *, audited: bool) -> None:
         """Look after connections and publish names, now that the host has caught up with a sync."""
-        if self.second_chance is not None:
-            self.second_chance.follow(state, done.served, audit=audited)
+        for follower in (self.second_chance, self._shortcuts):
+            if follower is not None:
+                follower.follow(state, done.served, audit=audited)
         if done.leaving:
             self._wake.set()  # withdrawn services can be removed now
         self._published = with_names_of(self._published, state, done.kept)

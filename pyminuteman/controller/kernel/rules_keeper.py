@@ -3,21 +3,25 @@
 1. At rest it only compares a cheap mark of the ruleset (:mod:`pyminuteman.host.filter.watch`). A change makes it look closely.
 2. The mark is taken before the look, so no change is missed. Our own repair therefore causes one more look, which finds nothing.
 3. If a program keeps removing the rules, that is reported once, and repairs slow down for as long as it lasts.
+4. A rule set that cannot be written shows in the status, and is retried with back-off. That never delays the other sets.
 """
 
 from __future__ import annotations
 
-from collections import deque
-from collections.abc import Callable, Mapping
+from collections import Counter, deque
+from collections.abc import Callable, Sequence
 from contextlib import closing
 from functools import partial
+from math import inf
 from random import Random
-from typing import Final, NoReturn
+from typing import Final, NamedTuple, NoReturn
 
 import trio
 
+from pyminuteman.controller.kernel.problems import Problems
 from pyminuteman.host.errors import HostSetupError
 from pyminuteman.host.filter.watch import RulesetWatch
+from pyminuteman.host.findings import StepStatus
 from pyminuteman.sources.backoff import Backoff
 
 _POLL_SECONDS: Final = 0.5
@@ -29,58 +33,111 @@ _FIGHT_PAUSE_SECONDS: Final = 5.0
 _RETRY: Final = Backoff(first_seconds=0.5, most_seconds=60.0)
 
 
-class RulesKeeper:
-    """Keeps the rules of one namespace. With ``services``, a change of IPVS's services causes a look too.
+class RuleSet(NamedTuple):
+    """Rules that are checked and written together.
 
-    Each of ``restorers`` has the name of some rules and a blocking call that repairs them, and returns whether it had to.
+    Attributes:
+        name: Whose rules they are, for events.
+        step: Their name in the status.
+        restore: Checks them, writes what is missing, and returns whether another program had removed or changed some. It blocks,
+            and may raise HostSetupError.
+        shortcomings: What the status says about rules that are written, but only in part.
+    """
+
+    name: str
+    step: str
+    restore: Callable[[], bool]
+    shortcomings: Callable[[], Sequence[StepStatus]] = tuple
+
+
+class RulesKeeper:
+    """Keeps the rule sets of one namespace. With ``services``, a change of IPVS's services causes a look too.
+
+    ``name`` is that of the namespace, and empty for the host's own.
     """
 
     def __init__(
         self,
-        restorers: Mapping[str, Callable[[], bool]],
+        rule_sets: Sequence[RuleSet],
         *,
         tell: Callable[[str], object],
+        name: str = "",
         netns: str | None = None,
         services: bool = False,
         limiter: trio.CapacityLimiter | None = None,
     ) -> None:
-        self._restorers, self._tell, self._limiter = restorers, tell, limiter
+        self._sets, self._tell, self._limiter = rule_sets, tell, limiter
         self._open = partial(RulesetWatch, netns, services=services)
+        self._problems = Problems(name)
+        self._failures: Counter[str] = Counter()
+        self._due: dict[str, float] = {}
+        """When to look at a rule set even if the packet filter does not change, by its step."""
+        self._wake = trio.Event()
+        self._rng = Random()  # noqa: S311 - jitter, no secret
         self._repairs: deque[float] = deque(maxlen=_FIGHT_TIMES)
         self._is_fight = False
 
+    def status(self) -> list[StepStatus]:
+        """The rule sets that cannot be written, or only in part, with the cause and its fix."""
+        return [*self._problems.status(), *(step for rules in self._sets for step in rules.shortcomings())]
+
+    def look_at(self, step: str) -> None:
+        """Check and write one rule set at once."""
+        self._due[step] = -inf
+        self._wake.set()
+
     async def run(self) -> NoReturn:
         """Run until cancelled."""
-        failures, told, rng = 0, "", Random()  # noqa: S311 - jitter, no secret
+        failures, told = 0, ""
         while True:
             try:
                 with closing(await trio.to_thread.run_sync(self._open, limiter=self._limiter)) as watch:
-                    seen = watch.mark()
-                    pause = await self._look()
                     failures, told = 0, ""
-                    await trio.sleep(pause)
-                    while watch.mark() == seen:  # noqa: ASYNC110 - iptables-legacy gives no notice
-                        await trio.sleep(_POLL_SECONDS)
+                    seen = watch.mark()
+                    # A failed attempt may itself change the mark, so a set that fails waits for its retry.
+                    await self._wait(await self._look([rules for rules in self._sets if not self._failures[rules.step]]))
+                    while watch.mark() == seen:  # iptables-legacy gives no notice
+                        await self._wait(_POLL_SECONDS)
                 await trio.sleep(_SETTLE_SECONDS)
-            except (HostSetupError, OSError) as error:
+            except (HostSetupError, OSError) as error:  # the namespace may have vanished
                 failures += 1
                 if told != (told := str(error)):
                     self._tell(f"our packet filter rules could not be checked or restored: {error}")
-                await trio.sleep(_RETRY.wait_seconds(failures, rng))
+                await trio.sleep(_RETRY.wait_seconds(failures, self._rng))
 
-    async def _look(self) -> float:
+    async def _wait(self, seconds: float) -> None:
+        """Let time pass, and meanwhile look at the sets that become due."""
+        end = trio.current_time() + seconds
+        while trio.current_time() < end:
+            with trio.move_on_at(min([end, *self._due.values()])):
+                await self._wake.wait()
+            self._wake = trio.Event()
+            await self._look([rules for rules in self._sets if self._due.get(rules.step, inf) <= trio.current_time()])
+
+    async def _look(self, rule_sets: Sequence[RuleSet]) -> float:
         """Repair all that is damaged, even if some of it fails. Return the seconds to wait before the next comparison."""
-        restored, errors = [], []
-        for name, restore in self._restorers.items():
-            try:
-                if await trio.to_thread.run_sync(restore, limiter=self._limiter):
-                    restored.append(name)
-            except HostSetupError as error:
-                errors.append(error)
-        pause = self._record(restored) if restored else _POLL_SECONDS
-        if errors:
-            raise errors[0]
-        return pause
+        restored = [rules.name for rules in rule_sets if await self._restore(rules)]
+        return self._record(restored) if restored else _POLL_SECONDS
+
+    async def _restore(self, rules: RuleSet) -> bool:
+        self._due.pop(rules.step, None)
+        try:
+            was_damaged = await trio.to_thread.run_sync(rules.restore, limiter=self._limiter)
+        except HostSetupError as error:
+            self._failed(rules, error)
+            return False
+        except OSError as error:
+            self._failed(rules, HostSetupError(rules.step, str(error)))
+            return False
+        del self._failures[rules.step]
+        self._problems.clear(rules.step)
+        return was_damaged
+
+    def _failed(self, rules: RuleSet, error: HostSetupError) -> None:
+        self._failures[rules.step] += 1
+        self._due.setdefault(rules.step, trio.current_time() + _RETRY.wait_seconds(self._failures[rules.step], self._rng))
+        if reason := self._problems.note(rules.step, error):
+            self._tell(f"the packet filter rules of {rules.name} could not be checked or written: {reason}")
 
     def _record(self, restored: list[str]) -> float:
         now = trio.current_time()

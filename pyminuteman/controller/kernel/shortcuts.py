@@ -1,22 +1,20 @@
 """Keeps the way back open for the containers that this host reaches at their own address.
 
-1. A host without such backends is not touched.
-2. A VIP keeps its rule for as long as it is served, since removed backends still finish their connections.
-3. Like IPVS's table, the rules stay when the daemon ends.
+It says which VIPs need a rule in Docker's chain (:mod:`pyminuteman.host.filter.containers`), which the rules keeper then writes. It
+sets hairpin mode (:mod:`pyminuteman.host.hairpin`) itself. A host without such backends is not touched.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping
 from math import inf
 from typing import Final, NamedTuple
 
 import trio
 
-from pyminuteman.controller.kernel.reconciler import SecondChanceTask
+from pyminuteman.controller.kernel.problems import Problems
 from pyminuteman.host.errors import HostSetupError
-from pyminuteman.host.filter.containers import STEP, accept_replies
-from pyminuteman.host.filter.sets import family_of
+from pyminuteman.host.filter.containers import STEP, ReplyRules
 from pyminuteman.host.findings import StepStatus
 from pyminuteman.host.hairpin import set_hairpin
 from pyminuteman.ipvs import ServiceKey
@@ -47,73 +45,51 @@ def _shortcuts(resolution: Resolution) -> frozenset[_Shortcut]:
     )
 
 
-class WithShortcuts:
-    """Adds this work to a reconciler's second chance, which follows the same states."""
+class Shortcuts:
+    """Follows the reconciler of the host's own namespace. ``write_rules`` asks for ``rules`` to be checked and written."""
 
-    def __init__(self, second_chance: SecondChanceTask) -> None:
-        self._second_chance = second_chance
+    def __init__(self, rules: ReplyRules, write_rules: Callable[[], object]) -> None:
+        self._rules, self._write_rules = rules, write_rules
         self._resolutions: Mapping[VIPKey, Resolution] = {}
+        self._served: frozenset[ServiceKey] | None = None
         self._shortcuts: dict[VIPKey, frozenset[_Shortcut]] = {}
-        self._vips: frozenset[str] = frozenset()
-        self._written: dict[int, frozenset[str]] = {}
-        """The VIP addresses that have their rule, by IP version."""
-        self._is_audit_due = False
         self._changed = trio.Event()
-        self._problems: list[str] = []
+        self._problems = Problems()
 
     def follow(self, state: DesiredState, served: frozenset[ServiceKey], *, audit: bool) -> None:
-        self._second_chance.follow(state, served, audit=audit)
+        """Note a state that the kernel and the host have. ``audit`` also repairs what other programs have changed."""
         old, new = differing(self._resolutions, state.resolutions)
         self._resolutions = state.resolutions
         before = {key: self._shortcuts.pop(key) for key in old if key in self._shortcuts}
         after = {key: found for key, resolution in new.items() if (found := _shortcuts(resolution))}
         self._shortcuts |= after
-        if before != after or (audit and (self._vips or self._shortcuts)):
-            wanted = self._vips.union(one.vip for found in self._shortcuts.values() for one in found)
-            self._vips = wanted.intersection(key.address for key in served)
-            self._is_audit_due |= audit
+        if before != after or (audit and self._shortcuts):
             self._changed.set()
+        if audit or served is not self._served or _vips(before) != _vips(after):
+            self._served = served
+            self._rules.want(_vips(self._shortcuts), served)
+            self._write_rules()
+
+    def status(self) -> list[StepStatus]:
+        return self._problems.status()
 
     async def run(self) -> None:
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._keep_open)
-            nursery.start_soon(self._second_chance.run)
-
-    async def _keep_open(self) -> None:
+        """Set hairpin mode, until cancelled."""
         waits: Iterator[float] = iter(())
         while True:
             with trio.move_on_after(next(waits, inf)):
                 await self._changed.wait()
                 self._changed, waits = trio.Event(), iter(_RETRY_SECONDS)
             containers = {one.container for found in self._shortcuts.values() for one in found if one.has_weight}
-            audit, self._is_audit_due = self._is_audit_due, False
-            if await trio.to_thread.run_sync(self._open, self._vips, containers, audit):
+            try:
+                unknown = await trio.to_thread.run_sync(set_hairpin, containers)
+            except HostSetupError as error:
+                self._problems.note(STEP, error)
+                continue
+            self._problems.clear(STEP)
+            if not unknown:
                 waits = iter(())
 
-    def _open(self, vips: frozenset[str], containers: set[str], audit: bool) -> bool:
-        """Return whether all is done."""
-        problems, unknown = [], frozenset[str]()
-        try:
-            unknown = set_hairpin(containers)
-        except HostSetupError as error:
-            problems.append(str(error))
-        for version in (4, 6):
-            wanted = frozenset(vip for vip in vips if family_of(vip) == version)
-            if wanted != self._written.get(version, frozenset()) or (audit and wanted):
-                try:
-                    accept_replies(wanted, version)
-                    self._written[version] = wanted
-                except HostSetupError as error:
-                    self._written.pop(version, None)
-                    problems.append(str(error))
-        self._problems = problems
-        return not (problems or unknown)
 
-    async def caught_up(self) -> None:
-        await self._second_chance.caught_up()
-
-    def status(self) -> Sequence[StepStatus]:
-        return [*self._second_chance.status(), *(StepStatus(STEP, ok=False, reason=problem) for problem in self._problems)]
-
-    def metrics(self) -> Mapping[str, float]:
-        return self._second_chance.metrics()
+def _vips(shortcuts: Mapping[VIPKey, frozenset[_Shortcut]]) -> frozenset[str]:
+    return frozenset(one.vip for found in shortcuts.values() for one in found)

@@ -4,77 +4,148 @@ IPVS sends to such a container's own address, because its packets do not pass th
 host's own packet and always arrives. The reply is forwarded, and Docker before 28 drops all that goes from one of its bridges to
 another (libnetwork/drivers/bridge/setup_ip_tables_linux.go). An ``accept`` in another table cannot undo that, so our rule is in
 DOCKER-USER, the chain that Docker leaves to others.
+
+1. The chain is Docker's. We never create it, and write our rules whenever it is there.
+2. An address keeps its rule for as long as it is served, even across a restart: removed backends still finish their connections.
+3. Like IPVS's table, the rules stay when the daemon ends. The next daemon removes those that it does not need.
 """
 
 from __future__ import annotations
 
 import socket
-from collections.abc import Collection
-from typing import Final
+from collections.abc import Collection, Iterable
+from typing import Final, NamedTuple
 
 from pyminuteman.addresses import canonical_address
 from pyminuteman.host.errors import HostSetupError
-from pyminuteman.host.filter.iptables_rules import COMMENT, parse_saved
-from pyminuteman.host.tools import run
+from pyminuteman.host.filter.iptables_rules import COMMENT
+from pyminuteman.host.filter.sets import family_of
+from pyminuteman.host.filter.tool import IPTables, Nft, variants
+from pyminuteman.ipvs import ServiceKey
 
 STEP: Final = "containers"
-_CHAIN: Final = "DOCKER-USER"
+CHAIN: Final = "DOCKER-USER"
 _SINCE_28: Final = "DOCKER-FORWARD"
 """A Docker with this chain accepts established connections before it isolates."""
-_TOOL: Final = {4: "iptables", 6: "ip6tables"}
+_FAMILIES: Final = {4: "ip", 6: "ip6"}
 _ISOLATED: Final = "with Docker before 28, containers cannot reach a VIP's backends in other networks of this host"
+_UNREADABLE_HINT: Final = "install iptables; iptables-legacy also needs CAP_NET_RAW, which the drop-in iptables.conf gives"
 
 
-def accept_replies(vips: Collection[str], version: int, netns: str | None = None) -> bool:
-    """Have DOCKER-USER accept the replies of exactly these VIP addresses; return whether anything changed.
+class _Chain(NamedTuple):
+    """DOCKER-USER as it was read. ``ours`` has our rules by their address."""
 
-    Raises:
-        HostSetupError: The rules are needed, or may be, and cannot be written.
-    """
-    found = _docker_chains(version, netns, is_needed=bool(vips))
-    if found is None:
-        return False
-    tool, rules, is_isolating = found
-    ours = {
+    tool: IPTables
+    ours: dict[str, str]
+    is_isolating: bool
+
+    def set_to(self, addresses: Collection[str]) -> None:
+        lines = [f"-D {CHAIN} {rule}" for address, rule in self.ours.items() if address not in addresses]
+        lines += [f"-I {CHAIN} {_rule(address)}" for address in sorted(addresses) if address not in self.ours]
+        if lines:
+            self.tool.write("\n".join(["*filter", *lines, "COMMIT\n"]))
+
+
+class ReplyRules:
+    """Our rules in DOCKER-USER, in the network namespace of the calling thread."""
+
+    def __init__(self) -> None:
+        self._wanted: tuple[frozenset[str], Iterable[ServiceKey]] | None = None
+        self._written: dict[int, set[str]] = {}
+        """The addresses that should still have their rule, by IP version. A version is missing until it has been read."""
+
+    def want(self, vips: frozenset[str], served: frozenset[ServiceKey]) -> None:
+        """Note the VIP addresses that have a container of this host as a backend, and all our services in the kernel."""
+        self._wanted = vips, served
+
+    def restore(self) -> bool:
+        """Write what is wanted; return whether another program had removed some of it. Blocks.
+
+        Raises:
+            HostSetupError: The rules are needed, or may be, and cannot be written. The other IP version is done.
+        """
+        if self._wanted is None:
+            return False
+        vips, served = self._wanted
+        were_removed, errors = False, []
+        for version in _FAMILIES:
+            try:
+                were_removed |= self._restore(version, {vip for vip in vips if family_of(vip) == version}, served)
+            except HostSetupError as error:
+                errors.append(error)
+        if errors:
+            raise HostSetupError(STEP, f"{_ISOLATED}: {errors[0].reason}", errors[0].hint)
+        return were_removed
+
+    def _restore(self, version: int, vips: set[str], served: Iterable[ServiceKey]) -> bool:
+        written = self._written.get(version, set())
+        if version in self._written and not (vips or written):
+            return False
+        addresses = {key.address for key in served}
+        chain = _find_chain(version, None, is_needed=bool(vips or written))
+        if chain is None:  # after a flush, Docker makes it again when it restarts
+            self._written[version] = written & addresses
+            return False
+        wanted = set()
+        if chain.is_isolating:
+            wanted |= vips.union(written, chain.ours) & addresses
+        chain.set_to(wanted)
+        self._written[version] = wanted
+        return any(address not in chain.ours for address in wanted & written)
+
+
+def remove_rules(netns: str | None = None) -> bool:
+    """Remove our rules; return whether there were any. Raises HostSetupError if iptables refuses."""
+    removed = False
+    for version in _FAMILIES:
+        if chain := _find_chain(version, netns, is_needed=False):
+            chain.set_to(())
+            removed |= bool(chain.ours)
+    return removed
+
+
+def _rule(address: str) -> str:
+    replies = f"-m conntrack --ctstate RELATED,ESTABLISHED --ctorigdst {address} --ctdir REPLY"
+    return f"{replies} -m comment --comment {COMMENT} -j ACCEPT"
+
+
+def _by_address(rules: Iterable[str]) -> dict[str, str]:
+    return {
         canonical_address(rule.partition("--ctorigdst ")[2].split()[0].partition("/")[0]): rule
         for rule in rules
         if "--ctorigdst " in rule and f"--comment {COMMENT} " in rule
     }
-    wanted = set(vips) if is_isolating else set()
-    lines = [f"-D {_CHAIN} {rule}" for vip, rule in ours.items() if vip not in wanted]
-    lines += [f"-I {_CHAIN} {_rule(vip)}" for vip in sorted(wanted - ours.keys())]
-    if lines:
-        answer = run([f"{tool}-restore", "-w", "5", "--noflush"], stdin="\n".join(["*filter", *lines, "COMMIT\n"]), netns=netns)
-        if not answer.ok:
-            raise HostSetupError(STEP, f"{_ISOLATED}: {tool} refuses our rule in {_CHAIN} ({answer.error})")
-    return bool(lines)
 
 
-def _rule(vip: str) -> str:
-    return (
-        f"-m conntrack --ctstate RELATED,ESTABLISHED --ctorigdst {vip} --ctdir REPLY -m comment --comment {COMMENT} -j ACCEPT"
-    )
-
-
-def _docker_chains(version: int, netns: str | None, *, is_needed: bool) -> tuple[str, list[str], bool] | None:
-    """The iptables that Docker uses, the rules of DOCKER-USER, and whether Docker drops replies; None without that chain."""
-    answers = []
-    # Naming a table would load it, so that is done only with the host's own choice of iptables.
-    for variant, words in (("", ["-t", "filter"] * is_needed), ("-nft", []), ("-legacy", [])):
-        tool = f"{_TOOL[version]}{variant}"
-        answers.append(run([f"{tool}-save", *words], netns=netns))
-        chains = parse_saved(answers[-1].output).get("filter", {})
-        if _CHAIN in chains:
-            return tool, chains[_CHAIN], _SINCE_28 not in chains
-    if is_needed and not answers[0].ok and _may_isolate(version, is_installed=answers[0].code != 127):  # noqa: PLR2004 - see Answer
-        hint = "install iptables; iptables-legacy also needs CAP_NET_RAW, which the drop-in iptables.conf gives"
-        raise HostSetupError(STEP, f"{_ISOLATED}: Docker's rules cannot be read ({answers[0].error})", hint)
+def _find_chain(version: int, netns: str | None, *, is_needed: bool) -> _Chain | None:
+    """The chain, in whichever variant of iptables Docker uses; None if there is none."""
+    usual, *others = variants(version, netns)
+    problem = ""
+    for tool in (usual, *others):
+        # Naming the table may create it. So that is done only with the host's own choice of iptables, and for a reason.
+        may_name = tool is usual and (is_needed or _has_bridge())
+        try:
+            chains = tool.read(["filter"] if may_name else []).get("filter", {})
+        except HostSetupError as error:
+            if tool is usual:
+                problem = error.reason
+            continue
+        if CHAIN in chains:
+            return _Chain(tool, _by_address(chains[CHAIN]), _SINCE_28 not in chains)
+    if is_needed and problem and _may_drop(usual):
+        raise HostSetupError(STEP, f"Docker's rules cannot be read ({problem})", _UNREADABLE_HINT)
     return None
 
 
-def _may_isolate(version: int, *, is_installed: bool) -> bool:
+def _may_drop(tool: IPTables) -> bool:
     """Whether there are signs of Docker's rules, when iptables cannot show them."""
-    family = "ip" if version == 4 else "ip6"  # noqa: PLR2004 - IPv4
-    has_chain, is_new = (run(["nft", "list", "chain", family, "filter", chain]).ok for chain in (_CHAIN, _SINCE_28))
-    has_bridge = family == "ip" and any(name == "docker0" for _, name in socket.if_nameindex())
-    return not is_new and (has_chain or (is_installed and has_bridge))
+    nft, family = Nft(tool.netns), _FAMILIES[tool.version]
+    if nft.has("chain", family, "filter", _SINCE_28):
+        return False
+    if nft.has("chain", family, "filter", CHAIN):
+        return True
+    return family == "ip" and tool.program is not None and _has_bridge()
+
+
+def _has_bridge() -> bool:
+    return any(name == "docker0" for _, name in socket.if_nameindex())

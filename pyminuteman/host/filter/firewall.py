@@ -2,31 +2,23 @@
 
 from __future__ import annotations
 
-import json
-import os
-import re
 import threading
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from functools import reduce
 from itertools import product
 from operator import or_
 from pathlib import Path
-from typing import Any, Final, Literal, Protocol, TypeVar
+from typing import Final, Protocol
 
 from pyminuteman.host.errors import HostSetupError
 from pyminuteman.host.filter import clamp, iptables_rules, nft_table
 from pyminuteman.host.filter.sets import NOTHING, Listed, Parts, family_of
 from pyminuteman.host.filter.sets import EngineName as EngineName
-from pyminuteman.host.tools import Answer, find, run
+from pyminuteman.host.filter.tool import STEP, IPTables, Nft, failed, variants
+from pyminuteman.host.tools import find
 
-STEP: Final = "firewall"
-VARIANTS: Final = ("", "-legacy", "-nft")
-_NFT_PLACE: Final = re.compile(r"internal:0:0(?:-0:)?|/proc/self/fd/0:[-0-9:]+")
-_XTABLES_LOCK: Final = "/run/xtables.lock"
 _ALL_PARTS: Final = tuple(filter(None, (Parts(*choice) for choice in product((True, False), repeat=4))))
-
-T = TypeVar("T")
 
 
 class Engine(Protocol):
@@ -80,28 +72,30 @@ class NftEngine:
     place = "the table inet minuteman"
 
     def __init__(self, netns: str | None = None) -> None:
-        self._netns = netns
+        self._nft = Nft(netns)
 
     def probe(self, parts: Parts) -> str:
         if find("nft") is None:
             return "there is no nft on this machine (apt-get install nftables)"
-        return self._submit(nft_table.probe(parts))
+        return self._nft.attempt(nft_table.probe(parts))
 
     def install(self, content: Listed, parts: Parts) -> None:
-        self._apply(nft_table.install(content, parts))
+        self._nft.write(nft_table.install(content, parts))
 
     def update(self, more: Listed, less: Listed, parts: Parts) -> None:  # noqa: ARG002 - the sets are there whatever the parts
-        if commands := nft_table.update(more, less):
-            self._apply(commands)
+        self._nft.write(nft_table.update(more, less))
 
     def read(self, parts: Parts) -> Listed | None:
-        return self._list_table(lambda listing: nft_table.listed(listing) if nft_table.is_whole(listing, parts) else None)
+        return self._nft.read(
+            nft_table.TABLE, lambda listing: nft_table.listed(listing) if nft_table.is_whole(listing, parts) else None
+        )
 
     def found(self) -> tuple[Parts, Listed] | None:
-        return self._list_table(
+        return self._nft.read(
+            nft_table.TABLE,
             lambda listing: next(
                 ((parts, nft_table.listed(listing)) for parts in _ALL_PARTS if nft_table.is_whole(listing, parts)), None
-            )
+            ),
         )
 
     def stored(self, content: Listed, parts: Parts) -> Listed:  # noqa: ARG002 - the sets are there whatever the parts
@@ -111,32 +105,13 @@ class NftEngine:
         return ""
 
     def left(self) -> Listed:
-        return self._list_table(nft_table.listed) or NOTHING
+        return self._nft.read(nft_table.TABLE, nft_table.listed) or NOTHING
 
     def remove(self) -> bool:
-        listing = run(["nft", "list", "table", nft_table.FAMILY, nft_table.TABLE], netns=self._netns)
-        if not listing.ok:
+        if not self._nft.has("table", nft_table.FAMILY, nft_table.TABLE):
             return False
-        self._apply(nft_table.remove())
+        self._nft.write(nft_table.remove())
         return True
-
-    def _list_table(self, parse: Callable[[Mapping[str, Any]], T | None]) -> T | None:
-        answer = run(["nft", "-j", "-n", "list", "table", nft_table.FAMILY, nft_table.TABLE], netns=self._netns)
-        if not answer.ok:
-            if "No such file" in answer.error:
-                return None
-            raise _failed("nft cannot list our table", answer.error)
-        try:
-            return parse(json.loads(answer.output))
-        except (ValueError, KeyError, TypeError, AttributeError) as error:
-            raise HostSetupError(STEP, f"nft's listing of our table is invalid: {error}") from error
-
-    def _apply(self, commands: list[nft_table.Command]) -> None:
-        if error := self._submit(commands):
-            raise _failed("nft refused our rules", error)
-
-    def _submit(self, commands: list[nft_table.Command]) -> str:
-        return run_nft(json.dumps({"nftables": commands}), self._netns, "-j")
 
 
 class IPTablesEngine:
@@ -147,58 +122,58 @@ class IPTablesEngine:
 
     def __init__(self, netns: str | None = None) -> None:
         self._netns = netns
-        self._variant: str | None = None
-        self._versions: tuple[int, ...] = ()
-        self._clamp_errors: dict[int, str] = {}
-        """By IP version, once it has been tried; empty where the clamp works."""
+        self._tools: list[IPTables] = []
+        """One for each IP version that works, once a variant has been chosen."""
+        self._clamp_errors: dict[IPTables, str] = {}
+        """For each tool that has been tried; empty where the clamp works."""
 
     def probe(self, parts: Parts) -> str:
-        if self._variant is not None:
+        if self._tools:
             return ""
         reasons = []
-        for variant in VARIANTS:
-            reason = self._try(variant, 4, parts)
+        for tool in variants(4, self._netns):
+            reason = self._try(tool, parts)
             if not reason:
-                self._variant = variant
-                self._versions = (4,) if self._try(variant, 6, parts) else (4, 6)
+                ipv6 = replace(tool, version=6)
+                self._tools = [tool] if self._try(ipv6, parts) else [tool, ipv6]
                 return ""
-            reasons.append(f"iptables{variant}: {reason}")
+            reasons.append(f"{tool.name}: {reason}")
         return "; ".join(reasons)
 
     def install(self, content: Listed, parts: Parts) -> None:
         self._check_versions(content, parts)
-        for version in self._versions:
-            saved = self._saved(version, parts)
-            self._restore(version, iptables_rules.install(version, content, parts, saved))
-            if self._clamps(version, parts):
-                self._restore(version, clamp.install(version, content, saved))
+        for tool in self._tools:
+            saved = self._saved(tool, parts)
+            tool.write(iptables_rules.install(tool.version, content, parts, saved))
+            if self._clamps(tool, parts):
+                tool.write(clamp.install(tool.version, content, saved))
 
     def update(self, more: Listed, less: Listed, parts: Parts) -> None:
         self._check_versions(more, parts)
-        for version in self._versions:
-            self._restore(version, iptables_rules.update(version, more, less, parts))
-            if self._clamps(version, parts):
-                self._restore(version, clamp.update(version, more, less))
+        for tool in self._tools:
+            tool.write(iptables_rules.update(tool.version, more, less, parts))
+            if self._clamps(tool, parts):
+                tool.write(clamp.update(tool.version, more, less))
 
     def read(self, parts: Parts) -> Listed | None:
         self._require(parts)
-        return self._parse({version: self._saved(version, parts) for version in self._versions}, parts)
+        return self._parse({tool: self._saved(tool, parts) for tool in self._tools}, parts)
 
     def found(self) -> tuple[Parts, Listed] | None:
         self._require(Parts(masquerade=False))
-        saved = {version: self._saved(version, Parts(clamp=True)) for version in self._versions}
+        saved = {tool: self._saved(tool, Parts(clamp=True)) for tool in self._tools}
         readings = ((parts, self._parse(saved, parts)) for parts in _ALL_PARTS if not _is_clamp_only(parts))
         return next(((parts, content) for parts, content in readings if content is not None), None)
 
-    def _parse(self, by_version: Mapping[int, iptables_rules.SavedRules], parts: Parts) -> Listed | None:
+    def _parse(self, by_tool: Mapping[IPTables, iptables_rules.SavedRules], parts: Parts) -> Listed | None:
         current: list[Listed] = []
-        for version, saved in by_version.items():
+        for tool, saved in by_tool.items():
             content = Listed(clamp.addresses(saved)) if _is_clamp_only(parts) else iptables_rules.listed(saved)
             if content.all_but is not None and parts.clamp:  # the catch-all may be the only other rule
                 content = replace(content, addresses=content.addresses | clamp.addresses(saved))
-            if not iptables_rules.is_whole(version, saved, parts):
+            if not iptables_rules.is_whole(tool.version, saved, parts):
                 return None
-            if self._clamps(version, parts) and not clamp.is_whole(version, saved, content):
+            if self._clamps(tool, parts) and not clamp.is_whole(tool.version, saved, content):
                 return None
             current.append(content)
         return reduce(or_, current) if len({content.all_but is None for content in current}) == 1 else None
@@ -208,80 +183,57 @@ class IPTablesEngine:
 
     def clamp_problem(self, *, again: bool = False) -> str:
         if again:
-            for version in [version for version, error in self._clamp_errors.items() if error]:
-                self._clamp_errors[version] = self._try_texts(self._variant or "", version, clamp.probe())
-        errors = [f"IPv{version}: {error}" for version, error in self._clamp_errors.items() if error]
+            for tool in [tool for tool, error in self._clamp_errors.items() if error]:
+                self._clamp_errors[tool] = _try_rules(tool, *clamp.probe())
+        errors = [f"IPv{tool.version}: {error}" for tool, error in self._clamp_errors.items() if error]
         return f"iptables refuses its rules ({'; '.join(errors)}); modprobe -a {clamp.MODULES}" if errors else ""
 
-    def _clamps(self, version: int, parts: Parts) -> bool:
-        if parts.clamp and version not in self._clamp_errors:
-            self._clamp_errors[version] = self._try_texts(self._variant or "", version, clamp.probe())
-        return parts.clamp and not self._clamp_errors[version]
+    def _clamps(self, tool: IPTables, parts: Parts) -> bool:
+        if parts.clamp and tool not in self._clamp_errors:
+            self._clamp_errors[tool] = _try_rules(tool, *clamp.probe())
+        return parts.clamp and not self._clamp_errors[tool]
 
     def left(self) -> Listed:
         self._require(Parts(masquerade=False))
-        return reduce(or_, [iptables_rules.listed(self._saved(version, Parts())) for version in self._versions])
+        return reduce(or_, [iptables_rules.listed(self._saved(tool, Parts())) for tool in self._tools])
 
     def remove(self) -> bool:
         self._require(Parts(masquerade=False))
         removed = False
-        for version in self._versions:
-            saved = self._saved(version, Parts(clamp=True))
+        for tool in self._tools:
+            saved = self._saved(tool, Parts(clamp=True))
             if text := iptables_rules.remove(saved) + clamp.remove(saved):
-                self._restore(version, text)
+                tool.write(text)
                 removed = True
         return removed
 
     def _require(self, parts: Parts) -> None:
         reason = self.probe(parts)
         if reason:
-            raise _failed("iptables does not work here", reason)
+            raise failed("iptables does not work here", reason)
 
     def _check_versions(self, content: Listed, parts: Parts) -> None:
         self._require(parts)
         addresses = content.addresses | {port.address for port in content.shared}
-        if 6 not in self._versions and any(family_of(address) == 6 for address in addresses):  # noqa: PLR2004 - IPv6
+        if len(self._tools) == 1 and any(family_of(address) == 6 for address in addresses):  # noqa: PLR2004 - IPv6
             raise HostSetupError(
                 STEP,
-                f"there are IPv6 VIPs, and ip6tables{self._variant} does not work here",
+                f"there are IPv6 VIPs, and ip6tables{self._tools[0].variant} does not work here",
                 "load its modules: modprobe -a ip6table_filter ip6table_nat; or install nftables",
             )
 
-    def _try(self, variant: str, version: int, parts: Parts) -> str:
+    def _try(self, tool: IPTables, parts: Parts) -> str:
         if not _is_clamp_only(parts):
-            return self._try_texts(variant, version, iptables_rules.probe(version, parts))
-        if not (error := self._try_texts(variant, version, clamp.probe())):
-            self._clamp_errors[version] = ""
+            return _try_rules(tool, *iptables_rules.probe(tool.version, parts))
+        if not (error := _try_rules(tool, *clamp.probe())):
+            self._clamp_errors[tool] = ""
         return error
 
-    def _try_texts(self, variant: str, version: int, texts: tuple[str, str]) -> str:
-        add, remove = texts
-        answer = self._run(variant, version, add)
-        self._run(variant, version, remove)
-        return "" if answer.ok else answer.error or f"it exited with {answer.code}"
-
-    def _run(self, variant: str, version: int, text: str) -> Answer:
-        return run_iptables(variant, version, "restore", self._netns, text)
-
-    def _restore(self, version: int, text: str) -> None:
-        if text:
-            answer = self._run(self._variant or "", version, text)
-            if not answer.ok:
-                raise _failed(f"iptables refused our rules (IPv{version})", answer.error)
-
-    def _saved(self, version: int, parts: Parts) -> iptables_rules.SavedRules:
-        name = f"ip{'6' if version == 6 else ''}tables{self._variant}-save"  # noqa: PLR2004 - IPv6
-        if (answer := run([name], netns=self._netns, extra=_lock())).ok:
-            return iptables_rules.parse_saved(answer.output)
-        # Only root may list all tables of iptables-legacy. Naming a table creates it.
-        tables: dict[str, dict[str, list[str]]] = {}
-        names = [] if _is_clamp_only(parts) else ["nat", "filter"]
-        for table in names + (["mangle"] if self._clamps(version, parts) else []):
-            answer = run([name, "-t", table], netns=self._netns, extra=_lock())
-            if not answer.ok:
-                raise _failed(f"{name} cannot list the table {table}", answer.error)
-            tables |= {name: dict(chains) for name, chains in iptables_rules.parse_saved(answer.output).items()}
-        return tables
+    def _saved(self, tool: IPTables, parts: Parts) -> iptables_rules.SavedRules:
+        needed = [] if _is_clamp_only(parts) else ["nat", "filter"]
+        if self._clamps(tool, parts):
+            needed.append("mangle")
+        return tool.read(needed)
 
 
 class VIPFirewall:
@@ -367,9 +319,9 @@ class VIPFirewall:
 
 def engines_with_rules(netns: str | None) -> Iterator[EngineName]:
     """The tools that have some of set-up's rules. Looking for them changes nothing."""
-    if run(["nft", "list", "table", nft_table.FAMILY, nft_table.TABLE], netns=netns).ok:
+    if Nft(netns).has("table", nft_table.FAMILY, nft_table.TABLE):
         yield "nft"
-    listings = (iptables_rules.parse_saved(run_iptables(variant, 4, "save", netns).output) for variant in VARIANTS)
+    listings = (iptables_rules.parse_saved(tool.save().output) for tool in variants(4, netns))
     if any(map(iptables_rules.remove, listings)):
         yield "iptables"
 
@@ -378,33 +330,18 @@ def _is_clamp_only(parts: Parts) -> bool:
     return not replace(parts, clamp=False)
 
 
-def run_nft(text: str, netns: str | None, *options: str) -> str:
-    """Give input to ``nft``; return its error, or "" if it was accepted."""
-    # nft opens /dev/stdin for "-", which is missing in some containers.
-    answer = run(["nft", *options, "-f", "/proc/self/fd/0"], stdin=text, netns=netns)
-    if answer.ok:
-        return ""
-    # nft prints one error per command, with a position that is useless to the user.
-    messages = [part.strip() for part in _NFT_PLACE.split(answer.error.replace("Error: ", ""))]
-    return "; ".join(dict.fromkeys(filter(None, messages))) or f"it exited with {answer.code}"
-
-
-def run_iptables(
-    variant: str, version: int, verb: Literal["save", "restore"], netns: str | None, text: str = "", *, table: str = ""
-) -> Answer:
-    """Run one of :data:`VARIANTS` of iptables-save, or of iptables-restore with input that changes only what it names."""
-    name = f"ip{'6' if version == 6 else ''}tables{variant}-{verb}"  # noqa: PLR2004 - IPv6
-    options = ("--noflush", "-w", "5") if verb == "restore" else ("-t", table) if table else ()
-    return run([name, *options], stdin=text, netns=netns, extra=_lock())
+def _try_rules(tool: IPTables, add: str, remove: str) -> str:
+    error = tool.attempt(add)
+    tool.attempt(remove)
+    return error
 
 
 def takes_raw_sockets(name: EngineName) -> bool:
     """Whether the engine is ``iptables-legacy``, which needs CAP_NET_RAW. Assumes that ``auto`` picks an installed ``nft``."""
     if name == "nft" or (name == "auto" and find("nft") is not None):
         return False
-    paths = (find(f"iptables{variant}-restore") for variant in VARIANTS)
-    first = next((path for path in paths if path is not None), None)
-    return first is not None and "nft" not in Path(first).resolve().name  # xtables-nft-multi; before 1.8 there was only legacy
+    first = variants(4)[0].program
+    return first is not None and "nft" not in Path(first).name  # xtables-nft-multi; before 1.8 there was only legacy
 
 
 def choose(name: EngineName, netns: str | None = None, parts: Parts | None = None) -> Engine:
@@ -426,24 +363,4 @@ def choose(name: EngineName, netns: str | None = None, parts: Parts | None = Non
         if not reason:
             return engine
         reasons.append(f"{engine.name}: {reason}")
-    raise _failed("rules cannot be added here", "; ".join(reasons))
-
-
-def _failed(what: str, error: str) -> HostSetupError:
-    hints = {
-        "Permission denied": "it needs CAP_NET_ADMIN, and iptables-legacy CAP_NET_RAW as well",
-        "Operation not permitted": "it needs CAP_NET_ADMIN, and iptables-legacy CAP_NET_RAW as well",
-        "must be root": "it needs CAP_NET_ADMIN, and iptables-legacy CAP_NET_RAW as well",
-        "there is no": "apt-get install nftables",
-    }
-    return HostSetupError(STEP, f"{what}: {error}", next((hint for sign, hint in hints.items() if sign in error), ""))
-
-
-def _lock() -> dict[str, str]:
-    """Environment variables that give iptables-legacy a private lock file if the shared one cannot be opened."""
-    try:
-        # Read-only, as iptables opens it (xtables_lock in iptables/xshared.c): often nothing more is allowed.
-        os.close(os.open(_XTABLES_LOCK, os.O_RDONLY | os.O_CREAT | os.O_CLOEXEC, 0o600))
-    except OSError:
-        return {"XTABLES_LOCKFILE": "/tmp/minuteman-xtables.lock"}  # noqa: S108 - a lock, not data
-    return {}
+    raise failed("rules cannot be added here", "; ".join(reasons))

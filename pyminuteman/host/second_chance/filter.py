@@ -2,23 +2,22 @@
 
 from __future__ import annotations
 
-import json
 import threading
 from collections.abc import Collection
 from contextlib import closing, suppress
+from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Final
 
 from pyminuteman.host.errors import HostSetupError
-from pyminuteman.host.filter import iptables_rules
-from pyminuteman.host.filter.firewall import VARIANTS, run_iptables, run_nft
+from pyminuteman.host.filter.tool import IPTables, Nft, variants
 from pyminuteman.host.findings import Finding, Severity
 from pyminuteman.host.nfnetlink import Place
 from pyminuteman.host.options import EngineName
 from pyminuteman.host.second_chance import rules
 from pyminuteman.host.second_chance.listener import Listener
 from pyminuteman.host.second_chance.rules import SLOTS, STEP
-from pyminuteman.host.tools import run
 
 _WHY: Final = (
     "without the second chance, connections that are sent to a dead backend fail until a health check takes that backend out"
@@ -32,61 +31,42 @@ class _Nft:
     modules: tuple[str, ...] = rules.NFT_MODULES
 
     def __init__(self, slot: int, netns: str | None) -> None:
-        self._slot, self._netns = slot, netns
+        self._slot, self._nft = slot, Nft(netns)
 
     def write(self, services: Collection[Place], _before: Collection[Place]) -> None:
-        text = rules.nft_install(self._slot, services) if services else rules.nft_remove(self._slot)
-        if error := run_nft(text, self._netns):
-            raise HostSetupError(STEP, error)
+        self._nft.write(rules.nft_install(self._slot, services) if services else rules.nft_remove(self._slot))
 
     def is_whole(self, services: Collection[Place]) -> bool:
-        answer = run(["nft", "-j", "-n", "list", "table", "inet", rules.nft_table(self._slot)], netns=self._netns)
         try:
-            return answer.ok and rules.nft_is_whole(self._slot, services, json.loads(answer.output))
-        except (ValueError, KeyError, TypeError):
+            return bool(self._nft.read(rules.nft_table(self._slot), partial(rules.nft_is_whole, self._slot, services)))
+        except HostSetupError:  # writing the rules anew either repairs that, or shows its cause
             return False
 
 
 class _IPTables:
     modules: tuple[str, ...] = rules.IPTABLES_MODULES
 
-    def __init__(self, slot: int, netns: str | None, variant: str) -> None:
-        self.name = f"iptables{variant}"
-        self._slot, self._netns, self._variant = slot, netns, variant
+    def __init__(self, slot: int, tool: IPTables) -> None:
+        self.name = tool.name
+        self._slot, self._tools = slot, (tool, replace(tool, version=6))
 
     def write(self, services: Collection[Place], before: Collection[Place]) -> None:
-        for version in (4, 6):
-            wanted = rules.of_version(services, version)
-            if wanted == rules.of_version(before, version):
+        for tool in self._tools:
+            wanted = rules.of_version(services, tool.version)
+            if wanted == rules.of_version(before, tool.version):
                 continue
-            saved = _saved(self._variant, version, self._netns, is_needed=True)
-            text = (
-                rules.iptables_install(self._slot, version, wanted, saved)
-                if wanted
-                else rules.iptables_remove(self._slot, saved)
-            )
-            _restore(self._variant, version, text, self._netns)
+            saved = tool.read(["mangle"])
+            if wanted:
+                tool.write(rules.iptables_install(self._slot, tool.version, wanted, saved))
+            else:
+                tool.write(rules.iptables_remove(self._slot, saved))
 
     def is_whole(self, services: Collection[Place]) -> bool:
         return all(
-            rules.iptables_is_whole(self._slot, version, services, _saved(self._variant, version, self._netns, is_needed=True))
-            for version in (4, 6)
-            if rules.of_version(services, version)
+            rules.iptables_is_whole(self._slot, tool.version, services, tool.read(["mangle"]))
+            for tool in self._tools
+            if rules.of_version(services, tool.version)
         )
-
-
-def _saved(variant: str, version: int, netns: str | None, *, is_needed: bool = False) -> iptables_rules.SavedRules:
-    answer = run_iptables(variant, version, "save", netns)  # all tables, because naming one would create it
-    if is_needed and not answer.ok:  # only root may list all tables of iptables-legacy
-        answer = run_iptables(variant, version, "save", netns, table="mangle")
-    if not answer.ok:
-        raise HostSetupError(STEP, answer.error)
-    return iptables_rules.parse_saved(answer.output)
-
-
-def _restore(variant: str, version: int, text: str, netns: str | None) -> None:
-    if text and not (answer := run_iptables(variant, version, "restore", netns, text)).ok:
-        raise HostSetupError(STEP, answer.error)
 
 
 class RetryFilter:
@@ -94,7 +74,7 @@ class RetryFilter:
 
     def __init__(self, engine: EngineName, slot: int, netns: str | None = None) -> None:
         self._tools: list[_Nft | _IPTables] = [] if engine == "iptables" else [_Nft(slot, netns)]
-        self._tools += [] if engine == "nft" else [_IPTables(slot, netns, variant) for variant in VARIANTS]
+        self._tools += [] if engine == "nft" else [_IPTables(slot, tool) for tool in variants(4, netns)]
         self._services: frozenset[Place] = frozenset()
         self._is_certain = True
         self._has_worked = False
@@ -124,7 +104,7 @@ class RetryFilter:
             try:
                 tool.write(services, before)
             except HostSetupError as error:
-                reasons.append(f"{tool.name}: {error.reason}")
+                reasons.append(error.reason)
             else:
                 self._tools, self._services, self._is_certain = [tool], services, True
                 self._has_worked = True
@@ -133,7 +113,7 @@ class RetryFilter:
             dict.fromkeys(name for name in tool.modules if not Path("/sys/module", name).exists()) for tool in self._tools
         )
         lines = dict.fromkeys(f"modprobe -a {' '.join(names)}" for names in needed if names)
-        raise HostSetupError(STEP, f"the packet filter refuses its rules: {'; '.join(reasons)}", "; or ".join(lines))
+        raise HostSetupError(STEP, "; ".join(reasons), "; or ".join(lines))
 
     def audit(self) -> bool:
         """Restore the rules if another program has removed or changed some; return whether it had.
@@ -164,14 +144,14 @@ def check_second_chance(engine: EngineName, netns: str | None = None) -> Finding
 
 def remove_leftovers(netns: str | None = None) -> bool:
     """Remove the rules that killed processes have left, which have no effect; return whether there were any."""
-    tables = run(["nft", "list", "tables"], netns=netns).output.splitlines()
+    nft = Nft(netns)
+    tables = nft.run("list", "tables").output.splitlines()
     text = "".join(rules.nft_remove(slot) for slot in SLOTS if f"table inet {rules.nft_table(slot)}" in tables)
-    removed = bool(text) and not run_nft(text, netns)
-    for variant in VARIANTS:
-        for version in (4, 6):
-            with suppress(HostSetupError):  # a tool that does not work has left nothing
-                saved = _saved(variant, version, netns)
-                text = "".join(rules.iptables_remove(slot, saved) for slot in SLOTS)
-                _restore(variant, version, text, netns)
-                removed |= bool(text)
+    removed = bool(text) and not nft.attempt(text)
+    for tool in (*variants(4, netns), *variants(6, netns)):
+        with suppress(HostSetupError):  # a tool that does not work has left nothing
+            saved = tool.read()
+            text = "".join(rules.iptables_remove(slot, saved) for slot in SLOTS)
+            tool.write(text)
+            removed |= bool(text)
     return removed

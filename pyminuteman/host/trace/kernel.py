@@ -6,7 +6,6 @@ The layouts and numbers are those of rtnetlink(7) and ``linux/netfilter/nfnetlin
 from __future__ import annotations
 
 import json
-import os
 import socket
 import struct
 import sys
@@ -16,7 +15,8 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from pyminuteman.addresses import Endpoint, format_address, parse_address
-from pyminuteman.host import nfnetlink, tools
+from pyminuteman.host import nfnetlink
+from pyminuteman.host.filter.tool import IPTables, Nft
 from pyminuteman.host.netlink import ACKNOWLEDGE, DUMP, NESTED, NETFILTER, attribute, attributes, request
 from pyminuteman.host.trace import iptables_save, nft_listing
 from pyminuteman.host.trace.legs import LOOPBACK
@@ -82,24 +82,24 @@ def firewall(version: int) -> tuple[list[Table], list[str]]:
     """The tables of nftables and of both variants of iptables, and the reasons why some could not be read."""
     tables: list[Table] = []
     failures: list[str] = []
-    name, family = ("iptables", "ip") if version == 4 else ("ip6tables", "ip6")  # noqa: PLR2004 - IPv4
+    family = "ip" if version == 4 else "ip6"  # noqa: PLR2004 - IPv4
+    usual, legacy, modern = (IPTables(variant, version) for variant in ("", "-legacy", "-nft"))
 
-    def read_iptables(variant: str) -> list[Table]:
-        answer = tools.run([f"{name}{variant}-save", "-c"])
+    def read_iptables(tool: IPTables) -> list[Table]:
+        answer = tool.save("-c")
         if not answer.ok:
-            failures.append(f"{name}{variant}-save: {answer.error}")
-        usual, this = (os.path.realpath(tools.find(program) or program) for program in (name, name + variant))
-        return iptables_save.parse_tables(answer.output, name if usual == this else name + variant, version)
+            failures.append(f"{tool.name}-save: {answer.error}")
+        return iptables_save.parse_tables(answer.output, usual.name if tool.program == usual.program else tool.name, version)
 
     with suppress(FileNotFoundError):  # the legacy tables are not loaded
         if Path(f"/proc/thread-self/net/{family}_tables_names").read_text(encoding="ascii"):
-            tables += read_iptables("-legacy" if tools.find(f"{name}-legacy-save") else "")
+            tables += read_iptables(legacy if legacy.program else usual)
     if not _has_nftables():
         return tables, failures
     # nft cannot show the matches of iptables-nft, so those chains are read with their own tool.
-    theirs = read_iptables("-nft") if tools.find(f"{name}-nft-save") else []
+    theirs = read_iptables(modern) if modern.program else []
     skipped = {(family, table.name, base.policy.chain) for table in theirs for base in table.bases}
-    answer = tools.run(["nft", "-j", "list", "ruleset"])
+    answer = Nft().run("-j", "list", "ruleset")
     try:
         return [*tables, *theirs, *nft_listing.parse_tables(json.loads(answer.output), skipped)], failures
     except (ValueError, LookupError, TypeError) as error:
