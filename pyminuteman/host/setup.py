@@ -194,7 +194,7 @@ class HostSetup:
             self._cache = _Cache()
             undone, failed = undo_steps(self.steps())
             try:
-                if self.settings.parts.masquerade and containers.remove_rules(self.netns):
+                if self.settings.announce != "inside" and containers.remove_rules(self.netns):
                     undone.append(containers.STEP)
             except HostSetupError as error:
                 failed.append(str(error))

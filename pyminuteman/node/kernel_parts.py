@@ -89,10 +89,12 @@ def reconciler(
     netns: str | None = None,
     ledger: Path | None = None,
     limiter: trio.CapacityLimiter | None = None,
+    outside: frozenset[str] = frozenset(),
 ) -> Reconciler:
     """Build the reconciler of a namespace, by default the host's own. With ``prober``, its connections get a second chance.
 
     ``kernel`` is a double. It has no connections, and the host's own must not be touched in its name.
+    ``outside`` are addresses whose clients are outside the host. In the host's own namespace, Docker is made to let their replies pass.
     """
     masquerade = config.host.masquerade
     engine = None if not config.host.setup else "auto" if masquerade == "none" else masquerade
@@ -105,12 +107,13 @@ def reconciler(
         retrying = SecondChance(prober, engine=engine, emit=emit, name=name, netns=netns, limiter=limiter)
     if host is not None and retrying is not None:
         rule_sets = [RuleSet("the VIPs", "firewall", host.restore_rules, host.shortcomings), retrying.rule_set]
-        replies = containers.ReplyRules()
+        replies = containers.ReplyRules(outside)
         if netns is None:
             rule_sets.append(RuleSet(f"the chain {containers.CHAIN}", containers.STEP, replies.restore))
         keeper = RulesKeeper(rule_sets, tell=tell, name=name, netns=netns, services=host.settings.parts.guard, limiter=limiter)
-        if netns is None and host.settings.parts.masquerade:
-            shortcuts = Shortcuts(replies, partial(keeper.look_at, containers.STEP))
+        if netns is None:
+            write_replies = partial(keeper.look_at, containers.STEP)
+            shortcuts = Shortcuts(replies, write_replies, for_containers=host.settings.parts.masquerade)
     return Reconciler(
         name,
         open_table=lambda scope, drain: IPVSTable(scope=scope, drain=drain, netns=netns, backend=kernel, shuffle=Random()),  # noqa: S311 - no secret

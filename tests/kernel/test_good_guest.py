@@ -251,11 +251,12 @@ def test_doctors_advice_holds_and_a_watch_keeps_its_rules(new_site: Callable[...
     command = [sys.executable, "-m", "pyminuteman", "vips", "apply", "--watch", "--source", f"file:{directory / 'vips.toml'}"]
     with (directory / "watch.log").open("w") as log:
         watch = site.cluster.namespaces.start(HOST, command, stdout=log, stderr=subprocess.STDOUT)
+    read_log = (directory / "watch.log").read_text
     try:
         until(lambda: f"{HELD[4]} . 80" in site.rules() or "--ctorigdstport 80" in site.rules(), seconds=120)
         for times, ruleset in enumerate(("", exempting), 1):
             site.load(ruleset)
-            until(lambda: (directory / "watch.log").read_text().count("restored those of the VIPs") >= times)  # noqa: B023
+            until(lambda: read_log().count("restored those of the VIPs") >= times, read_log)  # noqa: B023
             site.sees(HELD[4], 80, site.address(HOST, 4))
     finally:
         watch.kill()

@@ -8,8 +8,9 @@ from __future__ import annotations
 import subprocess
 import time
 from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from contextlib import ExitStack, asynccontextmanager
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -18,19 +19,24 @@ import trio
 from pyminuteman.config.settings import Configuration
 from pyminuteman.controller.backends.prober import Prober
 from pyminuteman.controller.kernel.reconciler import Reconciler
-from pyminuteman.host.filter.containers import ReplyRules
+from pyminuteman.host.errors import HostSetupError
+from pyminuteman.host.filter import containers
+from pyminuteman.host.filter.containers import STEP, ReplyRules
 from pyminuteman.host.filter.firewall import NftEngine
 from pyminuteman.host.filter.sets import Parts
 from pyminuteman.host.filter.tool import Nft
 from pyminuteman.host.journal import Journal
-from pyminuteman.host.setup import HostSetup
-from pyminuteman.ipvs import Scope
+from pyminuteman.host.options import HostConfig
+from pyminuteman.host.setup import HostSettings, HostSetup
+from pyminuteman.ipvs import Destination, IPVSTable, Scope, Service
 from pyminuteman.node import kernel_parts
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.desired import DesiredTable
 from pyminuteman.vips.model import VIP, BackendKey
 from pyminuteman.vips.resolution import Reach
 from tests.controller.kernel_rig import API, WEB, vip
+from tests.support.host_namespaces import Greeter, Inside, greeting
+from tests.support.kernel import ip
 from tests.support.tools import tool
 from tests.support.waiting import until_async
 
@@ -78,13 +84,17 @@ class Host:
         return {line for line in text.splitlines() if not line.startswith(("#", ":"))}
 
     @asynccontextmanager
-    async def serving(self, *vips: VIP) -> AsyncIterator[Reconciler]:
+    async def serving(self, *vips: VIP, outside: frozenset[str] = frozenset()) -> AsyncIterator[Reconciler]:
         table = DesiredTable(own_addresses=["10.0.0.1"])
         table.replace(map(Claim, vips))
         with HostSetup(kernel_parts.host_settings(self.config), journal=Journal(self.config.node.state_directory)) as setup:
             setup.set_up()
             reconciler = kernel_parts.reconciler(
-                self.config, emit=lambda _kind, text, _data: self.events.append(text), host=setup, prober=Prober(table)
+                self.config,
+                emit=lambda _kind, text, _data: self.events.append(text),
+                host=setup,
+                prober=Prober(table),
+                outside=outside,
             )
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(reconciler.run)
@@ -159,3 +169,57 @@ def test_an_address_keeps_its_rule_for_as_long_as_it_is_served_even_across_a_res
     assert (restarted.restore(), host.accepted()) == (False, [API.address])
     host.iptables("restore", "*filter\n:DOCKER-FORWARD -\nCOMMIT\n", "--noflush")  # Docker 28 needs no rule
     assert (restarted.restore(), host.accepted()) == (False, [])
+
+
+@pytest.mark.trio
+async def test_addresses_with_clients_outside_have_a_rule_with_any_docker_until_they_are_gone(host: Host) -> None:
+    host.config = replace(host.config, host=HostConfig(masquerade="none", guard=False, portmap_bypass=False))
+    for version in (4, 6):
+        host.start_docker(":DOCKER-FORWARD -", version=version)
+    async with host.serving(outside=frozenset({"192.0.2.10", "2001:DB8:0::10"})):
+        await until_async(lambda: (host.accepted(4), host.accepted(6)) == (["192.0.2.10"], ["2001:db8::10"]))
+        await host.seconds_to_restore(RULE_SETS[2:], lambda: host.start_docker(version=6))  # which empties the chain
+    assert (host.accepted(4), host.accepted(6)) == (["192.0.2.10"], ["2001:db8::10"])
+    async with host.serving():
+        await until_async(lambda: not host.accepted(4) and not host.accepted(6))
+
+
+@pytest.mark.parametrize(("version", "address", "backend"), [(4, "11.0.0.1", "10.5.0.2"), (6, "fd01::1", "fd05::2")])
+def test_a_client_outside_is_answered_in_spite_of_dockers_policy_until_the_undo(
+    host: Host, version: int, address: str, backend: str
+) -> None:
+    service = Service.tcp(address, 80)
+    with ExitStack() as stack:
+        server, client = stack.enter_context(Inside()), stack.enter_context(Inside())
+        for place, name, net in ((server, "b", 5), (client, "c", 6)):
+            ip(f"link add {name}0 type veth peer name {name}1 netns {place.path.split('/')[4]}", f"link set {name}0 up")
+            ip(f"addr add 10.{net}.0.1/24 dev {name}0", f"addr add fd0{net}::1/64 dev {name}0 nodad")
+            place.run(partial(ip, f"link set {name}1 up", f"addr add 10.{net}.0.2/24 dev {name}1"))
+            place.run(partial(ip, f"addr add fd0{net}::2/64 dev {name}1 nodad"))
+        client.run(partial(ip, "route add default via 10.6.0.1", "route add default via fd06::1"))
+        stack.enter_context(server.run(partial(Greeter, backend, 8080, b"hello")))
+        setup = stack.enter_context(HostSetup(HostSettings(ipv6=True, forward=True)))
+        setup.set_up()
+        stack.enter_context(IPVSTable(scope=Scope.everything())).converge({service: [Destination(backend, 8080)]})
+        setup.after_ipvs([address], [service.key])
+        assert client.run(partial(greeting, address, 80)) == "hello"
+        host.start_docker(":DOCKER-FORWARD -", version=version)
+        assert client.run(partial(greeting, address, 80, 0.5)) == "timeout"
+        rules = ReplyRules([address])
+        rules.want(frozenset(), frozenset())
+        rules.restore()
+        assert client.run(partial(greeting, address, 80)) == "hello"
+        assert STEP in setup.undo()
+        assert host.accepted(version) == []
+
+
+def test_a_refusal_says_what_is_lost_and_the_other_ip_version_is_written(host: Host, monkeypatch: pytest.MonkeyPatch) -> None:
+    for version in (4, 6):
+        host.start_docker(version=version)
+    rule = containers._rule
+    monkeypatch.setattr(containers, "_rule", lambda address: rule(address) if ":" in address else "-j ABSENT")
+    rules = ReplyRules(["192.0.2.10", "2001:db8::10"])
+    rules.want(frozenset(), frozenset())
+    with pytest.raises(HostSetupError, match=r"replies to clients outside this host: iptables\S* refused our rules"):
+        rules.restore()
+    assert host.accepted(6) == ["2001:db8::10"]

@@ -46,9 +46,13 @@ def _shortcuts(resolution: Resolution) -> frozenset[_Shortcut]:
 
 
 class Shortcuts:
-    """Follows the reconciler of the host's own namespace. ``write_rules`` asks for ``rules`` to be checked and written."""
+    """Follows the reconciler of the host's own namespace. ``write_rules`` asks for ``rules`` to be checked and written.
 
-    def __init__(self, rules: ReplyRules, write_rules: Callable[[], object]) -> None:
+    Without ``for_containers``, it asks for nothing on behalf of containers, and ``rules`` has only its fixed addresses.
+    """
+
+    def __init__(self, rules: ReplyRules, write_rules: Callable[[], object], *, for_containers: bool = True) -> None:
+        self._for_containers = for_containers
         self._rules, self._write_rules = rules, write_rules
         self._resolutions: Mapping[VIPKey, Resolution] = {}
         self._served: frozenset[ServiceKey] | None = None
@@ -58,8 +62,9 @@ class Shortcuts:
 
     def follow(self, state: DesiredState, served: frozenset[ServiceKey], *, audit: bool) -> None:
         """Note a state that the kernel and the host have. ``audit`` also repairs what other programs have changed."""
-        old, new = differing(self._resolutions, state.resolutions)
-        self._resolutions = state.resolutions
+        resolutions = state.resolutions if self._for_containers else self._resolutions
+        old, new = differing(self._resolutions, resolutions)
+        self._resolutions = resolutions
         before = {key: self._shortcuts.pop(key) for key in old if key in self._shortcuts}
         after = {key: found for key, resolution in new.items() if (found := _shortcuts(resolution))}
         self._shortcuts |= after

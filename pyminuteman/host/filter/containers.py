@@ -1,12 +1,16 @@
-"""The rule in DOCKER-USER that lets a container on a bridge of this host answer the host's other containers through a VIP.
+"""The rules in DOCKER-USER that accept the replies to a VIP's connections, where Docker would drop them.
 
-IPVS sends to such a container's own address, because its packets do not pass the engine's port mapping. The request leaves as the
-host's own packet and always arrives. The reply is forwarded, and Docker before 28 drops all that goes from one of its bridges to
-another (libnetwork/drivers/bridge/setup_ip_tables_linux.go). An ``accept`` in another table cannot undo that, so our rule is in
-DOCKER-USER, the chain that Docker leaves to others.
+Requests leave IPVS as the host's own packets, and always arrive. Replies are forwarded, so they meet Docker's rules in two cases:
+
+- The backend is a container of this host, which IPVS reaches at its own address, and the client is on another bridge. Docker before
+  28 drops all that goes from one of its bridges to another (libnetwork/drivers/bridge/setup_ip_tables_linux.go).
+- The client is outside the host, and the backend is on another host. Docker of any version sets the policy of FORWARD to DROP.
+
+An ``accept`` in another table cannot undo a drop, so our rules are in DOCKER-USER, the chain that Docker leaves to others.
 
 1. The chain is Docker's. We never create it, and write our rules whenever it is there.
-2. An address keeps its rule for as long as it is served, even across a restart: removed backends still finish their connections.
+2. In the first case, an address keeps its rule for as long as it is served, even across a restart: removed backends still finish
+   their connections. In the second case it always has one.
 3. Like IPVS's table, the rules stay when the daemon ends. The next daemon removes those that it does not need.
 """
 
@@ -29,6 +33,7 @@ _SINCE_28: Final = "DOCKER-FORWARD"
 """A Docker with this chain accepts established connections before it isolates."""
 _FAMILIES: Final = {4: "ip", 6: "ip6"}
 _ISOLATED: Final = "with Docker before 28, containers cannot reach a VIP's backends in other networks of this host"
+_DROPPED: Final = "Docker may drop the replies to clients outside this host"
 _UNREADABLE_HINT: Final = "install iptables; iptables-legacy also needs CAP_NET_RAW, which the drop-in iptables.conf gives"
 
 
@@ -47,9 +52,13 @@ class _Chain(NamedTuple):
 
 
 class ReplyRules:
-    """Our rules in DOCKER-USER, in the network namespace of the calling thread."""
+    """Our rules in DOCKER-USER, in the network namespace of the calling thread.
 
-    def __init__(self) -> None:
+    ``outside`` are the addresses whose clients are outside the host.
+    """
+
+    def __init__(self, outside: Iterable[str] = ()) -> None:
+        self._outside = frozenset(map(canonical_address, outside))
         self._wanted: tuple[frozenset[str], Iterable[ServiceKey]] | None = None
         self._written: dict[int, set[str]] = {}
         """The addresses that should still have their rule, by IP version. A version is missing until it has been read."""
@@ -70,23 +79,25 @@ class ReplyRules:
         were_removed, errors = False, []
         for version in _FAMILIES:
             try:
-                were_removed |= self._restore(version, {vip for vip in vips if family_of(vip) == version}, served)
+                were_removed |= self._restore(version, _of_version(vips, version), served)
             except HostSetupError as error:
                 errors.append(error)
         if errors:
-            raise HostSetupError(STEP, f"{_ISOLATED}: {errors[0].reason}", errors[0].hint)
+            raise HostSetupError(STEP, f"{_DROPPED if self._outside else _ISOLATED}: {errors[0].reason}", errors[0].hint)
         return were_removed
 
     def _restore(self, version: int, vips: set[str], served: Iterable[ServiceKey]) -> bool:
         written = self._written.get(version, set())
-        if version in self._written and not (vips or written):
+        outside = _of_version(self._outside, version)
+        is_needed = bool(vips or written or outside)
+        if version in self._written and not is_needed:
             return False
-        addresses = {key.address for key in served}
-        chain = _find_chain(version, None, is_needed=bool(vips or written))
+        addresses = outside | {key.address for key in served}
+        chain = _find_chain(version, None, is_needed=is_needed, for_any_docker=bool(outside))
         if chain is None:  # after a flush, Docker makes it again when it restarts
             self._written[version] = written & addresses
             return False
-        wanted = set()
+        wanted = set(outside)
         if chain.is_isolating:
             wanted |= vips.union(written, chain.ours) & addresses
         chain.set_to(wanted)
@@ -104,6 +115,10 @@ def remove_rules(netns: str | None = None) -> bool:
     return removed
 
 
+def _of_version(addresses: Iterable[str], version: int) -> set[str]:
+    return {address for address in addresses if family_of(address) == version}
+
+
 def _rule(address: str) -> str:
     replies = f"-m conntrack --ctstate RELATED,ESTABLISHED --ctorigdst {address} --ctdir REPLY"
     return f"{replies} -m comment --comment {COMMENT} -j ACCEPT"
@@ -117,7 +132,7 @@ def _by_address(rules: Iterable[str]) -> dict[str, str]:
     }
 
 
-def _find_chain(version: int, netns: str | None, *, is_needed: bool) -> _Chain | None:
+def _find_chain(version: int, netns: str | None, *, is_needed: bool, for_any_docker: bool = False) -> _Chain | None:
     """The chain, in whichever variant of iptables Docker uses; None if there is none."""
     usual, *others = variants(version, netns)
     problem = ""
@@ -132,16 +147,16 @@ def _find_chain(version: int, netns: str | None, *, is_needed: bool) -> _Chain |
             continue
         if CHAIN in chains:
             return _Chain(tool, _by_address(chains[CHAIN]), _SINCE_28 not in chains)
-    if is_needed and problem and _may_drop(usual):
+    if is_needed and problem and _may_drop(usual, for_any_docker=for_any_docker):
         raise HostSetupError(STEP, f"Docker's rules cannot be read ({problem})", _UNREADABLE_HINT)
     return None
 
 
-def _may_drop(tool: IPTables) -> bool:
+def _may_drop(tool: IPTables, *, for_any_docker: bool) -> bool:
     """Whether there are signs of Docker's rules, when iptables cannot show them."""
     nft, family = Nft(tool.netns), _FAMILIES[tool.version]
     if nft.has("chain", family, "filter", _SINCE_28):
-        return False
+        return for_any_docker
     if nft.has("chain", family, "filter", CHAIN):
         return True
     return family == "ip" and tool.program is not None and _has_bridge()
