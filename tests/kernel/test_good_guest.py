@@ -254,6 +254,10 @@ def test_doctors_advice_holds_and_a_watch_keeps_its_rules(new_site: Callable[...
     read_log = (directory / "watch.log").read_text
     try:
         until(lambda: f"{HELD[4]} . 80" in site.rules() or "--ctorigdstport 80" in site.rules(), seconds=120)
+        # A watch keeps only rules that it has seen. It looks at those of the VIPs first, so this repair shows that it has.
+        flush = f"iptables{site.variant} -w 60 -t mangle -F MINUTEMAN-RETRY"
+        site.run(HOST, *("nft flush table inet minuteman_retry" if engine == "nft" else flush).split())
+        until(lambda: "restored those of the second chance" in read_log(), read_log)
         for times, ruleset in enumerate(("", exempting), 1):
             site.load(ruleset)
             until(lambda: read_log().count("restored those of the VIPs") >= times, read_log)  # noqa: B023
