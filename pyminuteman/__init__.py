@@ -21,7 +21,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from pyminuteman.lazy import lazy_exports
+from pyminuteman._util.lazy import lazy_exports
 
 __version__ = "0.2.0"  # the build reads this line, so it must stay a literal
 

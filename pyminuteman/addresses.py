@@ -12,7 +12,7 @@ from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
 from socket import AF_INET, AF_INET6, inet_ntop, inet_pton
 from typing import Final, NamedTuple, Self, TypeAlias
 
-from pyminuteman.strings import parse_digits
+from pyminuteman._util.strings import parse_digits
 
 IPV4: Final = int(AF_INET)
 IPV6: Final = int(AF_INET6)

@@ -24,11 +24,11 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Self
 from urllib.parse import unquote, unquote_plus, urlsplit, urlunsplit
 
-from pyminuteman.encodings import decode
+from pyminuteman._system.tls import verifying_context
+from pyminuteman._util.encodings import decode
+from pyminuteman._util.strings import printable
 from pyminuteman.errors import ConfigurationError, MinutemanError
 from pyminuteman.extras import needs_extra
-from pyminuteman.strings import printable
-from pyminuteman.tls import verifying_context
 
 with needs_extra("sources"):
     import anyio

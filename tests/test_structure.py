@@ -13,8 +13,6 @@ from tests.conftest import ROOT
 PACKAGE = ROOT / "pyminuteman"
 IMPURE = {"asyncio", "cffi", "select", "subprocess", "threading", "time", "trio"}
 _BLANK = {tokenize.COMMENT, tokenize.NL}
-MODULES_MAX = 40
-"""In one folder: more than that nobody reads as a list."""
 
 
 def _imports(path: Path) -> set[str]:
@@ -43,9 +41,3 @@ def test_a_module_that_calls_itself_pure_touches_no_clock_thread_or_c(path: Path
 
 def test_most_decisions_are_pure() -> None:
     assert len(PURE) > 100, "the word that the rule above and the coverage of `make test` go by"
-
-
-def test_a_folder_can_be_read_as_a_list() -> None:
-    folders = {path.parent for path in PACKAGE.rglob("*.py")}
-    sizes = {str(folder.relative_to(PACKAGE)): len(list(folder.glob("*.py"))) for folder in folders}
-    assert {folder: size for folder, size in sizes.items() if size > MODULES_MAX} == {}

@@ -11,7 +11,7 @@ import pytest
 SLOW = (
     "api/test_openapi", "cli/test_keys_cluster", "cli/test_members", "cli/test_start", "cli/test_vips", "contracts/test_detectors",
     "csrc", "docs", "host/test_looks", "host/test_packet_filter", "ipvs/test_drain_of_ended_connections", "kv/test_persistence",
-    "kv/test_trio_driver", "membership/test_trio_driver", "simulation", "test_output",
+    "kv/test_trio_driver", "membership/test_trio_driver", "simulation", "_system/test_output",
 )  # fmt: skip
 """Tests of `make test` that start programs, or simulate whole clusters."""
 QUICK_LOOPS = (

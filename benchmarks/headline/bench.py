@@ -21,7 +21,7 @@ from benchmarks.headline.guest import Program
 from benchmarks.headline.kernels import Casualties, booted
 from benchmarks.headline.logs import Line, Tail, carried_out, what_was_told
 from pyminuteman.host.announcements import DEVICE
-from pyminuteman.host.links import Links
+from pyminuteman.host.interfaces.links import Links
 from pyminuteman.testing.daemon_cluster import DaemonCluster
 
 ROUNDS = 5

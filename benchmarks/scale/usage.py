@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from benchmarks.headline.costs import memory
-from pyminuteman.libc import libc
+from pyminuteman._system.libc import libc
 
 
 class Usage(NamedTuple):

@@ -15,6 +15,8 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Route, Router
 
+from pyminuteman._system.http_server import ASGIApplication, HttpServer, ServerLimits
+from pyminuteman._util.nurseries import open_background
 from pyminuteman.addresses import Endpoint
 from pyminuteman.api.answers import ApiError, error_body, error_response
 from pyminuteman.api.auth import Guard, GuardLimits
@@ -25,8 +27,6 @@ from pyminuteman.api.page_routes import page_routes
 from pyminuteman.api.routes import Routes
 from pyminuteman.api.sockets import listening_tcp, listening_unix
 from pyminuteman.controller.node_api import NodeAPI
-from pyminuteman.http_server import ASGIApplication, HttpServer, ServerLimits
-from pyminuteman.nurseries import open_background
 
 
 class Api:

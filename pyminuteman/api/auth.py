@@ -20,11 +20,11 @@ import trio
 from starlette.datastructures import Headers, MutableHeaders
 from starlette.requests import ClientDisconnect
 
+from pyminuteman._system.client_identity import Peer
+from pyminuteman._system.http_server import ASGIApplication, Message, PeerGone, Receive, Send
 from pyminuteman.addresses import parse_endpoint
 from pyminuteman.api.answers import ApiError, error_response
 from pyminuteman.api.options import Tokens
-from pyminuteman.http_server import ASGIApplication, Message, PeerGone, Receive, Send
-from pyminuteman.peers import Peer
 
 _log = logging.getLogger(__name__)
 

@@ -16,11 +16,11 @@ import trio
 from starlette.requests import Request
 from starlette.responses import Response
 
+from pyminuteman._system.http_server import PeerGone, Receive, Send
+from pyminuteman._util.strings import parse_digits
 from pyminuteman.api.answers import ApiError, dump, json_response
 from pyminuteman.api.views import event_view, events_view, missed_view
 from pyminuteman.controller.event_log import EventLog, EventRing
-from pyminuteman.http_server import PeerGone, Receive, Send
-from pyminuteman.strings import parse_digits
 
 _KEEPALIVE_SECONDS: Final = 15.0
 """Interval of the comment lines that keep proxies and clients from timing out."""

@@ -10,11 +10,11 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from pyminuteman._system.local_addresses import is_loopback
+from pyminuteman._util.encodings import decode
 from pyminuteman.addresses import Endpoint
-from pyminuteman.encodings import decode
 from pyminuteman.errors import ConfigurationError
 from pyminuteman.plain.readers import check_pair, endpoint, host_name, many, path, setting, text, word
-from pyminuteman.routes import is_loopback
 
 if TYPE_CHECKING:
     import ssl

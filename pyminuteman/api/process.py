@@ -10,8 +10,8 @@ from functools import lru_cache
 from pathlib import Path
 from typing import Final
 
+from pyminuteman._system.output import lines_dropped
 from pyminuteman.api.exposition import COUNTER, GAUGE, Metric
-from pyminuteman.output import lines_dropped
 
 _PROC: Final = Path("/proc/self")
 _TICKS: Final = os.sysconf("SC_CLK_TCK")

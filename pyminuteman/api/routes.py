@@ -11,6 +11,8 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Route
 
+from pyminuteman._system.client_identity import user_name
+from pyminuteman._util.strings import abbreviate
 from pyminuteman.api import metrics, schema
 from pyminuteman.api.answers import (
     JSON,
@@ -35,10 +37,8 @@ from pyminuteman.api.vip_views import legacy_vips_view
 from pyminuteman.controller.node_api import NodeAPI, NoSuchThing, NotNow, Reloaded
 from pyminuteman.controller.status import Observation
 from pyminuteman.errors import MinutemanError
-from pyminuteman.peers import user_name
 from pyminuteman.sources.base import SourceError, SourceState
 from pyminuteman.sources.document import parse_document
-from pyminuteman.strings import abbreviate
 
 _METRICS_SECONDS: Final = 1.0
 _HISTORY_SECONDS: Final = 5.0

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
-from pyminuteman import listening
+from pyminuteman._system import listening
 from pyminuteman.addresses import Endpoint
 from pyminuteman.errors import ConfigurationError
 from pyminuteman.membership import HostNotReady

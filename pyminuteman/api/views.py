@@ -10,6 +10,7 @@ from collections.abc import Iterator, Sequence
 from heapq import nsmallest
 from typing import Final, NamedTuple, TypeVar, cast
 
+from pyminuteman._util.strings import abbreviate
 from pyminuteman.addresses import NodeId
 from pyminuteman.api import schema
 from pyminuteman.api.problems import node_state, problems, source_state
@@ -18,7 +19,6 @@ from pyminuteman.controller.event_log import Event
 from pyminuteman.controller.kernel.status import KernelStatus
 from pyminuteman.controller.status import Names, Observation, Override, RunnerStatus, rfc3339
 from pyminuteman.membership import MemberStatus, Record
-from pyminuteman.strings import abbreviate
 
 T = TypeVar("T")
 _MAX_NAMES: Final = 5

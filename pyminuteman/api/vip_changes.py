@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
-from pyminuteman.strings import parse_digits
+from pyminuteman._util.strings import parse_digits
 from pyminuteman.vips.model import VIPKey
 from pyminuteman.vips.resolution import Resolution
 from pyminuteman.vips.sorted_map import differing

@@ -11,6 +11,7 @@ from typing import Any
 
 import click
 
+from pyminuteman._util.strings import abbreviate, counted
 from pyminuteman.addresses import format_endpoint, parse_endpoint
 from pyminuteman.api.client import DaemonClient
 from pyminuteman.cli import completion
@@ -20,7 +21,6 @@ from pyminuteman.cli.exit_codes import Stopped
 from pyminuteman.cli.options import examples, output
 from pyminuteman.cli.terminal import clean, out
 from pyminuteman.cli.times import age
-from pyminuteman.strings import abbreviate, counted
 
 
 @click.command("backends", epilog=examples("minuteman backends tcp://198.18.0.1:80", "minuteman backends --out"))

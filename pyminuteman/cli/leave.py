@@ -12,17 +12,17 @@ from typing import Final
 
 import click
 
+from pyminuteman._system.client_identity import credentials_of
 from pyminuteman.api.client import DaemonClient
 from pyminuteman.api.client_errors import DaemonError, DaemonForbidden, DaemonUnreachable
 from pyminuteman.cli import exit_codes
 from pyminuteman.cli.application import Application, pass_application
 from pyminuteman.cli.daemon_api import ask, socket_option
 from pyminuteman.cli.exit_codes import Stopped
-from pyminuteman.cli.members_forget import confirm_removal
+from pyminuteman.cli.members.forget import confirm_removal
 from pyminuteman.cli.options import Seconds
 from pyminuteman.cli.options import yes as yes_option
 from pyminuteman.cli.terminal import err
-from pyminuteman.peers import credentials_of
 
 _CONNECT_SECONDS: Final = 5.0
 _ANSWER_SECONDS: Final = 10.0

@@ -58,7 +58,7 @@ def run_command(path: Path, overrides: dict[str, str], user: str | None) -> int:
     # Import the daemon only now, so that configuration errors appear quickly.
     import trio  # noqa: PLC0415
 
-    from pyminuteman.nurseries import bare_errors  # noqa: PLC0415
+    from pyminuteman._util.nurseries import bare_errors  # noqa: PLC0415
 
     try:
         check_extra("daemon")

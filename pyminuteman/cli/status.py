@@ -14,13 +14,13 @@ from typing import Any
 
 import click
 
+from pyminuteman._util.strings import counted
 from pyminuteman.api.client import DaemonClient
 from pyminuteman.cli.columns import Plain, aligned
 from pyminuteman.cli.daemon_api import ask, socket_option
 from pyminuteman.cli.options import output
 from pyminuteman.cli.terminal import clean, is_terminal, out
 from pyminuteman.cli.times import age, duration
-from pyminuteman.strings import counted
 
 
 @click.command("status")

@@ -11,6 +11,7 @@ from ipaddress import IPv4Network, IPv6Network, collapse_addresses, ip_network
 from typing import Final, NamedTuple, TypeAlias
 from urllib.parse import urlsplit
 
+from pyminuteman._system.local_addresses import is_loopback
 from pyminuteman.addresses import WILDCARDS, Endpoint, parse_address
 from pyminuteman.api.options import ApiOptions
 from pyminuteman.config.settings import Configuration
@@ -19,7 +20,6 @@ from pyminuteman.errors import ConfigurationError
 from pyminuteman.host.options import HostConfig
 from pyminuteman.membership.own_record import checked_tags
 from pyminuteman.plain.fields import Invalid, Place, closest, short
-from pyminuteman.routes import is_loopback
 from pyminuteman.sources.kinds import kind_of
 from pyminuteman.sources.options import parse_source
 from pyminuteman.vips.allocation import AddressRange

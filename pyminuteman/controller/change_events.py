@@ -13,11 +13,11 @@ from typing import Final, Protocol
 
 import trio
 
+from pyminuteman._util.pieces import Pieces, at_once
+from pyminuteman._util.time_slice import in_slices
 from pyminuteman.controller.event_log import EventLog
 from pyminuteman.controller.event_messages import BackendChange, vip_events
 from pyminuteman.controller.host_outages import HostOutages
-from pyminuteman.pieces import Pieces, at_once
-from pyminuteman.time_slice import in_slices
 from pyminuteman.vips.desired import DesiredState
 from pyminuteman.vips.policy import Refusal
 from pyminuteman.vips.state_times import StateTimes

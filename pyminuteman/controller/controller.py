@@ -2,7 +2,7 @@
 
     sources -> own claims -> store -> all claims x policy x reach x health x overrides -> desired state
 
-Missing information changes nothing (:mod:`pyminuteman.verdict`):
+Missing information changes nothing (:mod:`pyminuteman._util.verdict`):
 
 1. If a source is unreadable, or its description of a VIP is invalid, this node's last claims stay.
 2. Unclaimed services found in the kernel at startup stay while an unreadable source may want them. Until the store has been
@@ -20,6 +20,8 @@ from itertools import chain
 from math import inf
 from typing import Final
 
+from pyminuteman._util.pieces import Pieces
+from pyminuteman._util.verdict import Verdict
 from pyminuteman.addresses import GOSSIP_PORT, NodeId
 from pyminuteman.controller import forgotten, removals
 from pyminuteman.controller.backends.hosts import Gossip, HostNews
@@ -43,9 +45,7 @@ from pyminuteman.ipvs import Protocol, ServiceKey
 from pyminuteman.kv.store import Changes
 from pyminuteman.membership.effects import MemberStatus
 from pyminuteman.membership.members import Member
-from pyminuteman.pieces import Pieces
 from pyminuteman.sources.base import SourceState
-from pyminuteman.verdict import Verdict
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.desired import DesiredState
 from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey

@@ -7,10 +7,10 @@ from itertools import chain
 from operator import attrgetter
 from typing import Final
 
+from pyminuteman._util.pieces import Pieces, at_once
 from pyminuteman.controller.claims.entries import ClaimTable
 from pyminuteman.controller.kernel.intentions import Author
 from pyminuteman.ipvs import ServiceKey
-from pyminuteman.pieces import Pieces, at_once
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.desired import DesiredState, DesiredTable
 from pyminuteman.vips.model import VIPKey

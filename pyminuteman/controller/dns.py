@@ -8,12 +8,12 @@ from typing import Final
 
 import trio
 
+from pyminuteman._system.listening import HELD_SOCKETS, HeldSockets
+from pyminuteman._util.nurseries import open_background
+from pyminuteman._util.strings import abbreviate
 from pyminuteman.addresses import Endpoint
 from pyminuteman.controller.event_log import Emit
 from pyminuteman.errors import ConfigurationError
-from pyminuteman.listening import HELD_SOCKETS, HeldSockets
-from pyminuteman.nurseries import open_background
-from pyminuteman.strings import abbreviate
 from pyminuteman.vips.allocation import DEFAULT_ZONE
 from pyminuteman.vips.desired import DesiredState, NameRecord
 from pyminuteman.vips.dns_errors import PortTaken

@@ -13,12 +13,12 @@ from typing import Final
 
 import msgpack
 
+from pyminuteman._util.packing import packb
 from pyminuteman.addresses import NodeId
 from pyminuteman.controller.overrides import drain_key
 from pyminuteman.controller.status import DrainProgress, Override, OverrideTarget
 from pyminuteman.ipvs import ServiceKey, ServiceStatistics
 from pyminuteman.membership.records import MSGPACK_CAPS
-from pyminuteman.packing import packb
 from pyminuteman.vips.desired import DesiredState
 from pyminuteman.vips.model import VIP, Backend, BackendKey
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import Any, Final, NamedTuple
 
+from pyminuteman._util.strings import counted
 from pyminuteman.addresses import NodeId
 from pyminuteman.controller.overrides import WEIGHT, Overrides
 from pyminuteman.controller.status import Override, OverrideTarget
@@ -20,7 +21,6 @@ from pyminuteman.membership import (
     Notification,
     PartitionSuspected,
 )
-from pyminuteman.strings import counted
 from pyminuteman.vips.desired import DesiredState
 from pyminuteman.vips.model import BackendKey, VIPKey
 from pyminuteman.vips.resolution import Exclusion, Resolution

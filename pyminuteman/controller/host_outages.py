@@ -11,8 +11,8 @@ from __future__ import annotations
 from collections.abc import Callable, Container, Iterator, Mapping
 from typing import Final, NamedTuple
 
+from pyminuteman._util.strings import counted
 from pyminuteman.controller.event_messages import EventMessage
-from pyminuteman.strings import counted
 from pyminuteman.vips.desired import DesiredState
 from pyminuteman.vips.model import BackendKey, VIPKey
 from pyminuteman.vips.resolution import Reason

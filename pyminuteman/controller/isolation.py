@@ -9,9 +9,9 @@ from collections.abc import Collection, Iterable, Mapping
 from math import inf
 from typing import Final
 
+from pyminuteman._util.strings import abbreviate
 from pyminuteman.addresses import Contact
 from pyminuteman.membership import Member, MemberStatus, Record
-from pyminuteman.strings import abbreviate
 
 GRACE_SECONDS: Final = 5.0
 """Shorter isolation is not reported: joining at startup, or again after a partition, takes a second or two."""

@@ -22,6 +22,7 @@ from typing import Final
 
 import trio
 
+from pyminuteman._util.time_slice import Rest, in_slices
 from pyminuteman.controller import drain_reports, forgotten, removals
 from pyminuteman.controller.backends import reports, verdicts
 from pyminuteman.controller.backends.check_targets import ListedVIPs
@@ -51,7 +52,6 @@ from pyminuteman.host.findings import StepStatus
 from pyminuteman.kv.errors import StoreError
 from pyminuteman.kv.store import Changes, Store
 from pyminuteman.membership import EpochTaken, Membership, MemberUp, MemberUpdated
-from pyminuteman.time_slice import Rest, in_slices
 from pyminuteman.vips.desired import DesiredState
 from pyminuteman.vips.model import BackendKey
 

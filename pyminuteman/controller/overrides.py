@@ -18,13 +18,13 @@ from typing import Any, Final, NamedTuple
 
 import msgpack
 
+from pyminuteman._util.packing import packb
 from pyminuteman.addresses import NodeId
 from pyminuteman.controller.claims.entries import FAULTS_KEPT, FIELDS_MAX, parse_key, plain_key
 from pyminuteman.controller.status import Override, OverrideTarget
 from pyminuteman.kv.operations import KEY_MAX_BYTES, Assign, Kind, Remove, SharedKey, SharedValue
 from pyminuteman.kv.store import Store
 from pyminuteman.membership.records import MSGPACK_CAPS
-from pyminuteman.packing import packb
 from pyminuteman.vips.model import WEIGHT_MAX, Backend
 from pyminuteman.vips.resolution import Adjustments, BackendTarget
 

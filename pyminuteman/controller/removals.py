@@ -15,6 +15,7 @@ from collections.abc import Iterable, Mapping
 from hashlib import blake2b
 from typing import Final
 
+from pyminuteman._util.strings import parse_digits
 from pyminuteman.addresses import NodeId
 from pyminuteman.controller.claims.own import SourceSnapshot
 from pyminuteman.controller.kernel.intentions import HeldElsewhere, lines_of, listed_backends, read_sizes
@@ -22,7 +23,6 @@ from pyminuteman.ipvs import ServiceKey
 from pyminuteman.ipvs.shrinkage import Shrinkage
 from pyminuteman.kv.operations import Assign, Remove, SharedKey, SharedValue
 from pyminuteman.kv.store import Store
-from pyminuteman.strings import parse_digits
 from pyminuteman.vips.desired import DesiredState
 
 WRITTEN: Final = "written-sources"

@@ -17,6 +17,7 @@ from typing import Final, NoReturn
 
 import trio
 
+from pyminuteman._util.strings import counted
 from pyminuteman.controller.backends.chances import Chances, has_second_chance
 from pyminuteman.controller.backends.prober import Prober
 from pyminuteman.controller.event_log import Emit
@@ -35,7 +36,6 @@ from pyminuteman.host.second_chance.rules import STEP
 from pyminuteman.host.sysctls import read_sysctl
 from pyminuteman.ipvs import Protocol, ServiceKey
 from pyminuteman.sources.backoff import Backoff
-from pyminuteman.strings import counted
 from pyminuteman.vips.desired import DesiredState
 from pyminuteman.vips.model import VIPKey
 from pyminuteman.vips.resolution import Resolution

@@ -10,6 +10,7 @@ from typing import Final
 import trio
 
 from pyminuteman import __version__
+from pyminuteman._util.strings import abbreviate
 from pyminuteman.addresses import Endpoint
 from pyminuteman.controller import drain_reports, removals
 from pyminuteman.controller.backends import reports
@@ -27,7 +28,6 @@ from pyminuteman.ipvs import Scope, ServiceKey, ServiceStatistics
 from pyminuteman.ipvs.traffic_history import TrafficHistory
 from pyminuteman.membership import MemberStatus
 from pyminuteman.sources.base import SourceStatus
-from pyminuteman.strings import abbreviate
 from pyminuteman.vips.model import BackendKey
 
 

@@ -9,6 +9,7 @@ from typing import Any, Final
 
 import trio
 
+from pyminuteman._system.listening import HELD_SOCKETS
 from pyminuteman.config.settings import Configuration
 from pyminuteman.daemon.heap import collect_daily, trim_heap
 from pyminuteman.daemon.held_sockets import held_sockets
@@ -16,7 +17,6 @@ from pyminuteman.daemon.notify import Notifier
 from pyminuteman.daemon.reloading import Reloader
 from pyminuteman.daemon.signals import SIGNALS, SignalHandler
 from pyminuteman.daemon.starting import enter, serving
-from pyminuteman.listening import HELD_SOCKETS
 from pyminuteman.node import open_node
 from pyminuteman.node.node import parts_of
 

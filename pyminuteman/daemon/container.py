@@ -13,7 +13,7 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Final
 
-from pyminuteman.capabilities import Capability, Privileges
+from pyminuteman._system.capabilities import Capability, Privileges
 from pyminuteman.config.settings import Configuration
 from pyminuteman.host.kernel_modules import IPVSStep
 from pyminuteman.host.sysctls import how_to_set, is_writable, read_sysctl, settings_for

@@ -14,7 +14,7 @@ from typing import Final
 
 import trio
 
-from pyminuteman.libc import libc
+from pyminuteman._system.libc import libc
 
 _M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD, _M_ARENA_MAX = -1, -3, -8
 """From malloc.h."""

@@ -9,9 +9,9 @@ import os
 import socket
 from typing import Final
 
+from pyminuteman._system.listening import HeldSockets
 from pyminuteman.addresses import Endpoint
 from pyminuteman.daemon.notify import Notifier
-from pyminuteman.listening import HeldSockets
 
 _NAME: Final = "dns"
 _FIRST_DESCRIPTOR: Final = 3

@@ -10,9 +10,9 @@ import time
 from collections.abc import Iterable
 from typing import Final, Literal
 
+from pyminuteman._system.output import queue_output
 from pyminuteman.config.checks import Remark
 from pyminuteman.config.settings import LogConfig
-from pyminuteman.output import queue_output
 
 _log = logging.getLogger("pyminuteman.daemon")
 

@@ -17,7 +17,7 @@ from typing import Final, Self
 
 import trio
 
-from pyminuteman.strings import parse_digits, printable
+from pyminuteman._util.strings import parse_digits, printable
 
 _MAX_STATUS_LENGTH: Final = 500
 """Characters of a status; ``systemctl status`` shows it on one line."""

@@ -16,8 +16,8 @@ from collections.abc import Collection
 from dataclasses import dataclass
 from typing import Self
 
-from pyminuteman import capabilities
-from pyminuteman.capabilities import Capability, Privileges
+from pyminuteman._system import capabilities
+from pyminuteman._system.capabilities import Capability, Privileges
 from pyminuteman.errors import ConfigurationError, MinutemanError
 
 

@@ -12,6 +12,7 @@ from typing import Protocol
 
 import trio
 
+from pyminuteman._util.strings import abbreviate
 from pyminuteman.api.options import ApiOptions
 from pyminuteman.config.changes import describe_changes, in_force
 from pyminuteman.config.checks import Remark
@@ -22,7 +23,6 @@ from pyminuteman.daemon.logs import log_remarks, start_log
 from pyminuteman.errors import MinutemanError
 from pyminuteman.node.configurator import Prepared
 from pyminuteman.node.node import Parts
-from pyminuteman.strings import abbreviate
 
 
 class _Renewable(Protocol):

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from pyminuteman.capabilities import Capability
+from pyminuteman._system.capabilities import Capability
 from pyminuteman.config.settings import Configuration
 from pyminuteman.daemon.privileges import needed
+from pyminuteman.host.doctor.rights import first_free_port
 from pyminuteman.host.filter.firewall import takes_raw_sockets
-from pyminuteman.host.rights import first_free_port
 
 
 def rights_of(config: Configuration) -> frozenset[Capability]:

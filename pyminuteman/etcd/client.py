@@ -23,7 +23,8 @@ from typing import Final, Self, TypeAlias, TypeVar
 
 import trio
 
-from pyminuteman.arguments import check_list
+from pyminuteman._util.arguments import check_list
+from pyminuteman._util.event_loop import check_trio
 from pyminuteman.errors import ConfigurationError
 from pyminuteman.etcd.errors import EtcdAnswerInvalid, EtcdCompacted, EtcdError, EtcdRefused, EtcdTooLarge, EtcdUnavailable
 from pyminuteman.etcd.messages import (
@@ -50,7 +51,6 @@ from pyminuteman.etcd.messages import (
     transaction_request,
     watch_request,
 )
-from pyminuteman.event_loop import check_trio
 from pyminuteman.extras import needs_extra
 
 with needs_extra("etcd"):

@@ -16,8 +16,8 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final, TypeAlias, assert_never
 
+from pyminuteman._util.strings import parse_digits
 from pyminuteman.etcd.errors import EtcdAnswerInvalid, EtcdCompacted, EtcdError, EtcdRefused, EtcdUnavailable, LeaseGone
-from pyminuteman.strings import parse_digits
 
 Json: TypeAlias = dict[str, object]
 

@@ -24,17 +24,17 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 import trio
 
+from pyminuteman._system.capabilities import drop_all_capabilities, in_own_thread
+from pyminuteman._system.exit_status import reporting, split_report
+from pyminuteman._system.forks import close_on_fork
+from pyminuteman._util.arguments import check_list
+from pyminuteman._util.event_loop import check_trio
+from pyminuteman._util.strings import printable
 from pyminuteman.addresses import IPV6, PORT_MAX, Address, canonical_address, format_endpoint, parse_address
-from pyminuteman.arguments import check_list
-from pyminuteman.capabilities import drop_all_capabilities, in_own_thread
 from pyminuteman.errors import MinutemanError
-from pyminuteman.event_loop import check_trio
-from pyminuteman.exit_status import reporting, split_report
-from pyminuteman.forks import close_on_fork
 from pyminuteman.health.http_body import body_of
 from pyminuteman.health.hysteresis import InvalidCheckError
 from pyminuteman.health.results import Result
-from pyminuteman.strings import printable
 
 OUTPUT_MAX_BYTES: Final = 65536
 """A command that writes more than this fails."""

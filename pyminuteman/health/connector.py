@@ -7,7 +7,7 @@ import socket
 from errno import EINPROGRESS, EISCONN
 from typing import Final
 
-from pyminuteman.forks import close_on_fork
+from pyminuteman._system.forks import close_on_fork
 from pyminuteman.health.attempts import Attempt, failed
 from pyminuteman.health.checks import (
     Check,

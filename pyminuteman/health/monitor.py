@@ -18,7 +18,9 @@ from typing import Any, Final, Generic, NoReturn, Self, TypeVar
 
 import trio
 
-from pyminuteman.event_loop import check_trio
+from pyminuteman._util.event_loop import check_trio
+from pyminuteman._util.nurseries import open_background
+from pyminuteman._util.verdict import Verdict
 from pyminuteman.health.attempts import Attempt
 from pyminuteman.health.checks import Check
 from pyminuteman.health.hysteresis import CheckPolicy, Hysteresis, InvalidCheckError
@@ -28,8 +30,6 @@ from pyminuteman.health.results import Result
 from pyminuteman.health.runner import BATCH, Runner
 from pyminuteman.health.timetable import Timetable
 from pyminuteman.health.turns import Need, Turns, descriptor_budget
-from pyminuteman.nurseries import open_background
-from pyminuteman.verdict import Verdict
 
 K = TypeVar("K", bound=Hashable)
 

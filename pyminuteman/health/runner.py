@@ -10,7 +10,7 @@ from typing import Final, Generic, NamedTuple, TypeVar
 
 import trio
 
-from pyminuteman.forks import close_on_fork
+from pyminuteman._system.forks import close_on_fork
 from pyminuteman.health.attempts import Attempt, attempt, failed, timed_out
 from pyminuteman.health.checks import Check, TCPCheck
 from pyminuteman.health.connector import Socket, conclude, connect, open_socket, plain_connection

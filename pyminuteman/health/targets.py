@@ -9,13 +9,13 @@ from functools import lru_cache
 from pathlib import Path
 from stat import S_ISREG
 
+from pyminuteman._system.tls import verifying_context
 from pyminuteman.health.checks import Check, CommandCheck, HTTPCheck, TCPCheck
 from pyminuteman.health.exchanges import DatagramCheck, DNSCheck, StreamCheck
 from pyminuteman.health.hysteresis import CheckPolicy, InvalidCheckError
 from pyminuteman.health.monitor import Target
 from pyminuteman.health.wrapped import Wrapped
 from pyminuteman.ipvs import Protocol
-from pyminuteman.tls import verifying_context
 from pyminuteman.vips.health_check import HealthCheck
 from pyminuteman.vips.model import Backend, BackendKey
 

@@ -15,10 +15,10 @@ from pathlib import Path
 from struct import error as StructError  # noqa: N812 - it is a class
 from typing import Final
 
+from pyminuteman._system.whole_file import set_aside, write_whole
+from pyminuteman._util.strings import abbreviate
 from pyminuteman.host.findings import StepStatus
 from pyminuteman.ipvs import ServiceKey
-from pyminuteman.strings import abbreviate
-from pyminuteman.whole_file import set_aside, write_whole
 
 FILE_NAME: Final = "adopted.json"
 _STEP: Final = "adoption"

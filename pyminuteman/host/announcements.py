@@ -12,11 +12,11 @@ from errno import EACCES, EPERM
 from types import TracebackType
 from typing import Self
 
+from pyminuteman._util.strings import abbreviate
 from pyminuteman.host.errors import HostSetupError
-from pyminuteman.host.links import Announce, Link, Links
+from pyminuteman.host.interfaces.links import Announce, Link, Links
+from pyminuteman.host.interfaces.source_address import source_address, with_other_source
 from pyminuteman.host.options import DEVICE as DEVICE
-from pyminuteman.host.source_address import source_address, with_other_source
-from pyminuteman.strings import abbreviate
 
 
 class VIPAddresses:

@@ -6,8 +6,8 @@ from typing import Final
 
 from pyminuteman.host.announcements import DEVICE, VIPAddresses
 from pyminuteman.host.findings import Finding, Severity
+from pyminuteman.host.interfaces.links import Announce, Link, Links
 from pyminuteman.host.journal import Journal, namespace_id
-from pyminuteman.host.links import Announce, Link, Links
 
 _WHY: Final = (
     "IPVS receives packets for a VIP from other machines and containers only if the VIP is an address of this host. "

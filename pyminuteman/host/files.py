@@ -15,8 +15,8 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Final
 
+from pyminuteman._util.strings import abbreviate
 from pyminuteman.host.findings import Finding, Severity
-from pyminuteman.strings import abbreviate
 
 _USER: Final = "minuteman"
 """The daemon's user, as the package and sysusers.d/minuteman.conf make it."""

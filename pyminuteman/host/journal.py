@@ -15,12 +15,12 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final
 
+from pyminuteman._system.whole_file import write_whole
 from pyminuteman.host.boot import boot_id
 from pyminuteman.host.errors import HostSetupError
 from pyminuteman.host.files import keep_owner, name_of
 from pyminuteman.host.findings import Finding, Severity
 from pyminuteman.host.namespaces import open_namespace
-from pyminuteman.whole_file import write_whole
 
 _log = logging.getLogger(__name__)
 

@@ -17,7 +17,7 @@ from pyminuteman.host.announcements import VIPAddresses
 from pyminuteman.host.filter.firewall import VIPFirewall
 from pyminuteman.host.filter.sets import NOTHING, Listed, Port
 from pyminuteman.host.filter.step import read_table
-from pyminuteman.host.links import Announce
+from pyminuteman.host.interfaces.links import Announce
 from pyminuteman.host.options import HostSettings
 from pyminuteman.ipvs import ServiceKey
 

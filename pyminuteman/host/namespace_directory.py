@@ -16,13 +16,13 @@ from itertools import islice
 from pathlib import Path
 from typing import Final
 
-from pyminuteman.capabilities import in_own_thread
+from pyminuteman._system.capabilities import in_own_thread
+from pyminuteman._system.libc import CLONE_NEWNET
+from pyminuteman._util.strings import abbreviate
 from pyminuteman.errors import MinutemanError
 from pyminuteman.host.errors import HostSetupError
 from pyminuteman.host.findings import Finding, Severity
 from pyminuteman.host.namespaces import enter_open
-from pyminuteman.libc import CLONE_NEWNET
-from pyminuteman.strings import abbreviate
 
 DIRECTORY: Final = ""
 """The key for problems of the directory as a whole."""

@@ -12,9 +12,9 @@ from collections.abc import Callable
 from errno import EINVAL, EPERM
 from typing import TypeVar
 
-from pyminuteman.capabilities import in_own_thread
+from pyminuteman._system.capabilities import in_own_thread
+from pyminuteman._system.libc import CLONE_NEWNET, libc
 from pyminuteman.host.errors import HostSetupError
-from pyminuteman.libc import CLONE_NEWNET, libc
 
 T = TypeVar("T")
 

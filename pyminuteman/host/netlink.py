@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from struct import Struct
 from typing import Final
 
-from pyminuteman.forks import close_on_fork
+from pyminuteman._system.forks import close_on_fork
 from pyminuteman.host.namespaces import in_namespace
 
 ROUTE: Final = 0

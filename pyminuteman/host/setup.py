@@ -21,8 +21,8 @@ from dataclasses import dataclass, field
 from types import TracebackType
 from typing import Self
 
+from pyminuteman._util.arguments import check_list
 from pyminuteman.addresses import Address
-from pyminuteman.arguments import check_list
 from pyminuteman.host.adoptions import Adoptions
 from pyminuteman.host.announcements import VIPAddresses
 from pyminuteman.host.device import AnnouncementStep, DummyDevice
@@ -34,9 +34,9 @@ from pyminuteman.host.filter.sets import Listed
 from pyminuteman.host.filter.step import FirewallStep, masquerade_finding
 from pyminuteman.host.findings import Finding
 from pyminuteman.host.findings import StepStatus as StepStatus  # its old place
+from pyminuteman.host.interfaces.links import Announce, Links
 from pyminuteman.host.journal import Journal
 from pyminuteman.host.kernel_modules import IPVSStep
-from pyminuteman.host.links import Announce, Links
 from pyminuteman.host.listing import Listing
 from pyminuteman.host.options import HostSettings as HostSettings
 from pyminuteman.host.steps import HostStep, run_steps, undo_steps

@@ -12,8 +12,8 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
-from pyminuteman.capabilities import Capability, add_ambient, in_own_thread
-from pyminuteman.exit_status import reporting, split_report
+from pyminuteman._system.capabilities import Capability, add_ambient, in_own_thread
+from pyminuteman._system.exit_status import reporting, split_report
 from pyminuteman.host.namespaces import in_namespace
 
 TIMEOUT_SECONDS: Final = 30.0

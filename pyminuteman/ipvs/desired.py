@@ -7,7 +7,7 @@ from itertools import compress, count
 from operator import is_not
 from typing import Final
 
-from pyminuteman.arguments import check_kind
+from pyminuteman._util.arguments import check_kind
 from pyminuteman.ipvs.destination import Destination
 from pyminuteman.ipvs.plan import check_scope
 from pyminuteman.ipvs.scope import Scope

@@ -10,8 +10,8 @@ from enum import IntEnum, IntFlag
 from socket import inet_pton
 from typing import Final, Self
 
+from pyminuteman._util.arguments import check_kind
 from pyminuteman.addresses import IPV4, IPV6, PORT_MAX, Address, format_address, format_endpoint, parse_address
-from pyminuteman.arguments import check_kind
 from pyminuteman.ipvs import records
 from pyminuteman.ipvs.errors import InvalidDestinationError
 from pyminuteman.ipvs.validation import U32_MAX, check_number

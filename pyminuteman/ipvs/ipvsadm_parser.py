@@ -13,12 +13,12 @@ from pathlib import Path
 from socket import getservbyname
 from typing import Final, NoReturn
 
+from pyminuteman._util.strings import parse_digits
 from pyminuteman.addresses import IPV4, IPV6, parse_endpoint
 from pyminuteman.errors import ConfigurationError
 from pyminuteman.ipvs.destination import Destination, ForwardingMethod, Tunnel, TunnelFlags, TunnelType
 from pyminuteman.ipvs.errors import IPVSError
 from pyminuteman.ipvs.service import Persistence, Protocol, Service, ServiceFlags, ServiceKey
-from pyminuteman.strings import parse_digits
 
 # Option name -> whether it takes a value: "" no, "=" yes, "?" optionally (one that does not begin with "-").
 _LONG: Final = {

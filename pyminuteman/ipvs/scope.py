@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Final
 
+from pyminuteman._util.arguments import check_kind
 from pyminuteman.addresses import IPV4, Network, parse_network
-from pyminuteman.arguments import check_kind
 from pyminuteman.ipvs.service import Service, ServiceKey, key_of
 
 

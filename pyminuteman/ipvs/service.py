@@ -10,12 +10,12 @@ from dataclasses import dataclass, field
 from enum import IntEnum, IntFlag
 from typing import TYPE_CHECKING, Final, Self
 
+from pyminuteman._util.arguments import check_kind
+from pyminuteman._util.strings import parse_digits
 from pyminuteman.addresses import IPV4, IPV6, PORT_MAX, Address, format_address, format_endpoint, parse_address
-from pyminuteman.arguments import check_kind
 from pyminuteman.ipvs import records
 from pyminuteman.ipvs.errors import InvalidServiceError
 from pyminuteman.ipvs.validation import U32_MAX, check_number
-from pyminuteman.strings import parse_digits
 
 _NAME_MAX: Final = 15  # IP_VS_SCHEDNAME_MAXLEN and IP_VS_PENAME_MAXLEN are 16, with the terminating zero
 _PERSISTENT: Final = 1  # IP_VS_SVC_F_PERSISTENT

@@ -10,11 +10,11 @@ from collections.abc import Callable, Collection, Mapping
 from hashlib import blake2b
 from typing import NamedTuple
 
+from pyminuteman._util.strings import counted
 from pyminuteman.ipvs.records import DESTINATION_KEY_SIZE, DESTINATION_SIZE, WEIGHT, WEIGHT_0, Entry, destination_rows
 from pyminuteman.ipvs.scope import Scope
 from pyminuteman.ipvs.service import ServiceKey
 from pyminuteman.ipvs.snapshot import Snapshot
-from pyminuteman.strings import counted
 
 KnownOut = Callable[[bytes], Collection[bytes]]
 """Maps a packed service key to the packed keys of its destinations that are known to be out of service."""

@@ -12,7 +12,7 @@ from random import Random
 from types import TracebackType
 from typing import Final, Self
 
-from pyminuteman.arguments import check_kind
+from pyminuteman._util.arguments import check_kind
 from pyminuteman.ipvs import ipvsadm, records
 from pyminuteman.ipvs.backend import TableBackend, missing_schedulers
 from pyminuteman.ipvs.connections import Connection, parse_connections

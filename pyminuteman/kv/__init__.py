@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from pyminuteman.lazy import lazy_exports
+from pyminuteman._util.lazy import lazy_exports
 
 if TYPE_CHECKING:
     from pyminuteman.kv.errors import InvalidKeyError as InvalidKeyError

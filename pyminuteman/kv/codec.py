@@ -13,6 +13,7 @@ from typing import Any, Final, assert_never
 
 import msgpack
 
+from pyminuteman._util.packing import U64, packb, read_bytes, read_integer, read_list
 from pyminuteman.addresses import NodeId
 from pyminuteman.kv.errors import RemoteStoreError
 from pyminuteman.kv.messages import (
@@ -35,7 +36,6 @@ from pyminuteman.kv.messages import (
 from pyminuteman.kv.operations import Kind, SharedKey, check_key
 from pyminuteman.kv.state_codec import decode_state, encode_state
 from pyminuteman.kv.versions import Actor
-from pyminuteman.packing import U64, packb, read_bytes, read_integer, read_list
 
 PAYLOAD_MAX_BYTES: Final = 8 * 1024 * 1024
 """Larger payloads are rejected unread. Only the rows of 100,000 owners come near it."""

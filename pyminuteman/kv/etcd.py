@@ -26,8 +26,9 @@ from typing import Final, NoReturn
 
 import trio
 
+from pyminuteman._util.arguments import check_kind
+from pyminuteman._util.nurseries import open_background
 from pyminuteman.addresses import NodeId
-from pyminuteman.arguments import check_kind
 from pyminuteman.errors import ConfigurationError
 from pyminuteman.etcd.client import EtcdClient, EtcdCredentials
 from pyminuteman.etcd.errors import EtcdError
@@ -41,7 +42,6 @@ from pyminuteman.kv.etcd_values import changed, decode_value, encode_value
 from pyminuteman.kv.operations import Operation, SharedKey, SharedValue, check_key, check_operation
 from pyminuteman.kv.store import Changes, Entry, StoreLimits, check_own_changes
 from pyminuteman.kv.watches import Watches
-from pyminuteman.nurseries import open_background
 
 _TOKENS_MAX: Final = 100_000
 _RETRY_SECONDS: Final = (0.25, 1.0)

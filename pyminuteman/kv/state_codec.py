@@ -14,11 +14,11 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+from pyminuteman._util.packing import packb, read_integer, read_list
 from pyminuteman.addresses import NodeId
 from pyminuteman.kv.crdt import SUM_MAX, Item, State
 from pyminuteman.kv.operations import Kind, SharedKey, check_key
 from pyminuteman.kv.versions import Actor, Context, Dot, Seen
-from pyminuteman.packing import packb, read_integer, read_list
 
 _NUMBER_MAX: Final = 1 << 62
 """Largest dot number: never reached by counting, and its successor still fits."""

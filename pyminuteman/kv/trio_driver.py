@@ -23,9 +23,11 @@ from typing import Final
 
 import trio
 
+from pyminuteman._system.wall_clock import WallOffset
+from pyminuteman._util.arguments import check_kind
+from pyminuteman._util.event_loop import check_trio
+from pyminuteman._util.nurseries import open_background
 from pyminuteman.addresses import NodeId
-from pyminuteman.arguments import check_kind
-from pyminuteman.event_loop import check_trio
 from pyminuteman.kv.codec import decode, encode
 from pyminuteman.kv.errors import RemoteStoreError, StoreClosed, StoreDatabaseError
 from pyminuteman.kv.messages import LogPart
@@ -43,8 +45,6 @@ from pyminuteman.membership import (
     Membership,
     MemberStatus,
 )
-from pyminuteman.nurseries import open_background
-from pyminuteman.wall_clock import WallOffset
 
 TOPIC: Final = "kv"
 _PACKETS_KEPT: Final = 4096

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from pyminuteman.lazy import lazy_exports
+from pyminuteman._util.lazy import lazy_exports
 
 if TYPE_CHECKING:
     from pyminuteman.membership.blocking import BlockingMembership as BlockingMembership

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from pyminuteman.bridge.proxies import Proxy
+from pyminuteman._util.portal.proxies import Proxy
 
 if TYPE_CHECKING:
+    from pyminuteman._util.portal.proxies import blocking, same, streaming
     from pyminuteman.addresses import Contact, NodeId
-    from pyminuteman.bridge.proxies import blocking, same, streaming
     from pyminuteman.membership.messages import Peer
     from pyminuteman.membership.priority import Priority
     from pyminuteman.membership.records import Record

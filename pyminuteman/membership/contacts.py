@@ -8,8 +8,8 @@ from typing import Final
 
 import trio
 
+from pyminuteman._system.lookup import addresses_of
 from pyminuteman.addresses import Contact, Endpoint, HostPort
-from pyminuteman.lookup import addresses_of
 
 _log = logging.getLogger("pyminuteman.membership")
 

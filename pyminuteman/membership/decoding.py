@@ -10,6 +10,7 @@ from collections.abc import Callable
 from struct import Struct
 from typing import Any, Final, TypeAlias
 
+from pyminuteman._util.packing import U8, U16, U32, U64, read_bytes, read_integer, read_list
 from pyminuteman.addresses import Endpoint, NodeId
 from pyminuteman.membership.messages import (
     LIST_MAX,
@@ -49,7 +50,6 @@ from pyminuteman.membership.records import (
     shared_id,
     unpack_endpoint,
 )
-from pyminuteman.packing import U8, U16, U32, U64, read_bytes, read_integer, read_list
 
 TOPIC_MAX_BYTES: Final = 255
 """Longest topic of a multicast, in UTF-8; no other text is as long."""

@@ -10,10 +10,10 @@ from dataclasses import dataclass
 from enum import Enum
 from typing import TypeAlias
 
+from pyminuteman._util.verdict import Verdict
 from pyminuteman.addresses import Endpoint, NodeId
 from pyminuteman.membership.messages import Message, PacketId, Peer
 from pyminuteman.membership.records import Record
-from pyminuteman.verdict import Verdict
 
 
 class MemberStatus(Enum):

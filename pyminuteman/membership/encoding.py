@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterable
 from functools import lru_cache
 from typing import Any, Final, NamedTuple, Protocol
 
+from pyminuteman._util.packing import U8, U16, U32, packb
 from pyminuteman.addresses import Endpoint
 from pyminuteman.membership.errors import LocalProtocolError
 from pyminuteman.membership.messages import (
@@ -37,7 +38,6 @@ from pyminuteman.membership.messages import (
     Unicast,
 )
 from pyminuteman.membership.records import VERSION_LAYOUT, bucket_of
-from pyminuteman.packing import U8, U16, U32, packb
 
 _HEADER_MAX_BYTES: Final = 5
 

@@ -13,9 +13,10 @@ from typing import TYPE_CHECKING
 
 import trio
 
+from pyminuteman._util.arguments import check_kind, check_list
+from pyminuteman._util.nurseries import open_background
+from pyminuteman._util.portal.opening import for_any_caller
 from pyminuteman.addresses import Address, Contact, Endpoint, HostPort, NodeId, parse_contact
-from pyminuteman.arguments import check_kind, check_list
-from pyminuteman.bridge.opening import for_any_caller
 from pyminuteman.errors import ConfigurationError
 from pyminuteman.membership.blocking import BlockingMembership
 from pyminuteman.membership.config import MembershipConfig
@@ -28,7 +29,6 @@ from pyminuteman.membership.security.keyring import Keyring, PlainRing, Ring
 from pyminuteman.membership.state_directory import Identity, StateDirectory
 from pyminuteman.membership.transport import DEFAULT_PORT, NetworkTransport, Transport
 from pyminuteman.membership.trio_driver import Membership
-from pyminuteman.nurseries import open_background
 
 if TYPE_CHECKING:
     from pyminuteman.membership.pulse import Pulse

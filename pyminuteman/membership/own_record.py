@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 
 from pyminuteman import __version__
+from pyminuteman._util.arguments import check_list
 from pyminuteman.addresses import Address, Endpoint, NodeId, canonical_address
-from pyminuteman.arguments import check_list
 from pyminuteman.errors import ConfigurationError
 from pyminuteman.membership.records import ADDRESSES_MAX, NAME_MAX_BYTES, TAGS_MAX, Record
 

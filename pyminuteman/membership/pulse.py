@@ -20,6 +20,7 @@ from collections.abc import Iterable, Sequence
 from math import inf
 from typing import Any, Final
 
+from pyminuteman._util.packing import packb
 from pyminuteman.addresses import Endpoint, NodeId
 from pyminuteman.membership.codec import PROTOCOL_VERSIONS
 from pyminuteman.membership.config import MembershipConfig
@@ -38,7 +39,6 @@ from pyminuteman.membership.security.sealing import EXHAUSTED, SEALED_MAX_BYTES
 from pyminuteman.membership.steps import DeadlineDue, HeartbeatDue, Step
 from pyminuteman.membership.transport import NetworkTransport, Readiness, TransportCounters
 from pyminuteman.membership.wire import Differs, Event, Payload, Silent
-from pyminuteman.packing import packb
 
 _log = logging.getLogger("pyminuteman.membership")
 SILENCE_SECONDS: Final = 5.0

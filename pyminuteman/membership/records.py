@@ -18,9 +18,9 @@ from typing import Any, Final, NamedTuple, NoReturn
 
 import msgpack
 
+from pyminuteman._util.packing import packb
 from pyminuteman.addresses import Endpoint, NodeId, parse_address
 from pyminuteman.membership.errors import LocalProtocolError, RemoteProtocolError
-from pyminuteman.packing import packb
 
 NAME_MAX_BYTES: Final = 64
 """Longest name of a node, in UTF-8."""

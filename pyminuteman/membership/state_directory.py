@@ -19,11 +19,11 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Any, Final, NamedTuple, Self
 
+from pyminuteman._system.forks import close_on_fork
+from pyminuteman._system.whole_file import set_aside, write_whole
 from pyminuteman.addresses import Endpoint, NodeId
-from pyminuteman.forks import close_on_fork
 from pyminuteman.membership.errors import HostNotReady
 from pyminuteman.membership.messages import Peer
-from pyminuteman.whole_file import set_aside, write_whole
 
 _log = logging.getLogger("pyminuteman.membership")
 _EPOCH_MAX: Final = 1 << 62

@@ -17,14 +17,14 @@ from typing import Final, Protocol
 
 import trio
 
-from pyminuteman import routes
+from pyminuteman._system import local_addresses
+from pyminuteman._system.forks import close_on_fork
+from pyminuteman._system.local_addresses import is_loopback
+from pyminuteman._util.arguments import check_kind
 from pyminuteman.addresses import GOSSIP_PORT, IPV4, IPV6, WILDCARDS, Endpoint, format_address, parse_address
-from pyminuteman.arguments import check_kind
 from pyminuteman.errors import ConfigurationError
-from pyminuteman.forks import close_on_fork
 from pyminuteman.membership.errors import HostNotReady
 from pyminuteman.membership.security.sealing import Buffer
-from pyminuteman.routes import is_loopback
 
 DEFAULT_PORT: Final = GOSSIP_PORT
 """The default UDP and TCP port."""
@@ -326,8 +326,8 @@ def address_towards(contacts: Sequence[Endpoint], family: int, *, dual: bool) ->
     """
     families = [family, IPV4] if dual else [family]
     wanted = [contact.address for contact in contacts if (IPV6 if ":" in contact.address else IPV4) in families]
-    for address in [*wanted, *(routes.REMOTE_ADDRESSES[family] for family in families)]:
-        source = routes.address_towards(address)
+    for address in [*wanted, *(local_addresses.REMOTE_ADDRESSES[family] for family in families)]:
+        source = local_addresses.address_towards(address)
         if source is not None:
             return source
     raise HostNotReady(

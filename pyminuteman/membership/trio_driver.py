@@ -12,8 +12,9 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
+from pyminuteman._system.wall_clock import WallOffset
+from pyminuteman._util.arguments import check_kind
 from pyminuteman.addresses import Address, Contact, NodeId
-from pyminuteman.arguments import check_kind
 from pyminuteman.membership.config import MembershipConfig
 from pyminuteman.membership.contacts import Contacts
 from pyminuteman.membership.effects import (
@@ -38,7 +39,6 @@ from pyminuteman.membership.security.keyring import Key, Keyring, Ring
 from pyminuteman.membership.state_directory import Identity, StateDirectory
 from pyminuteman.membership.subscriptions import PACKETS_KEPT, Inbox, NotificationInbox, PacketInbox
 from pyminuteman.membership.transport import NetworkTransport, Transport
-from pyminuteman.wall_clock import WallOffset
 
 if TYPE_CHECKING:
     from pyminuteman.membership.pulse import Pulse

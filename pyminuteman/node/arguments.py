@@ -8,7 +8,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from pyminuteman.arguments import check_kind
+from pyminuteman._util.arguments import check_kind
 from pyminuteman.config.document import read_config
 from pyminuteman.config.settings import Configuration
 from pyminuteman.controller.options import SourceConfig

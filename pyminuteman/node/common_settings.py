@@ -16,11 +16,11 @@ from typing import Final
 
 import trio
 
+from pyminuteman._util.strings import abbreviate
 from pyminuteman.addresses import NodeId
 from pyminuteman.config.description import describe
 from pyminuteman.config.settings import KEYS, Configuration
 from pyminuteman.membership import LocalProtocolError, Membership, MemberStatus
-from pyminuteman.strings import abbreviate
 
 _TOPIC: Final = "minuteman.settings"
 _ASK_SECONDS: Final = 5.0

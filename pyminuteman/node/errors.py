@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
+from pyminuteman._util.strings import abbreviate
 from pyminuteman.api.schema import Problem
 from pyminuteman.controller.node_api import NoSuchThing as NoSuchThing
 from pyminuteman.controller.node_api import NotNow as NotNow
 from pyminuteman.errors import MinutemanError
-from pyminuteman.strings import abbreviate
 
 _SHOWN_MAX: Final = 10
 

@@ -9,12 +9,14 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 import trio
 
+from pyminuteman._system.client_identity import user_name
+from pyminuteman._util.arguments import check_kind
+from pyminuteman._util.nurseries import open_background
+from pyminuteman._util.portal.proxies import Proxy
 from pyminuteman.api import schema
 from pyminuteman.api.targets import checked_reason, find_backend, find_node
 from pyminuteman.api.views import drains_view, held_back_view, members_view, status_view
 from pyminuteman.api.vip_views import backends_view
-from pyminuteman.arguments import check_kind
-from pyminuteman.bridge.proxies import Proxy
 from pyminuteman.controller.commands import Commands
 from pyminuteman.controller.loop import NodeRunner
 from pyminuteman.controller.node_api import NodeAPI
@@ -26,15 +28,13 @@ from pyminuteman.node.errors import NotBalanced, NotNow
 from pyminuteman.node.events import EventStream
 from pyminuteman.node.shortfall import shortfall
 from pyminuteman.node.waits import until_drained, until_ready
-from pyminuteman.nurseries import open_background
-from pyminuteman.peers import user_name
 from pyminuteman.sources.base import SourceState
 from pyminuteman.sources.push import state_of
 from pyminuteman.vips.check_files import require_files
 from pyminuteman.vips.model import VIP, WEIGHT_MAX
 
 if TYPE_CHECKING:
-    from pyminuteman.bridge.proxies import blocking, streaming
+    from pyminuteman._util.portal.proxies import blocking, streaming
 
 CLOSED: Final = "this node is closed"
 _WAIT_SECONDS: Final = 60.0

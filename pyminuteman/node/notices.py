@@ -8,13 +8,13 @@ from typing import Final, NoReturn
 
 import trio
 
+from pyminuteman._system.local_addresses import is_own
+from pyminuteman._util.strings import abbreviate
 from pyminuteman.addresses import WILDCARDS, HostPort
 from pyminuteman.controller.dns import NameServer
 from pyminuteman.host.journal import Journal
 from pyminuteman.membership import Membership
 from pyminuteman.node.configurator import Configurator
-from pyminuteman.routes import is_own
-from pyminuteman.strings import abbreviate
 
 _SAMPLE_SECONDS: Final = 5.0
 _RECENT_SECONDS: Final = 35.0

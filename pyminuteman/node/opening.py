@@ -13,9 +13,10 @@ from typing import Any, Final
 
 import trio
 
+from pyminuteman._util.arguments import check_kind, check_list
+from pyminuteman._util.nurseries import open_background
+from pyminuteman._util.portal.opening import for_any_caller
 from pyminuteman.addresses import Address, Contact, Endpoint, Network
-from pyminuteman.arguments import check_kind, check_list
-from pyminuteman.bridge.opening import for_any_caller
 from pyminuteman.config.checks import remarks
 from pyminuteman.config.settings import Configuration
 from pyminuteman.controller.backends.prober import Prober, check_of
@@ -49,7 +50,6 @@ from pyminuteman.node.shared_kernel import SharedKernel
 from pyminuteman.node.sole_node import be_sole_node
 from pyminuteman.node.token import read_token
 from pyminuteman.node.traffic_watch import watch_traffic
-from pyminuteman.nurseries import open_background
 from pyminuteman.sources.base import Source, SourceState
 from pyminuteman.vips.allocation import IPV4_RANGE
 

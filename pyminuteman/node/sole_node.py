@@ -14,11 +14,11 @@ from typing import Final, NoReturn
 
 import trio
 
-from pyminuteman.capabilities import Capability
-from pyminuteman.forks import close_on_fork
+from pyminuteman._system.capabilities import Capability
+from pyminuteman._system.client_identity import credentials_of
+from pyminuteman._system.forks import close_on_fork
 from pyminuteman.ipvs import NetlinkBackend
 from pyminuteman.node.errors import AnotherNode
-from pyminuteman.peers import credentials_of
 
 _NAME: Final = "\0minuteman/ipvs"
 _WAIT_SECONDS: Final = 10.0

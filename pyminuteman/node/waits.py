@@ -9,17 +9,17 @@ from typing import Final
 
 import trio
 
+from pyminuteman._util.arguments import check_kind
+from pyminuteman._util.strings import abbreviate
+from pyminuteman._util.verdict import Verdict
 from pyminuteman.addresses import NodeId
 from pyminuteman.api.targets import BadTarget, find_backend
-from pyminuteman.arguments import check_kind
 from pyminuteman.controller.loop import NodeRunner
 from pyminuteman.controller.status import Observation, OverrideTarget
 from pyminuteman.health.attempts import attempt
 from pyminuteman.health.results import Result
 from pyminuteman.membership import MemberStatus
 from pyminuteman.node.errors import NotDrained, NotReady
-from pyminuteman.strings import abbreviate
-from pyminuteman.verdict import Verdict
 from pyminuteman.vips.model import Backend, BackendKey, VIPKey
 from pyminuteman.vips.resolution import BackendTarget, Reason, Resolution
 

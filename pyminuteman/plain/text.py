@@ -12,7 +12,7 @@ from collections import Counter
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
-from pyminuteman import encodings
+from pyminuteman._util import encodings
 from pyminuteman.errors import ConfigurationError
 from pyminuteman.plain import strangers
 from pyminuteman.plain.fields import Place, place_text

@@ -3,7 +3,7 @@
 Programs may import what ``docs/reference/library.md`` names; other modules may change between releases.
 """
 
-from pyminuteman.lazy import keep_old_names
+from pyminuteman._util.lazy import keep_old_names
 
 keep_old_names(
     __name__,

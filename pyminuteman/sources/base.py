@@ -15,9 +15,9 @@ from typing import Any, Final, NoReturn, Protocol, Self
 
 import trio
 
+from pyminuteman._util.event_loop import check_trio
+from pyminuteman._util.nurseries import open_background
 from pyminuteman.errors import MinutemanError
-from pyminuteman.event_loop import check_trio
-from pyminuteman.nurseries import open_background
 from pyminuteman.sources.backoff import Backoff
 from pyminuteman.vips.model import VIP, VIPKey
 

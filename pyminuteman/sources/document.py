@@ -16,6 +16,7 @@ from dataclasses import dataclass
 from functools import lru_cache
 from typing import Any, Final
 
+from pyminuteman._util.strings import trim_url
 from pyminuteman.addresses import PORT_MAX, WILDCARDS, parse_address, parse_endpoint
 from pyminuteman.errors import ConfigurationError
 from pyminuteman.ipvs.destination import Destination, ForwardingMethod
@@ -29,7 +30,6 @@ from pyminuteman.plain.ipvs_words import (
 )
 from pyminuteman.plain.text import decode, parse
 from pyminuteman.sources.base import SourceError, SourceProblem, SourceState
-from pyminuteman.strings import trim_url
 from pyminuteman.vips.check_document import host_file_in
 from pyminuteman.vips.health_check import HealthCheck, InvalidHealthCheck
 from pyminuteman.vips.model import (

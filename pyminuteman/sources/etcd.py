@@ -15,7 +15,7 @@ from urllib.parse import unquote
 
 import trio
 
-from pyminuteman.arguments import check_list
+from pyminuteman._util.arguments import check_list
 from pyminuteman.errors import ConfigurationError
 from pyminuteman.etcd.client import EtcdClient, EtcdCredentials
 from pyminuteman.etcd.errors import EtcdError

@@ -7,8 +7,8 @@ from typing import Final
 
 import trio
 
+from pyminuteman._system.lookup import addresses_of
 from pyminuteman.addresses import HostPort
-from pyminuteman.lookup import addresses_of
 
 REFRESH_SECONDS: Final = 30.0
 _DEADLINE_SECONDS: Final = 3.0

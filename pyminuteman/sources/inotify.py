@@ -20,7 +20,7 @@ from typing import Final, NamedTuple, Self
 
 import trio
 
-from pyminuteman.libc import libc
+from pyminuteman._system.libc import libc
 from pyminuteman.sources.base import SourceError
 
 # sys/inotify.h

@@ -9,8 +9,8 @@ from typing import Final
 
 import trio
 
-from pyminuteman.arguments import check_kind
-from pyminuteman.event_loop import check_trio
+from pyminuteman._util.arguments import check_kind
+from pyminuteman._util.event_loop import check_trio
 from pyminuteman.sources.base import LatestState, SourceError, SourceState, SourceStatus
 from pyminuteman.vips.model import VIP
 

@@ -12,12 +12,12 @@ from typing import Final
 
 import trio
 
+from pyminuteman._system.listening import BACKLOG, listening_tcp, listening_unix
+from pyminuteman._system.listening import SOCKET_MODE as SOCKET_MODE  # its old place
+from pyminuteman._util.strings import trim_url
 from pyminuteman.addresses import parse_endpoint
 from pyminuteman.errors import ConfigurationError
-from pyminuteman.listening import BACKLOG, listening_tcp, listening_unix
-from pyminuteman.listening import SOCKET_MODE as SOCKET_MODE  # its old place
 from pyminuteman.sources.base import SourceError
-from pyminuteman.strings import trim_url
 
 _PATH_MAX_BYTES: Final = 107
 """Size of ``sun_path``, without the terminating NUL."""

@@ -23,10 +23,10 @@ from typing import Any, Final
 
 import trio
 
-from pyminuteman.encodings import encoding_of
+from pyminuteman._system.client_identity import Peer
+from pyminuteman._system.http_server import ASGIApplication, HttpConnection, HttpServer, Message, Receive, Send, ServerLimits
+from pyminuteman._util.encodings import encoding_of
 from pyminuteman.errors import ConfigurationError
-from pyminuteman.http_server import ASGIApplication, HttpConnection, HttpServer, Message, Receive, Send, ServerLimits
-from pyminuteman.peers import Peer
 from pyminuteman.sources.backoff import Backoff
 from pyminuteman.sources.base import LatestState, SourceError, SourceState, SourceStatus, feeding
 from pyminuteman.sources.document import DOCUMENT_MAX_BYTES, read_json

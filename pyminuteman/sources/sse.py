@@ -12,7 +12,7 @@ import re
 from dataclasses import dataclass
 from typing import Final
 
-from pyminuteman.strings import parse_digits
+from pyminuteman._util.strings import parse_digits
 
 EVENT_MAX_BYTES: Final = 4 << 20
 """Longest line, and longest data of one event, by default: Marathon sends whole groups of apps in one."""

@@ -9,10 +9,10 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Final
 
+from pyminuteman._util.strings import trim_url
 from pyminuteman.addresses import parse_endpoint
 from pyminuteman.sources.base import SourceError
 from pyminuteman.sources.document import parse_vip
-from pyminuteman.strings import trim_url
 from pyminuteman.vips.health_check import HealthCheck, without_secrets
 from pyminuteman.vips.model import VIPKey
 from pyminuteman.vips.settings import BY_KEY

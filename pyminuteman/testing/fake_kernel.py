@@ -12,8 +12,8 @@ from errno import ECANCELED, EEXIST, EINVAL, ENODEV, ENOENT, EPERM, ERANGE, ESRC
 from ipaddress import ip_address
 from typing import TYPE_CHECKING, Final
 
+from pyminuteman._util.arguments import check_kind
 from pyminuteman.addresses import IPV4, IPV6, parse_endpoint
-from pyminuteman.arguments import check_kind
 from pyminuteman.ipvs import records
 from pyminuteman.ipvs.control import KernelInformation, SyncDaemon, SyncRole, Timeouts
 from pyminuteman.ipvs.destination import WEIGHT_MAX, Destination, ForwardingMethod, TunnelType

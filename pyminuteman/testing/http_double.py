@@ -11,7 +11,7 @@ from typing import Any, Final
 import h11
 import trio
 
-from pyminuteman.nurseries import open_background
+from pyminuteman._util.nurseries import open_background
 
 _RECEIVE_BYTES: Final = 1 << 16
 _REQUEST_MAX_BYTES: Final = 1 << 20

@@ -21,9 +21,9 @@ from typing import TypeAlias
 import trio
 import trio.testing
 
+from pyminuteman._system.local_addresses import is_loopback
 from pyminuteman.addresses import Endpoint
 from pyminuteman.membership.transport import TransportCounters
-from pyminuteman.routes import is_loopback
 
 _MTU_BYTES = 65507
 """The largest UDP payload over IPv4."""

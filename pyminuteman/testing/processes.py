@@ -7,7 +7,7 @@ import signal
 import subprocess
 from typing import Final
 
-from pyminuteman.libc import errno_error, libc
+from pyminuteman._system.libc import errno_error, libc
 
 _KILLED_SECONDS: Final = 60.0
 _PR_SET_PDEATHSIG: Final = 1  # <linux/prctl.h>

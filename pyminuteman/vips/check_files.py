@@ -28,7 +28,7 @@ def require_files(check: HealthCheck) -> None:
                 raise InvalidHealthCheck("command", f"{path + ' ...'!r} is not an executable program{hint}")
             raise InvalidHealthCheck("command", f"{program!r} is not an executable program")
     if check.ca_file:
-        from pyminuteman.tls import verifying_context  # noqa: PLC0415 - ssl is slow to import
+        from pyminuteman._system.tls import verifying_context  # noqa: PLC0415 - ssl is slow to import
 
         try:
             if not Path(check.ca_file).is_file():

@@ -26,9 +26,9 @@ from math import inf
 from operator import is_
 from typing import NamedTuple, TypeVar
 
+from pyminuteman._util.pieces import Pieces, at_once
 from pyminuteman.ipvs.destination import Destination, ForwardingMethod
 from pyminuteman.ipvs.service import Protocol, Service, ServiceKey
-from pyminuteman.pieces import Pieces, at_once
 from pyminuteman.vips.address_book import AddressBook
 from pyminuteman.vips.claims import Claim, Conflict, join
 from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey, VIPName

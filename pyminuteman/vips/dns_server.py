@@ -24,9 +24,9 @@ from typing import Any, Final, cast
 
 import trio
 
+from pyminuteman._system.forks import close_on_fork
 from pyminuteman.addresses import IPV6, Endpoint, parse_address
 from pyminuteman.errors import ConfigurationError
-from pyminuteman.forks import close_on_fork
 from pyminuteman.vips.dns import Responder
 from pyminuteman.vips.dns_errors import PortTaken
 from pyminuteman.vips.dns_forwarder import REFUSED, SERVFAIL, Forwarder, may_forward, rcode_of

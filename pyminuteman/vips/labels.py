@@ -17,10 +17,10 @@ from functools import lru_cache, partial
 from socket import inet_aton
 from typing import Final, TypeVar
 
+from pyminuteman._util.strings import parse_digits, trim_url
 from pyminuteman.addresses import PORT_MAX, format_address, parse_address
 from pyminuteman.errors import MinutemanError
 from pyminuteman.ipvs.service import Protocol
-from pyminuteman.strings import parse_digits, trim_url
 from pyminuteman.vips.model import InvalidVIPError, VIPKey
 from pyminuteman.vips.names import read_name
 

@@ -11,12 +11,12 @@ from dataclasses import dataclass, field
 from itertools import pairwise
 from typing import TYPE_CHECKING, Final, Literal, Self
 
+from pyminuteman._util.strings import parse_digits, trim_url
 from pyminuteman.addresses import PORT_MAX, WILDCARDS, Address, canonical_address, format_endpoint, parse_endpoint
 from pyminuteman.errors import MinutemanError
 from pyminuteman.ipvs.destination import ForwardingMethod
 from pyminuteman.ipvs.errors import InvalidServiceError
 from pyminuteman.ipvs.service import Persistence, Protocol, Service, ServiceFlags, ServiceKey
-from pyminuteman.strings import parse_digits, trim_url
 from pyminuteman.vips.health_check import HealthCheck
 
 WEIGHT_MAX: Final = 65535

@@ -9,7 +9,7 @@ from collections import deque
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 
-from pyminuteman.pieces import Pieces, at_once
+from pyminuteman._util.pieces import Pieces, at_once
 from pyminuteman.vips.model import BackendKey, VIPKey
 from pyminuteman.vips.resolution import Resolution
 from pyminuteman.vips.sorted_map import differing

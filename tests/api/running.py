@@ -11,8 +11,8 @@ from typing import Any
 
 import trio
 
+from pyminuteman._system.http_server import ServerLimits
 from pyminuteman.api import Api, ApiOptions, open_api
-from pyminuteman.http_server import ServerLimits
 from tests.api.double import Double, Log
 from tests.support.waiting import PATIENCE_SECONDS
 

@@ -10,10 +10,10 @@ from pathlib import Path
 
 import pytest
 
+from pyminuteman._system.http_server import ServerLimits
 from pyminuteman.api.client import DaemonClient
 from pyminuteman.api.client_errors import DaemonForbidden, DaemonRefused, DaemonUnreachable
 from pyminuteman.cli.exit_codes import FAILED, NOT_PERMITTED, UNAVAILABLE, code_for
-from pyminuteman.http_server import ServerLimits
 from tests.api.double import OTHER
 from tests.api.running import OK, Running, answering
 from tests.support.waiting import PATIENCE_SECONDS, until

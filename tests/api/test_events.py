@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 import trio
 
+from pyminuteman._system.http_server import ServerLimits
 from pyminuteman.api import ApiOptions, open_api
 from pyminuteman.http_client import HttpError
-from pyminuteman.http_server import ServerLimits
 from tests.api.double import Double, Log, unix_api
 from tests.api.wire import http, read_until
 from tests.support.waiting import PATIENCE_SECONDS, until_async

@@ -12,10 +12,10 @@ from random import Random
 import anyio
 import pytest
 
+from pyminuteman._system.http_server import ServerLimits
 from pyminuteman.api.async_client import AsyncDaemonClient
 from pyminuteman.api.client import DaemonClient
 from pyminuteman.api.client_errors import DaemonRefused, DaemonUnreachable, is_busy, no_connection, no_turn, pause_seconds
-from pyminuteman.http_server import ServerLimits
 from tests.api.running import Running
 from tests.support.waiting import PATIENCE_SECONDS, until
 

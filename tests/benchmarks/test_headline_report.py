@@ -17,7 +17,7 @@ from benchmarks.headline.bench import measure  # noqa: E402
 from benchmarks.headline.experiment import Experiment  # noqa: E402
 from benchmarks.headline.kernels import Casualties  # noqa: E402
 from benchmarks.headline.run import arguments, without_most_requests  # noqa: E402
-from pyminuteman.capabilities import in_own_thread  # noqa: E402
+from pyminuteman._system.capabilities import in_own_thread  # noqa: E402
 from pyminuteman.ipvs import Destination, Service, Snapshot  # noqa: E402
 from pyminuteman.testing.cluster_namespaces import why_no_cluster_namespaces  # noqa: E402
 from pyminuteman.testing.network_namespace import fresh_network_namespace  # noqa: E402

@@ -20,7 +20,7 @@ import pytest
 from pyminuteman.api.client_errors import DaemonForbidden
 from pyminuteman.cli import exit_codes
 from pyminuteman.cli.backends import backend_lines
-from pyminuteman.cli.members_list import member_lines
+from pyminuteman.cli.members.list import member_lines
 from pyminuteman.cli.status import status_lines
 from pyminuteman.cli.watch import event_line
 from pyminuteman.controller.kernel.intentions import HeldElsewhere
@@ -358,7 +358,7 @@ def test_a_daemon_of_another_release(cli: Console, tmp_path: Path, answer: bytes
 def test_verbs_avoid_unneeded_imports() -> None:
     script = "import sys; from pyminuteman.cli import main; main(['status', '--socket', '/nonexistent']); print(*sys.modules)"
     done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True)
-    assert not {"trio", "rich", "starlette", "pyminuteman.cli.dump"} & set(done.stdout.split())
+    assert not {"trio", "rich", "starlette", "pyminuteman.cli.dump.verb"} & set(done.stdout.split())
 
 
 # Watching

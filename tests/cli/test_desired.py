@@ -10,9 +10,9 @@ from typing import Any
 import pytest
 from hypothesis import given
 
-from pyminuteman.cli import desired as module
-from pyminuteman.cli.desired import KEYS, from_plain, to_plain
-from pyminuteman.cli.toml_writer import format_toml
+from pyminuteman.cli.kernel_table import desired as module
+from pyminuteman.cli.kernel_table.desired import KEYS, from_plain, to_plain
+from pyminuteman.cli.kernel_table.toml_writer import format_toml
 from pyminuteman.ipvs import Destination, Service, Snapshot, Tunnel
 from pyminuteman.plain.fields import Invalid, place_text
 from tests.support.strategies import tables
@@ -42,7 +42,7 @@ def test_only_known_keys_are_written(table: Table) -> None:
 
 
 def test_schema_has_the_same_keys() -> None:
-    schema = json.loads(Path(module.__file__).with_name("desired.schema.json").read_text())
+    schema = json.loads((Path(module.__file__).parents[1] / "desired.schema.json").read_text())
     kinds = schema["$defs"]
     assert schema["properties"].keys() == KEYS[""]
     for kind in KEYS.keys() - {""}:

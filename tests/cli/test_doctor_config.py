@@ -11,12 +11,13 @@ import pytest
 from click.testing import CliRunner, Result
 
 from pyminuteman.addresses import Endpoint
-from pyminuteman.cli import doctor, doctor_config
 from pyminuteman.cli.application import Application
+from pyminuteman.cli.doctor import config as doctor_config
+from pyminuteman.cli.doctor import verb as doctor
 from pyminuteman.cli.root import root
-from pyminuteman.host.diagnosis import HostCheckOptions
+from pyminuteman.host.doctor.diagnosis import HostCheckOptions
+from pyminuteman.host.doctor.reach import is_own
 from pyminuteman.host.findings import Finding, Severity
-from pyminuteman.host.reach import is_own
 from pyminuteman.host.setup import HostSettings
 
 WHOLE = """

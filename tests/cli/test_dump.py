@@ -12,9 +12,10 @@ from typing import Any
 import pytest
 
 from pyminuteman.addresses import Endpoint
-from pyminuteman.cli import dump, dump_parts
-from pyminuteman.cli.dump_collector import MAX_PART_BYTES, Absent, Part, PartResult, collect, limited, scrubbed
-from pyminuteman.host.diagnosis import HostCheckOptions
+from pyminuteman.cli.dump import parts as dump_parts
+from pyminuteman.cli.dump import verb as dump
+from pyminuteman.cli.dump.collector import MAX_PART_BYTES, Absent, Part, PartResult, collect, limited, scrubbed
+from pyminuteman.host.doctor.diagnosis import HostCheckOptions
 from pyminuteman.ipvs import NotPermitted
 from tests.api.test_client import Running
 from tests.cli.conftest import Console
@@ -42,7 +43,7 @@ def quick(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Path:
     (proc / "sys/net/ipv4/vs").mkdir(parents=True)
     (proc / "sys/net/ipv4/vs/conntrack").write_text("1\n")
     monkeypatch.setattr(dump_parts, "PROC", proc)
-    monkeypatch.setattr("pyminuteman.host.diagnosis.examine", lambda _check_options: [])
+    monkeypatch.setattr("pyminuteman.host.doctor.diagnosis.examine", lambda _check_options: [])
     return proc
 
 
@@ -90,7 +91,7 @@ def asked(quick: Path, monkeypatch: pytest.MonkeyPatch) -> list[HostCheckOptions
     """What doctor is asked to look at."""
     del quick
     checked: list[HostCheckOptions] = []
-    monkeypatch.setattr("pyminuteman.host.diagnosis.examine", lambda check_options: checked.append(check_options) or [])
+    monkeypatch.setattr("pyminuteman.host.doctor.diagnosis.examine", lambda check_options: checked.append(check_options) or [])
     return checked
 
 

@@ -8,10 +8,10 @@ from pathlib import Path
 import pytest
 from hypothesis import given
 
-from pyminuteman.cli.desired import to_plain
-from pyminuteman.cli.files import read_source
-from pyminuteman.cli.scopes import parse_scope
-from pyminuteman.cli.toml_writer import format_toml
+from pyminuteman.cli.kernel_table.desired import to_plain
+from pyminuteman.cli.kernel_table.files import read_source
+from pyminuteman.cli.kernel_table.scopes import parse_scope
+from pyminuteman.cli.kernel_table.toml_writer import format_toml
 from pyminuteman.errors import ConfigurationError
 from pyminuteman.ipvs import Destination, Service, ServiceKey
 from pyminuteman.plain.positions import closest_line, json_lines, toml_lines
@@ -152,7 +152,7 @@ def test_errors_in_table_files(tmp_path: Path, name: str, content: str | bytes, 
 
 
 def test_a_file_that_never_ends(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("pyminuteman.cli.files._MAX_BYTES", 2 << 20)
+    monkeypatch.setattr("pyminuteman.cli.kernel_table.files._MAX_BYTES", 2 << 20)
     with pytest.raises(ConfigurationError, match="/dev/zero: it has more than 2 MiB"):
         read_source("/dev/zero")
 

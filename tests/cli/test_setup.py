@@ -15,7 +15,7 @@ from pyminuteman.cli.setup import choices, texts
 from pyminuteman.config.document import read_config
 from pyminuteman.config.load import all_remarks, load_config
 from pyminuteman.errors import ConfigurationError
-from pyminuteman.host.survey import HostAddress
+from pyminuteman.host.interfaces.survey import HostAddress
 from pyminuteman.membership.security.key_file import load_key_file
 from pyminuteman.membership.security.keys import Key
 from pyminuteman.node.token import Token, read_token, shared_settings

@@ -17,14 +17,14 @@ realtime = false
 socket = "/nonexistent/api.sock"
 """
 VERSION = {"click", "rich", "dataclasses", "ssl", "pyminuteman.cli.root", "pyminuteman.ipvs._native"}
-ASKING = {"trio", "rich", "msgpack", "cryptography", "pyminuteman.ipvs.plan", "pyminuteman.cli.files"}
+ASKING = {"trio", "rich", "msgpack", "cryptography", "pyminuteman.ipvs.plan", "pyminuteman.cli.kernel_table.files"}
 NODE = {"msgpack", "pyminuteman.membership", "pyminuteman.controller.status", "pyminuteman.api.views"}
 BEING = {
     "rich",
     "httpx2",
     "pyminuteman.testing",
     "pyminuteman.ipvs._native",
-    "pyminuteman.cli.files",
+    "pyminuteman.cli.kernel_table.files",
     "pyminuteman.etcd.client",
 }
 
@@ -34,12 +34,12 @@ BEING = {
     [
         ("--version", 0, "pyminuteman.cli", VERSION | {"importlib.metadata"}),
         ("status --socket /nonexistent", 69, "http.client", ASKING),
-        ("members list --socket /nonexistent", 69, "http.client", ASKING | {"pyminuteman.cli.members_run"}),
+        ("members list --socket /nonexistent", 69, "http.client", ASKING | {"pyminuteman.cli.members.run"}),
         ("vips list --socket /nonexistent", 69, "http.client", ASKING),
         (
             "ipvs plan /nonexistent",
             78,
-            "pyminuteman.cli.files",
+            "pyminuteman.cli.kernel_table.files",
             {"trio", "rich", "http.client", "pyminuteman.cli.ipvs.watch", "pyminuteman.ipvs._native"},
         ),
         (
@@ -60,7 +60,7 @@ BEING = {
             "pyminuteman.config.settings",
             {"trio", "rich", "ssl", "cryptography", "sqlite3"},
         ),
-        ("doctor --help", 0, "pyminuteman.host.diagnosis", {"trio", "sqlite3"}),
+        ("doctor --help", 0, "pyminuteman.host.doctor.diagnosis", {"trio", "sqlite3"}),
         (
             "members run --bind fe80::1",
             78,

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from random import Random
 
+from pyminuteman._util.pieces import at_once
 from pyminuteman.controller.backends.check_targets import CheckTargets, ListedVIPs
 from pyminuteman.controller.claims.sources import SourceRunner, Sources
 from pyminuteman.controller.event_log import EventLog
 from pyminuteman.health.options import SourceHealthConfig
 from pyminuteman.ipvs import Protocol
-from pyminuteman.pieces import at_once
 from pyminuteman.sources.base import SourceState
 from pyminuteman.sources.push import PushSource
 from pyminuteman.vips.health_check import HealthCheck

@@ -8,14 +8,14 @@ from contextlib import asynccontextmanager
 
 import pytest
 
+from pyminuteman._util.pieces import at_once as finish
+from pyminuteman._util.time_slice import in_slices
 from pyminuteman.addresses import Endpoint
 from pyminuteman.controller.claims.entries import ClaimTable, encode
 from pyminuteman.controller.claims.reader import ClaimReader
 from pyminuteman.kv import StoreLimits, open_store
 from pyminuteman.kv.store import Changes, Store
 from pyminuteman.membership import open_membership
-from pyminuteman.pieces import at_once as finish
-from pyminuteman.time_slice import in_slices
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.model import VIP, Backend, VIPKey
 from tests.support.patience import PATIENT_CONFIG

@@ -7,6 +7,7 @@ from dataclasses import replace
 
 import pytest
 
+from pyminuteman._util.pieces import at_once
 from pyminuteman.addresses import NodeId
 from pyminuteman.controller.backends import reports as health_words
 from pyminuteman.controller.backends.probes import Probes
@@ -26,7 +27,6 @@ from pyminuteman.kv.replica import Replica
 from pyminuteman.kv.store import Changes, StoreLimits
 from pyminuteman.kv.versions import Actor
 from pyminuteman.membership.effects import MemberStatus
-from pyminuteman.pieces import at_once
 from pyminuteman.sources.base import SourceState
 from pyminuteman.testing.simulation.balancers import ReplicaReader
 from pyminuteman.testing.simulation.seeds import seeded

@@ -6,10 +6,10 @@ from dataclasses import replace
 
 import pytest
 
+from pyminuteman._util.verdict import Verdict
 from pyminuteman.controller.backends.hosts import Gossip
 from pyminuteman.controller.backends.verdicts import VIPVerdict
 from pyminuteman.ipvs import Protocol
-from pyminuteman.verdict import Verdict
 from pyminuteman.vips.model import VIP, VIPKey, VIPSettings
 from tests.controller.backends import REFUSED, SILENT, WEB, Host, backend, key, web
 from tests.controller.test_probes import bad, seconds_out

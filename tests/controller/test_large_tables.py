@@ -8,7 +8,7 @@ from types import SimpleNamespace
 import pytest
 import trio
 
-from pyminuteman import time_slice
+from pyminuteman._util import time_slice
 from pyminuteman.addresses import NodeId
 from pyminuteman.controller.backends import reports
 from pyminuteman.controller.claims.entries import ClaimTable, encode

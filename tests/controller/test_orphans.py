@@ -7,6 +7,7 @@ from itertools import count
 
 import pytest
 
+from pyminuteman._util.pieces import at_once
 from pyminuteman.addresses import NodeId
 from pyminuteman.controller import forgotten
 from pyminuteman.controller.claims.entries import encode
@@ -16,7 +17,6 @@ from pyminuteman.controller.controller import RESTARTING, SHUTTING_DOWN
 from pyminuteman.kv.operations import Assign, SharedKey
 from pyminuteman.kv.store import Changes
 from pyminuteman.membership.effects import MemberStatus
-from pyminuteman.pieces import at_once
 from pyminuteman.sources.base import SourceState
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.model import VIP, VIPSettings

@@ -8,11 +8,11 @@ from random import Random
 
 import pytest
 
+from pyminuteman._util.pieces import at_once
 from pyminuteman.addresses import NodeId
 from pyminuteman.controller.claims.entries import ClaimTable, encode
 from pyminuteman.controller.claims.own import ClaimCache, OwnClaims, SourceSnapshot, claim_entries, own_claims
 from pyminuteman.controller.desired_state import DesiredStateBuilder
-from pyminuteman.pieces import at_once
 from pyminuteman.sources.base import SourceState
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.desired import DesiredTable

@@ -7,12 +7,12 @@ from itertools import pairwise
 
 import pytest
 
+from pyminuteman._util.verdict import Verdict
 from pyminuteman.controller.backends.hosts import Gossip
 from pyminuteman.controller.backends.probes import FLAP_SECONDS
 from pyminuteman.health.hysteresis import CheckPolicy
 from pyminuteman.health.monitor import Health
 from pyminuteman.ipvs import ForwardingMethod, Protocol
-from pyminuteman.verdict import Verdict
 from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey
 from pyminuteman.vips.resolution import Adjustments, Reason
 from tests.controller.backends import DAEMON_PORT, FAILED, HERE, PASSED, REFUSED, SILENT, WEB, Host, backend, key, web

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
+from pyminuteman._util.verdict import Verdict
 from pyminuteman.controller.backends.hosts import Gossip, host_reach
 from pyminuteman.controller.backends.probes import BackendProbes
 from pyminuteman.controller.backends.rule import is_about_the_backend, trouble_of_failure
-from pyminuteman.verdict import Verdict
 from pyminuteman.vips.choice import Trouble
 from pyminuteman.vips.resolution import Reach
 from tests.controller.backends import FAILED, REFUSED, SILENT, key

@@ -6,13 +6,13 @@ from dataclasses import replace
 
 import pytest
 
+from pyminuteman._util.pieces import at_once
 from pyminuteman.controller.backends.check_targets import ListedVIPs
 from pyminuteman.controller.backends.steering import Steering, weights_in
 from pyminuteman.health.monitor import Health
 from pyminuteman.health.options import SourceHealthConfig
 from pyminuteman.health.targets import Forbidden
 from pyminuteman.ipvs import Destination, ForwardingMethod, IPVSTable, Protocol, Scope, Service, ServiceKey
-from pyminuteman.pieces import at_once
 from pyminuteman.testing.fake_kernel import FakeKernel
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.health_check import HealthCheck

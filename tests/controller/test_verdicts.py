@@ -8,6 +8,8 @@ from itertools import permutations
 import msgpack
 import pytest
 
+from pyminuteman._util.pieces import at_once
+from pyminuteman._util.verdict import Verdict
 from pyminuteman.addresses import NodeId
 from pyminuteman.controller.backends.check_targets import CheckTargets, ListedVIPs
 from pyminuteman.controller.backends.reachability import hosts_with_tags
@@ -19,9 +21,7 @@ from pyminuteman.controller.claims.sources import Sources
 from pyminuteman.health.monitor import Health
 from pyminuteman.health.options import SourceHealthConfig
 from pyminuteman.ipvs import Destination, ServiceKey
-from pyminuteman.pieces import at_once
 from pyminuteman.sources.base import SourceState
-from pyminuteman.verdict import Verdict
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.desired import DesiredTable
 from pyminuteman.vips.health_check import HealthCheck

@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 import trio
 
+from pyminuteman._util.nurseries import open_background
 from pyminuteman.addresses import Endpoint, NodeId
 from pyminuteman.controller.backends.prober import Prober
 from pyminuteman.controller.claims.entries import ClaimTable
@@ -25,7 +26,6 @@ from pyminuteman.health.checks import ConnectionRefused, TCPCheck
 from pyminuteman.health.monitor import open_monitor
 from pyminuteman.kv import StoreLimits, open_store
 from pyminuteman.membership import open_membership
-from pyminuteman.nurseries import open_background
 from pyminuteman.sources.base import Source
 from pyminuteman.sources.push import PushSource
 from pyminuteman.testing.memory_transport import MemoryNetwork

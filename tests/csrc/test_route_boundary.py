@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 
 from pyminuteman.host._native import ffi, lib
-from pyminuteman.host.links import Announce
+from pyminuteman.host.interfaces.links import Announce
 from tests.conftest import ROOT
 
 HEADER = re.sub(r"/\*.*?\*/", "", (ROOT / "csrc/pmm_route.h").read_text(), flags=re.DOTALL)

@@ -16,7 +16,7 @@ from pyminuteman.daemon.heap import collect_daily
 _PROGRAM = r"""
 import ctypes, json, sys, threading
 from pyminuteman.daemon.heap import LARGE_BYTES, keep_heap_dense
-from pyminuteman.libc import libc
+from pyminuteman._system.libc import libc
 
 class Mallinfo(ctypes.Structure):
     _fields_ = [(name, ctypes.c_size_t) for name in "arena ordblks smblks hblks hblkhd usmblks fsmblks uordblks fordblks keepcost".split()]

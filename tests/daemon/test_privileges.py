@@ -7,7 +7,7 @@ import threading
 
 import pytest
 
-from pyminuteman.capabilities import Capability, Privileges
+from pyminuteman._system.capabilities import Capability, Privileges
 from pyminuteman.daemon.privileges import RightsMissing, User, drop, needed
 from pyminuteman.errors import ConfigurationError
 

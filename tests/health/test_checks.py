@@ -23,7 +23,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from pyminuteman.capabilities import Privileges
+from pyminuteman._system.capabilities import Privileges
 from pyminuteman.health.backends import parse_check
 from pyminuteman.health.checks import (
     OUTPUT_MAX_BYTES,

@@ -11,7 +11,7 @@ import pytest
 
 from pyminuteman.host.announcements import VIPAddresses
 from pyminuteman.host.errors import HostSetupError
-from pyminuteman.host.links import Announce, Links
+from pyminuteman.host.interfaces.links import Announce, Links
 from pyminuteman.host.sysctls import write_sysctl
 from tests.support.host_namespaces import own_namespace
 from tests.support.kernel import ip

@@ -7,7 +7,7 @@ import re
 from pyminuteman.host.sysctls import settings
 from tests.conftest import ROOT
 
-SOURCES = [*sorted((ROOT / "pyminuteman/host").rglob("*.py")), ROOT / "pyminuteman/cli/doctor_config.py"]
+SOURCES = [*sorted((ROOT / "pyminuteman/host").rglob("*.py")), ROOT / "pyminuteman/cli/doctor/config.py"]
 DOCTOR = (ROOT / "docs/doctor.md").read_text()
 
 

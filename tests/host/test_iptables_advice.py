@@ -7,11 +7,11 @@ from dataclasses import replace
 
 import pytest
 
-from pyminuteman.host import limits
+from pyminuteman.host.doctor import limits
+from pyminuteman.host.doctor.limits import IPTABLES_MANY_VIPS, check_iptables
 from pyminuteman.host.filter.firewall import Engine, IPTablesEngine, NftEngine
 from pyminuteman.host.filter.sets import Listed, Parts
 from pyminuteman.host.findings import Finding, Severity
-from pyminuteman.host.limits import IPTABLES_MANY_VIPS, check_iptables
 from pyminuteman.ipvs import ServiceKey
 from tests.support.host_namespaces import own_namespace
 

@@ -14,18 +14,14 @@ from pathlib import Path
 import pytest
 import trio
 
+from pyminuteman._system.capabilities import Capability, Privileges
 from pyminuteman.addresses import Endpoint, HostPort
-from pyminuteman.capabilities import Capability, Privileges
-from pyminuteman.host import clock, diagnosis, limits, network_settings, reach
-from pyminuteman.host.clock import ClockWatch, check_synchronised
-from pyminuteman.host.diagnosis import HostCheckOptions
-from pyminuteman.host.errors import HostSetupError
-from pyminuteman.host.files import check_api_socket, check_key_file, check_state_directory
-from pyminuteman.host.findings import Finding, Severity
-from pyminuteman.host.journal import Journal, namespace_id
-from pyminuteman.host.limits import check_conntrack, check_descriptors, check_neighbours, check_ports, connection_rate
-from pyminuteman.host.managers import check_managers
-from pyminuteman.host.network_settings import (
+from pyminuteman.host.doctor import clock, diagnosis, limits, network_settings, reach
+from pyminuteman.host.doctor.clock import ClockWatch, check_synchronised
+from pyminuteman.host.doctor.diagnosis import HostCheckOptions
+from pyminuteman.host.doctor.limits import check_conntrack, check_descriptors, check_neighbours, check_ports, connection_rate
+from pyminuteman.host.doctor.managers import check_managers
+from pyminuteman.host.doctor.network_settings import (
     check_bridge,
     check_connection_reuse,
     check_counters,
@@ -33,8 +29,12 @@ from pyminuteman.host.network_settings import (
     check_uplink_mtu,
     check_vip_networks,
 )
-from pyminuteman.host.reach import check_contact, check_gossip_port
-from pyminuteman.host.rights import check_rights
+from pyminuteman.host.doctor.reach import check_contact, check_gossip_port
+from pyminuteman.host.doctor.rights import check_rights
+from pyminuteman.host.errors import HostSetupError
+from pyminuteman.host.files import check_api_socket, check_key_file, check_state_directory
+from pyminuteman.host.findings import Finding, Severity
+from pyminuteman.host.journal import Journal, namespace_id
 from pyminuteman.host.sysctls import kernel_version, read_sysctl, settings, step_of, write_sysctl
 from pyminuteman.membership import open_membership
 from pyminuteman.membership.security.keyring import Key, Keyring, PlainRing, Ring
@@ -204,7 +204,7 @@ def test_the_reverse_path_filter() -> None:
 def test_the_bridge_filter(monkeypatch: pytest.MonkeyPatch) -> None:
     severities = []
     for value in (None, "0", "1"):
-        monkeypatch.setattr("pyminuteman.host.network_settings.read_sysctl", lambda _name, value=value: value)
+        monkeypatch.setattr("pyminuteman.host.doctor.network_settings.read_sysctl", lambda _name, value=value: value)
         severities.append(check_bridge().severity)
     assert severities == [OK, OK, INFO]
 

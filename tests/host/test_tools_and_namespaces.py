@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from pyminuteman.capabilities import Capability, Privileges
+from pyminuteman._system.capabilities import Capability, Privileges
 from pyminuteman.host import tools
 from pyminuteman.host.errors import HostSetupError
 from pyminuteman.host.journal import namespace_id

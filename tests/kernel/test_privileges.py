@@ -13,8 +13,8 @@ from pathlib import Path
 import pytest
 import trio
 
-from pyminuteman import capabilities
-from pyminuteman.capabilities import Capability, Privileges
+from pyminuteman._system import capabilities
+from pyminuteman._system.capabilities import Capability, Privileges
 from pyminuteman.daemon.privileges import RightsMissing, User, drop, needed
 from pyminuteman.health.checks import CheckFailed, CommandCheck
 from pyminuteman.ipvs import (

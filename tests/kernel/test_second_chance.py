@@ -20,9 +20,9 @@ from typing import Any
 
 import pytest
 
+from pyminuteman._system.capabilities import Capability
 from pyminuteman.api.client import DaemonClient
 from pyminuteman.api.routes import _METRICS_SECONDS
-from pyminuteman.capabilities import Capability
 from pyminuteman.host.filter import firewall
 from pyminuteman.host.findings import Severity
 from pyminuteman.host.second_chance.filter import check_second_chance, remove_leftovers

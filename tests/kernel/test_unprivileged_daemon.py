@@ -11,7 +11,7 @@ from socket import create_server
 
 import pytest
 
-from pyminuteman.capabilities import Capability
+from pyminuteman._system.capabilities import Capability
 from tests.support.balanced_host import Server
 from tests.support.kernel import ip, ipvsadm
 from tests.support.systemd import ROOT, Systemd

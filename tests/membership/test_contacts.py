@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 import trio
 
+from pyminuteman._system.lookup import addresses_of
 from pyminuteman.addresses import Endpoint, HostPort, parse_contact
-from pyminuteman.lookup import addresses_of
 from pyminuteman.membership import open_membership
 from pyminuteman.membership import trio_driver as driver
 from pyminuteman.membership.contacts import Contacts
@@ -51,7 +51,7 @@ class Resolver:
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.known: dict[str, list[str]] = {}
         self.asked = 0
-        monkeypatch.setattr("pyminuteman.lookup.socket.getaddrinfo", self)
+        monkeypatch.setattr("pyminuteman._system.lookup.socket.getaddrinfo", self)
 
     def __call__(self, host: str, port: int, **_: Any) -> list[Any]:
         self.asked += 1

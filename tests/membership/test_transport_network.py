@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 import trio
 
-from pyminuteman import routes
+from pyminuteman._system import local_addresses
 from pyminuteman.addresses import IPV4, IPV6, Endpoint
 from pyminuteman.errors import ConfigurationError
 from pyminuteman.membership import priority, transport
@@ -73,8 +73,8 @@ def test_bound_to_every_address_it_advertises_one_that_leads_to_the_contacts(ope
 
 
 def test_bound_to_every_address_without_a_route(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(routes, "REMOTE_ADDRESSES", {IPV4: "127.0.0.5", IPV6: "::1"})
-    monkeypatch.setattr(routes, "is_loopback", lambda address: address != "127.0.0.5")
+    monkeypatch.setattr(local_addresses, "REMOTE_ADDRESSES", {IPV4: "127.0.0.5", IPV6: "::1"})
+    monkeypatch.setattr(local_addresses, "is_loopback", lambda address: address != "127.0.0.5")
     with pytest.raises(ConfigurationError, match=r'node\.advertise = "10\.0\.0\.1"'):
         NetworkTransport(Endpoint("0.0.0.0", 0))  # noqa: S104
 

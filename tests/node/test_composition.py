@@ -12,9 +12,9 @@ from typing import Any, cast
 import pytest
 import trio
 
+from pyminuteman._system.capabilities import Capability
 from pyminuteman.addresses import Endpoint, NodeId
 from pyminuteman.api import ApiOptions
-from pyminuteman.capabilities import Capability
 from pyminuteman.config.load import load_config
 from pyminuteman.config.settings import Configuration, NodeConfig
 from pyminuteman.controller.claims.sources import SourceRunner

@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 
+from pyminuteman._util.verdict import Verdict
 from pyminuteman.addresses import NodeId
 from pyminuteman.controller.backends import hosts, probes
 from pyminuteman.controller.backends.states import BackendStates
@@ -24,7 +25,6 @@ from pyminuteman.sources.mesos import marathon_state
 from pyminuteman.testing.simulation.balancers import BalancerCore
 from pyminuteman.testing.simulation.balancing import run_seed
 from pyminuteman.testing.simulation.runner import seed_pool
-from pyminuteman.verdict import Verdict
 from pyminuteman.vips.choice import Trouble
 from pyminuteman.vips.claims import Claim
 

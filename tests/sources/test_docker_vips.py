@@ -13,6 +13,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from pyminuteman._util.verdict import Verdict
 from pyminuteman.controller.backends.check_targets import default_target
 from pyminuteman.health.options import SourceHealthConfig
 from pyminuteman.health.targets import Forbidden
@@ -35,7 +36,6 @@ from pyminuteman.sources.docker.containers import (
 )
 from pyminuteman.sources.docker.labels import has_claims
 from pyminuteman.sources.docker.vips import ContainerVIPs, HostNetwork
-from pyminuteman.verdict import Verdict
 from pyminuteman.vips.health_check import HealthCheck
 
 EVERY = "0.0.0.0"  # noqa: S104 - published at every address

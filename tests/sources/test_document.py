@@ -308,7 +308,7 @@ def test_tests_that_the_pages_name_are_there(page: Path) -> None:
 
 
 def test_the_words_are_those_of_desired_tables() -> None:
-    from pyminuteman.cli.desired import KEYS as TABLE_KEYS  # noqa: PLC0415 - only here: no source needs the command line
+    from pyminuteman.cli.kernel_table.desired import KEYS as TABLE_KEYS  # noqa: PLC0415 - only here: no source needs the command line
 
     table, vip = TABLE_KEYS["service"], module.KEYS["vip"]
     assert {"protocol", "port", "scheduler", "flags", "persistence"} <= vip & table

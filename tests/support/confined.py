@@ -24,7 +24,7 @@ from pathlib import Path
 import trio
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
-from pyminuteman.capabilities import Capability
+from pyminuteman._system.capabilities import Capability
 from pyminuteman.daemon.notify import Notifier
 from pyminuteman.daemon.privileges import drop
 from pyminuteman.ipvs import Destination, IPVSTable, Scope, Service

@@ -19,7 +19,7 @@ from typing import Any, Final, Protocol
 
 import trio
 
-from pyminuteman.nurseries import open_background
+from pyminuteman._util.nurseries import open_background
 from pyminuteman.testing.docker_engine import Dockerd
 from pyminuteman.testing.http_double import Fault, HttpDouble, Reply, Request
 

@@ -8,7 +8,7 @@ from urllib.parse import urlsplit
 
 import trio
 
-from pyminuteman.nurseries import open_background
+from pyminuteman._util.nurseries import open_background
 
 _BYTES = 1 << 16
 

@@ -19,8 +19,8 @@ from urllib.parse import parse_qs, urlsplit
 import trio
 import yaml
 
+from pyminuteman._util.nurseries import open_background
 from pyminuteman.http_client import HttpClient, HttpError, HttpOptions
-from pyminuteman.nurseries import open_background
 from pyminuteman.testing.http_double import Fault, HttpDouble, Reply, Request
 from pyminuteman.testing.kubernetes_server import ADMIN, READER, KubernetesServer
 from tests.conftest import ROOT

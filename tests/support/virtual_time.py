@@ -12,7 +12,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from pyminuteman.nurseries import open_background
+from pyminuteman._util.nurseries import open_background
 
 _LONGEST_SECONDS = 7200.0
 

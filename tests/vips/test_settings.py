@@ -10,11 +10,11 @@ import jsonschema_rs
 import pytest
 
 from pyminuteman import open_node
+from pyminuteman._util.packing import packb
 from pyminuteman.addresses import NodeId
 from pyminuteman.cli.vips.views import format_vips
 from pyminuteman.controller.claims.entries import OPTIONS, ClaimTable, encode
 from pyminuteman.ipvs import ForwardingMethod, Persistence, ServiceFlags
-from pyminuteman.packing import packb
 from pyminuteman.sources import tags
 from pyminuteman.sources.document import parse_vip, plain_vip
 from pyminuteman.testing.fake_kernel import FakeKernel

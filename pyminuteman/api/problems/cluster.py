@@ -6,11 +6,11 @@ import shlex
 from collections import Counter
 from typing import Final
 
+from pyminuteman._util.strings import abbreviate
 from pyminuteman.api.problems.wording import LISTED_MAX, Found, rest
 from pyminuteman.controller.status import Observation
 from pyminuteman.ipvs import Protocol
 from pyminuteman.membership import Member, MemberStatus, Record
-from pyminuteman.strings import abbreviate
 from pyminuteman.vips.claims import Claim
 
 _TROUBLED: Final = (MemberStatus.DOWN, MemberStatus.SUSPECT, MemberStatus.UNHEARD)

@@ -5,11 +5,11 @@ from __future__ import annotations
 import shlex
 from typing import Final
 
+from pyminuteman._util.strings import abbreviate, counted
 from pyminuteman.api.problems.wording import LISTED_MAX, Found, rest
 from pyminuteman.api.vip_state import is_failure, vip_state
 from pyminuteman.controller.status import Observation
 from pyminuteman.health.results import NOT_MADE
-from pyminuteman.strings import abbreviate, counted
 from pyminuteman.vips.model import VIPKey
 from pyminuteman.vips.names import vip_name
 from pyminuteman.vips.policy import Refusal, RefusalReason

@@ -6,9 +6,11 @@ from functools import cache
 
 import click
 
+from pyminuteman._util.strings import counted
 from pyminuteman.cli import exit_codes, options
 from pyminuteman.cli.application import Application, pass_application
-from pyminuteman.cli.changes import (
+from pyminuteman.cli.ipvs import options as ipvs_options
+from pyminuteman.cli.kernel_table.changes import (
     Progress,
     apply_and_report,
     confirmed_scope,
@@ -20,14 +22,12 @@ from pyminuteman.cli.changes import (
     undesired_services,
     warn_of_missing_schedulers,
 )
-from pyminuteman.cli.connections import wait_until_drained
-from pyminuteman.cli.files import read_source
-from pyminuteman.cli.ipvs import options as ipvs_options
+from pyminuteman.cli.kernel_table.connections import wait_until_drained
+from pyminuteman.cli.kernel_table.files import read_source
+from pyminuteman.cli.kernel_table.scopes import parse_scope
 from pyminuteman.cli.options import Seconds, examples
-from pyminuteman.cli.scopes import parse_scope
 from pyminuteman.cli.terminal import err
 from pyminuteman.ipvs import ApplyReport, DrainPolicy, IPVSTable, Plan, RemoveService
-from pyminuteman.strings import counted
 
 _allow_empty = click.option(
     "--allow-empty", is_flag=True, help="Accept a file without services, which removes every service in scope."

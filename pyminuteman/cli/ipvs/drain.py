@@ -10,9 +10,9 @@ import click
 from pyminuteman.addresses import parse_endpoint
 from pyminuteman.cli import exit_codes, options
 from pyminuteman.cli.application import Application, pass_application
-from pyminuteman.cli.connections import connections_of
 from pyminuteman.cli.exit_codes import Stopped
 from pyminuteman.cli.ipvs import options as ipvs_options
+from pyminuteman.cli.kernel_table.connections import connections_of
 from pyminuteman.cli.options import Number, Seconds, examples
 from pyminuteman.cli.terminal import Update, err, status_line
 from pyminuteman.ipvs import (

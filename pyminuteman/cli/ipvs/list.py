@@ -10,10 +10,11 @@ from typing import Any
 
 import click
 
+from pyminuteman._util.strings import counted
 from pyminuteman.cli.application import Application, pass_application
-from pyminuteman.cli.desired import to_plain
 from pyminuteman.cli.ipvs.options import with_service
 from pyminuteman.cli.ipvs.tables import View, format_connections, format_listing
+from pyminuteman.cli.kernel_table.desired import to_plain
 from pyminuteman.cli.options import Verb, examples, output
 from pyminuteman.cli.terminal import clean, out, out_json, wants_color
 from pyminuteman.ipvs import (
@@ -27,7 +28,6 @@ from pyminuteman.ipvs import (
     ServiceStatistics,
     format_table,
 )
-from pyminuteman.strings import counted
 
 _COUNTER_FIELDS = tuple(field.name for field in dataclasses.fields(Counters))
 

@@ -8,13 +8,13 @@ from typing import Any
 
 import click
 
+from pyminuteman._util.strings import parse_digits
 from pyminuteman.addresses import IPV4, IPV6, parse_endpoint
-from pyminuteman.cli.files import FORMATS
+from pyminuteman.cli.kernel_table.files import FORMATS
+from pyminuteman.cli.kernel_table.scopes import parse_scope
 from pyminuteman.cli.options import Verb
-from pyminuteman.cli.scopes import parse_scope
 from pyminuteman.ipvs import IPVSError, ServiceKey
 from pyminuteman.plain.ipvs_words import PROTOCOLS
-from pyminuteman.strings import parse_digits
 
 file_argument = click.argument("path", metavar="FILE|-", type=click.Path(allow_dash=True))
 file_format = click.option(

@@ -9,8 +9,8 @@ import dataclasses
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final
 
-from pyminuteman.cli.desired import to_plain
 from pyminuteman.cli.ipvs.tables import service_name
+from pyminuteman.cli.kernel_table.desired import to_plain
 from pyminuteman.ipvs import Counters, ServiceKey, ServiceStatistics
 
 Table = Mapping[ServiceKey, ServiceStatistics]

@@ -8,7 +8,8 @@ import click
 
 from pyminuteman.cli import exit_codes, options
 from pyminuteman.cli.application import Application, pass_application
-from pyminuteman.cli.changes import (
+from pyminuteman.cli.ipvs import options as ipvs_options
+from pyminuteman.cli.kernel_table.changes import (
     apply_and_report,
     confirmed_scope,
     describe_removals,
@@ -17,11 +18,10 @@ from pyminuteman.cli.changes import (
     undesired_services,
     warn_of_missing_schedulers,
 )
-from pyminuteman.cli.desired import to_plain
-from pyminuteman.cli.files import read_source
-from pyminuteman.cli.ipvs import options as ipvs_options
+from pyminuteman.cli.kernel_table.desired import to_plain
+from pyminuteman.cli.kernel_table.files import read_source
+from pyminuteman.cli.kernel_table.toml_writer import format_toml
 from pyminuteman.cli.terminal import err, out, out_json
-from pyminuteman.cli.toml_writer import format_toml
 from pyminuteman.ipvs import Destination, IPVSTable, Plan, RemoveDestination, RemoveService, Scope, Service, Snapshot
 
 

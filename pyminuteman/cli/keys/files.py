@@ -11,6 +11,7 @@ from typing import Final, TypeAlias
 
 import click
 
+from pyminuteman._util.encodings import decode
 from pyminuteman.api.client import DaemonClient
 from pyminuteman.api.client_errors import DaemonError
 from pyminuteman.cli.daemon_api import socket_option
@@ -18,7 +19,6 @@ from pyminuteman.cli.exit_codes import Stopped
 from pyminuteman.cli.keys.holders import Holder, expected, holders
 from pyminuteman.cli.options import dry_run, examples, output
 from pyminuteman.cli.terminal import err, is_terminal, out
-from pyminuteman.encodings import decode
 from pyminuteman.errors import ConfigurationError
 from pyminuteman.membership.errors import KeyringError
 from pyminuteman.membership.security.key_file import (

@@ -20,6 +20,7 @@ from typing import Final, NamedTuple
 
 import click
 
+from pyminuteman._util.strings import counted
 from pyminuteman.api.client import DEFAULT_SOCKET, DaemonClient
 from pyminuteman.cli import completion, config_options, exit_codes
 from pyminuteman.cli.application import Application, pass_application
@@ -41,7 +42,6 @@ from pyminuteman.cli.terminal import err
 from pyminuteman.errors import MinutemanError
 from pyminuteman.membership.security.key_file import KeyEntry, format_key_file, load_key_entries
 from pyminuteman.membership.security.keys import Key
-from pyminuteman.strings import counted
 
 _MAX_PARALLEL: Final = 16
 _COMMAND_SECONDS: Final = 60.0

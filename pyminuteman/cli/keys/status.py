@@ -8,6 +8,7 @@ from pathlib import Path
 
 import click
 
+from pyminuteman._util.strings import counted
 from pyminuteman.api.client import DaemonClient
 from pyminuteman.api.client_errors import DaemonUnreachable
 from pyminuteman.cli.columns import aligned
@@ -15,7 +16,6 @@ from pyminuteman.cli.daemon_api import socket_option
 from pyminuteman.cli.keys.holders import Holder, expected, holders
 from pyminuteman.cli.options import output
 from pyminuteman.cli.terminal import err, out
-from pyminuteman.strings import counted
 
 
 @click.command("status")

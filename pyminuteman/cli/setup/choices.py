@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterable, Sequence
 from ipaddress import IPv4Network, ip_address
 from typing import Any, Final
 
-from pyminuteman.host.survey import HostAddress
+from pyminuteman.host.interfaces.survey import HostAddress
 from pyminuteman.vips.allocation import IPV6_RANGE
 
 VIP_RANGES: Final = tuple(map(IPv4Network, ("198.18.0.0/15", "10.198.0.0/15", "100.126.0.0/15", "172.30.0.0/15")))

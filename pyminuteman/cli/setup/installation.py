@@ -14,6 +14,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
+from pyminuteman._system.local_addresses import is_loopback
 from pyminuteman.addresses import WILDCARDS, Endpoint
 from pyminuteman.api.client import DaemonClient
 from pyminuteman.api.client_errors import DaemonError
@@ -24,14 +25,13 @@ from pyminuteman.cli.terminal import clean, out
 from pyminuteman.config.document import read_config
 from pyminuteman.config.settings import Configuration
 from pyminuteman.errors import ConfigurationError
+from pyminuteman.host.doctor.reach import check_dns_port, probe_tcp
 from pyminuteman.host.findings import Severity
-from pyminuteman.host.reach import check_dns_port, probe_tcp
-from pyminuteman.host.survey import global_addresses
+from pyminuteman.host.interfaces.survey import global_addresses
 from pyminuteman.membership.security.key_file import load_key_file, save_key_file
 from pyminuteman.membership.security.keys import Key
 from pyminuteman.node.token import Token, shared_settings
 from pyminuteman.plain.fields import Invalid, place_text
-from pyminuteman.routes import is_loopback
 from pyminuteman.vips.resolv_conf import read_resolv_conf
 
 _HOST_DNS: Final = "127.0.0.153"

@@ -11,12 +11,12 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from pyminuteman._system.whole_file import write_whole
 from pyminuteman.cli.exit_codes import Stopped
 from pyminuteman.host import tools
 from pyminuteman.host.errors import HostSetupError
 from pyminuteman.host.filter import firewall
 from pyminuteman.vips.check_files import SERVICE_USER
-from pyminuteman.whole_file import write_whole
 
 ENGINE_SOCKET: Final = Path("/var/run/docker.sock")
 DROP_INS: Final = Path("/etc/systemd/system/minuteman.service.d")

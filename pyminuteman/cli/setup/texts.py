@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 from pyminuteman.addresses import Endpoint
-from pyminuteman.cli.toml_writer import toml_value
+from pyminuteman.cli.kernel_table.toml_writer import toml_value
 from pyminuteman.sources.docker.labels import FRAMEWORK
 from pyminuteman.vips.allocation import DEFAULT_ZONE
 

@@ -12,6 +12,8 @@ from typing import Any, Final
 
 import click
 
+from pyminuteman._system.local_addresses import address_towards, is_own, outward_addresses
+from pyminuteman._util.encodings import decode
 from pyminuteman.addresses import GOSSIP_PORT, Endpoint, parse_endpoint
 from pyminuteman.cli import config_options
 from pyminuteman.cli.exit_codes import NeedsRoot, Stopped
@@ -21,13 +23,11 @@ from pyminuteman.cli.setup.installation import say
 from pyminuteman.cli.terminal import err, out
 from pyminuteman.cli.vips.options import AddressType
 from pyminuteman.config.settings import Configuration
-from pyminuteman.encodings import decode
 from pyminuteman.errors import ConfigurationError
-from pyminuteman.host.survey import global_addresses, routed_networks
+from pyminuteman.host.interfaces.survey import global_addresses, routed_networks
 from pyminuteman.membership.security.key_file import load_key_file
 from pyminuteman.membership.security.keys import Key
 from pyminuteman.node.token import Token, read_token
-from pyminuteman.routes import address_towards, is_own, outward_addresses
 
 _DEVICE: Final = "minuteman"
 _TOKEN_MAX_BYTES: Final = 1 << 20

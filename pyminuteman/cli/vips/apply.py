@@ -11,13 +11,15 @@ from typing import Final
 import click
 import trio
 
+from pyminuteman._system.local_addresses import outward_addresses
+from pyminuteman._util.strings import abbreviate
 from pyminuteman.cli import exit_codes, options
 from pyminuteman.cli.application import Application, pass_application
-from pyminuteman.cli.changes import Progress, apply_and_report, confirmed_scope, preview_plan, undesired_services
-from pyminuteman.cli.connections import wait_until_drained
 from pyminuteman.cli.ipvs import options as ipvs_options
+from pyminuteman.cli.kernel_table.changes import Progress, apply_and_report, confirmed_scope, preview_plan, undesired_services
+from pyminuteman.cli.kernel_table.connections import wait_until_drained
+from pyminuteman.cli.kernel_table.scopes import parse_scope
 from pyminuteman.cli.options import Seconds
-from pyminuteman.cli.scopes import parse_scope
 from pyminuteman.cli.terminal import err
 from pyminuteman.cli.vips import options as vips_options
 from pyminuteman.cli.vips.sources import SourceSet, everywhere_up, first_states
@@ -25,9 +27,7 @@ from pyminuteman.cli.vips.views import held_back, in_scope, remarks, without_eff
 from pyminuteman.health.options import SourceHealthConfig
 from pyminuteman.ipvs import ApplyReport, DrainPolicy, IPVSTable, Scope, Snapshot
 from pyminuteman.ipvs.shrinkage import shrinkage
-from pyminuteman.routes import outward_addresses
 from pyminuteman.sources.base import Source
-from pyminuteman.strings import abbreviate
 from pyminuteman.vips.desired import DesiredState, DesiredTable
 from pyminuteman.vips.health_check import HealthCheck
 

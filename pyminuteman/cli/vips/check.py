@@ -7,13 +7,13 @@ from typing import Any
 
 import click
 
+from pyminuteman._util.strings import counted
 from pyminuteman.api.client import DaemonClient
 from pyminuteman.cli import completion, exit_codes
 from pyminuteman.cli.backends import filter_backends
 from pyminuteman.cli.daemon_api import ask, socket_option
 from pyminuteman.cli.options import examples
 from pyminuteman.cli.terminal import clean, out
-from pyminuteman.strings import counted
 
 
 @click.command("check", epilog=examples("minuteman vips check tcp://198.18.0.1:80", "minuteman vips check web --at-least 2"))

@@ -8,9 +8,9 @@ from typing import Final
 
 import trio
 
+from pyminuteman._util.nurseries import bare_errors
 from pyminuteman.cli.terminal import err
 from pyminuteman.errors import MinutemanError
-from pyminuteman.nurseries import bare_errors
 from pyminuteman.sources.base import Source, SourceError, SourceProblem, SourceState
 from pyminuteman.sources.document import keep_last_good
 from pyminuteman.vips.claims import Claim

@@ -5,15 +5,15 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any
 
+from pyminuteman._util.strings import abbreviate
 from pyminuteman.addresses import format_endpoint
-from pyminuteman.cli.desired import to_plain
+from pyminuteman.cli.kernel_table.desired import to_plain
 from pyminuteman.controller.kernel.held_back import describe_loss
 from pyminuteman.ipvs import Destination, Scope, Service
 from pyminuteman.ipvs.shrinkage import Shrinkage
 from pyminuteman.plain.typed import SCHEDULERS
 from pyminuteman.sources.base import SourceProblem
 from pyminuteman.sources.document import plain_vip
-from pyminuteman.strings import abbreviate
 from pyminuteman.vips.desired import DesiredState
 from pyminuteman.vips.model import VIPKey, VIPName
 from pyminuteman.vips.policy import forbidden_kind

@@ -16,6 +16,9 @@ from typing import Final
 
 import trio
 
+from pyminuteman._util.nurseries import bare_errors
+from pyminuteman._util.pieces import at_once
+from pyminuteman._util.strings import counted
 from pyminuteman.cli import exit_codes
 from pyminuteman.cli.application import Application
 from pyminuteman.cli.terminal import clean, err, out
@@ -46,10 +49,7 @@ from pyminuteman.ipvs import (
     Scope,
     TableBackend,
 )
-from pyminuteman.nurseries import bare_errors
-from pyminuteman.pieces import at_once
 from pyminuteman.sources.backoff import Backoff
-from pyminuteman.strings import counted
 from pyminuteman.vips.desired import DesiredState, DesiredTable
 from pyminuteman.vips.model import BackendKey
 from pyminuteman.vips.policy import GUARDED_PORTS

@@ -18,6 +18,7 @@ from collections.abc import Mapping
 from math import inf
 from typing import Final, NamedTuple
 
+from pyminuteman._util.verdict import Verdict
 from pyminuteman.controller.backends.nudges import Nudges
 from pyminuteman.controller.backends.states import BackendStates
 from pyminuteman.health.results import Result
@@ -25,7 +26,6 @@ from pyminuteman.host.nfnetlink import Place
 from pyminuteman.host.second_chance.nudge import Nudge
 from pyminuteman.host.second_chance.packets import Attempt
 from pyminuteman.ipvs import ForwardingMethod, Protocol
-from pyminuteman.verdict import Verdict
 from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey
 from pyminuteman.vips.resolution import Resolution
 

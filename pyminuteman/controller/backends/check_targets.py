@@ -13,12 +13,12 @@ from dataclasses import replace
 from itertools import chain
 from typing import Final, NamedTuple
 
+from pyminuteman._util.pieces import Pieces
 from pyminuteman.controller.backends.verdicts import Pair
 from pyminuteman.health.monitor import Target
 from pyminuteman.health.options import SourceHealthConfig
 from pyminuteman.health.targets import suits, target_of
 from pyminuteman.ipvs import Protocol
-from pyminuteman.pieces import Pieces
 from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey
 
 _PIECE: Final = 256

@@ -10,9 +10,9 @@ from enum import IntEnum
 from math import inf
 from typing import NamedTuple
 
+from pyminuteman._util.verdict import Verdict
 from pyminuteman.controller.backends.probes import DEAD_SECONDS, HostProbes, Probes
 from pyminuteman.ipvs import Protocol
-from pyminuteman.verdict import Verdict
 from pyminuteman.vips.desired import DesiredTable
 from pyminuteman.vips.model import VIP, Backend, BackendKey
 from pyminuteman.vips.resolution import Reach

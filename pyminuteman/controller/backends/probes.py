@@ -23,9 +23,9 @@ from math import inf
 from random import Random
 from typing import Final, NamedTuple
 
+from pyminuteman._util.verdict import Verdict
 from pyminuteman.health.hysteresis import CheckPolicy
 from pyminuteman.health.results import Result
-from pyminuteman.verdict import Verdict
 from pyminuteman.vips.model import BackendKey
 
 DEAD_SECONDS: Final = 10.0

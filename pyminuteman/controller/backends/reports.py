@@ -21,11 +21,11 @@ from itertools import chain, groupby, islice
 from operator import attrgetter
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from pyminuteman._util.verdict import Verdict
 from pyminuteman.addresses import NodeId
 from pyminuteman.controller.backends.verdicts import REASON_MAX_BYTES, backend_in_key
 from pyminuteman.health.checks import HTTPCheck, TCPCheck
 from pyminuteman.health.monitor import Health, Target
-from pyminuteman.verdict import Verdict
 from pyminuteman.vips.desired import DesiredTable
 from pyminuteman.vips.model import BackendKey
 from pyminuteman.vips.resolution import BackendTarget

@@ -8,9 +8,9 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Mapping
 
+from pyminuteman._util.verdict import Verdict
 from pyminuteman.controller.backends.verdicts import Pair, VIPVerdict
 from pyminuteman.ipvs import Protocol
-from pyminuteman.verdict import Verdict
 from pyminuteman.vips.desired import DesiredTable
 
 

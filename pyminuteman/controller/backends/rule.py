@@ -7,9 +7,9 @@ A client's failing connection is no evidence. It only makes this host probe, so 
 
 from __future__ import annotations
 
+from pyminuteman._util.verdict import Verdict
 from pyminuteman.controller.backends.probes import BackendProbes
 from pyminuteman.health.results import Result
-from pyminuteman.verdict import Verdict
 from pyminuteman.vips.choice import Trouble
 
 

@@ -6,9 +6,9 @@ from collections.abc import Callable, Sequence
 from heapq import nsmallest
 from typing import Final
 
+from pyminuteman._util.verdict import Verdict
 from pyminuteman.controller.backends.probes import BackendProbes, Probes
 from pyminuteman.health.results import Result
-from pyminuteman.verdict import Verdict
 from pyminuteman.vips.model import Backend, BackendKey
 
 _FRESH_SECONDS: Final = 1.0

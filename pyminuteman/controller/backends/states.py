@@ -13,6 +13,7 @@ from heapq import nsmallest
 from math import inf
 from typing import Final
 
+from pyminuteman._util.verdict import Verdict
 from pyminuteman.controller.backends import roles, rule, siblings
 from pyminuteman.controller.backends.hosts import Gossip, HostNews, HostStates
 from pyminuteman.controller.backends.probes import DEAD_SECONDS, BackendProbes, Probes
@@ -20,7 +21,6 @@ from pyminuteman.controller.backends.verdicts import Pair, VIPVerdict
 from pyminuteman.health.monitor import Health
 from pyminuteman.health.results import Result
 from pyminuteman.ipvs import ForwardingMethod, Protocol
-from pyminuteman.verdict import Verdict
 from pyminuteman.vips.choice import Trouble
 from pyminuteman.vips.desired import DesiredTable
 from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey

@@ -16,6 +16,7 @@ from dataclasses import dataclass, field, replace
 from itertools import chain
 from typing import TYPE_CHECKING
 
+from pyminuteman._util.pieces import Pieces
 from pyminuteman.addresses import NodeId
 from pyminuteman.controller.backends import reports
 from pyminuteman.controller.backends.admission import Admission
@@ -27,7 +28,6 @@ from pyminuteman.health.checks import TCPCheck
 from pyminuteman.health.monitor import Health, Target
 from pyminuteman.health.options import SourceHealthConfig
 from pyminuteman.ipvs import Protocol, ServiceKey, Snapshot
-from pyminuteman.pieces import Pieces
 from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey
 from pyminuteman.vips.resolution import Adjustments, Reach, place_of_backend
 

@@ -19,10 +19,10 @@ from functools import lru_cache
 from hashlib import blake2b
 from typing import Final, NamedTuple
 
+from pyminuteman._util.strings import parse_digits
+from pyminuteman._util.verdict import Verdict
 from pyminuteman.addresses import NodeId
 from pyminuteman.health.monitor import Health
-from pyminuteman.strings import parse_digits
-from pyminuteman.verdict import Verdict
 from pyminuteman.vips.desired import DesiredTable
 from pyminuteman.vips.model import Backend, BackendKey, VIPKey
 

@@ -24,12 +24,12 @@ from typing import Any, Final, NamedTuple, TypeVar
 
 import msgpack
 
+from pyminuteman._util.packing import packb
+from pyminuteman._util.strings import parse_digits
 from pyminuteman.addresses import NodeId
 from pyminuteman.ipvs.destination import ForwardingMethod
 from pyminuteman.ipvs.service import Persistence, Protocol, ServiceFlags
 from pyminuteman.membership.records import MSGPACK_CAPS
-from pyminuteman.packing import packb
-from pyminuteman.strings import parse_digits
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.model import VIP, Backend, BackendKey, VIPKey, VIPName, VIPSettings
 from pyminuteman.vips.policy import place_of

@@ -17,13 +17,13 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
+from pyminuteman._util.verdict import Verdict
 from pyminuteman.addresses import NodeId
 from pyminuteman.controller.claims.entries import ClaimTable, encode, head_of
 from pyminuteman.controller.claims.reader import StoreReader
 from pyminuteman.kv.store import Changes
 from pyminuteman.membership.effects import MemberStatus
 from pyminuteman.membership.members import Member
-from pyminuteman.verdict import Verdict
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.model import VIP, VIPKey
 

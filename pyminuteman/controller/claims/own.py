@@ -13,11 +13,11 @@ from functools import partial
 from hashlib import blake2b
 from typing import Final, NamedTuple, Protocol, TypeAlias
 
+from pyminuteman._util.packing import packb
+from pyminuteman._util.pieces import Pieces
 from pyminuteman.addresses import NodeId
 from pyminuteman.controller.claims.entries import ClaimTable, backend_addresses, encode
 from pyminuteman.controller.options import Publish
-from pyminuteman.packing import packb
-from pyminuteman.pieces import Pieces
 from pyminuteman.sources.base import SourceState
 from pyminuteman.vips.claims import Claim, order_of_new_claim
 from pyminuteman.vips.model import VIP, Backend, VIPKey

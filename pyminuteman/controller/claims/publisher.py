@@ -16,12 +16,12 @@ from typing import Final
 
 import trio
 
+from pyminuteman._util.time_slice import TimeSlice
 from pyminuteman.controller.claims.entries import PREFIX, PREFIXES
 from pyminuteman.controller.claims.own import ClaimEntries
 from pyminuteman.controller.event_log import Emit
 from pyminuteman.kv.errors import InvalidKeyError, StoreError, StoreLimitError, TooManyKeys
 from pyminuteman.kv.store import Store
-from pyminuteman.time_slice import TimeSlice
 
 _RETRY_SECONDS: Final = 5.0
 _FULL_RETRY_SECONDS: Final = 60.0

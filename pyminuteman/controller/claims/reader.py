@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Protocol
 
+from pyminuteman._util.pieces import Pieces
 from pyminuteman.addresses import NodeId
 from pyminuteman.controller.claims.entries import PREFIXES, ClaimTable, changes
 from pyminuteman.kv.operations import SharedKey, SharedValue
 from pyminuteman.kv.store import Changes, Entry
-from pyminuteman.pieces import Pieces
 
 
 class StoreReader(Protocol):

@@ -10,9 +10,9 @@ from collections.abc import Mapping
 from types import MappingProxyType
 from typing import Final, NamedTuple
 
+from pyminuteman._util.strings import parse_digits
 from pyminuteman.addresses import NodeId
 from pyminuteman.ipvs import ServiceKey
-from pyminuteman.strings import parse_digits
 from pyminuteman.vips.desired import DesiredState
 from pyminuteman.vips.model import VIPKey
 

@@ -17,12 +17,12 @@ from pathlib import Path
 from struct import error as StructError  # noqa: N812 - it is a class
 from typing import Any, Final
 
+from pyminuteman._system.whole_file import set_aside, write_whole
 from pyminuteman.controller.kernel.intentions import Author
 from pyminuteman.errors import MinutemanError
 from pyminuteman.host.boot import boot_id as boot_id
 from pyminuteman.ipvs import Protocol, ServiceKey
 from pyminuteman.vips.desired import NameRecord
-from pyminuteman.whole_file import set_aside, write_whole
 
 _VERSION: Final = 1
 _MAX_BYTES: Final = 64 << 20

@@ -22,6 +22,7 @@ from typing import Final, Protocol
 
 import trio
 
+from pyminuteman._util.strings import abbreviate
 from pyminuteman.controller.event_log import Emit
 from pyminuteman.controller.kernel.reconciler import Reconciler
 from pyminuteman.errors import MinutemanError
@@ -32,7 +33,6 @@ from pyminuteman.host.setup import HostSetup
 from pyminuteman.sources.backoff import Backoff
 from pyminuteman.sources.base import SourceError
 from pyminuteman.sources.inotify import DirectoryWatch
-from pyminuteman.strings import abbreviate
 
 _SCAN_SECONDS: Final = 5.0
 _RESCAN_SECONDS: Final = 1.0

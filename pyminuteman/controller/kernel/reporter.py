@@ -11,12 +11,12 @@ from collections.abc import Callable, Mapping
 from dataclasses import replace
 from typing import Any
 
+from pyminuteman._util.strings import abbreviate
 from pyminuteman.controller.kernel.held_back import Losses, describe_loss
 from pyminuteman.controller.kernel.ledger import LedgerError
 from pyminuteman.controller.kernel.status import KernelStatus
 from pyminuteman.controller.kernel.sync import SyncResult
 from pyminuteman.ipvs import ApplyError, IPVSError, NotConverged, ServiceKey
-from pyminuteman.strings import abbreviate
 
 
 class StatusReporter:

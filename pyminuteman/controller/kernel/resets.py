@@ -15,13 +15,13 @@ from typing import Final
 
 import trio
 
+from pyminuteman._util.nurseries import open_background
 from pyminuteman.addresses import format_endpoint
 from pyminuteman.host.errors import HostSetupError
 from pyminuteman.host.filter.sets import RESET_MARK
 from pyminuteman.host.namespaces import in_namespace
 from pyminuteman.ipvs import ServiceKey
 from pyminuteman.ipvs.connections import Connection
-from pyminuteman.nurseries import open_background
 
 _TCP_REPAIR: Final = 19
 _FIRST_PAUSE_SECONDS: Final = 0.05

@@ -6,13 +6,13 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
+from pyminuteman._util.strings import abbreviate
 from pyminuteman.host.errors import HostSetupError
 from pyminuteman.host.filter.firewall import EngineName, VIPFirewall, choose
 from pyminuteman.host.filter.sets import NOTHING, Listed, Parts, Port
 from pyminuteman.host.findings import Finding, Severity
 from pyminuteman.host.journal import Journal, namespace_id
 from pyminuteman.ipvs import ForwardingMethod, IPVSError, IPVSTable, IPVSUnavailableError, Scope, Snapshot
-from pyminuteman.strings import abbreviate
 
 _WHY: Final = {
     "masquerade": "without masquerading, backends answer clients directly from their own address, and connections time out",

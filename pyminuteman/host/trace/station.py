@@ -9,7 +9,7 @@ from shlex import quote
 from typing import TypeVar
 
 from pyminuteman.host.announcements import DEVICE
-from pyminuteman.host.links import Announce, Link, Links
+from pyminuteman.host.interfaces.links import Announce, Link, Links
 from pyminuteman.host.namespaces import in_namespace
 from pyminuteman.host.sysctls import read_sysctl
 from pyminuteman.host.trace import kernel, rules

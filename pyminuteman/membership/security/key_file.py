@@ -20,10 +20,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from pyminuteman.encodings import decode
+from pyminuteman._system.whole_file import write_whole
+from pyminuteman._util.encodings import decode
 from pyminuteman.membership.errors import KeyringError
 from pyminuteman.membership.security.keys import Key
-from pyminuteman.whole_file import write_whole
 
 _SIZE_MAX: Final = 64 * 1024
 _EDIT_TRIES: Final = 250  # five seconds

@@ -15,7 +15,7 @@ from contextlib import contextmanager
 from functools import partial
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Protocol, TypeAlias
 
-from pyminuteman.arguments import check_kind
+from pyminuteman._util.arguments import check_kind
 from pyminuteman.errors import ConfigurationError
 from pyminuteman.membership.errors import KeyringError
 from pyminuteman.membership.security.key_file import load_key_file as load_key_file

@@ -12,10 +12,10 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
+from pyminuteman._util.strings import parse_digits
 from pyminuteman.addresses import PORT_MAX, HostPort, parse_address
 from pyminuteman.sources.base import SourceError, SourceProblem
 from pyminuteman.sources.tags import own_tags
-from pyminuteman.strings import parse_digits
 from pyminuteman.vips.model import WEIGHT_MAX
 
 _INDEX_MAX: Final = 2**64 - 1

@@ -19,6 +19,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import replace
 from typing import Final
 
+from pyminuteman._util.verdict import Verdict
 from pyminuteman.sources.base import SourceError, SourceProblem, SourceState
 from pyminuteman.sources.consul.answers import Instance
 from pyminuteman.sources.consul.answers import next_index as next_index
@@ -40,7 +41,6 @@ from pyminuteman.sources.tags import (
     wrong_settings,
 )
 from pyminuteman.sources.tags import is_claimed as is_claimed
-from pyminuteman.verdict import Verdict
 from pyminuteman.vips.health_check import without_secrets
 from pyminuteman.vips.model import VIP, InvalidVIPError, VIPKey
 

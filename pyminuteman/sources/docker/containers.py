@@ -24,13 +24,13 @@ from ipaddress import IPv4Network, IPv6Network, ip_network
 from math import inf
 from typing import Any, Final, NamedTuple
 
+from pyminuteman._util.verdict import Verdict
 from pyminuteman.ipvs.service import Protocol
 from pyminuteman.plain import typed
 from pyminuteman.plain.ipvs_words import PROTOCOLS
 from pyminuteman.sources.base import SourceError
 from pyminuteman.sources.docker.labels import has_claims
 from pyminuteman.sources.lenient_json import address, labels, number, port, rows, table, text
-from pyminuteman.verdict import Verdict
 
 Version = tuple[int, int]
 OLDEST: Final[Version] = (1, 24)

@@ -26,11 +26,11 @@ from urllib.parse import quote, urlsplit
 
 import trio
 
+from pyminuteman._system.local_addresses import is_loopback, outward_addresses
 from pyminuteman.addresses import WILDCARDS
 from pyminuteman.errors import MinutemanError
 from pyminuteman.etcd.messages import LineSplitter
 from pyminuteman.http_client import HttpClient, HttpError, HttpOptions, HttpResponse, without_secrets
-from pyminuteman.routes import is_loopback, outward_addresses
 from pyminuteman.sources.address_cache import HostAddresses
 from pyminuteman.sources.backoff import Backoff
 from pyminuteman.sources.base import (

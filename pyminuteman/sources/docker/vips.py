@@ -18,12 +18,12 @@ from dataclasses import dataclass, field, replace
 from ipaddress import IPv4Network, IPv6Network, ip_address
 from typing import Final
 
+from pyminuteman._system.local_addresses import is_loopback
 from pyminuteman.addresses import WILDCARDS, format_endpoint
 from pyminuteman.ipvs.service import Protocol
 from pyminuteman.plain import typed
 from pyminuteman.plain.fields import short
 from pyminuteman.plain.ipvs_words import PROTOCOLS
-from pyminuteman.routes import is_loopback
 from pyminuteman.sources.base import SourceError, SourceProblem, SourceState
 from pyminuteman.sources.docker.containers import Binding, Container, Phase, PortKey
 from pyminuteman.sources.docker.labels import LabelGroup, Listen, read_labels, shown

@@ -19,10 +19,10 @@ from typing import Final, Generic, NoReturn, TypeVar
 
 import trio
 
+from pyminuteman._util.nurseries import open_background
 from pyminuteman.errors import MinutemanError
 from pyminuteman.etcd.messages import LineSplitter
 from pyminuteman.http_client import HttpClient, HttpError
-from pyminuteman.nurseries import open_background
 from pyminuteman.sources.backoff import Backoff
 from pyminuteman.sources.base import SourceError, SourceStatus, retry_after
 from pyminuteman.sources.kubernetes.access import Access, connected

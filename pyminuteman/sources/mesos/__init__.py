@@ -2,7 +2,7 @@
 
 from typing import TYPE_CHECKING
 
-from pyminuteman.lazy import lazy_exports
+from pyminuteman._util.lazy import lazy_exports
 
 if TYPE_CHECKING:
     from pyminuteman.sources.mesos.source import MesosMode as MesosMode

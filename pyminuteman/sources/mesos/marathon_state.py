@@ -19,6 +19,7 @@ from datetime import UTC, datetime
 from math import inf
 from typing import Any, Final
 
+from pyminuteman._util.verdict import Verdict
 from pyminuteman.ipvs.service import Protocol
 from pyminuteman.sources.base import SourceError
 from pyminuteman.sources.labels import LabelPlace, LabelReader, lost
@@ -37,7 +38,6 @@ from pyminuteman.sources.mesos.tasks import (
     runtime_of,
     task_phase,
 )
-from pyminuteman.verdict import Verdict
 from pyminuteman.vips.labels import InvalidLabelError, LabelProblem, LabelVIP, TaskVIP, parse_protocol
 
 _PORTS_MAX: Final = 1000

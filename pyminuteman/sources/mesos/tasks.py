@@ -14,13 +14,13 @@ from enum import Enum
 from math import inf
 from typing import Any, Final, NamedTuple
 
+from pyminuteman._util.strings import parse_digits
+from pyminuteman._util.verdict import Verdict
 from pyminuteman.ipvs.service import Protocol
 from pyminuteman.sources.labels import LabelPlace, LabelReader, lost
 from pyminuteman.sources.lenient_json import identity, labels, number, port, rows, table, text
 from pyminuteman.sources.mesos.status import PortMapping, TaskStatus, port_mappings
 from pyminuteman.sources.mesos.status import newest_status as newest_status
-from pyminuteman.strings import parse_digits
-from pyminuteman.verdict import Verdict
 from pyminuteman.vips.labels import (
     InvalidLabelError,
     LabelProblem,

@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterable, Mapping
 from random import Random
 from typing import Final
 
+from pyminuteman._util.pieces import at_once
 from pyminuteman.addresses import NodeId
 from pyminuteman.controller.backends import reports, verdicts
 from pyminuteman.controller.backends.check_targets import ListedVIPs
@@ -35,7 +36,6 @@ from pyminuteman.kv.store import Changes, Entry, StoreLimits
 from pyminuteman.membership.config import MembershipConfig
 from pyminuteman.membership.effects import Effect, Notify, Received
 from pyminuteman.membership.records import Record
-from pyminuteman.pieces import at_once
 from pyminuteman.sources.base import SourceState
 from pyminuteman.testing.simulation.checking import Checks, Prober
 from pyminuteman.testing.simulation.machines import Machine, Machines

@@ -10,12 +10,12 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final, cast
 
+from pyminuteman._util.packing import packb
 from pyminuteman.addresses import Endpoint
 from pyminuteman.membership.codec import PROTOCOL_VERSIONS, agree, pack, unpack
 from pyminuteman.membership.config import MembershipConfig
 from pyminuteman.membership.effects import MemberUp, MemberUpdated, Notification, Received, Send
 from pyminuteman.membership.messages import Message, Multicast, Peer, Records
-from pyminuteman.packing import packb
 from pyminuteman.testing.simulation.process import Parcel, Process
 
 SEALING_BYTES: Final = 41

@@ -1,0 +1,1 @@
+"""Private helpers that know nothing of load balancing: text, encodings, imports and work with event loops."""

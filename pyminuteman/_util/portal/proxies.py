@@ -1,0 +1,202 @@
+"""Stand-ins for objects that live in a :class:`~pyminuteman._util.portal.loop.LoopThread`, with the same attributes and methods.
+
+Every access runs in the loop's thread. An async method gives a coroutine of asyncio, or blocks. A method that returns an
+async iterator gives a :class:`Stream`.
+"""
+
+from __future__ import annotations
+
+import inspect
+from collections import deque
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, ValuesView
+from contextlib import contextmanager
+from functools import partial, wraps
+from typing import TYPE_CHECKING, Any, Concatenate, Final, Generic, ParamSpec, Self, TypeVar
+
+import trio
+
+from pyminuteman._util.portal.loop import LoopEnded, LoopThread
+
+T = TypeVar("T")
+P = ParamSpec("P")
+
+
+class Caller:
+    """Runs async functions in a loop's thread for a caller that blocks, or for one on asyncio.
+
+    ``closed`` makes the error for calls that come too late.
+    """
+
+    def __init__(self, loop: LoopThread, closed: Callable[[], Exception], *, blocks: bool) -> None:
+        self.loop: Final = loop
+        self.blocks: Final = blocks
+        self._closed = closed
+
+    def block(self, function: Callable[[], Awaitable[T]]) -> T:
+        future = self.loop.submit(function)
+        try:
+            return future.result()
+        finally:
+            future.cancel()  # after Ctrl-C
+
+    async def wait(self, function: Callable[[], Awaitable[T]]) -> T:
+        import asyncio  # noqa: PLC0415 - slow to import, and already there if this is called
+
+        return await asyncio.wrap_future(self.loop.submit(function))
+
+    @contextmanager
+    def explaining(self, closed: Callable[[], Exception] | None = None) -> Iterator[None]:
+        """Replace :class:`LoopEnded` with the error that users know."""
+        try:
+            yield
+        except LoopEnded:
+            error = (closed or self._closed)()
+            raise error from (self.loop.ended.result() if self.loop.ended.done() else None)
+
+
+class Proxy:
+    """A stand-in for ``target``. Any thread may use it."""
+
+    _target: Any
+    _caller: Caller
+
+    def __init__(self, target: object, caller: Caller) -> None:
+        vars(self).update(_target=target, _caller=caller)
+
+    def __dir__(self) -> list[str]:
+        return dir(self._target)
+
+    if not TYPE_CHECKING:  # a type checker would accept any name
+
+        def __getattr__(self, name: str) -> Any:
+            if name.startswith("_"):  # copy and pickle ask for such names before there is a target
+                raise AttributeError(name)
+            if inspect.isfunction(getattr(type(self._target), name, None)):
+                return self._method(getattr(self._target, name))
+            return self._caller.loop.call(partial(getattr, self._target, name))
+
+        def __setattr__(self, name: str, value: object) -> None:
+            self._caller.loop.call(partial(setattr, self._target, name, value))
+
+    def _method(self, method: Callable[..., Any]) -> Callable[..., Any]:
+        caller = self._caller
+
+        def bound(arguments: tuple[Any, ...], keywords: dict[str, Any]) -> Callable[[], Any]:
+            return partial(method, *map(_copied, arguments), **{name: _copied(value) for name, value in keywords.items()})
+
+        def call(*arguments: Any, **keywords: Any) -> Any:
+            result = caller.loop.call(bound(arguments, keywords))
+            return Stream(result, caller) if isinstance(result, AsyncIterator) else result
+
+        def block(*arguments: Any, **keywords: Any) -> Any:
+            with caller.explaining():
+                return caller.block(bound(arguments, keywords))
+
+        async def wait(*arguments: Any, **keywords: Any) -> Any:
+            with caller.explaining():
+                return await caller.wait(bound(arguments, keywords))
+
+        chosen = call if not inspect.iscoroutinefunction(method) else block if caller.blocks else wait
+        return wraps(method)(chosen)
+
+
+def _copied(value: object) -> object:
+    """Read a collection in the caller's thread, where other tasks may change it while the call is under way."""
+    return tuple(value) if isinstance(value, list | Iterator | ValuesView) else value
+
+
+class Stream(Proxy, Generic[T]):
+    """A subscription. Read it with ``for`` or ``async for``; a ``with`` block closes it. It ends with its node.
+
+    A read that is cancelled loses nothing: the loop puts each item into ``_unread``, and the caller takes it from there.
+    """
+
+    _unread: deque[T]
+    _turn: trio.Lock
+
+    def __init__(self, target: AsyncIterator[T], caller: Caller) -> None:
+        super().__init__(target, caller)
+        vars(self).update(_unread=deque(), _turn=trio.Lock())
+
+    async def _fetch(self) -> None:
+        async with self._turn:
+            if not self._unread:
+                self._unread.append(await anext(self._target))
+
+    def _take(self) -> list[T]:
+        try:
+            return [self._unread.popleft()]
+        except IndexError:
+            return []
+
+    def _block(self, end: type[Exception]) -> T:
+        while not (taken := self._take()):
+            try:
+                with self._caller.explaining(StopAsyncIteration):
+                    self._caller.block(self._fetch)
+            except StopAsyncIteration:
+                raise end from None
+        return taken[0]
+
+    async def _wait(self, end: type[Exception]) -> T:
+        while not (taken := self._take()):
+            try:
+                with self._caller.explaining(StopAsyncIteration):
+                    await self._caller.wait(self._fetch)
+            except StopAsyncIteration:
+                raise end from None
+        return taken[0]
+
+    def __iter__(self) -> Self:
+        return self
+
+    def __next__(self) -> T:
+        return self._block(StopIteration)
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> T:
+        return await self._wait(StopAsyncIteration)
+
+    def receive(self) -> T:
+        """Wait for the next item. Under asyncio, await the result."""
+        return self._block(trio.EndOfChannel) if self._caller.blocks else self._wait(trio.EndOfChannel)  # type: ignore[return-value]
+
+    def receive_nowait(self) -> T:
+        """Return the next item, or raise ``trio.WouldBlock``."""
+        return self._caller.loop.call(lambda: (self._take() or [self._target.receive_nowait()])[0])
+
+    def __len__(self) -> int:
+        return self._caller.loop.call(lambda: len(self._unread) + len(self._target))
+
+    def close(self) -> None:
+        """Unsubscribe."""
+        self._caller.loop.call(self._target.close)
+        self._unread.clear()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        self.close()
+
+
+# These give type checkers the methods of a blocking proxy. They are never called.
+
+if TYPE_CHECKING:
+
+    def blocking(_method: Callable[Concatenate[Any, P], Awaitable[T]]) -> Callable[Concatenate[Any, P], T]:
+        """The type of an async method without ``await``."""
+
+    def streaming(_method: Callable[Concatenate[Any, P], AsyncIterator[T]]) -> Callable[Concatenate[Any, P], Stream[T]]:
+        """The type of a method that subscribes."""
+
+    def same(_method: Callable[Concatenate[Any, P], T]) -> Callable[Concatenate[Any, P], T]:
+        """The type of a method that does not wait."""

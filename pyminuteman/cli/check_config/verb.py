@@ -1,0 +1,44 @@
+"""``minuteman check-config``: checks the daemon's configuration."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+
+import click
+
+from pyminuteman._util.strings import counted
+from pyminuteman.cli import exit_codes
+from pyminuteman.cli.check_config.foresight import host_remarks
+from pyminuteman.cli.config_options import config_file, load, settings
+from pyminuteman.cli.options import examples, output
+from pyminuteman.cli.terminal import clean, err, out
+from pyminuteman.config.description import describe
+from pyminuteman.config.load import all_remarks
+
+
+@click.command("check-config", epilog=examples("minuteman check-config --config new.toml"))
+@config_file
+@settings
+@output("text", "json")
+def check_config_command(path: Path, overrides: dict[str, str], form: str) -> int:
+    """Check the daemon's configuration.
+
+    The command also warns about anything that would not work on this host now, such as a VIP in a file that the policy refuses.
+    It contacts no server. Files that contain secrets must not be readable by other users.
+
+    With -o json, it prints the whole configuration, including defaults and without secrets.
+    """
+    config = load(path, overrides)
+    remarks = (*all_remarks(config), *host_remarks(config))
+    if form == "json":
+        plain = {"version": 1, "config": describe(config), "remarks": [remark._asdict() for remark in remarks]}
+        out(json.dumps(plain, indent=2))
+        return exit_codes.OK
+    err(f"{path}: {remark}" for remark in remarks)
+    sources = ", ".join(source.name for source in config.sources) or "none"
+    verdict = f"valid, with {counted(len(remarks), 'warning')}" if remarks else "all is well"
+    out(
+        f"{clean(str(path))}: {verdict} (node {clean(config.node.name) or 'named as the host'} at {config.node.bind}; sources: {sources})"
+    )
+    return exit_codes.OK

@@ -1,0 +1,1 @@
+"""``minuteman doctor``: the verb, and the options that it takes from the daemon's configuration."""

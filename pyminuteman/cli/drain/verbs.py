@@ -1,0 +1,259 @@
+"""``minuteman drain``, ``undrain`` and ``weight``: operator overrides that apply on all nodes."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, Final
+
+import click
+
+from pyminuteman._util.strings import counted
+from pyminuteman.addresses import format_endpoint, parse_endpoint
+from pyminuteman.api.client import DaemonClient
+from pyminuteman.cli import completion, exit_codes
+from pyminuteman.cli.application import Application, pass_application
+from pyminuteman.cli.backends import names_of, normalize_vip, state_word
+from pyminuteman.cli.daemon_api import ask, socket_option
+from pyminuteman.cli.drain.list import list_command
+from pyminuteman.cli.drain.waiting import run_and_undrain, wait_until_unused
+from pyminuteman.cli.exit_codes import Stopped
+from pyminuteman.cli.groups import TargetGroup
+from pyminuteman.cli.options import Number, Seconds, Verb, dry_run, examples, output, yes
+from pyminuteman.cli.terminal import clean, err, out
+
+_WEIGHT_MAX: Final = 65535
+
+
+@dataclass(frozen=True, slots=True)
+class _Change:
+    """A change request, its description, and the affected (VIP, backend) rows of ``/v1/backends``."""
+
+    route: str
+    body: dict[str, Any]
+    description: str
+    backends: Sequence[tuple[dict[str, Any], dict[str, Any]]]
+
+
+def _backend(_context: click.Context, _parameter: click.Parameter, text: str) -> str:
+    try:
+        address, port = parse_endpoint(text)
+        if not port:
+            raise ValueError(f"{text!r} has no port; write it as 10.0.0.5:8080 or [fd00::5]:8080")
+    except ValueError as error:
+        raise click.BadParameter(str(error)) from error
+    return format_endpoint(address, port)
+
+
+_reason = click.option("--reason", default="", metavar="TEXT", help="A note that says why. Every node shows it.")
+_vip = click.option(
+    "--vip",
+    metavar="VIP",
+    shell_complete=completion.vip,
+    callback=lambda _context, _parameter, text: None if text is None else normalize_vip(text),
+    help="Apply this only to one VIP, such as tcp://198.18.0.1:80.",
+)
+_wait = click.option(
+    "--wait",
+    type=Seconds(0),
+    metavar="SECONDS",
+    help="Wait up to this long until no node has connections to it. The exit code is 5 if the time runs out.",
+)
+_backend_argument = click.argument("backend", metavar="ADDRESS:PORT", callback=_backend, shell_complete=completion.backend)
+_node = click.argument("node", metavar="NAME|ID", shell_complete=completion.node)
+
+
+def _common(verb: Verb) -> Callable[..., int]:
+    command: Callable[..., int] = verb
+    for option in (pass_application, output("table", "json"), socket_option, yes, dry_run, _reason):
+        command = option(command)
+    return command
+
+
+@click.group("drain", cls=TargetGroup, default_verb="list")
+def drain_command() -> None:
+    """Stop all nodes from sending new connections to one backend, or to all backends of a node.
+
+    The drain lasts until you run 'minuteman undrain'. Open connections continue for as long as their VIP allows. Without a
+    subcommand, this lists the drains and their remaining connections.
+    """
+
+
+drain_command.add_command(list_command)
+
+
+@click.group("undrain", cls=TargetGroup)
+def undrain_command() -> None:
+    """Undo the drain of a node or of a backend."""
+
+
+@drain_command.command("node", epilog=examples("minuteman drain node web2 --reason 'new kernel' --wait 5m"))
+@_node
+@_wait
+@_common
+def drain_node_command(application: Application, *, node: str, reason: str, **extra: Any) -> int:
+    """Drain all backends of a node. The command lists them and asks first."""
+    body = {"node": node, "reason": reason}
+    return _submit(application, lambda client: _node_change(client, "/v1/drain", body), removes_traffic=True, **extra)
+
+
+@undrain_command.command("node")
+@_node
+@_common
+def undrain_node_command(application: Application, *, node: str, reason: str, **extra: Any) -> int:
+    """Undo the drain of a node. Backends that were drained individually stay drained."""
+    body = {"node": node, "reason": reason}
+    return _submit(application, lambda client: _node_change(client, "/v1/undrain", body), removes_traffic=False, **extra)
+
+
+@drain_command.command("backend", epilog=examples("minuteman drain backend 10.0.0.5:32774 --wait 60s -- docker stop web"))
+@_backend_argument
+@click.argument("command", nargs=-1, type=click.UNPROCESSED, metavar="[-- COMMAND...]")
+@_vip
+@_wait
+@_common
+def drain_backend_command(application: Application, *, backend: str, vip: str | None, reason: str, **extra: Any) -> int:
+    """Drain one backend. The command asks first if it is the last backend of a VIP.
+
+    With --wait and a COMMAND, it waits until no node has connections to the backend, runs COMMAND, and then undoes the drain.
+    """
+    if extra["command"] and extra["wait"] is None:
+        raise click.UsageError("a COMMAND requires --wait")
+    body = {"backend": backend, "vip": vip, "reason": reason}
+    return _submit(
+        application, lambda client: _backend_change(client, "/v1/drain", body, "drain"), removes_traffic=True, **extra
+    )
+
+
+@undrain_command.command("backend")
+@_backend_argument
+@_vip
+@_common
+def undrain_backend_command(application: Application, *, backend: str, vip: str | None, reason: str, **extra: Any) -> int:
+    """Undo the drain of one backend. If you drained it with --vip, give the same --vip here."""
+    body = {"backend": backend, "vip": vip, "reason": reason}
+    return _submit(
+        application, lambda client: _backend_change(client, "/v1/undrain", body, "undrain"), removes_traffic=False, **extra
+    )
+
+
+@click.command("weight", epilog=examples("minuteman weight 10.0.0.5:8080 5", "minuteman weight 10.0.0.5:8080 --clear"))
+@_backend_argument
+@click.argument("weight", required=False, type=Number(0, _WEIGHT_MAX))
+@click.option("--clear", is_flag=True, help="Remove the override, and use the weight from the backend's source again.")
+@_vip
+@_common
+def weight_command(
+    application: Application, *, backend: str, weight: int | None, clear: bool, vip: str | None, reason: str, **extra: Any
+) -> int:
+    """Override the weight of a backend on all nodes.
+
+    The new weight replaces the one from the backend's source until you run this command with --clear. The command asks before
+    it gives weight 0 to the last backend of a VIP.
+    """
+    if (weight is None) != clear:
+        raise click.UsageError("give either a weight or --clear")
+    body = {"backend": backend, "vip": vip, "weight": weight, "reason": reason}
+    verb = "restore the source's weight for" if clear else f"give weight {weight} to"
+    return _submit(
+        application, lambda client: _backend_change(client, "/v1/weight", body, verb), removes_traffic=weight == 0, **extra
+    )
+
+
+def _node_change(client: DaemonClient, route: str, body: dict[str, Any]) -> _Change:
+    """Resolve a node as the daemon does, ids first. Undrain passes unknown nodes on: a forgotten node may still be drained."""
+    name = body["node"]
+
+    def members(answer: Any) -> list[tuple[str, str, str]]:
+        return [(member["id"], member["label"], member["name"]) for member in answer["members"]]
+
+    def backends(answer: Any) -> list[tuple[dict[str, Any], dict[str, Any]]]:
+        return [(vip, row) for vip in answer["vips"] for row in vip["backends"]]
+
+    _, known = ask(client, "/v1/members", members)
+    chosen = [member for member in known if member[0] == name.lower()] or [member for member in known if name in member[1:]]
+    if len(chosen) > 1:
+        raise Stopped(f"{len(chosen)} nodes are called {name}: use its id: {', '.join(member for member, *_ in chosen)}")
+    if not chosen and route == "/v1/drain":
+        raise Stopped(f"there is no node {name}; see 'minuteman members list'")
+    node, label = chosen[0][:2] if chosen else (name, name)
+    _, rows = ask(client, "/v1/backends", backends)
+    affected = [(vip, row) for vip, row in rows if row["node"] == label]
+    description = f"{'drain' if route == '/v1/drain' else 'undrain'} node {label} with {counted(len(affected), 'backend')}"
+    return _Change(route, body | {"node": node}, description, affected)
+
+
+def _backend_change(client: DaemonClient, route: str, body: dict[str, Any], verb: str) -> _Change:
+    def affected(answer: Any) -> list[tuple[dict[str, Any], dict[str, Any]]]:
+        return [
+            (vip, row)
+            for vip in answer["vips"]
+            for row in vip["backends"]
+            if format_endpoint(row["address"], row["port"]) == body["backend"]
+            and (body["vip"] is None or body["vip"] in names_of(vip))
+        ]
+
+    _, rows = ask(client, "/v1/backends", affected)
+    where = "" if body["vip"] is None else f" behind {body['vip']}"
+    # An override can outlive its backend, so leave it to the daemon to validate a removal.
+    if not rows and (route == "/v1/drain" or (route == "/v1/weight" and body["weight"] is not None)):
+        raise Stopped(f"there is no backend {body['backend']}{where}; see 'minuteman backends'")
+    if body["vip"] is not None and rows:
+        body = body | {"vip": rows[0][0]["vip"]}
+    return _Change(route, body, f"{verb} backend {body['backend']}{where}", rows)
+
+
+def _lines(change: _Change) -> list[str]:
+    """A line per affected backend, flagged if its VIP would have no other that takes connections."""
+    concerned = {(vip["vip"], row["address"], row["port"]) for vip, row in change.backends}
+    lines = []
+    for vip, row in change.backends:
+        others = [
+            other
+            for other in vip["backends"]
+            if other["state"] == "in" and (vip["vip"], other["address"], other["port"]) not in concerned
+        ]
+        last = "" if others or row["state"] != "in" else _LAST
+        lines.append(f"{vip['vip']} -> {format_endpoint(row['address'], row['port'])} ({state_word(row)}){last}")
+    return lines
+
+
+_LAST: Final = ": no other backend takes connections"
+
+
+def _submit(
+    application: Application,
+    find: Callable[[DaemonClient], _Change],
+    *,
+    removes_traffic: bool,
+    dry_run: bool,
+    yes: bool,
+    path: Path,
+    form: str,
+    wait: float | None = None,
+    command: Sequence[str] = (),
+) -> int:
+    with DaemonClient(path) as client:
+        change = find(client)
+        lines = _lines(change) if removes_traffic else []
+        to_confirm = lines if "node" in change.body else [line for line in lines if line.endswith(_LAST)]
+        if not dry_run:
+            application.confirm(to_confirm, change.description, yes=yes or not removes_traffic)
+            client.post(change.route, change.body)
+        _show(change, lines, as_json=form == "json", dry_run=dry_run)
+        if dry_run or wait is None:
+            return exit_codes.OK
+        code = wait_until_unused(application, client, change.body, wait)
+        return run_and_undrain(application, client, change.body, command) if command and code == exit_codes.OK else code
+
+
+def _show(change: _Change, lines: Sequence[str], *, as_json: bool, dry_run: bool) -> None:
+    if as_json:
+        affected = [{"vip": vip["vip"], "address": row["address"], "port": row["port"]} for vip, row in change.backends]
+        out(json.dumps({"version": 1, "done": not dry_run, "request": change.body, "backends": affected}, indent=2))
+        return
+    out(f"{'would ' if dry_run else 'done: '}{clean(change.description)}")
+    if dry_run:
+        err([f"  {line}" for line in lines])

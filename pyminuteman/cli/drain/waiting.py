@@ -1,0 +1,79 @@
+"""Waiting for a drain to finish on all nodes, and running a command afterwards."""
+
+from __future__ import annotations
+
+import subprocess
+from collections.abc import Mapping, Sequence
+from typing import Any, Final, NamedTuple
+
+from pyminuteman._util.strings import abbreviate
+from pyminuteman.api.client import DaemonClient
+from pyminuteman.cli import exit_codes
+from pyminuteman.cli.application import Application
+from pyminuteman.cli.daemon_api import ask
+from pyminuteman.cli.exit_codes import Stopped
+from pyminuteman.cli.terminal import clean, err, status_line
+
+_POLL_SECONDS: Final = 0.5
+_PROPAGATION_SECONDS: Final = 1.0
+"""Pause between the command and the undrain, for all nodes to learn the backend's new state."""
+_MAX_NAMES: Final = 10
+
+
+class PendingNodes(NamedTuple):
+    """The nodes that still have connections, and those that have not reported."""
+
+    connected: Sequence[str]
+    unknown: Sequence[str]
+
+    def __str__(self) -> str:
+        parts = [f"connections at {abbreviate(self.connected, _MAX_NAMES)}"] if self.connected else []
+        parts += [f"no report from {abbreviate(self.unknown, _MAX_NAMES)}"] if self.unknown else []
+        return "; ".join(parts)
+
+
+def wait_until_unused(application: Application, client: DaemonClient, drain: Mapping[str, Any], seconds: float) -> int:
+    """Wait up to ``seconds`` until no node has connections to the target of the request ``drain``; return the exit code.
+
+    Raises:
+        Stopped: The drain was undone meanwhile.
+    """
+    target = {name: drain.get(name) for name in ("node", "backend", "vip")}
+
+    def view(answer: Any) -> PendingNodes | None:
+        matches = (row for row in answer["drains"] if {name: row[name] for name in target} == target)
+        return next((PendingNodes(row["connected"], row["unknown"]) for row in matches), None)
+
+    end, before, seen = application.clock() + seconds, "", False
+    with status_line() as update:
+        while True:
+            _, left = ask(client, "/v1/drains", view)
+            if left is None and seen:
+                raise Stopped("the drain was undone while waiting")
+            seen = left is not None
+            left = left or PendingNodes((), ("this node",))  # the daemon has stored the drain but not yet read it back
+            if not (left.connected or left.unknown):
+                break
+            remaining = end - application.clock()
+            if remaining <= 0:
+                err(f"the time is up: {clean(str(left))}. It stays drained")
+                return exit_codes.TIME_UP
+            update(f"draining: {clean(str(left))}", str(left) != before)
+            before = str(left)
+            application.sleep(min(_POLL_SECONDS, remaining))
+    err("no node has connections to it")
+    return exit_codes.OK
+
+
+def run_and_undrain(application: Application, client: DaemonClient, drain: Mapping[str, Any], command: Sequence[str]) -> int:
+    """Run a command, such as one that stops the backend, and undrain if it succeeds. Return the exit code."""
+    try:
+        code = subprocess.run(command, check=False).returncode  # noqa: S603 - it is the user's own
+    except OSError as error:
+        raise Stopped(f"{command[0]}: {error.strerror or error}; it stays drained") from None
+    if code:
+        raise Stopped(f"{command[0]} ended with {code}; it stays drained")
+    application.sleep(_PROPAGATION_SECONDS)
+    client.post("/v1/undrain", dict(drain))
+    err("done, and no longer drained")
+    return exit_codes.OK

@@ -1,1 +1,0 @@
-"""The cluster-wide progress of drains."""

@@ -1,0 +1,1 @@
+"""``minuteman members``: the command group and its subcommands."""

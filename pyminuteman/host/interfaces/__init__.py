@@ -1,0 +1,1 @@
+"""This host's network interfaces, with their addresses and routes, as the kernel has them."""
