@@ -23,7 +23,7 @@ from pyminuteman.plain.fields import Invalid, Place, closest, short
 from pyminuteman.sources.kinds import kind_of
 from pyminuteman.sources.options import parse_source
 from pyminuteman.vips.allocation import AddressRange
-from pyminuteman.vips.policy import ANYBODY, Networks
+from pyminuteman.vips.policy import ANYBODY, Networks, forbidden_kind
 
 Network: TypeAlias = IPv4Network | IPv6Network
 Remarks: TypeAlias = Iterator[tuple[str, str]]
@@ -31,6 +31,8 @@ _HTTP_OPTIONS: Final = frozenset(
     {"interval", "deadline", "token-file", "token-scheme", "timeout", "insecure", "socket", "ca", "cert", "key"}
 )
 """Options of a source that is read by HTTP."""
+_FLOATING_MAX: Final = 16
+"""Each costs two packets at a takeover, and a node sends only twelve a second."""
 _PASSWORD: Final = re.compile(r"//[^/?#@\s]*:[^/?#@\s]+@")
 
 
@@ -54,6 +56,7 @@ def check(config: Configuration) -> None:
     _check_sources(config)
     _check_ports(config)
     _check_networks(config)
+    _check_floating(config)
 
 
 def remarks(config: Configuration) -> tuple[Remark, ...]:
@@ -148,6 +151,37 @@ def _check_networks(config: Configuration) -> None:
         raise Invalid(("ipvs", "exclude"), "every managed network is also excluded, so the daemon could not create any service")
 
 
+def _check_floating(config: Configuration) -> None:
+    host = config.host
+    if len(host.floating) > _FLOATING_MAX:
+        raise Invalid(("host", "floating"), f"floating has {len(host.floating)} addresses; the limit is {_FLOATING_MAX}")
+    if host.floating and host.wanted.announce == "none":
+        cause = 'announce = "none"' if host.setup else "setup = false"
+        raise Invalid(
+            ("host", "floating"), f"floating cannot be combined with {cause}, which leaves addresses to another program"
+        )
+    for index, address in enumerate(host.floating):
+        if reason := _why_it_cannot_float(config, address, host.floating[:index]):
+            raise Invalid(("host", "floating", index), f"{address} {reason}")
+
+
+def _why_it_cannot_float(config: Configuration, address: str, earlier: tuple[str, ...]) -> str:
+    if address in earlier:
+        return "is listed twice"
+    if kind := forbidden_kind(address):
+        return f"is {kind}: choose a free address of the hosts' LAN"
+    if address in _own_addresses(config):
+        return "is an address of this node: choose a free address of the hosts' LAN"
+    if address in Networks(*config.ipvs.exclude):
+        return "is in ipvs.exclude, so no VIP could use it"
+    if address in config.policy.denied:
+        return "is in policy.denied, so no VIP could use it"
+    for key, addresses in _ranges(config):
+        if addresses is not None and addresses.slot(address) is not None:
+            return f"is in names.{key}, so a named VIP could get it"
+    return ""
+
+
 def _ranges(config: Configuration) -> tuple[tuple[str, AddressRange | None], ...]:
     return ("ipv4_range", config.names.ipv4_range), ("ipv6_range", config.names.ipv6_range)
 
@@ -197,7 +231,7 @@ def _about_names(config: Configuration) -> Remarks:
 
 
 def _about_managed(config: Configuration) -> Remarks:
-    managed = _joined(config.ipvs.managed)
+    managed = _joined(config.ipvs.networks)
     for index, rule in enumerate(config.policy.rules):
         for text in rule.vip_networks.texts:
             if not _is_within(ip_network(text), managed):

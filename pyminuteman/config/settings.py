@@ -166,6 +166,10 @@ class Configuration:
     api: ApiOptions = field(default_factory=ApiOptions)
     log: LogConfig = field(default_factory=LogConfig)
 
+    def __post_init__(self) -> None:
+        if self.ipvs.floating != self.host.floating:
+            object.__setattr__(self, "ipvs", replace(self.ipvs, floating=self.host.floating))
+
     def source(self, name: str) -> SourceConfig | None:
         return next((source for source in self.sources if source.name == name), None)
 

@@ -116,7 +116,7 @@ class ReconcilerOptions:
 
     managed: tuple[str, ...] = setting((), many(network))
     """The networks in which the daemon may create, change and remove IPVS services. The default is the ranges of ``[names]``
-    and the policy's ``vip_networks``."""
+    and the policy's ``vip_networks``. The addresses of ``host.floating`` are always managed."""
     exclude: tuple[str, ...] = setting((), many(network))
     """Parts of the managed networks that the daemon never touches."""
     adopt: Literal["no", "desired", "everything"] = setting("no", word("no", "desired", "everything"))
@@ -150,13 +150,20 @@ class ReconcilerOptions:
     """``drain_seconds`` for services of ours that nothing has named since the start; None: the same."""
     scope: Scope | None = None
     """The services that may be ours, in place of ``managed`` and ``exclude``."""
+    floating: tuple[str, ...] = ()
+    """A copy of ``host.floating``. These addresses are managed too."""
     services: Scope = field(init=False, repr=False, compare=False)
     """The services that may be ours, whichever way that was set."""
 
     def __post_init__(self) -> None:
-        networks = Scope.networks(*self.managed) if self.managed else Scope.services(())
+        networks = Scope.networks(*self.networks) if self.networks else Scope.services(())
         within = networks - Scope.networks(*self.exclude) if self.exclude else networks
         object.__setattr__(self, "services", self.scope or within)
+
+    @property
+    def networks(self) -> tuple[str, ...]:
+        """The managed networks, and the floating addresses."""
+        return (*self.managed, *self.floating)
 
     @property
     def timeouts(self) -> Timeouts:
@@ -165,7 +172,7 @@ class ReconcilerOptions:
     @property
     def has_ipv6(self) -> bool:
         """Whether VIPs may be IPv6."""
-        return any(":" in network for network in self.managed)
+        return any(":" in network for network in self.networks)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

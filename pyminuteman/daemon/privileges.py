@@ -25,20 +25,23 @@ class RightsMissing(MinutemanError):
     """A needed capability is missing, or dropping the others failed. Some may be gone already, so the process must exit."""
 
 
-def needed(*, namespaces: bool = False, low_ports: bool = False, legacy_iptables: bool = False) -> frozenset[Capability]:
+def needed(
+    *, namespaces: bool = False, low_ports: bool = False, legacy_iptables: bool = False, floating: bool = False
+) -> frozenset[Capability]:
     """The capabilities needed for these features.
 
     Args:
         namespaces: Other network namespaces are programmed.
         low_ports: A privileged port is bound, such as 53 for DNS.
         legacy_iptables: ``iptables-legacy`` is called, which opens a raw socket; nft and iptables-nft do without.
+        floating: There are floating addresses, for which ARP or NDP is sent through a packet socket.
     """
     required = {Capability.NET_ADMIN}
     if namespaces:
         required.add(Capability.SYS_ADMIN)
     if low_ports:
         required.add(Capability.NET_BIND_SERVICE)
-    if legacy_iptables:
+    if legacy_iptables or floating:
         required.add(Capability.NET_RAW)
     return frozenset(required)
 

@@ -16,4 +16,5 @@ def rights_of(config: Configuration) -> frozenset[Capability]:
         namespaces=config.namespaces.directory is not None,
         low_ports=any(place is not None and 0 < place.port < first_free_port() for place in places),
         legacy_iptables=host.masquerade != "none" and takes_raw_sockets(host.masquerade),
+        floating=bool(host.floating),
     )

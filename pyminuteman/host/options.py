@@ -7,7 +7,7 @@ from typing import Final, Literal
 
 from pyminuteman.host.filter.sets import EngineName as EngineName
 from pyminuteman.host.filter.sets import Parts
-from pyminuteman.plain.readers import setting, switch, text, word
+from pyminuteman.plain.readers import address, many, setting, switch, text, word
 
 DEVICE: Final = "minuteman"
 """The default device name; the predecessors used it too, so their tools still find the device."""
@@ -42,6 +42,9 @@ class HostSettings:
     """Some VIP is persistent, or may become so."""
     ipv6: bool = False
     """Some VIP is IPv6, or may become so."""
+    floating: tuple[str, ...] = setting((), many(address))
+    """Up to 16 free addresses of the hosts' LAN, for clients that run no node. One healthy node at a time answers for them, and
+    any VIP with such an address then works from outside. Use the same list on all nodes of that LAN. This needs CAP_NET_RAW."""
 
     @property
     def parts(self) -> Parts:

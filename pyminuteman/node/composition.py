@@ -112,7 +112,7 @@ def policy_of(config: Configuration, written_elsewhere: Iterable[str] = ()) -> P
     policy = replace(config.policy, guarded_ports=config.policy.guarded_ports | ports)
     if policy.rules != Policy().rules:
         return policy
-    managed = Networks(*config.ipvs.managed)
+    managed = Networks(*config.ipvs.networks)
     written = [source.name for source in config.sources if is_written(source)]
     # Our own configuration has the last word on what a name stands for.
     written += [name for name in sorted({PROGRAM, *written_elsewhere} - {ANYBODY}) if config.source(name) is None]

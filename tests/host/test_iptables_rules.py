@@ -7,7 +7,7 @@ from itertools import product
 
 import pytest
 
-from pyminuteman.host import iptables_rules as rules
+from pyminuteman.host.filter import iptables_rules as rules
 from pyminuteman.host.filter.sets import NOTHING, Listed, Parts
 from pyminuteman.ipvs import ServiceKey
 

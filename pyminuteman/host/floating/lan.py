@@ -1,0 +1,125 @@
+"""Finds the LAN of a floating address among this host's devices, by rtnetlink(7). Calls block, and may raise OSError."""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass, replace
+from errno import ENODEV
+from ipaddress import ip_address
+from struct import Struct
+from typing import Final
+
+from pyminuteman.addresses import format_address, parse_address
+from pyminuteman.host import netlink
+from pyminuteman.host.floating.leases import DeviceAddress
+
+# The numbers and layouts of include/uapi/linux/{rtnetlink,if_link,if,if_arp}.h.
+LINK: Final = Struct("=BxHiII")
+_ROUTE: Final = Struct("=BB10x")
+_INDEX, _COUNTER = Struct("=I"), Struct("=Q")
+_GET_LINK, _GET_ROUTE = 18, 26
+_IFLA_ADDRESS, _IFLA_IFNAME, _IFLA_STATS64 = 1, 3, 23
+_RTA_DST, _RTA_OIF, _RTA_GATEWAY = 1, 4, 5
+_IFF_NOARP, _IFF_LOWER_UP = 0x80, 0x10000
+_ETHERNET: Final = 1
+_FAR_AWAY: Final = {socket.AF_INET: "1.0.0.0", socket.AF_INET6: "2000::"}
+"""Public addresses whose route names the gateway. Nothing is sent to them."""
+
+
+@dataclass(frozen=True, slots=True)
+class Device:
+    """An Ethernet device that uses ARP. ``received`` counts the packets that have arrived."""
+
+    index: int
+    name: str
+    mac: bytes
+    has_carrier: bool
+    received: int
+
+
+@dataclass(frozen=True, slots=True)
+class Lan:
+    """This host's attachment to a LAN, for one address family.
+
+    Attributes:
+        own_address: The source of the packets that need one.
+        gateway: The router that this device leads to; None if there is none.
+    """
+
+    device: str
+    index: int
+    mac: bytes
+    own_address: str
+    gateway: str | None
+
+
+def read_device(index: int) -> Device | None:
+    """The device with this index; None if there is none, or if it does not use ARP on Ethernet."""
+    try:
+        (payload,) = netlink.request(_GET_LINK, netlink.ACKNOWLEDGE, LINK.pack(0, 0, index, 0, 0))
+    except OSError as error:
+        if error.errno == ENODEV:
+            return None
+        raise
+    return _device(payload)
+
+
+def all_devices() -> list[Device]:
+    """All devices that use ARP on Ethernet."""
+    payloads = netlink.request(_GET_LINK, netlink.DUMP, LINK.pack(0, 0, 0, 0, 0))
+    return list(filter(None, map(_device, payloads)))
+
+
+def _device(payload: bytes) -> Device | None:
+    _, kind, index, flags, _ = LINK.unpack_from(payload)
+    if kind != _ETHERNET or flags & _IFF_NOARP:
+        return None
+    values = netlink.attributes(payload, LINK.size)
+    name = values[_IFLA_IFNAME].rstrip(b"\0").decode(errors="surrogateescape")
+    (received,) = _COUNTER.unpack_from(values[_IFLA_STATS64])
+    return Device(index, name, values[_IFLA_ADDRESS], bool(flags & _IFF_LOWER_UP), received)
+
+
+def find_lan(address: str, present: Collection[DeviceAddress], devices: Mapping[int, Device]) -> Lan | None:
+    """The LAN of the device whose subnet contains the address; None if there is none."""
+    near = [one for one in present if one.index in devices and one.is_subnet_of(address)]
+    if not near:
+        return None
+    # The kernel, too, prefers the smallest subnet, and a device that works.
+    chosen = min(near, key=lambda one: (-one.prefix, not devices[one.index].has_carrier, one.index))
+    link_local = (one for one in present if one.index == chosen.index and one.address.startswith("fe80:"))
+    source = next(link_local, chosen) if ":" in address else chosen
+    device = devices[chosen.index]
+    return with_gateway(Lan(device.name, device.index, device.mac, source.address, None))
+
+
+def with_gateway(lan: Lan) -> Lan:
+    """Look the gateway up. A dump of all routes would be slow on a router. A link that is down keeps the last gateway."""
+    family = parse_address(lan.own_address)[0]
+    target = parse_address(_FAR_AWAY[socket.AddressFamily(family)])[1]
+    body = _ROUTE.pack(family, 8 * len(target))
+    body += netlink.attribute(_RTA_DST, target) + netlink.attribute(_RTA_OIF, _INDEX.pack(lan.index))
+    try:
+        (payload,) = netlink.request(_GET_ROUTE, netlink.ACKNOWLEDGE, body)
+    except OSError:  # there is no route
+        return lan
+    values = netlink.attributes(payload, _ROUTE.size)
+    if _RTA_GATEWAY not in values or values.get(_RTA_OIF) != _INDEX.pack(lan.index):
+        return lan
+    return replace(lan, gateway=format_address(values[_RTA_GATEWAY]))
+
+
+def why_unusable(address: str, lan: Lan | None, present: Collection[DeviceAddress]) -> str:
+    """Why this host must not use an address, with the fix; empty if it may."""
+    if lan is None:
+        return (
+            "no Ethernet device of this host has an address in its subnet. Choose a free address in the hosts' LAN, or remove it "
+            "from host.floating on this node"
+        )
+    if address == lan.gateway:
+        return f"it is the gateway of {lan.device}. Put a free address into host.floating"
+    for one in present:
+        if one.is_subnet_of(address) and ip_address(address) in one.reserved():
+            return f"it is reserved in the subnet {one.subnet}. Put a free address into host.floating"
+    return ""
