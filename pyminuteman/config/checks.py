@@ -161,13 +161,13 @@ def _check_floating(config: Configuration) -> None:
             ("host", "floating"), f"floating cannot be combined with {cause}, which leaves addresses to another program"
         )
     for index, address in enumerate(host.floating):
-        if reason := _why_it_cannot_float(config, address, host.floating[:index]):
+        if address in host.floating[:index]:
+            raise Invalid(("host", "floating", index), f"{address} is listed twice")
+        if reason := _why_it_cannot_float(config, address):
             raise Invalid(("host", "floating", index), f"{address} {reason}")
 
 
-def _why_it_cannot_float(config: Configuration, address: str, earlier: tuple[str, ...]) -> str:
-    if address in earlier:
-        return "is listed twice"
+def _why_it_cannot_float(config: Configuration, address: str) -> str:
     if kind := forbidden_kind(address):
         return f"is {kind}: choose a free address of the hosts' LAN"
     if address in _own_addresses(config):

@@ -13,6 +13,7 @@ import trio
 
 from pyminuteman.addresses import NodeId
 from pyminuteman.controller import forgotten, overrides, removals
+from pyminuteman.controller.floating.part import FloatingAddresses
 from pyminuteman.controller.loop import NodeRunner
 from pyminuteman.controller.node_api import NodeOperations, NoSuchThing, NotNow
 from pyminuteman.controller.restart import announce_shutdown
@@ -31,7 +32,8 @@ _UNDONE_SECONDS: Final = 3600.0
 class Commands(NodeOperations):
     """The commands of one node. For use in its trio loop."""
 
-    def __init__(self, runner: NodeRunner) -> None:
+    def __init__(self, runner: NodeRunner, floating: FloatingAddresses | None = None) -> None:
+        self._floating = floating
         self._runner = runner
         self._store = runner.store
 
@@ -112,8 +114,10 @@ class Commands(NodeOperations):
         raise NoSuchThing(f"there is no source {source!r} that accepts pushes")
 
     async def announce_shutdown(self) -> None:
-        """Have the other nodes take this host's backends out, until its node starts again."""
+        """Have the other nodes take this host's backends out until its node starts again, and take its floating addresses over."""
         await announce_shutdown(self._runner.membership, self._store)
+        if self._floating is not None:
+            await self._floating.leave()
 
     async def _write_override(self, write: Awaitable[object]) -> None:
         try:

@@ -50,6 +50,7 @@ KINDS: Final = (
     "reload",
     "host",
     "namespace",
+    "floating",
 )
 """All event kinds, for clients that subscribe by kind."""
 

@@ -14,7 +14,7 @@ the HTTP API both read :mod:`~pyminuteman.controller.status_reader` and call :mo
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from math import inf
@@ -41,6 +41,7 @@ from pyminuteman.controller.controller import Controller
 from pyminuteman.controller.desired_state import DesiredStateBuilder
 from pyminuteman.controller.event_log import EventLog
 from pyminuteman.controller.event_messages import is_about_member, member_event, override_events
+from pyminuteman.controller.floating.peers import PREFIX as FLOATING
 from pyminuteman.controller.kernel.intentions import Intentions
 from pyminuteman.controller.kernel.namespaces import Namespaces
 from pyminuteman.controller.kernel.own_ports import OwnPorts
@@ -64,6 +65,7 @@ _PUBLISHED: Final = (
     drain_reports.PREFIX,
     removals.WRITTEN,
     removals.HELD_BACK,
+    FLOATING,
 )
 _SETTLE_SECONDS: Final = 10.0
 """How long to wait at startup for the store, and then for the sources, before syncing what is known."""
@@ -90,6 +92,9 @@ class NodeParts:
     own_ports: OwnPorts | None = None
     own_addresses: Callable[[], frozenset[str] | None] = lambda: None
     """Returns this host's addresses as they are now; None if they never change."""
+    floating_entries: Callable[[], Mapping[str, bytes]] = dict
+    withheld: Callable[[], frozenset[str]] = frozenset
+    """Returns the floating addresses that must not get a new service."""
     clock: Callable[[], float] = time.time  # noqa: TID251 - shown to people
 
 
@@ -294,6 +299,7 @@ class NodeRunner:
         if self.controller.set_local(claims.local.entries, claims.published.entries):
             self.wake()
         others = written | self._held_entry | self._drain_reports | self.controller.orphans.entries
+        others |= self.parts.floating_entries()
         room = self.publisher.room_beside(len(claims.published.entries) + len(others))
         results, self.unshared_results = reports.fitting(self._health_entries(), room)
         return await self.publisher.publish(claims.published, {**others, **results})
@@ -412,6 +418,7 @@ class NodeRunner:
 
     async def _refresh(self, since: float | None) -> None:
         controller, before = self.controller, self._builder.state
+        controller.withheld = self.parts.withheld()
         state = await in_slices(controller.look(self._sources.snapshots(), self.monitor.known(), trio.current_time()))
         self.prober.wake()
         to_publish = (

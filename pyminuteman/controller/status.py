@@ -16,6 +16,7 @@ from typing import Final, NamedTuple, TypeAlias
 from pyminuteman.addresses import Endpoint, NodeId
 from pyminuteman.controller.backends.verdicts import Pair, VIPVerdict
 from pyminuteman.controller.clones import Clone
+from pyminuteman.controller.floating.report import FloatingStatus
 from pyminuteman.controller.kernel.intentions import HeldElsewhere
 from pyminuteman.controller.kernel.status import KernelStatus
 from pyminuteman.controller.outcomes import Outcome
@@ -210,6 +211,7 @@ class Observation:
     traffic: tuple[TrafficSample, ...] = ()
     """Recent traffic through the host's own table, oldest first."""
     host: tuple[StepStatus, ...] = ()
+    floating: tuple[FloatingStatus, ...] = ()
     membership_metrics: Mapping[str, float] = field(default_factory=dict)
     store_metrics: Mapping[str, float] = field(default_factory=dict)
     health_metrics: Mapping[str, float] = field(default_factory=dict)

@@ -17,6 +17,7 @@ from pyminuteman.controller.backends import reports
 from pyminuteman.controller.backends.states import BackendStates
 from pyminuteman.controller.backends.verdicts import Pair, VIPVerdict
 from pyminuteman.controller.claims.faults import gather
+from pyminuteman.controller.floating.report import FloatingStatus
 from pyminuteman.controller.isolation import isolation
 from pyminuteman.controller.kernel.intentions import HeldElsewhere
 from pyminuteman.controller.loop import NodeRunner
@@ -60,6 +61,7 @@ class StatusReader:
     outcomes: Callable[[], Mapping[tuple[ServiceKey, BackendKey], Outcome]] = dict
     traffic: TrafficHistory = field(default_factory=TrafficHistory)
     dns_metrics: Callable[[], Mapping[str, float]] = dict
+    floating: Callable[[], tuple[FloatingStatus, ...]] = tuple
     reporters: list[Callable[[], Iterable[tuple[str, str]]]] = field(default_factory=list)
 
     async def observe(self, *, statistics: bool = False) -> Observation:
@@ -117,6 +119,7 @@ class StatusReader:
             outcomes=self.outcomes(),
             traffic=self.traffic.samples,
             host=_host_steps(node),
+            floating=self.floating(),
             membership_metrics=membership.metrics(),
             store_metrics=store_metrics,
             health_metrics=monitor.metrics(),

@@ -4,6 +4,7 @@
    ports are masqueraded, bypassed and guarded. At any other address only our own services are listed, and nothing is guarded.
 2. The guard lets the IPVS services of others pass.
 3. An adopted service is not masqueraded if somebody else holds its address, unless our rules masqueraded it when we started.
+4. Our own lease of a floating address does not count as another device's. While it lasts, the address is guarded even without a VIP.
 """
 
 from __future__ import annotations
@@ -14,9 +15,11 @@ from functools import partial
 
 from pyminuteman.host.adoptions import Adoptions
 from pyminuteman.host.announcements import VIPAddresses
+from pyminuteman.host.errors import HostSetupError
 from pyminuteman.host.filter.firewall import VIPFirewall
 from pyminuteman.host.filter.sets import NOTHING, Listed, Port
 from pyminuteman.host.filter.step import read_table
+from pyminuteman.host.floating import leases
 from pyminuteman.host.interfaces.links import Announce
 from pyminuteman.host.options import HostSettings
 from pyminuteman.ipvs import ServiceKey
@@ -31,6 +34,7 @@ class Listing:
         """What our rules masqueraded before this process changed them."""
         self._addresses: frozenset[str] = frozenset()
         self._elsewhere: frozenset[str] = frozenset()
+        self._leased: frozenset[str] = frozenset()
         self._there: frozenset[ServiceKey] = frozenset()
         self._ours: set[ServiceKey] = set()
         """Includes removed services while IPVS has them, so that they do not pass for others'."""
@@ -49,7 +53,8 @@ class Listing:
             return Listed(everything.addresses)
         if self._inherited is None:
             self._inherited = self._masqueraded_by(firewall)
-        if reread or not everything.addresses <= self._addresses:
+        has_lost_floating = not (self._addresses - everything.addresses).isdisjoint(self._settings.floating)
+        if reread or has_lost_floating or not everything.addresses <= self._addresses:
             # The guard of nftables is behind IPVS, and meets only services that end at this host. Those can wait for a rereading.
             self._read_others(with_services=firewall.parts.guard and (reread or firewall.engine.name != "nft"))
         self._addresses = everything.addresses
@@ -62,7 +67,7 @@ class Listing:
             # A caller that names no port of an address means all of them.
             alone = everything.addresses - {port.address for port in everything.ports if port.port}
         else:
-            alone = everything.addresses - self._elsewhere - {port.address for port in direct}
+            alone = (everything.addresses | self._leased) - self._elsewhere - {port.address for port in direct}
         others = self._there - self._ours
         passing = Listed.of((), (key for key in others if key.address in alone)).ports
         return Listed(
@@ -80,6 +85,13 @@ class Listing:
         if self._settings.announce != "none":
             with self._device() as device:
                 self._elsewhere = device.elsewhere()
+        if floating := self._settings.floating:
+            try:
+                present = leases.read_addresses(self._settings.device, self._netns)
+            except OSError as error:
+                raise HostSetupError("addresses", f"the addresses of the devices cannot be read: {error}") from error
+            self._leased = frozenset(one.address for one in leases.leases_among(present, floating))
+            self._elsewhere = self._elsewhere.difference(floating) | leases.used_by_others(present, floating)
         if with_services:
             self._there = frozenset(service.key for service in read_table(self._netns))
             self._ours &= self._there

@@ -34,6 +34,8 @@ from pyminuteman.host.filter.sets import Listed
 from pyminuteman.host.filter.step import FirewallStep, masquerade_finding
 from pyminuteman.host.findings import Finding
 from pyminuteman.host.findings import StepStatus as StepStatus  # its old place
+from pyminuteman.host.floating import leases
+from pyminuteman.host.floating.settings import ARPSettings
 from pyminuteman.host.interfaces.links import Announce, Links
 from pyminuteman.host.journal import Journal
 from pyminuteman.host.kernel_modules import IPVSStep
@@ -192,7 +194,10 @@ class HostSetup:
         """
         with self._lock:
             self._cache = _Cache()
-            undone, failed = undo_steps(self.steps())
+            # First, since the host's own ports would be open at a leased address once the guard is gone.
+            was_leased = leases.release_all(self.settings.floating, self.settings.device, self.netns)
+            undone, failed = undo_steps([ARPSettings(self._journal, self.netns), *self.steps()])
+            undone += ["floating"] if was_leased else []
             try:
                 if self.settings.announce != "inside" and containers.remove_rules(self.netns):
                     undone.append(containers.STEP)
@@ -274,6 +279,13 @@ class HostSetup:
 
             self._run_all(("firewall", restore))
             return any(changed)
+
+    def guarded_floating(self) -> frozenset[str]:
+        """The floating addresses that this host may answer for, because the packet filter has its rules for them. Never blocks."""
+        if self._filter is None:
+            return frozenset(self.settings.floating)
+        listed = self._cache.listed
+        return frozenset() if listed is None else listed[0].intersection(self.settings.floating)
 
     def shortcomings(self) -> list[StepStatus]:
         """Warnings about parts of the set-up that are missing or changed, but do not stop VIPs from working."""

@@ -10,13 +10,21 @@ from pyminuteman.host.errors import HostSetupError
 from pyminuteman.host.findings import Finding
 
 
-class HostStep(Protocol):
-    """One part of host set-up. Every method may block and raise HostSetupError."""
+class Undoable(Protocol):
+    """A change of the host that is in the journal. Every method may block and raise HostSetupError."""
 
     @property
     def name(self) -> str:
         """The step's name in errors, status and the journal."""
         ...
+
+    def undo(self) -> bool:
+        """Restore the journalled state; return whether anything changed."""
+        ...
+
+
+class HostStep(Undoable, Protocol):
+    """One part of host set-up."""
 
     def check(self) -> Finding:
         """Report the current state without changing it."""
@@ -24,10 +32,6 @@ class HostStep(Protocol):
 
     def apply(self) -> None:
         """Journal the original state, then change it. Called only if :meth:`check` found something to fix."""
-        ...
-
-    def undo(self) -> bool:
-        """Restore the journalled state; return whether anything changed."""
         ...
 
 
@@ -69,7 +73,7 @@ def run_steps(
     return findings
 
 
-def undo_steps(steps: Sequence[HostStep]) -> tuple[list[str], list[str]]:
+def undo_steps(steps: Sequence[Undoable]) -> tuple[list[str], list[str]]:
     """Undo steps in reverse order, continuing past failures; return the undone steps' names and the errors."""
     undone: list[str] = []
     failed: list[str] = []

@@ -41,6 +41,7 @@ from pyminuteman.node.common_settings import CommonSettings
 from pyminuteman.node.configurator import Configurator
 from pyminuteman.node.errors import NotNow
 from pyminuteman.node.fake_checks import FakeChecks
+from pyminuteman.node.floating import connect_floating, float_addresses, keep_lans
 from pyminuteman.node.isolation_watch import watch_isolation
 from pyminuteman.node.joining import keep_keys
 from pyminuteman.node.node import CLOSED, BlockingNode, Node, Parts, parts_of
@@ -152,17 +153,19 @@ async def _open_parts(request: Request, kernel: TableBackend | None, stack: Asyn
     double: Any = None if kernel is None else SharedKernel(kernel)
     reader, traffic_reader = (double or stack.enter_context(closing(NetlinkBackend())) for _ in range(2))
     await (await stack.enter_async_context(open_background())).start(be_sole_node, reader)
+    journal = Journal(config.node.state_directory) if config.host.setup and kernel is None else None
+    # This is early, because the rest of the start may take longer than the lease of a floating address lasts.
+    keeper = await stack.enter_async_context(keep_lans(config.host, journal, events))
     membership = await stack.enter_async_context(make.membership_of(config))
     await _join(config, membership)
     store = await stack.enter_async_context(make.store_of(config, membership, is_single=request.is_single))
     opened: list[Node] = []
-    await stack.enter_async_context(announce_exit(membership, store, lambda: any(node.leave_at_end for node in opened)))
-    setup = journal = None
-    if config.host.setup and kernel is None:
-        journal = Journal(config.node.state_directory)
-        setup = stack.enter_context(HostSetup(kernel_parts.host_settings(config), journal=journal))
-        # Meanwhile the store catches up with the cluster.
-        await _set_up(setup, events, is_daemon=not request.is_program)
+
+    def leaves() -> bool:
+        return any(node.leave_at_end for node in opened)
+
+    await stack.enter_async_context(announce_exit(membership, store, leaves))
+    setup = await _set_up(request, journal, events, stack)  # meanwhile the store catches up with the cluster
     names = await stack.enter_async_context(
         open_names(config.names.dns_bind, config.names.zone, events.emit, forward=config.names.forward)
     )
@@ -206,7 +209,8 @@ async def _open_parts(request: Request, kernel: TableBackend | None, stack: Asyn
     )
     if names:
         status.reporters.append(partial(name_collisions, configurator, names))
-    commands = Commands(runner)
+    floating = await connect_floating(keeper, status, setup)
+    commands = Commands(runner, floating)
     nursery = await stack.enter_async_context(open_background())
     nursery.start_soon(configurator.declare_sources)
     if request.is_program:
@@ -220,6 +224,8 @@ async def _open_parts(request: Request, kernel: TableBackend | None, stack: Asyn
     nursery.start_soon(watch_traffic, traffic_reader, status.traffic, reconciler)
     nursery.start_soon(watch_isolation, status.isolation, events)
     nursery.start_soon(clear_restart, store, runner.ready)
+    if floating is not None:
+        await stack.enter_async_context(float_addresses(floating, lambda: leaves() or reconciler.options.on_exit != "keep"))
     closed = trio.Event()
     stack.callback(events.wake_readers)
     stack.callback(closed.set)
@@ -236,18 +242,22 @@ async def _join(config: Configuration, membership: Membership) -> None:
             await membership.wait_joined()
 
 
-async def _set_up(setup: HostSetup, events: EventLog, *, is_daemon: bool) -> None:
-    """Set the host up. Failures are only reported: IPVS does not depend on it, and audits retry."""
+async def _set_up(request: Request, journal: Journal | None, events: EventLog, stack: AsyncExitStack) -> HostSetup | None:
+    """Set the host up, if there is a journal. Failures are only reported: IPVS does not depend on it, and audits retry."""
+    if journal is None:
+        return None
+    setup = stack.enter_context(HostSetup(kernel_parts.host_settings(request.config), journal=journal))
     try:
         findings = await trio.to_thread.run_sync(setup.set_up)
     except HostSetupError as error:
         events.emit("host", str(error))
-        if is_daemon:  # a program has the event, and decides itself what to log
+        if not request.is_program:  # a program has the event, and decides itself what to log
             _log.error("the host is not fully set up, so connections to VIPs may fail: %s", error)
-        return
+        return setup
     for finding in findings:
         if not finding.ok:
             events.emit("host", finding.what)
+    return setup
 
 
 async def _begin_without_vips(runner: NodeRunner, commands: Commands) -> None:

@@ -8,13 +8,15 @@ from __future__ import annotations
 
 import socket
 from collections.abc import Collection
+from dataclasses import dataclass
 from errno import EADDRNOTAVAIL, ENODEV
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address, ip_network
 from struct import Struct
-from typing import Final, NamedTuple
+from typing import Final
 
 from pyminuteman.addresses import format_address, parse_address
 from pyminuteman.host import netlink
+from pyminuteman.host.errors import HostSetupError
 from pyminuteman.host.namespaces import in_namespace
 
 LEASE_SECONDS: Final = 10
@@ -29,7 +31,8 @@ _NO_DUPLICATE_DETECTION: Final = 0x02
 _CREATE_OR_REPLACE: Final = 0x400 | 0x100
 
 
-class DeviceAddress(NamedTuple):
+@dataclass(frozen=True, slots=True)
+class DeviceAddress:
     """An address of a device. ``is_lease`` says that it has the form that :func:`lease` gives it."""
 
     address: str
@@ -117,3 +120,18 @@ def _identity(address: str, index: int) -> bytes:
     head = _ADDRESS.pack(family, 8 * len(packed), flags, 0, index)
     # With IFA_ADDRESS, a deletion also compares the prefix, so it spares the same address of another program (inet_rtm_deladdr).
     return head + netlink.attribute(_IFA_LOCAL, packed) + netlink.attribute(_IFA_ADDRESS, packed)
+
+
+def release_all(floating: Collection[str], vip_device: str, netns: str | None) -> bool:
+    """End the leases that a stopped daemon has left; return whether there were any.
+
+    Raises:
+        HostSetupError: The kernel refused.
+    """
+    try:
+        left = leases_among(read_addresses(vip_device, netns), floating) if floating else []
+        for one in left:
+            release(one.address, one.index, netns)
+    except OSError as error:
+        raise HostSetupError("floating", f"the floating addresses cannot be removed: {error}") from error
+    return bool(left)

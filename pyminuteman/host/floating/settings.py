@@ -77,23 +77,27 @@ def correct_arp_settings(device: str, journal: Journal) -> None:
             _write(device, key, _SETTINGS[key].wanted)
 
 
-def undo_arp_settings(journal: Journal, netns: str | None) -> bool:
-    """Restore the settings that nobody else has changed since; return whether there were any.
+class ARPSettings:
+    """Undoes :func:`correct_arp_settings`. It needs only the journal, so it also works once ``host.floating`` is removed."""
 
-    Raises:
-        HostSetupError: The kernel refused.
-    """
-    namespace, restored = namespace_id(netns), False
-    for entry, before in journal.recall(namespace, STEP).items():
-        key, _, device = entry.partition(" ")
-        # The daemon's user can write the journal, and this may run as root.
-        if key not in _SETTINGS or before not in {"0", "1", "2"}:
-            continue
-        if _read(device, key, netns) == _SETTINGS[key].wanted:
-            _write(device, key, int(before), netns)
-            restored = True
-    journal.forget(namespace, STEP)
-    return restored
+    name = STEP
+
+    def __init__(self, journal: Journal, netns: str | None) -> None:
+        self._journal, self._netns = journal, netns
+
+    def undo(self) -> bool:
+        """Restore the settings that nobody else has changed since; return whether there were any."""
+        namespace, restored = namespace_id(self._netns), False
+        for entry, before in self._journal.recall(namespace, STEP).items():
+            key, _, device = entry.partition(" ")
+            # The daemon's user can write the journal, and this may run as root.
+            if key not in _SETTINGS or before not in {"0", "1", "2"}:
+                continue
+            if _read(device, key, self._netns) == _SETTINGS[key].wanted:
+                _write(device, key, int(before), self._netns)
+                restored = True
+        self._journal.forget(namespace, STEP)
+        return restored
 
 
 def _write(device: str, key: str, value: int, netns: str | None = None) -> None:

@@ -106,15 +106,15 @@ def _has_type(packet: Packet, address: str, text: str) -> bool:
 
 
 _MATCHES: Final[Mapping[str, Callable[[Packet, str], bool]]] = {
-    "-s": lambda packet, text: _in_network(packet.source.address, text),
-    "-d": lambda packet, text: _in_network(packet.destination.address, text),
+    "-s": lambda packet, text: _in_network(packet.address_of("source"), text),
+    "-d": lambda packet, text: _in_network(packet.address_of("destination"), text),
     "-i": lambda packet, text: _is_device(packet.device_in, text),
     "-o": lambda packet, text: _is_device(packet.device_out, text),
     "-p": lambda packet, text: text in {packet.protocol, "all"},
     "-f": lambda _packet, _text: False,
     "--rt-type": lambda _packet, _text: False,  # our packets have no routing header
-    "--src-range": lambda packet, text: _in_range(packet.source.address, text),
-    "--dst-range": lambda packet, text: _in_range(packet.destination.address, text),
+    "--src-range": lambda packet, text: _in_range(packet.address_of("source"), text),
+    "--dst-range": lambda packet, text: _in_range(packet.address_of("destination"), text),
     "--sport": lambda packet, text: _in_ports(packet.source.port, text),
     "--sports": lambda packet, text: _in_ports(packet.source.port, text),
     "--dport": lambda packet, text: _in_ports(packet.destination.port, text),

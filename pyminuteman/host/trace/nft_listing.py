@@ -103,9 +103,9 @@ def _value(expression: Mapping[str, Any], packet: Packet) -> Any:
     if kind == "payload":
         if what["protocol"] in _HEADERS - {network, packet.protocol}:
             raise _OtherProtocol
+        if what["field"] in {"saddr", "daddr"} and what["protocol"] != "ether":
+            return ip_address(packet.address_of("source" if what["field"] == "saddr" else "destination"))
         return {
-            "saddr": ip_address(packet.source.address),
-            "daddr": ip_address(packet.destination.address),
             "sport": packet.source.port,
             "dport": packet.destination.port,
             "protocol": packet.protocol,

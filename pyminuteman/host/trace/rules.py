@@ -27,6 +27,7 @@ class Packet:
         device_in: Empty at a hook that has none; the same holds for ``device_out``.
         local: Those of its two addresses that are this host's.
         before: Only chains of a lower priority see the packet in this form.
+        is_of_any_client: The client's address is only an example, so a test of it has no known result.
     """
 
     protocol: str
@@ -39,6 +40,13 @@ class Packet:
     device_out: str = ""
     local: frozenset[str] = frozenset()
     before: int = 1 << 31
+    is_of_any_client: bool = False
+
+    def address_of(self, end: Literal["source", "destination"]) -> str:
+        """The address of one end. Raises KeyError, as for any test that we cannot follow, if it stands for any client."""
+        if self.is_of_any_client and self.is_reply == (end == "destination"):
+            raise KeyError(end)
+        return self.source.address if end == "source" else self.destination.address
 
     @property
     def version(self) -> int:

@@ -1,0 +1,269 @@
+"""Connects the floating addresses of a host to the rest of its node.
+
+Four times a second it looks at the kernel's services, the drains and the other nodes' entries. It tells the elections what follows
+from them, and gives the control loop this node's entries. It looks at all of them, since that is simpler than following each.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import replace
+from math import inf
+from typing import Final
+
+import trio
+
+from pyminuteman.addresses import NodeId
+from pyminuteman.controller.floating import peers, report
+from pyminuteman.controller.floating.election import Wishes
+from pyminuteman.controller.floating.firewall import FirewallWatch
+from pyminuteman.controller.floating.fitness import PATIENCE_SECONDS, REST_SECONDS, Fitness, why_hand_over
+from pyminuteman.controller.floating.keeper import LanKeeper
+from pyminuteman.controller.floating.peers import Peer, Peers, Role
+from pyminuteman.controller.floating.report import FloatingStatus, View
+from pyminuteman.controller.floating.segment import Segment
+from pyminuteman.controller.floating.services import FloatingService, services_at
+from pyminuteman.controller.floating.trials import Trials
+from pyminuteman.controller.loop import NodeRunner
+from pyminuteman.host.errors import HostSetupError
+from pyminuteman.host.floating.settings import why_not_forwarding
+from pyminuteman.host.trace.outside import Way
+from pyminuteman.ipvs import ServiceKey
+from pyminuteman.vips.desired import DesiredState
+
+_REVIEW_SECONDS: Final = 0.25
+_GRACE_SECONDS: Final = 2.0
+"""How long something must last to be a problem. During a move, an address has no holder or two for a moment."""
+_LEAVE_SECONDS: Final = 2.0
+"""How long a node that leaves goes on serving, while it waits for another one to take its addresses."""
+
+
+class FloatingAddresses:
+    """The floating addresses of a running node. ``guarded`` returns the addresses that the packet filter covers."""
+
+    def __init__(
+        self, addresses: tuple[str, ...], keeper: LanKeeper, runner: NodeRunner, guarded: Callable[[], frozenset[str]]
+    ) -> None:
+        self._addresses, self._keeper, self._runner, self._guarded = addresses, keeper, runner, guarded
+        self._peers = {address: Peers() for address in addresses}
+        self._trials, self._firewall = Trials(), FirewallWatch()
+        self._views: list[View] = []
+        self._withheld = frozenset(addresses)
+        self._entries: dict[str, bytes] = {}
+        self._desired: tuple[DesiredState | None, dict[ServiceKey, FloatingService]] = None, {}
+        self._in_kernel: tuple[frozenset[ServiceKey] | None, frozenset[ServiceKey]] = None, frozenset()
+        self._outdone_since: dict[Segment, float] = {}
+        self._rests_until = -inf
+        self._problems: dict[tuple[str, str], tuple[float, str]] = {}
+        """Since when each problem lasts and its text, by address and cause."""
+        self._holders: dict[str, NodeId] = {}
+        """The last known holder of each address."""
+        self._is_leaving = False
+
+    # For the control loop and the status
+
+    def entries(self) -> Mapping[str, bytes]:
+        return self._entries
+
+    def withheld(self) -> frozenset[str]:
+        """The addresses that must not get a service yet, because it might hide another machine from this host."""
+        if self._withheld:
+            self._review()
+        return self._withheld
+
+    def status(self) -> tuple[FloatingStatus, ...]:
+        return tuple(view.status() for view in self._views)
+
+    def problems(self) -> Iterator[tuple[str, str]]:
+        now = trio.current_time()
+        yield from (("floating", text) for since, text in self._problems.values() if now - since >= _GRACE_SECONDS)
+
+    # Running
+
+    async def run(self) -> None:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._trials.run)
+            nursery.start_soon(self._firewall.run)
+            while True:
+                self._review()
+                await trio.sleep(_REVIEW_SECONDS)
+
+    async def leave(self) -> None:
+        """Let the addresses go for good, and wait briefly until clients have been told about the next holder."""
+        held = [view.address for view in self._views if view.me.role.holds]
+        self._is_leaving = True
+        self._review()
+        try:
+            with trio.move_on_after(_LEAVE_SECONDS):
+                while not all(_is_handed_over(view) for view in self._views if view.address in held):
+                    await trio.sleep(0.05)
+                    self._review()
+        except trio.Cancelled:  # the elections are cancelled too, so they cannot do it
+            self._keeper.release_at_once()
+            raise
+
+    def _review(self) -> None:
+        runner, now = self._runner, trio.current_time()
+        members = runner.controller.members()
+        for address, others in self._peers.items():
+            others.follow(runner.store.get_all(peers.PREFIX + address), members)
+        services, in_kernel = self._services(), self._served()
+        works = self._trials.judge(self._doubted(services, in_kernel or frozenset()), len(members) + 1)
+        self._firewall.ways = self._ways(services)
+        works |= dict.fromkeys(self._firewall.blocked, False)
+        served = None if in_kernel is None else frozenset(key.address for key in in_kernel)
+        if self._is_leaving:
+            served = frozenset()
+        may_take = self._guarded().intersection(self._addresses)
+        fitness = {segment: self._fitness(segment, works, now) for segment in self._keeper.segments}
+        wishes = {segment: self._wishes(segment, own, served, len(members) + 1) for segment, own in fitness.items()}
+        self._keeper.wish(wishes, may_take)
+        self._views = [self._view(address, fitness, may_take & (served or frozenset())) for address in self._addresses]
+        self._follow_views(now)
+
+    # The services
+
+    def _services(self) -> dict[ServiceKey, FloatingService]:
+        state = self._runner.state
+        if state is not self._desired[0]:
+            self._desired = state, services_at(self._addresses, state)
+        return self._desired[1]
+
+    def _served(self) -> frozenset[ServiceKey] | None:
+        """The services at floating addresses that the kernel has; None before the first sync."""
+        reconciler = self._runner.reconcilers[""]
+        if reconciler.status.last_sync_at is None:
+            return None
+        if reconciler.served is not self._in_kernel[0]:
+            self._in_kernel = reconciler.served, frozenset(key for key in reconciler.served if key.address in self._peers)
+        return self._in_kernel[1]
+
+    def _doubted(
+        self, services: Mapping[ServiceKey, FloatingService], in_kernel: frozenset[ServiceKey]
+    ) -> dict[ServiceKey, bool]:
+        doubted = {}
+        for key, service in services.items():
+            is_broken_elsewhere = any(str(key) in peer.role.fitness.broken for peer in self._peers[key.address].running)
+            if key in in_kernel and (is_broken_elsewhere or not service.has_working_backend):
+                doubted[key] = service.has_working_backend
+        return doubted
+
+    def _ways(self, services: Mapping[ServiceKey, FloatingService]) -> dict[ServiceKey, Way]:
+        ways = {}
+        for key, service in services.items():
+            if (segment := self._keeper.segment_of(key.address)) is not None:
+                ways[key] = Way(segment.lan.device, service.backends)
+        return ways
+
+    # Fitness
+
+    def _fitness(self, segment: Segment, works: Mapping[ServiceKey, bool], now: float) -> Fitness:
+        own = {str(key): result for key, result in works.items() if key.address in segment.addresses}
+        return Fitness(
+            forwards=not _why_not_forwarding(segment),
+            broken=frozenset(key for key, result in own.items() if not result),
+            proven=frozenset(key for key, result in own.items() if result),
+            is_drained=self._runner.store.me in self._runner.controller.overrides.node_drains,
+            is_resting=now < self._rests_until,
+        )
+
+    def _wishes(self, segment: Segment, own: Fitness, served: frozenset[str] | None, crowd: int) -> Wishes:
+        wishes, now = Wishes(served, own.handicap, crowd=crowd), trio.current_time()
+        reasons = dict(self._successors(segment, own))
+        if not reasons:
+            if self._outdone_since.pop(segment, None) is not None and own.broken and not segment.election.held:
+                self._rests_until = now + REST_SECONDS
+            return wishes
+        since = self._outdone_since.setdefault(segment, now)
+        if now - since < PATIENCE_SECONDS and not own.is_drained:
+            return wishes
+        return replace(wishes, successors=frozenset(reasons), reason=min(reasons.values()))
+
+    def _successors(self, segment: Segment, own: Fitness) -> Iterator[tuple[bytes, str]]:
+        """The MAC addresses of the nodes that should have all that this node holds on a LAN, each with the reason."""
+        ready = [{peer.id: peer for peer in self._peers[held].running if peer.role.is_ready} for held in segment.election.held]
+        for node, peer in ready[0].items() if ready else ():
+            if not all(node in others for others in ready):
+                continue
+            theirs = replace(peer.role.fitness, is_drained=node in self._runner.controller.overrides.node_drains)
+            if reason := why_hand_over(own, theirs):
+                yield from ((mac, reason) for mac in peer.role.macs)
+
+    # What is shown and published
+
+    def _view(self, address: str, fitness: Mapping[Segment, Fitness], takeable: frozenset[str]) -> View:
+        me, others, segment = self._runner.membership.me, self._peers[address], self._keeper.segment_of(address)
+        role = Role(me.epoch, is_used_by_other=address in self._keeper.used_by_others)
+        view = View(
+            address=address,
+            me=Peer(me.id, me.name, role),
+            fault=self._keeper.fault_of(address),
+            is_used_here=role.is_used_by_other,
+            has_vip=any(key.address == address for key in (*self._desired[1], *self._in_kernel[1])),
+            peers=others.running,
+        )
+        if segment is None:
+            return view
+        election = segment.election
+        role = replace(
+            role,
+            macs=(segment.lan.mac, *sorted(segment.twins)),
+            holds=address in election.held,
+            is_ready=address in takeable and not (view.fault or view.is_used_here or election.is_cut_off),
+            fitness=fitness[segment],
+        )
+        blocked = [cause for key, cause in self._firewall.blocked.items() if key.address == address]
+        return replace(
+            view,
+            me=view.me._replace(role=role),
+            device=segment.lan.device,
+            gateway=segment.lan.gateway,
+            obstacles=[*filter(None, [_why_not_forwarding(segment)]), *blocked[:1]],
+            answerer=election.answerer(address),
+            owner=others.owner_of(election.answerer(address)),
+            is_free=election.is_free(address),
+            is_cut_off=election.is_cut_off,
+        )
+
+    def _follow_views(self, now: float) -> None:
+        # An address is never withheld again: what works on this host keeps working if a stranger appears later.
+        cleared = {view.address for view in self._views if view.belongs_to_the_cluster and not view.fault}
+        if not self._withheld.isdisjoint(cleared):
+            self._withheld -= cleared
+            self._runner.wake()
+        entries = {peers.PREFIX + view.address: peers.encode(view.me.role) for view in self._views}
+        if entries != self._entries:
+            self._entries = entries
+            self._runner.publish()
+        self._tell_of_holders()
+        before, self._problems = self._problems, {}
+        for view in self._views if self._runner.ready.is_set() else ():
+            for cause, text in report.problems(view):
+                since, _ = before.get((view.address, cause), (now, text))
+                self._problems[view.address, cause] = since, text
+
+    def _tell_of_holders(self) -> None:
+        """Emit an event when another node has become a holder. The election itself tells of this node's moves."""
+        for view in self._views:
+            holder = view.holder
+            if holder is None or holder.id == self._holders.get(view.address):
+                continue
+            self._holders[view.address] = holder.id
+            if holder is not view.me:
+                data = {"address": view.address, "holds": True, "node": str(holder.id)}
+                self._runner.events.emit("floating", f"{holder.name} now holds {view.address}", data)
+
+
+def _why_not_forwarding(segment: Segment) -> str:
+    if not segment.is_attached:
+        return f"{segment.lan.device} has lost its address in that subnet. Give it the address again"
+    try:
+        return why_not_forwarding(segment.lan.own_address)
+    except HostSetupError:  # what cannot be read is not known to be wrong
+        return ""
+
+
+def _is_handed_over(view: View) -> bool:
+    if view.me.role.holds:
+        return False
+    return view.answerer is not None or not any(peer.role.is_ready for peer in view.peers)

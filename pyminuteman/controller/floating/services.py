@@ -1,0 +1,39 @@
+"""What the desired state says of the services at floating addresses. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import Final, NamedTuple
+
+from pyminuteman.addresses import Endpoint
+from pyminuteman.ipvs import ForwardingMethod, ServiceKey
+from pyminuteman.vips.desired import DesiredState
+
+_BACKENDS_MAX: Final = 4
+
+
+class FloatingService(NamedTuple):
+    """A service at a floating address.
+
+    Attributes:
+        has_working_backend: Weights do not tell that, because a service whose backends all fail keeps using them.
+        backends: Some of the backends whose replies pass this host, in use or not.
+    """
+
+    has_working_backend: bool
+    backends: frozenset[Endpoint]
+
+
+def services_at(addresses: Collection[str], state: DesiredState) -> dict[ServiceKey, FloatingService]:
+    """The desired services at these addresses."""
+    found = {}
+    for key, resolution in state.resolutions.items():
+        if key.host not in addresses:
+            continue
+        for service, rows in resolution.services:
+            is_in_use = any(row.weight for row in rows)
+            masqueraded = sorted(Endpoint(row.address, row.port) for row in rows if row.forward is ForwardingMethod.MASQUERADE)
+            found[service.key] = FloatingService(
+                is_in_use and not resolution.failed_open, frozenset(masqueraded[:_BACKENDS_MAX])
+            )
+    return found

@@ -1,0 +1,79 @@
+"""Opens the floating addresses of a node, in two steps: their LANs at once, and the rest when the control loop exists."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
+from functools import partial
+from typing import Final
+
+import trio
+
+from pyminuteman._util.nurseries import open_background
+from pyminuteman.controller.event_log import EventLog
+from pyminuteman.controller.floating.election import Move
+from pyminuteman.controller.floating.keeper import LanKeeper
+from pyminuteman.controller.floating.part import FloatingAddresses
+from pyminuteman.controller.floating.segment import Segment
+from pyminuteman.controller.status_reader import StatusReader
+from pyminuteman.host.journal import Journal
+from pyminuteman.host.options import HostSettings
+from pyminuteman.host.setup import HostSetup
+
+_ASK_SECONDS: Final = 2.0
+
+
+@asynccontextmanager
+async def keep_lans(host: HostSettings, journal: Journal | None, events: EventLog) -> AsyncIterator[LanKeeper | None]:
+    """Keep the leases of the last run, and watch the LANs, for the duration of the block. Without floating addresses, do nothing."""
+    if journal is None or not host.floating:
+        yield None
+        return
+    keeper = LanKeeper(host, journal, partial(_tell, events))
+    async with open_background() as nursery:
+        await nursery.start(keeper.run)
+        yield keeper
+
+
+def _tell(events: EventLog, move: Move, segment: Segment) -> None:
+    if move.is_taken:
+        cause = "nobody answered for it" if move.other is None else f"{move.other.hex(':')} no longer answers for it"
+        text = f"this node now holds {move.address} on {segment.lan.device}, because {cause}"
+    else:
+        text = f"this node has let {move.address} go, because {move.reason}"
+    events.emit("floating", text, {"address": move.address, "holds": move.is_taken, "node": None})
+
+
+async def connect_floating(keeper: LanKeeper | None, status: StatusReader, setup: HostSetup | None) -> FloatingAddresses | None:
+    """Connect the addresses to a control loop that does not run yet, and to its status."""
+    if keeper is None or setup is None:
+        return None
+    runner = status.runner
+    floating = FloatingAddresses(setup.settings.floating, keeper, runner, setup.guarded_floating)
+    runner.parts.floating_entries = floating.entries
+    runner.parts.withheld = floating.withheld
+    status.floating = floating.status
+    status.reporters.insert(0, floating.problems)
+    # The first sync can include a VIP only if the LAN has been asked for its address.
+    with trio.move_on_after(_ASK_SECONDS):
+        while not all(map(_is_asked, keeper.segments)):  # noqa: ASYNC110 - it happens once, and takes 0.3 s
+            await trio.sleep(0.05)
+    return floating
+
+
+def _is_asked(segment: Segment) -> bool:
+    election = segment.election
+    unknown = (address for address in segment.addresses - election.held if election.answerer(address) is None)
+    return election.is_cut_off or all(map(election.is_free, unknown))
+
+
+@asynccontextmanager
+async def float_addresses(floating: FloatingAddresses, lets_go: Callable[[], bool]) -> AsyncIterator[None]:
+    """Run the part during the block. If ``lets_go()`` at its end, hand the addresses over; otherwise the next run keeps them."""
+    async with open_background() as nursery:
+        nursery.start_soon(floating.run)
+        try:
+            yield
+        finally:
+            if lets_go():
+                await floating.leave()
