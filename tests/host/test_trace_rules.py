@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Any
 
 import pytest
@@ -104,3 +105,22 @@ def test_a_table_of_firewalld(left: Any, right: Any, certainties: list[bool]) ->
     found = met(nft_listing.parse_tables({"nftables": listing}))
     assert [drop.is_certain for drop in found] == certainties
     assert all(advice.owner(drop) == "firewalld" and "address=11.0.0.1 " in advice.remedy(drop, "11.0.0.1") for drop in found)
+
+
+def test_a_firewall_that_admits_some_clients_is_not_certain_to_drop_any_client() -> None:
+    saved = "*filter\n:INPUT DROP [0:0]\n:FORWARD DROP [0:0]\n[0:0] -A INPUT -s 10.7.0.0/16 -j ACCEPT\n[0:0] -A FORWARD -s 10.7.0.0/16 -j ACCEPT"
+    place = {"family": "inet", "table": "filter"}
+    friends = {
+        "op": "==",
+        "left": {"payload": {"protocol": "ip", "field": "saddr"}},
+        "right": {"prefix": {"addr": "10.7.0.0", "len": 16}},
+    }
+    listing = []
+    for handle, hook in enumerate(("input", "forward")):
+        listing.append({"chain": {**place, "name": hook, "type": "filter", "hook": hook, "prio": 0, "policy": "drop"}})
+        listing.append({"rule": {**place, "chain": hook, "handle": handle, "expr": [{"match": friends}, {"accept": None}]}})
+    packets = [replace(packet, is_of_any_client=True) for leg in WAY for packet in leg]
+    for tables in (iptables_save.parse_tables(saved, "iptables", 4), nft_listing.parse_tables({"nftables": listing})):
+        assert [drop.is_certain for drop in met(tables)] == [True, True]
+        # The source of a reply is the backend, which is known.
+        assert [(drop.packet.hook, drop.is_certain) for drop in drops(tables, packets)] == [("input", False), ("forward", True)]

@@ -22,7 +22,7 @@ from pyminuteman.controller.floating.keeper import LanKeeper
 from pyminuteman.controller.floating.peers import Peer, Peers, Role
 from pyminuteman.controller.floating.report import FloatingStatus, View
 from pyminuteman.controller.floating.segment import Segment
-from pyminuteman.controller.floating.services import FloatingService, services_at
+from pyminuteman.controller.floating.services import FloatingService, name_of, services_at
 from pyminuteman.controller.floating.trials import Trials
 from pyminuteman.controller.loop import NodeRunner
 from pyminuteman.host.errors import HostSetupError
@@ -143,7 +143,7 @@ class FloatingAddresses:
     ) -> dict[ServiceKey, bool]:
         doubted = {}
         for key, service in services.items():
-            is_broken_elsewhere = any(str(key) in peer.role.fitness.broken for peer in self._peers[key.address].running)
+            is_broken_elsewhere = any(name_of(key) in peer.role.fitness.broken for peer in self._peers[key.address].running)
             if key in in_kernel and (is_broken_elsewhere or not service.has_working_backend):
                 doubted[key] = service.has_working_backend
         return doubted
@@ -158,7 +158,7 @@ class FloatingAddresses:
     # Fitness
 
     def _fitness(self, segment: Segment, works: Mapping[ServiceKey, bool], now: float) -> Fitness:
-        own = {str(key): result for key, result in works.items() if key.address in segment.addresses}
+        own = {name_of(key): result for key, result in works.items() if key.address in segment.addresses}
         return Fitness(
             forwards=not _why_not_forwarding(segment),
             broken=frozenset(key for key, result in own.items() if not result),

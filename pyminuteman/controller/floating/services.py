@@ -8,6 +8,7 @@ from typing import Final, NamedTuple
 from pyminuteman.addresses import Endpoint
 from pyminuteman.ipvs import ForwardingMethod, ServiceKey
 from pyminuteman.vips.desired import DesiredState
+from pyminuteman.vips.model import VIPKey
 
 _BACKENDS_MAX: Final = 4
 
@@ -37,3 +38,9 @@ def services_at(addresses: Collection[str], state: DesiredState) -> dict[Service
                 is_in_use and not resolution.failed_open, frozenset(masqueraded[:_BACKENDS_MAX])
             )
     return found
+
+
+def name_of(key: ServiceKey) -> str:
+    """The service's VIP, as the command line takes it."""
+    assert key.protocol is not None  # a floating address has no firewall mark
+    return str(VIPKey(key.protocol, key.address, key.port))
