@@ -6,7 +6,7 @@ services:
     network_mode: host # it programs the IPVS of the network that it is in
     cap_add:
       - NET_ADMIN
-      - NET_RAW # for iptables-legacy, on a kernel without nftables
+      - NET_RAW # for floating addresses, and for iptables-legacy on a kernel without nftables
     volumes:
       - /etc/minuteman:/etc/minuteman # `init` and `join` write the configuration and the key here
       - /var/lib/minuteman:/var/lib/minuteman # who this node is, and which of the kernel's services are its own

@@ -74,7 +74,7 @@ def read_arguments(
             table[key] = _plain(_absolute(value) if argument in {"state_directory", "key_file"} else value)
     node, cluster = _table(document, "node"), _table(document, "cluster")
     if token is not None:
-        add_settings(document, token)
+        add_settings(document, token, has_kernel=private_state is None)
         cluster["contacts"] = cluster.get("contacts") or list(token.contacts)
     is_single = not ({"bind", "advertise"} & node.keys() or any(map(cluster.get, ("contacts", "key_file", "insecure"))))
     if is_single:

@@ -9,18 +9,20 @@ from typing import Any
 
 from pyminuteman.errors import ConfigurationError
 from pyminuteman.membership import HostNotReady, load_key_file, save_key_file
-from pyminuteman.node.token import Token
+from pyminuteman.node.token import FLOATING, Token
 
 _log = logging.getLogger("pyminuteman.daemon")
 
 
-def add_settings(document: dict[str, Any], token: Token) -> None:
-    """Add the settings that all nodes share to a configuration.
+def add_settings(document: dict[str, Any], token: Token, *, has_kernel: bool) -> None:
+    """Add the settings that all nodes share to a configuration. ``has_kernel`` is false if the node's kernel is a double.
 
     Raises:
         ConfigurationError: It has another value for one of them.
     """
     for key, value in token.settings.items():
+        if key == FLOATING and not (has_kernel and _inherits_floating(document.get("host", {}))):
+            continue
         *sections, name = key.split(".")
         table = document
         for section in sections:
@@ -29,6 +31,17 @@ def add_settings(document: dict[str, Any], token: Token) -> None:
                 raise ConfigurationError("open_node", section, "expected a mapping of keys to values")
         if table.setdefault(name, deepcopy(value)) != value:
             raise ConfigurationError("open_node", key, f"the token sets it to {value!r} for all nodes; remove it from settings")
+
+
+def _inherits_floating(host: object) -> bool:
+    """Whether a node with this ``[host]`` section takes the token's floating addresses."""
+    if not isinstance(host, dict):  # it is refused later
+        return False
+    if "floating" in host:  # a node of another LAN has its own list, or an empty one
+        return False
+    if host.get("setup") is False:
+        return False
+    return host.get("announce") != "none"
 
 
 def keep_keys(path: Path, token: Token) -> None:

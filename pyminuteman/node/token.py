@@ -21,11 +21,13 @@ from pyminuteman.config.settings import Configuration
 from pyminuteman.errors import ConfigurationError, MinutemanError
 from pyminuteman.membership.security.keys import Key
 
+FLOATING: Final = "host.floating"
+"""The one setting of a token that a node may leave out, because it applies only to the nodes of one LAN."""
 _PREFIX: Final = "mm1-"
 _TOKEN: Final = re.compile(rf"{_PREFIX}([\w-]+)", re.ASCII)
 _MAX_BYTES: Final = 1 << 20
 _SHARED: Final = re.compile(
-    r"cluster\.name|node\.profile|names\.(?:ipv4_range|ipv6_range|zone)|ipvs\.(?:managed|exclude)"
+    r"cluster\.name|node\.profile|names\.(?:ipv4_range|ipv6_range|zone)|ipvs\.(?:managed|exclude)|host\.floating"
     r"|store\.(?:engine|lease_seconds|etcd\.endpoints|etcd\.prefix)|(?:store\.limits|membership|policy)\.[a-z0-9_]+"
 )
 """A token can set no other key. None of these names a file or a program."""

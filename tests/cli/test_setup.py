@@ -86,22 +86,22 @@ def test_the_drop_ins_say_what_the_shipped_ones_say():
     def settings(text):
         return [line for line in text.splitlines() if not line.startswith("#")]
 
-    written = texts.drop_ins(engine_group="docker", has_dns=True, has_legacy_iptables=True)
-    assert len(written) == 3
+    written = texts.drop_ins(engine_group="docker", has_dns=True, has_legacy_iptables=True, has_floating=True)
+    assert len(written) == 4
     for name, text in written.items():
         assert settings(text) == settings((ROOT / "contrib/systemd/minuteman.service.d" / name).read_text())
     assert settings(texts.IPTABLES_LOCK) == settings((ROOT / "contrib/systemd/tmpfiles.d/minuteman-iptables.conf").read_text())
-    assert texts.drop_ins(engine_group="", has_dns=False, has_legacy_iptables=False) == {}
+    assert texts.drop_ins(engine_group="", has_dns=False, has_legacy_iptables=False, has_floating=False) == {}
 
 
-def on_host(directory, addresses, *words, more="true", stdin=""):
+def on_host(directory, addresses, *words, more="true", after="true", stdin=""):
     """Run the command in a network of its own, with an empty /run."""
     links = [
         f"ip link add {name} type veth peer name p{name}; ip address add {address} dev {name}; ip link set {name} up; ip link set p{name} up"
         for name, address in addresses.items()
     ]
     command = shlex.join([sys.executable, "-m", "pyminuteman", *words, "--config", str(directory / "config.toml")])
-    script = "; ".join(["mount -t tmpfs none /run", *links, more, f"exec {command}"])
+    script = "; ".join(["mount -t tmpfs none /run", *links, more, command, after])
     return subprocess.run(["unshare", "-nm", "sh", "-ec", script], input=stdin, capture_output=True, text=True, check=False)
 
 

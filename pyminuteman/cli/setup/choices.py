@@ -1,4 +1,4 @@
-"""Chooses a new node's address, and a new cluster's range of VIPs. Pure."""
+"""Chooses a new node's address and a new cluster's range of VIPs, and tells which addresses are the host's own. Pure."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from collections.abc import Collection, Iterable, Sequence
 from ipaddress import IPv4Network, ip_address
 from typing import Any, Final
 
+from pyminuteman.host.floating.leases import DeviceAddress
 from pyminuteman.host.interfaces.survey import HostAddress
 from pyminuteman.vips.allocation import IPV6_RANGE
 
@@ -52,6 +53,26 @@ def choose_address(candidates: Sequence[HostAddress], outward: Collection[str]) 
 def is_public(address: str) -> bool:
     """Whether the Internet may reach it. The ranges for documentation stand for such addresses."""
     return ip_address(address).is_global or address.startswith(("192.0.2.", "198.51.100.", "203.0.113.", "2001:db8:"))
+
+
+def is_hosts_own(address: str, present: Sequence[DeviceAddress]) -> bool:
+    """Whether the host has an address as its own, and not as one that a program such as keepalived moves between hosts.
+
+    Such a program adds its address beside the host's own: without a subnet, or as a secondary IPv4 address. ``present`` is in the
+    kernel's order, which has primary IPv4 addresses first. IPv6 has no such order, so any address with a subnet counts as own.
+    """
+    found = next((one for one in present if one.address == address and not one.is_lease), None)
+    if found is None:
+        return False
+    beside = [one for one in present if one.is_subnet_of(address)]
+    if not beside:
+        return True
+    if found.subnet.num_addresses == 1:
+        return False
+    if ":" in address:
+        return True
+    earlier = present[: present.index(found)]
+    return not any(one.index == found.index and one in earlier for one in beside)
 
 
 def collision(vip_range: IPv4Network, routes: Iterable[IPv4Network]) -> IPv4Network | None:

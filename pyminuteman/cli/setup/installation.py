@@ -6,7 +6,6 @@ next one, and a run on a finished host changes nothing.
 
 from __future__ import annotations
 
-import os
 import time
 import tomllib
 from collections.abc import Mapping, Sequence
@@ -20,7 +19,7 @@ from pyminuteman.api.client import DaemonClient
 from pyminuteman.api.client_errors import DaemonError
 from pyminuteman.cli.config_options import CONFIG, load
 from pyminuteman.cli.exit_codes import Stopped
-from pyminuteman.cli.setup import machine, texts
+from pyminuteman.cli.setup import floating, machine, texts
 from pyminuteman.cli.terminal import clean, out
 from pyminuteman.config.document import read_config
 from pyminuteman.config.settings import Configuration
@@ -120,8 +119,13 @@ def _may_serve_dns(address: str) -> bool:
 
 
 def start(path: Path, config: Configuration) -> bool:
-    """Start the service, with the rights that it needs. Return False if the user has to start the daemon."""
-    if os.environ.get("MINUTEMAN_CONTAINER", "") not in {"", "0"}:
+    """Start the service, with the rights and sysctls that it needs. Return False if the user has to start the daemon."""
+    # Whoever wrote another configuration has their own drop-ins and sysctls.
+    is_ours = path.read_text(encoding="utf-8").startswith(texts.HEADER)
+    if is_ours:
+        for line in floating.prepare(config):
+            say(line)
+    if machine.is_container():
         say("Now start the daemon's container, as in: docker compose -p minuteman -f examples/docker/daemon.yaml up -d")
         return False
     if not machine.has_systemd() or path.absolute() != CONFIG:
@@ -132,7 +136,7 @@ def start(path: Path, config: Configuration) -> bool:
             f"    minuteman run --config {path.absolute()}",
         )
         return False
-    if path.read_text(encoding="utf-8").startswith(texts.HEADER):  # whoever wrote another one has their own drop-ins
+    if is_ours:
         _enable_drop_ins(config)
         machine.systemd("systemctl", "enable", "--now", "minuteman")
         if config.names.dns_bind is not None:
@@ -143,7 +147,12 @@ def start(path: Path, config: Configuration) -> bool:
 def _enable_drop_ins(config: Configuration) -> None:
     is_legacy = machine.has_only_legacy_iptables()
     group = machine.engine_group() if has_docker(config) and machine.ENGINE_SOCKET.exists() else ""
-    files = texts.drop_ins(engine_group=group, has_dns=config.names.dns_bind is not None, has_legacy_iptables=is_legacy)
+    files = texts.drop_ins(
+        engine_group=group,
+        has_dns=config.names.dns_bind is not None,
+        has_legacy_iptables=is_legacy,
+        has_floating=bool(config.host.floating),
+    )
     if config.names.dns_bind is not None and machine.why_resolved_is_left_alone() is None:
         files[machine.RESOLVED_DROP_IN.name] = texts.resolved_drop_in(config.names.dns_bind, config.names.zone)
     if is_legacy and machine.create(machine.IPTABLES_LOCK, texts.IPTABLES_LOCK):
@@ -242,14 +251,13 @@ def token_of(config: Configuration) -> Token:
 
 def advise(path: Path, config: Configuration) -> None:
     """Say how to make the first VIP."""
-    server = config.names.dns_bind
+    server, vips = config.names.dns_bind, path.absolute().with_name("vips.d")
     if has_docker(config):
         # A container's resolver can ask no other port.
         address = server.address if server is not None and server.port == _DNS_PORT else None
         say("", *texts.container_advice(address, read_resolv_conf().search))
-    else:
-        say(
-            "",
-            f"To make a VIP, put a file into {path.absolute().with_name('vips.d')}; see 'man minuteman.toml' or the tutorial.",
-        )
+    elif not config.host.floating:
+        say("", f"To make a VIP, put a file into {vips}; see 'man minuteman.toml' or the tutorial.")
+    if config.host.floating:
+        say("", *texts.floating_advice(config.host.floating[0], str(vips)))
     say("", "'minuteman status' shows what does not work, and 'minuteman backends' shows the VIPs.")

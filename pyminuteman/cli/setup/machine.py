@@ -22,8 +22,14 @@ ENGINE_SOCKET: Final = Path("/var/run/docker.sock")
 DROP_INS: Final = Path("/etc/systemd/system/minuteman.service.d")
 IPTABLES_LOCK: Final = Path("/etc/tmpfiles.d/minuteman-iptables.conf")
 RESOLVED_DROP_IN: Final = DROP_INS / "resolved.conf"
+SYSCTLS: Final = Path("/etc/sysctl.d")
 _SYSTEMCTL_SECONDS: Final = 120.0
 """Longer than the unit's TimeoutStartSec."""
+
+
+def is_container() -> bool:
+    """Whether this runs in the daemon's image, which sets the variable."""
+    return os.environ.get("MINUTEMAN_CONTAINER", "") not in {"", "0"}
 
 
 def has_systemd() -> bool:
@@ -60,7 +66,16 @@ def why_resolved_is_left_alone() -> str | None:
     return None
 
 
-def _has_line(path: str, pattern: str) -> bool:
+def files_that_switch_off(sysctl: str, *, after: Path) -> list[Path]:
+    """The operator's files that set a sysctl to 0, and are read later than the given one at boot (sysctl.d(5))."""
+    later = [path for path in sorted(after.parent.glob("*.conf")) if path.name > after.name]
+    # 99-sysctl.conf is usually a link to sysctl.conf, which sysctl(8) reads last.
+    paths = dict.fromkeys(Path(os.path.realpath(path)) for path in (*later, after.parent.with_name("sysctl.conf")))
+    name = sysctl.replace(".", "[./]")
+    return [path for path in paths if _has_line(path, rf"-?{name}\s*=\s*0\s*$")]
+
+
+def _has_line(path: Path | str, pattern: str) -> bool:
     with suppress(OSError):
         return re.search(rf"(?m)^\s*{pattern}", Path(path).read_text(encoding="utf-8", errors="replace")) is not None
     return False
@@ -100,6 +115,14 @@ def make_directory(path: Path) -> None:
         make_directory(path.parent)
         path.mkdir()
         path.chmod(0o755)
+
+
+def make_state_directory(path: Path) -> None:
+    """Create it as systemd would at the daemon's first start, unless it exists."""
+    if not path.is_dir():
+        make_directory(path.parent)
+        path.mkdir(mode=0o700)
+        give_to_daemon(path)
 
 
 def give_to_daemon(path: Path) -> None:

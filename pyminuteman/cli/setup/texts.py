@@ -14,7 +14,7 @@ from pyminuteman.vips.allocation import DEFAULT_ZONE
 HEADER: Final = "# Written by 'minuteman init' or 'minuteman join'."
 CONTAINER_ZONE: Final = f"{FRAMEWORK}.{DEFAULT_ZONE}"
 DNS_DEVICE: Final = "minuteman-dns"
-_SECTIONS: Final = ("node", "cluster", "ipvs", "names")
+_SECTIONS: Final = ("node", "cluster", "ipvs", "names", "host")
 _COMMENTS: Final = {
     "node.bind": "This host's address on the network that the members share.",
     "cluster.contacts": "Members to join through.",
@@ -22,6 +22,7 @@ _COMMENTS: Final = {
     "names.ipv4_range": "The addresses that are given to named VIPs. This must be the same on all nodes.",
     "names.dns_bind": "The address at which this node answers DNS queries for the names of VIPs.",
     "names.forward": "Containers' other queries go to this host's resolver.",
+    "host.floating": "Addresses of the LAN that one healthy node at a time answers for. Use the same list on all nodes of that LAN.",
 }
 
 
@@ -41,12 +42,13 @@ def configuration(settings: Mapping[str, Any]) -> str:
     return "\n\n".join("\n".join(part) for part in parts) + "\n"
 
 
-def drop_ins(*, engine_group: str, has_dns: bool, has_legacy_iptables: bool) -> dict[str, str]:
+def drop_ins(*, engine_group: str, has_dns: bool, has_legacy_iptables: bool, has_floating: bool) -> dict[str, str]:
     """The unit's drop-ins that are needed, by file name. Those of the same names in ``contrib`` give the reasons."""
     needed = {
         "docker.conf": f"SupplementaryGroups={engine_group}" if engine_group else "",
         "low-ports.conf": _capability("CAP_NET_BIND_SERVICE") if has_dns else "",
         "iptables.conf": _capability("CAP_NET_RAW") if has_legacy_iptables else "",
+        "floating.conf": _capability("CAP_NET_RAW") + "\nRestrictAddressFamilies=AF_PACKET" if has_floating else "",
     }
     return {name: f"{HEADER}\n[Service]\n{lines}\n" for name, lines in needed.items() if lines}
 
@@ -56,6 +58,13 @@ def _capability(name: str) -> str:
 
 
 IPTABLES_LOCK: Final = f"{HEADER}\nf /run/xtables.lock 0640 root minuteman\n"
+
+
+def sysctls(values: Mapping[str, str]) -> str:
+    """The file for sysctl.d that makes the host forward. Its lines are applied in this order."""
+    lines = [HEADER, "# The node that holds a floating address forwards the connections of clients to other hosts."]
+    lines += [f"{name} = {value}" for name, value in values.items()]
+    return "\n".join(lines) + "\n"
 
 
 def resolved_drop_in(server: Endpoint, zone: str) -> str:
@@ -88,6 +97,21 @@ def dns_port_taken(server: Endpoint) -> list[str]:
     return [
         f"Another program has {server}, so this node gets no DNS server, and VIPs cannot be looked up by name here.",
         f'To change that, set names.dns_bind = "{server.address}:5300", and let that program forward {DEFAULT_ZONE} there.',
+    ]
+
+
+def floating_advice(address: str, directory: str) -> list[str]:
+    """The step that is left: no node answers for a floating address until a VIP has it."""
+    return [
+        f"To serve clients at the floating address {address}, the cluster needs a VIP with that address.",
+        f"If it has none yet, put a file such as this web.toml into {directory} on any node:",
+        "",
+        "    [[vip]]",
+        f'    listen = "tcp://{Endpoint(address, 80)}"',
+        "",
+        "    [[vip.backend]]",
+        '    address = "SERVER"  # the address of one of your servers',
+        "    port = 8080",
     ]
 
 

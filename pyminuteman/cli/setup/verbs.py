@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from ipaddress import IPv4Network, ip_network
 from pathlib import Path
@@ -18,7 +18,7 @@ from pyminuteman.addresses import GOSSIP_PORT, Endpoint, parse_endpoint
 from pyminuteman.cli import config_options
 from pyminuteman.cli.exit_codes import NeedsRoot, Stopped
 from pyminuteman.cli.options import Seconds, examples
-from pyminuteman.cli.setup import choices, installation, machine
+from pyminuteman.cli.setup import choices, floating, installation, machine
 from pyminuteman.cli.setup.installation import say
 from pyminuteman.cli.terminal import err, out
 from pyminuteman.cli.vips.options import AddressType
@@ -27,7 +27,7 @@ from pyminuteman.errors import ConfigurationError
 from pyminuteman.host.interfaces.survey import global_addresses, routed_networks
 from pyminuteman.membership.security.key_file import load_key_file
 from pyminuteman.membership.security.keys import Key
-from pyminuteman.node.token import Token, read_token
+from pyminuteman.node.token import FLOATING, Token, read_token
 
 _DEVICE: Final = "minuteman"
 _TOKEN_MAX_BYTES: Final = 1 << 20
@@ -57,7 +57,10 @@ def _vip_range(_context: click.Context, _parameter: click.Parameter, text: str |
     raise click.BadParameter(f"{text!r} is not an IPv4 network with a prefix of 8 to 24 bits, such as 198.18.0.0/15")
 
 
-@click.command("init", epilog=examples("minuteman init --docker", "minuteman init --address 10.0.0.1"))
+@click.command(
+    "init",
+    epilog=examples("minuteman init --docker", "minuteman init --address 10.0.0.1", "minuteman init --floating 10.0.0.100"),
+)
 @click.option(
     "--docker", is_flag=True, help="Turn labelled Docker containers into VIPs, and answer DNS queries for their names."
 )
@@ -69,9 +72,25 @@ def _vip_range(_context: click.Context, _parameter: click.Parameter, text: str |
     help="The network that VIP addresses come from. The default is 198.18.0.0/15, or another range if this host already has "
     "a route to that one.",
 )
+@click.option(
+    "--floating",
+    "floating_addresses",
+    type=AddressType(),
+    multiple=True,
+    help="A free address of this host's LAN, at which clients that run no node reach VIPs. One healthy node at a time answers "
+    "for it. This switches IP forwarding on, also on the hosts that join. May be repeated.",
+)
 @_timeout
 @config_options.config_file
-def init_command(*, docker: bool, address: str | None, vip_range: IPv4Network | None, timeout: float, path: Path) -> None:
+def init_command(
+    *,
+    docker: bool,
+    address: str | None,
+    vip_range: IPv4Network | None,
+    floating_addresses: tuple[str, ...],
+    timeout: float,
+    path: Path,
+) -> None:
     """Create a new cluster on this host, and print the command that other hosts run to join it.
 
     The command generates a key, writes a short configuration, starts the service and waits for it. It never overwrites an
@@ -79,14 +98,19 @@ def init_command(*, docker: bool, address: str | None, vip_range: IPv4Network | 
     """
     _require_root(path)
     config = installation.existing(path)
+    configured = () if config is None else config.host.floating
+    new_floating = [one for one in dict.fromkeys(floating_addresses) if one not in configured]
+    floating.require_usable(new_floating)
     if config is None:
         _require_docker(is_wanted=docker)
         settings = _settings_of_first_node(address) | choices.settings_of_range(_free_range(vip_range))
+        if new_floating:
+            settings[FLOATING] = new_floating
         if installation.key_path(path).exists():
             load_key_file(installation.key_path(path))  # it is taken, so it must be valid before anything is written
         config = installation.write_node(path, [Key.generate()], settings, docker=docker)
     else:
-        _keep(path, config, docker=docker, address=address, vip_range=vip_range)
+        _keep(path, config, docker=docker, address=address, vip_range=vip_range, new_floating=new_floating)
     if installation.start(path, config):
         installation.wait(config, timeout, members=1)
     say("", "On each other host, run this as root:", "", f"    minuteman join {installation.token_of(config).text}", "")
@@ -154,7 +178,13 @@ def _require_root(path: Path) -> None:
 
 
 def _keep(
-    path: Path, config: Configuration, *, docker: bool, address: str | None, vip_range: IPv4Network | None = None
+    path: Path,
+    config: Configuration,
+    *,
+    docker: bool,
+    address: str | None,
+    vip_range: IPv4Network | None = None,
+    new_floating: Sequence[str] = (),
 ) -> None:
     """Leave an existing configuration alone. Raises Stopped if the options ask for another one."""
     own = (config.node.advertise or config.node.bind).address
@@ -165,6 +195,7 @@ def _keep(
             vip_range is not None and str(vip_range) not in config.ipvs.managed,
             "set ipvs.managed and names.ipv4_range on all nodes",
         ),
+        (bool(new_floating), f"add {', '.join(new_floating)} to {FLOATING} on all nodes of this LAN, run this again on each"),
     ):
         if is_lacking:
             raise Stopped(
@@ -237,7 +268,21 @@ def _settings_of_joining(token: Token, given: str | None) -> dict[str, Any]:
             if isinstance(network := ip_network(text), IPv4Network) and (route := choices.collision(network, routes)):
                 say(f"Warning: this host has a route to {route}. VIPs in {network} will hide the machines at their addresses.")
     bind = _bind(address) if address is not None and (given is not None or has_several or ":" in address) else {}
-    return {**token.settings, **bind, "cluster.contacts": list(token.contacts)}
+    settings = {**token.settings, **bind, "cluster.contacts": list(token.contacts)}
+    if usable := _usable_here(settings.pop(FLOATING, ())):
+        settings[FLOATING] = usable
+    return settings
+
+
+def _usable_here(floating_addresses: Sequence[str]) -> list[str]:
+    """The cluster's floating addresses that this host can hold. A host of another LAN is a member all the same."""
+    usable = []
+    for address in floating_addresses:
+        if reason := floating.why_not(address):
+            say(f"This host will never hold the floating address {address}, because {reason}. It is left out of {FLOATING}.")
+        else:
+            usable.append(address)
+    return usable
 
 
 def _text_of(argument: str | None) -> str:
