@@ -66,7 +66,6 @@ class Controller:
     Attributes:
         overrides: As last read; likewise ``forgotten``, the members that an operator has declared dead.
         tags: This node's, to be set before the first :meth:`look`.
-        withheld: The floating addresses that get no new service, because another machine may have them.
         steering: Its decisions on backends, which also say what checks to run.
     """
 
@@ -82,7 +81,6 @@ class Controller:
         self.states = states
         self.steering = Steering(states, permitted=self._permitted, store=store, has_daemon=self.has_daemon)
         self.tags: Mapping[str, str] = {}
-        self.withheld: frozenset[str] = frozenset()
         self.orphans = Orphans(store, builder.claims)
         self.standby = Standby(store)
         self._store = store
@@ -254,19 +252,10 @@ class Controller:
         self._table.set_unknown(self._may_be_wanted(sources))
         self._table.set_removed(dead=self.states.hosts.dead, dismissed=frozenset(self._dismissed))
         state = yield from self._builder.refreshing(self.states.hosts.reach)
-        if self.withheld:
-            state = self._without_withheld(state)
         if self._store.is_complete:
             return state
         known_services = {service: rows for service, rows in state.services.items() if service.key not in self._in_kernel}
         return replace(state, services=known_services, unknown=frozenset((None,)))
-
-    def _without_withheld(self, state: DesiredState) -> DesiredState:
-        left_out = {service for service in state.services if service.key.address in self.withheld}
-        left_out = {service for service in left_out if service.key not in self._in_kernel}  # that one works already
-        if not left_out:
-            return state
-        return replace(state, services={service: rows for service, rows in state.services.items() if service not in left_out})
 
     def intentions(self) -> Intentions:
         """Which removals are meant. Ask directly after :meth:`look`."""

@@ -93,8 +93,6 @@ class NodeParts:
     own_addresses: Callable[[], frozenset[str] | None] = lambda: None
     """Returns this host's addresses as they are now; None if they never change."""
     floating_entries: Callable[[], Mapping[str, bytes]] = dict
-    withheld: Callable[[], frozenset[str]] = frozenset
-    """Returns the floating addresses that must not get a new service."""
     clock: Callable[[], float] = time.time  # noqa: TID251 - shown to people
 
 
@@ -418,7 +416,6 @@ class NodeRunner:
 
     async def _refresh(self, since: float | None) -> None:
         controller, before = self.controller, self._builder.state
-        controller.withheld = self.parts.withheld()
         state = await in_slices(controller.look(self._sources.snapshots(), self.monitor.known(), trio.current_time()))
         self.prober.wake()
         to_publish = (

@@ -85,6 +85,7 @@ class HostSetup:
             self._filter = FirewallStep(self._journal, engine, settings.parts, netns)
         self._needs_filter = settings.announce != "inside"  # there it only clamps, and VIPs work without that
         self.adoptions = Adoptions(None if self._journal.path is None else self._journal.path.parent)
+        self._withheld = frozenset(settings.floating)
         self._listing = Listing(settings, netns, self.adoptions)
 
     def __enter__(self) -> Self:
@@ -280,6 +281,16 @@ class HostSetup:
             self._run_all(("firewall", restore))
             return any(changed)
 
+    def clear_floating(self, addresses: frozenset[str]) -> bool:
+        """Let the next audit announce these floating addresses; return whether that is news. Never blocks.
+
+        Until the LAN has been asked, one of them may be another machine's, which our device would hide from this host. An address
+        is never withheld again, so that what works on this host keeps working if a stranger appears later.
+        """
+        is_news = not self._withheld.isdisjoint(addresses)
+        self._withheld -= addresses
+        return is_news
+
     def guarded_floating(self) -> frozenset[str]:
         """The floating addresses that this host may answer for, because the packet filter has its rules for them. Never blocks."""
         if self._filter is None:
@@ -347,7 +358,7 @@ class HostSetup:
         if self.addresses is None:
             return
         known = self._present()
-        if new := wanted - known:
+        if new := wanted - known - self._withheld:
             if self._announcements is not None:
                 self._announcements.remember()
             self._cache.addresses = None

@@ -5,9 +5,6 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from functools import partial
-from typing import Final
-
-import trio
 
 from pyminuteman._util.nurseries import open_background
 from pyminuteman.controller.event_log import EventLog
@@ -19,8 +16,6 @@ from pyminuteman.controller.status_reader import StatusReader
 from pyminuteman.host.journal import Journal
 from pyminuteman.host.options import HostSettings
 from pyminuteman.host.setup import HostSetup
-
-_ASK_SECONDS: Final = 2.0
 
 
 @asynccontextmanager
@@ -44,27 +39,16 @@ def _tell(events: EventLog, move: Move, segment: Segment) -> None:
     events.emit("floating", text, {"address": move.address, "holds": move.is_taken, "node": None})
 
 
-async def connect_floating(keeper: LanKeeper | None, status: StatusReader, setup: HostSetup | None) -> FloatingAddresses | None:
+def connect_floating(keeper: LanKeeper | None, status: StatusReader, setup: HostSetup | None) -> FloatingAddresses | None:
     """Connect the addresses to a control loop that does not run yet, and to its status."""
     if keeper is None or setup is None:
         return None
     runner = status.runner
-    floating = FloatingAddresses(setup.settings.floating, keeper, runner, setup.guarded_floating)
+    floating = FloatingAddresses(keeper, runner, setup)
     runner.parts.floating_entries = floating.entries
-    runner.parts.withheld = floating.withheld
     status.floating = floating.status
     status.reporters.insert(0, floating.problems)
-    # The first sync can include a VIP only if the LAN has been asked for its address.
-    with trio.move_on_after(_ASK_SECONDS):
-        while not all(map(_is_asked, keeper.segments)):  # noqa: ASYNC110 - it happens once, and takes 0.3 s
-            await trio.sleep(0.05)
     return floating
-
-
-def _is_asked(segment: Segment) -> bool:
-    election = segment.election
-    unknown = (address for address in segment.addresses - election.held if election.answerer(address) is None)
-    return election.is_cut_off or all(map(election.is_free, unknown))
 
 
 @asynccontextmanager

@@ -89,12 +89,10 @@ def reconciler(
     netns: str | None = None,
     ledger: Path | None = None,
     limiter: trio.CapacityLimiter | None = None,
-    outside: frozenset[str] = frozenset(),
 ) -> Reconciler:
     """Build the reconciler of a namespace, by default the host's own. With ``prober``, its connections get a second chance.
 
     ``kernel`` is a double. It has no connections, and the host's own must not be touched in its name.
-    ``outside`` are addresses whose clients are outside the host. In the host's own namespace, Docker is made to let their replies pass.
     """
     masquerade = config.host.masquerade
     engine = None if not config.host.setup else "auto" if masquerade == "none" else masquerade
@@ -107,7 +105,7 @@ def reconciler(
         retrying = SecondChance(prober, engine=engine, emit=emit, name=name, netns=netns, limiter=limiter)
     if host is not None and retrying is not None:
         rule_sets = [RuleSet("the VIPs", "firewall", host.restore_rules, host.shortcomings), retrying.rule_set]
-        replies = containers.ReplyRules(outside)
+        replies = containers.ReplyRules(config.host.floating)
         if netns is None:
             rule_sets.append(RuleSet(f"the chain {containers.CHAIN}", containers.STEP, replies.restore))
         keeper = RulesKeeper(rule_sets, tell=tell, name=name, netns=netns, services=host.settings.parts.guard, limiter=limiter)

@@ -209,7 +209,7 @@ async def _open_parts(request: Request, kernel: TableBackend | None, stack: Asyn
     )
     if names:
         status.reporters.append(partial(name_collisions, configurator, names))
-    floating = await connect_floating(keeper, status, setup)
+    floating = connect_floating(keeper, status, setup)
     commands = Commands(runner, floating)
     nursery = await stack.enter_async_context(open_background())
     nursery.start_soon(configurator.declare_sources)

@@ -135,18 +135,6 @@ def test_local_only_claims_bypass_the_store_and_may_be_wanted() -> None:
     assert node.look(SourceSnapshot("here", None, "none")).unknown == {None}
 
 
-def test_a_withheld_address_gets_no_new_service_and_keeps_those_that_work() -> None:
-    node = Node()
-    node.begin({SERVICE: {BackendKey(HERE, 8080): 1}})
-    keys = WEB, VIPKey.tcp("11.0.0.1", 443), API
-    said = SourceSnapshot("file", SourceState.of([VIP(key, (on(HERE),)) for key in keys]))
-    node.say(said)
-    node.controller.withheld = frozenset({"11.0.0.1"})
-    assert [str(service.key) for service in node.look(said).services] == ["tcp 11.0.0.1:80", "tcp 11.0.0.2:80"]
-    node.controller.withheld = frozenset({"11.0.0.3"})
-    assert not node.look(said).is_partial, "an address without a VIP does not make each sync a full one"
-
-
 def test_while_the_store_was_never_read_the_kernel_stays_as_it_is_and_only_gains() -> None:
     node = Node()
     node.replica._is_ready = False

@@ -6,7 +6,7 @@ from them, and gives the control loop this node's entries. It looks at all of th
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from math import inf
 from typing import Final
@@ -27,6 +27,7 @@ from pyminuteman.controller.floating.trials import Trials
 from pyminuteman.controller.loop import NodeRunner
 from pyminuteman.host.errors import HostSetupError
 from pyminuteman.host.floating.settings import why_not_forwarding
+from pyminuteman.host.setup import HostSetup
 from pyminuteman.host.trace.outside import Way
 from pyminuteman.ipvs import ServiceKey
 from pyminuteman.vips.desired import DesiredState
@@ -39,16 +40,14 @@ _LEAVE_SECONDS: Final = 2.0
 
 
 class FloatingAddresses:
-    """The floating addresses of a running node. ``guarded`` returns the addresses that the packet filter covers."""
+    """The floating addresses of a running node. For use in its trio loop."""
 
-    def __init__(
-        self, addresses: tuple[str, ...], keeper: LanKeeper, runner: NodeRunner, guarded: Callable[[], frozenset[str]]
-    ) -> None:
-        self._addresses, self._keeper, self._runner, self._guarded = addresses, keeper, runner, guarded
+    def __init__(self, keeper: LanKeeper, runner: NodeRunner, setup: HostSetup) -> None:
+        self._keeper, self._runner, self._setup = keeper, runner, setup
+        self._addresses = addresses = setup.settings.floating
         self._peers = {address: Peers() for address in addresses}
         self._trials, self._firewall = Trials(), FirewallWatch()
         self._views: list[View] = []
-        self._withheld = frozenset(addresses)
         self._entries: dict[str, bytes] = {}
         self._desired: tuple[DesiredState | None, dict[ServiceKey, FloatingService]] = None, {}
         self._in_kernel: tuple[frozenset[ServiceKey] | None, frozenset[ServiceKey]] = None, frozenset()
@@ -64,12 +63,6 @@ class FloatingAddresses:
 
     def entries(self) -> Mapping[str, bytes]:
         return self._entries
-
-    def withheld(self) -> frozenset[str]:
-        """The addresses that must not get a service yet, because it might hide another machine from this host."""
-        if self._withheld:
-            self._review()
-        return self._withheld
 
     def status(self) -> tuple[FloatingStatus, ...]:
         return tuple(view.status() for view in self._views)
@@ -114,7 +107,7 @@ class FloatingAddresses:
         served = None if in_kernel is None else frozenset(key.address for key in in_kernel)
         if self._is_leaving:
             served = frozenset()
-        may_take = self._guarded().intersection(self._addresses)
+        may_take = self._setup.guarded_floating()
         fitness = {segment: self._fitness(segment, works, now) for segment in self._keeper.segments}
         wishes = {segment: self._wishes(segment, own, served, len(members) + 1) for segment, own in fitness.items()}
         self._keeper.wish(wishes, may_take)
@@ -226,11 +219,9 @@ class FloatingAddresses:
         )
 
     def _follow_views(self, now: float) -> None:
-        # An address is never withheld again: what works on this host keeps working if a stranger appears later.
-        cleared = {view.address for view in self._views if view.belongs_to_the_cluster and not view.fault}
-        if not self._withheld.isdisjoint(cleared):
-            self._withheld -= cleared
-            self._runner.wake()
+        cleared = frozenset(view.address for view in self._views if view.belongs_to_the_cluster and not view.fault)
+        if self._setup.clear_floating(cleared):
+            self._runner.reconcilers[""].wake(audit=True)
         entries = {peers.PREFIX + view.address: peers.encode(view.me.role) for view in self._views}
         if entries != self._entries:
             self._entries = entries

@@ -82,7 +82,7 @@ class View:
 
     @property
     def belongs_to_the_cluster(self) -> bool:
-        """Whether a VIP at this address would hide no other machine from this host."""
+        """Whether this host can have the address on its own device without hiding another machine from itself."""
         if self.has_stranger:
             return False
         return self.is_free or self.holder is not None

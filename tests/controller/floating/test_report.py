@@ -53,7 +53,7 @@ def test_the_lan_counts_before_gossip() -> None:
         ({"me": node(1, holds=True)}, True),
     ],
 )
-def test_a_vip_may_be_served_only_if_it_is_known_to_hide_no_other_machine(known: dict[str, Any], is_ours: bool) -> None:
+def test_an_address_is_announced_only_if_it_is_known_to_hide_no_other_machine(known: dict[str, Any], is_ours: bool) -> None:
     assert view(**known).belongs_to_the_cluster == is_ours
 
 
