@@ -23,7 +23,7 @@ from random import Random
 from typing import Final, NamedTuple
 
 from pyminuteman.controller.floating.holder import Holder
-from pyminuteman.controller.floating.standby import Standby
+from pyminuteman.controller.floating.standby import Standby, place_of
 from pyminuteman.controller.floating.witness import Witness
 from pyminuteman.host.floating.packets import Kind, Packet
 
@@ -31,7 +31,7 @@ _HOLDER, _CUT_OFF, _NOT_SERVING = 0, 254, 255
 """The ranks in questions. The lowest is the best, and those of working standbys are between the first two."""
 _PACKETS_MAX: Final = 12
 _QUESTIONS_MAX: Final = 10
-_REPETITIONS_MAX: Final = 7
+_REPETITIONS_MAX: Final = 8
 """The packets in the last second at which a takeover, routine questions and repeated announcements have to wait."""
 _WITNESS_SECONDS: Final = 0.9
 _HANDOVER_SECONDS: Final = 1.5
@@ -88,7 +88,7 @@ class Election:
         self.witness = Witness(gateway, now)
         self._mac = mac
         self._holder = Holder(self.witness)
-        self._standby = Standby(sorted(set(addresses) - set(leased)), self.witness, rng)
+        self._standby = Standby(sorted(set(addresses) - set(leased)), place_of(mac), self.witness, rng, now)
         self._wishes = Wishes()
         self._sent: deque[float] = deque(maxlen=_PACKETS_MAX)
         for address in leased:
@@ -132,6 +132,7 @@ class Election:
     def change_mac(self, mac: bytes, now: float) -> None:
         """The device has another MAC address, which the clients must learn."""
         self._mac = mac
+        self._standby.place = place_of(mac)
         for address in self._holder.addresses:
             self._holder.announce(address, now)
 
@@ -144,7 +145,7 @@ class Election:
 
     def receive(self, packet: Packet, now: float) -> None:
         """Take in a packet of another machine."""
-        self._standby.note_traffic(packet.sender, now)
+        self._standby.note_traffic(packet, now)
         if packet.kind is Kind.ANSWER and packet.address == self.witness.address:
             self.witness.note_answer(now)
             return
@@ -176,13 +177,16 @@ class Election:
     def _receive_as_standby(self, packet: Packet, now: float) -> None:
         address = packet.address
         if packet.kind is Kind.ANSWER:
-            self.witness.note_other_answer()
+            self.witness.note_other_answer(now)
         if packet.kind is not Kind.QUESTION or packet.rank == _HOLDER:
-            self._standby.note_holder(address, packet.sender, now)
-        elif packet.rank == _CUT_OFF:
-            self._standby.note_cut_off_standby(address, packet.sender, now)
-        elif packet.rank is not None and (packet.rank, packet.sender) < (self._rank(address), self._mac):
-            self._standby.note_better_standby(address, packet.sender, now)
+            self._standby.note_holder(packet, now)
+            return
+        if packet.rank is None:  # a client's question
+            return
+        if packet.rank == _CUT_OFF and not self._standby.sightings[address].misses:
+            return  # it may be deaf, so the watch cannot be left to it
+        if (packet.rank, place_of(packet.sender)) < (self._rank(address), self._standby.place):
+            self._standby.note_better_standby(address, now)
 
     def _rank(self, address: str) -> int:
         if address not in (self._wishes.served or ()):

@@ -6,6 +6,7 @@
    A rival that never yields, such as a stranger, wins after two seconds.
 4. Only answers make it yield. A rival that cannot hear does not answer, and could not serve clients either.
 5. After a conflict the winner announces again, since some clients have the loser's MAC address.
+6. It also announces every ten seconds or so, unless it hears nothing. A rival may have come and gone while they were apart.
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ from typing import Final
 from pyminuteman.controller.floating.witness import Witness
 
 _ANNOUNCE_AFTER_SECONDS: Final = (0.0, 0.2, 1.0, 2.0)
+_REFRESH_SECONDS: Final = 10.0
 _ASK_SECONDS: Final = 1.0
 _CONFLICT_ASK_SECONDS: Final = 0.2
 _CONFLICT_MISSES: Final = 3
@@ -52,6 +54,7 @@ class Holder:
         self.announcements: list[tuple[float, bool, str]] = []
         self.ask_at = inf
         self._witness = witness
+        self._announced_at: dict[str, float] = {}
         self._conflict: _Conflict | None = None
         self._winner: tuple[bytes, float] | None = None
         """The rival that has just won an address, and until when it wins the others at once."""
@@ -64,7 +67,7 @@ class Holder:
     def inherit(self, address: str, now: float) -> None:
         """Hold an address that the last run has left. The clients know this host already, unless a rival has taken them."""
         self.addresses.append(address)
-        self.ask_at = now
+        self._announced_at[address] = self.ask_at = now
 
     def release(self, address: str) -> None:
         self.addresses.remove(address)
@@ -76,6 +79,7 @@ class Holder:
 
     def announce(self, address: str, now: float) -> None:
         self._cancel_announcements(address)
+        self._announced_at[address] = now
         self.announcements += [(now + after, after > 0, address) for after in _ANNOUNCE_AFTER_SECONDS]
 
     def _cancel_announcements(self, address: str) -> None:
@@ -109,6 +113,7 @@ class Holder:
         is_first_answer = conflict.misses > 0 or conflict.answers == 0  # a host with two devices on the LAN answers twice
         if address != conflict.address or not is_first_answer:
             return False
+        conflict.was_cut_off |= self._witness.was_cut_off(now)
         conflict.answers += 1
         conflict.misses = 0
         if conflict.answers < _ANSWERS_TO_YIELD[conflict.was_cut_off, own_mac < rival]:
@@ -128,9 +133,13 @@ class Holder:
             self._conflict.misses += 1
             self.ask_at = now + _CONFLICT_ASK_SECONDS
             return self._conflict.address
-        self.addresses.append(self.addresses.pop(0))  # they take turns
+        address = self.addresses.pop(0)
+        self.addresses.append(address)  # they take turns
         self.ask_at = now + _ASK_SECONDS
-        return self.addresses[-1]
+        if now - self._announced_at[address] >= _REFRESH_SECONDS and not self._witness.is_deaf(now):
+            self._announced_at[address] = now
+            self.announcements.append((now, True, address))
+        return address
 
     def _end_conflict(self, conflict: _Conflict, now: float) -> None:
         self._conflict = None

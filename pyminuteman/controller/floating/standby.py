@@ -5,7 +5,10 @@
 2. Addresses that one machine answers for share that question. Only the first of them is asked for so often.
 3. A question without an answer is repeated quickly. Six in a row mean that the address is free. Questions are counted, and not
    time, so that a stall of this process blames nobody.
-4. Silence proves nothing if this node hears nobody at all: see :mod:`~pyminuteman.controller.floating.witness`.
+4. Silence proves nothing unless this node's own link works: see :mod:`~pyminuteman.controller.floating.witness`. An answer from
+   anybody proves that. Other traffic counts only once the holder has long been silent, since this node may be unable to send.
+5. When a machine announces an address that it has just taken, the standbys are silent for a second. It needs its share of packets,
+   and is left to take the former holder's other addresses too.
 """
 
 from __future__ import annotations
@@ -15,8 +18,10 @@ from dataclasses import dataclass
 from math import inf
 from random import Random
 from typing import Final
+from zlib import crc32
 
 from pyminuteman.controller.floating.witness import Witness
+from pyminuteman.host.floating.packets import Kind, Packet
 
 _QUESTIONS: Final = 6
 """With 5 % of the packets lost in each direction, so many are lost in a row about once in three days."""
@@ -26,15 +31,21 @@ _PAUSE_SECONDS: Final = 0.2
 """The least time between questions for different addresses."""
 _SELDOM_SECONDS: Final = 5.0
 """How often an address is asked for if it shares the question of another, or if it is free and this node cannot serve it."""
-_CUT_OFF_SECONDS: Final = 0.5
-_OVERDUE_SECONDS: Final = 0.08
-"""How late a better standby's question may be."""
-_SPREAD_SECONDS: Final = 0.08
+_CUT_OFF_SECONDS: Final = 1.0
+_LISTEN_SECONDS: Final = 0.55
+"""Enough to hear a better standby, even if one of its questions is lost."""
+_SPREAD_SECONDS: Final = 0.15
 """It keeps the standbys from asking all at once."""
-_AFTER_CHANGE_SECONDS: Final = 0.5
-"""A new holder needs its share of packets for announcements."""
+_AFTER_CHANGE_SECONDS: Final = 1.0
+_HOLDER_SILENCE_SECONDS: Final = 2.5
+"""A holder asks once a second, and one question may be lost."""
 _WITNESS_AFTER: Final = (2, 4)
 """The numbers of the questions after which the gateway is asked, unless somebody has been heard."""
+
+
+def place_of(mac: bytes) -> float:
+    """A number from 0 to 1 that orders standbys of equal rank. Unlike the MAC addresses of one vendor, these are spread evenly."""
+    return crc32(mac) / 2**32
 
 
 @dataclass(slots=True)
@@ -43,24 +54,28 @@ class Sighting:
 
     Attributes:
         mac: The machine that has last answered for it, or announced it.
-        leader: The better standby that asks for it.
+        is_led: Whether a better standby has asked for it since this node did.
         misses: The unanswered questions that this node has sent in a row, until it draws a conclusion.
-        has_heard: Whether anybody else has been heard since the first of these questions.
+        has_heard: Whether the link has been shown to work since the first of these questions.
         is_free: Whether nobody answers, although this node's link works.
         is_cut_off: Whether nobody answers, and nobody is heard at all.
         is_settled: Whether one of these two is certain, so that a further miss need not be repeated.
+        heard_at: When that machine was last heard.
         checked_at: When this node has last asked for it, or heard of its holder.
+        patience: A random factor for the time after which it looks for itself.
         due: When this node asks next, if no better standby does.
     """
 
     mac: bytes | None = None
-    leader: bytes | None = None
+    is_led: bool = False
     misses: int = 0
     has_heard: bool = False
     is_free: bool = False
     is_cut_off: bool = False
     is_settled: bool = False
+    heard_at: float = -inf
     checked_at: float = -inf
+    patience: float = 1.0
     due: float = -inf
 
     @property
@@ -77,14 +92,18 @@ class Standby:
     Attributes:
         sightings: By address.
         crowd: How many nodes may be on this LAN.
+        place: This node's, by :func:`place_of`.
     """
 
-    def __init__(self, addresses: Iterable[str], witness: Witness, rng: Random) -> None:
-        self.sightings = {address: Sighting() for address in addresses}
+    def __init__(self, addresses: Iterable[str], place: float, witness: Witness, rng: Random, now: float) -> None:
+        # A holder makes itself known within a second, which saves the first look.
+        self.sightings = {address: Sighting(checked_at=now + 1.0, patience=rng.random()) for address in addresses}
         self.crowd = 1
+        self.place = place
         self._witness = witness
         self._rng = rng
-        self._asked_at = -inf
+        self._quiet_until = -inf
+        self._keep_quiet(_LISTEN_SECONDS, now)
 
     def watch(self, address: str, mac: bytes | None, *, after: float) -> None:
         """Begin to watch an address that this node has held, and leave it to others for a while."""
@@ -98,35 +117,44 @@ class Standby:
 
     # What is heard
 
-    def note_holder(self, address: str, mac: bytes, now: float) -> None:
+    def note_holder(self, packet: Packet, now: float) -> None:
         """A machine says that it has an address."""
-        before = self.sightings[address]
-        sighting = self.sightings[address] = Sighting(mac, before.leader, checked_at=now, due=before.due)
-        if before.mac is not None and mac != before.answerer:
-            sighting.due = now + _AFTER_CHANGE_SECONDS + self._spread()
-        elif before.misses or before.is_settled:
-            sighting.due = now + self._period(address)
+        address, before = packet.address, self.sightings[packet.address]
+        is_new = packet.sender != before.answerer
+        if packet.kind is Kind.QUESTION:
+            # A holder that cannot hear goes on asking. That must not delay its replacement, or hide the new holder.
+            if before.misses or (is_new and before.answerer is not None):
+                return
+        elif is_new:
+            for other in self._sharing(address):  # they may have lost their holder
+                self.sightings[other].due = min(self.sightings[other].due, now)
+            if packet.kind is Kind.ANNOUNCEMENT:
+                self._keep_quiet(_AFTER_CHANGE_SECONDS, now)
+        sighting = self.sightings[address] = Sighting(packet.sender, before.is_led, heard_at=now, due=before.due)
+        self._note_check(sighting, now)
+        if before.is_led:
+            sighting.due = min(sighting.due, self._overdue_at(address, now))
+        if before.misses or before.is_settled:
+            sighting.due = now + self._period(address) + self.place * _SPREAD_SECONDS * before.is_settled
 
-    def note_better_standby(self, address: str, mac: bytes, now: float) -> None:
+    def note_better_standby(self, address: str, now: float) -> None:
         """A standby with a better rank has asked for an address. It will take the address, or give up its rank."""
         sighting = self.sightings[address]
-        sighting.leader = mac
+        if not sighting.is_led:  # it is probably about to ask for the other addresses too
+            self._keep_quiet(_LISTEN_SECONDS, now)
+        sighting.is_led = True
         sighting.misses = 0
         sighting.has_heard = False
-        sighting.due = now + self._period(address) + _OVERDUE_SECONDS + self._spread()
+        sighting.due = self._overdue_at(address, now)
 
-    def note_cut_off_standby(self, address: str, mac: bytes, now: float) -> None:
-        """A standby believes that it is cut off. If this node has left the questions to it, both have lost the gateway."""
-        sighting = self.sightings[address]
-        if mac == sighting.leader and not sighting.misses:
-            sighting.leader = None
-            sighting.has_heard = True
-            sighting.due = now + self._spread()
-
-    def note_traffic(self, sender: bytes, now: float) -> None:
-        """Somebody is heard, so the link works now. It may only just have returned, so some more questions follow."""
+    def note_traffic(self, packet: Packet, now: float) -> None:
+        """Somebody is heard. If that shows that the link works, it may only just have returned, so some more questions follow."""
         for sighting in self.sightings.values():
-            if sighting.has_heard or sender == sighting.mac:
+            if packet.sender == sighting.mac:
+                sighting.heard_at = now
+            if sighting.has_heard:
+                continue
+            if packet.kind is not Kind.ANSWER and now - sighting.heard_at < _HOLDER_SILENCE_SECONDS:
                 continue
             if sighting.is_cut_off and sighting.is_settled:
                 sighting.is_settled = False
@@ -146,12 +174,12 @@ class Standby:
         if not self.sightings:
             return None
         when, address = min((self._due(sighting), address) for address, sighting in self.sightings.items())
-        return max(self._asked_at + _PAUSE_SECONDS, when), address
+        return max(self._quiet_until, when), address
 
     def _due(self, sighting: Sighting) -> float:
-        # Only the one that asks gets the answers. So each standby looks for itself now and then, at two questions a second in all.
+        # Only the one that asks gets the answers. So each standby looks for itself now and then, at two questions a second at most in all.
         look_seconds = max(2.0, self.crowd / 2) * len(self.sightings)
-        return min(sighting.due, sighting.checked_at + look_seconds)
+        return min(sighting.due, sighting.checked_at + sighting.patience * look_seconds)
 
     def has_asked_enough(self, address: str) -> bool:
         return self.sightings[address].misses >= _QUESTIONS
@@ -162,13 +190,14 @@ class Standby:
         has_link = sighting.has_heard or not self._witness.is_needed
         sighting.is_free = has_link and self._witness.has_carrier
         sighting.is_cut_off = not sighting.is_free
+        if not sighting.has_heard:
+            self._witness.note_doubt(now)
         sighting.is_settled = True
         sighting.misses = 0
         sighting.has_heard = False
-        if sighting.is_cut_off:
-            sighting.due = self._asked_at = -inf  # its next question tells the others, in case they do hear it
-            return
         sighting.due = now + self._period(address)
+        if sighting.is_cut_off:
+            return
         for other in self._sharing(address):
             if not self.sightings[other].is_free:  # its holder has probably gone, so one question is enough
                 self.sightings[other] = Sighting(sighting.mac, misses=_QUESTIONS - 1, has_heard=True, due=now)
@@ -176,7 +205,9 @@ class Standby:
     def note_question(self, address: str, now: float) -> bool:
         """This node asks for an address. Return whether it should ask the gateway too."""
         sighting, witness = self.sightings[address], self._witness
-        self._asked_at = sighting.checked_at = now
+        self._quiet_until = max(self._quiet_until, now + _PAUSE_SECONDS)
+        self._note_check(sighting, now)
+        sighting.is_led = False
         if sighting.is_cut_off and witness.has_carrier and not witness.is_needed:
             sighting.is_settled = False  # the carrier is back, and there is nobody else to ask
         if sighting.is_settled:
@@ -187,7 +218,7 @@ class Standby:
         if sighting.misses in _WITNESS_AFTER:
             return not sighting.has_heard
         # To learn in time whether the gateway works.
-        return sighting.misses == 1 and now - witness.asked_at > (1.0 if witness.is_silent else _SELDOM_SECONDS)
+        return sighting.misses == 1 and now - witness.asked_at > (1.0 if witness.is_awaited else _SELDOM_SECONDS)
 
     def _sharing(self, address: str) -> list[str]:
         """The addresses that the same machine has last answered for, including this one."""
@@ -201,10 +232,19 @@ class Standby:
         if sighting.is_cut_off:
             return _CUT_OFF_SECONDS
         if sighting.is_free:
-            return _SELDOM_SECONDS
+            return _SELDOM_SECONDS if sighting.is_settled else _ASK_SECONDS
         if address == min(other for other in self._sharing(address) if not self.sightings[other].is_free):
             return _ASK_SECONDS
         return max(_SELDOM_SECONDS, len(self.sightings))
 
-    def _spread(self) -> float:
-        return self._rng.uniform(0, _SPREAD_SECONDS)
+    def _overdue_at(self, address: str, now: float) -> float:
+        """When a better standby has missed two turns. After one, every lost packet in a large cluster would cost a question."""
+        return now + 2 * self._period(address) + _REPEAT_SECONDS + self.place * _SPREAD_SECONDS
+
+    def _keep_quiet(self, seconds: float, now: float) -> None:
+        # Of equal standbys, the best speaks first, so that the others need not.
+        self._quiet_until = max(self._quiet_until, now + seconds + self.place * _SPREAD_SECONDS)
+
+    def _note_check(self, sighting: Sighting, now: float) -> None:
+        sighting.checked_at = now
+        sighting.patience = self._rng.uniform(1, 2)

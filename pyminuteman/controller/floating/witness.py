@@ -13,6 +13,8 @@ _SILENCE_SECONDS: Final = 1.6
 _MEMORY_SECONDS: Final = 3.0
 """Two holders find each other within about a second of the link's return."""
 _MISSES: Final = 2
+_MISSES_OUT_OF_ORDER: Final = 3
+"""The first may date from a failure of the link, and the second may be a lost packet."""
 
 
 class Witness:
@@ -29,18 +31,20 @@ class Witness:
         self.has_carrier = True
         self.asked_at = -inf
         self._misses = 0
-        self._is_out_of_order = False
+        self._misses_with_link = 0
+        self._linked_at = -inf
         self._heard_at = now
         self._cut_off_at = -inf
 
     @property
     def is_needed(self) -> bool:
         """Whether total silence means that this node is cut off. Without a gateway that works, it may simply be alone."""
-        return self.address is not None and not self._is_out_of_order
+        return self.address is not None and self._misses_with_link < _MISSES_OUT_OF_ORDER
 
     @property
-    def is_silent(self) -> bool:
-        return self._misses >= _MISSES
+    def is_awaited(self) -> bool:
+        """Whether the last question to the gateway is unanswered."""
+        return self._misses > 0
 
     def note_question(self, now: float) -> None:
         self.asked_at = now
@@ -48,12 +52,17 @@ class Witness:
 
     def note_answer(self, now: float) -> None:
         self.note_traffic(now)
-        self._misses = 0
-        self._is_out_of_order = False
+        self._misses = self._misses_with_link = 0
 
-    def note_other_answer(self) -> None:
-        """Another machine has answered. If the gateway does not, its silence says nothing about the link."""
-        self._is_out_of_order = self.is_silent
+    def note_other_answer(self, now: float) -> None:
+        """Another machine has answered. If the gateway keeps failing to, its silence says nothing about the link."""
+        if self.is_awaited and self._linked_at < self.asked_at:
+            self._misses_with_link += 1
+        self._linked_at = now
+
+    def note_doubt(self, now: float) -> None:
+        """Nobody at all has answered a series of questions."""
+        self._cut_off_at = now
 
     def note_traffic(self, now: float) -> None:
         """Anything has arrived on the device."""
@@ -65,5 +74,10 @@ class Witness:
         """Whether the link has failed lately. Only a holder asks often enough to tell."""
         return self._is_cut_off(now) or now - self._cut_off_at < _MEMORY_SECONDS
 
+    def is_deaf(self, now: float) -> bool:
+        return now - self._heard_at > _SILENCE_SECONDS
+
     def _is_cut_off(self, now: float) -> bool:
-        return self.is_silent or now - self._heard_at > _SILENCE_SECONDS
+        if self.is_needed and self._misses >= _MISSES:
+            return True
+        return self.is_deaf(now)
