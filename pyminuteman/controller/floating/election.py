@@ -102,8 +102,7 @@ class Election:
 
     def answerer(self, address: str) -> bytes | None:
         """The MAC address of the other machine that answers for an address, if one is known to."""
-        sighting = self._standby.sightings.get(address)
-        return None if sighting is None else sighting.answerer
+        return self._standby.answerer(address)
 
     def is_free(self, address: str) -> bool:
         """Whether the LAN was asked, and nobody answers."""
@@ -112,9 +111,7 @@ class Election:
     @property
     def is_cut_off(self) -> bool:
         """Whether this node's link to the LAN seems to have failed."""
-        if not self.witness.has_carrier:
-            return True
-        return any(sighting.is_cut_off for sighting in self._standby.sightings.values())
+        return self._standby.is_cut_off or not self.witness.has_carrier
 
     # News
 
@@ -145,6 +142,8 @@ class Election:
 
     def receive(self, packet: Packet, now: float) -> None:
         """Take in a packet of another machine."""
+        if packet.rank is not None and packet.rank < _CUT_OFF:
+            self._standby.note_working_node(now)
         self._standby.note_traffic(packet, now)
         if packet.kind is Kind.ANSWER and packet.address == self.witness.address:
             self.witness.note_answer(now)
@@ -162,13 +161,13 @@ class Election:
                 self._release(address, sender, "another machine answers for it too", now)
             return
         if packet.kind is Kind.ANNOUNCEMENT:
-            self._holder.note_announcement(address, now)
+            self._holder.note_claim(address, now, has_announced=True)
             return
         if packet.rank is None:  # a client's question
             return
         self._sent.append(now)  # the kernel has answered
         if packet.rank == _HOLDER:
-            self._holder.note_claim(address, now)
+            self._holder.note_claim(address, now, has_announced=False)
         elif packet.rank < _CUT_OFF and sender in self._wishes.successors:
             # Its question proves that the successor runs and reaches the LAN, however old the gossip about it is.
             for held in sorted(self.held):
@@ -180,12 +179,12 @@ class Election:
             self.witness.note_other_answer(now)
         if packet.kind is not Kind.QUESTION or packet.rank == _HOLDER:
             self._standby.note_holder(packet, now)
+        if (
+            packet.rank is None or packet.rank == _CUT_OFF
+        ):  # the watch cannot be left to a client, or to a standby that may be deaf
             return
-        if packet.rank is None:  # a client's question
-            return
-        if packet.rank == _CUT_OFF and not self._standby.sightings[address].misses:
-            return  # it may be deaf, so the watch cannot be left to it
-        if (packet.rank, place_of(packet.sender)) < (self._rank(address), self._standby.place):
+        self._standby.note_other_question(now)
+        if packet.rank != _HOLDER and (packet.rank, place_of(packet.sender)) < (self._rank(address), self._standby.place):
             self._standby.note_better_standby(address, now)
 
     def _rank(self, address: str) -> int:
@@ -241,8 +240,8 @@ class Election:
             if needs_witness:
                 self._ask_witness(packets, now)
             return
-        self._standby.conclude(address, now)
-        if self.is_free(address) and address in (self._wishes.served or ()):
+        is_free = self._standby.conclude(address, now)
+        if is_free and address in (self._wishes.served or ()):
             last = self._standby.sightings.pop(address).mac
             self._holder.take(address, now)
             self.moves.append(Move(address, is_taken=True, other=last))

@@ -1,7 +1,7 @@
 """A node's care for the floating addresses that it holds. Pure.
 
 1. It announces an address when it takes it, and repeats that, since announcements can be lost.
-2. It asks for its own addresses once a second. An answer comes from a rival, and then it asks five times a second.
+2. It asks for its own addresses once a second. An answer comes from a rival, and then it asks four times a second.
 3. Of two holders, the one that was cut off yields, since the clients are with the other. Otherwise the higher MAC address yields.
    A rival that never yields, such as a stranger, wins after two seconds.
 4. Only answers make it yield. A rival that cannot hear does not answer, and could not serve clients either.
@@ -20,24 +20,25 @@ from pyminuteman.controller.floating.witness import Witness
 _ANNOUNCE_AFTER_SECONDS: Final = (0.0, 0.2, 1.0, 2.0)
 _REFRESH_SECONDS: Final = 10.0
 _ASK_SECONDS: Final = 1.0
-_CONFLICT_ASK_SECONDS: Final = 0.2
+_CONFLICT_ASK_SECONDS: Final = 0.25
 _CONFLICT_MISSES: Final = 3
-_ANSWERS_TO_YIELD: Final = {
+_WINNER_SECONDS: Final = 1.5
+_YIELD_AFTER_SECONDS: Final = {
     # This node was cut off, and it has the lower MAC address.
-    (True, False): 2,
-    (True, True): 4,
-    (False, False): 6,
-    (False, True): 10,
+    (True, False): 0.1,
+    (True, True): 0.6,
+    (False, False): 1.1,
+    (False, True): 1.85,
 }
-"""Both holders count at the same pace. The steps are two apart, so that one lost packet does not make both yield."""
+"""From the rival's first answer. The steps are two questions apart, so that one lost packet does not make both yield."""
 
 
 @dataclass(slots=True)
 class _Conflict:
     address: str
-    was_cut_off: bool
-    claims: int = 0
-    answers: int = 0
+    was_cut_off: bool = False
+    has_drawn_clients: bool = False
+    answered_at: float | None = None
     misses: int = 0
 
 
@@ -45,7 +46,7 @@ class Holder:
     """The addresses that this node holds on one LAN.
 
     Attributes:
-        announcements: Those that are still to be sent: when, whether it is a repetition, and the address.
+        announcements: Those that are still to be sent: when, whether it can wait for other packets, and the address.
         ask_at: When to send the next question.
     """
 
@@ -56,8 +57,9 @@ class Holder:
         self._witness = witness
         self._announced_at: dict[str, float] = {}
         self._conflict: _Conflict | None = None
-        self._winner: tuple[bytes, float] | None = None
-        """The rival that has just won an address, and until when it wins the others at once."""
+        self._winner: bytes | None = None
+        """The rival that has just won an address. For a while it wins the others at once."""
+        self._winner_until = -inf
 
     def take(self, address: str, now: float) -> None:
         self.addresses.append(address)
@@ -77,10 +79,10 @@ class Holder:
         if not self.addresses:
             self.ask_at = inf
 
-    def announce(self, address: str, now: float) -> None:
+    def announce(self, address: str, now: float, *, is_urgent: bool = True) -> None:
         self._cancel_announcements(address)
         self._announced_at[address] = now
-        self.announcements += [(now + after, after > 0, address) for after in _ANNOUNCE_AFTER_SECONDS]
+        self.announcements += [(now + after, after > 0 or not is_urgent, address) for after in _ANNOUNCE_AFTER_SECONDS]
 
     def _cancel_announcements(self, address: str) -> None:
         self.announcements = [planned for planned in self.announcements if planned[2] != address]
@@ -88,42 +90,36 @@ class Holder:
     def is_contested(self, address: str) -> bool:
         return self._conflict is not None and self._conflict.address == address
 
-    def note_claim(self, address: str, now: float) -> None:
+    def note_claim(self, address: str, now: float, *, has_announced: bool) -> None:
         """Another machine claims an address of ours. Find out whether it answers."""
         if self._conflict is None:
             self._conflict = _Conflict(address, self._witness.was_cut_off(now))
             self.ask_at = now
-        self._conflict.claims += 1
-
-    def note_announcement(self, address: str, now: float) -> None:
-        """A rival has drawn the clients to itself, so they must be told again if this node stays the holder."""
-        self.note_claim(address, now)
-        assert self._conflict is not None  # there is one now
-        self._conflict.answers = max(self._conflict.answers, 1)
+        self._conflict.has_drawn_clients |= has_announced
 
     def note_answer(self, address: str, rival: bytes, own_mac: bytes, now: float) -> bool:
         """A rival has answered for an address of ours. Return whether this node must yield it."""
-        if self._winner is not None and rival == self._winner[0] and now < self._winner[1]:
-            self._yield_to(rival, now)
-            return True
-        if self._conflict is None:
-            self._conflict = _Conflict(address, self._witness.was_cut_off(now))
-            self.ask_at = now + _CONFLICT_ASK_SECONDS
-        conflict = self._conflict
-        is_first_answer = conflict.misses > 0 or conflict.answers == 0  # a host with two devices on the LAN answers twice
-        if address != conflict.address or not is_first_answer:
+        has_won = rival == self._winner and now < self._winner_until
+        if not has_won and not self._has_lost(address, own_mac < rival, now):
             return False
-        conflict.was_cut_off |= self._witness.was_cut_off(now)
-        conflict.answers += 1
-        conflict.misses = 0
-        if conflict.answers < _ANSWERS_TO_YIELD[conflict.was_cut_off, own_mac < rival]:
-            return False
-        self._yield_to(rival, now)
+        self._winner, self._winner_until = rival, now + _WINNER_SECONDS
+        self.ask_at = now + _CONFLICT_ASK_SECONDS
         return True
 
-    def _yield_to(self, rival: bytes, now: float) -> None:
-        self._winner = rival, now + _ASK_SECONDS
-        self.ask_at = now + _CONFLICT_ASK_SECONDS
+    def _has_lost(self, address: str, has_lower_mac: bool, now: float) -> bool:
+        if self._conflict is None:
+            self._conflict = _Conflict(address)
+            self.ask_at = now + _CONFLICT_ASK_SECONDS
+        conflict = self._conflict
+        if address != conflict.address:
+            return False
+        if conflict.answered_at is None:
+            conflict.answered_at = now
+            self.announcements.clear()  # they would delay the questions, and the winner announces anyway
+        conflict.misses = 0
+        conflict.has_drawn_clients = True
+        conflict.was_cut_off |= self._witness.was_cut_off(now)
+        return now - conflict.answered_at >= _YIELD_AFTER_SECONDS[conflict.was_cut_off, has_lower_mac]
 
     def next_question(self, now: float) -> str:
         """The address to ask for now."""
@@ -135,7 +131,7 @@ class Holder:
             return self._conflict.address
         address = self.addresses.pop(0)
         self.addresses.append(address)  # they take turns
-        self.ask_at = now + _ASK_SECONDS
+        self.ask_at = now + (_CONFLICT_ASK_SECONDS if now < self._winner_until else _ASK_SECONDS)
         if now - self._announced_at[address] >= _REFRESH_SECONDS and not self._witness.is_deaf(now):
             self._announced_at[address] = now
             self.announcements.append((now, True, address))
@@ -143,6 +139,6 @@ class Holder:
 
     def _end_conflict(self, conflict: _Conflict, now: float) -> None:
         self._conflict = None
-        if conflict.answers or conflict.claims > 1:  # a rival that hears us asks often; one that does not, once a second
+        if conflict.has_drawn_clients:
             for address in self.addresses:
-                self.announce(address, now)
+                self.announce(address, now, is_urgent=False)

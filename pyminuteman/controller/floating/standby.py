@@ -6,8 +6,9 @@
 3. A question without an answer is repeated quickly. Six in a row mean that the address is free. Questions are counted, and not
    time, so that a stall of this process blames nobody.
 4. Silence proves nothing unless this node's own link works: see :mod:`~pyminuteman.controller.floating.witness`. An answer from
-   anybody proves that. Other traffic counts only once the holder has long been silent, since this node may be unable to send.
-5. When a machine announces an address that it has just taken, the standbys are silent for a second. It needs its share of packets,
+   anybody proves that. Other traffic counts only once no holder or working standby is heard, since this node may be unable to send.
+5. A first question waits for a pause after any node's last one, so that the holder's kernel has few to answer.
+6. When a machine announces an address that it has just taken, the standbys are silent for a second. It needs its share of packets,
    and is left to take the former holder's other addresses too.
 """
 
@@ -28,7 +29,9 @@ _QUESTIONS: Final = 6
 _ASK_SECONDS: Final = 0.25
 _REPEAT_SECONDS: Final = 0.05
 _PAUSE_SECONDS: Final = 0.2
-"""The least time between questions for different addresses."""
+"""The least time between this node's questions, unless one is repeated."""
+_TURN_SECONDS: Final = (0.19, 0.3)
+"""The pause after another node's question. It is random, and at times the shorter one, so that every node gets its turn."""
 _SELDOM_SECONDS: Final = 5.0
 """How often an address is asked for if it shares the question of another, or if it is free and this node cannot serve it."""
 _CUT_OFF_SECONDS: Final = 1.0
@@ -37,10 +40,10 @@ _LISTEN_SECONDS: Final = 0.55
 _SPREAD_SECONDS: Final = 0.15
 """It keeps the standbys from asking all at once."""
 _AFTER_CHANGE_SECONDS: Final = 1.0
-_HOLDER_SILENCE_SECONDS: Final = 2.5
+_DESERTED_SECONDS: Final = 2.5
 """A holder asks once a second, and one question may be lost."""
 _WITNESS_AFTER: Final = (2, 4)
-"""The numbers of the questions after which the gateway is asked, unless somebody has been heard."""
+"""The numbers of the questions after which the gateway is asked, unless the link has been shown to work."""
 
 
 def place_of(mac: bytes) -> float:
@@ -54,36 +57,23 @@ class Sighting:
 
     Attributes:
         mac: The machine that has last answered for it, or announced it.
-        is_led: Whether a better standby has asked for it since this node did.
         misses: The unanswered questions that this node has sent in a row, until it draws a conclusion.
-        has_heard: Whether the link has been shown to work since the first of these questions.
+        has_link: Whether the link has been shown to work since the first of these questions.
         is_free: Whether nobody answers, although this node's link works.
-        is_cut_off: Whether nobody answers, and nobody is heard at all.
-        is_settled: Whether one of these two is certain, so that a further miss need not be repeated.
-        heard_at: When that machine was last heard.
-        checked_at: When this node has last asked for it, or heard of its holder.
+        is_settled: Whether that is certain, so that a further miss need not be repeated.
+        look_from: When this node has last asked for it, or heard of its holder.
         patience: A random factor for the time after which it looks for itself.
         due: When this node asks next, if no better standby does.
     """
 
     mac: bytes | None = None
-    is_led: bool = False
     misses: int = 0
-    has_heard: bool = False
+    has_link: bool = False
     is_free: bool = False
-    is_cut_off: bool = False
     is_settled: bool = False
-    heard_at: float = -inf
-    checked_at: float = -inf
+    look_from: float = -inf
     patience: float = 1.0
     due: float = -inf
-
-    @property
-    def answerer(self) -> bytes | None:
-        """The machine that still answers."""
-        if self.is_free or self.is_cut_off:
-            return None
-        return self.mac
 
 
 class Standby:
@@ -93,21 +83,30 @@ class Standby:
         sightings: By address.
         crowd: How many nodes may be on this LAN.
         place: This node's, by :func:`place_of`.
+        is_cut_off: Whether nobody answers, and nothing shows that the link works.
     """
 
     def __init__(self, addresses: Iterable[str], place: float, witness: Witness, rng: Random, now: float) -> None:
         # A holder makes itself known within a second, which saves the first look.
-        self.sightings = {address: Sighting(checked_at=now + 1.0, patience=rng.random()) for address in addresses}
+        self.sightings = {address: Sighting(look_from=now + 1.0, patience=rng.random()) for address in addresses}
         self.crowd = 1
         self.place = place
+        self.is_cut_off = False
         self._witness = witness
         self._rng = rng
-        self._quiet_until = -inf
+        self._watched_at = self._hinted_at = self._quiet_until = -inf
         self._keep_quiet(_LISTEN_SECONDS, now)
+
+    def answerer(self, address: str) -> bytes | None:
+        """The machine that still answers for an address."""
+        sighting = self.sightings.get(address)
+        if sighting is None or sighting.is_free or self.is_cut_off:
+            return None
+        return sighting.mac
 
     def watch(self, address: str, mac: bytes | None, *, after: float) -> None:
         """Begin to watch an address that this node has held, and leave it to others for a while."""
-        self.sightings[address] = Sighting(mac, checked_at=after, due=after)
+        self.sightings[address] = Sighting(mac, look_from=after, due=after)
 
     def ask_again(self, address: str) -> None:
         """Confirm from the beginning that an address is free, since the last questions may be old."""
@@ -120,48 +119,51 @@ class Standby:
     def note_holder(self, packet: Packet, now: float) -> None:
         """A machine says that it has an address."""
         address, before = packet.address, self.sightings[packet.address]
-        is_new = packet.sender != before.answerer
+        known = self.answerer(address)
         if packet.kind is Kind.QUESTION:
             # A holder that cannot hear goes on asking. That must not delay its replacement, or hide the new holder.
-            if before.misses or (is_new and before.answerer is not None):
+            if before.misses or known not in {None, packet.sender}:
                 return
-        elif is_new:
+        elif packet.kind is Kind.ANSWER:
+            for other in self._sharing(address):  # their holder has not gone, so one question is not enough
+                self._start_over(self.sightings[other])
+        elif packet.sender != known:
+            self._keep_quiet(_AFTER_CHANGE_SECONDS, now)
             for other in self._sharing(address):  # they may have lost their holder
                 self.sightings[other].due = min(self.sightings[other].due, now)
-            if packet.kind is Kind.ANNOUNCEMENT:
-                self._keep_quiet(_AFTER_CHANGE_SECONDS, now)
-        sighting = self.sightings[address] = Sighting(packet.sender, before.is_led, heard_at=now, due=before.due)
-        self._note_check(sighting, now)
-        if before.is_led:
-            sighting.due = min(sighting.due, self._overdue_at(address, now))
-        if before.misses or before.is_settled:
-            sighting.due = now + self._period(address) + self.place * _SPREAD_SECONDS * before.is_settled
+        sighting = self.sightings[address] = Sighting(packet.sender, due=before.due)
+        self._postpone_look(sighting, now)
+        if packet.kind is Kind.ANSWER or before.is_free:
+            sighting.due = now + self._period(address)
 
     def note_better_standby(self, address: str, now: float) -> None:
         """A standby with a better rank has asked for an address. It will take the address, or give up its rank."""
         sighting = self.sightings[address]
-        if not sighting.is_led:  # it is probably about to ask for the other addresses too
-            self._keep_quiet(_LISTEN_SECONDS, now)
-        sighting.is_led = True
-        sighting.misses = 0
-        sighting.has_heard = False
-        sighting.due = self._overdue_at(address, now)
+        self._start_over(sighting)
+        # If it could miss only one turn, every lost packet in a large cluster would cost a question.
+        sighting.due = now + 2 * self._period(address) + _REPEAT_SECONDS + self.place * _SPREAD_SECONDS
+
+    def note_working_node(self, now: float) -> None:
+        """A holder has asked, or a standby that could take over."""
+        self._watched_at = now
+
+    def note_other_question(self, now: float) -> None:
+        """Another node has asked, and the holder has answered it."""
+        if not self.is_cut_off:  # only an answer of its own ends that
+            self._quiet_until = max(self._quiet_until, now + self._rng.uniform(*_TURN_SECONDS))
 
     def note_traffic(self, packet: Packet, now: float) -> None:
         """Somebody is heard. If that shows that the link works, it may only just have returned, so some more questions follow."""
+        if packet.kind is not Kind.ANSWER and now - self._watched_at < _DESERTED_SECONDS:
+            return
+        if self.is_cut_off:
+            self.is_cut_off = False
+            self._quiet_until = now
+            if packet.kind is not Kind.ANSWER:  # unlike the gateway, its sender cannot be asked again
+                self._hinted_at = now
         for sighting in self.sightings.values():
-            if packet.sender == sighting.mac:
-                sighting.heard_at = now
-            if sighting.has_heard:
-                continue
-            if packet.kind is not Kind.ANSWER and now - sighting.heard_at < _HOLDER_SILENCE_SECONDS:
-                continue
-            if sighting.is_cut_off and sighting.is_settled:
-                sighting.is_settled = False
-                sighting.has_heard = True
-                sighting.due = now
-            elif sighting.misses:
-                sighting.has_heard = True
+            if sighting.misses and not sighting.has_link:
+                sighting.has_link = True
                 sighting.misses = min(sighting.misses, _WITNESS_AFTER[0])
 
     # What to do
@@ -174,49 +176,54 @@ class Standby:
         if not self.sightings:
             return None
         when, address = min((self._due(sighting), address) for address, sighting in self.sightings.items())
+        if self.is_cut_off:
+            return self._quiet_until, address
         return max(self._quiet_until, when), address
 
     def _due(self, sighting: Sighting) -> float:
-        # Only the one that asks gets the answers. So each standby looks for itself now and then, at two questions a second at most in all.
+        # Only the one that asks gets the answers. So each standby looks for itself now and then, at two questions a second in all.
         look_seconds = max(2.0, self.crowd / 2) * len(self.sightings)
-        return min(sighting.due, sighting.checked_at + sighting.patience * look_seconds)
+        return min(sighting.due, sighting.look_from + sighting.patience * look_seconds)
 
     def has_asked_enough(self, address: str) -> bool:
         return self.sightings[address].misses >= _QUESTIONS
 
-    def conclude(self, address: str, now: float) -> None:
-        """Note what it means that all questions are unanswered."""
-        sighting = self.sightings[address]
-        has_link = sighting.has_heard or not self._witness.is_needed
-        sighting.is_free = has_link and self._witness.has_carrier
-        sighting.is_cut_off = not sighting.is_free
-        if not sighting.has_heard:
-            self._witness.note_doubt(now)
-        sighting.is_settled = True
-        sighting.misses = 0
-        sighting.has_heard = False
-        sighting.due = now + self._period(address)
-        if sighting.is_cut_off:
-            return
+    def conclude(self, address: str, now: float) -> bool:
+        """Note what it means that all questions are unanswered. Return whether the address is free."""
+        sighting, witness = self.sightings[address], self._witness
+        if not sighting.has_link:
+            witness.note_doubt(now)
+        self.is_cut_off = not witness.has_carrier or (witness.is_needed and not sighting.has_link)
+        sighting.is_free = sighting.is_settled = not self.is_cut_off
+        self._start_over(sighting)
+        if self.is_cut_off:
+            self._keep_quiet(_CUT_OFF_SECONDS, now)
+            return False
+        sighting.due = now + _SELDOM_SECONDS
         for other in self._sharing(address):
             if not self.sightings[other].is_free:  # its holder has probably gone, so one question is enough
-                self.sightings[other] = Sighting(sighting.mac, misses=_QUESTIONS - 1, has_heard=True, due=now)
+                self.sightings[other] = Sighting(sighting.mac, misses=_QUESTIONS - 1, has_link=True, due=now)
+        return True
 
     def note_question(self, address: str, now: float) -> bool:
         """This node asks for an address. Return whether it should ask the gateway too."""
         sighting, witness = self.sightings[address], self._witness
+        self._postpone_look(sighting, now)
+        if witness.has_carrier and not witness.is_needed:
+            self.is_cut_off = False  # there is nobody else to ask
+        if self.is_cut_off:
+            self._quiet_until = now + _CUT_OFF_SECONDS
+            sighting.due = now  # the addresses take turns
+            return True
         self._quiet_until = max(self._quiet_until, now + _PAUSE_SECONDS)
-        self._note_check(sighting, now)
-        sighting.is_led = False
-        if sighting.is_cut_off and witness.has_carrier and not witness.is_needed:
-            sighting.is_settled = False  # the carrier is back, and there is nobody else to ask
         if sighting.is_settled:
-            sighting.due = now + self._period(address)
-            return sighting.is_cut_off
+            sighting.due = now + _SELDOM_SECONDS
+            return False
+        sighting.has_link |= now - self._hinted_at < _REPEAT_SECONDS
         sighting.misses += 1
         sighting.due = now + _REPEAT_SECONDS
         if sighting.misses in _WITNESS_AFTER:
-            return not sighting.has_heard
+            return not sighting.has_link
         # To learn in time whether the gateway works.
         return sighting.misses == 1 and now - witness.asked_at > (1.0 if witness.is_awaited else _SELDOM_SECONDS)
 
@@ -228,23 +235,21 @@ class Standby:
         return [other for other, sighting in self.sightings.items() if sighting.mac == mac]
 
     def _period(self, address: str) -> float:
-        sighting = self.sightings[address]
-        if sighting.is_cut_off:
-            return _CUT_OFF_SECONDS
-        if sighting.is_free:
-            return _SELDOM_SECONDS if sighting.is_settled else _ASK_SECONDS
-        if address == min(other for other in self._sharing(address) if not self.sightings[other].is_free):
-            return _ASK_SECONDS
-        return max(_SELDOM_SECONDS, len(self.sightings))
-
-    def _overdue_at(self, address: str, now: float) -> float:
-        """When a better standby has missed two turns. After one, every lost packet in a large cluster would cost a question."""
-        return now + 2 * self._period(address) + _REPEAT_SECONDS + self.place * _SPREAD_SECONDS
+        if self.sightings[address].is_settled:
+            return _SELDOM_SECONDS
+        if any(other < address and not self.sightings[other].is_free for other in self._sharing(address)):
+            return max(_SELDOM_SECONDS, len(self.sightings))
+        return _ASK_SECONDS
 
     def _keep_quiet(self, seconds: float, now: float) -> None:
         # Of equal standbys, the best speaks first, so that the others need not.
         self._quiet_until = max(self._quiet_until, now + seconds + self.place * _SPREAD_SECONDS)
 
-    def _note_check(self, sighting: Sighting, now: float) -> None:
-        sighting.checked_at = now
+    def _postpone_look(self, sighting: Sighting, now: float) -> None:
+        sighting.look_from = now
         sighting.patience = self._rng.uniform(1, 2)
+
+    @staticmethod
+    def _start_over(sighting: Sighting) -> None:
+        sighting.misses = 0
+        sighting.has_link = False
