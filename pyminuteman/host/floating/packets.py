@@ -95,15 +95,17 @@ def _checksum(data: bytes) -> bytes:
 
 
 def decode_arp(data: bytes) -> Packet | None:
-    """Decode a payload of ARP; None if it is not for IPv4 on Ethernet, or is cut short."""
+    """Decode a payload of ARP; None if it is no request or reply for IPv4 on Ethernet, or is cut short."""
     if not data.startswith(_ARP_HEAD) or len(data) < len(_ARP_HEAD) + _ARP_BODY.size:
         return None
     operation, sender, source, mark, target = _ARP_BODY.unpack_from(data, len(_ARP_HEAD))
-    if operation == _REPLY:
+    if operation not in {_REQUEST, _REPLY}:
+        return None
+    if operation == _REPLY and source != target:  # some programs announce with a reply, which proves nothing about our link
         return Packet(Kind.ANSWER, format_address(source), sender)
     if source == _NO_ADDRESS:
         return Packet(Kind.QUESTION, format_address(target), sender, _rank(mark))
-    # Any other request tells the LAN that the sender has its source address, whatever it asks for.
+    # Any other packet tells the LAN that the sender has its source address, whatever it asks for.
     return Packet(Kind.ANNOUNCEMENT, format_address(source), sender)
 
 
@@ -113,8 +115,8 @@ def decode_ndp(data: bytes, sender: bytes) -> Packet | None:
     if len(data) < start:
         return None
     _, _, protocol, hops, _, _ = _IPV6_HEAD.unpack_from(data)
-    kind, _, _, flags, target = _NDP_BODY.unpack_from(data, _IPV6_HEAD.size)
-    if protocol != _ICMPV6 or hops != _HOP_LIMIT:
+    kind, code, _, flags, target = _NDP_BODY.unpack_from(data, _IPV6_HEAD.size)
+    if protocol != _ICMPV6 or hops != _HOP_LIMIT or code != 0:
         return None
     address = format_address(target)
     if kind == _ADVERTISEMENT:
