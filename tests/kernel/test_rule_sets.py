@@ -84,7 +84,7 @@ class Host:
         return {line for line in text.splitlines() if not line.startswith(("#", ":"))}
 
     @asynccontextmanager
-    async def serving(self, *vips: VIP, outside: frozenset[str] = frozenset()) -> AsyncIterator[Reconciler]:
+    async def serving(self, *vips: VIP) -> AsyncIterator[Reconciler]:
         table = DesiredTable(own_addresses=["10.0.0.1"])
         table.replace(map(Claim, vips))
         with HostSetup(kernel_parts.host_settings(self.config), journal=Journal(self.config.node.state_directory)) as setup:
@@ -94,7 +94,6 @@ class Host:
                 emit=lambda _kind, text, _data: self.events.append(text),
                 host=setup,
                 prober=Prober(table),
-                outside=outside,
             )
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(reconciler.run)
@@ -172,14 +171,16 @@ def test_an_address_keeps_its_rule_for_as_long_as_it_is_served_even_across_a_res
 
 
 @pytest.mark.trio
-async def test_addresses_with_clients_outside_have_a_rule_with_any_docker_until_they_are_gone(host: Host) -> None:
-    host.config = replace(host.config, host=HostConfig(masquerade="none", guard=False, portmap_bypass=False))
+async def test_floating_addresses_have_a_rule_with_any_docker_until_they_are_gone(host: Host) -> None:
+    without = HostConfig(masquerade="none", guard=False, portmap_bypass=False)
+    host.config = replace(host.config, host=replace(without, floating=("192.0.2.10", "2001:db8::10")))
     for version in (4, 6):
         host.start_docker(":DOCKER-FORWARD -", version=version)
-    async with host.serving(outside=frozenset({"192.0.2.10", "2001:DB8:0::10"})):
+    async with host.serving():
         await until_async(lambda: (host.accepted(4), host.accepted(6)) == (["192.0.2.10"], ["2001:db8::10"]))
         await host.seconds_to_restore(RULE_SETS[2:], lambda: host.start_docker(version=6))  # which empties the chain
     assert (host.accepted(4), host.accepted(6)) == (["192.0.2.10"], ["2001:db8::10"])
+    host.config = replace(host.config, host=without)
     async with host.serving():
         await until_async(lambda: not host.accepted(4) and not host.accepted(6))
 
