@@ -181,3 +181,8 @@ def test_doctor_hides_file_findings_from_other_users(ask: Doctor, monkeypatch: p
     assert "[rights.net_admin]" in said
     assert "[files.journal]" not in said
     assert said.endswith("sudo minuteman doctor\n")
+
+
+def test_doctor_gets_the_floating_addresses_and_does_not_turn_forwarding_on(ask: Doctor) -> None:
+    host = ask(text='cluster = {insecure = true}\nhost = {floating = ["192.0.2.10", "2001:db8::10"]}').host
+    assert host == HostSettings(floating=("192.0.2.10", "2001:db8::10"), ipv6=True, forward=False)

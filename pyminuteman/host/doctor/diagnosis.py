@@ -32,6 +32,7 @@ from pyminuteman.host.files import (
     make_state_directory,
 )
 from pyminuteman.host.findings import Finding, Severity
+from pyminuteman.host.floating.check import check_floating
 from pyminuteman.host.journal import Journal, check_journal
 from pyminuteman.host.kernel_modules import check_schedulers
 from pyminuteman.host.namespace_directory import check_namespaces
@@ -120,11 +121,11 @@ def examine(patient: HostCheckOptions) -> Iterator[Finding]:
 
 def _checks(options: HostCheckOptions) -> Iterable[tuple[str, Callable[[], Iterable[Finding]]]]:
     """Each check, with the finding id to report if it raises."""
-    netns = options.netns
+    netns, floating = options.netns, options.host.floating
     uses_iptables = options.host.masquerade == "iptables"
     ports = [endpoint.port for endpoint in (options.bind, options.api_tcp, options.dns_bind) if endpoint is not None]
     enters = options.namespaces is not None or netns is not None
-    yield "rights", lambda: check_rights(iptables=uses_iptables, namespaces=enters, ports=ports)
+    yield "rights", lambda: check_rights(iptables=uses_iptables, namespaces=enters, ports=ports, floating=bool(floating))
     yield "host", lambda: _host(options)
     if (engine := options.host.masquerade) != "none":
         yield "host.second_chance", lambda: [check_second_chance(engine, netns)]
@@ -135,8 +136,10 @@ def _checks(options: HostCheckOptions) -> Iterable[tuple[str, Callable[[], Itera
     yield "network.rp_filter", lambda: [check_reverse_path(routed=options.routed, netns=netns)]
     yield "network.mtu", lambda: check_uplink_mtu(netns)
     if options.managed:
-        yield "network.arp", lambda: [check_vip_networks(options.managed, netns)]
-    yield "network.firewall", lambda: check_firewall(options.managed, forward=options.host.forward, netns=netns)
+        yield "network.arp", lambda: [check_vip_networks(options.managed, netns, floating=floating)]
+    yield "network.floating", lambda: check_floating(options.host, netns)
+    forward = options.host.forward
+    yield "network.firewall", lambda: check_firewall(options.managed, forward=forward, netns=netns, floating=floating)
     yield "limits", lambda: all_limits(options.nodes, netns)
     yield "limits.idle", lambda: [check_idle_connections(options.tcp_timeout_seconds, netns)]
     yield "limits.iptables", lambda: filter(None, [check_iptables(options.host.parts, netns)])

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from ipaddress import IPv4Network, ip_network
 from typing import Final
 
@@ -114,14 +114,18 @@ def check_uplink_mtu(netns: str | None = None) -> Iterable[Finding]:
             yield Finding("network.mtu", severity, f"{name} has an MTU of {link.mtu} bytes", _WHY_MTU, fix)
 
 
-def check_vip_networks(managed: Iterable[str], netns: str | None = None) -> Finding:
-    """Warn if a VIP range overlaps a network that this host is directly attached to."""
+def check_vip_networks(managed: Iterable[str], netns: str | None = None, *, floating: Collection[str] = ()) -> Finding:
+    """Warn if a VIP range overlaps a network that this host is directly attached to. Floating addresses belong there."""
     identity = "network.arp"
     wanted = [network for text in managed if isinstance(network := ip_network(text), IPv4Network)]
+    wanted = [network for network in wanted if not all(str(address) in floating for address in network)]
     for device, network, gateway in _routes(netns):
         if gateway == _NO_GATEWAY and network.prefixlen and any(map(network.overlaps, wanted)):
             what = f"VIPs may be in {network}, the network of {device}"
-            fix = "choose VIP addresses from a range outside the hosts' networks, and route that range to the hosts"
+            fix = (
+                "choose VIP addresses from a range outside the hosts' networks, and route that range to the hosts. For clients "
+                "in this network, list single addresses in host.floating instead, so that only one node answers for each"
+            )
             return Finding(identity, Severity.WARNING, what, _WHY_ARP, fix)
     return Finding(identity, Severity.OK, "the VIP networks do not overlap this host's networks", _WHY_ARP)
 

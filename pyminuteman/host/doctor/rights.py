@@ -14,19 +14,27 @@ _WHY_ADMIN: Final = (
     "cannot even be read"
 )
 _WHY_RAW: Final = "iptables-legacy opens a raw socket, which needs CAP_NET_RAW; nft does not"
+_WHY_FLOATING: Final = (
+    "floating addresses need CAP_NET_RAW to send ARP and NDP. This checks only doctor's own process. The service gets the right "
+    "from minuteman.service.d/floating.conf, and `minuteman status` says if the daemon lacks it"
+)
 _WHY_BIND: Final = "listening on a low port such as 53 needs CAP_NET_BIND_SERVICE (see net.ipv4.ip_unprivileged_port_start)"
 _WHY_SYS: Final = "entering another network namespace, for containers or --netns, needs CAP_SYS_ADMIN"
 
 
-def check_rights(*, iptables: bool = False, namespaces: bool = False, ports: Iterable[int] = ()) -> Iterable[Finding]:
-    """Check the effective capabilities: CAP_NET_ADMIN, and those for iptables, other namespaces and listening on ``ports``."""
+def check_rights(
+    *, iptables: bool = False, namespaces: bool = False, ports: Iterable[int] = (), floating: bool = False
+) -> Iterable[Finding]:
+    """Check the effective capabilities: CAP_NET_ADMIN, and those that the arguments call for. ``ports`` are listened on."""
     privileges = Privileges.now()
     if privileges.may(Capability.NET_ADMIN):
         yield Finding("rights.net_admin", Severity.OK, "CAP_NET_ADMIN is there", _WHY_ADMIN)
     else:
         fix = "run as root, or AmbientCapabilities=CAP_NET_ADMIN in the service's unit"
         yield Finding("rights.net_admin", Severity.ERROR, "CAP_NET_ADMIN is missing", _WHY_ADMIN, fix)
-    if iptables:
+    if floating:
+        yield _right("rights.net_raw", Capability.NET_RAW, privileges, _WHY_FLOATING, Severity.ERROR)
+    elif iptables:
         yield _right("rights.net_raw", Capability.NET_RAW, privileges, _WHY_RAW, Severity.ERROR)
     if any(0 < port < first_free_port() for port in ports):
         yield _right("rights.net_bind_service", Capability.NET_BIND_SERVICE, privileges, _WHY_BIND, Severity.ERROR)

@@ -34,12 +34,20 @@ class _Sample(NamedTuple):
     protocol: str
     vip: Endpoint
     backend: Endpoint | None
+    is_floating: bool = False
 
 
-def check_firewall(managed: Sequence[str], *, forward: bool, netns: str | None = None) -> Iterator[Finding]:
-    """Report each rule or policy that is certain to drop VIP traffic. ``forward`` says that this host serves others."""
+def check_firewall(
+    managed: Sequence[str], *, forward: bool, netns: str | None = None, floating: Sequence[str] = ()
+) -> Iterator[Finding]:
+    """Report each rule or policy that is certain to drop VIP traffic.
+
+    ``forward`` says that this host serves other machines. At the ``floating`` addresses it always does.
+    """
     try:
-        samples = _samples(managed, netns)
+        # Floating addresses come first, because of two findings with the same fix only the first is kept.
+        samples = [sample._replace(is_floating=True) for sample in _samples(floating, netns)] if floating else []
+        samples += [sample for sample in _samples(managed, netns) if sample.vip.address not in floating]
     except NotPermitted:
         yield Finding("network.firewall", Severity.INFO, "the firewall cannot be read without CAP_NET_ADMIN", _WHY)
         return
@@ -69,14 +77,19 @@ def _samples(managed: Sequence[str], netns: str | None) -> list[_Sample]:
     return [*samples.values()] or [_Sample(str(one), "tcp", Endpoint(str(one[-1]), _SERVER_PORT), None) for one in networks]
 
 
-def _clients(host: Station, *, forward: bool) -> Iterator[tuple[str, End, Severity]]:
-    """A client in each network of the host. Other machines matter only if the host is meant to serve them."""
+def _clients(host: Station, *, forward: bool, floating: str | None = None) -> Iterator[tuple[str, End, Severity]]:
+    """A client in each network of the host. Other machines matter only if the host is meant to serve them.
+
+    It is meant to serve those on the LAN of the address ``floating``.
+    """
     uplink = host.device_to(_ELSEWHERE[host.version])
     containers, machines = [], []
     for device, own in host.networks[:_CLIENTS_MAX]:
         neighbour = own.network[-2] if own.network[-2] != own.ip else own.network[1]
         client, link = End(Endpoint(str(neighbour), _CLIENT_PORT), device), host.link(device)
-        if device != uplink and link is not None and link.kind in {"bridge", "veth"}:
+        if floating is not None and ip_address(floating) in own.network:
+            yield f"other machines on {device}", client, Severity.WARNING
+        elif device != uplink and link is not None and link.kind in {"bridge", "veth"}:
             containers.append(client)
         elif device != LOOPBACK:
             machines.append(client)
@@ -92,8 +105,9 @@ def _check(host: Station, samples: Sequence[_Sample], *, forward: bool) -> Itera
     # Many hosts that do not use IPv6 drop all of it.
     if not host.tables or not (host.networks or any(sample.backend for sample in samples)):
         return
-    others = list(_clients(host, forward=forward))
+    usual = list(_clients(host, forward=forward))
     for sample in samples:
+        others = list(_clients(host, forward=forward, floating=sample.vip.address)) if sample.is_floating else usual
         backend = sample.backend or Endpoint(_ELSEWHERE[host.version], _SERVER_PORT)
         server = End(backend, host.device_to(backend.address))
         route = host.route_to(sample.vip.address)
