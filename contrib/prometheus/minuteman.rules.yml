@@ -100,6 +100,14 @@ groups:
           summary: "On {{ $labels.instance }} the host set-up step {{ $labels.step }} is not in effect"
           description: "VIPs may not be reachable from this host. Run 'minuteman doctor' there to see why."
           runbook: docs/operations.md#minutemanhostsetupbroken
+      - alert: MinutemanFloatingHolders
+        expr: sum by (address) (minuteman_floating_holder) != 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The floating address {{ $labels.address }} has {{ $value }} holders instead of one"
+          description: "Without a holder, outside clients are not served. With several, their connections may break. Run 'minuteman status' on the nodes of that LAN."
+          runbook: docs/operations.md#minutemanfloatingholders
 
   - name: minuteman.sources
     rules:

@@ -147,6 +147,10 @@ def _dropped(observation: Observation) -> dict[str, float]:
     return {name: number for name, number in bulk.items() if number is not None} | _with_prefix("refused_", numbers)
 
 
+def _floating_holder(observation: Observation) -> dict[str, int]:
+    return {floating.address: int(floating.holder == observation.me.id) for floating in observation.floating}
+
+
 def _health(observation: Observation) -> dict[str, float]:
     healthy = observation.health_metrics.get("healthy", 0)
     return {"healthy": healthy, "unhealthy": observation.health_metrics.get("targets", 0) - healthy}
@@ -207,6 +211,7 @@ METRICS: Final[Sequence[Metric[Callable[[Observation], Values]]]] = (
     Metric("minuteman_links_lost_total", COUNTER, "Links to neighbours that ended.", lambda observation: _with_prefix("links_lost_", observation.membership_metrics), "reason"),
     # The host and its backends
     Metric("minuteman_host_step_ok", GAUGE, "1 while this step of the host's set-up has succeeded.", lambda observation: {step.step: int(step.ok) for step in observation.host}, "step"),
+    Metric("minuteman_floating_holder", GAUGE, "1 while this node holds the floating address, and otherwise 0. The sum over all nodes should be 1.", _floating_holder, "address"),
     Metric("minuteman_health_backends", GAUGE, "Checked backends.", _health, "state"),
     Metric("minuteman_dns_queries_total", COUNTER, "Queries for names of VIPs, by outcome.", lambda observation: _with_prefix("queries_", observation.dns_metrics), "outcome"),
 )  # fmt: skip

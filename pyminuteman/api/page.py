@@ -33,6 +33,7 @@ ROWS_MAX: Final = 2_000
 """Limit on backends and on members in the page; the rest are only counted. 2,000 rows take about 0.8 MB and 0.1 s, so render in a thread."""
 TEXT_MAX: Final = 500
 """Longer texts are cut to this many characters, ending in an ellipsis."""
+_STANDBYS_MAX: Final = 5
 _TWO_DIGITS: Final = 10
 _CONTROL_CHARACTERS: Final = re.compile(
     "[\x00-\x08\x0b-\x1f\x7f-\x9f\u200e\u200f\u2028-\u202e\u2066-\u2069\ufeff\ud800-\udfff]"
@@ -198,6 +199,12 @@ def why(backend: schema.Backend) -> str:
     return "; ".join(filter(None, parts))
 
 
+def _standbys(floating: schema.FloatingAddress) -> str:
+    """Mirrors ``standbys`` in web/overview.js. The API cuts long lists, so the rest cannot be counted."""
+    shown = ", ".join(floating.standbys[:_STANDBYS_MAX]) or "none"
+    return f"{shown} and others" if len(floating.standbys) > _STANDBYS_MAX else shown
+
+
 def _source_problems(source: schema.Source) -> str:
     return "; ".join(filter(None, [source.reason, *(f"{problem.where}: {problem.reason}" for problem in source.problems)]))
 
@@ -216,6 +223,10 @@ _VALUES: Final[Mapping[type, Mapping[str, Callable[[Any], object]]]] = {
     schema.Member: {
         "neighbours": lambda row: "-" if row.status in {"down", "left"} else len(row.neighbours),
         "release": lambda row: row.release or "<0.2.0",  # earlier releases do not tell their version
+    },
+    schema.FloatingAddress: {
+        "standbys": _standbys,
+        "device": lambda row: row.device or "-",
     },
     schema.Source: {
         "age_seconds": lambda row: "-" if row.age_seconds is None else f"{row.age_seconds:.0f} s",

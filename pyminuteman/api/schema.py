@@ -182,7 +182,8 @@ class Summary(Struct):
     verdict: Annotated[
         str,
         described(
-            "bad: a VIP has no backend, or the kernel cannot be written; unknown: this node cannot tell",
+            "bad: a VIP has no backend, no node holds its floating address, or the kernel cannot be written; unknown: this node "
+            "cannot tell",
             enum=["good", "degraded", "bad", "unknown"],
         ),
     ] = "unknown"
@@ -197,6 +198,15 @@ class DNS(Struct):
     server: Annotated[str | None, described("Address and port of its DNS server; null if it has none.")]
     count: Annotated[Count, described("The number of names.")]
     names: Annotated[list[str], described("The first five full names; /v1/backends has all.")]
+
+
+class FloatingAddress(Struct):
+    """An address of host.floating, as this node sees it."""
+
+    address: str
+    device: Annotated[str, described("This host's device on the address's LAN; empty if it has none.")]
+    holder: Annotated[Label | None, described("The node that answers for it; null if no node is known to.")]
+    standbys: Annotated[list[Label], described("Up to ten of the nodes that could take it over. Drained ones come last.")]
 
 
 class Status(Answer, kw_only=True):
@@ -225,6 +235,7 @@ class Status(Answer, kw_only=True):
     dns: DNS | None = None
     advice: Annotated[list[str], described("What works, but had better be changed.")] = field(default_factory=list)
     held_back_elsewhere: HeldBack | None = None
+    floating: list[FloatingAddress] = field(default_factory=list)
 
 
 # Members

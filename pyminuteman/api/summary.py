@@ -40,6 +40,8 @@ def summary_view(observation: Observation, state: str, problems: Sequence[schema
         verdict = "bad"
     elif not vips and (state == "waiting" or observation.isolation):
         verdict = "unknown"
+    elif _lacks_holder(observation, problems):
+        verdict = "bad"
     else:
         verdict = "degraded" if findings else "good"
     text = "; ".join(finding.text for finding in findings)
@@ -49,6 +51,15 @@ def summary_view(observation: Observation, state: str, problems: Sequence[schema
     return schema.Summary(
         verdict, text or "Starting: the kernel's table is not up to date yet", findings, _drained(observation)
     )
+
+
+def _lacks_holder(observation: Observation, problems: Sequence[schema.Problem]) -> bool:
+    """Whether a VIP is out for outside clients, because no node holds its floating address."""
+    if not any(problem.kind == "floating" for problem in problems):  # during a move, there is no holder for a moment
+        return False
+    unheld = {floating.address for floating in observation.floating if floating.holder is None}
+    services = (service for resolution in observation.desired.resolutions.values() for service, _ in resolution.services)
+    return any(service.key.address in unheld for service in services)
 
 
 def _counted(number: int, noun: str) -> str:

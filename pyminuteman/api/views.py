@@ -16,12 +16,14 @@ from pyminuteman.api import schema
 from pyminuteman.api.problems import node_state, problems, source_state
 from pyminuteman.api.summary import summary_view
 from pyminuteman.controller.event_log import Event
+from pyminuteman.controller.floating.report import FloatingStatus
 from pyminuteman.controller.kernel.status import KernelStatus
 from pyminuteman.controller.status import Names, Observation, Override, RunnerStatus, rfc3339
 from pyminuteman.membership import MemberStatus, Record
 
 T = TypeVar("T")
 _MAX_NAMES: Final = 5
+_MAX_STANDBYS: Final = 10
 _MAX_UNPUBLISHED: Final = 100
 
 
@@ -72,6 +74,18 @@ def status_view(observation: Observation) -> schema.Status:
         ),
         advice=_advice(observation),
         held_back_elsewhere=_held_back_elsewhere(observation, names),
+        floating=[_floating(observation, floating, names) for floating in observation.floating],
+    )
+
+
+def _floating(observation: Observation, floating: FloatingStatus, names: Names) -> schema.FloatingAddress:
+    # Drained nodes come last, so that even a cut list shows whether a drain of the holder would move the address.
+    standbys = nsmallest(_MAX_STANDBYS, floating.standbys, key=lambda node: (node in observation.node_drains, names(node)))
+    return schema.FloatingAddress(
+        address=floating.address,
+        device=floating.device,
+        holder=None if floating.holder is None else names(floating.holder),
+        standbys=list(map(names, standbys)),
     )
 
 

@@ -20,6 +20,7 @@ from pyminuteman.api.openapi import document
 from pyminuteman.api.options import METRICS_LABELS
 from pyminuteman.api.part_metrics import API, HEALTH, MEMBERSHIP, SECOND_CHANCE, STORE
 from pyminuteman.api.process import process_exposition
+from pyminuteman.controller.floating.report import FloatingStatus
 from pyminuteman.controller.kernel.status import KernelStatus
 from pyminuteman.controller.status import EntryFault, Faults, Observation, Override
 from pyminuteman.http_client import HttpClient, HttpError
@@ -29,7 +30,7 @@ from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.desired import DesiredTable
 from pyminuteman.vips.model import VIP, Backend, VIPKey, VIPName
 from pyminuteman.vips.resolution import Reach
-from tests.api.double import NAMED, ONE, OTHER, WALL, WEB, Double, observation, unix_api
+from tests.api.double import ME, NAMED, ONE, OTHER, WALL, WEB, Double, observation, unix_api
 
 RECORDED: Final = Path(__file__).parent / "recorded"
 MARK: Final = Override("anna", WALL - 1, "new disk")
@@ -79,6 +80,7 @@ def everything() -> Observation:
         seen,
         kernels=(*seen.kernels, KernelStatus(namespace="blue", held=held, error="not permitted")),
         faults=faults,
+        floating=(FloatingStatus("10.0.0.100", "eth0", ME, (OTHER,)), FloatingStatus("fd00::100", "", None, ())),
         node_drains={OTHER: MARK},
         backend_drains={(WEB, ONE): MARK},
         weights={(None, ONE): (5, MARK)},

@@ -421,8 +421,12 @@ def test_an_outage_and_a_node_that_hears_nobody_raise_their_alerts(tmp_path: Pat
         f"minuteman_connections_failed_total{{{backend}}}": "0 0 0 20x7",
         'minuteman_isolated{instance="web2"}': "0 0 1x8",
         'minuteman_isolated{instance="web1"}': "0x10",
+        # The address has one holder, then none, then the other one, and then two.
+        'minuteman_floating_holder{instance="web1",address="10.0.0.100"}': "1 1 1 0 0 0 0 0 1 1 1",
+        'minuteman_floating_holder{instance="web2",address="10.0.0.100"}': "0 0 0 0 0 0 1 1 1 1 1",
     }
     asked = {"MinutemanConnectionsFail": (("2m", 0), ("5m", 1)), "MinutemanIsolated": (("2m", 0), ("5m", 1))}
+    asked["MinutemanFloatingHolders"] = (("2m", 0), ("5m", 1), ("7m", 0), ("10m", 1))
     checks = [
         {
             "expr": f'count(ALERTS{{alertname="{name}",alertstate="firing"}}) or vector(0)',

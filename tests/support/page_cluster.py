@@ -71,6 +71,7 @@ class PageCluster:
             {"name": "mesos", "place": "mesos:http://10.0.0.1:5050", "state": "good", "age_seconds": 1.1, "reason": "", "vips": 1, "problems": []},
         ]  # fmt: skip
         self.problems: list[dict[str, str]] = []
+        self.floating: list[dict[str, Any]] = []
         self.held_back: dict[str, Any] | None = None
         self.events: list[dict[str, Any]] = []
         self.oldest = 1
@@ -186,7 +187,7 @@ class PageCluster:
             "kernel": [{"namespace": "", "services": len(self.vips), "destinations": number, "last_sync_at": _time(58), "last_sync_seconds": 0.0013,
                         "syncs": 3, "draining": 0, "held_back": held, "foreign": [], "error": ""}],
             "host": [{"step": word, "ok": True, "reason": ""} for word in ("modules", "sysctls", "addresses", "masquerade", "guard")],
-            "faults": {"counts": {}, "shown": []}, "untold": [], "summary": self.summary(),
+            "faults": {"counts": {}, "shown": []}, "untold": [], "summary": self.summary(), "floating": self.floating,
         }  # fmt: skip
 
     def summary(self) -> dict[str, Any]:

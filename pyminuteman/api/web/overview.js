@@ -1,4 +1,4 @@
-// What /v1/status says: the first line, whose page this is, the sources, the kernel and the host.
+// What /v1/status says: the first line, whose page this is, the floating addresses, the sources, the kernel and the host.
 
 import { COLUMNS, h, keyed, mark, set, setMark, setNote, setText, takeOver } from "./dom.js";
 import { age, duration, plural } from "./format.js";
@@ -6,9 +6,15 @@ import { Summary } from "./summary.js";
 import { rows, table } from "./tables.js";
 
 const MEMBER_STATES = ["alive", "suspect", "unheard", "down", "left"];
+const STANDBYS_MOST = 5;
 
 const said = (...texts) => texts.filter(Boolean).join("; ");
 
+const FLOATING = {
+  // The API cuts long lists, so the rest cannot be counted.
+  standbys: ({ standbys }) => (standbys.slice(0, STANDBYS_MOST).join(", ") || "none") + (standbys.length > STANDBYS_MOST ? " and others" : ""),
+  device: (row) => row.device || "-",
+};
 const SOURCE = {
   age_seconds: (row) => age(row.age_seconds ?? NaN),
   reason(row) {
@@ -32,6 +38,7 @@ export class Overview {
     this.frames = [sourcesFrame, kernelFrame];
     this.sources = sourcesBody;
     this.kernel = kernelBody;
+    [this.floatingFrame, this.floating] = table("Floating addresses", COLUMNS.floating);
     this.steps = h("ul", { class: "plain" });
     this.hostMark = mark("done");
     this.host = h("details", { class: "host" }, h("summary", {}, this.hostMark), this.steps);
@@ -49,7 +56,14 @@ export class Overview {
     setNote("members", numbers.join(", "));
     rows(this.kernel, COLUMNS.kernel, status.kernel, (row) => row.namespace, TABLE);
     rows(this.sources, COLUMNS.sources, status.sources, (row) => row.name, SOURCE);
+    this.showFloating(status.floating ?? []); // an older daemon does not send it
     this.showHost(status.host);
+  }
+
+  showFloating(addresses) {
+    document.getElementById("floating").hidden = addresses.length === 0;
+    if (addresses.length) takeOver("floating", this.floatingFrame);
+    rows(this.floating, COLUMNS.floating, addresses, (row) => row.address, FLOATING);
   }
 
   // Folded while all is well.

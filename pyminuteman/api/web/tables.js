@@ -13,6 +13,7 @@ const FORMS = {
   state: (word, row) => mark(MEANT.includes(row.cause) ? "drained" : word, backendWord(word)),
   time: (moment) => (moment ? time(moment) : "-"),
   node,
+  holder: (name) => (name ? node(name) : mark("failed", "no holder")),
   member: (name, row) =>
     h("span", {}, h("span", { class: "name", title: row.id }, node(name)), row.me ? h("span", { class: "tag" }, "this node") : null),
   weight: (weight, row) => {

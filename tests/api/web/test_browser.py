@@ -313,6 +313,25 @@ def test_the_connection_is_lost_and_nothing_is_missed(page: Browser, serve: Serv
     assert len(numbers) == len(set(numbers)) == len(cluster.events)
 
 
+def test_the_holder_of_a_floating_address_is_followed(page: Browser, serve: Serve) -> None:
+    cluster = PageCluster(3)
+    server = serve(cluster)
+    live(page)
+    assert page.run("return document.getElementById('floating').offsetHeight") == 0
+    cells = (
+        "return [...document.querySelectorAll('#floating tbody tr > *')].filter(c => c.offsetHeight).map(c => c.textContent)"
+    )
+    for holder, standbys, shown in (
+        (HOSTILE[0], list("abcdef"), [HOSTILE[0], "a, b, c, d, e and others"]),
+        (None, [], ["no holder", "none"]),
+    ):
+        cluster.floating = [{"address": "10.0.0.100", "device": "eth0", "holder": holder, "standbys": standbys}]
+        cluster.say("floating", "the address has moved")
+        server.tell()
+        page.until("the holder", lambda shown=shown: page.run(cells) == ["10.0.0.100", *shown, "eth0"])
+    assert "the address has moved" in page.text("#events")
+
+
 def test_a_stream_that_is_cut_goes_on_after_the_last_event(page: Browser, serve: Serve) -> None:
     cluster = PageCluster(5)
     server = serve(cluster)

@@ -390,3 +390,20 @@ def test_the_policy_allows_nothing_inline() -> None:
     assert policy["default-src"] == "'none'"
     assert policy["script-src"] == policy["style-src"] == policy["connect-src"] == "'self'"
     assert "unsafe" not in CONTENT_SECURITY_POLICY
+
+
+def test_floating_addresses_have_a_section_only_if_there_are_any() -> None:
+    cluster = PageCluster(3)
+
+    def is_hidden(page: Reader) -> bool:
+        return next("hidden" in attributes for _, attributes in page.elements if attributes.get("id") == "floating")
+
+    assert is_hidden(Reader(rendered(cluster)))
+    cluster.floating = [
+        {"address": "10.0.0.100", "device": "eth0", "holder": "<b>n1", "standbys": list("abcdef")},
+        {"address": "fd00::100", "device": "", "holder": None, "standbys": []},
+    ]
+    page = Reader(rendered(cluster))
+    assert not is_hidden(page)
+    assert page.row("10.0.0.100") == ["10.0.0.100", "<b>n1", "a, b, c, d, e and others", "eth0"]
+    assert page.row("fd00::100") == ["fd00::100", "no holder", "none", "-"]
