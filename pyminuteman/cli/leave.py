@@ -18,11 +18,12 @@ from pyminuteman.api.client_errors import DaemonError, DaemonForbidden, DaemonUn
 from pyminuteman.cli import exit_codes
 from pyminuteman.cli.application import Application, pass_application
 from pyminuteman.cli.daemon_api import ask, socket_option
+from pyminuteman.cli.drain.verbs.floating import ask_floating, effects_of_leaving
 from pyminuteman.cli.exit_codes import Stopped
 from pyminuteman.cli.members.forget import confirm_removal
 from pyminuteman.cli.options import Seconds
 from pyminuteman.cli.options import yes as yes_option
-from pyminuteman.cli.terminal import err
+from pyminuteman.cli.terminal import clean, err
 
 _CONNECT_SECONDS: Final = 5.0
 _ANSWER_SECONDS: Final = 10.0
@@ -47,12 +48,15 @@ def leave_command(application: Application, *, seconds: float, yes: bool, path: 
     The other nodes at once remove the backends on its host, and the VIPs that only this node defines. The command names those
     VIPs first, and on a terminal it asks. Use this to take a host out of service, not to reboot it. Under systemd, also run
     'systemctl disable minuteman', or the daemon starts again at the next boot.
+
+    Floating addresses that this node holds move to another node, which cuts the open connections of outside clients.
     """
     process = _daemon(path)
     with DaemonClient(path, timeout_seconds=_ANSWER_SECONDS) as client:
         _require_daemon(client)
         try:
             _, name = ask(client, "/v1/members", lambda answer: answer["members"][0]["label"])
+            _confirm_moves(application, client, name, yes=yes or not application.can_ask)
             # Scripts that were written before there was a question must go on working.
             confirm_removal(application, client, name, f"let {name} leave", yes=yes or not application.can_ask)
         except DaemonError as error:
@@ -70,6 +74,13 @@ def leave_command(application: Application, *, seconds: float, yes: bool, path: 
         raise Stopped(f"the daemon was asked to leave, and has not ended after {seconds:g} s: see its log")
     err("this node has left the cluster, and its daemon has ended")
     return exit_codes.OK
+
+
+def _confirm_moves(application: Application, client: DaemonClient, name: str, *, yes: bool) -> None:
+    effects = list(effects_of_leaving(ask_floating(client), name))
+    application.confirm(effects, f"let {name} leave, and give up its floating addresses", yes=yes)
+    for effect in effects if yes else ():
+        err(clean(effect))
 
 
 def _require_daemon(client: DaemonClient) -> None:

@@ -18,6 +18,7 @@ from pyminuteman._util.strings import counted
 from pyminuteman.api.client import DaemonClient
 from pyminuteman.cli.columns import Plain, aligned
 from pyminuteman.cli.daemon_api import ask, socket_option
+from pyminuteman.cli.drains.floating import floating_of
 from pyminuteman.cli.options import output
 from pyminuteman.cli.terminal import clean, is_terminal, out
 from pyminuteman.cli.times import age, duration
@@ -67,6 +68,7 @@ def status_lines(status: Plain, now: datetime) -> list[str]:
     )
     if store["problem"]:
         lines.append(f"  ! {store['problem']}")
+    lines += [f"floating: {floating}" for floating in floating_of(status)]
     return [*lines, *_names(status), *_tables(status, now)]
 
 

@@ -19,13 +19,14 @@ from pyminuteman.cli import completion, exit_codes
 from pyminuteman.cli.application import Application, pass_application
 from pyminuteman.cli.backends import backend_lines, names_of, normalize_vip, state_word, why_out
 from pyminuteman.cli.daemon_api import ask, socket_option
+from pyminuteman.cli.drains.floating import FloatingAddress, ask_floating
 from pyminuteman.cli.exit_codes import Stopped
 from pyminuteman.cli.options import Seconds, examples, output
 from pyminuteman.cli.terminal import clean, err, out, out_json, wants_color
 from pyminuteman.host.trace.attempts import PROTOCOLS
 from pyminuteman.host.trace.places import find_place
 from pyminuteman.host.trace.tracing import HOST, Result, services, trace
-from pyminuteman.host.trace.verdicts import Step
+from pyminuteman.host.trace.verdicts import Step, Verdict
 from pyminuteman.ipvs import Protocol, ServiceKey
 
 _COLORS: Final = {"ok": "green", "unknown": "yellow", "lost": "red"}
@@ -91,6 +92,9 @@ def trace_command(
     if any(str(chosen) == str(one) for one in accepted):  # then another's refused claim of the VIP explains nothing
         refusals = [entry for entry in refusals if entry["backend"]]
     results = [_with_reason(result, refusals, has_daemon=not silence) for result in results]
+    if not silence and (floating := _ask_floating(path, chosen.place.address)):
+        notes.append(f"The floating address {floating}. Outside clients reach the holder, and their way to it was not tried.")
+        results = [_with_holder(result, floating) for result in results]
     is_lost = any(result.result == "lost" and result.is_needed for result in results)
     if form == "json":
         head = {"version": 1, "vip": str(chosen), "from": origin or HOST, "lost": is_lost, "notes": notes}
@@ -124,6 +128,15 @@ def _ask_daemon(path: Path) -> tuple[list[_Known], list[Any], str]:
             return ask(client, "/v1/backends", view)[1]
     except DaemonError as error:
         return [], [], str(error)
+
+
+def _ask_floating(path: Path, address: str) -> FloatingAddress | None:
+    """The daemon's view of an address; None if it does not float, or if the daemon no longer answers."""
+    try:
+        with DaemonClient(path, timeout_seconds=_DAEMON_SECONDS) as client:
+            return next((floating for floating in ask_floating(client) if floating.address == address), None)
+    except DaemonError:
+        return None
 
 
 def _parsed(text: str) -> tuple[str, str, int | None] | None:
@@ -192,6 +205,19 @@ def _with_reason(result: Result, refusals: Sequence[Any], *, has_daemon: bool) -
         return replace(result, verdict=verdict._replace(what=what, fix=fix))
     if not has_daemon and verdict.fix.startswith(("minuteman vips", "minuteman backends")):
         return replace(result, verdict=verdict._replace(fix="start the daemon; `minuteman ipvs list` shows what IPVS has"))
+    return result
+
+
+def _with_holder(result: Result, floating: FloatingAddress) -> Result:
+    """At a floating address, it may be right that this host's IPVS did not take a connection."""
+    verdict = result.verdict
+    if verdict.step is not Step.IPVS:
+        return result
+    if floating.holder is None and verdict.fix.startswith("minuteman vips"):  # the VIP waits while a stranger has the address
+        return replace(result, verdict=verdict._replace(fix="minuteman status  # shows why no node holds the address"))
+    if floating.holder is not None and result.place != HOST and verdict.what.startswith("it was answered"):
+        what = f"it was answered, but not through this host's IPVS. That is right for a client on the LAN, if the holder, {floating.holder}, is another host"
+        return replace(result, result="unknown", verdict=Verdict(None, what))
     return result
 
 

@@ -48,7 +48,10 @@ class NodeOperations(Protocol):
     """
 
     async def drain(self, target: OverrideTarget, *, by: str, reason: str) -> None:
-        """Take a node or backend out of service, keeping its connections."""
+        """Take a node or backend out of service, keeping its connections.
+
+        A node's floating addresses move if another node can take them, which cuts the connections of outside clients.
+        """
 
     async def undrain(self, target: OverrideTarget, *, by: str, reason: str) -> None:
         """Undo a drain."""

@@ -187,6 +187,9 @@ class Node:
     async def drain(self, *, node: str = "", backend: str = "", vip: str | None = None, reason: str = "") -> None:
         """Take a node, or a backend, out of service on all hosts. Its open connections continue.
 
+        The floating addresses of a drained node move to another node, if one can take them. That does cut the open connections of
+        outside clients.
+
         Args:
             node: Name, label or id.
             backend: Instead of a node, an address and port: ``10.0.0.5:8080``.

@@ -18,6 +18,7 @@ from pyminuteman.cli.application import Application, pass_application
 from pyminuteman.cli.backends import names_of, normalize_vip, state_word
 from pyminuteman.cli.daemon_api import ask, socket_option
 from pyminuteman.cli.drain.list import list_command
+from pyminuteman.cli.drain.verbs.floating import ask_floating, effects_of_drain, effects_of_undrain
 from pyminuteman.cli.drain.waiting import run_and_undrain, wait_until_unused
 from pyminuteman.cli.exit_codes import Stopped
 from pyminuteman.cli.groups import TargetGroup
@@ -29,12 +30,19 @@ _WEIGHT_MAX: Final = 65535
 
 @dataclass(frozen=True, slots=True)
 class _Change:
-    """A change request, its description, and the affected (VIP, backend) rows of ``/v1/backends``."""
+    """A change request, its description, and the affected (VIP, backend) rows of ``/v1/backends``.
+
+    Attributes:
+        floating: What it does to floating addresses, in a line for each.
+        holder: The node's label, if there are floating addresses that it might hold.
+    """
 
     route: str
     body: dict[str, Any]
     description: str
     backends: Sequence[tuple[dict[str, Any], dict[str, Any]]]
+    floating: Sequence[str] = ()
+    holder: str | None = None
 
 
 def _backend(_context: click.Context, _parameter: click.Parameter, text: str) -> str:
@@ -94,7 +102,11 @@ def undrain_command() -> None:
 @_wait
 @_common
 def drain_node_command(application: Application, *, node: str, reason: str, **extra: Any) -> int:
-    """Drain all backends of a node. The command lists them and asks first."""
+    """Drain all backends of a node. The command lists them and asks first.
+
+    Floating addresses that the node holds move to another node, if one can take them. That cuts the open connections of outside
+    clients, although a drain cuts no others. --wait also waits until the node holds no floating address.
+    """
     body = {"node": node, "reason": reason}
     return _submit(application, lambda client: _node_change(client, "/v1/drain", body), removes_traffic=True, **extra)
 
@@ -166,13 +178,14 @@ def _node_change(client: DaemonClient, route: str, body: dict[str, Any]) -> _Cha
     """Resolve a node as the daemon does, ids first. Undrain passes unknown nodes on: a forgotten node may still be drained."""
     name = body["node"]
 
-    def members(answer: Any) -> list[tuple[str, str, str]]:
-        return [(member["id"], member["label"], member["name"]) for member in answer["members"]]
+    def members(answer: Any) -> tuple[list[tuple[str, str, str]], set[str]]:
+        known = [(member["id"], member["label"], member["name"]) for member in answer["members"]]
+        return known, {member["label"] for member in answer["members"] if member["drained"]}
 
     def backends(answer: Any) -> list[tuple[dict[str, Any], dict[str, Any]]]:
         return [(vip, row) for vip in answer["vips"] for row in vip["backends"]]
 
-    _, known = ask(client, "/v1/members", members)
+    _, (known, drained) = ask(client, "/v1/members", members)
     chosen = [member for member in known if member[0] == name.lower()] or [member for member in known if name in member[1:]]
     if len(chosen) > 1:
         raise Stopped(f"{len(chosen)} nodes are called {name}: use its id: {', '.join(member for member, *_ in chosen)}")
@@ -182,7 +195,10 @@ def _node_change(client: DaemonClient, route: str, body: dict[str, Any]) -> _Cha
     _, rows = ask(client, "/v1/backends", backends)
     affected = [(vip, row) for vip, row in rows if row["node"] == label]
     description = f"{'drain' if route == '/v1/drain' else 'undrain'} node {label} with {counted(len(affected), 'backend')}"
-    return _Change(route, body | {"node": node}, description, affected)
+    addresses = ask_floating(client)
+    effects = effects_of_drain if route == "/v1/drain" else effects_of_undrain
+    floating = list(effects(addresses, label, drained))
+    return _Change(route, body | {"node": node}, description, affected, floating, label if addresses else None)
 
 
 def _backend_change(client: DaemonClient, route: str, body: dict[str, Any], verb: str) -> _Change:
@@ -239,13 +255,17 @@ def _submit(
         change = find(client)
         lines = _lines(change) if removes_traffic else []
         to_confirm = lines if "node" in change.body else [line for line in lines if line.endswith(_LAST)]
+        is_confirmed = yes or not removes_traffic
         if not dry_run:
-            application.confirm(to_confirm, change.description, yes=yes or not removes_traffic)
+            # The addresses come first, because a long list is cut.
+            application.confirm([*change.floating, *to_confirm], change.description, yes=is_confirmed)
             client.post(change.route, change.body)
         _show(change, lines, as_json=form == "json", dry_run=dry_run)
+        if change.floating and (dry_run or is_confirmed):  # otherwise the question has shown it
+            err([f"  {clean(line)}" for line in change.floating])
         if dry_run or wait is None:
             return exit_codes.OK
-        code = wait_until_unused(application, client, change.body, wait)
+        code = wait_until_unused(application, client, change.body, wait, holder=change.holder)
         return run_and_undrain(application, client, change.body, command) if command and code == exit_codes.OK else code
 
 

@@ -11,6 +11,7 @@ from pyminuteman.api.client import DaemonClient
 from pyminuteman.cli import exit_codes
 from pyminuteman.cli.application import Application
 from pyminuteman.cli.daemon_api import ask
+from pyminuteman.cli.drains.floating import ask_floating
 from pyminuteman.cli.exit_codes import Stopped
 from pyminuteman.cli.terminal import clean, err, status_line
 
@@ -21,19 +22,25 @@ _MAX_NAMES: Final = 10
 
 
 class PendingNodes(NamedTuple):
-    """The nodes that still have connections, and those that have not reported."""
+    """The nodes that still have connections, those that have not reported, and the floating addresses that have not moved."""
 
     connected: Sequence[str]
     unknown: Sequence[str]
+    floating: Sequence[str] = ()
 
     def __str__(self) -> str:
         parts = [f"connections at {abbreviate(self.connected, _MAX_NAMES)}"] if self.connected else []
         parts += [f"no report from {abbreviate(self.unknown, _MAX_NAMES)}"] if self.unknown else []
+        parts += [f"it still holds {abbreviate(self.floating)}"] if self.floating else []
         return "; ".join(parts)
 
 
-def wait_until_unused(application: Application, client: DaemonClient, drain: Mapping[str, Any], seconds: float) -> int:
+def wait_until_unused(
+    application: Application, client: DaemonClient, drain: Mapping[str, Any], seconds: float, *, holder: str | None = None
+) -> int:
     """Wait up to ``seconds`` until no node has connections to the target of the request ``drain``; return the exit code.
+
+    ``holder`` is the label of a drained node that must also let its floating addresses go, since outside clients still use it.
 
     Raises:
         Stopped: The drain was undone meanwhile.
@@ -52,7 +59,9 @@ def wait_until_unused(application: Application, client: DaemonClient, drain: Map
                 raise Stopped("the drain was undone while waiting")
             seen = left is not None
             left = left or PendingNodes((), ("this node",))  # the daemon has stored the drain but not yet read it back
-            if not (left.connected or left.unknown):
+            if holder is not None:
+                left = left._replace(floating=[one.address for one in ask_floating(client) if one.holder == holder])
+            if not (left.connected or left.unknown or left.floating):
                 break
             remaining = end - application.clock()
             if remaining <= 0:
