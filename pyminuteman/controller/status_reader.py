@@ -17,7 +17,8 @@ from pyminuteman.controller.backends import reports
 from pyminuteman.controller.backends.states import BackendStates
 from pyminuteman.controller.backends.verdicts import Pair, VIPVerdict
 from pyminuteman.controller.claims.faults import gather
-from pyminuteman.controller.floating.report import FloatingStatus
+from pyminuteman.controller.floating.peers import PREFIX as FLOATING
+from pyminuteman.controller.floating.report import FloatingStatus, of_other_lans
 from pyminuteman.controller.isolation import isolation
 from pyminuteman.controller.kernel.intentions import HeldElsewhere
 from pyminuteman.controller.loop import NodeRunner
@@ -76,6 +77,8 @@ class StatusReader:
         notices = [notice for report in self.reporters for notice in report()]
         store_metrics = store.metrics()
         problem = store.problem
+        floating = self.floating()
+        floating += tuple(of_other_lans(store.entries(FLOATING), members, {own.address for own in floating}))
         return Observation(
             moment=now(),
             software=_SOFTWARE,
@@ -119,7 +122,7 @@ class StatusReader:
             outcomes=self.outcomes(),
             traffic=self.traffic.samples,
             host=_host_steps(node),
-            floating=self.floating(),
+            floating=floating,
             membership_metrics=membership.metrics(),
             store_metrics=store_metrics,
             health_metrics=monitor.metrics(),

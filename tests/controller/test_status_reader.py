@@ -17,6 +17,8 @@ from pyminuteman.controller.claims.sources import SourceRunner, Sources
 from pyminuteman.controller.commands import Commands
 from pyminuteman.controller.desired_state import DesiredStateBuilder
 from pyminuteman.controller.event_log import EventLog
+from pyminuteman.controller.floating import peers
+from pyminuteman.controller.floating.report import FloatingStatus
 from pyminuteman.controller.kernel.status import KernelStatus
 from pyminuteman.controller.loop import NodeParts, NodeRunner
 from pyminuteman.controller.node_api import NodeAPI, NoSuchThing, NotNow
@@ -107,6 +109,28 @@ async def test_observe_reads_real_components() -> None:
     told = status_view(seen)
     assert told.members.alive == 2
     assert told.sources[0].place == "push:"
+
+
+@pytest.mark.trio
+async def test_a_node_without_floating_addresses_knows_the_holders_of_others() -> None:
+    bind = Endpoint.parse("127.0.0.1:0")
+    async with (
+        open_membership(name="one", bind=bind, config=PATIENT_CONFIG) as one,
+        open_membership(name="two", bind=bind, config=PATIENT_CONFIG, contacts=[one.me.endpoint]) as two,
+        open_store(one) as store,
+        open_store(two) as theirs,
+        open_monitor() as monitor,
+    ):
+        await one.wait_joined(5)
+        await theirs.put_own(f"{peers.PREFIX}192.0.2.10", peers.encode(peers.Role(two.me.epoch, holds=True)))
+        status = StatusReader(runner=runner_of(one, store, monitor, {}, {}), cluster="test", engine="gossip", zone="z")
+        with trio.fail_after(10):
+            while not (seen := await status.observe()).floating:  # noqa: ASYNC110 - gossip takes a moment
+                await trio.sleep(0.05)
+        assert seen.floating == (FloatingStatus("192.0.2.10", "", two.me.id, ()),)
+        own = (FloatingStatus("192.0.2.10", "eth0", None, ()),)
+        status.floating = lambda: own
+        assert (await status.observe()).floating == own
 
 
 @pytest.mark.trio

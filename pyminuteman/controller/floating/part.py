@@ -53,8 +53,9 @@ class FloatingAddresses:
         self._in_kernel: tuple[frozenset[ServiceKey] | None, frozenset[ServiceKey]] = None, frozenset()
         self._outdone_since: dict[Segment, float] = {}
         self._rests_until = -inf
-        self._problems: dict[tuple[str, str], tuple[float, str]] = {}
-        """Since when each problem lasts and its text, by address and cause."""
+        self._troubled_since: dict[tuple[str, str], float] = {}
+        self._problems: dict[tuple[str, str], str] = {}
+        """Both are by address and cause."""
         self._holders: dict[str, NodeId] = {}
         """The last known holder of each address."""
         self._is_leaving = False
@@ -68,8 +69,7 @@ class FloatingAddresses:
         return tuple(view.status() for view in self._views)
 
     def problems(self) -> Iterator[tuple[str, str]]:
-        now = trio.current_time()
-        yield from (("floating", text) for since, text in self._problems.values() if now - since >= _GRACE_SECONDS)
+        return (("floating", text) for text in self._problems.values())
 
     # Running
 
@@ -227,11 +227,18 @@ class FloatingAddresses:
             self._entries = entries
             self._runner.publish()
         self._tell_of_holders()
-        before, self._problems = self._problems, {}
-        for view in self._views if self._runner.ready.is_set() else ():
-            for cause, text in report.problems(view):
-                since, _ = before.get((view.address, cause), (now, text))
-                self._problems[view.address, cause] = since, text
+        if self._runner.ready.is_set():
+            self._follow_problems(now)
+
+    def _follow_problems(self, now: float) -> None:
+        """Keep the problems that have lasted, and emit an event when one begins."""
+        found = {(view.address, cause): text for view in self._views for cause, text in report.problems(view)}
+        self._troubled_since = {key: self._troubled_since.get(key, now) for key in found}
+        lasting = {key: text for key, text in found.items() if now - self._troubled_since[key] >= _GRACE_SECONDS}
+        for (address, cause), text in lasting.items():
+            if (address, cause) not in self._problems:
+                self._runner.events.emit("floating", text, {"address": address, "problem": True})
+        self._problems = lasting
 
     def _tell_of_holders(self) -> None:
         """Emit an event when another node has become a holder. The election itself tells of this node's moves."""

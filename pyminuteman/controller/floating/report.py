@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
 from typing import NamedTuple
 
 from pyminuteman._util.strings import abbreviate
 from pyminuteman.addresses import NodeId
-from pyminuteman.controller.floating.peers import Peer
+from pyminuteman.controller.floating.fitness import why_hand_over
+from pyminuteman.controller.floating.peers import PREFIX, Peer, Peers
+from pyminuteman.kv.store import Entry
+from pyminuteman.membership import Member
 
 
 class FloatingStatus(NamedTuple):
@@ -17,7 +21,7 @@ class FloatingStatus(NamedTuple):
     Attributes:
         device: This host's device on its LAN; empty if there is none.
         holder: The node that answers for it; None if no node is known to.
-        standbys: The nodes that could take it over.
+        standbys: The nodes that could take it over, and would serve its clients as well as the holder does.
     """
 
     address: str
@@ -88,11 +92,30 @@ class View:
         return self.is_free or self.holder is not None
 
     def status(self) -> FloatingStatus:
-        holder = self.holder
-        ready = (peer for peer in (self.me, *self.peers) if peer.role.is_ready and not peer.role.holds)
-        return FloatingStatus(
-            self.address, self.device, None if holder is None else holder.id, tuple(peer.id for peer in ready)
-        )
+        return _status(self.address, self.device, self.holder, [self.me, *self.peers])
+
+
+def _status(address: str, device: str, holder: Peer | None, nodes: Iterable[Peer]) -> FloatingStatus:
+    standbys = [node for node in nodes if node.role.is_ready and not node.role.holds]
+    if holder is None:
+        return FloatingStatus(address, device, None, tuple(node.id for node in standbys))
+    drained = replace(holder.role.fitness, is_drained=True)
+    as_good = (node for node in standbys if why_hand_over(drained, replace(node.role.fitness, is_drained=False)))
+    return FloatingStatus(address, device, holder.id, tuple(node.id for node in as_good))
+
+
+def of_other_lans(entries: Iterable[Entry], members: Mapping[NodeId, Member], own: Collection[str]) -> Iterator[FloatingStatus]:
+    """The addresses that only other nodes have in their configuration, as their entries tell."""
+    by_address: defaultdict[str, dict[NodeId, bytes]] = defaultdict(dict)
+    for entry in entries:
+        if (address := entry.key.removeprefix(PREFIX)) not in own:
+            by_address[address][entry.owner] = entry.value
+    for address, values in by_address.items():
+        others = Peers()
+        others.follow(values, members)
+        if others.running:
+            holder = next((peer for peer in others.running if peer.role.holds), None)
+            yield _status(address, "", holder, others.running)
 
 
 def problems(view: View) -> Iterator[tuple[str, str]]:

@@ -8,8 +8,10 @@ import pytest
 
 from pyminuteman.addresses import NodeId
 from pyminuteman.controller.floating.fitness import Fitness
-from pyminuteman.controller.floating.peers import Peer, Role
-from pyminuteman.controller.floating.report import FloatingStatus, View, problems
+from pyminuteman.controller.floating.peers import PREFIX, Peer, Role, encode
+from pyminuteman.controller.floating.report import FloatingStatus, View, of_other_lans, problems
+from pyminuteman.kv.store import Entry
+from tests.controller.test_reachability import ALIVE, DOWN, members, record
 
 MAC = bytes.fromhex("020000000002")
 BROKEN = Fitness(broken=frozenset({"tcp://192.0.2.10:80"}))
@@ -27,9 +29,19 @@ HOLDER = node(2, holds=True, is_ready=True)
 
 
 def test_a_standby_names_the_holder_and_has_no_problem() -> None:
-    seen = view(answerer=MAC, owner=HOLDER, peers=[HOLDER, node(3), node(4, is_ready=True)])
+    unfit = node(5, is_ready=True, fitness=BROKEN), node(6, is_ready=True, fitness=Fitness(forwards=False))
+    seen = view(answerer=MAC, owner=HOLDER, peers=[HOLDER, node(3), node(4, is_ready=True), *unfit])
     assert seen.status() == FloatingStatus("192.0.2.10", "eth0", HOLDER.id, (node(1).id, node(4).id))
     assert list(problems(seen)) == []
+
+
+def test_the_holder_of_another_lan_is_known_from_its_entry() -> None:
+    other = record(2, "10.0.0.2")
+    entries = [Entry(f"{PREFIX}192.0.2.{last}", other.id, encode(Role(1, holds=True))) for last in (10, 11)]
+    assert list(of_other_lans(entries, members((other, ALIVE)), {"192.0.2.10"})) == [
+        FloatingStatus("192.0.2.11", "", other.id, ())
+    ]
+    assert list(of_other_lans(entries, members((other, DOWN)), ())) == []
 
 
 def test_the_lan_counts_before_gossip() -> None:
