@@ -81,7 +81,7 @@ class Election:
         moves: Those that the caller has not taken out yet.
     """
 
-    def __init__(
+    def __init__(  # noqa: PLR0917 - the facts of one device
         self, mac: bytes, addresses: Collection[str], leased: Collection[str], gateway: str | None, rng: Random, now: float
     ) -> None:
         self.moves: list[Move] = []

@@ -115,7 +115,8 @@ class Holder:
             return False
         if conflict.answered_at is None:
             conflict.answered_at = now
-            self.announcements.clear()  # they would delay the questions, and the winner announces anyway
+            # Repetitions would delay the questions, and the winner announces anyway.
+            self.announcements = [planned for planned in self.announcements if not planned[1]]
         conflict.misses = 0
         conflict.has_drawn_clients = True
         conflict.was_cut_off |= self._witness.was_cut_off(now)
