@@ -19,7 +19,7 @@ from pyminuteman.cli import completion, exit_codes
 from pyminuteman.cli.application import Application, pass_application
 from pyminuteman.cli.backends import backend_lines, names_of, normalize_vip, state_word, why_out
 from pyminuteman.cli.daemon_api import ask, socket_option
-from pyminuteman.cli.drains.floating import FloatingAddress, ask_floating
+from pyminuteman.cli.drain.floating import FloatingAddress, ask_floating
 from pyminuteman.cli.exit_codes import Stopped
 from pyminuteman.cli.options import Seconds, examples, output
 from pyminuteman.cli.terminal import clean, err, out, out_json, wants_color

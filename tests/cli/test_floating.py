@@ -10,10 +10,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from pyminuteman.cli.drains.floating import FloatingAddress
 
 from pyminuteman.addresses import Endpoint, NodeId
 from pyminuteman.cli import exit_codes, trace
+from pyminuteman.cli.drain.floating import FloatingAddress
 from pyminuteman.cli.status import status_lines
 from pyminuteman.controller.floating.report import FloatingStatus
 from pyminuteman.controller.status import Override

@@ -11,7 +11,7 @@ from pyminuteman.api.client import DaemonClient
 from pyminuteman.cli import exit_codes
 from pyminuteman.cli.application import Application
 from pyminuteman.cli.daemon_api import ask
-from pyminuteman.cli.drains.floating import ask_floating
+from pyminuteman.cli.drain.floating import ask_floating
 from pyminuteman.cli.exit_codes import Stopped
 from pyminuteman.cli.terminal import clean, err, status_line
 
