@@ -33,6 +33,8 @@ _PACKETS_MAX: Final = 12
 _QUESTIONS_MAX: Final = 10
 _REPETITIONS_MAX: Final = 8
 """The packets in the last second at which a takeover, routine questions and repeated announcements have to wait."""
+_REPETITION_PAUSE_SECONDS: Final = 0.3
+"""A burst of repetitions would leave no room for the answers to a standby that repeats its question."""
 _WITNESS_SECONDS: Final = 0.9
 _HANDOVER_SECONDS: Final = 1.5
 """How long a former holder leaves the address to others, before it would take it back."""
@@ -91,6 +93,7 @@ class Election:
         self._standby = Standby(sorted(set(addresses) - set(leased)), place_of(mac), self.witness, rng, now)
         self._wishes = Wishes()
         self._sent: deque[float] = deque(maxlen=_PACKETS_MAX)
+        self._announced_at = -inf
         for address in leased:
             self._holder.inherit(address, now)
 
@@ -183,8 +186,11 @@ class Election:
             packet.rank is None or packet.rank == _CUT_OFF
         ):  # the watch cannot be left to a client, or to a standby that may be deaf
             return
+        rank = self._rank(address)
+        if packet.rank > rank:  # if this node waited for it, it would take the address
+            return
         self._standby.note_other_question(now)
-        if packet.rank != _HOLDER and (packet.rank, place_of(packet.sender)) < (self._rank(address), self._standby.place):
+        if packet.rank != _HOLDER and (packet.rank, place_of(packet.sender)) < (rank, self._standby.place):
             self._standby.note_better_standby(address, now)
 
     def _rank(self, address: str) -> int:
@@ -220,6 +226,7 @@ class Election:
         for planned in sorted(self._holder.announcements):
             if self._announcement_at(planned) <= now:
                 self._holder.announcements.remove(planned)
+                self._announced_at = now
                 self._send(Packet(Kind.ANNOUNCEMENT, planned[2], self._mac), packets, now)
         if max(self._holder.ask_at, self._room_at(_QUESTIONS_MAX)) <= now:
             self._send(Packet(Kind.QUESTION, self._holder.next_question(now), self._mac, _HOLDER), packets, now)
@@ -234,6 +241,11 @@ class Election:
         return max(when, self._room_at(_PACKETS_MAX if is_urgent else _QUESTIONS_MAX))
 
     def _watch(self, address: str, packets: list[Packet], now: float) -> None:
+        if self._standby.is_cut_off:
+            if self._standby.note_cut_off_turn(address, now):
+                self._send(Packet(Kind.QUESTION, address, self._mac, self._rank(address)), packets, now)
+            self._ask_witness(packets, now)
+            return
         if not self._standby.has_asked_enough(address):
             needs_witness = self._standby.note_question(address, now)
             self._send(Packet(Kind.QUESTION, address, self._mac, self._rank(address)), packets, now)
@@ -257,7 +269,9 @@ class Election:
 
     def _announcement_at(self, planned: tuple[float, bool, str]) -> float:
         when, is_repetition, _ = planned
-        return max(when, self._room_at(_REPETITIONS_MAX if is_repetition else _PACKETS_MAX))
+        if is_repetition:
+            return max(when, self._room_at(_REPETITIONS_MAX), self._announced_at + _REPETITION_PAUSE_SECONDS)
+        return max(when, self._room_at(_PACKETS_MAX))
 
     def _room_at(self, packets_max: int) -> float:
         """From when there are fewer packets than that in the last second."""

@@ -17,7 +17,7 @@ from typing import Final
 
 from pyminuteman.controller.floating.witness import Witness
 
-_ANNOUNCE_AFTER_SECONDS: Final = (0.0, 0.2, 1.0, 2.0)
+_ANNOUNCE_AFTER_SECONDS: Final = (0.0, 0.3, 1.0, 2.0)
 _REFRESH_SECONDS: Final = 10.0
 _ASK_SECONDS: Final = 1.0
 _CONFLICT_ASK_SECONDS: Final = 0.25

@@ -7,7 +7,8 @@
    time, so that a stall of this process blames nobody.
 4. Silence proves nothing unless this node's own link works: see :mod:`~pyminuteman.controller.floating.witness`. An answer from
    anybody proves that. Other traffic counts only once no holder or working standby is heard, since this node may be unable to send.
-5. A first question waits for a pause after any node's last one, so that the holder's kernel has few to answer.
+5. A first question waits for a pause after another node's, so that the holder's kernel has few to answer. It does not wait for
+   a less fit standby.
 6. When a machine announces an address that it has just taken, the standbys are silent for a second. It needs its share of packets,
    and is left to take the former holder's other addresses too.
 """
@@ -35,6 +36,8 @@ _TURN_SECONDS: Final = (0.19, 0.3)
 _SELDOM_SECONDS: Final = 5.0
 """How often an address is asked for if it shares the question of another, or if it is free and this node cannot serve it."""
 _CUT_OFF_SECONDS: Final = 1.0
+_CUT_OFF_ASKERS: Final = 2
+"""How many standbys ask for an address in that time if all are cut off, as while their switch restarts."""
 _LISTEN_SECONDS: Final = 0.55
 """Enough to hear a better standby, even if one of its questions is lost."""
 _SPREAD_SECONDS: Final = 0.15
@@ -156,11 +159,11 @@ class Standby:
         """Somebody is heard. If that shows that the link works, it may only just have returned, so some more questions follow."""
         if packet.kind is not Kind.ANSWER and now - self._watched_at < _DESERTED_SECONDS:
             return
-        if self.is_cut_off:
-            self.is_cut_off = False
-            self._quiet_until = now
-            if packet.kind is not Kind.ANSWER:  # unlike the gateway, its sender cannot be asked again
-                self._hinted_at = now
+        if self.is_cut_off and packet.kind is Kind.ANSWER:
+            self._rejoin(_LISTEN_SECONDS, now)
+        elif self.is_cut_off:  # unlike the gateway, this sender cannot be asked again, so the questions must follow at once
+            self._rejoin(0.0, now)
+            self._hinted_at = now
         for sighting in self.sightings.values():
             if sighting.misses and not sighting.has_link:
                 sighting.has_link = True
@@ -197,6 +200,8 @@ class Standby:
         sighting.is_free = sighting.is_settled = not self.is_cut_off
         self._start_over(sighting)
         if self.is_cut_off:
+            for other in self.sightings.values():
+                self._start_over(other)
             self._keep_quiet(_CUT_OFF_SECONDS, now)
             return False
         sighting.due = now + _SELDOM_SECONDS
@@ -205,21 +210,24 @@ class Standby:
                 self.sightings[other] = Sighting(sighting.mac, misses=_QUESTIONS - 1, has_link=True, due=now)
         return True
 
+    def note_cut_off_turn(self, address: str, now: float) -> bool:
+        """This node is cut off, and asks the gateway again. Return whether it should ask for an address too."""
+        if self._witness.has_carrier and not self._witness.is_needed:  # there is nobody to ask
+            self._rejoin(_LISTEN_SECONDS, now)
+            return False
+        self._quiet_until = now + _CUT_OFF_SECONDS
+        self.sightings[address].due = now  # the addresses take turns
+        return self._rng.random() * self.crowd < _CUT_OFF_ASKERS
+
     def note_question(self, address: str, now: float) -> bool:
         """This node asks for an address. Return whether it should ask the gateway too."""
         sighting, witness = self.sightings[address], self._witness
         self._postpone_look(sighting, now)
-        if witness.has_carrier and not witness.is_needed:
-            self.is_cut_off = False  # there is nobody else to ask
-        if self.is_cut_off:
-            self._quiet_until = now + _CUT_OFF_SECONDS
-            sighting.due = now  # the addresses take turns
-            return True
         self._quiet_until = max(self._quiet_until, now + _PAUSE_SECONDS)
         if sighting.is_settled:
             sighting.due = now + _SELDOM_SECONDS
             return False
-        sighting.has_link |= now - self._hinted_at < _REPEAT_SECONDS
+        sighting.has_link |= now - self._hinted_at < _SPREAD_SECONDS + _REPEAT_SECONDS
         sighting.misses += 1
         sighting.due = now + _REPEAT_SECONDS
         if sighting.misses in _WITNESS_AFTER:
@@ -235,11 +243,14 @@ class Standby:
         return [other for other, sighting in self.sightings.items() if sighting.mac == mac]
 
     def _period(self, address: str) -> float:
-        if self.sightings[address].is_settled:
-            return _SELDOM_SECONDS
         if any(other < address and not self.sightings[other].is_free for other in self._sharing(address)):
             return max(_SELDOM_SECONDS, len(self.sightings))
         return _ASK_SECONDS
+
+    def _rejoin(self, seconds: float, now: float) -> None:
+        self.is_cut_off = False
+        self._quiet_until = now
+        self._keep_quiet(seconds, now)
 
     def _keep_quiet(self, seconds: float, now: float) -> None:
         # Of equal standbys, the best speaks first, so that the others need not.
