@@ -200,8 +200,8 @@ class Standby:
         sighting.is_free = sighting.is_settled = not self.is_cut_off
         self._start_over(sighting)
         if self.is_cut_off:
-            for other in self.sightings.values():
-                self._start_over(other)
+            for watched in self.sightings.values():
+                self._start_over(watched)
             self._keep_quiet(_CUT_OFF_SECONDS, now)
             return False
         sighting.due = now + _SELDOM_SECONDS
