@@ -2,7 +2,8 @@
 
 1. One standby asks for an address four times a second. The others hear its questions, and are silent while it has the better rank.
    So the rate of questions does not grow with the cluster, and does not depend on gossip.
-2. Addresses that one machine answers for share that question. Only the first of them is asked for so often.
+2. Addresses that one machine answers for share that question. Only the first of them is asked for so often. Once one of them
+   is free, one unanswered question is enough for each of the others.
 3. A question without an answer is repeated quickly. Six in a row mean that the address is free. Questions are counted, and not
    time, so that a stall of this process blames nobody.
 4. Silence proves nothing unless this node's own link works: see :mod:`~pyminuteman.controller.floating.witness`. An answer from

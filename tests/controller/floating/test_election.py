@@ -82,6 +82,14 @@ def test_fifty_nodes_are_as_quick_and_as_quiet_as_two() -> None:
     check_rates(lan)
 
 
+def test_only_one_standby_asks() -> None:
+    lan = settled_lan(0, 8)
+    for node in lan.nodes:
+        node.busiest = 0
+    lan.run(5)
+    assert sum(node.busiest > 0 for node in lan.nodes if not node.addresses) == 1
+
+
 @pytest.mark.parametrize(("addresses", "seconds"), [(2, 0.9), (16, 3.5)])
 def test_all_addresses_move_to_one_node(addresses: int, seconds: float) -> None:
     lan = settled_lan(1, 5, addresses)

@@ -5,14 +5,12 @@ from __future__ import annotations
 import pytest
 
 from pyminuteman.testing.simulation import lan_faults as faults
-from pyminuteman.testing.simulation.lan_faults import PACKETS_MAX, run_calm_seed, run_seed
+from pyminuteman.testing.simulation.lan_faults import run_calm_seed, run_seed
 
 
 @pytest.mark.parametrize("seed", range(20))
 def test_after_any_faults_each_address_has_one_holder_that_the_clients_know(seed: int) -> None:
-    lan = run_seed(seed)
-    # Several faults at once can exceed the limit, since a kernel answers every question.
-    assert max(node.busiest for node in lan.nodes) <= PACKETS_MAX + 2
+    faults.check_rates(run_seed(seed))
 
 
 @pytest.mark.parametrize("seed", range(20))
