@@ -27,6 +27,7 @@ from pyminuteman.controller.floating.standby import Standby, place_of
 from pyminuteman.controller.floating.witness import Witness
 from pyminuteman.host.floating.packets import Kind, Packet
 
+NEIGHBOURS_MAX: Final = 8
 _HOLDER, _CUT_OFF, _NOT_SERVING = 0, 254, 255
 """The ranks in questions. The lowest is the best, and those of working standbys are between the first two."""
 _PACKETS_MAX: Final = 12
@@ -50,6 +51,7 @@ class Wishes:
         successors: The MAC addresses of the nodes to which this one should hand its addresses over.
         reason: Why it should.
         crowd: How many nodes may be on this LAN.
+        neighbours: The own addresses of some other standbys. Their answers show that the link works if the gateway is silent.
     """
 
     served: frozenset[str] | None = None
@@ -57,6 +59,7 @@ class Wishes:
     successors: frozenset[bytes] = frozenset()
     reason: str = ""
     crowd: int = 1
+    neighbours: tuple[str, ...] = ()
 
 
 class Move(NamedTuple):
@@ -89,6 +92,7 @@ class Election:
         self.moves: list[Move] = []
         self.witness = Witness(gateway, now)
         self._mac = mac
+        self._rng = rng
         self._holder = Holder(self.witness)
         self._standby = Standby(sorted(set(addresses) - set(leased)), place_of(mac), self.witness, rng, now)
         self._wishes = Wishes()
@@ -182,9 +186,8 @@ class Election:
             self.witness.note_other_answer(now)
         if packet.kind is not Kind.QUESTION or packet.rank == _HOLDER:
             self._standby.note_holder(packet, now)
-        if (
-            packet.rank is None or packet.rank == _CUT_OFF
-        ):  # the watch cannot be left to a client, or to a standby that may be deaf
+        # The watch cannot be left to a client, or to a standby that may be deaf.
+        if packet.rank is None or packet.rank == _CUT_OFF:
             return
         rank = self._rank(address)
         if packet.rank > rank:  # if this node waited for it, it would take the address
@@ -245,12 +248,15 @@ class Election:
             if self._standby.note_cut_off_turn(address, now):
                 self._send(Packet(Kind.QUESTION, address, self._mac, self._rank(address)), packets, now)
             self._ask_witness(packets, now)
+            self._ask_neighbour(packets, now)
             return
         if not self._standby.has_asked_enough(address):
             needs_witness = self._standby.note_question(address, now)
             self._send(Packet(Kind.QUESTION, address, self._mac, self._rank(address)), packets, now)
             if needs_witness:
                 self._ask_witness(packets, now)
+            if self._standby.needs_neighbour(address):
+                self._ask_neighbour(packets, now)
             return
         is_free = self._standby.conclude(address, now)
         if is_free and address in (self._wishes.served or ()):
@@ -262,6 +268,10 @@ class Election:
         if self.witness.address is not None:
             self.witness.note_question(now)
             self._send(Packet(Kind.QUESTION, self.witness.address, self._mac), packets, now)
+
+    def _ask_neighbour(self, packets: list[Packet], now: float) -> None:
+        if self._wishes.neighbours and self.witness.is_needed and self._room_at(_PACKETS_MAX) <= now:
+            self._send(Packet(Kind.QUESTION, self._rng.choice(self._wishes.neighbours), self._mac), packets, now)
 
     def _send(self, packet: Packet, packets: list[Packet], now: float) -> None:
         self._sent.append(now)

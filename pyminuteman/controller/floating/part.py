@@ -15,7 +15,7 @@ import trio
 
 from pyminuteman.addresses import NodeId
 from pyminuteman.controller.floating import peers, report
-from pyminuteman.controller.floating.election import Wishes
+from pyminuteman.controller.floating.election import NEIGHBOURS_MAX, Wishes
 from pyminuteman.controller.floating.firewall import FirewallWatch
 from pyminuteman.controller.floating.fitness import PATIENCE_SECONDS, REST_SECONDS, Fitness, why_hand_over
 from pyminuteman.controller.floating.keeper import LanKeeper
@@ -161,7 +161,8 @@ class FloatingAddresses:
         )
 
     def _wishes(self, segment: Segment, own: Fitness, served: frozenset[str] | None, crowd: int) -> Wishes:
-        wishes, now = Wishes(served, own.handicap, crowd=crowd), trio.current_time()
+        now = trio.current_time()
+        wishes = Wishes(served, own.handicap, crowd=crowd, neighbours=self._neighbours(segment))
         reasons = dict(self._successors(segment, own))
         if not reasons:
             if self._outdone_since.pop(segment, None) is not None and own.broken and not segment.election.held:
@@ -171,6 +172,11 @@ class FloatingAddresses:
         if now - since < PATIENCE_SECONDS and not own.is_drained:
             return wishes
         return replace(wishes, successors=frozenset(reasons), reason=min(reasons.values()))
+
+    def _neighbours(self, segment: Segment) -> tuple[str, ...]:
+        standbys = (peer.role for peer in self._peers[min(segment.addresses)].running if not peer.role.holds)
+        addresses = [role.own_address for role in standbys if role.own_address and (":" in role.own_address) != segment.is_ipv4]
+        return tuple(addresses[:NEIGHBOURS_MAX])
 
     def _successors(self, segment: Segment, own: Fitness) -> Iterator[tuple[bytes, str]]:
         """The MAC addresses of the nodes that should have all that this node holds on a LAN, each with the reason."""
@@ -204,6 +210,7 @@ class FloatingAddresses:
             holds=address in election.held,
             is_ready=address in takeable and not (view.fault or view.is_used_here or election.is_cut_off),
             fitness=fitness[segment],
+            own_address=segment.lan.own_address,
         )
         blocked = [cause for key, cause in self._firewall.blocked.items() if key.address == address]
         return replace(

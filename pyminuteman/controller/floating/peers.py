@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 import msgpack
 
 from pyminuteman._util.packing import U64, packb, read_bytes, read_integer, read_list
-from pyminuteman.addresses import NodeId
+from pyminuteman.addresses import NodeId, canonical_address
 from pyminuteman.controller.floating.fitness import Fitness
 from pyminuteman.membership import Member, MemberStatus
 from pyminuteman.membership.records import MSGPACK_CAPS
@@ -36,6 +36,7 @@ class Role:
         macs: Those of its devices on the LAN.
         is_ready: Whether it could take the address.
         is_used_by_other: Whether another program has given the address to this host.
+        own_address: That of its device on the LAN, of the same family; empty if it has none.
     """
 
     epoch: int
@@ -44,6 +45,7 @@ class Role:
     is_ready: bool = False
     is_used_by_other: bool = False
     fitness: Fitness = field(default_factory=Fitness)
+    own_address: str = ""
 
 
 class Peer(NamedTuple):
@@ -59,14 +61,14 @@ def encode(role: Role) -> bytes:
     fitness = role.fitness
     broken, proven = sorted(fitness.broken)[:SERVICES_MAX], sorted(fitness.proven)[:SERVICES_MAX]
     flags = role.holds, role.is_ready, role.is_used_by_other, fitness.forwards, fitness.is_resting
-    return packb([role.epoch, role.macs[:_MACS_MAX], broken, proven, *flags])
+    return packb([role.epoch, role.own_address, role.macs[:_MACS_MAX], broken, proven, *flags])
 
 
 @lru_cache(maxsize=1024)
 def decode(value: bytes) -> Role | None:
     """Decode an entry; None if it is malformed. Whether its node is drained is not in it, since every node knows that."""
     try:
-        epoch, macs, broken, proven, *flags = read_list(msgpack.unpackb(value, **MSGPACK_CAPS), 9, _FIELDS_MAX)
+        epoch, own_address, macs, broken, proven, *flags = read_list(msgpack.unpackb(value, **MSGPACK_CAPS), 10, _FIELDS_MAX)
         holds, is_ready, is_used_by_other, forwards, is_resting = (flag is True for flag in flags[:5])
         return Role(
             epoch=read_integer(epoch, 0, U64),
@@ -75,6 +77,7 @@ def decode(value: bytes) -> Role | None:
             is_ready=is_ready,
             is_used_by_other=is_used_by_other,
             fitness=Fitness(forwards, _services(broken), _services(proven), is_resting=is_resting),
+            own_address=canonical_address(str(own_address)) if own_address else "",
         )
     except (ValueError, TypeError, msgpack.UnpackException):
         return None

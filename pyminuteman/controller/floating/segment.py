@@ -96,6 +96,7 @@ class Segment:
             may_take = frozenset()
         served = held if wishes.served is None else wishes.served & (held | may_take)
         self.election.wish(replace(wishes, served=served - forbidden), now)
+        self.wire.listen_to(wishes.neighbours)
 
     async def step(self, *, renew: bool) -> None:
         """Do what is due."""

@@ -47,7 +47,8 @@ _AFTER_CHANGE_SECONDS: Final = 1.0
 _DESERTED_SECONDS: Final = 2.5
 """A holder asks once a second, and one question may be lost."""
 _WITNESS_AFTER: Final = (2, 4)
-"""The numbers of the questions after which the gateway is asked, unless the link has been shown to work."""
+_NEIGHBOUR_AFTER: Final = 3
+"""The numbers of the questions after which the gateway or another standby is asked, unless the link has been shown to work."""
 
 
 def place_of(mac: bytes) -> float:
@@ -191,6 +192,11 @@ class Standby:
 
     def has_asked_enough(self, address: str) -> bool:
         return self.sightings[address].misses >= _QUESTIONS
+
+    def needs_neighbour(self, address: str) -> bool:
+        """Whether to ask another standby's host now, because the gateway may have gone with the holder."""
+        sighting = self.sightings[address]
+        return sighting.misses == _NEIGHBOUR_AFTER and not sighting.has_link
 
     def conclude(self, address: str, now: float) -> bool:
         """Note what it means that all questions are unanswered. Return whether the address is free."""

@@ -132,15 +132,15 @@ def _rank(mark: bytes) -> int | None:
     return None
 
 
-def socket_filter(addresses: Collection[str], witness: str | None) -> bytes:
-    """A program for SO_ATTACH_FILTER that passes only packets about these addresses, which are of one family.
+def socket_filter(addresses: Collection[str], witnesses: Collection[str]) -> bytes:
+    """A program for SO_ATTACH_FILTER that passes only packets about these addresses and from these witnesses, all of one family.
 
     Without it, every ARP broadcast of a busy LAN would wake the process, and so would every IPv6 packet. The instructions are
     those of Documentation/networking/filter.rst. Of an IPv6 address, only the last four bytes are compared.
     """
     load_word, load_byte, jump_if_equal, result = 0x20, 0x30, 0x15, 0x06
     accept, refuse = (result, 0, 0, 256), (result, 0, 0, 0)
-    sources = [*addresses] if witness is None else [*addresses, witness]
+    sources = [*addresses, *witnesses]
     if ":" in sources[0]:
         program = [(load_byte, 0, 0, 6), (jump_if_equal, 1, 0, _ICMPV6), refuse]
         fields = {_IPV6_HEAD.size + _NDP_BODY.size - 4: sources}

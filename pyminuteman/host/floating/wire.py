@@ -29,13 +29,14 @@ class Wire:
     """
 
     def __init__(self, lan: Lan, addresses: Collection[str]) -> None:
-        self._lan = lan
+        self._lan, self._addresses = lan, addresses
+        self._neighbours: tuple[str, ...] = ()
         self._protocol = packets.IPV6 if ":" in lan.own_address else packets.ARP
         with ExitStack() as stack:
             # With protocol 0 it receives nothing until it is bound, so no packet gets past the filter.
             self._socket = stack.enter_context(close_on_fork(socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM, 0)))
             self._socket.setblocking(False)
-            self._attach(packets.socket_filter(addresses, lan.gateway))
+            self._attach_filter()
             self._socket.bind((lan.device, self._protocol))
             if self._protocol == packets.IPV6:
                 # A standby lacks the address on this device. Switches pass the questions for it only to members of its group.
@@ -45,7 +46,15 @@ class Wire:
                     member.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_JOIN_GROUP, request)
             self._sockets = stack.pop_all()
 
-    def _attach(self, program: bytes) -> None:
+    def listen_to(self, neighbours: tuple[str, ...]) -> None:
+        """Also receive the answers for these addresses, besides the gateway's."""
+        if neighbours != self._neighbours:
+            self._neighbours = neighbours
+            with suppress(OSError):  # the old filter stays, and the gateway is still heard
+                self._attach_filter()
+
+    def _attach_filter(self) -> None:
+        program = packets.socket_filter(self._addresses, [*filter(None, [self._lan.gateway]), *self._neighbours])
         buffer = ctypes.create_string_buffer(program)
         description = struct.pack("HP", len(program) // _INSTRUCTION_BYTES, ctypes.addressof(buffer))  # struct sock_fprog
         self._socket.setsockopt(socket.SOL_SOCKET, _SO_ATTACH_FILTER, description)

@@ -11,11 +11,11 @@ from collections.abc import Callable, Collection
 from dataclasses import replace
 from functools import partial
 from heapq import heappop, heappush
-from itertools import count
+from itertools import count, islice
 from math import inf
 from typing import Final
 
-from pyminuteman.controller.floating.election import Election, Move, Wishes
+from pyminuteman.controller.floating.election import NEIGHBOURS_MAX, Election, Move, Wishes
 from pyminuteman.host.floating.leases import LEASE_SECONDS
 from pyminuteman.host.floating.packets import Kind, Packet
 from pyminuteman.testing.simulation.clock import Clock
@@ -131,7 +131,7 @@ class Machine:
         if packet.kind is not Kind.QUESTION:
             self.cache[packet.address] = sender
         elif self.has(packet.address):
-            self.send(Packet(Kind.ANSWER, packet.address, self.mac), [sender], is_counted=packet.rank is not None)
+            self.send(Packet(Kind.ANSWER, packet.address, self.mac), [sender], is_counted=isinstance(sender, LanNode))
         self._pass_up(packet)
 
     def _pass_up(self, packet: Packet) -> None:
@@ -150,6 +150,7 @@ class LanNode(Machine):
 
     def __init__(self, lan: Lan, floating: Collection[str]) -> None:
         super().__init__(lan, f"n{len(lan.nodes):02}")
+        self.own_address = f"198.51.100.{len(lan.nodes)}"
         self.floating = frozenset(floating)
         self.served: frozenset[str] | None = self.floating
         self.handicap = 0
@@ -159,8 +160,12 @@ class LanNode(Machine):
         self._leased: frozenset[str] = frozenset()
         self._wake_at = inf
         self._counted = 0
+        self._neighbours: tuple[str, ...] = ()
         lan.nodes.append(self)
         self.start()
+
+    def has(self, address: str) -> bool:
+        return address == self.own_address or super().has(address)
 
     # What a scenario does
 
@@ -198,8 +203,8 @@ class LanNode(Machine):
     # The driver
 
     def _pass_up(self, packet: Packet) -> None:
-        is_from_gateway = packet.address == GATEWAY and packet.kind is not Kind.QUESTION
-        if packet.address not in self.floating and not is_from_gateway:
+        is_from_witness = packet.address in (GATEWAY, *self._neighbours) and packet.kind is not Kind.QUESTION
+        if packet.address not in self.floating and not is_from_witness:
             return
         if self.election is not None and len(self._inbox) < _BUFFER_PACKETS:
             self._inbox.append(packet)
@@ -214,7 +219,10 @@ class LanNode(Machine):
         self._catch_up(election)
         fitter = (node.mac for node in self.lan.nodes if node.handicap < self.handicap)
         successors = frozenset(fitter if self.handicap else ())
-        election.wish(Wishes(self.served, self.handicap, successors, "another node is fitter", len(self.lan.nodes)), self.now)
+        standbys = (node for node in self.lan.nodes if node is not self and node.election is not None and not node.addresses)
+        self._neighbours = tuple(node.own_address for node in islice(standbys, NEIGHBOURS_MAX))
+        wishes = Wishes(self.served, self.handicap, successors, "another node is fitter", len(self.lan.nodes), self._neighbours)
+        election.wish(wishes, self.now)
         if number % _TICKS_TO_RENEW == 0 and election.held:
             self.addresses = dict.fromkeys(election.held, self.now + LEASE_SECONDS)
             if self.received > self._counted:

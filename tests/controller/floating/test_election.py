@@ -196,7 +196,8 @@ def test_if_the_gateway_dies_with_the_holder_the_standbys_are_each_others_witnes
     lan = settled_lan(0, 3)
     kill_gateway(lan)
     holder_of(lan).die()
-    assert len(takers_in(lan, 6)) == 1
+    assert len(takers_in(lan, 0.9)) == 1
+    check_rates(lan)
 
 
 def test_a_node_that_hears_nobody_waits_for_a_client() -> None:
@@ -232,7 +233,7 @@ def test_both_sides_of_a_split_are_served_and_one_holder_remains(addresses: int,
         assert lan.gateway is not None
         heal = faults.split_off(holder_of(lan))
         lan.gateway.side = gateway_side
-        lan.run(7 if gateway_side else 1.2)
+        lan.run(2 if gateway_side and addresses > 1 else 1.2)
         check_served(lan, addresses_of(addresses))
         lan.run(3)
         heal()

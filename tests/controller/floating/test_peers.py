@@ -14,11 +14,13 @@ from tests.controller.test_reachability import ALIVE, DOWN, members, record
 
 MAC = bytes.fromhex("020000000002")
 OTHER = record(2, "10.0.0.2")
-ROLE = Role(1, (MAC,), holds=True, fitness=Fitness(False, frozenset({"tcp://192.0.2.10:80"}), is_resting=True))
+ROLE = Role(
+    1, (MAC,), holds=True, fitness=Fitness(False, frozenset({"tcp://192.0.2.10:80"}), is_resting=True), own_address="192.0.2.2"
+)
 
 
 def test_the_format_of_an_entry_and_what_a_later_release_may_append() -> None:
-    fields = [1, [MAC], ["tcp://192.0.2.10:80"], [], True, False, False, False, True]
+    fields = [1, "192.0.2.2", [MAC], ["tcp://192.0.2.10:80"], [], True, False, False, False, True]
     assert encode(ROLE) == msgpack.packb(fields)
     assert decode(msgpack.packb(fields)) == ROLE
     assert decode(msgpack.packb([*fields, "more", 7])) == ROLE
@@ -32,7 +34,15 @@ def test_the_largest_entry_fits_into_the_store() -> None:
 
 
 @pytest.mark.parametrize(
-    "value", [b"", b"\xc1", encode(ROLE)[:-1], msgpack.packb({"a": 1}), msgpack.packb([1, [b"x"], *[[]] * 7])]
+    "value",
+    [
+        b"",
+        b"\xc1",
+        encode(ROLE)[:-1],
+        msgpack.packb({"a": 1}),
+        msgpack.packb([1, "", [b"x"], *[[]] * 7]),
+        msgpack.packb([1, "web", *[[]] * 8]),
+    ],
 )
 def test_a_malformed_entry_is_ignored(value: bytes) -> None:
     peers = Peers()

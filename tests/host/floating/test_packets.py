@@ -128,7 +128,7 @@ def passes(program: bytes, data: bytes) -> bool:
 
 def test_the_filter_for_arp() -> None:
     many = [f"192.0.2.{number}" for number in range(200, 215)]
-    program = socket_filter([*many, FLOATING], GATEWAY)
+    program = socket_filter([*many, FLOATING], [GATEWAY])
     assert passes(program, arp(1, NOBODY, FLOATING))
     assert passes(program, arp(2, FLOATING, NOBODY))
     assert passes(program, arp(1, OTHER, many[0]))
@@ -136,14 +136,14 @@ def test_the_filter_for_arp() -> None:
     assert not passes(program, arp(1, OTHER, GATEWAY))
     assert not passes(program, arp(1, OTHER, OWN))
     assert not passes(program, arp(1, OTHER, FLOATING)[:-1])
-    assert not passes(socket_filter([FLOATING], None), arp(2, GATEWAY, OWN))
+    assert not passes(socket_filter([FLOATING], []), arp(2, GATEWAY, OWN))
 
 
 def test_the_filter_for_ndp() -> None:
-    program = socket_filter([FLOATING6], GATEWAY6)
+    program = socket_filter([FLOATING6], [GATEWAY6])
     assert passes(program, encode(Packet(Kind.QUESTION, FLOATING6, MAC, 1), OWN6)[1])
     assert passes(program, ndp(136, GATEWAY6))
     assert not passes(program, ndp(135, OWN6))
     assert not passes(program, changed(ndp(135, FLOATING6), 6, 17))
     assert not passes(program, ndp(135, FLOATING6)[:-1])
-    assert not passes(socket_filter([FLOATING6], None), ndp(136, GATEWAY6))
+    assert not passes(socket_filter([FLOATING6], []), ndp(136, GATEWAY6))
