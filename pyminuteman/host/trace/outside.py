@@ -46,10 +46,11 @@ def blocked_services(ways: Mapping[ServiceKey, Way]) -> dict[ServiceKey, str]:
 def _cause(host: Station, key: ServiceKey, device: str, backend: Endpoint) -> str:
     assert key.protocol is not None  # a floating address has no firewall mark
     client, server = End(_CLIENT[host.version], device), End(backend, host.device_to(backend.address))
-    ways: Iterable[list[Packet]] = legs(key.protocol.name.lower(), client, server, Endpoint(key.address, key.port))
+    protocol, vip = key.protocol.name.lower(), Endpoint(key.address, key.port)
+    ways: Iterable[list[Packet]] = legs(protocol, client, server, vip)
     packets = [replace(packet, is_of_any_client=True) for way in ways for packet in way]
     for drop in host.certain_drops(packets):
         if advice.owner(drop) != "minuteman":  # our own rules are checked where they are written
             traffic = "the replies to connections" if drop.packet.is_reply else "connections"
-            return f"the firewall drops {traffic} to {key}: {advice.culprit(drop)}. Type: {advice.remedy(drop, key.address)}"
+            return f"the firewall drops {traffic} to {protocol}://{vip}: {advice.culprit(drop)}. Type: {advice.remedy(drop, key.address)}"
     return ""
