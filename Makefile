@@ -25,7 +25,7 @@ REPEATABLE := not slow and not trio and not hypothesis
 ON_QEMU := $(addprefix tests/,contracts/test_table_backend.py contracts/test_statistics_and_control.py kernel/test_ipvsadm_parity.py \
         kernel/test_packet_filters.py kernel/test_host_setup.py kernel/test_traffic.py kernel/test_namespaces_and_rights.py \
         kernel/test_second_chance.py kernel/test_slow_start.py kernel/test_trace_nftables.py host/test_packet_filter.py testing/test_qemu_guest.py \
-        kernel/test_rule_sets.py::test_every_rule_set_is_back_after_a_flush_with_an_event)
+        kernel/test_floating_program.py kernel/test_rule_sets.py::test_every_rule_set_is_back_after_a_flush_with_an_event)
 # iptables has all its tests of the second chance on the first kernel. Here a few show that its nftables variant takes the rules too.
 SECOND_CHANCE_ON_QEMU := (not (test_second_chance.py and iptables) or (host-ipv4 and not DROP)) and not wait_for_its_timer
 
@@ -74,7 +74,7 @@ test-qemu: ## the tests that matter most on a second kernel: Debian's own, of se
 	@tools/install.sh qemu
 	@echo "QEMU emulates a machine: it takes half a minute to boot and to find the tests, before the first one ends" >&2
 	@$(PYTEST_TWICE) --kernel=qemu --kernel-required $(ON_QEMU) \
-		-k "not fake and not puppet and not (test_packet_filter.py and iptables) and ($(SECOND_CHANCE_ON_QEMU))" $(ARGS)
+		-k "not fake and not puppet and not ((test_packet_filter.py or test_floating_program.py) and iptables) and ($(SECOND_CHANCE_ON_QEMU))" $(ARGS)
 
 test-install: ## the release of `make dist` on a fresh Debian 12 and 13, upgraded and removed, and the image; half an hour, as root
 	@tools/install.sh dev

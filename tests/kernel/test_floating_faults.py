@@ -1,0 +1,283 @@
+"""One cluster of three with a floating address meets one fault after another. Clients outside the cluster are the judges.
+
+The configuration and the VIPs are those of the manual. Gossip has a network of its own. Each test repairs what it has broken.
+How long a move takes is measured by the failure benchmark, and not here.
+"""
+
+from __future__ import annotations
+
+import signal
+import socket
+import time
+from collections.abc import Iterator
+
+import pytest
+
+from pyminuteman.api.client import DaemonClient
+from tests.conftest import ROOT
+from tests.support.documents import blocks
+from tests.support.lan import CLIENTS, DEVICE, Lan, mac_of
+from tests.support.waiting import PATIENCE_SECONDS
+
+pytestmark = pytest.mark.kernel
+
+PAGE = ROOT / "docs/how-to/floating-address.md"
+SETTINGS, REMOTE_BACKENDS, OWN_SERVERS = (
+    "\n".join([*lines, ""]) for _, language, _, lines in blocks(PAGE) if language == "toml"
+)
+WATCH_SECONDS = 1.5
+"""How long a test looks on when nothing should happen. A standby needs a third of it to take an address."""
+
+
+@pytest.fixture(scope="module")
+def lan(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Lan]:
+    with Lan(tmp_path_factory.mktemp("lan"), 3) as made:
+        made.start(SETTINGS, REMOTE_BACKENDS)
+        yield made
+
+
+@pytest.fixture
+def holder(lan: Lan) -> int:
+    return lan.wait_until_calm()
+
+
+def is_served_through(lan: Lan, node: int) -> bool:
+    """Whether a client is served that has missed all announcements, and sends its packets to this node."""
+    lan.ip("stranger", f"neighbour replace {lan.floating} dev {DEVICE} lladdr {mac_of(node)}")
+    return bool(lan.greeting("stranger", seconds=PATIENCE_SECONDS))
+
+
+def member_status(lan: Lan, node: int, other: int) -> str:
+    return next(one["status"] for one in lan.cluster.ask(node, "/v1/members")["members"] if one["name"] == f"n{other}")
+
+
+# Without a fault
+
+
+def test_one_node_answers_and_all_say_which(lan: Lan, holder: int) -> None:
+    assert lan.greeting("far", seconds=PATIENCE_SECONDS)[1] == lan.second_address(holder)
+    for node in lan.nodes:
+        assert lan.greeting(node, seconds=PATIENCE_SECONDS)[1] == lan.second_address(node)  # it does not pass the holder
+        who = "this node" if node == holder else f"n{holder}"
+        assert any(text.startswith(f"{who} now holds {lan.floating}") for text in lan.events(node))
+        with DaemonClient(lan.cluster.socket(node), timeout_seconds=PATIENCE_SECONDS) as client:
+            assert f'minuteman_floating_holder{{address="{lan.floating}"}} {int(node == holder)}' in client.text("/metrics")
+
+
+def test_the_holders_other_ports_stay_closed(lan: Lan, holder: int) -> None:
+    lan.assert_closed(22)
+    # A new address makes a node read its devices again, as an audit does. By now it finds the lease there.
+    lan.say(REMOTE_BACKENDS + lan.vip("11.0.0.1"))
+    lan.until(lambda: lan.greeting(holder, "11.0.0.1"), "the new VIP works")
+    lan.say(REMOTE_BACKENDS)
+    lan.assert_closed(22)
+
+
+@pytest.mark.usefixtures("holder")
+def test_an_address_without_a_vip_is_let_go_and_opens_no_port(lan: Lan) -> None:
+    with lan.serving(lan.nodes, 22):
+
+        def is_let_go() -> bool:
+            assert not lan.greeting("near", port=22, seconds=0.1)
+            return not lan.answerers()
+
+        lan.say("vip = []")
+        try:
+            lan.until(is_let_go, "nobody answers")
+            lan.wait_for_problem(0, f"no node holds {lan.floating}, because no VIP has it")
+            assert is_let_go()
+        finally:
+            lan.say(REMOTE_BACKENDS)
+
+
+# The holder's host and daemon
+
+
+def test_the_holder_dies_and_does_not_get_the_address_back(lan: Lan, holder: int) -> None:
+    with lan.dead(holder):
+        successor = lan.wait_for_holder(lan.others(holder))
+    with lan.staying(successor):
+        lan.wait_until_calm()
+    assert any(f"because {mac_of(holder)} no longer answers" in text for text in lan.events(successor))
+
+
+def test_a_drained_holder_hands_over_and_serves_late_clients(lan: Lan, holder: int) -> None:
+    with lan.drained(holder):
+        successor = lan.wait_for_holder(lan.others(holder))
+        with lan.staying(successor):
+            # Its reply comes from the floating address. Its ARP request for the client must not, or the clients would return.
+            lan.ip(holder, f"neighbour flush dev {DEVICE}")
+            with lan.inside(holder), socket.socket(type=socket.SOCK_DGRAM) as late:
+                late.bind((lan.floating, 0))
+                late.sendto(b"", (lan.address("near"), 9))
+            assert is_served_through(lan, holder)
+
+
+def test_a_holder_that_leaves_hands_over_first(lan: Lan, holder: int) -> None:
+    lan.stop(holder, signal.SIGUSR2)
+    try:
+        assert holder not in lan.answerers()  # a lease that is left to end by itself would still be there
+        lan.wait_for_holder(lan.others(holder))
+    finally:
+        lan.cluster.start([holder])
+
+
+def test_a_crash_and_a_restart_of_the_daemon_keep_the_connections(lan: Lan) -> None:
+    def restart(holder: int) -> None:
+        lan.stop(holder, signal.SIGKILL)
+        lan.cluster.start([holder])
+        lan.until(lambda: lan.status(holder), "it runs again")
+
+    lan.assert_stays_through(restart)
+
+
+def test_short_stalls_move_nothing(lan: Lan) -> None:
+    def stall(holder: int) -> None:
+        with lan.frozen(holder):
+            time.sleep(WATCH_SECONDS / 2)
+            with lan.frozen(*lan.others(holder)):  # as when a virtual machine's host stands still
+                time.sleep(WATCH_SECONDS)
+
+    lan.assert_stays_through(stall)
+
+
+def test_a_daemon_that_stays_away_loses_the_address_for_good(lan: Lan, holder: int) -> None:
+    with lan.frozen(holder):
+        successor = lan.wait_for_holder(lan.others(holder))
+        assert is_served_through(lan, holder)
+        since = lan.observer.mark()
+    with lan.staying(successor):
+        lan.wait_until_calm()
+    assert lan.observer.claimants(lan.floating, since) == {mac_of(successor)}
+
+
+def test_a_deleted_lease_is_put_back(lan: Lan, holder: int) -> None:
+    # The holder races the standbys, which a busy machine could let win.
+    with lan.staying(holder), lan.frozen(*lan.others(holder)):
+        lan.ip(holder, f"address delete {lan.floating}/32 dev {DEVICE}")
+        lan.wait_for_holder([holder])
+
+
+# The network
+
+
+def test_blocked_gossip_moves_nothing(lan: Lan, holder: int) -> None:
+    others = lan.others(holder)
+    block, unblock = (
+        "; ".join(f"ip route {verb} blackhole {lan.second_address(one)}" for one in others) for verb in ("add", "del")
+    )
+    with lan.staying(holder):
+        with lan.changed(holder, block, unblock):
+            lan.until(lambda: all(member_status(lan, one, holder) != "alive" for one in others), "the others miss the holder")
+            time.sleep(WATCH_SECONDS)
+        lan.wait_until_calm()
+
+
+@pytest.mark.parametrize("fault", [Lan.unplugged, Lan.silenced])
+def test_the_holders_link_fails_and_returns(lan: Lan, holder: int, fault) -> None:
+    with fault(lan, holder):
+        successor = lan.wait_for_holder(lan.others(holder))
+        lan.wait_for_problem(successor, f"{lan.floating} has 2 holders")
+    assert lan.wait_until_calm() == successor
+
+
+def test_standbys_that_hear_nobody_take_nothing(lan: Lan, holder: int) -> None:
+    with lan.staying(holder):
+        with lan.silenced(*lan.others(holder)):
+            for node in lan.others(holder):
+                lan.wait_for_problem(node, f"it hears nobody, not even the gateway {lan.address('router')}")
+        lan.wait_until_calm()
+
+
+def test_both_sides_of_a_split_are_served(lan: Lan, holder: int) -> None:
+    with lan.split_off(holder, "near"):
+        lan.until(lambda: lan.cached("far") != holder, "the other side has a holder")
+        lan.until(lambda: all(map(lan.greeting, CLIENTS)), "both clients are served")
+        assert lan.cached("near") == holder
+    lan.wait_until_calm()  # which includes that both clients are with the one that is left
+
+
+def test_lost_packets_move_nothing(lan: Lan, holder: int) -> None:
+    lose, repair = f"tc qdisc add dev port-{holder} root netem loss 5%", f"tc qdisc del dev port-{holder} root"
+    with lan.staying(holder), lan.changed("switch", lose, repair):
+        time.sleep(2 * WATCH_SECONDS)
+
+
+# The backends
+
+
+def test_outside_clients_get_past_a_dead_backend_and_stay_if_all_die(lan: Lan, holder: int) -> None:
+    first, second = lan.backends
+    with lan.staying(holder):
+        try:
+            lan.greeters[first].close()
+            for client in 2 * CLIENTS:
+                assert lan.greeting(client, seconds=PATIENCE_SECONDS)[:1] == [second]
+            lan.greeters[second].close()
+            for node in lan.nodes:
+                lan.wait_for_problem(node, f"n{holder} holds {lan.floating}, but", "does not work through it")
+        finally:
+            for backend in lan.backends:
+                lan.greeters[backend].close()
+                lan.start_backend(backend)
+        lan.wait_until_calm()
+
+
+def test_a_holder_that_alone_loses_the_backends_hands_over(lan: Lan, holder: int) -> None:
+    route = f"blackhole {lan.second_address(holder)}"
+
+    def has_moved() -> bool:
+        lan.greeting("near")  # the holder learns from its clients
+        return holder not in lan.answerers()
+
+    with lan.changed("servers", f"ip route add {route}", f"ip route del {route}"):
+        lan.until(has_moved, "the holder lets go")
+        lan.wait_for_holder(lan.others(holder))
+
+
+def test_the_holders_own_server_sees_the_client_and_others_stand_in(lan: Lan, holder: int) -> None:
+    with lan.serving(lan.nodes, 80) as servers:
+        lan.say(OWN_SERVERS)
+        try:
+            own = [str(holder), lan.address("near")]
+            lan.until(lambda: all(lan.greeting("near") == own for _ in range(6)), "the holder's own server gets all clients")
+            with lan.staying(holder):
+                servers[holder].close()
+                for client in 2 * CLIENTS:
+                    assert lan.greeting(client, seconds=PATIENCE_SECONDS)[1:] == [lan.address(holder)]
+        finally:
+            lan.say(REMOTE_BACKENDS)
+            lan.until(lambda: all(set(lan.greeting(node)) & set(lan.backends) for node in lan.nodes), "the first VIP is back")
+
+
+# The holder's own settings
+
+
+def test_a_holder_that_stops_forwarding_hands_over_and_names_the_fix(lan: Lan, holder: int) -> None:
+    lan.sysctl(holder, "ipv4/ip_forward", 0)
+    try:
+        lan.wait_for_holder(lan.others(holder))
+        lan.wait_for_problem(holder, "net.ipv4.ip_forward is 0. Type: ")
+    finally:
+        lan.sysctl(holder, "ipv4/ip_forward", 1)
+
+
+def test_replies_pass_the_firewall_of_docker(lan: Lan, holder: int) -> None:
+    docker = "-N DOCKER-USER", "-N DOCKER-FORWARD", "-A FORWARD -j DOCKER-USER", "-P FORWARD DROP"
+    removal = "-P FORWARD ACCEPT", "-D FORWARD -j DOCKER-USER", "-F DOCKER-USER", "-X DOCKER-USER", "-X DOCKER-FORWARD"
+    change, repair = ("; ".join(f"iptables-legacy -w {words}" for words in commands) for commands in (docker, removal))
+    with lan.changed(holder, change, repair):
+        lan.wait_for_holder([holder])
+
+
+def test_a_firewall_that_stops_all_clients_moves_the_address(lan: Lan, holder: int) -> None:
+    rule = f"INPUT -i {DEVICE} -p tcp --dport 80 -j DROP"
+    with lan.changed(holder, f"iptables-legacy -A {rule}", f"iptables-legacy -D {rule}"):
+        # The standbys allow only some clients, which is no fault. Otherwise neither would be fitter.
+        allow = f"INPUT -i {DEVICE} -p tcp --dport 80 -s 192.0.2.0/24,203.0.113.0/24 -j ACCEPT"
+        change, repair = (f"iptables-legacy {verb} {allow}; iptables-legacy {verb} {rule}" for verb in ("-A", "-D"))
+        first, second = lan.others(holder)
+        with lan.changed(first, change, repair), lan.changed(second, change, repair):
+            successor = lan.wait_for_holder([first, second])
+            lan.wait_for_problem(holder, f"the firewall drops connections to tcp://{lan.floating}:80", "Type: ")
+            assert lan.problems(successor) == []
