@@ -253,6 +253,8 @@ class FloatingAddresses:
             holder = view.holder
             if holder is None or holder.id == self._holders.get(view.address):
                 continue
+            if not holder.role.holds:  # a standby also answers, for a moment after its ARP settings were reset
+                continue
             self._holders[view.address] = holder.id
             if holder is not view.me:
                 data = {"address": view.address, "holds": True, "node": str(holder.id)}
