@@ -33,8 +33,9 @@ _ACCEPT_PAUSE_SECONDS = 0.5
 
 
 class Backend:
-    def __init__(self, ports: Iterable[int], answer: bytes) -> None:
+    def __init__(self, ports: Iterable[int], answer: bytes, work_seconds: float = WORK_SECONDS) -> None:
         self._answer = answer
+        self._work_seconds = work_seconds
         self._selector = selectors.DefaultSelector()
         self._timers = sched.scheduler(delayfunc=lambda _: None)
         self._faults: set[int] = set()
@@ -72,7 +73,7 @@ class Backend:
             connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
             connection.close()
         else:
-            self._timers.enter(WORK_SECONDS, 0, _answer, (connection, self._answer))
+            self._timers.enter(self._work_seconds, 0, _answer, (connection, self._answer))
 
 
 class LimitedBackend(Backend):
@@ -114,8 +115,8 @@ def _answer(connection: socket.socket, answer: bytes) -> None:
         connection.send(answer)
 
 
-def serve(ports: Iterable[int], answer: bytes = ANSWER) -> None:
-    Backend(ports, answer).run()
+def serve(ports: Iterable[int], answer: bytes = ANSWER, work_seconds: float = WORK_SECONDS) -> None:
+    Backend(ports, answer, work_seconds).run()
 
 
 def serve_limited(ports: Iterable[int]) -> None:

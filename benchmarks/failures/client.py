@@ -22,6 +22,8 @@ _FIRST_PORT = 10_000  # enough for nine minutes below the ports that the kernel 
 class Seen:
     requests: list[Request] = field(default_factory=list)
     held_cut: int = 0
+    held_answered: dict[int, float] = field(default_factory=dict)
+    """When each held connection that was not cut last got an answer, by its descriptor."""
     late_seconds: float = 0.0
     """The longest that a request began after its time: a measure of how busy the guest was."""
 
@@ -115,7 +117,9 @@ class Client:
     def _hear_held(self, connection: socket.socket) -> None:
         with contextlib.suppress(OSError):
             if connection.recv(4096):
+                self._seen.held_answered[connection.fileno()] = perf_counter()
                 return
+        self._seen.held_answered.pop(connection.fileno(), None)
         self._seen.held_cut += 1
         self._held.remove(connection)
         self._selector.unregister(connection)

@@ -63,3 +63,16 @@ CALM_LANES = {
 }
 USUAL_LOAD, PEAK_LOAD = 0.7, 1.4
 """A lane's requests as a share of the capacity of its backends, where that is limited."""
+
+FLOATING = "floating"
+"""The table of what a client outside the cluster sees at a floating address. Its lanes' hosts have only the clients."""
+FLOATING_LANES = {
+    "ours": Lane("ours", 4, "10.61.1.1", 80),
+    "keepalived": Lane("keepalived, defaults", 5, "10.61.1.2", 80),
+    "tuned": Lane("keepalived, VRRPv3 at 0.1 s", 6, "10.61.1.3", 80),
+}
+HOLDER = VICTIM
+"""The node that has the addresses of all three lanes when the fault happens."""
+STANDBYS = (1, 2)
+OBSERVER = 0
+"""A host that only asks by ARP who has the addresses."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from benchmarks.failures.layout import LANES, Lane
+from benchmarks.failures.layout import FLOATING_LANES, LANES, Lane
 from benchmarks.hosts import VIP_PORT
 from pyminuteman.health.hysteresis import CheckPolicy
 
@@ -65,6 +65,24 @@ def keepalived(backends: Sequence[str], *, checked: bool) -> str:
             ]
         lines += ["  }"]
     return "\n".join([*lines, "}"]) + "\n"
+
+
+def vrrp(rank: int, *, tracked: bool) -> str:
+    """Both of keepalived's floating addresses on one node. The node of rank 0 has the highest priority."""
+    lines = ["global_defs {", "  script_user root", "}"]
+    if tracked:
+        connect = f"/bin/bash -c 'exec 3<>/dev/tcp/127.0.0.1/{VIP_PORT}'"
+        # A dead server refuses at once. The long timeout only keeps a busy guest from failing the script.
+        lines += ["vrrp_script web_server {", f'  script "{connect}"', "  interval 1", "  timeout 5", "}"]
+    timings = {"keepalived": [], "tuned": ["  version 3", "  advert_int 0.1"]}
+    for router_id, (name, timing) in enumerate(timings.items(), 1):
+        lines += [f"vrrp_instance {name} {{", "  interface eth0", f"  virtual_router_id {router_id}", *timing]
+        lines += ["  state BACKUP", "  nopreempt", f"  priority {150 - 25 * rank}"]
+        lines += ["  virtual_ipaddress {", f"    {FLOATING_LANES[name].address}", "  }"]
+        if tracked:
+            lines += ["  track_script {", "    web_server", "  }"]
+        lines += ["}"]
+    return "\n".join(lines) + "\n"
 
 
 def _ms(seconds: float) -> str:

@@ -89,13 +89,13 @@ def details(rows: Mapping[str, Row], lanes: Mapping[str, Lane] = LANES) -> str:
     return table(heading, lines)
 
 
-def doubts(rows: Mapping[str, Row], lanes: Mapping[str, Lane] = LANES) -> list[str]:
+def doubts(rows: Mapping[str, Row], lanes: Mapping[str, Lane] = LANES, *, late_seconds: float = _LATE_SECONDS) -> list[str]:
     """What a reader must know before believing a row."""
     found = []
     if without := [f"`{name}`" for name, row in rows.items() if not row["second_chance"]]:
         found.append(f"Our hosts did not have the rules of the second chance in {', '.join(without)}.")
     for name, row in rows.items():
-        if (late := max(figures["late_seconds"] for figures in row["lanes"].values())) > _LATE_SECONDS:
+        if (late := max(figures["late_seconds"] for figures in row["lanes"].values())) > late_seconds:
             found.append(f"The guest was overloaded in `{name}`: a client ran {late:g} s late.")
         found += [
             f"In `{name}`, {figures['failed_before']} requests of {lanes[lane].title} failed before the fault."

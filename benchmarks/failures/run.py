@@ -9,8 +9,9 @@ import argparse
 import json
 import sys
 import time
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from pathlib import Path
+from types import ModuleType
 from typing import Any
 
 HERE = Path(__file__).resolve().parent
@@ -18,10 +19,12 @@ ROOT = HERE.parents[1]
 sys.path.insert(0, str(ROOT))  # an uninstalled tree will do
 
 from benchmarks.choices import some_of  # noqa: E402
-from benchmarks.failures import calm_days_report, report, slow_start_report  # noqa: E402
-from benchmarks.failures.days import DAYS  # noqa: E402
+from benchmarks.failures import calm_days_report, floating_report, report, slow_start_report  # noqa: E402
+from benchmarks.failures.days import DAYS, Day  # noqa: E402
+from benchmarks.failures.floating_faults import FAULTS, Fault  # noqa: E402
 from benchmarks.failures.layout import (  # noqa: E402
     CALM_DAYS,
+    FLOATING,
     LANES,
     OURS,
     SECONDS_AFTER_JOINING,
@@ -39,7 +42,8 @@ _FAULTS_MODULES = ("ipt_REJECT", "xt_tcpudp")  # loaded at boot, so that a fault
 _SET_UP_SECONDS = 150
 _SLOW_START_SECONDS = SECONDS_BEFORE_JOINING + SECONDS_AFTER_JOINING
 _CALM_DAYS_SECONDS = sum(day.seconds for day in DAYS.values())
-_NAMES = [*SCENARIOS, CALM_DAYS, SLOW_START]
+_FLOATING_SECONDS = sum(fault.seconds for fault in FAULTS.values())
+_NAMES = [*SCENARIOS, CALM_DAYS, SLOW_START, FLOATING]
 
 
 def measure(seconds: float, module: str, *words: str) -> dict[str, Any]:
@@ -77,25 +81,25 @@ def measure_slow_start(*, save: bool) -> bool:
     return True
 
 
-def measure_calm_days(days: list[str], *, save: bool) -> bool:
-    """Returns whether all were measured. Their results have a file of their own too."""
+def measure_table(module: str, page: ModuleType, known: Mapping[str, Day | Fault], names: list[str], *, save: bool) -> bool:
+    """Measure these rows of a table that has its own lanes and its own file of results. Returns whether all were measured."""
     rows = {}
-    for name in days:
+    for name in names:
         print(f"  {name}: ", end="", file=sys.stderr, flush=True)
         began = time.perf_counter()
         try:
-            rows[name] = measure(DAYS[name].seconds, "calm_days", name)
-        except RuntimeError as error:  # the other days are worth having
+            rows[name] = measure(known[name].seconds, module, name)
+        except RuntimeError as error:  # the other rows are worth having
             print(error, file=sys.stderr)
             continue
-        cells = "; ".join(f"{lane} {calm_days_report.cell(figures)}" for lane, figures in rows[name]["lanes"].items())
+        cells = "; ".join(f"{lane} {page.cell(figures)}" for lane, figures in rows[name]["lanes"].items())
         print(f"{cells} [{time.perf_counter() - began:.0f} s]", file=sys.stderr)
     if not rows:
         return False
-    print(calm_days_report.markdown({"scenarios": rows}))
+    print(page.markdown({"scenarios": rows}))
     if save:
-        calm_days_report.save(keep_rows(calm_days_report.RESULTS, rows, DAYS))
-    return len(rows) == len(days)
+        page.save(keep_rows(page.RESULTS, rows, known))
+    return len(rows) == len(names)
 
 
 def measure_own_lanes(name: str, options: argparse.Namespace) -> bool:
@@ -107,20 +111,27 @@ def measure_own_lanes(name: str, options: argparse.Namespace) -> bool:
         print(f"{_SLOW_START_SECONDS} s", file=sys.stderr)
         return measure_slow_start(save=options.save)
     print(file=sys.stderr)
-    return measure_calm_days(options.days, save=options.save)
+    if name == FLOATING:
+        return measure_table("floating", floating_report, FAULTS, options.faults, save=options.save)
+    return measure_table("calm_days", calm_days_report, DAYS, options.days, save=options.save)
 
 
 def arguments(words: list[str] | None = None) -> argparse.Namespace:
     listing = "\n".join(f"  {name:18} {one.seconds:3g} s  {one.title}" for name, one in SCENARIOS.items())
     listing += f"\n  {CALM_DAYS:18} {_CALM_DAYS_SECONDS:3g} s  the days below, on which nothing is broken, beside plain IPVS"
     listing += f"\n  {SLOW_START:18} {_SLOW_START_SECONDS:3g} s  a fourth backend joins: its share with and without slow start"
+    listing += (
+        f"\n  {FLOATING:18} {_FLOATING_SECONDS:3g} s  the faults below, as outside clients of a floating address see them"
+    )
     listing += "\n\ndays:" + "".join(f"\n  {name:18} {day.seconds:3g} s  {day.title}" for name, day in DAYS.items())
+    listing += "\n\nfaults:" + "".join(f"\n  {name:18} {one.seconds:3g} s  {one.title}" for name, one in FAULTS.items())
     parser = argparse.ArgumentParser(
         description=__doc__, epilog=f"scenarios:\n{listing}", formatter_class=argparse.RawDescriptionHelpFormatter
     )
     parser.add_argument("--scenarios", type=some_of(_NAMES), default=_NAMES, help="comma-separated; default: all")
     parser.add_argument("--lanes", type=some_of(LANES), default=list(LANES), help=f"comma-separated; default {','.join(LANES)}")
     parser.add_argument("--days", type=some_of(DAYS), default=list(DAYS), help=f"the rows of {CALM_DAYS}; default: all")
+    parser.add_argument("--faults", type=some_of(FAULTS), default=list(FAULTS), help=f"the rows of {FLOATING}; default: all")
     parser.add_argument(
         "--save",
         action=argparse.BooleanOptionalAction,
@@ -131,7 +142,7 @@ def arguments(words: list[str] | None = None) -> argparse.Namespace:
     if options.save and not all_lanes:
         parser.error("--save needs all lanes: the figures of a row are from one run")
     if options.save is None:
-        options.save = all_lanes and (options.scenarios, options.days) == (_NAMES, list(DAYS))
+        options.save = all_lanes and (options.scenarios, options.days, options.faults) == (_NAMES, list(DAYS), list(FAULTS))
     return options
 
 
@@ -157,7 +168,7 @@ def main() -> int:
     rows, broken = {}, []
     for count, name in enumerate(options.scenarios, 1):
         print(f"{count}/{len(options.scenarios)} {name}: ", end="", file=sys.stderr, flush=True)
-        if name in {CALM_DAYS, SLOW_START}:
+        if name not in SCENARIOS:
             if not measure_own_lanes(name, options):
                 broken.append(name)
             continue

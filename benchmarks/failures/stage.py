@@ -75,11 +75,11 @@ class Stage:
         for hosts, others in ((these, those), (those, these)):
             for host in hosts:
                 batch = self.cluster.directory(host) / "neighbours"
-                macs = {self.cluster.address(other): self._mac(other) if carry else _NOBODYS_MAC for other in others}
+                macs = {self.cluster.address(other): self.mac(other) if carry else _NOBODYS_MAC for other in others}
                 batch.write_text("".join(f"neighbour replace {to} dev eth0 lladdr {mac}\n" for to, mac in macs.items()))
                 run_on(self.cluster, host, ["ip", "-batch", str(batch)])
 
-    def _mac(self, host: int) -> str:
+    def mac(self, host: int) -> str:
         if host not in self._macs:
             self._macs[host] = json.loads(run_on(self.cluster, host, ["ip", "-json", "link", "show", "eth0"]))[0]["address"]
         return self._macs[host]

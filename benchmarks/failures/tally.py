@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from itertools import pairwise
 from math import floor
-from typing import Any
+from typing import Any, NamedTuple
 
 from benchmarks.failures.layout import SLOW_SECONDS
 
@@ -27,6 +28,13 @@ class Request:
     """Whether the backend that joined has answered it."""
 
 
+class Round(NamedTuple):
+    """One ARP question for an address, and the machines that answered it."""
+
+    asked: float
+    macs: set[str]
+
+
 def tally(requests: Sequence[Request], fault: float, end: float) -> dict[str, Any]:
     """Counts the requests that were open at the fault, or began between it and the end."""
     counted = [request for request in requests if request.ended >= fault and request.began <= end]
@@ -43,6 +51,31 @@ def tally(requests: Sequence[Request], fault: float, end: float) -> dict[str, An
         "last_failure_seconds": None if last is None else round(max(0.0, last - fault), 1),
         "to_the_end": last is not None and last > max(fault, end - LAST_SECONDS),
         "failed_before": sum(bool(request.error) and request.ended < fault for request in requests),
+    }
+
+
+def outage(requests: Sequence[Request], fault: float, end: float) -> float:
+    """The longest time between two answers, from the last one before the fault. If they never resume, it lasts until the end."""
+    answers = sorted(request.ended for request in requests if not request.error)
+    first = max((at for at in answers if at <= fault), default=fault)
+    times = [first, *(at for at in answers if fault < at < end), end]
+    return round(max(later - earlier for earlier, later in pairwise(times)), 3)
+
+
+def survivors(answered: Mapping[int, float], end: float) -> int:
+    """How many held connections still got answers at the end. One whose server is gone may hang, and never be reset."""
+    return sum(at > end - LAST_SECONDS for at in answered.values())
+
+
+def holders(rounds: Sequence[Round], victim: str, fault: float) -> dict[str, Any]:
+    """Who answered for an address. `victim` is the MAC address of the host that the fault hit."""
+    before = [one.macs for one in rounds if one.asked < fault]
+    after = [one.macs for one in rounds if one.asked >= fault]
+    return {
+        "hit_the_holder": set().union(*before) == {victim},
+        "most_holders": max(map(len, after)),
+        "last_holders": len(after[-1]),
+        "moved": any(macs - {victim} for macs in after),
     }
 
 

@@ -52,7 +52,7 @@ def test_a_day_whose_guest_ends_early_keeps_its_saved_row(tmp_path: Path, monkey
     monkeypatch.setattr(run, "measure", measure)
     monkeypatch.setattr(calm_days_report, "RESULTS", results)
     monkeypatch.setattr(calm_days_report, "save", pages.append)
-    assert not run.measure_calm_days(["pause", "far"], save=True)
+    assert not run.measure_table("calm_days", calm_days_report, run.DAYS, ["pause", "far"], save=True)
     assert pages == [json.loads(results.read_text())]
     assert [one["title"] for one in pages[0]["scenarios"].values()] == ["new", "a day"]
 

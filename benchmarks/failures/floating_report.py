@@ -1,0 +1,98 @@
+"""What outside clients see at a floating address, as markdown: results/floating.md, and a sentence in the project's README.
+
+``python -m benchmarks.failures.floating_report --save`` writes them again from ``results/floating.json``.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+from benchmarks.failures.layout import FLOATING_LANES, PATIENCE_SECONDS, REQUESTS_PER_SECOND
+from benchmarks.failures.report import HERE, ROOT, Row, doubts, origins
+from benchmarks.tables import fill, report, table, write_page
+
+RESULTS = HERE / "results" / "floating.json"
+PAGE = RESULTS.with_suffix(".md")
+MARKS = ("<!-- floating figures -->", "<!-- /floating figures -->")
+_HEADLINE = "holder-dies"
+_LATE_SECONDS = 0.15  # half of the time after which the tuned keepalived takes over
+
+
+def cell(figures: Row) -> str:
+    return f"{figures['outage_seconds']:.2f} s"
+
+
+def _failed(figures: Row) -> str:
+    text = f"{figures['failed_attempts'] + figures['failed_accepted']:,} of {figures['requests']:,}"
+    return f"{text}, to the end" if figures["to_the_end"] else text
+
+
+def overview(rows: Mapping[str, Row]) -> str:
+    heading = ["longest time without a served new connection when", *(lane.title for lane in FLOATING_LANES.values())]
+    return table(heading, ([row["title"], *(cell(row["lanes"][lane]) for lane in FLOATING_LANES)] for row in rows.values()))
+
+
+def details(rows: Mapping[str, Row]) -> str:
+    heading = ["fault", "lane", "failed connections", "of these, after the handshake", "slow", "open connections that survived"]
+    heading += ["most hosts that answered at once", "hosts that answered at the end", "another host answered", "errors"]
+    lines = [
+        [
+            f"`{name}`",
+            FLOATING_LANES[lane].title,
+            _failed(figures),
+            f"{figures['failed_accepted']:,}",
+            f"{figures['slow']:,}",
+            f"{figures['held_survived']} of {row['held']}",
+            str(figures["most_holders"]),
+            str(figures["last_holders"]),
+            "yes" if figures["moved"] else "no",
+            ", ".join(f"{count:,} {error}" for error, count in sorted(figures["errors"].items())) or "-",
+        ]
+        for name, row in rows.items()
+        for lane, figures in row["lanes"].items()
+    ]
+    return table(heading, lines)
+
+
+def warnings(rows: Mapping[str, Row]) -> list[str]:
+    found = doubts(rows, FLOATING_LANES, late_seconds=_LATE_SECONDS)
+    found += [
+        f"In `{name}`, the host that the fault hit was not the only holder for {FLOATING_LANES[lane].title}."
+        for name, row in rows.items()
+        for lane, figures in row["lanes"].items()
+        if not figures["hit_the_holder"]
+    ]
+    return [f"**{doubt}**" for doubt in found]
+
+
+def markdown(data: Mapping[str, Any]) -> str:
+    rows = data["scenarios"]
+    legend = (
+        f"Each lane's client opens {REQUESTS_PER_SECOND} connections a second, so {1 / REQUESTS_PER_SECOND:g} s is the least that it can measure. "
+        f"A connection fails on an error or after {PATIENCE_SECONDS:g} s. Each row is one run."
+    )
+    return "\n\n".join([overview(rows), legend, *warnings(rows), details(rows), *origins(rows)]) + "\n"
+
+
+def short(data: Mapping[str, Any]) -> str:
+    row = data["scenarios"][_HEADLINE]
+    ours, usual, tuned = (cell(row["lanes"][lane]) for lane in FLOATING_LANES)
+    sentence = (
+        f"**The holder of a floating address dies.** An outside client gets no new connection for {ours}, beside {usual} with keepalived's "
+        f"defaults and {tuned} with keepalived tuned to 0.1 s. See [all figures](benchmarks/failures/results/floating.md) and "
+        "[the method](benchmarks/failures/README.md#a-floating-address)."
+    )
+    return "\n\n".join([sentence, *warnings({_HEADLINE: row})]) + "\n"
+
+
+def save(data: Mapping[str, Any], page: Path = PAGE, readme: Path = ROOT / "README.md") -> None:
+    write_page(page, "Outside clients of a floating address", "make bench-failures", markdown(data))
+    if _HEADLINE in data["scenarios"]:
+        fill(readme, *MARKS, short(data))
+
+
+if __name__ == "__main__":
+    sys.exit(report(RESULTS, markdown, save))
