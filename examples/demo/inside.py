@@ -14,11 +14,11 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
-from demo import load
+from demo import floating, load
 from demo.processes import Channel, Children, now
 from demo.relay import Relay
 from demo.scenario import Scenario
-from demo.stage import CLIENT, NAMES, SIZE, TICK_SECONDS, ClaimFailed, Stage
+from demo.stage import CLIENT, HOLDER, NAMES, SIZE, TICK_SECONDS, ClaimFailed, Stage
 from demo.tasks import Containers, Tasks
 from pyminuteman.api.client_errors import DaemonError
 from pyminuteman.errors import MinutemanError
@@ -30,10 +30,14 @@ from pyminuteman.testing.processes import die_with_parent
 _UP_SECONDS: Final = 120.0
 _CONTAINERS: Final = SIZE - 1
 """The node whose task is a container, where there can be one."""
-_RANGES: Final = {"ipvs.managed": "198.18.0.0/15", "names.ipv4_range": "198.19.0.1-198.19.255.255"}
-_POLICY: Final = """
+_SETTINGS: Final = {
+    "ipvs.managed": "198.18.0.0/15",
+    "names.ipv4_range": "198.19.0.1-198.19.255.255",
+    "host.floating": floating.ADDRESS,
+}
+_POLICY: Final = f"""
 [[policy.rule]]
-vip_networks = ["198.18.0.0/15"]
+vip_networks = ["198.18.0.0/15", "{floating.ADDRESS}/32"]
 """
 
 
@@ -99,7 +103,7 @@ def _pause(stage: Stage, keyboard: Channel) -> None:
 
 
 def _set_up(stack: ExitStack, rate: float, descriptor: int, *, keep_going: bool, in_guest: bool) -> tuple[Stage, Channel]:
-    """Five nodes that see each other, with nothing to balance yet; and a channel with a message for each Enter."""
+    """Five nodes that see each other, with only the floating address to serve yet; and a channel with a message for each Enter."""
     began = now()
     directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="demo-")))
     sockets = {name: directory / name / "api.sock" for name in NAMES}
@@ -109,14 +113,22 @@ def _set_up(stack: ExitStack, rate: float, descriptor: int, *, keep_going: bool,
 
     children = stack.enter_context(Children())
     client = children.fork("client", partial(load.generate, rate=rate))
+    outside = children.fork(
+        "outside", partial(load.generate, rate=floating.RATE, target=floating.VIP, connect_seconds=floating.CONNECT_SECONDS)
+    )
     page = children.fork("page", relay)
-    cluster = stack.enter_context(DaemonCluster(SIZE, directory, settings=_RANGES))
+    cluster = stack.enter_context(DaemonCluster(SIZE + floating.HOSTS, directory, settings=_SETTINGS))
     tasks = stack.enter_context(Tasks(_containers(stack, cluster, in_guest=in_guest)))
     client.channel.send(netns=cluster.netns(CLIENT))
+    lan = floating.Floating(cluster, SIZE)
+    outside.channel.send(netns=cluster.netns(lan.client_host))
+    lan.prepare(tasks)
+    cluster.say(CLIENT, lan.document)
     cluster.start(range(SIZE))
     for node in range(SIZE):
         cluster.wait_until(partial(_is_up, cluster, node), f"{NAMES[node]} sees all", _UP_SECONDS)
-    stage = stack.enter_context(Stage(cluster, client, tasks, emit, keep_going=keep_going))
+    lan.move_to(HOLDER)
+    stage = stack.enter_context(Stage(cluster, client, outside, tasks, emit, keep_going=keep_going))
     emit("ready", seconds=round(now() - began, 2), kernel=platform.release(), nodes=SIZE, rate=rate)
     return stage, page.channel
 

@@ -33,14 +33,15 @@ class _Request:
 class Client:
     """The requests that are under way, and what became of those that ended since the last report."""
 
-    def __init__(self, rate: float, target: tuple[str, int] = VIP) -> None:
-        """``rate`` requests a second."""
+    def __init__(self, rate: float, target: tuple[str, int] = VIP, connect_seconds: float | None = None) -> None:
+        """``rate`` requests a second. ``connect_seconds`` gives the attempt to connect longer than the usual deadline."""
         self.finished: list[tuple[float, float, str, str, bool]] = []
         """The fields of :class:`demo.record.Request`."""
         self.selector: Final = selectors.DefaultSelector()
         self.stopping = False
         self.started = 0
         self._target: Final = target
+        self._connect_seconds: Final = connect_seconds or DEADLINE_SECONDS
         self._pause: Final = 1 / rate
         self._due = now()
         self._turned_at = now()
@@ -74,7 +75,7 @@ class Client:
         connection = socket.socket(socket.AF_INET, socket.SOCK_STREAM)
         connection.setblocking(False)
         self.started += 1
-        self._running[connection] = _Request(began, began + DEADLINE_SECONDS)
+        self._running[connection] = _Request(began, began + self._connect_seconds)
         connection.connect_ex(self._target)  # its error, if any, comes with the first sending
         self.selector.register(connection, selectors.EVENT_WRITE)
 
@@ -100,6 +101,7 @@ class Client:
             if not request.connected:
                 connection.sendall(_LINE)
                 request.connected = True
+                request.deadline = min(request.deadline, now() + DEADLINE_SECONDS)
                 self.selector.modify(connection, selectors.EVENT_READ)
                 return
             data = connection.recv(4096)
@@ -123,7 +125,7 @@ class Client:
         self.finished.append((round(request.started, 6), round(now() - request.started, 6), backend, error, request.connected))
 
 
-def generate(channel: Channel, rate: float) -> None:
+def generate(channel: Channel, rate: float, target: tuple[str, int] = VIP, connect_seconds: float | None = None) -> None:
     """Enter the namespace that is said first. Then send requests from each "start" to the "stop" after it, reporting ten times a second.
 
     What is under way at the stop is finished.
@@ -131,7 +133,7 @@ def generate(channel: Channel, rate: float) -> None:
     enter(channel.wait(300)["netns"])
     while True:
         channel.wait(None)
-        _generate(channel, Client(rate))
+        _generate(channel, Client(rate, target, connect_seconds))
 
 
 def _generate(channel: Channel, client: Client) -> None:

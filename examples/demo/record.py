@@ -6,6 +6,7 @@ import math
 from collections import Counter, deque
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
+from itertools import pairwise
 from typing import Final, NamedTuple
 
 LATE_SECONDS: Final = 0.9
@@ -73,6 +74,12 @@ def shares(requests: Iterable[Request]) -> dict[str, float]:
     """The part of the answers that each backend gave, by name. Empty if there was none."""
     counts = Counter(request.backend for request in requests if not request.error)
     return {name: counts[name] / counts.total() for name in sorted(counts)}
+
+
+def longest_gap(requests: Iterable[Request]) -> float:
+    """The longest time between two answers; 0 if there were fewer."""
+    answers = sorted(request.started + request.seconds for request in requests if not request.error)
+    return max((later - earlier for earlier, later in pairwise(answers)), default=0.0)
 
 
 def worst_deviation(seen: Mapping[str, float], expected: Mapping[str, float]) -> float:

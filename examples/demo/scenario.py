@@ -8,11 +8,12 @@ import sys
 from collections.abc import Callable
 from typing import Final
 
+from demo import floating
 from demo.load import VIP
 from demo.plain import harm_of
 from demo.processes import now
-from demo.record import percentages, shares, worst_deviation
-from demo.stage import CLIENT, NAMES, Repair, Stage, as_equal_shares, realtime
+from demo.record import longest_gap, percentages, shares, worst_deviation
+from demo.stage import CLIENT, HOLDER, NAMES, Repair, Stage, as_equal_shares, realtime
 from demo.tasks import PORT
 
 TOLERANCE: Final = 0.05
@@ -25,7 +26,8 @@ _VERB_BOUND_SECONDS: Final = 60.0
 _SETTLE_SECONDS: Final = 0.3
 """For a table's change to reach connections: those that began before it may end after it."""
 _WINDOWS: Final = 4
-_DRAINED, _ASKED, _KILLED, _LOST = 2, 1, 1, 3
+_FIRST_ANSWERS: Final = 10
+_DRAINED, _ASKED, _KILLED, _LOST = 2, 1, 1, HOLDER
 
 
 class Scenario:
@@ -52,7 +54,7 @@ class Scenario:
             ("two more", self._more),
             (f"an operator drains {drained}", self._drain),
             (f"the task of {NAMES[_KILLED]} is killed", self._kill),
-            (f"{lost} panics", self._panic),
+            (f"{lost} panics, and the floating address moves", self._panic),
             (f"{lost} returns", self._return),
         ]
         if not self._stays:
@@ -68,7 +70,7 @@ class Scenario:
     def _appear(self) -> None:
         self._start(1, 2, 3)
         self.stage.wait(f"{VIP[0]} is an address of {NAMES[CLIENT]}", self._is_announced, CONVERGED_BOUND_SECONDS)
-        self.stage.client.channel.send(start=True)
+        self.stage.client.child.channel.send(start=True)
         self.stage.note(f"a client on {NAMES[CLIENT]} begins to ask the VIP")
         self._watch_shares()
 
@@ -110,8 +112,33 @@ class Scenario:
 
     def _panic(self) -> None:
         lost = NAMES[_LOST]
+        self._start_outside()
         self.stage.note(f"{lost} panics: its link is down, its daemon and its task are killed")
         self._lose([_LOST], lost)
+        self._judge_outside()
+
+    def _start_outside(self) -> None:
+        stage = self.stage
+        stage.floating.move_to(_LOST)  # a machine that stood still for longer than the lease may have lost it
+        stage.note(f"a client on a host without a node begins to ask {floating.ADDRESS}, which {NAMES[_LOST]} holds")
+        stage.outside.child.channel.send(start=True)
+        answered = stage.outside.record.answered
+        stage.wait("the outside client is served", lambda: answered.total() >= _FIRST_ANSWERS, CONVERGED_BOUND_SECONDS)
+
+    def _judge_outside(self) -> None:
+        """The outage is shown, but only a failed request counts against the claim, so that a slow machine passes."""
+        stage, outside = self.stage, self.stage.outside
+        outside.child.channel.send(stop=True)
+        stage.play(CONVERGED_BOUND_SECONDS, until=lambda: outside.sent is not None)
+        requests = outside.record.requests
+        stage.claim(outside.sent == len(requests), "every request from outside has ended")
+        holders = [NAMES[node] for node in stage.floating.holders(stage.alive)]
+        stage.claim(len(holders) == 1, f"one node has taken {floating.ADDRESS} over", f"{len(holders)} have it")
+        gap = f"the longest gap between answers was {longest_gap(requests):.2f} s"
+        cut = f"; {len(outside.record.cut)} open at the panic broke" if outside.record.cut else ""
+        text = f"outside: all {len(requests)} requests connected, {gap}{cut}"
+        stage.no_failures(text, outside=True)
+        stage.step.seen += [f"{floating.ADDRESS} moved to {', '.join(holders)}", text]
 
     def _alone(self) -> None:
         """The last node hears nobody, so that nobody can tell it who has died: it probes the other hosts itself."""
@@ -152,6 +179,7 @@ class Scenario:
         stage.note(f"{lost} returns: link, task and daemon")
         began = now()
         stage.tasks.start(lost, stage.cluster.netns(_LOST), stage.cluster.address(_LOST))
+        stage.floating.forget(_LOST)
         stage.cluster.revive([_LOST])
         stage.silent.discard(_LOST)
         stage.desired[lost] = 1
@@ -161,10 +189,12 @@ class Scenario:
     def _stop(self) -> None:
         """Every request that was sent has ended, and the tasks counted as many as the client."""
         stage = self.stage
-        stage.client.channel.send(stop=True)
-        stage.play(CONVERGED_BOUND_SECONDS, until=lambda: stage.sent is not None)
+        stage.client.child.channel.send(stop=True)
+        stage.play(CONVERGED_BOUND_SECONDS, until=lambda: stage.client.sent is not None)
         ended = len(stage.record.requests)
-        stage.claim(stage.sent == ended, "every request that was sent has ended", f"{stage.sent} were sent, {ended} ended")
+        stage.claim(
+            stage.client.sent == ended, "every request that was sent has ended", f"{stage.client.sent} were sent, {ended} ended"
+        )
         counts = {name: stage.tasks.end(name) for node, name in enumerate(NAMES) if node not in self._lost}
         seen = {name: stage.record.answered[name] for name in counts}
         stage.claim(counts == seen, "the tasks' own counts agree with the client's", f"{counts} is not {seen}")
@@ -175,7 +205,7 @@ class Scenario:
         for node, name in enumerate(NAMES):
             if node not in self._lost:
                 stage.tasks.start(name, stage.cluster.netns(node), stage.cluster.address(node))
-        stage.client.channel.send(start=True)
+        stage.client.child.channel.send(start=True)
         stage.play(math.inf)
 
     # What they check

@@ -10,6 +10,7 @@ from contextlib import ExitStack
 from dataclasses import dataclass, field
 from typing import Any, Final, Self
 
+from demo.floating import Floating
 from demo.load import DEADLINE_SECONDS, REPORT_SECONDS, VIP
 from demo.processes import Child, now
 from demo.record import Record, Request, percentile, shares
@@ -22,6 +23,8 @@ SIZE: Final = 5
 NAMES: Final = tuple(f"n{node}" for node in range(SIZE))
 CLIENT: Final = 0
 """The node that the client is on, and that is asked what there is to see. Nothing happens to it."""
+HOLDER: Final = 3
+"""The node that has the floating address, until it panics."""
 TICK_SECONDS: Final = 0.5
 POLL_SECONDS: Final = 0.02
 RECENT_SECONDS: Final = 2.0
@@ -67,30 +70,50 @@ class Repair:
         return request.started <= self.began + self.zero_seconds and request.started + request.seconds >= self.began
 
 
+@dataclass
+class Traffic:
+    """A client's process, and what it has reported."""
+
+    child: Child
+    record: Record = field(default_factory=Record)
+    sent: int | None = None
+    """Requests it started since it was last told to; known once it has stopped."""
+
+    def receive(self) -> None:
+        """Take in the reports that have arrived."""
+        for message in self.child.channel.receive():
+            self.record.add(message.get("finished", ()))
+            self.sent = message.get("started", self.sent)
+
+
 class Stage:
     """The state of the show. ``play`` lets time pass; everything else is done at once. Close it, or use ``with``."""
 
-    def __init__(self, cluster: DaemonCluster, client: Child, tasks: Tasks, emit: Emit, *, keep_going: bool = False) -> None:
+    def __init__(
+        self, cluster: DaemonCluster, client: Child, outside: Child, tasks: Tasks, emit: Emit, *, keep_going: bool = False
+    ) -> None:
         """Take what :mod:`demo.inside` set up. With ``keep_going``, a claim that does not hold is noted and not raised."""
         self.cluster: Final = cluster
-        self.client: Final = client
+        self.client: Final = Traffic(client)
+        self.outside: Final = Traffic(outside)
+        """The client of the floating address."""
+        self.floating: Final = Floating(cluster, SIZE)
         self.tasks: Final = tasks
-        self.record: Final = Record()
+        self.record: Final = self.client.record
         self.steps: Final[list[Step]] = []
         self.desired: dict[str, int] = {}
         """What every kernel is to have behind the VIP: weights by node."""
         self.silent: Final[set[int]] = set()
         """Nodes that have died."""
         self.repairs: Final[list[Repair]] = []
-        self.sent: int | None = None
-        """Requests the client started since it was last told to; known once it has stopped."""
         self._emit: Final = emit
         self._keep_going: Final = keep_going
         self._began: Final = now()
         self._states: dict[str, str] = {}
         self._event: int = cluster.ask(CLIENT, "/v1/events?format=json&since=0")["newest"]
         self._selector: Final = selectors.DefaultSelector()
-        self._selector.register(client.channel, selectors.EVENT_READ)
+        for traffic in (self.client, self.outside):
+            self._selector.register(traffic.child.channel, selectors.EVENT_READ, traffic)
         self._stack: Final = ExitStack()
         self._tables: Final[list[IPVSTable]] = [self._stack.enter_context(cluster.table(node)) for node in range(SIZE)]
         self._names: Final = {cluster.address(node): name for node, name in enumerate(NAMES)}
@@ -151,15 +174,17 @@ class Stage:
         self.step.missed.append(reason)
         self._emit("missed", text=reason)
 
-    def no_failures(self, text: str = "") -> None:
+    def no_failures(self, text: str = "", *, outside: bool = False) -> None:
         """Assert that every attempt to connect has succeeded, and that only dying tasks have left requests unanswered.
 
-        If so, ``text`` is shown as a claim that holds.
+        If so, ``text`` is shown as a claim that holds. ``outside`` chooses the client of the floating address.
         """
-        bad = self.record.failures + [one for one in self.record.cut if not any(repair.touches(one) for repair in self.repairs)]
+        record = self.outside.record if outside else self.record
+        bad = record.failures + [one for one in record.cut if not any(repair.touches(one) for repair in self.repairs)]
         first = "; ".join(f"{one.error} after {one.seconds:.2f} s, {one.started - self.step.began:+.2f} s" for one in bad[:3])
         if bad:
-            self.claim(False, "no request fails", f"{len(bad)} did (from the step's beginning: {first})")
+            claimed = "no request from outside fails" if outside else "no request fails"
+            self.claim(False, claimed, f"{len(bad)} did (from the step's beginning: {first})")
         elif text:
             self.claim(True, text)
 
@@ -180,7 +205,8 @@ class Stage:
         address = self.cluster.address(node)
         self.tasks.start(NAMES[node], self.cluster.netns(node), address)
         row = f'[[vip.backend]]\naddress = "{address}"\nport = {PORT}\nweight = {weight}\n'
-        self.cluster.say(node, f'[[vip]]\nlisten = "tcp://{VIP[0]}:{VIP[1]}"\nscheduler = "wrr"\n{row}')
+        floating = self.floating.document if node == CLIENT else ""
+        self.cluster.say(node, f'{floating}[[vip]]\nlisten = "tcp://{VIP[0]}:{VIP[1]}"\nscheduler = "wrr"\n{row}')
 
     # The clock
 
@@ -195,10 +221,8 @@ class Stage:
         tick_at = now()
         while not (done := until is not None and until()) and now() < end:
             wait = max(min(end, tick_at) - now(), 0.0)
-            for _ in self._selector.select(wait if until is None else min(wait, POLL_SECONDS)):
-                for message in self.client.channel.receive():
-                    self.record.add(message.get("finished", ()))
-                    self.sent = message.get("started", self.sent)
+            for ready, _ in self._selector.select(wait if until is None else min(wait, POLL_SECONDS)):
+                ready.data.receive()
             if now() >= tick_at:
                 self.tick()
                 tick_at = now() + TICK_SECONDS

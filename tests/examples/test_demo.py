@@ -23,7 +23,7 @@ from demo.live import LiveScreen, rich_summary
 from demo.page import PageServer
 from demo.plain import PlainScreen, harm_of, plain_lines, summary_lines
 from demo.processes import Channel
-from demo.record import Record, Request, percentages, percentile, shares, sparkline, worst_deviation
+from demo.record import Record, Request, longest_gap, percentages, percentile, shares, sparkline, worst_deviation
 from demo.recording import Recording
 from demo.relay import Relay
 from demo.streams import Frames, frame
@@ -101,6 +101,16 @@ def test_shares_count_answers() -> None:
     record.add([request("n1")] * 3 + [request("n2"), request("", error="reset")])
     assert shares(record.requests) == {"n1": 0.75, "n2": 0.25}
     assert shares([]) == {}
+
+
+def test_the_longest_gap_is_between_answers() -> None:
+    requests = [
+        Request(0.0, 0.25, "n1", ""),
+        Request(0.5, 1.0, "n1", ""),
+        Request(0.5, 0.0, "", "reset"),
+        Request(1.0, 0.0, "n1", ""),
+    ]
+    assert (longest_gap(requests), longest_gap(requests[:1])) == (0.75, 0)
 
 
 def test_deviation_counts_missing_and_unexpected_backends() -> None:
@@ -323,6 +333,28 @@ def test_client_gives_up(monkeypatch: pytest.MonkeyPatch) -> None:
                 client.give_up()
             client.selector.close()
             assert [row[2:] for row in client.finished] == [("", error, port != free)]
+
+
+def test_a_patient_client_waits_longer_only_to_connect(monkeypatch: pytest.MonkeyPatch) -> None:
+    at = [100.0]
+    monkeypatch.setattr(load, "now", lambda: at[0])
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        client = load.Client(50, silent.getsockname(), connect_seconds=10)
+
+        def wait(seconds: float) -> None:
+            for _ in range(round(seconds * 10)):  # in short steps, which are no stall
+                at[0] += 0.1
+                client.give_up()
+
+        client.stopping = True
+        client.start()
+        wait(5)
+        assert not client.idle
+        assert client.selector.select(PATIENCE_SECONDS)
+        client.turn()  # only now does it see that it is connected
+        wait(load.DEADLINE_SECONDS + 0.2)
+        client.selector.close()
+    assert [row[2:] for row in client.finished] == [("", "no answer in time", True)]
 
 
 def test_client_blames_no_request_for_its_own_stall(monkeypatch: pytest.MonkeyPatch) -> None:

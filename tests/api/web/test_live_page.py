@@ -20,6 +20,7 @@ SECONDS = PATIENCE_SECONDS
 STATES = """return Object.fromEntries([...document.querySelectorAll('.node')].map(
     n => [n.getAttribute('aria-label').split(',')[0], n.querySelector('.shape').getAttribute('href')]))"""
 ROWS = "return [...document.querySelectorAll('.vip tbody tr')].map(row => row.innerText)"
+VIPS = "return [...document.querySelectorAll('.vip summary .name')].map(name => name.innerText)"
 LABELS = "return [...document.querySelectorAll('.node')].map(node => node.getAttribute('aria-label'))"
 ROUND = "#shape-round"
 
@@ -51,8 +52,8 @@ def opened(page: Browser, url: str) -> None:
 
 
 def rows(page: Browser) -> dict[str, str]:
-    """Those of the VIP's backends, by node."""
-    return {next(name for name in NAMES if name in text.split()): text for text in page.run(ROWS)}
+    """Those of the tasks, by node. The server behind the floating address is on no node."""
+    return {name: text for text in page.run(ROWS) for name in NAMES if name in text.split()}
 
 
 def test_the_page_shows_what_the_cluster_does() -> None:
@@ -70,7 +71,7 @@ def test_the_page_shows_what_the_cluster_does() -> None:
             page.until("all alive", lambda: page.text("[data-note=members]") == "5 alive", SECONDS)
         with demo.paused():  # five
             page.until("a row for each task", lambda: sorted(rows(page)) == NAMES, SECONDS)
-            assert page.text(".vip summary .name") == "tcp://198.18.0.1:80"
+            assert sorted(page.run(VIPS)) == ["tcp://10.61.1.1:80", "tcp://198.18.0.1:80"]
             page.until("rates", lambda: float(page.text(".top .rate").removesuffix(" conn/s")) > 10, SECONDS)
         with demo.paused():  # n2 is drained
             shows(page, ROWS, "10.61.0.3:8000", "0 of 1", "quiesced", "new disk")
@@ -81,7 +82,7 @@ def test_the_page_shows_what_the_cluster_does() -> None:
             shows(page, LABELS, "n3, down")
         with demo.paused():  # and back
             shows_value(page, "nodes", STATES, dict.fromkeys(NAMES, ROUND))
-            page.until("all in", lambda: page.text("[data-note=vips]") == "5 of 5 backends in use", SECONDS)
+            page.until("all in", lambda: page.text("[data-note=vips]") == "6 of 6 backends in use", SECONDS)
 
         demo.wait("all is said")
         shows(page, "return [document.querySelector('.events').innerText]", "host n3 is reachable again")
