@@ -18,8 +18,8 @@ from pyminuteman.api.client_errors import DaemonError, DaemonForbidden, DaemonUn
 from pyminuteman.cli import exit_codes
 from pyminuteman.cli.application import Application, pass_application
 from pyminuteman.cli.daemon_api import ask, socket_option
-from pyminuteman.cli.drain.floating import ask_floating, effects_of_leaving
 from pyminuteman.cli.exit_codes import Stopped
+from pyminuteman.cli.floating import ask_floating, effects_of_leaving
 from pyminuteman.cli.members.forget import confirm_removal
 from pyminuteman.cli.options import Seconds
 from pyminuteman.cli.options import yes as yes_option

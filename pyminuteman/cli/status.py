@@ -18,7 +18,7 @@ from pyminuteman._util.strings import counted
 from pyminuteman.api.client import DaemonClient
 from pyminuteman.cli.columns import Plain, aligned
 from pyminuteman.cli.daemon_api import ask, socket_option
-from pyminuteman.cli.drain.floating import floating_of
+from pyminuteman.cli.floating import floating_of
 from pyminuteman.cli.options import output
 from pyminuteman.cli.terminal import clean, is_terminal, out
 from pyminuteman.cli.times import age, duration

@@ -19,8 +19,8 @@ from pyminuteman.cli import completion, exit_codes
 from pyminuteman.cli.application import Application, pass_application
 from pyminuteman.cli.backends import backend_lines, names_of, normalize_vip, state_word, why_out
 from pyminuteman.cli.daemon_api import ask, socket_option
-from pyminuteman.cli.drain.floating import FloatingAddress, ask_floating
 from pyminuteman.cli.exit_codes import Stopped
+from pyminuteman.cli.floating import FloatingAddress, ask_floating
 from pyminuteman.cli.options import Seconds, examples, output
 from pyminuteman.cli.terminal import clean, err, out, out_json, wants_color
 from pyminuteman.host.trace.attempts import PROTOCOLS
@@ -213,8 +213,6 @@ def _with_holder(result: Result, floating: FloatingAddress) -> Result:
     verdict = result.verdict
     if verdict.step is not Step.IPVS:
         return result
-    if floating.holder is None and verdict.fix.startswith("minuteman vips"):  # the VIP waits while a stranger has the address
-        return replace(result, verdict=verdict._replace(fix="minuteman status  # shows why no node holds the address"))
     if floating.holder is not None and result.place != HOST and verdict.what.startswith("it was answered"):
         what = f"it was answered, but not through this host's IPVS. That is right for a client on the LAN, if the holder, {floating.holder}, is another host"
         return replace(result, result="unknown", verdict=Verdict(None, what))

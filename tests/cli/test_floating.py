@@ -13,7 +13,7 @@ import pytest
 
 from pyminuteman.addresses import Endpoint, NodeId
 from pyminuteman.cli import exit_codes, trace
-from pyminuteman.cli.drain.floating import FloatingAddress
+from pyminuteman.cli.floating import FloatingAddress
 from pyminuteman.cli.status import status_lines
 from pyminuteman.controller.floating.report import FloatingStatus
 from pyminuteman.controller.status import Override
@@ -123,6 +123,3 @@ def test_trace_does_not_blame_a_standby(daemon: Daemon, monkeypatch: pytest.Monk
     daemon.set(OTHER, ME)
     assert f"The floating address {ADDRESS} on eth0 is held by two" in traced("guest", elsewhere, exit_codes.OK)
     traced(HOST, elsewhere, exit_codes.FAILED)  # a standby balances its own connections
-    daemon.set(None)
-    withheld = Verdict(Step.IPVS, "IPVS has no service", "minuteman vips list")
-    assert "fix: minuteman status" in traced(HOST, withheld, exit_codes.FAILED)

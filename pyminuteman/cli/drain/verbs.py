@@ -17,10 +17,10 @@ from pyminuteman.cli import completion, exit_codes
 from pyminuteman.cli.application import Application, pass_application
 from pyminuteman.cli.backends import names_of, normalize_vip, state_word
 from pyminuteman.cli.daemon_api import ask, socket_option
-from pyminuteman.cli.drain.floating import ask_floating, effects_of_drain, effects_of_undrain
 from pyminuteman.cli.drain.list import list_command
 from pyminuteman.cli.drain.waiting import run_and_undrain, wait_until_unused
 from pyminuteman.cli.exit_codes import Stopped
+from pyminuteman.cli.floating import ask_floating, effects_of_drain, effects_of_undrain
 from pyminuteman.cli.groups import TargetGroup
 from pyminuteman.cli.options import Number, Seconds, Verb, dry_run, examples, output, yes
 from pyminuteman.cli.terminal import clean, err, out

@@ -11,8 +11,8 @@ from pyminuteman.api.client import DaemonClient
 from pyminuteman.cli import exit_codes
 from pyminuteman.cli.application import Application
 from pyminuteman.cli.daemon_api import ask
-from pyminuteman.cli.drain.floating import ask_floating
 from pyminuteman.cli.exit_codes import Stopped
+from pyminuteman.cli.floating import ask_floating
 from pyminuteman.cli.terminal import clean, err, status_line
 
 _POLL_SECONDS: Final = 0.5

@@ -16,7 +16,7 @@ from typing import Final, NoReturn
 import trio
 
 from pyminuteman.controller.floating.election import Move, Wishes
-from pyminuteman.controller.floating.segment import Segment
+from pyminuteman.controller.floating.segment import Segment, in_thread
 from pyminuteman.host.errors import HostSetupError
 from pyminuteman.host.floating import leases, settings
 from pyminuteman.host.floating.changes import AddressChanges
@@ -103,25 +103,25 @@ class LanKeeper:
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> NoReturn:
         """Run until cancelled. The leases stay then, so that a restart moves no address."""
-        with closing(AddressChanges(self._host.floating)) as changes:
+        with closing(AddressChanges(self._host.floating)) as changes, select.epoll() as sockets:
+            sockets.register(changes, select.EPOLLIN)
             try:
                 await self._turn(changes)
                 task_status.started()
                 while True:
-                    await self._sleep(changes)
+                    await self._sleep(sockets)
                     await self._turn(changes)
             finally:
                 for segment in self.segments:
                     segment.wire.close()
 
-    async def _sleep(self, changes: AddressChanges) -> None:
-        due = min([self._renew_at, self._survey_at, *(segment.election.due for segment in self.segments)])
-        with select.epoll() as sockets:
-            sockets.register(changes, select.EPOLLIN)
-            for segment in self.segments:
+    async def _sleep(self, sockets: select.epoll) -> None:
+        for segment in self.segments:
+            with suppress(FileExistsError):  # a socket stays registered until it is closed
                 sockets.register(segment.wire, select.EPOLLIN)
-            with trio.move_on_at(-inf if self._has_news else due) as self._asleep:
-                await trio.lowlevel.wait_readable(sockets)
+        due = min([self._renew_at, self._survey_at, *(segment.election.due for segment in self.segments)])
+        with trio.move_on_at(-inf if self._has_news else due) as self._asleep:
+            await trio.lowlevel.wait_readable(sockets)
 
     async def _turn(self, changes: AddressChanges) -> None:
         now = trio.current_time()
@@ -135,7 +135,7 @@ class LanKeeper:
             # Just before the renewal, so that a lease that has ended meanwhile is not renewed.
             if changes.have_arrived([segment.lan.index for segment in self.segments]) or now >= self._survey_at:
                 self._survey_at = now + _RETRY_SECONDS
-                await self._follow_survey(await trio.to_thread.run_sync(self._survey))
+                await self._follow_survey(await in_thread(self._survey))
             if now >= self._settings_at:
                 self._settings_at = now + _SETTINGS_SECONDS
                 await self._keep_arp_settings()
@@ -167,7 +167,7 @@ class LanKeeper:
         if not self.segments:
             return
         lans = [segment.lan for segment in self.segments]
-        found = await trio.to_thread.run_sync(lambda: [(read_device(lan.index), with_gateway(lan)) for lan in lans])
+        found = await in_thread(lambda: [(read_device(lan.index), with_gateway(lan)) for lan in lans])
         for segment, (device, lan) in zip(self.segments, found, strict=True):
             if device is not None:
                 segment.follow_device(device)
@@ -200,7 +200,7 @@ class LanKeeper:
             owner = self.segment_of(one.address)
             if owner is None or owner.lan.index != one.index:
                 with suppress(OSError):  # it ends by itself
-                    await trio.to_thread.run_sync(leases.release, one.address, one.index)
+                    await in_thread(leases.release, one.address, one.index)
         if not self._unusable:
             self._survey_at = inf
 
@@ -231,7 +231,7 @@ class LanKeeper:
         """Return what is still wrong."""
         if self._host.sysctls:
             try:
-                await trio.to_thread.run_sync(settings.correct_arp_settings, device, self._journal)
+                await in_thread(settings.correct_arp_settings, device, self._journal)
             except HostSetupError as error:
                 return str(error)
         if not settings.wrong_arp_settings(device):

@@ -6,7 +6,7 @@ from collections.abc import Callable, Collection
 from dataclasses import replace
 from math import inf
 from random import Random
-from typing import Final
+from typing import Final, TypeVar
 
 import trio
 
@@ -20,6 +20,13 @@ _RETRY_SECONDS: Final = 5.0
 """How long an address is left to other nodes after the kernel has refused its lease."""
 _TWIN_SECONDS: Final = 10.0
 _LAST_RANK: Final = 255
+
+T = TypeVar("T")
+
+
+async def in_thread(work: Callable[..., T], *arguments: object) -> T:
+    """Call the kernel in a thread. It does not wait for the shared threads, which slow name lookups can occupy for a whole lease."""
+    return await trio.to_thread.run_sync(work, *arguments, limiter=trio.CapacityLimiter(1))
 
 
 class Segment:
@@ -117,7 +124,7 @@ class Segment:
         if held == self._leased and not (renew and held):
             return
         try:
-            await trio.to_thread.run_sync(self._write, held)
+            await in_thread(self._write, held)
         except OSError as error:
             self.error = f"the kernel refuses to change the addresses of {self.lan.device} ({error.strerror or error})"
             if not held <= self._leased:

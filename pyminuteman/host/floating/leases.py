@@ -72,9 +72,11 @@ def decode_address(payload: bytes) -> DeviceAddress | None:
 
 def read_addresses(without_device: str, netns: str | None = None) -> list[DeviceAddress]:
     """The addresses of all devices but the one that has the VIPs."""
-    left_out = in_namespace(netns, lambda: index_of(without_device))
+    left_out = {in_namespace(netns, lambda: index_of(without_device))}
     payloads = netlink.request(_GET_ADDRESS, netlink.DUMP, _ADDRESS.pack(0, 0, 0, 0, 0), netns=netns)
-    others = (payload for payload in payloads if _ADDRESS.unpack_from(payload)[-1] != left_out)
+    # The device may have been created meanwhile, and its VIPs must not pass for addresses of another program.
+    left_out.add(in_namespace(netns, lambda: index_of(without_device)))
+    others = (payload for payload in payloads if _ADDRESS.unpack_from(payload)[-1] not in left_out)
     return list(filter(None, map(decode_address, others)))
 
 
