@@ -253,13 +253,14 @@ def test_the_holders_own_server_sees_the_client_and_others_stand_in(lan: Lan, ho
 # The holder's own settings
 
 
-def test_a_holder_that_stops_forwarding_hands_over_and_names_the_fix(lan: Lan, holder: int) -> None:
-    lan.sysctl(holder, "ipv4/ip_forward", 0)
+@pytest.mark.parametrize("setting", ["ipv4/ip_forward", "ipv4/conf/eth0/forwarding"])
+def test_a_holder_that_stops_forwarding_hands_over_and_names_the_fix(lan: Lan, holder: int, setting: str) -> None:
+    lan.sysctl(holder, setting, 0)
     try:
         lan.wait_for_holder(lan.others(holder))
-        lan.wait_for_problem(holder, "net.ipv4.ip_forward is 0. Type: ")
+        lan.wait_for_problem(holder, f"net.{setting.replace('/', '.')} is 0. Type: ")
     finally:
-        lan.sysctl(holder, "ipv4/ip_forward", 1)
+        lan.sysctl(holder, setting, 1)
 
 
 def test_replies_pass_the_firewall_of_docker(lan: Lan, holder: int) -> None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import closing, suppress
 from typing import Final, NoReturn
 
@@ -10,7 +10,7 @@ import trio
 
 from pyminuteman.errors import MinutemanError
 from pyminuteman.host.filter.watch import RulesetWatch
-from pyminuteman.host.trace.outside import Way, blocked_services
+from pyminuteman.host.trace.outside import Way, blocked_services, devices_to_backends
 from pyminuteman.ipvs import ServiceKey
 
 _POLL_SECONDS: Final = 1.0
@@ -26,11 +26,13 @@ class FirewallWatch:
     Attributes:
         ways: The services to look at, which the caller sets.
         blocked: Those that the firewall stops, each with the cause and the fix.
+        devices: Those that lead to their IPv4 backends.
     """
 
     def __init__(self) -> None:
         self.ways: Mapping[ServiceKey, Way] = {}
         self.blocked: Mapping[ServiceKey, str] = {}
+        self.devices: Sequence[str] = ()
 
     async def run(self) -> NoReturn:
         while True:
@@ -41,9 +43,11 @@ class FirewallWatch:
     async def _read_and_wait(self) -> None:
         while not self.ways:
             self.blocked = {}
+            self.devices = ()
             await trio.sleep(_POLL_SECONDS)
         with closing(await trio.to_thread.run_sync(RulesetWatch, None)) as watch:
             mark, ways = watch.mark(), self.ways
+            self.devices = await trio.to_thread.run_sync(devices_to_backends, ways.values())
             blocked = await self._read(ways)
             if blocked.keys() - self.blocked.keys():
                 await trio.sleep(_CONFIRM_SECONDS)

@@ -6,7 +6,7 @@ from them, and gives the control loop this node's entries. It looks at all of th
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 from math import inf
 from typing import Final
@@ -153,7 +153,7 @@ class FloatingAddresses:
     def _fitness(self, segment: Segment, works: Mapping[ServiceKey, bool], now: float) -> Fitness:
         own = {name_of(key): result for key, result in works.items() if key.address in segment.addresses}
         return Fitness(
-            forwards=not _why_not_forwarding(segment),
+            forwards=not _why_not_forwarding(segment, self._firewall.devices),
             broken=frozenset(key for key, result in own.items() if not result),
             proven=frozenset(key for key, result in own.items() if result),
             is_drained=self._runner.store.me in self._runner.controller.overrides.node_drains,
@@ -218,7 +218,7 @@ class FloatingAddresses:
             me=view.me._replace(role=role),
             device=segment.lan.device,
             gateway=segment.lan.gateway,
-            obstacles=[*filter(None, [_why_not_forwarding(segment)]), *blocked[:1]],
+            obstacles=[*filter(None, [_why_not_forwarding(segment, self._firewall.devices)]), *blocked[:1]],
             answerer=election.answerer(address),
             owner=others.owner_of(election.answerer(address)),
             is_free=election.is_free(address),
@@ -261,11 +261,11 @@ class FloatingAddresses:
                 self._runner.events.emit("floating", f"{holder.name} now holds {view.address}", data)
 
 
-def _why_not_forwarding(segment: Segment) -> str:
+def _why_not_forwarding(segment: Segment, devices: Iterable[str]) -> str:
     if not segment.is_attached:
         return f"{segment.lan.device} has lost its address in that subnet. Give it the address again"
     try:
-        return why_not_forwarding(segment.lan.own_address)
+        return why_not_forwarding(segment.lan.own_address, devices)
     except HostSetupError:  # what cannot be read is not known to be wrong
         return ""
 

@@ -7,6 +7,7 @@ of its own ARP requests. Both would draw clients away from the holder. IPv6 does
 from __future__ import annotations
 
 import socket
+from collections.abc import Iterable
 from struct import Struct
 from typing import Final, NamedTuple
 
@@ -113,11 +114,16 @@ def _write(device: str, key: str, value: int, netns: str | None = None) -> None:
         raise HostSetupError(STEP, reason, "run as root, or with CAP_NET_ADMIN") from error
 
 
-def why_not_forwarding(address: str) -> str:
-    """Why this host cannot pass the replies of other hosts' backends on to clients, with the fix; empty if it can."""
-    name = "net.ipv6.conf.all.forwarding" if ":" in address else "net.ipv4.ip_forward"
-    if read_sysctl(name) != "0":
-        return ""
-    # 'doctor --fix' also keeps the routes from router advertisements, which IPv6 forwarding would remove.
-    fix = "minuteman doctor --fix --forward" if ":" in address else how_to_set({name: "1"})
-    return f"{name} is 0. Type: {fix}"
+def why_not_forwarding(address: str, devices: Iterable[str] = ()) -> str:
+    """Why this host cannot pass the replies of other hosts' backends on to clients, with the fix; empty if it can.
+
+    ``devices`` lead to the backends. In IPv4, the device on which a packet arrives decides (IN_DEV_FORWARD in net/ipv4/route.c).
+    """
+    if ":" in address:
+        name = "net.ipv6.conf.all.forwarding"
+        # 'doctor --fix' also keeps the routes from router advertisements, which IPv6 forwarding would remove.
+        return f"{name} is 0. Type: minuteman doctor --fix --forward" if read_sysctl(name) == "0" else ""
+    for name in ("net.ipv4.ip_forward", *(_sysctl(device, "forwarding") for device in devices)):
+        if read_sysctl(name) == "0":
+            return f"{name} is 0. Type: {how_to_set({name: '1'})}"
+    return ""

@@ -8,8 +8,8 @@ from ipaddress import ip_address
 from typing import Final, NamedTuple
 
 from pyminuteman.addresses import Endpoint
-from pyminuteman.host.trace import advice
-from pyminuteman.host.trace.legs import End, legs
+from pyminuteman.host.trace import advice, kernel
+from pyminuteman.host.trace.legs import LOOPBACK, End, legs
 from pyminuteman.host.trace.rules import Packet
 from pyminuteman.host.trace.station import Station
 from pyminuteman.ipvs import ServiceKey
@@ -41,6 +41,13 @@ def blocked_services(ways: Mapping[ServiceKey, Way]) -> dict[ServiceKey, str]:
         if cause := next(filter(None, causes), ""):
             blocked[key] = cause
     return blocked
+
+
+def devices_to_backends(ways: Iterable[Way]) -> list[str]:
+    """The devices on which the replies of IPv4 backends on other hosts arrive."""
+    addresses = {backend.address for way in ways for backend in way.backends if ":" not in backend.address}
+    routes = filter(None, map(kernel.route_to, addresses))
+    return sorted({route.device for route in routes} - {LOOPBACK})
 
 
 def _cause(host: Station, key: ServiceKey, device: str, backend: Endpoint) -> str:
