@@ -23,7 +23,7 @@ class FloatingAddress(NamedTuple):
 
     def __str__(self) -> str:
         place = f"{self.address} on {self.device}" if self.device else self.address
-        holder = "has no holder" if self.holder is None else f"is held by {self.holder}"
+        holder = "has no holder" if self.holder is None else f"has the holder {self.holder}"
         standbys = ", ".join(self.standbys[:_STANDBYS_MAX]) or "none"
         if len(self.standbys) > _STANDBYS_MAX:  # the API cuts long lists, so the rest cannot be counted
             standbys += " and others"

@@ -53,7 +53,7 @@ def daemon(cli: Console, tmp_path: Path) -> Iterator[Daemon]:
 def test_status_has_a_line_for_each_address(daemon: Daemon) -> None:
     assert "floating" not in daemon("status").stdout
     daemon.set(OTHER, ME)
-    assert f"floating: {ADDRESS} on eth0 is held by two; standbys: one" in daemon("status").stdout.splitlines()
+    assert f"floating: {ADDRESS} on eth0 has the holder two; standbys: one" in daemon("status").stdout.splitlines()
     older = json.loads(daemon("status", "-o", "json").stdout)
     del older["floating"]
     assert not any("floating" in line for line in status_lines(older, datetime.now(UTC)))
@@ -121,5 +121,5 @@ def test_trace_does_not_blame_a_standby(daemon: Daemon, monkeypatch: pytest.Monk
     elsewhere = Verdict(Step.IPVS, "it was answered, but IPVS did not balance it", "minuteman doctor --fix")
     assert "floating" not in traced("guest", elsewhere, exit_codes.FAILED)
     daemon.set(OTHER, ME)
-    assert f"The floating address {ADDRESS} on eth0 is held by two" in traced("guest", elsewhere, exit_codes.OK)
+    assert f"The floating address {ADDRESS} on eth0 has the holder two" in traced("guest", elsewhere, exit_codes.OK)
     traced(HOST, elsewhere, exit_codes.FAILED)  # a standby balances its own connections
