@@ -197,7 +197,6 @@ class FloatingAddresses:
             address=address,
             me=Peer(me.id, me.name, role),
             fault=self._keeper.fault_of(address),
-            is_used_here=role.is_used_by_other,
             has_vip=any(key.address == address for key in (*self._desired[1], *self._in_kernel[1])),
             peers=others.running,
         )
@@ -208,7 +207,7 @@ class FloatingAddresses:
             role,
             macs=(segment.lan.mac, *sorted(segment.twins)),
             holds=address in election.held,
-            is_ready=address in takeable and not (view.fault or view.is_used_here or election.is_cut_off),
+            is_ready=address in takeable and not (view.fault or role.is_used_by_other or election.is_cut_off),
             fitness=fitness[segment],
             own_address=segment.lan.own_address,
         )

@@ -37,7 +37,6 @@ class View:
     Attributes:
         fault: Why this host cannot hold it, with the fix; empty if it can.
         obstacles: What would keep outside clients from being served through this host, each with its fix.
-        is_used_here: Whether another program has given the address to this host.
         has_vip: Whether any VIP has this address.
         answerer: The MAC address of the other machine that answers for it.
         owner: The node that has this MAC address.
@@ -51,7 +50,6 @@ class View:
     gateway: str | None = None
     fault: str = ""
     obstacles: Sequence[str] = ()
-    is_used_here: bool = False
     has_vip: bool = True
     answerer: bytes | None = None
     owner: Peer | None = None
@@ -67,7 +65,7 @@ class View:
     @property
     def has_stranger(self) -> bool:
         """Whether something answers for it that is not one of the cluster's nodes."""
-        if self.is_used_here:
+        if self.me.role.is_used_by_other:
             return True
         if self.answerer is None:
             return False
@@ -159,7 +157,7 @@ def _of_holder(view: View) -> Iterator[tuple[str, str]]:
 
 
 def _stranger(view: View) -> str:
-    if view.is_used_here:
+    if view.me.role.is_used_by_other:
         who = "another program has given it to this host"
     elif view.owner is not None:
         who = f"another program has given it to the host {view.owner.name}"

@@ -113,12 +113,12 @@ class Segment:
             # Linux answers for any of a host's addresses on all its devices. So this question finds those on the same LAN.
             self._twins_asked_at = now
             packets.append(Packet(Kind.QUESTION, self.lan.own_address, self.lan.mac, _LAST_RANK))
-        await self.write_leases(renew=renew)
+        await self._write_leases(renew=renew)
         for packet in packets:
             if packet.kind is not Kind.ANNOUNCEMENT or packet.address in self._leased:
                 self.wire.send(packet)
 
-    async def write_leases(self, *, renew: bool) -> None:
+    async def _write_leases(self, *, renew: bool) -> None:
         """Make the device's leases equal to the addresses that this node holds."""
         held, now = self.election.held, trio.current_time()
         if held == self._leased and not (renew and held):

@@ -11,6 +11,7 @@ from collections.abc import Collection
 from enum import Enum, auto
 from typing import Final, NamedTuple
 
+from pyminuteman._util.checksum import with_checksum
 from pyminuteman.addresses import format_address, parse_address
 
 ARP: Final = 0x0806
@@ -84,14 +85,9 @@ def _encode_ndp(packet: Packet, target: bytes, own: bytes) -> tuple[bytes, bytes
     if packet.rank is not None:
         body += bytes([_NONCE, 1]) + _MARK + bytes([packet.rank])
     pseudo_header = own + group + struct.pack("!II", len(body), _ICMPV6)  # RFC 8200, section 8.1
-    body = body[:2] + _checksum(pseudo_header + body) + body[4:]
+    body = with_checksum(body, 2, pseudo_header)
     head = _IPV6_HEAD.pack(6 << 28, len(body), _ICMPV6, _HOP_LIMIT, own, group)
     return b"\x33\x33" + group[12:], head + body  # RFC 2464, section 7
-
-
-def _checksum(data: bytes) -> bytes:
-    # The ones' complement sum of 16-bit words is the remainder by 0xFFFF (RFC 1071).
-    return (-int.from_bytes(data) % 0xFFFF).to_bytes(2)
 
 
 def decode_arp(data: bytes) -> Packet | None:

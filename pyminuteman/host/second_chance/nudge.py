@@ -15,6 +15,7 @@ from __future__ import annotations
 from struct import Struct
 from typing import Final, NamedTuple
 
+from pyminuteman._util.checksum import with_checksum
 from pyminuteman.addresses import IPV4, parse_address
 from pyminuteman.host.nfnetlink import Place
 
@@ -42,14 +43,8 @@ def packet_of(nudge: Nudge) -> bytes:
     addresses = source + destination
     segment = _TCP_HEADER.pack(nudge.vip[1], nudge.client[1], _TCP_HEADER.size // 4 << 4, _RESET_AND_ACK)
     pseudo_header = addresses + bytes((0, _TCP, 0, len(segment)))  # that of IPv6 has other padding, and the same sum
-    segment = _with_checksum(segment, _TCP_CHECKSUM_AT, pseudo_header)
+    segment = with_checksum(segment, _TCP_CHECKSUM_AT, pseudo_header)
     if family != IPV4:
         return _IPV6_HEADER.pack(6 << 28, len(segment), _TCP, _HOPS, addresses) + segment
     header = _IPV4_HEADER.pack(0x45, _IPV4_HEADER.size + len(segment), _DONT_FRAGMENT, _HOPS, _TCP, addresses)
-    return _with_checksum(header, _IPV4_CHECKSUM_AT) + segment
-
-
-def _with_checksum(header: bytes, at: int, pseudo_header: bytes = b"") -> bytes:
-    # The one's complement sum of 16-bit words (RFC 1071) is the remainder of their number by 2^16 - 1.
-    checksum = -int.from_bytes(pseudo_header + header) % 0xFFFF
-    return header[:at] + checksum.to_bytes(2) + header[at + 2 :]
+    return with_checksum(header, _IPV4_CHECKSUM_AT) + segment
