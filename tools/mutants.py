@@ -90,7 +90,7 @@ def in_a_copy() -> Iterator[None]:
         shutil.copytree(ROOT / "pyminuteman", "pyminuteman")
         shutil.copytree(ROOT / "tests", "tests")
         shutil.copy(ROOT / "pyproject.toml", ".")
-        for other in ("contrib", "docs", "examples"):  # some tests read them
+        for other in ("contrib", "docs", "examples", "tools"):  # some tests read them
             Path(other).symlink_to(ROOT / other)
         yield
 

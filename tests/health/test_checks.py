@@ -32,6 +32,7 @@ from pyminuteman.health.checks import (
     CommandCheck,
     HTTPCheck,
     TCPCheck,
+    connected,
     refuse_itself,
 )
 from pyminuteman.health.hysteresis import InvalidCheckError
@@ -104,6 +105,20 @@ def closed_port() -> int:
 async def test_a_tcp_check_passes_on_a_listening_port() -> None:
     async with serving(lambda stream: stream.receive_some()) as port:
         await TCPCheck("127.0.0.1", port).run()
+
+
+@pytest.mark.trio
+async def test_a_half_open_check_ends_with_a_reset() -> None:
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        server.settimeout(PATIENCE_SECONDS)
+        async with connected(*server.getsockname(), half_open=True) as client:
+            await client.send(b"x")  # completes the handshake, so that the server can see how the connection ends
+            accepted, _ = server.accept()
+        with accepted:
+            accepted.settimeout(PATIENCE_SECONDS)
+            assert accepted.recv(1) == b"x"
+            with pytest.raises(ConnectionResetError):
+                accepted.recv(1)
 
 
 @pytest.mark.usefixtures("loopback6")
@@ -311,6 +326,12 @@ async def test_https_trusts_only_the_given_certificates(tmp_path: Path) -> None:
 def test_invalid_http_check_fields_are_refused(wrong: dict[str, Any]) -> None:
     with pytest.raises(InvalidCheckError):
         HTTPCheck(**({"address": "127.0.0.1", "port": 80} | wrong))
+
+
+def test_an_invalid_path_is_named_without_its_query_which_may_hold_a_secret() -> None:
+    with pytest.raises(InvalidCheckError, match=r"^path '/a b' is not a slash") as caught:
+        HTTPCheck(address="127.0.0.1", port=80, path="/a b?token=secret")
+    assert "secret" not in str(caught.value)
 
 
 # -- commands ----------------------------------------------------------------------------------------------------------

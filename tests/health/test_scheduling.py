@@ -7,7 +7,7 @@ import resource
 import socket
 from contextlib import contextmanager
 from dataclasses import dataclass, field
-from errno import EMFILE
+from errno import ECONNREFUSED, EMFILE
 from itertools import pairwise
 from math import inf
 
@@ -22,6 +22,7 @@ from pyminuteman.health.checks import TCPCheck
 from pyminuteman.health.hysteresis import CheckPolicy
 from pyminuteman.health.monitor import Target, open_monitor
 from pyminuteman.health.results import Result
+from pyminuteman.health.runner import Runner
 from pyminuteman.health.targets import _AtOtherPort
 from pyminuteman.vips.desired import DesiredTable
 from pyminuteman.vips.model import BackendKey
@@ -134,6 +135,19 @@ async def test_connections_need_no_task_and_end_as_a_single_check_does() -> None
             found = [(health.failure or Result.PASSED, health.reason) for health in monitor.known().values()]
     assert found == [(one.result, one.reason) for one in alone]
     assert tasks.spawned == 0
+
+
+@on_virtual_clock
+async def test_a_connection_that_ends_at_once_reports_the_time_that_it_took(monkeypatch) -> None:
+    def connect(*_) -> int:
+        trio.lowlevel.current_clock().jump(0.25)
+        return ECONNREFUSED
+
+    monkeypatch.setattr("pyminuteman.health.runner.connect", connect)
+    await trio.sleep(100)  # from a start at 0, the sum of two times would equal their difference
+    async with trio.open_nursery() as nursery:
+        ended = Runner(lambda *_: None).start(nursery, "web", TCPCheck("127.0.0.1", 1), 1)
+    assert ended.took_seconds == 0.25
 
 
 @pytest.mark.parametrize(("seconds", "reason"), [(1.1, "no answer within 1 s"), (3, "this process did not run for 2.0 s")])

@@ -6,7 +6,7 @@ import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 import pytest
 import trio
@@ -14,7 +14,18 @@ import trio
 from pyminuteman.sources.base import Source, SourceState, SourceStatus
 from tests.support.waiting import PATIENCE_SECONDS
 
-__all__ = ["SOON", "SteadyClock", "keys", "reading", "record_failures", "settled", "states_of", "steady_clock", "write"]
+__all__ = [
+    "SOON",
+    "Resolver",
+    "SteadyClock",
+    "keys",
+    "reading",
+    "record_failures",
+    "settled",
+    "states_of",
+    "steady_clock",
+    "write",
+]
 
 SOON: Final = PATIENCE_SECONDS
 """Deadline, in seconds, for what takes some milliseconds."""
@@ -107,3 +118,24 @@ def write(path: Path, text: str | bytes) -> None:
     temporary = path.with_name(f".{path.name}.new")
     temporary.write_bytes(text.encode() if isinstance(text, str) else text)
     temporary.replace(path)
+
+
+class Resolver(trio.abc.HostnameResolver):
+    """Names and their addresses; a name with none is not known, and ``silent`` never answers."""
+
+    def __init__(self, names: dict[str, list[str]]) -> None:
+        self.names = names
+        self.asked: list[str] = []
+
+    async def getaddrinfo(self, host: Any, *_: Any, **__: Any) -> Any:
+        host = host.decode()  # trio hands on what IDNA made of it
+        self.asked.append(host)
+        await trio.lowlevel.checkpoint()
+        if host == "silent":
+            await trio.sleep_forever()
+        if not self.names.get(host):
+            raise OSError(host)
+        return [(10 if ":" in found else 2, 1, 6, "", (found, 0)) for found in self.names[host]]
+
+    async def getnameinfo(self, *_: Any) -> Any:
+        raise NotImplementedError

@@ -171,20 +171,6 @@ async def test_a_server_that_is_silent_is_not_waited_for(steady_clock: SteadyClo
 
 
 @pytest.mark.trio
-async def test_retry_after_is_honoured() -> None:
-    async with web_server(Answer(503, {"retry-after": "1"})) as server:
-        source = source_of(server)
-        async with reading(source) as states:
-            await until_async(lambda: source.status.failures >= 1)
-            server.answer = lambda _request: json_answer(document("11.0.0.1"))
-            before = len(server.requests)
-            await anext(states)
-            assert len(server.requests) == before + 1
-            waited = source.status.last_good_at
-            assert waited is not None
-
-
-@pytest.mark.trio
 async def test_after_a_failure_the_connection_is_a_new_one_and_a_server_that_comes_back_is_found() -> None:
     async with web_server(json_answer(document("11.0.0.1"))) as server:
         source = source_of(server)

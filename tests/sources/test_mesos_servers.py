@@ -16,6 +16,7 @@ from pyminuteman.sources.mesos.servers import Servers
 from pyminuteman.testing.http_double import Fault
 from pyminuteman.testing.mesos_double import MesosDouble, open_mesos_double
 from pyminuteman.vips.model import VIP, VIPKey
+from tests.sources.support import Resolver
 from tests.support.waiting import PATIENCE_SECONDS
 
 pytestmark = pytest.mark.trio
@@ -86,27 +87,6 @@ async def test_json_small_or_large_is_read_or_refused(filler: int) -> None:
 
 
 # -- names of hosts ----------------------------------------------------------------------------------------------------
-
-
-class Resolver(trio.abc.HostnameResolver):
-    """Names and their addresses; a name with none is not known, and ``silent`` never answers."""
-
-    def __init__(self, names: dict[str, list[str]]) -> None:
-        self.names = names
-        self.asked: list[str] = []
-
-    async def getaddrinfo(self, host: Any, *_: Any, **__: Any) -> Any:
-        host = host.decode()  # trio hands on what IDNA made of it
-        self.asked.append(host)
-        await trio.lowlevel.checkpoint()
-        if host == "silent":
-            await trio.sleep_forever()
-        if not self.names.get(host):
-            raise OSError(host)
-        return [(10 if ":" in found else 2, 1, 6, "", (found, 0)) for found in self.names[host]]
-
-    async def getnameinfo(self, *_: Any) -> Any:
-        raise NotImplementedError
 
 
 async def test_of_several_addresses_the_same_one_counts_in_whatever_order(autojump_clock: MockClock) -> None:

@@ -14,6 +14,7 @@ from pyminuteman.sources.mesos.source import MesosMode, MesosOptions, MesosSourc
 from pyminuteman.testing.http_double import Fault
 from pyminuteman.testing.marathon_double import MarathonDouble
 from pyminuteman.testing.mesos_double import MesosDouble
+from tests.sources.support import Resolver
 from tests.sources.unix_server import collecting, gaps, serving, weights
 from tests.support.virtual_time import on_virtual_clock
 from tests.support.waiting import until_async
@@ -117,3 +118,19 @@ async def test_a_new_leader_gives_no_state_for_ten_minutes_while_its_agents_are_
             await trio.sleep(595)
             assert not states
             await until_async(lambda: states, seconds=20)
+
+
+@on_virtual_clock
+async def test_the_name_of_an_agent_is_looked_up_again_without_any_event(tmp_path: Path) -> None:
+    agents = [{"agent_info": {"id": {"value": "S0"}, "hostname": "agent.invalid"}}]
+    master = MesosDouble.master([{"type": "SUBSCRIBED", "subscribed": {"get_state": {"get_agents": {"agents": agents}}}}])
+    master.heartbeat_seconds = 15
+    resolver = Resolver({})
+    trio.socket.set_custom_hostname_resolver(resolver)
+    async with serving(master.handle, tmp_path) as server:
+        source = MesosSource(MesosOptions(urls=URLS, http=server.http, mode=MesosMode.SUBSCRIBE))
+        async with collecting(source):
+            await until_async(lambda: source.status.counters.get("unresolved"))
+            resolver.names["agent.invalid"] = ["10.0.0.1"]
+            await until_async(lambda: not source.status.counters["unresolved"], seconds=12)
+    assert (resolver.asked, len(server.requests)) == (["agent.invalid"] * 2, 1)
