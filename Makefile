@@ -6,6 +6,8 @@ VENV := .venv/bin
 PYTEST := $(VENV)/python -m pytest
 # Runs a test that failed once more, alone, and prints both outcomes. `make test` never does that.
 PYTEST_TWICE := $(VENV)/python tools/pytest_twice.py
+# CI prints the slowest tests of each run.
+SLOWEST := $(if $(filter-out false,$(CI)),--durations=25)
 # A file's tests stay together, and files go in the order that tests/conftest.py gives them.
 BY_FILE := --dist loadfile --no-loadscope-reorder
 # Each worker that meets a kernel test boots a guest. More guests than cores starve their daemons, which then suspect each other.
@@ -19,15 +21,8 @@ PURE = $(shell grep -rlw --include='*.py' --exclude-dir=cli --exclude-dir=testin
 # Only these tests count for coverage. A test that runs in real time, or draws its input, reaches some branches in one run and not in the next.
 REPEATABLE := not slow and not trio and not hypothesis
 
-# The small set that is worth a second kernel: the contract, ipvsadm, packet filters with IPVS behind them, several CPUs, and
-# its guest. Left out: the doubles of the contract, which know no kernel, and what iptables does without IPVS, where each
-# change of a rule starts several processes.
-ON_QEMU := $(addprefix tests/,contracts/test_table_backend.py contracts/test_statistics_and_control.py kernel/test_ipvsadm_parity.py \
-        kernel/test_packet_filters.py kernel/test_host_setup.py kernel/test_traffic.py kernel/test_namespaces_and_rights.py \
-        kernel/test_second_chance.py kernel/test_slow_start.py kernel/test_trace_nftables.py host/test_packet_filter.py testing/test_qemu_guest.py \
-        kernel/test_floating_program.py kernel/test_rule_sets.py::test_every_rule_set_is_back_after_a_flush_with_an_event)
-# iptables has all its tests of the second chance on the first kernel. Here a few show that its nftables variant takes the rules too.
-SECOND_CHANCE_ON_QEMU := (not (test_second_chance.py and iptables) or (host-ipv4 and not DROP)) and not wait_for_its_timer
+# A test with the mark second_kernel runs on the first one too, unless it is a test of QEMU itself.
+LONG_TIER := long and (kernel or not second_kernel)$(if $(ONLY), and ($(ONLY)))
 
 # What a wheel is built from. The whole checkout would send the engine its virtual environment and guest kernels too.
 IMAGE_SOURCES := pyproject.toml setup.py MANIFEST.in README.md LICENSE NOTICE contrib csrc docs/man pyminuteman tools
@@ -53,28 +48,27 @@ coverage: ## checks that the tests reach every branch of the pure modules, in a 
 	@tools/install.sh test
 	@$(COMPILE_TESTS)
 	@$(VENV)/python -m coverage erase
-	@COVERAGE_PROCESS_START=$(CURDIR)/pyproject.toml $(PYTEST) -q --numprocesses 2 --dist loadfile -m "$(REPEATABLE)"
+	@COVERAGE_PROCESS_START=$(CURDIR)/pyproject.toml $(PYTEST) -q --numprocesses 2 --dist loadfile -m "$(REPEATABLE)" $(SLOWEST)
 	@$(VENV)/python -m coverage combine -q
 	@$(VENV)/python -m coverage report --include=$$(echo $(PURE) | tr ' ' ,) --fail-under=100 --skip-covered
 
 test: coverage ## the tests that do not depend on the machine's speed, and a compact set on a real kernel
-	@$(PYTEST) -q --numprocesses 4 $(BY_FILE) -m "not long and not kernel and not ($(REPEATABLE))" $(ARGS)
-	@$(PYTEST) -q -m "kernel and not long" tests/contracts tests/kernel $(ARGS)
+	@$(PYTEST) -q --numprocesses 4 $(BY_FILE) -m "not long and not kernel and not ($(REPEATABLE))" $(SLOWEST) $(ARGS)
+	@$(PYTEST) -q -m "kernel and not long" tests/contracts tests/kernel $(SLOWEST) $(ARGS)
 
 test-all: test ## every test: `make test`, and then real servers, Docker, a browser, packaging, sanitizers and a second kernel
 	@$(MAKE) --no-print-directory test-long
 	@$(MAKE) --no-print-directory test-qemu
 
-test-long: ## what `make test-all` adds on the first kernel
+test-long: ## what `make test-all` adds on the first kernel, or a part of it: make test-long ONLY=kernel
 	@tools/install.sh dev
 	@tools/fetch_consul.sh
-	@$(PYTEST_TWICE) -q --numprocesses $(GUESTS) $(BY_FILE) -m long $(ARGS)
+	@$(PYTEST_TWICE) -q --numprocesses $(GUESTS) $(BY_FILE) -m "$(LONG_TIER)" $(SLOWEST) $(ARGS)
 
-test-qemu: ## the tests that matter most on a second kernel: Debian's own, of several CPUs and with nftables
+test-qemu: ## the tests with the mark second_kernel, on Debian's own kernel, which has several CPUs and nftables
 	@tools/install.sh qemu
 	@echo "QEMU emulates a machine: it takes half a minute to boot and to find the tests, before the first one ends" >&2
-	@$(PYTEST_TWICE) --kernel=qemu --kernel-required $(ON_QEMU) \
-		-k "not fake and not puppet and not ((test_packet_filter.py or test_floating_program.py) and iptables) and ($(SECOND_CHANCE_ON_QEMU))" $(ARGS)
+	@$(PYTEST_TWICE) --kernel=qemu --kernel-required -m second_kernel $(SLOWEST) $(ARGS)
 
 test-install: ## the release of `make dist` on a fresh Debian 12 and 13, upgraded and removed, and the image; half an hour, as root
 	@tools/install.sh dev
@@ -169,9 +163,9 @@ lint: ## style, types, layers
 	@PATH="$(CURDIR)/$(VENV):$$PATH"; set -e; \
 	ruff check --quiet; ruff format --check --quiet; lint-imports --no-logo; python tools/check_c_format.py; mypy
 
-lowest: ## the tests that need no kernel, with the lowest versions that pyproject.toml promises
-	@tools/install.sh dev
-	@$(VENV)/python -m tox -q -e lowest
+lowest: ## the tests that a dependency's version can change, with the lowest versions that pyproject.toml promises
+	@tools/install.sh test
+	@$(VENV)/python -m tox -q -e lowest -- $(SLOWEST) $(ARGS)
 
 clean: ## what was built
 	rm -rf .venv .tox build dist *.egg-info pyminuteman/*/_native*.so pyminuteman/*/_native.c .coverage*

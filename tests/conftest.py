@@ -8,7 +8,7 @@ import shutil
 import signal
 import sys
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
 from pathlib import Path
 
 import pytest
@@ -81,12 +81,25 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
             item.add_marker("long")
         if tiers.is_slow(item):
             item.add_marker("slow")
+        if tiers.is_batch(item):
+            item.add_marker("batch")
+        if tiers.needs_second_kernel(item):
+            item.add_marker("second_kernel")
         if item.name == "runTest":  # a state machine of Hypothesis, which its plugin does not mark
             item.add_marker("hypothesis")
     if hasattr(config, "workerinput"):
         shared = [nodeid for nodeid, count in Counter(item.nodeid for item in items).items() if count > 1]
         assert not shared, f"a parallel run would leave out all but one of the tests with each of these ids: {shared}"
         _order_files(items)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestReport, pytest.TestReport]:
+    report = yield
+    if report.skipped and tiers.is_forgotten(item, str(report.longrepr)):
+        report.outcome = "failed"
+        report.longrepr = "This test needs nftables, and would run on no kernel. Give it the mark second_kernel."
+    return report
 
 
 def _order_files(items: list[pytest.Item]) -> None:

@@ -1,4 +1,4 @@
-"""Which tests `make quick` and `make test` leave out. `make test-all` runs them all.
+"""Which tests `make quick` and `make test` leave out, and which need the second kernel. `make test-all` runs them all.
 
 A test is marked ``long`` by what it needs, and never because it is slow or has failed. Paths are prefixes of test ids, without
 ``tests/``. A single test of a file can also carry the mark itself.
@@ -38,10 +38,14 @@ LONG = {
     "failure detection in real time": ("membership/test_frozen_interpreter", "membership/test_pulse", "netns/"),
     "the tools that test and measure": ("benchmarks/", "soak/", "testing/"),
 }  # fmt: skip
+BATCH = ("benchmarks/", "csrc/", "membership/test_fuzz_wire", "packaging/", "simulation/")
+"""Long tests that compute and hardly wait, unless they need a kernel."""
 REAL_SERVERS = frozenset({"shared_etcd", "own_etcd", "running_dockerd", "real_consul"})
 """Fixtures that start a server."""
 REAL_SIDES = {"contracts/test_store.": "etcd", "sources/test_docker.": "dockerd", "sources/test_kubernetes.": "real"}
 """Suites that a double and a real server both pass, each with the parameter that stands for the server."""
+NFTABLES = frozenset({"nft", "nftables", "iptables-nft", "ip6tables-nft"})
+"""Values of a parameter that ask for nftables, which the first kernel lacks."""
 
 
 def name_of(item: pytest.Item) -> str:
@@ -69,3 +73,24 @@ def is_slow(item: pytest.Item) -> bool:
     if item.get_closest_marker("trio") and not name.startswith(QUICK_LOOPS):
         return True  # it waits in real time
     return name.startswith(SLOW)
+
+
+def is_batch(item: pytest.Item) -> bool:
+    return is_long(item) and name_of(item).startswith(BATCH) and not item.get_closest_marker("kernel")
+
+
+def needs_second_kernel(item: pytest.Item) -> bool:
+    """Whether a test on a real kernel has a parameter that names nftables, its own or that of a fixture."""
+    if not (item.get_closest_marker("kernel") or item.get_closest_marker("any_kernel")):
+        return False
+    if item.get_closest_marker("first_kernel_only"):
+        return False
+    values = item.callspec.params.values() if hasattr(item, "callspec") else ()
+    return any(isinstance(value, str) and value in NFTABLES for value in values)
+
+
+def is_forgotten(item: pytest.Item, skip_reason: str) -> bool:
+    """Whether a test is skipped for want of nftables, and the second kernel does not run it either."""
+    if item.get_closest_marker("second_kernel") or item.get_closest_marker("first_kernel_only"):
+        return False
+    return bool(item.get_closest_marker("kernel")) and "no nftables" in skip_reason

@@ -13,6 +13,7 @@ from pyminuteman.testing.fake_kernel import FakeKernel
 from tests.support.puppet import PuppetKernel
 
 KERNEL = pytest.param("kernel", marks=pytest.mark.kernel)
+BOTH_KERNELS = pytest.param("kernel", marks=[pytest.mark.kernel, pytest.mark.second_kernel])
 
 
 @dataclass
@@ -35,7 +36,7 @@ class Subject:
         return self.fake
 
 
-@pytest.fixture(params=["fake", "puppet", KERNEL])
+@pytest.fixture(params=["fake", "puppet", BOTH_KERNELS])
 def subject(request: pytest.FixtureRequest) -> Iterator[Subject]:
     yield from subjects(request.param)
 

@@ -35,7 +35,7 @@ from pyminuteman.ipvs import (
     TunnelType,
     Zero,
 )
-from tests.contracts.conftest import KERNEL, Subject
+from tests.contracts.conftest import BOTH_KERNELS, Subject
 
 WEB, DNS = Service.tcp("11.0.0.1", 80), Service.udp("11.0.0.1", 53)
 SIX, MARK = Service.tcp("fd00::1", 80), Service.fwmark(9, family=IPV6)
@@ -286,7 +286,7 @@ def test_without_the_capability_every_call_is_eperm(double: Subject) -> None:
         assert caught.value.errno == EPERM
 
 
-@pytest.mark.parametrize("subject", ["fake", KERNEL], indirect=True)  # they are a file, so no puppet can answer
+@pytest.mark.parametrize("subject", ["fake", BOTH_KERNELS], indirect=True)  # they are a file, so no puppet can answer
 def test_the_connections_begin_with_their_heading(subject: Subject) -> None:
     lines = list(subject.backend.connection_lines())
     assert [line.split()[:2] for line in lines] == [["Pro", "FromIP"]]

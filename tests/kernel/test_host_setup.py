@@ -30,7 +30,7 @@ from tests.support.kernel import ip
 from tests.support.tools import tool
 from tests.support.waiting import PATIENCE_SECONDS, until
 
-pytestmark = pytest.mark.kernel
+pytestmark = [pytest.mark.kernel, pytest.mark.second_kernel]
 
 VIP, VIP6 = "11.0.0.1", "fd01::1"
 WEB, WEB6 = Service.tcp(VIP, 80, scheduler="rr"), Service.tcp(VIP6, 80, scheduler="rr")
@@ -156,7 +156,7 @@ def test_traffic_routed_to_a_backend_keeps_its_source_address(table: IPVSTable) 
 def test_behind_ipvs_the_guard_needs_no_list(client: Inside, table: IPVSTable) -> None:
     """With nftables a set that is late, or lost, rejects nothing that IPVS serves; iptables has to stand in front of IPVS."""
     if reason := NftEngine().probe(Parts()):
-        pytest.skip(f"this kernel's nftables cannot do it: {reason}")
+        pytest.skip(f"this kernel has no nftables that can do it: {reason}")
     with HostSetup(SETTINGS) as setup, Greeter("0.0.0.0", 22, b"ssh"):  # noqa: S104 - that is the point
         setup.set_up()
         setup.before_ipvs([VIP], [])

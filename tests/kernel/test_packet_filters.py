@@ -23,7 +23,7 @@ from tests.support.host_namespaces import Greeter, Inside, greeting
 from tests.support.kernel import ip
 from tests.support.tools import tool
 
-pytestmark = pytest.mark.kernel
+pytestmark = [pytest.mark.kernel, pytest.mark.second_kernel]
 
 VIP, VIP6 = "11.0.0.1", "fd01::1"
 WEB, WEB6 = Service.tcp(VIP, 80, scheduler="rr"), Service.tcp(VIP6, 80, scheduler="rr")

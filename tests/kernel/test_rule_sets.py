@@ -135,6 +135,7 @@ def host(tmp_path: Path) -> Host:
     return Host(tmp_path)
 
 
+@pytest.mark.second_kernel
 @pytest.mark.trio
 async def test_every_rule_set_is_back_after_a_flush_with_an_event(host: Host) -> None:
     async with host.serving(with_a_local_container(), vip(API, 2, 3)) as reconciler:

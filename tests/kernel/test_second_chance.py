@@ -12,9 +12,9 @@ import subprocess
 import sys
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
-from itertools import count
+from itertools import count, product
 from pathlib import Path
 from typing import Any
 
@@ -178,6 +178,9 @@ def has_nudge(capture: socket.socket, version: int, port: int) -> bool:
 
 @contextlib.contextmanager
 def new_site(engine: str, directory: Path, first: str = "") -> Iterator[Site]:
+    no_nft = firewall.NftEngine().probe(HostSettings().parts)
+    if engine == "nft" and no_nft:
+        pytest.skip(f"this kernel has no nftables: {no_nft}")
     # Without checks, nothing but the second chance can keep a client away from a bad backend.
     settings = {"host.masquerade": engine, "health.check": "", "ipvs.managed": "11.0.0.0/8,fd01::/16"}
     starter = ("-c", first + STARTER)
@@ -185,10 +188,6 @@ def new_site(engine: str, directory: Path, first: str = "") -> Iterator[Site]:
         DaemonCluster(SIZE, directory, settings=settings, ipv6=True, starter=starter) as cluster,
         contextlib.ExitStack() as stack,
     ):
-        with cluster.namespaces.inside(HOST):
-            no_nft = firewall.NftEngine().probe(HostSettings().parts)
-        if engine == "nft" and no_nft:
-            pytest.skip(f"this kernel has no nftables: {no_nft}")
         site = Site(cluster, stack)
         site.engine, site.variant = engine, "-legacy" if no_nft else ""
         yield site
@@ -210,9 +209,21 @@ def idle_site(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Site]:
         yield made
 
 
-@versions
-@pytest.mark.parametrize("client", CLIENTS)
-@pytest.mark.parametrize("fault", ["closed", "REJECT", "DROP"])
+def combinations(*columns: Iterable[object]) -> list[Any]:
+    """Each combination of these values, with both IP versions. The slow second kernel takes the versions in turn.
+
+    With two columns, it still meets every pair of a version and a value, and every pair of values.
+    """
+    cases = []
+    for row in product(*map(enumerate, columns)):
+        positions, values = zip(*row, strict=True)
+        for turn, version in enumerate((4, 6)):
+            marks = () if sum(positions) % 2 == turn else pytest.mark.first_kernel_only
+            cases.append(pytest.param(version, *values, marks=marks))
+    return cases
+
+
+@pytest.mark.parametrize(("version", "client", "fault"), combinations(CLIENTS, ["closed", "REJECT", "DROP"]))
 def test_a_connection_that_meets_a_bad_backend_gets_another(site: Site, version: int, client: str, fault: str) -> None:
     port, (first, _) = site.vip(version)
     twice = (CLIENTS[client],) * 2
@@ -244,6 +255,7 @@ def test_a_connection_that_meets_a_bad_backend_gets_another(site: Site, version:
         (6, "outside", "DROP"),
     ],
 )
+@pytest.mark.first_kernel_only
 def test_a_nudged_client_does_not_wait_for_its_timer(site: Site, version: int, client: str, fault: str) -> None:
     """`make test-qemu` leaves this out, because an emulated machine may never decide within a second."""
     with site.stateful_firewall(CLIENTS[client], version):
@@ -291,8 +303,7 @@ def test_a_nudge_that_comes_too_late_does_not_harm_the_connection(site: Site) ->
             assert client.recv(99).decode() in BOTH
 
 
-@versions
-@pytest.mark.parametrize("client", ["host", "container"])
+@pytest.mark.parametrize(("version", "client"), combinations(["host", "container"]))
 def test_a_backend_on_this_host_is_replaced_too(site: Site, version: int, client: str) -> None:
     port, (own, _) = site.vip(version, (HOST, SECOND))
     own.close()
@@ -319,10 +330,9 @@ def test_a_path_that_this_host_blocks_is_avoided(site: Site, version: int) -> No
         assert site.who(version, port) == RESCUED
 
 
-@versions
-@pytest.mark.parametrize("nodes", [(FIRST,), (FIRST, SECOND)], ids=["one", "two"])
-def test_a_client_is_refused_when_all_backends_refuse(site: Site, version: int, nodes: tuple[int, ...]) -> None:
-    port, servers = site.vip(version, nodes)
+@pytest.mark.parametrize(("version", "backends"), combinations([1, 2]))
+def test_a_client_is_refused_when_all_backends_refuse(site: Site, version: int, backends: int) -> None:
+    port, servers = site.vip(version, (FIRST, SECOND)[:backends])
     for server in servers:
         server.close()
     before = site.counters()["second_chance_retried_total"]

@@ -11,7 +11,7 @@ from pyminuteman.host.setup import HostSettings
 from tests.support.balanced_host import CONTAINER, HOST
 from tests.support.traced_host import TracedHost, host_without_daemon
 
-pytestmark = pytest.mark.kernel
+pytestmark = [pytest.mark.kernel, pytest.mark.second_kernel]
 
 WALL = """nft -f - <<END
 table inet wall {
