@@ -8,6 +8,7 @@ import pytest
 
 from pyminuteman.controller.backends import nudges
 from pyminuteman.controller.backends.chances import CHANCES_MAX, HOLD_SECONDS, Chances
+from pyminuteman.controller.backends.hosts import Gossip
 from pyminuteman.host.second_chance.nudge import Nudge
 from pyminuteman.host.second_chance.packets import Attempt
 from pyminuteman.vips.model import VIP, Backend, VIPKey
@@ -173,6 +174,44 @@ def test_after_an_icmp_error_a_client_is_nudged_when_conntrack_has_forgotten_it(
     assert kernel.nudges() == []
     kernel.chances.moved(TO_FIRST, VIP_PLACE, kernel.now)
     assert kernel.nudges() == [Nudge(VIP_PLACE, CLIENT)]
+
+
+def seconds_until_nudged_after_a_host_fell_silent(kernel: Kernel, *dead: int) -> float:
+    """Gossip has noticed only the first host."""
+    kernel.answers |= {f"10.0.0.{number}": SILENT for number in dead}
+    kernel.hears(Gossip.SUSPECTED, 1)
+    began = kernel.now
+    kernel.chances.moved(TO_FIRST, VIP_PLACE, kernel.now)
+    while not kernel.nudges():
+        if kernel.now > began + 2:
+            return inf
+        kernel.run(0.01)
+    return round(kernel.now - began, 2)
+
+
+def test_the_only_nudge_does_not_send_a_client_from_one_dead_host_to_the_next() -> None:
+    kernel = Kernel(web())
+    assert 0.4 <= seconds_until_nudged_after_a_host_fell_silent(kernel, 1, 2, 3) < 0.5
+    assert kernel.weights() == {1: 0, 2: 0, 3: 0, 4: 1}
+
+
+def test_hosts_that_are_alive_delay_the_nudge_by_one_round_trip() -> None:
+    assert seconds_until_nudged_after_a_host_fell_silent(Kernel(web()), 1) == 0.01
+
+
+def test_there_is_no_nudge_while_only_dead_hosts_are_left() -> None:
+    kernel = Kernel(web())
+    assert seconds_until_nudged_after_a_host_fell_silent(kernel, 1, 2, 3, 4) == inf
+    assert kernel.chances.nudges.missed == 1
+
+
+def test_a_vip_that_goes_while_its_backends_are_asked_sends_no_nudge() -> None:
+    kernel = Kernel(web())
+    kernel.hears(Gossip.SUSPECTED, 1)
+    kernel.chances.moved(TO_FIRST, VIP_PLACE, kernel.now)
+    kernel.claim(web(at=VIPKey.tcp("11.0.0.2", 80)))
+    kernel.chances.moved(TO_FIRST, VIP_PLACE, kernel.now)
+    assert kernel.nudges() == []
 
 
 def test_a_client_whose_refusal_is_held_and_then_passes_is_not_nudged() -> None:

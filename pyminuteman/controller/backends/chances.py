@@ -6,6 +6,8 @@
 3. A connection gets :data:`CHANCES_MAX` further chances.
 4. Its client is nudged (:mod:`~pyminuteman.controller.backends.nudges`) once conntrack has forgotten it. A reset has ended the
    entry by itself. After an ICMP error or silence the entry must be deleted first, which :meth:`Chances.moved` reports.
+5. Hosts often fall silent together, and are noticed one by one. A nudge works only once, so after a host's silence it waits
+   until the VIP's other backends have answered a probe, or are out too.
 
 A report names the backend, but not the VIP. If several VIPs use that backend, an alternative behind any of them is enough. At
 worst, a client of another one is then refused a second later.
@@ -19,7 +21,7 @@ from math import inf
 from typing import Final, NamedTuple
 
 from pyminuteman._util.verdict import Verdict
-from pyminuteman.controller.backends.nudges import Nudges
+from pyminuteman.controller.backends.nudges import WAIT_SECONDS, Nudges
 from pyminuteman.controller.backends.states import BackendStates
 from pyminuteman.health.results import Result
 from pyminuteman.host.nfnetlink import Place
@@ -35,6 +37,8 @@ CHANCES_MAX: Final = 3
 _REMEMBER_SECONDS: Final = 20.0
 """Longer than a client takes to use up its chances: it repeats its SYN after 1, 3 and 7 s."""
 _REMEMBERED_MAX: Final = 32768
+_HOSTS_MAX: Final = 32
+"""Of a VIP's other hosts, so many are probed before a nudge."""
 COUNTERS: Final = ("refusals", "repeated_syns", "retried", "passed")
 
 Decision = tuple[bytes, bool]
@@ -53,6 +57,14 @@ class _Held(NamedTuple):
 class _Tried(NamedTuple):
     servers: tuple[Place, ...]
     at: float
+
+
+class _RollCall(NamedTuple):
+    """The backends that must answer before these connections are nudged."""
+
+    since: float
+    backends: list[Backend]
+    attempts: set[Attempt]
 
 
 class Chances:
@@ -76,6 +88,7 @@ class Chances:
         self._held: dict[tuple[Place, tuple[VIPKey, ...]], list[_Held]] = {}
         self._tried: dict[Place, _Tried] = {}
         """By client, the oldest first."""
+        self._roll_calls: dict[VIPKey, _RollCall] = {}
 
     @property
     def due(self) -> float:
@@ -136,6 +149,11 @@ class Chances:
     def take_nudges(self, now: float) -> list[Nudge]:
         """The nudges to send now. Ask after :meth:`settle`, and whenever ``resolutions`` have changed."""
         held = {one.attempt for waiting in self._held.values() for one in waiting}
+        for vip, call in list(self._roll_calls.items()):
+            if now < call.since + WAIT_SECONDS and self._is_anybody_missing(vip, call):
+                held |= call.attempts
+            else:
+                del self._roll_calls[vip]
         return self.nudges.take(self.resolutions, held, now)
 
     def release(self) -> list[bytes]:
@@ -147,8 +165,40 @@ class Chances:
         """Note a connection that was waiting for a backend when that was taken out, now that its conntrack entry is deleted."""
         if service in self.services:
             self.nudges.add(attempt, (self.services[service],), now)
+            if any(backend.agent in self._states.hosts.reach for _, backend in self._placed(attempt.server)):
+                self._call_the_roll(self.services[service], attempt, now)
         if attempt.server not in self._earlier(attempt, now):  # one that an ICMP error has refused is counted already
             self._retry(attempt, now)
+
+    def _call_the_roll(self, key: VIPKey, attempt: Attempt, now: float) -> None:
+        states = self._states
+        vip = states.table.vips.get(key)
+        if vip is None:
+            return
+        if key not in self._roll_calls:
+            by_host = {
+                backend.agent: backend
+                for backend in states.usable(vip, attempt.server[0])
+                if backend.agent not in states.table.own_addresses and states.table.takes_connections(key, backend.key)
+            }
+            backends = list(by_host.values())[:_HOSTS_MAX]
+            states.suspect(vip, backends, Result.REFUSED, now)  # as urgently as after a refusal, since clients are waiting
+            self._roll_calls[key] = _RollCall(now, backends, set())
+        self._roll_calls[key].attempts.add(attempt)
+
+    def _is_anybody_missing(self, key: VIPKey, call: _RollCall) -> bool:
+        """Whether the kernel still uses a backend that has not answered."""
+        resolution = self.resolutions.get(key)
+        if resolution is None:
+            return False
+        out = {exclusion.backend for exclusion in resolution.exclusions}
+        for backend in call.backends:
+            probes = self._states.probes.backends.get(backend.key)
+            if probes is None or backend.key in out:
+                continue
+            if probes.fails or probes.checked_at < call.since:
+                return True
+        return False
 
     def _alternatives(self, server: Place, keys: tuple[VIPKey, ...], since: float) -> _Alternatives:
         states, refuser = self._states, BackendKey(*server)
