@@ -1,27 +1,31 @@
 #!/bin/sh
-# The guest kernel of Debian 13 for a Debian 12, whose own takes four times as long to start a process: unpacked into .cache/uml, with the C library
-# that it takes. Nothing is installed. Without it tests run on the distribution's, only longer.
+# Unpacks the guest kernel of Debian 13 into .cache/uml, with the C library that it needs. Nothing is installed. The guest of Debian 12 takes
+# four times as long to start a process, and those after Debian 13 have no usable packet filter.
 set -eu
 cd "$(dirname "$0")/.."
 into=$PWD/.cache/uml wanted=6.12 suite=trixie
 
 [ ! "$into/linux.uml" -nt tests/support/guest_ptrace.c ] || exit 0
 [ "$(uname -m)" = x86_64 ] && command -v apt-get >/dev/null && command -v linux.uml >/dev/null || exit 0
-[ "$(printf '%s\n' "$wanted" "$(linux.uml --version)" | sort -V | head -n 1)" != "$wanted" ] || exit 0
+case $(linux.uml --version) in "$wanted".*) exit 0 ;; esac
 
 printf 'set-up: fetching the guest kernel of Debian 13 (30 MB; into .cache, nothing is installed)\n' >&2
 scratch=$(mktemp -d)
 trap 'rm -rf "$scratch"' EXIT
-site=$(apt-get indextargets --format '$(SITE)' 'Created-By: Packages' 'Origin: Debian' 'Codename: bookworm' | head -n 1)
+site=$(apt-get indextargets --format '$(SITE)' 'Created-By: Packages' 'Label: Debian' | head -n 1)
 printf 'deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] %s %s main\n' "${site:-http://deb.debian.org/debian}" "$suite" >"$scratch/list"
 fetch() { # apt-get on that suite alone, which knows and keeps nothing of this machine's
     apt-get -qq -o Dir::Etc::SourceList="$scratch/list" -o Dir::Etc::SourceParts=/dev/null -o Dir::State::Lists="$scratch/lists" \
         -o Dir::State::Status=/dev/null -o Dir::Cache="$scratch/cache" -o APT::Sandbox::User="$(id -nu)" "$@"
 }
 mkdir -p "$scratch/lists/partial" "$scratch/cache/archives/partial" "$scratch/unpacked"
-if ! (cd "$scratch" && fetch update && fetch download user-mode-linux libc6) >"$scratch/log" 2>&1; then
+fetch_all() {
+    [ -x .venv/bin/patchelf ] || .venv/bin/python -m pip install --disable-pip-version-check -q patchelf || return 1
+    (cd "$scratch" && fetch update && fetch download user-mode-linux libc6)
+}
+if ! fetch_all >"$scratch/log" 2>&1; then
     tail -n 5 "$scratch/log" >&2
-    printf 'set-up: it could not be fetched: tests run on the kernel that is here\n' >&2
+    printf 'set-up: it could not be fetched, so the guest kernel of this distribution is used\n' >&2
     exit 0
 fi
 for package in "$scratch"/*.deb; do dpkg-deb -x "$package" "$scratch/unpacked"; done

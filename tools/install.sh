@@ -33,7 +33,7 @@ containers=""
 command -v dockerd >/dev/null || containers="docker.io"
 command -v busybox >/dev/null || containers="$containers busybox-static"
 docker compose version >/dev/null 2>&1 || command -v docker-compose >/dev/null || containers="$containers docker-compose"
-on_a_kernel="user-mode-linux kmod iproute2 iptables ipvsadm"
+on_a_kernel="kmod iproute2 iptables ipvsadm"
 extra=$purpose
 case $purpose in
 build | dist) extra="" ;;
@@ -69,10 +69,12 @@ patient_apt_get() {
     done
 }
 
+is_installed() { dpkg-query -W -f='${Status}' "$1" 2>/dev/null | grep -q 'ok installed'; }
+
 if command -v dpkg-query >/dev/null; then
     missing=""
     for package in $packages; do
-        dpkg-query -W -f='${Status}' "$package" 2>/dev/null | grep -q 'ok installed' || missing="$missing $package"
+        is_installed "$package" || missing="$missing $package"
     done
     if [ -n "$missing" ]; then
         say "installing$missing"
@@ -110,7 +112,7 @@ stamp=$({ cat pyproject.toml setup.py csrc/*.py csrc/*.[ch]; grep ^__version__ p
 if [ "$(cat "$venv/installed-$extra" 2>/dev/null)" = "$stamp" ] && ls pyminuteman/ipvs/_native*.so pyminuteman/host/_native*.so pyminuteman/membership/_native*.so >/dev/null 2>&1; then
     say "pyminuteman[$extra] is built and installed"
 else
-    say "building and installing pyminuteman[$extra]"
+    say "building and installing pyminuteman[$extra], which takes up to a minute"
     log=$(mktemp)
     if ! "$venv/bin/python" -m pip install --disable-pip-version-check -q -e ".[$extra]" >"$log" 2>&1; then
         tail -n 40 "$log" >&2
@@ -123,14 +125,39 @@ fi
 # Compiled, for guests are told to write nothing: each process that is started in one would compile it all again, which takes as long as the start.
 "$venv/bin/python" -m compileall -q pyminuteman
 
-if [ "$purpose" = test ] || [ "$purpose" = dev ]; then
+# 4. A guest kernel, for machines whose own kernel has no IPVS. Only Debian for x86-64 has one, so nothing fails here without it.
+host_has_ipvs() {
+    $sudo "$venv/bin/python" -B -c 'from pyminuteman.testing.network_namespace import why_no_host_ipvs as why; exit(why() is not None)'
+}
+install_guest() {
+    [ "$(uname -m)" = x86_64 ] && command -v apt-cache >/dev/null || return 1
+    [ -n "$(apt-get indextargets)" ] || patient_apt_get update || return 1 # a container image comes without package lists
+    LC_ALL=C apt-cache policy user-mode-linux | grep -q 'Candidate: [0-9]' || return 1
+    say "installing user-mode-linux"
+    patient_apt_get update && patient_apt_get install -y --no-install-recommends user-mode-linux && return
+    tail -n 20 "$log" >&2
+    return 1
+}
+if command -v linux.uml >/dev/null; then
     tools/fetch_guest_kernel.sh
+elif [ "$purpose" = demo ] && host_has_ipvs 2>/dev/null; then
+    say "this machine's kernel has IPVS, so the demo needs no guest kernel"
+else
+    log=$(mktemp)
+    if install_guest; then
+        tools/fetch_guest_kernel.sh
+    else
+        say "there is no guest kernel (user-mode-linux) for this machine, so whatever needs IPVS uses its own kernel, as root"
+    fi
+    rm -f "$log"
+fi
+if [ "$purpose" = test ] || [ "$purpose" = dev ]; then
     mkdir -p .cache
     [ "$(uname -m)" != x86_64 ] || [ .cache/guest_preload.so -nt tests/support/guest_preload.c ] ||
         cc -O2 -shared -fPIC -o .cache/guest_preload.so tests/support/guest_preload.c
 fi
 
-# 4. The second kernel: unpacked into .cache, so that this machine's own boot files stay as they are
+# 5. The second kernel: unpacked into .cache, so that this machine's own boot files stay as they are
 fetch_kernel() {
     image=$(LC_ALL=C apt-cache depends linux-image-amd64 2>/dev/null | sed -n 's/.*Depends: \(linux-image-[0-9][^ ]*\)$/\1/p' | head -n 1)
     [ -n "$image" ] && (cd "$1" && apt-get download "$image" busybox-static)

@@ -50,7 +50,7 @@ def available() -> str | None:
     if not missing and not pathlib.Path(_modules()).is_dir():
         missing = [_modules()]
     if missing:
-        return f"user-mode-linux cannot run: no {', '.join(missing)} (try: {INSTALL})"
+        return f"user-mode-linux cannot run: no {', '.join(missing)} (try: {INSTALL}; only Debian for x86-64 has it)"
     if uml_registers.needed() and uml_registers.compiler() is None:
         return "user-mode-linux cannot run on this CPU (AMX) without a small fix that needs a C \
 compiler: no cc (try: apt-get install --no-install-recommends gcc libc6-dev)"
