@@ -14,10 +14,8 @@ from pyminuteman.testing.owned_namespaces import run_command
 ADDRESS: Final = "10.61.1.1"
 VIP: Final = (ADDRESS, 80)
 RATE: Final = 20
-CONNECT_SECONDS: Final = 10.0
-"""The outside client's patience. A move takes under a second, but a slow machine may need several."""
 HOSTS: Final = 2
-_MOVE_SECONDS: Final = 60.0
+_MOVE_SECONDS: Final = 120.0
 
 
 class Floating:

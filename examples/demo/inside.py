@@ -27,7 +27,7 @@ from pyminuteman.testing.daemon_cluster import DaemonCluster, DaemonEndedError
 from pyminuteman.testing.docker_engine import DockerError, open_dockerd, why_no_dockerd
 from pyminuteman.testing.processes import die_with_parent
 
-_UP_SECONDS: Final = 120.0
+_UP_SECONDS: Final = 300.0
 _CONTAINERS: Final = SIZE - 1
 """The node whose task is a container, where there can be one."""
 _SETTINGS: Final = {
@@ -113,9 +113,7 @@ def _set_up(stack: ExitStack, rate: float, descriptor: int, *, keep_going: bool,
 
     children = stack.enter_context(Children())
     client = children.fork("client", partial(load.generate, rate=rate))
-    outside = children.fork(
-        "outside", partial(load.generate, rate=floating.RATE, target=floating.VIP, connect_seconds=floating.CONNECT_SECONDS)
-    )
+    outside = children.fork("outside", partial(load.generate, rate=floating.RATE, target=floating.VIP))
     page = children.fork("page", relay)
     cluster = stack.enter_context(DaemonCluster(SIZE + floating.HOSTS, directory, settings=_SETTINGS))
     tasks = stack.enter_context(Tasks(_containers(stack, cluster, in_guest=in_guest)))
@@ -124,9 +122,11 @@ def _set_up(stack: ExitStack, rate: float, descriptor: int, *, keep_going: bool,
     outside.channel.send(netns=cluster.netns(lan.client_host))
     lan.prepare(tasks)
     cluster.say(CLIENT, lan.document)
+    emit("place", text=f"starting {SIZE} daemons")
     cluster.start(range(SIZE))
     for node in range(SIZE):
         cluster.wait_until(partial(_is_up, cluster, node), f"{NAMES[node]} sees all", _UP_SECONDS)
+    emit("place", text=f"they see each other; giving the floating address to {NAMES[HOLDER]}")
     lan.move_to(HOLDER)
     stage = stack.enter_context(Stage(cluster, client, outside, tasks, emit, keep_going=keep_going))
     emit("ready", seconds=round(now() - began, 2), kernel=platform.release(), nodes=SIZE, rate=rate)

@@ -6,6 +6,7 @@ import argparse
 import contextlib
 import json
 import os
+import shutil
 import signal
 import socket
 import subprocess
@@ -19,19 +20,22 @@ from typing import Any, Final
 
 from demo.page import PageServer
 from demo.plain import Event, PlainScreen, Screen, summary_lines
+from pyminuteman.testing import kernel_guest
 from pyminuteman.testing.kernel_guest import CHANNEL, Guest, GuestUnavailableError, forwarded_environment
 from pyminuteman.testing.network_namespace import why_no_host_ipvs
 
 _HERE: Final = Path(__file__).resolve().parent
 _REPOSITORY: Final = _HERE.parent.parent
 _BROKEN, _NOWHERE = 1, 69  # 69: EX_UNAVAILABLE of sysexits.h
-_LIMIT_SECONDS: Final = 900.0
+_LIMIT_SECONDS: Final = 1800.0
+_SIGN_OF_LIFE_SECONDS: Final = 5.0
+_LOADED_IPVS: Final = Path("/proc/net/ip_vs")
 _FEWEST: Final = 200
 _NODES: Final = ("n0", "n1", "n2", "n3", "n4")
 
 
 class Nowhere(Exception):
-    """The demo cannot run here. The text says what to install."""
+    """The demo cannot run here. The text says what to do."""
 
 
 class Show:
@@ -46,12 +50,35 @@ class Show:
         self.send_enter: Callable[[], None] = lambda: None
         self.stderr: Final = bytearray()
         self._partial = b""
-        self._asked_at = 0.0
+        self._asked_at = _now()
+        self._is_ready: Final = threading.Event()
+        self._lock: Final = threading.Lock()
 
     def place(self, text: str) -> None:
         """Say where the demo runs; from here on the time to the first sign of life is counted."""
         self._asked_at = _now()
-        self.screen.show({"event": "place", "text": text})
+        self._show({"event": "place", "text": text})
+
+    @contextlib.contextmanager
+    def signs_of_life(self) -> Iterator[None]:
+        """Say every few seconds that the nodes are still starting. The inside cannot, because it waits for them."""
+
+        def tell() -> None:
+            with contextlib.suppress(BrokenPipeError):  # the main thread meets it too
+                while not self._is_ready.wait(_SIGN_OF_LIFE_SECONDS):
+                    self._show({"event": "place", "text": f"still setting up, after {_now() - self._asked_at:.0f} s"})
+
+        thread = threading.Thread(target=tell)
+        thread.start()
+        try:
+            yield
+        finally:
+            self._is_ready.set()
+            thread.join()
+
+    def _show(self, event: Event) -> None:
+        with self._lock:
+            self.screen.show(event)
 
     def feed(self, data: bytes) -> None:
         """Take what the inside printed."""
@@ -59,7 +86,7 @@ class Show:
         for line in lines:
             event = json.loads(line)
             if event["event"] == "hello":
-                self.screen.show({"event": "place", "text": f"it runs, after {_now() - self._asked_at:.1f} s"})
+                self._show({"event": "place", "text": f"it runs, after {_now() - self._asked_at:.1f} s"})
             elif event["event"] == "summary":
                 self.reason = event["reason"]
                 self.summary = {key: value for key, value in event.items() if key != "event"}
@@ -67,10 +94,12 @@ class Show:
                 self.reason = event["reason"]
             elif event["event"] == "paused":
                 threading.Thread(target=self._wait_for_enter, daemon=True).start()
+            elif event["event"] == "ready":
+                self._is_ready.set()
+                self._show(event)
+                self._show({"event": "page", "url": self.page_url})
             else:
-                self.screen.show(event)
-                if event["event"] == "ready":
-                    self.screen.show({"event": "page", "url": self.page_url})
+                self._show(event)
 
     def _wait_for_enter(self) -> None:
         # Not sys.stdin: Python aborts at exit while a daemon thread holds its lock.
@@ -102,11 +131,16 @@ def main(arguments: list[str] | None = None) -> int:
             keep_going=options.keep_going,
             in_guest=options.channel == CHANNEL,
         )
+    if options.kernel != "guest" and _should_use_sudo(must_use_host=options.kernel == "host"):
+        print("demo: this machine's kernel has IPVS, and only root may use it: running the demo with sudo", file=sys.stderr)
+        words = sys.argv[1:] if arguments is None else arguments
+        os.execvp("sudo", ["sudo", sys.executable, "-B", str(_HERE), *words])  # -B: no files of root's in the user's clone
     for number in (signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, _terminate)
     show = Show(_screen(plain=options.plain, record=options.record))
     try:
-        code = _run(options, show)
+        with show.signs_of_life():
+            code = _run(options, show)
     except KeyboardInterrupt:
         show.screen.close()
         if show.summary:  # all has been said, and that was how to end it
@@ -123,6 +157,25 @@ def main(arguments: list[str] | None = None) -> int:
     finally:
         show.screen.close()
     return _report(show, code, options.json)
+
+
+def _should_use_sudo(*, must_use_host: bool) -> bool:
+    """Whether the demo should run again as root, on this machine's kernel."""
+    if os.geteuid() == 0 or shutil.which("sudo") is None:
+        return False
+    if not _LOADED_IPVS.exists() and not _succeeds("modprobe", "--dry-run", "ip_vs"):
+        return False
+    if must_use_host or kernel_guest.available() is not None:
+        return True
+    return _succeeds("sudo", "--non-interactive", "true")  # with a guest at hand, nobody is asked for a password
+
+
+def _succeeds(*command: str) -> bool:
+    try:
+        done = subprocess.run(command, env=forwarded_environment(), capture_output=True, check=False, timeout=30)
+    except (OSError, subprocess.TimeoutExpired):
+        return False
+    return done.returncode == 0
 
 
 def _terminate(number: int, _: object) -> None:
@@ -199,6 +252,12 @@ def _run(options: argparse.Namespace, show: Show) -> int:
             return _on_host(command, options.page_port, show)
         if options.kernel == "host":
             msg = f"this machine's kernel cannot be used: {reason} (as root: modprobe ip_vs; or leave --kernel host out)"
+            raise Nowhere(msg)
+        if kernel_guest.available() is not None:
+            msg = (
+                f"this machine's kernel cannot be used ({reason}) and there is no guest kernel, so run `make demo` as root "
+                "on a Linux host or virtual machine with its distribution's kernel, or on Debian for x86-64, which has a guest"
+            )
             raise Nowhere(msg)
     show.place((f"not on this machine's kernel: {reason}; " if reason else "") + "booting a user-mode-linux guest")
     return _in_guest(command, options.page_port, show)

@@ -127,11 +127,11 @@ def rich_summary(summary: Event) -> Table:
     """The summary as a table."""
     table = Table(title="what was done under load", title_justify="left", show_lines=False)
     table.add_column("step")
-    for heading in ("seconds", "requests", "failed"):
+    for heading in ("seconds", "requests", "failed", "late"):
         table.add_column(heading, justify="right")
     table.add_column("seen")
     for step in summary["steps"]:
         failed = Text(str(step["failed"]), "green" if not step["failed"] else "bold red")
         cells = (f"{step['number']} {step['title']}", f"{step['seconds']:.1f}", str(step["requests"]))
-        table.add_row(*cells, failed, "\n".join(step["seen"]))
+        table.add_row(*cells, failed, str(step["late"]), "\n".join(step["seen"]))
     return table

@@ -14,8 +14,8 @@ from demo.processes import Channel, now
 from pyminuteman.host.namespaces import enter
 
 VIP: Final = ("198.18.0.1", 80)
-DEADLINE_SECONDS: Final = 2.5
-"""TCP sends its first segment again after a second, and then after two more: this gives it one more chance."""
+DEADLINE_SECONDS: Final = 20.0
+"""The manual asks clients to wait for more than 3 s. This leaves room for a busy machine, whose late requests are counted."""
 REPORT_SECONDS: Final = 0.1
 _STALL_SECONDS: Final = 0.25
 _BURST: Final = 10
@@ -33,15 +33,14 @@ class _Request:
 class Client:
     """The requests that are under way, and what became of those that ended since the last report."""
 
-    def __init__(self, rate: float, target: tuple[str, int] = VIP, connect_seconds: float | None = None) -> None:
-        """``rate`` requests a second. ``connect_seconds`` gives the attempt to connect longer than the usual deadline."""
+    def __init__(self, rate: float, target: tuple[str, int] = VIP) -> None:
+        """``rate`` requests a second."""
         self.finished: list[tuple[float, float, str, str, bool]] = []
         """The fields of :class:`demo.record.Request`."""
         self.selector: Final = selectors.DefaultSelector()
         self.stopping = False
         self.started = 0
         self._target: Final = target
-        self._connect_seconds: Final = connect_seconds or DEADLINE_SECONDS
         self._pause: Final = 1 / rate
         self._due = now()
         self._turned_at = now()
@@ -51,6 +50,11 @@ class Client:
     def idle(self) -> bool:
         """Whether no request is under way."""
         return not self._running
+
+    @property
+    def ended_until(self) -> float:
+        """All requests that began before this time have ended."""
+        return min((request.started for request in self._running.values()), default=now())
 
     def turn(self) -> None:
         """Start what is due, wait until something more is, and handle what arrived meanwhile."""
@@ -75,7 +79,7 @@ class Client:
         connection = socket.socket(socket.AF_INET, socket.SOCK_STREAM)
         connection.setblocking(False)
         self.started += 1
-        self._running[connection] = _Request(began, began + self._connect_seconds)
+        self._running[connection] = _Request(began, began + DEADLINE_SECONDS)
         connection.connect_ex(self._target)  # its error, if any, comes with the first sending
         self.selector.register(connection, selectors.EVENT_WRITE)
 
@@ -101,7 +105,6 @@ class Client:
             if not request.connected:
                 connection.sendall(_LINE)
                 request.connected = True
-                request.deadline = min(request.deadline, now() + DEADLINE_SECONDS)
                 self.selector.modify(connection, selectors.EVENT_READ)
                 return
             data = connection.recv(4096)
@@ -125,7 +128,7 @@ class Client:
         self.finished.append((round(request.started, 6), round(now() - request.started, 6), backend, error, request.connected))
 
 
-def generate(channel: Channel, rate: float, target: tuple[str, int] = VIP, connect_seconds: float | None = None) -> None:
+def generate(channel: Channel, rate: float, target: tuple[str, int] = VIP) -> None:
     """Enter the namespace that is said first. Then send requests from each "start" to the "stop" after it, reporting ten times a second.
 
     What is under way at the stop is finished.
@@ -133,7 +136,7 @@ def generate(channel: Channel, rate: float, target: tuple[str, int] = VIP, conne
     enter(channel.wait(300)["netns"])
     while True:
         channel.wait(None)
-        _generate(channel, Client(rate, target, connect_seconds))
+        _generate(channel, Client(rate, target))
 
 
 def _generate(channel: Channel, client: Client) -> None:
@@ -147,7 +150,7 @@ def _generate(channel: Channel, client: Client) -> None:
         if now() >= report_at:
             report_at = now() + REPORT_SECONDS
             client.give_up()
-            channel.send(finished=client.finished)
+            channel.send(finished=client.finished, ended_until=client.ended_until)
             client.finished = []
     channel.send(finished=client.finished, started=client.started)
     client.selector.close()

@@ -54,8 +54,8 @@ def plain_lines(event: Event) -> list[str]:
             lines = [f"  ok    {text}"]
         case {"event": "missed", "text": text}:
             lines = [f"  FAIL  {text}"]
-        case {"event": "step_end", "requests_so_far": requests, "failed_so_far": failed, "seconds": seconds}:
-            lines = [f"        {seconds:.1f} s; {requests} requests so far, {failed} failed"]
+        case {"event": "step_end", "requests_so_far": requests, "failed_so_far": failed, "late_so_far": late}:
+            lines = [f"        {event['seconds']:.1f} s; {requests} requests so far, {failed} failed, {late} late"]
     return lines
 
 
@@ -68,11 +68,12 @@ def ready_line(event: Event) -> str:
 
 
 def summary_lines(summary: Event) -> list[str]:
-    """The summary as a table of plain text, its last line ``N requests, M failed``."""
-    rows = [("step", "seconds", "requests", "failed")]
+    """The summary as a table of plain text, whose last line counts the requests."""
+    rows: list[tuple[str, ...]] = [("step", "seconds", "requests", "failed", "late")]
     details: list[list[str]] = [[]]
     for step in summary["steps"]:
-        rows.append((f"{step['number']} {step['title']}", f"{step['seconds']:.1f}", str(step["requests"]), str(step["failed"])))
+        counts = (str(step[name]) for name in ("requests", "failed", "late"))
+        rows.append((f"{step['number']} {step['title']}", f"{step['seconds']:.1f}", *counts))
         details.append(step["seen"])
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     lines = []
@@ -86,10 +87,11 @@ def summary_lines(summary: Event) -> list[str]:
 
 
 def total_line(summary: Event) -> str:
-    """All requests in one line, with what the deaths did to them."""
-    if summary["harm"] is None or summary["failed"] != summary["harm"]["failed"]:
-        return f"{summary['requests']} requests, {summary['failed']} failed"
-    return f"{summary['requests']} requests: {harm_of(summary['harm'])}"
+    """All requests in one line, with what the deaths did to them if they explain all failed and late ones."""
+    harm = summary["harm"]
+    if harm is not None and (harm["failed"], harm["late"]) == (summary["failed"], summary["late"]):
+        return f"{summary['requests']} requests: {harm_of(harm)}"
+    return f"{summary['requests']} requests, {summary['failed']} failed, {summary['late']} late"
 
 
 def harm_of(harm: Event) -> str:

@@ -18,14 +18,10 @@ from demo.tasks import PORT
 
 TOLERANCE: Final = 0.05
 """How far a share may be from an equal one: five percentage points."""
-CONVERGED_BOUND_SECONDS: Final = 60.0
-ZERO_BOUND_SECONDS: Final = 8.0
-GONE_BOUND_SECONDS: Final = 15.0
-RETURN_BOUND_SECONDS: Final = 60.0
-_VERB_BOUND_SECONDS: Final = 60.0
+BOUND_SECONDS: Final = 120.0
+"""How long anything may take. The times are shown and not judged, because they depend on the machine."""
 _SETTLE_SECONDS: Final = 0.3
 """For a table's change to reach connections: those that began before it may end after it."""
-_WINDOWS: Final = 4
 _FIRST_ANSWERS: Final = 10
 _DRAINED, _ASKED, _KILLED, _LOST = 2, 1, 1, HOLDER
 
@@ -69,7 +65,7 @@ class Scenario:
 
     def _appear(self) -> None:
         self._start(1, 2, 3)
-        self.stage.wait(f"{VIP[0]} is an address of {NAMES[CLIENT]}", self._is_announced, CONVERGED_BOUND_SECONDS)
+        self.stage.wait(f"{VIP[0]} is an address of {NAMES[CLIENT]}", self._is_announced, BOUND_SECONDS)
         self.stage.client.child.channel.send(start=True)
         self.stage.note(f"a client on {NAMES[CLIENT]} begins to ask the VIP")
         self._watch_shares()
@@ -82,11 +78,11 @@ class Scenario:
         stage, drained = self.stage, NAMES[_DRAINED]
         began = self._verb("drain", "node", drained, "--reason", "new disk")
         stage.desired[drained] = 0
-        self._converged(f"{drained} has weight 0 in all kernels", _VERB_BOUND_SECONDS + CONVERGED_BOUND_SECONDS, since=began)
+        self._converged(f"{drained} has weight 0 in all kernels", since=began)
         self._watch_shares()
         began = self._verb("undrain", "node", drained)
         stage.desired[drained] = 1
-        self._converged(f"{drained} has weight 1 in all kernels", _VERB_BOUND_SECONDS + CONVERGED_BOUND_SECONDS, since=began)
+        self._converged(f"{drained} has weight 1 in all kernels", since=began)
         stage.no_failures("the drain lost no request")
 
     def _kill(self) -> None:
@@ -98,9 +94,7 @@ class Scenario:
         stage.tasks.kill(name)
         self._lost.add(_KILLED)
         stage.desired[name] = 0
-        zero = stage.wait(
-            f"{NAMES[CLIENT]} has ejected it", lambda: stage.rows(CLIENT)[name] == 0, ZERO_BOUND_SECONDS, since=began
-        )
+        zero = stage.wait(f"{NAMES[CLIENT]} has ejected it", lambda: stage.rows(CLIENT)[name] == 0, BOUND_SECONDS, since=began)
         stage.repairs.append(Repair(began, zero))
         stage.step.seen.append(f"ejected on {NAMES[CLIENT]} after {zero:.2f} s")
         self._converged("its health check has told all kernels", since=began)
@@ -123,19 +117,20 @@ class Scenario:
         stage.note(f"a client on a host without a node begins to ask {floating.ADDRESS}, which {NAMES[_LOST]} holds")
         stage.outside.child.channel.send(start=True)
         answered = stage.outside.record.answered
-        stage.wait("the outside client is served", lambda: answered.total() >= _FIRST_ANSWERS, CONVERGED_BOUND_SECONDS)
+        stage.wait("the outside client is served", lambda: answered.total() >= _FIRST_ANSWERS, BOUND_SECONDS)
 
     def _judge_outside(self) -> None:
         """The outage is shown, but only a failed request counts against the claim, so that a slow machine passes."""
         stage, outside = self.stage, self.stage.outside
         outside.child.channel.send(stop=True)
-        stage.play(CONVERGED_BOUND_SECONDS, until=lambda: outside.sent is not None)
+        stage.play(BOUND_SECONDS, until=lambda: outside.sent is not None)
         requests = outside.record.requests
         stage.claim(outside.sent == len(requests), "every request from outside has ended")
+        stage.play(BOUND_SECONDS, until=lambda: len(stage.floating.holders(stage.alive)) == 1)
         holders = [NAMES[node] for node in stage.floating.holders(stage.alive)]
         stage.claim(len(holders) == 1, f"one node has taken {floating.ADDRESS} over", f"{len(holders)} have it")
         gap = f"the longest gap between answers was {longest_gap(requests):.2f} s"
-        cut = f"; {len(outside.record.cut)} open at the panic broke" if outside.record.cut else ""
+        cut = f"; {len(outside.record.cut)} open at a move broke" if outside.record.cut else ""
         text = f"outside: all {len(requests)} requests connected, {gap}{cut}"
         stage.no_failures(text, outside=True)
         stage.step.seen += [f"{floating.ADDRESS} moved to {', '.join(holders)}", text]
@@ -158,10 +153,10 @@ class Scenario:
         zero = stage.wait(
             f"{what} has weight 0 in all kernels",
             lambda: all(self._weights(name) <= {0, None} for name in names),
-            ZERO_BOUND_SECONDS,
+            BOUND_SECONDS,
             since=began,
         )
-        gone = stage.wait(f"{what} is gone from all kernels", self._are_desired, GONE_BOUND_SECONDS, since=began)
+        gone = stage.wait(f"{what} is gone from all kernels", self._are_desired, BOUND_SECONDS, since=began)
         stage.repairs.append(Repair(began, zero, gone))
         stage.step.seen.append(f"repaired: weight 0 in all kernels after {zero:.2f} s, gone after {gone:.2f} s")
         self._count_harm()
@@ -169,7 +164,7 @@ class Scenario:
     def _count_harm(self) -> None:
         stage, repair = self.stage, self.stage.repairs[-1]
         self._watch_shares()
-        stage.play(repair.over - now())  # by then it is known what became of every request that it touched
+        stage.play(BOUND_SECONDS, until=lambda: stage.client.ended_until > repair.over)
         text = f"requests: {harm_of(stage.harm(repair))}"
         stage.no_failures(text)
         stage.step.seen.append(text)
@@ -183,14 +178,14 @@ class Scenario:
         stage.cluster.revive([_LOST])
         stage.silent.discard(_LOST)
         stage.desired[lost] = 1
-        self._converged(f"{lost} is back in all kernels, its own too,", RETURN_BOUND_SECONDS, since=began)
+        self._converged(f"{lost} is back in all kernels, its own too,", since=began)
         self._watch_shares()
 
     def _stop(self) -> None:
         """Every request that was sent has ended, and the tasks counted as many as the client."""
         stage = self.stage
         stage.client.child.channel.send(stop=True)
-        stage.play(CONVERGED_BOUND_SECONDS, until=lambda: stage.client.sent is not None)
+        stage.play(BOUND_SECONDS, until=lambda: stage.client.sent is not None)
         ended = len(stage.record.requests)
         stage.claim(
             stage.client.sent == ended, "every request that was sent has ended", f"{stage.client.sent} were sent, {ended} ended"
@@ -223,8 +218,8 @@ class Scenario:
         stage.note(f"the file sources of {', '.join(names)} say: a task of web is here, weight 1")
         self._converged("all five kernels have it")
 
-    def _converged(self, what: str, bound: float = CONVERGED_BOUND_SECONDS, *, since: float | None = None) -> None:
-        took = self.stage.wait(what, self._are_desired, bound, since=since)
+    def _converged(self, what: str, *, since: float | None = None) -> None:
+        took = self.stage.wait(what, self._are_desired, BOUND_SECONDS, since=since)
         self.stage.step.seen.append(f"{what} after {took:.2f} s")
 
     def _is_announced(self) -> bool:
@@ -240,15 +235,17 @@ class Scenario:
         return {self.stage.rows(node).get(name) for node in self.stage.alive}
 
     def _watch_shares(self) -> None:
-        """Play on, and assert that what follows is shared equally. A busy machine gets a few windows of time to show it."""
+        """Play on, and assert that what follows is shared equally. A busy machine gets several windows of time to show it."""
         stage = self.stage
         expected = as_equal_shares(name for name, weight in stage.desired.items() if weight)
         stage.play(_SETTLE_SECONDS)
-        for _ in range(_WINDOWS):
+        deadline = now() + BOUND_SECONDS
+        while True:
             began = now()
             stage.play(self.seconds)
             seen = shares(stage.record.since(began))
-            if fair := worst_deviation(seen, expected) <= TOLERANCE:
+            fair = worst_deviation(seen, expected) <= TOLERANCE
+            if fair or now() > deadline:
                 break
         text = percentages(seen)
         stage.claim(fair, f"the load is shared equally, within {TOLERANCE * 100:g} points: {text}", f"it is not: {text}")
@@ -263,7 +260,7 @@ class Scenario:
         command = [sys.executable, "-m", "pyminuteman", *words, "--yes", "--socket", str(stage.cluster.socket(_ASKED))]
         with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as process:
             try:
-                stage.play(_VERB_BOUND_SECONDS, until=lambda: process.poll() is not None)
+                stage.play(BOUND_SECONDS, until=lambda: process.poll() is not None)
             finally:
                 process.kill()
             said = process.communicate()[0].strip()

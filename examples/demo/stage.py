@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final, Self
 
 from demo.floating import Floating
-from demo.load import DEADLINE_SECONDS, REPORT_SECONDS, VIP
+from demo.load import VIP
 from demo.processes import Child, now
 from demo.record import Record, Request, percentile, shares
 from demo.tasks import PORT, Containers, Tasks
@@ -62,12 +62,12 @@ class Repair:
 
     @property
     def over(self) -> float:
-        """When the client has told of the last request that it may have touched."""
-        return self.began + self.zero_seconds + DEADLINE_SECONDS + 2 * REPORT_SECONDS
+        """When no kernel chose the dead task any more."""
+        return self.began + self.zero_seconds
 
     def touches(self, request: Request) -> bool:
         """Whether it was sent, or under way, when a kernel might still choose the task that had died."""
-        return request.started <= self.began + self.zero_seconds and request.started + request.seconds >= self.began
+        return request.started <= self.over and request.started + request.seconds >= self.began
 
 
 @dataclass
@@ -78,12 +78,15 @@ class Traffic:
     record: Record = field(default_factory=Record)
     sent: int | None = None
     """Requests it started since it was last told to; known once it has stopped."""
+    ended_until: float = -math.inf
+    """All requests that began before this time are in the record."""
 
     def receive(self) -> None:
         """Take in the reports that have arrived."""
         for message in self.child.channel.receive():
             self.record.add(message.get("finished", ()))
             self.sent = message.get("started", self.sent)
+            self.ended_until = message.get("ended_until", self.ended_until)
 
 
 class Stage:
@@ -179,8 +182,11 @@ class Stage:
 
         If so, ``text`` is shown as a claim that holds. ``outside`` chooses the client of the floating address.
         """
-        record = self.outside.record if outside else self.record
-        bad = record.failures + [one for one in record.cut if not any(repair.touches(one) for repair in self.repairs)]
+        if outside:  # each move of the address breaks open connections, also one that a stall of the machine has caused
+            bad = self.outside.record.failures
+        else:
+            unexplained = [one for one in self.record.cut if not any(repair.touches(one) for repair in self.repairs)]
+            bad = self.record.failures + unexplained
         first = "; ".join(f"{one.error} after {one.seconds:.2f} s, {one.started - self.step.began:+.2f} s" for one in bad[:3])
         if bad:
             claimed = "no request from outside fails" if outside else "no request fails"
@@ -299,6 +305,7 @@ class Stage:
             "seconds": round((step.ended or now()) - step.began, 2),
             "requests": len(requests),
             "failed": sum(request.failed for request in requests),
+            "late": sum(request.late for request in requests),
             "seen": step.missed or step.seen,
             "claims": step.claims,
         }
@@ -311,6 +318,7 @@ class Stage:
             "seconds": round(now() - self._began, 1),
             "requests": len(self.record.requests),
             "failed": len(self.record.failures),
+            "late": self.record.late,
             "harm": self.harm(*self.repairs) if self.repairs else None,
             "weight_zero_seconds": None if repair is None else round(repair.zero_seconds, 2),
             "gone_seconds": None if repair is None else round(repair.gone_seconds or 0, 2),

@@ -38,6 +38,7 @@ STEP = {
     "seconds": 4.5,
     "requests": 540,
     "failed": 0,
+    "late": 4,
     "seen": ["shares: n1 50 %, n2 50 %", "back after 1.2 s"],
     "claims": ["one", "two"],
 }
@@ -47,6 +48,7 @@ SUMMARY = {
     "seconds": 30.0,
     "requests": 540,
     "failed": 2,
+    "late": 3,
     "harm": HARM,
     "weight_zero_seconds": 0.31,
     "gone_seconds": 1.0,
@@ -76,7 +78,7 @@ EVENTS = [
     {"event": "claim", "text": "it holds"},
     {"event": "missed", "text": "it does not"},
     TICK,
-    {"event": "step_end", "requests_so_far": 540, "failed_so_far": 0, **STEP},
+    {"event": "step_end", "requests_so_far": 540, "failed_so_far": 0, "late_so_far": 4, **STEP},
 ]
 
 
@@ -153,17 +155,18 @@ def test_plain_lines_are_ascii_without_escapes() -> None:
     assert "\x1b" not in text
     assert "n0    n3 is down" in text
     assert "FAIL  it does not" in text
-    assert "540 requests so far, 0 failed" in text
+    assert "540 requests so far, 0 failed, 4 late" in text
     assert "tick" not in text
 
 
 def test_summary_ends_with_the_count() -> None:
     lines = summary_lines(SUMMARY)
     assert lines[-1] == ("540 requests: 2 failed, 3 late (answered after 1.1 s at most), all begun within 0.31 s of a death")
-    assert lines[1].split() == ["1", "tasks", "4.5", "540", "0"]
+    assert lines[1].split() == ["1", "tasks", "4.5", "540", "0", "4"]
     assert "    back after 1.2 s" in lines
-    assert summary_lines({**SUMMARY, "failed": 0, "harm": None})[-1] == "540 requests, 0 failed"
-    assert summary_lines({**SUMMARY, "failed": 3})[-1] == "540 requests, 3 failed"  # one outside the repair
+    assert summary_lines({**SUMMARY, "failed": 0, "harm": None})[-1] == "540 requests, 0 failed, 3 late"
+    assert summary_lines({**SUMMARY, "failed": 3})[-1] == "540 requests, 3 failed, 3 late"  # one outside the repair
+    assert summary_lines({**SUMMARY, "late": 9})[-1] == "540 requests, 2 failed, 9 late"
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "ascii"])
@@ -253,6 +256,40 @@ def test_nowhere_to_run_says_what_to_install(monkeypatch: pytest.MonkeyPatch, ca
     assert "apt-get install" in capsys.readouterr().err
 
 
+def test_without_any_kernel_one_sentence_says_what_to_do(monkeypatch, capsys) -> None:
+    monkeypatch.setenv("PMM_UML", "no-such-program")
+    monkeypatch.setattr(launcher, "why_no_host_ipvs", lambda: "its kernel has no IPVS")
+    monkeypatch.setattr(os, "geteuid", lambda: 0)
+    assert launcher.main(["--plain"]) == 69
+    (sentence,) = capsys.readouterr().err.splitlines()
+    assert "its kernel has no IPVS" in sentence
+    assert "run `make demo` as root" in sentence
+
+
+@pytest.mark.parametrize(
+    ("has_module", "has_guest", "needs_password", "uses_sudo"),
+    [(True, False, True, True), (True, True, False, True), (True, True, True, False), (False, False, False, False)],
+)
+def test_an_ordinary_user_gets_the_hosts_kernel_through_sudo(  # noqa: PLR0917 - the table above
+    monkeypatch, tmp_path, has_module, has_guest, needs_password, uses_sudo
+) -> None:
+    for name, succeeds in (("modprobe", has_module), ("sudo", not needs_password)):
+        (tmp_path / name).write_text(f"#!/bin/sh\nexit {int(not succeeds)}\n")
+        (tmp_path / name).chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path))
+    monkeypatch.setattr(os, "geteuid", lambda: 1000)
+    monkeypatch.setattr(launcher, "_LOADED_IPVS", tmp_path / "not loaded")
+    monkeypatch.setattr(launcher.kernel_guest, "available", lambda: None if has_guest else "there is none")
+    assert launcher._should_use_sudo(must_use_host=False) == uses_sudo
+
+
+def test_the_demo_shows_that_it_is_alive_while_the_nodes_start(monkeypatch) -> None:
+    monkeypatch.setattr(launcher, "_SIGN_OF_LIFE_SECONDS", 0.01)
+    out = io.StringIO()
+    with launcher.Show(PlainScreen(out)).signs_of_life():
+        until(lambda: out.getvalue().count("still setting up") >= 2)
+
+
 @pytest.fixture
 def serve() -> Iterator[Callable[..., int]]:
     """Starts a server on a port of loopback that gives this answer, byte for byte, to each request."""
@@ -335,29 +372,22 @@ def test_client_gives_up(monkeypatch: pytest.MonkeyPatch) -> None:
             assert [row[2:] for row in client.finished] == [("", error, port != free)]
 
 
-def test_a_patient_client_waits_longer_only_to_connect(monkeypatch: pytest.MonkeyPatch) -> None:
-    at = [100.0]
-    monkeypatch.setattr(load, "now", lambda: at[0])
+def test_client_says_until_when_all_requests_have_ended() -> None:
     with socket.create_server(("127.0.0.1", 0)) as silent:
-        client = load.Client(50, silent.getsockname(), connect_seconds=10)
-
-        def wait(seconds: float) -> None:
-            for _ in range(round(seconds * 10)):  # in short steps, which are no stall
-                at[0] += 0.1
-                client.give_up()
-
+        client = load.Client(50, silent.getsockname())
         client.stopping = True
         client.start()
-        wait(5)
-        assert not client.idle
-        assert client.selector.select(PATIENCE_SECONDS)
-        client.turn()  # only now does it see that it is connected
-        wait(load.DEADLINE_SECONDS + 0.2)
-        client.selector.close()
-    assert [row[2:] for row in client.finished] == [("", "no answer in time", True)]
+        after_the_start = load.now()
+        client.turn()
+        assert client.ended_until <= after_the_start
+    while not client.idle:
+        client.turn()
+    client.selector.close()
+    assert client.ended_until > after_the_start
 
 
 def test_client_blames_no_request_for_its_own_stall(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(load, "DEADLINE_SECONDS", 2.5)
     at = [100.0]
     monkeypatch.setattr(load, "now", lambda: at[0])
     monkeypatch.setattr(load, "REPORT_SECONDS", 0.0)
