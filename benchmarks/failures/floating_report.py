@@ -11,8 +11,9 @@ from pathlib import Path
 from typing import Any
 
 from benchmarks.failures.layout import FLOATING_LANES, PATIENCE_SECONDS, REQUESTS_PER_SECOND
-from benchmarks.failures.report import HERE, ROOT, Row, doubts, origins
-from benchmarks.tables import fill, report, table, write_page
+from benchmarks.failures.report import HERE, Row, doubts, origins
+from benchmarks.front_page import README, publish
+from benchmarks.tables import report, table, write_page
 
 RESULTS = HERE / "results" / "floating.json"
 PAGE = RESULTS.with_suffix(".md")
@@ -65,7 +66,7 @@ def warnings(rows: Mapping[str, Row]) -> list[str]:
         for lane, figures in row["lanes"].items()
         if not figures["hit_the_holder"]
     ]
-    return [f"**{doubt}**" for doubt in found]
+    return found
 
 
 def markdown(data: Mapping[str, Any]) -> str:
@@ -74,24 +75,30 @@ def markdown(data: Mapping[str, Any]) -> str:
         f"Each lane's client opens {REQUESTS_PER_SECOND} connections a second, so {1 / REQUESTS_PER_SECOND:g} s is the least that it can measure. "
         f"A connection fails on an error or after {PATIENCE_SECONDS:g} s. Each row is one run."
     )
-    return "\n\n".join([overview(rows), legend, *warnings(rows), details(rows), *origins(rows)]) + "\n"
+    return (
+        "\n\n".join([overview(rows), legend, *(f"**{doubt}**" for doubt in warnings(rows)), details(rows), *origins(rows)])
+        + "\n"
+    )
 
 
 def short(data: Mapping[str, Any]) -> str:
     row = data["scenarios"][_HEADLINE]
     ours, usual, tuned = (cell(row["lanes"][lane]) for lane in FLOATING_LANES)
-    sentence = (
-        f"**The holder of a floating address dies.** An outside client gets no new connection for {ours}, beside {usual} with keepalived's "
-        f"defaults and {tuned} with keepalived tuned to 0.1 s. See [all figures](benchmarks/failures/results/floating.md) and "
-        "[the method](benchmarks/failures/README.md#a-floating-address)."
+    return (
+        f"**The holder of a floating address dies.** An outside client gets no new connection for {ours}. With keepalived it is {usual} by "
+        f"default, but only {tuned} when tuned ([results](benchmarks/failures/results/floating.md)).\n"
     )
-    return "\n\n".join([sentence, *warnings({_HEADLINE: row})]) + "\n"
 
 
-def save(data: Mapping[str, Any], page: Path = PAGE, readme: Path = ROOT / "README.md") -> None:
+def readme_doubts(data: Mapping[str, Any]) -> list[str]:
+    """Why the README may not show this run."""
+    row = data["scenarios"].get(_HEADLINE)
+    return warnings({_HEADLINE: row}) if row else [f"`{_HEADLINE}` was not measured."]
+
+
+def save(data: Mapping[str, Any], page: Path = PAGE, readme: Path = README) -> None:
     write_page(page, "Outside clients of a floating address", "make bench-failures", markdown(data))
-    if _HEADLINE in data["scenarios"]:
-        fill(readme, *MARKS, short(data))
+    publish(readme, MARKS, lambda: short(data), readme_doubts(data))
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""The figures as markdown: all of them in results/failures.md, and five rows between markers in the project's README.
+"""The figures as markdown: all of them in results/failures.md, and a few rows between markers in the project's README.
 
 ``python -m benchmarks.failures.report --save`` writes them again from ``results/failures.json``.
 """
@@ -16,12 +16,13 @@ sys.path.insert(0, str(ROOT))  # an uninstalled tree will do
 
 from benchmarks.failures.layout import LANES, PATIENCE_SECONDS, REQUESTS_PER_SECOND, SLOW_SECONDS, WORK_SECONDS, Lane  # noqa: E402
 from benchmarks.failures.tally import LAST_SECONDS  # noqa: E402
+from benchmarks.front_page import README, publish  # noqa: E402
 from benchmarks.machine import measured_on  # noqa: E402
-from benchmarks.tables import fill, number, report, table, write_page  # noqa: E402
+from benchmarks.tables import number, report, table, write_page  # noqa: E402
 
 RESULTS = HERE / "results" / "failures.json"
 MARKS = ("<!-- failures figures -->", "<!-- /failures figures -->")
-IN_README = ("killed", "killed-unchecked", "port-refused", "port-dropped", "reboot")
+IN_README = ("killed", "host-dies", "frozen")
 _LATE_SECONDS = 0.5  # half of what makes a request slow
 
 Row = Mapping[str, Any]
@@ -131,15 +132,20 @@ def markdown(data: Mapping[str, Any]) -> str:
 
 
 def short(data: Mapping[str, Any]) -> str:
-    rows = {name: data["scenarios"][name] for name in IN_README if name in data["scenarios"]}
-    parts = [overview(rows.values()), *slowest_answers(rows.values()), *(f"**{doubt}**" for doubt in doubts(rows))]
-    return "\n\n".join(parts) + "\n"
+    return overview(data["scenarios"][name] for name in IN_README) + "\n"
 
 
-def save(data: Mapping[str, Any], results: Path = RESULTS, readme: Path = ROOT / "README.md") -> None:
+def readme_doubts(data: Mapping[str, Any]) -> list[str]:
+    """Why the README may not show this run. Doubts about rows that it does not show do not count."""
+    rows = data["scenarios"]
+    missing = [f"`{name}` was not measured." for name in IN_README if name not in rows]
+    return missing or doubts({name: rows[name] for name in IN_README})
+
+
+def save(data: Mapping[str, Any], results: Path = RESULTS, readme: Path = README) -> None:
     """Raises ValueError if the README lacks the markers; the page of results is written first."""
     write_page(results.with_suffix(".md"), "Failed and slow requests", "make bench-failures", markdown(data))
-    fill(readme, *MARKS, short(data))
+    publish(readme, MARKS, lambda: short(data), readme_doubts(data))
 
 
 if __name__ == "__main__":

@@ -16,11 +16,11 @@ HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[1]
 sys.path.insert(0, str(ROOT))  # an uninstalled tree will do
 
+from benchmarks.front_page import README, other_work, publish  # noqa: E402
 from benchmarks.headline.figures import changes, middle_kernels, of_form, repair, sizes  # noqa: E402
 from benchmarks.machine import measured_on  # noqa: E402
-from benchmarks.tables import fill, number, report, table, write_page  # noqa: E402
+from benchmarks.tables import number, report, table, write_page  # noqa: E402
 
-FRONT_PAGE = ROOT / "README.md"
 MARKS = ("<!-- headline figures -->", "<!-- /headline figures -->")
 RESULTS = HERE / "results"
 PREDECESSOR = (
@@ -202,19 +202,21 @@ def markdown(data: Mapping[str, Any]) -> str:
 
 def front_page(data: Mapping[str, Any]) -> str:
     """What the project's own README shows: the largest cluster, in a sentence."""
-    parts = list(errors(data))
-    if counts := measured(data):
-        runs = of_form(dict(data), "daemons", counts[-1])
-        answers = [run["answers"] for run in runs]
-        weightless = repair(runs).weightless
-        parts.insert(
-            0,
-            f"**{len(runs[0]['dead'])} of {counts[-1]} hosts die while clients send requests to a VIP.** {sum(one['failed'] for one in answers):,} of "
-            f"{sum(one['count'] for one in answers):,} requests fail. Every surviving host has stopped sending new connections to the dead hosts after "
-            f"{number(median(weightless))} s (median; worst {number(max(weightless))} s). "
-            "See [all figures](benchmarks/headline/results/headline.md) and [the method](benchmarks/headline/README.md).",
-        )
-    return "\n\n".join(parts) + "\n"
+    nodes = measured(data)[-1]
+    runs = of_form(dict(data), "daemons", nodes)
+    failed, count = (sum(run["answers"][key] for run in runs) for key in ("failed", "count"))
+    weightless = repair(runs).weightless
+    return (
+        f"**{len(runs[0]['dead'])} of {nodes} hosts die under load.** {failed:,} of {count:,} requests fail. All other hosts stop sending "
+        f"connections to them after {number(median(weightless))} s (median; worst {number(max(weightless))} s; "
+        "[results](benchmarks/headline/results/headline.md)).\n"
+    )
+
+
+def readme_doubts(data: Mapping[str, Any]) -> list[str]:
+    """Why the README may not show this run."""
+    missing = [] if measured(data) else ["No cluster of daemons was measured."]
+    return [*errors(data), *missing, *other_work(data["load_before"])]
 
 
 def save(data: Mapping[str, Any], results: Path = RESULTS) -> None:
@@ -223,7 +225,7 @@ def save(data: Mapping[str, Any], results: Path = RESULTS) -> None:
 
     write_page(results / "headline.md", "Results of the headline experiment", "make headline", markdown(data))
     picture.draw(dict(data), results / "headline.svg")
-    fill(FRONT_PAGE, *MARKS, front_page(data))
+    publish(README, MARKS, lambda: front_page(data), readme_doubts(data))
 
 
 if __name__ == "__main__":

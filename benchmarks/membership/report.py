@@ -18,14 +18,15 @@ from cost import REST_UNITS  # noqa: E402
 from figures import Spread  # noqa: E402
 
 from benchmarks import scaling  # noqa: E402
+from benchmarks.front_page import README, other_work, publish  # noqa: E402
 from benchmarks.machine import measured_on  # noqa: E402
-from benchmarks.tables import fill, number, report, table, write_page  # noqa: E402
+from benchmarks.tables import number, report, table, write_page  # noqa: E402
 
-FRONT_PAGE = ROOT / "README.md"
 MARKS = ("<!-- membership figures -->", "<!-- /membership figures -->")
 
 NEVER = float("inf")
 NAMES = {"minuteman": "pyminuteman", "serf": "serf"}
+PAUSE_SECONDS = 1.0  # the shortest of the measured pauses that pyminuteman takes for a death
 
 
 def spread(values: Spread | None) -> str:
@@ -109,6 +110,11 @@ def _first(data: dict[str, Any], scenario: str) -> list[Any]:
     return next((found[scenario] for found in data["peers"].values() if found.get(scenario)), [])
 
 
+def marked_down(freezes: list[Any]) -> int:
+    """In how many of these trials the frozen node was marked down."""
+    return sum(any(alarm["kind"] == "down" for alarm in record["of_it"]) for record in freezes)
+
+
 def thaws(data: dict[str, Any]) -> str:
     rows = []
     for length in sorted({record["seconds"] for record in _first(data, "frozen")}):
@@ -116,9 +122,8 @@ def thaws(data: dict[str, Any]) -> str:
             records = figures.frozen(found, length)
             ends = [record["alive_everywhere_after_seconds"] for record in records]
             known = [end for end in ends if end is not None]
-            declared = sum(any(alarm["kind"] == "down" for alarm in record["of_it"]) for record in records)
             if records and name != "serf":
-                cells = [f"{length:g} s", NAMES[name], str(len(records)), str(declared)]
+                cells = [f"{length:g} s", NAMES[name], str(len(records)), str(marked_down(records))]
                 rows.append([*cells, spread(Spread.of(known)), str(len(ends) - len(known))])
     heading = [
         "frozen for",
@@ -173,11 +178,15 @@ def cold_start_times(data: dict[str, Any]) -> str:
     return table(["interval", "peer", "n", "seconds: min / median / p95 / max"], rows)
 
 
-def markdown(data: dict[str, Any]) -> str:
-    parts = [about(data)]
-    parts += [
+def errors(data: dict[str, Any]) -> list[str]:
+    return [
         f"**A run of {NAMES[name]} was aborted.** {error}" for name, found in data["peers"].items() for error in found["errors"]
     ]
+
+
+def markdown(data: dict[str, Any]) -> str:
+    parts = [about(data)]
+    parts += errors(data)
     for title, records, makers in (
         (f"## Detection\n\n{data['victims']} of {data['nodes']} nodes die at the same moment.", "detection", [detections]),
         ("## Cold start", "cold_start", [cold_starts, cold_start_times]),
@@ -192,16 +201,33 @@ def markdown(data: dict[str, Any]) -> str:
     return "\n\n".join(parts) + "\n"
 
 
+def summary(found: dict[str, Any]) -> tuple[str, str, str] | None:
+    """A peer's time to mark nodes down, the pauses that it took for deaths, and its packets a second. None if one was not measured."""
+    down = figures.detection(found, "down").last
+    pauses = figures.frozen(found, PAUSE_SECONDS)
+    packets = figures.at_rest(found, "sent_packets_per_second")
+    if not (down and pauses and packets):
+        return None
+    return number(down.median), f"{marked_down(pauses)} of {len(pauses)}", number(packets[0])
+
+
 def front_page(data: dict[str, Any]) -> str:
-    """What the project's own README shows, in a sentence."""
-    told = {name: figures.detection(found, "down").last for name, found in data["peers"].items()}
-    suspected = figures.detection(data["peers"]["minuteman"], "suspected").last
-    medians = [number(spread.median) if spread else "-" for spread in (suspected, told["minuteman"], told.get("serf"))]
+    """What the project's own README shows: the quick detection, and its price."""
+    (down, pauses, packets), (serf_down, serf_pauses, serf_packets) = (summary(data["peers"][name]) for name in NAMES)
     return (
-        f"**{data['victims']} of {data['nodes']} nodes die at once.** All other nodes have noticed after {medians[0]} s, and have marked them down "
-        f"after {medians[1]} s. With serf, they are marked down after {medians[2]} s. These are medians; see [all figures](benchmarks/membership/results/membership.md) "
-        "and [the method](benchmarks/membership/README.md).\n"
+        f"**{data['victims']} of {data['nodes']} nodes die at once.** All others have marked them down after {down} s, and with HashiCorp's serf "
+        f"after {serf_down} s (medians). But serf tolerates a pause: a node that froze for {PAUSE_SECONDS:g} s was marked down in {pauses} "
+        f"trials here, and in {serf_pauses} with serf. An idle node also sends {packets} packets a second, and serf only {serf_packets} "
+        "([results](benchmarks/membership/results/membership.md)).\n"
     )
+
+
+def readme_doubts(data: dict[str, Any]) -> list[str]:
+    """Why the README may not show this run."""
+    missing = [
+        f"Not all scenarios of {NAMES[name]} were measured." for name in NAMES if not summary(data["peers"].get(name, {}))
+    ]
+    return [*errors(data), *missing, *other_work(data["machine"]["load_before"])]
 
 
 def about(data: dict[str, Any]) -> str:
@@ -219,7 +245,7 @@ def save(data: dict[str, Any], results: Path) -> None:
 
     write_page(results / "membership.md", "Membership results", "make bench-membership", markdown(data))
     picture.draw(data, results / "failure_detection.svg")
-    fill(FRONT_PAGE, *MARKS, front_page(data))
+    publish(README, MARKS, lambda: front_page(data), readme_doubts(data))
 
 
 if __name__ == "__main__":

@@ -8,6 +8,7 @@ from __future__ import annotations
 import math
 import sys
 from collections.abc import Mapping, Sequence
+from itertools import product
 from pathlib import Path
 from statistics import median
 from textwrap import shorten
@@ -17,13 +18,15 @@ HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[1]
 sys.path.insert(0, str(ROOT))  # an uninstalled tree will do
 
+from benchmarks.front_page import README, other_work, publish  # noqa: E402
 from benchmarks.machine import measured_on  # noqa: E402
 from benchmarks.scale.plan import LANES, STATES  # noqa: E402
-from benchmarks.tables import fill, number, report, table, write_page  # noqa: E402
+from benchmarks.tables import number, report, table, write_page  # noqa: E402
 
 RESULTS = HERE / "results" / "scale.json"
 MARKS = ("<!-- scale figures -->", "<!-- /scale figures -->")
 SUMMARY_CHARACTERS = 400
+README_SIZES = (10, 1_000)
 HEADING = (
     "balancer",
     "backends",
@@ -107,25 +110,36 @@ def markdown(data: Mapping[str, Any]) -> str:
     return "\n\n".join(filter(None, parts)) + "\n"
 
 
-def short_cell(run: Run | None, data: Mapping[str, Any]) -> str:
-    if run is None or "processor_percent" not in run:
-        return "-"
-    noticed, _ = notice_cells(run["notice_seconds"], data["notice_limit_seconds"])
-    return f"{number(run['processor_percent'])} %, {run['resident_mb']:,.0f} MB, {noticed} s"
+def healthy_runs(data: Mapping[str, Any]) -> dict[tuple[int, str], Run]:
+    return {(run["size"], run["lane"]): run for run in data["runs"] if run["state"] == "healthy"}
 
 
 def short(data: Mapping[str, Any]) -> str:
-    runs = {(run["size"], run["state"], run["lane"]): run for run in data["runs"]}
-    rows = []
-    for size, is_failing in sorted({(size, state != "healthy") for size, state, _ in runs}):
-        cells = [short_cell(runs.get((size, "failing" if is_failing else "healthy", lane)), data) for lane in LANES]
-        rows.append([f"{size:,}, half of them failing" if is_failing else f"{size:,}", *cells])
-    return table(["backends", *LANES.values()], rows) + "\n"
+    runs = healthy_runs(data)
+
+    def cost(run: Run) -> str:
+        return f"{number(run['processor_percent'])} %, {run['resident_mb']:,.0f} MB"
+
+    rows = [[f"{size:,} backends", *(cost(runs[size, lane]) for lane in LANES)] for size in README_SIZES]
+    return table(["share of a core and memory, with", *LANES.values()], rows) + "\n"
 
 
-def save(data: Mapping[str, Any], results: Path = RESULTS, readme: Path = ROOT / "README.md") -> None:
+def readme_doubts(data: Mapping[str, Any]) -> list[str]:
+    """Why the README may not show this run."""
+    runs = healthy_runs(data)
+    found = other_work(data["load_before"])
+    for size, lane in product(README_SIZES, LANES):
+        run = runs.get((size, lane), {})
+        if "processor_percent" not in run:
+            found.append(f"{LANES[lane]} was not measured with {size:,} backends.")
+        elif run.get("unsettled_after_seconds"):
+            found.append(f"{LANES[lane]} had not settled with {size:,} backends.")
+    return found
+
+
+def save(data: Mapping[str, Any], results: Path = RESULTS, readme: Path = README) -> None:
     write_page(results.with_suffix(".md"), "What many backends cost", "make bench-scale", markdown(data))
-    fill(readme, *MARKS, short(data))
+    publish(readme, MARKS, lambda: short(data), readme_doubts(data))
 
 
 if __name__ == "__main__":

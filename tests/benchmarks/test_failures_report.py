@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import sys
 from pathlib import Path
 from typing import Any
@@ -18,6 +19,7 @@ from benchmarks.failures.tally import Request, tally
 
 MACHINE = {"date": "2026-01-01", "cpu": "a processor", "cpus": 2, "release": "6.1", "python": "3.11"}
 FAULT, END = 10.0, 20.0
+EARLIER_README = "before\n{}\nold\n{}\nafter\n".format(*report.MARKS)
 
 
 def figures(*requests: Request, late_seconds: float = 0.0) -> dict[str, Any]:
@@ -31,6 +33,17 @@ def refused(began: float) -> Request:
 def row(title: str = "a fault", **changes: Any) -> dict[str, Any]:
     about = {"title": title, "seconds": 10, "held": 0, "second_chance": True, "machine": MACHINE, "versions": {"Linux": "6.12"}}
     return about | {"lanes": {"wlc": figures()}} | changes
+
+
+def whole_run() -> dict[str, Any]:
+    return {name: row(one.title) for name, one in SCENARIOS.items()}
+
+
+def readme_after(rows: dict[str, Any], directory: Path) -> str:
+    readme = directory / "README.md"
+    readme.write_text(EARLIER_README)
+    report.save({"scenarios": rows}, directory / "failures.json", readme)
+    return readme.read_text()
 
 
 def test_requests_count_if_they_were_open_at_the_fault_or_began_before_the_end() -> None:
@@ -62,10 +75,9 @@ def test_rows_that_were_saved_without_the_slowest_answer_are_left_out_of_its_tab
     old = row("old") | {"lanes": {"wlc": figures()}}
     del old["lanes"]["wlc"]["slowest_seconds"]
     assert report.slowest_answers([old]) == []
-    for render in (report.markdown, report.short):
-        text = render({"scenarios": {"killed": new, "reboot": old}})
-        assert "| new | 250 ms | - | - | - |" in text
-        assert "| old | - |" not in text
+    text = report.markdown({"scenarios": {"killed": new, "reboot": old}})
+    assert "| new | 250 ms | - | - | - |" in text
+    assert "| old | - |" not in text
 
 
 def test_haproxy_tells_which_clients_reached_a_backend() -> None:
@@ -94,18 +106,31 @@ def test_a_run_of_some_scenarios_replaces_only_their_rows() -> None:
         ({"lanes": {"rr": figures(refused(9.0))}}, "before the fault"),
     ],
 )
-def test_a_doubtful_run_says_so_in_both_places(changes: dict[str, Any], said: str) -> None:
-    data = {"scenarios": {"killed": row(**changes)}}
-    assert said in report.markdown(data)
-    assert said in report.short(data)
+def test_a_doubtful_run_says_so_in_the_results_and_stays_out_of_the_readme(
+    changes: dict[str, Any], said: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert readme_after(whole_run() | {"killed": row(**changes)}, tmp_path) == EARLIER_README
+    assert said in (tmp_path / "failures.md").read_text()
+    assert said in capsys.readouterr().err
 
 
-def test_the_readme_gets_five_rows_and_the_results_get_all(tmp_path: Path) -> None:
-    readme = tmp_path / "README.md"
-    readme.write_text("before\n{}\nold\n{}\nafter\n".format(*report.MARKS))
-    report.save({"scenarios": {name: row(one.title) for name, one in SCENARIOS.items()}}, tmp_path / "failures.json", readme)
-    assert readme.read_text().count("| 400 |") == 5
+def test_a_run_that_lacks_a_row_stays_out_of_the_readme(tmp_path: Path) -> None:
+    assert readme_after({"killed": row()}, tmp_path) == EARLIER_README
+
+
+def test_the_readme_gets_three_rows_and_no_word_about_the_others(tmp_path: Path) -> None:
+    overloaded = row(lanes={"rr": figures(late_seconds=0.8)})
+    readme = readme_after(whole_run() | {"port-dropped": overloaded}, tmp_path)
+    assert readme.count("| 400 |") == 3
+    assert "overloaded" not in readme
     assert (tmp_path / "failures.md").read_text().count("| 400 |") == len(SCENARIOS)
+
+
+def test_the_pages_show_the_saved_run() -> None:
+    data = json.loads(report.RESULTS.read_text())
+    assert report.RESULTS.with_suffix(".md").read_text().endswith(report.markdown(data))
+    assert report.readme_doubts(data) == []
+    assert report.short(data) in (ROOT / "README.md").read_text()
 
 
 def test_only_a_whole_run_is_saved_unasked_and_never_one_of_some_lanes() -> None:

@@ -47,12 +47,17 @@ def test_a_second_holder_is_counted_even_if_it_is_gone_at_the_end() -> None:
 @pytest.mark.parametrize(
     ("changes", "said"), [({"late_seconds": 0.16}, "0.16 s late"), ({"hit_the_holder": False}, "not the only holder for ours")]
 )
-def test_a_doubtful_run_says_so_in_both_places(changes: dict[str, Any], said: str) -> None:
+def test_a_doubtful_run_says_so_in_the_results_and_stays_out_of_the_readme(
+    changes: dict[str, Any], said: str, tmp_path: Path
+) -> None:
     data = saved()
     for figures in data["scenarios"]["holder-dies"]["lanes"].values():
         figures.update(changes)
-    assert said in floating_report.markdown(data)
-    assert said in floating_report.short(data)
+    page, readme = tmp_path / "floating.md", tmp_path / "README.md"
+    readme.write_text("old".join(floating_report.MARKS))
+    floating_report.save(data, page, readme)
+    assert said in page.read_text()
+    assert readme.read_text() == "old".join(floating_report.MARKS)
 
 
 def test_the_pages_show_the_saved_run(tmp_path: Path) -> None:

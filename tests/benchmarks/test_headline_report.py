@@ -39,7 +39,8 @@ def shown(page: Path) -> str:
 def test_the_pages_show_the_figures_of_the_saved_run() -> None:
     text = report.markdown(kept())
     assert (report.RESULTS / "headline.md").read_text().endswith(text)
-    assert shown(report.FRONT_PAGE) == report.front_page(kept()).strip()
+    assert report.readme_doubts(kept()) == []
+    assert shown(report.README) == report.front_page(kept()).strip()
 
 
 def test_the_saved_run_has_the_plotted_requests_and_their_figures() -> None:
@@ -100,7 +101,13 @@ def test_an_aborted_run_is_excluded_and_reported() -> None:
     broken = {"experiment": data["runs"][0]["experiment"], "error": "TimeoutError: n3"}
     more = data | {"runs": [*data["runs"], broken]}
     assert report.repairs(more) == report.repairs(data)
-    assert "TimeoutError: n3" in report.front_page(more)
+    assert "TimeoutError: n3" in report.markdown(more)
+    assert "TimeoutError: n3" not in report.front_page(more)
+    assert report.readme_doubts(more)
+
+
+def test_a_run_on_a_busy_machine_is_not_for_the_readme() -> None:
+    assert report.readme_doubts(kept() | {"load_before": 1.5}) == ["1.5 processors were busy before the run."]
 
 
 def test_each_size_has_a_row_and_saturation_is_reported() -> None:

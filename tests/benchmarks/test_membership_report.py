@@ -25,8 +25,20 @@ def call(code: str, given: object) -> Any:
 def test_the_pages_show_the_figures_of_the_saved_run() -> None:
     done = subprocess.run([sys.executable, BENCHMARK / "report.py"], capture_output=True, text=True, check=True)
     assert (BENCHMARK / "results" / "membership.md").read_text().endswith(done.stdout.strip() + "\n")
-    (front,) = call("import report; print(json.dumps([report.front_page(given)]))", kept())
+    front, doubts = call("import report; print(json.dumps([report.front_page(given), report.readme_doubts(given)]))", kept())
+    assert doubts == []
     assert front.strip() in (ROOT / "README.md").read_text()
+
+
+def test_an_aborted_or_partial_run_on_a_busy_machine_is_not_for_the_readme() -> None:
+    data = kept()
+    data["peers"]["minuteman"]["errors"] = ["TimeoutError: n3"]
+    del data["peers"]["serf"]
+    data["machine"]["load_before"] = 1.5
+    aborted, partial, busy = call("import report; print(json.dumps(report.readme_doubts(given)))", data)
+    assert "TimeoutError: n3" in aborted
+    assert "serf" in partial
+    assert "busy" in busy
 
 
 def kept() -> Any:

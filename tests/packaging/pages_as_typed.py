@@ -23,6 +23,7 @@ from tests.support.documents import Step, blocks, steps, typed
 from tests.support.machines import Machines
 
 README: Final = ROOT / "README.md"
+TITLE: Final = "pyminuteman"
 CLUSTER: Final = "A cluster in two commands"
 NAMES: Final = ("web1", "web2")
 SERVER: Final = """
@@ -116,7 +117,7 @@ def both_answer(machines: Machines, machine: str, ask: str) -> None:
 
 
 def cluster(machines: Machines) -> None:
-    machines.prepare("web1", f"cat > web.toml <<'END'\n{file(CLUSTER)}\nEND")
+    machines.prepare("web1", f"cat > web.toml <<'END'\n{file(TITLE)}\nEND")
     for step in steps(README):
         answers(machines, step.machine, step.command.replace(" --docker", "", 1))
     ask, look, drain = typed(README, CLUSTER)

@@ -1,0 +1,31 @@
+"""The figures of the reconcile benchmark: the pages show what was recorded."""
+
+from __future__ import annotations
+
+import json
+import sys
+from typing import Any
+
+from tests.conftest import ROOT
+
+sys.path.insert(0, str(ROOT))  # benchmarks are no part of what is installed
+
+from benchmarks import report
+
+RESULTS = ROOT / "benchmarks/results"
+
+
+def saved() -> dict[str, Any]:
+    return json.loads((RESULTS / "reconcile.json").read_text())
+
+
+def test_the_pages_show_the_saved_run() -> None:
+    assert (RESULTS / "reconcile.md").read_text().endswith(report.markdown(saved()))
+    assert report.readme_doubts(saved()) == []
+    assert report.short(saved()) in (ROOT / "README.md").read_text()
+
+
+def test_a_run_without_estimates_is_not_for_the_readme() -> None:
+    data = saved()
+    del data["native"]
+    assert report.readme_doubts(data)
