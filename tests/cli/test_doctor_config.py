@@ -166,8 +166,30 @@ def test_doctor_suggests_a_source_for_a_container_engine(ask: Doctor, tmp_path: 
     with socket.socket(socket.AF_UNIX) as listener:
         listener.bind(str(engine))
         (fix,) = suggestion('name = "files"\nplace = "file:/etc/minuteman/vips.d"')
-        assert fix.endswith('[[source]] with name = "docker" and place = "docker:"')
+        assert '[[source]] with name = "docker" and place = "docker:". ' in fix
+        assert "the drop-in docker.conf" in fix
         assert suggestion('name = "containers"\nplace = "docker:"') == []
+
+
+@pytest.mark.parametrize("is_linked", [False, True])
+def test_doctor_names_the_steps_for_podman(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, *, is_linked: bool) -> None:
+    docker, podman = tmp_path / "docker.sock", tmp_path / "podman.sock"
+    monkeypatch.setattr(doctor_config, "_ENGINES", (docker, podman))
+    if is_linked:
+        docker.symlink_to(podman)
+    with socket.socket(socket.AF_UNIX) as listener:
+        listener.bind(str(podman))
+        (found,) = doctor_config.suggest_sources(None)
+    assert f'place = "docker:unix:{podman}"' in found.fix
+    assert '"Podman" in docs/sources/docker.md' in found.fix
+
+
+def test_doctor_passes_over_a_socket_in_a_closed_directory(monkeypatch: pytest.MonkeyPatch) -> None:
+    def denied(_: Path) -> bool:
+        raise PermissionError
+
+    monkeypatch.setattr(Path, "is_socket", denied)
+    assert list(doctor_config.suggest_sources(None)) == []
 
 
 def test_doctor_hides_file_findings_from_other_users(ask: Doctor, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:

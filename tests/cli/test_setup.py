@@ -110,6 +110,20 @@ def files_in(directory):
 
 
 @pytest.mark.kernel
+@pytest.mark.parametrize(
+    "podman",
+    ["mkdir /run/podman", "mkdir /run/podman; touch /run/podman/podman.sock; ln -s /run/podman/podman.sock /run/docker.sock"],
+    ids=["alone", "linked"],
+)
+def test_the_option_for_docker_points_a_host_with_podman_to_its_steps(tmp_path, podman):
+    refused = on_host(tmp_path, {}, "init", "--docker", more=podman)
+    assert refused.returncode == 1
+    for words in ("--docker is only for Docker", '"Podman" in docs/sources/docker.md'):
+        assert words in refused.stderr
+    assert files_in(tmp_path) == {}
+
+
+@pytest.mark.kernel
 def test_two_hosts_are_set_up_once(tmp_path):
     first, second = tmp_path / "first", tmp_path / "second"
     networks = {"wan": "203.0.113.1/24", "lan": "10.0.0.1/24"}

@@ -112,6 +112,23 @@ def test_the_documented_steps_work(
     type_pages(debian)
 
 
+def test_podman(suite: str, debian: Path, shell: Shell, package: Path, request: pytest.FixtureRequest) -> None:
+    """The steps of docs/sources/docker.md. Podman is removed afterwards, so that the next test has only Docker."""
+    if suite != "trixie":
+        pytest.skip("the page's steps are for the Podman of Debian 13")
+    require_guest(request.config)
+    shutil.copy(package, debian / "srv/minuteman.deb")
+    tools = "busybox-static curl iproute2 iptables procps"
+    shell(f"apt-get install -y --no-install-recommends /srv/minuteman.deb podman {tools} dbus systemd")
+    shell("update-alternatives --set iptables /usr/sbin/iptables-legacy")  # the guest's kernel has no nftables
+    shell("update-alternatives --set ip6tables /usr/sbin/ip6tables-legacy")
+    shell("systemctl mask console-getty getty-static getty@tty1 ssh keepalived ipvsadm timers.target")
+    try:
+        in_a_guest("tests.packaging.podman_as_typed", debian)
+    finally:
+        shell("apt-get purge -y --autoremove podman")
+
+
 def test_two_docker_hosts(debian: Path, shell: Shell, package: Path, request: pytest.FixtureRequest) -> None:
     """It comes last, because systemd-resolved replaces that Debian's resolv.conf."""
     require_guest(request.config)
@@ -130,7 +147,11 @@ def test_two_docker_hosts(debian: Path, shell: Shell, package: Path, request: py
 
 
 def type_pages(debian: Path, *which: str) -> None:
-    command = [sys.executable, "-m", "tests.packaging.pages_as_typed", str(debian), *which]
+    in_a_guest("tests.packaging.pages_as_typed", debian, *which)
+
+
+def in_a_guest(module: str, debian: Path, *words: str) -> None:
+    command = [sys.executable, "-m", module, str(debian), *words]
     done = run_in_guest(command, timeout=900, cwd=str(ROOT), ro=[str(debian)], rw=[], mem="2G")
     if done.returncode:
         # A guest whose kernel has died leaves no traceback. Only its console says what happened.

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import socket
 import subprocess
 from collections import deque
@@ -457,6 +458,30 @@ async def test_engine_failures_are_reported_and_retried(
     async with reading(source) as states:
         await comes(states, {KEY: ["10.0.0.5:8081*1"]})
     assert said in "\n".join(reasons)
+
+
+@pytest.mark.parametrize(
+    ("name", "remedy"),
+    [
+        ("docker.sock", "the drop-in docker.conf"),
+        ("podman.sock", '"Podman" in docs/sources/docker.md'),
+        ("link.sock", '"Podman" in docs/sources/docker.md'),
+    ],
+)
+@pytest.mark.trio
+async def test_a_socket_that_may_not_be_opened_is_reported_with_the_remedy(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str, remedy: str
+) -> None:
+    async def denied(_: object) -> None:  # no file mode stops root, who may be running this test
+        raise PermissionError(errno.EACCES, "Permission denied")
+
+    monkeypatch.setattr(trio, "open_unix_socket", denied)
+    (tmp_path / "link.sock").symlink_to("podman.sock")
+    source = DockerSource(DockerOptions(http=HttpOptions(unix_socket=tmp_path / name)))
+    async with reading(source):
+        await until_async(lambda: source.status.failures > 0)
+    assert f"this user may not open {tmp_path / name}" in source.status.reason
+    assert remedy in source.status.reason
 
 
 @pytest.mark.trio

@@ -91,15 +91,28 @@ def check_configuration(path: Path | None, config: Configuration | Configuration
 def suggest_sources(config: Configuration | ConfigurationError | None) -> Iterator[Finding]:
     """Suggest a source for a local container engine, if no source reads it."""
     sources = config.sources if isinstance(config, Configuration) else ()
-    engine = next(filter(Path.is_socket, _ENGINES), None)
+    engine = next(filter(_is_visible_socket, _ENGINES), None)
     if engine is None or any(source.kind == "docker" for source in sources):
         return
-    place = "docker:" if engine == _ENGINES[0] else f"docker:unix:{engine}"
+    docker, podman = _ENGINES
+    if engine.resolve() == podman.resolve():  # the package podman-docker links Docker's socket to Podman's
+        engine, place = podman, f"docker:unix:{podman}"
+        access = 'Only root may open Podman\'s socket, so first follow the steps under "Podman" in docs/sources/docker.md'
+    else:
+        place = "docker:"
+        access = f"Under systemd, the daemon also needs the drop-in docker.conf to open {docker}"
     yield Finding(
         "sources.docker",
         Severity.INFO,
         f"a container engine listens at {engine}, and no source reads it",
         "with a Docker source, a label on a container is enough to balance it on every host. However, anyone who may "
         "start containers can then claim VIPs",
-        f'if you want that, add to the configuration: [[source]] with name = "docker" and place = "{place}"',
+        f'if you want that, add to the configuration: [[source]] with name = "docker" and place = "{place}". {access}',
     )
+
+
+def _is_visible_socket(path: Path) -> bool:
+    try:
+        return path.is_socket()
+    except PermissionError:  # only root may look into Podman's directory
+        return False

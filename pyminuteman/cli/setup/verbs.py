@@ -205,8 +205,15 @@ def _keep(
 
 
 def _require_docker(*, is_wanted: bool) -> None:
-    if is_wanted and not machine.ENGINE_SOCKET.exists():
-        raise Stopped(f"Docker does not run here: there is no {machine.ENGINE_SOCKET}. Start it, and run this again")
+    if not is_wanted:
+        return
+    socket, podman = machine.ENGINE_SOCKET, Path("/run/podman")
+    for_podman = 'run this without --docker, and follow the steps under "Podman" in docs/sources/docker.md'
+    if socket.resolve().name == "podman.sock":  # the package podman-docker makes this link
+        raise Stopped(f"--docker is only for Docker, and {socket} is a link to Podman's socket. For Podman, {for_podman}")
+    if not socket.exists():
+        other = f". --docker is only for Docker. For this host's Podman, {for_podman}" if podman.is_dir() else ""
+        raise Stopped(f"Docker does not run here: there is no {socket}. Start it, and run this again{other}")
 
 
 def _bind(address: str) -> dict[str, Any]:

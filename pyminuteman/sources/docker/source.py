@@ -13,6 +13,8 @@ Needs httpx2, from the extra ``sources``.
 
 from __future__ import annotations
 
+import errno
+import os
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, suppress
 from dataclasses import dataclass, field, replace
@@ -149,7 +151,7 @@ class DockerSource:
                 await session.run()
             except MinutemanError as error:
                 self.status.counters["failures"] += 1
-                self.status.failed(trio.current_time(), str(error))
+                self.status.failed(trio.current_time(), _with_advice(error, self.options.http.unix_socket))
                 if isinstance(error, _StreamEndedError) and self._memory.has_live_restore:
                     self._memory.published = replace(self._memory.published, own_ports=own_ports(self._memory.published.vips))
                     self.status.counters["states"] += latest.put(self._memory.published)
@@ -185,6 +187,19 @@ def from_spec(spec: SourceSpec) -> Source:
         raise spec.fail("place", f"{masked(place)!r:.60} is neither unix:/PATH nor https://HOST:PORT")
     here = spec.choice("clients", ("everywhere", "here")) == "here"
     return DockerSource(DockerOptions(url=url, http=http, hosts=tuple(hosts), only_here=here))
+
+
+def _with_advice(error: MinutemanError, socket: Path | None) -> str:
+    """The error's text, followed by the remedy if this process may not open the engine's socket."""
+    is_denied = isinstance(error, HttpError) and error.status is None and f"[Errno {errno.EACCES}]" in str(error)
+    if socket is None or not is_denied:
+        return str(error)
+    # A link to Podman's socket can be read even though its target is out of reach.
+    if Path(os.path.realpath(socket)).name == "podman.sock":
+        remedy = 'To open Podman\'s socket to the daemon, follow the steps under "Podman" in docs/sources/docker.md'
+    else:
+        remedy = "Add the user to the socket's group. Under systemd, the drop-in docker.conf does that for Docker"
+    return f"{error}: this user may not open {socket}. {remedy}"
 
 
 class _StreamEndedError(SourceError):
