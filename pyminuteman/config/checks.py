@@ -17,7 +17,7 @@ from pyminuteman.api.options import ApiOptions
 from pyminuteman.config.settings import Configuration
 from pyminuteman.controller.options import SourceConfig
 from pyminuteman.errors import ConfigurationError
-from pyminuteman.host.options import HostConfig
+from pyminuteman.host.options import HostConfig, HostSettings
 from pyminuteman.membership.own_record import checked_tags
 from pyminuteman.plain.fields import Invalid, Place, closest, short
 from pyminuteman.sources.kinds import kind_of
@@ -231,6 +231,8 @@ def _about_names(config: Configuration) -> Remarks:
 
 
 def _about_managed(config: Configuration) -> Remarks:
+    if not config.host.floating and config.host.floating_wait_seconds != HostSettings().floating_wait_seconds:
+        yield "host.floating_wait_seconds", "it has no effect without host.floating"
     managed = _joined(config.ipvs.networks)
     for index, rule in enumerate(config.policy.rules):
         for text in rule.vip_networks.texts:

@@ -26,12 +26,17 @@ class VIPAddresses:
         netns: Path of the namespace; None for ours. Opening another needs CAP_SYS_ADMIN.
         device: Their device, created by :class:`~pyminuteman.host.device.DummyDevice`. It is assumed to be ours alone.
         mode: Whether to use addresses or local routes.
+        floating: Those of IPv4 among these always get a route. With ``route_localnet``, which kube-proxy sets, no value of
+            ``arp_ignore`` but the strict ones hides an address (confirm_addr_indev in net/ipv4/devinet.c).
     """
 
-    def __init__(self, netns: str | None = None, device: str = DEVICE, mode: Announce = Announce.ADDRESS) -> None:
+    def __init__(
+        self, netns: str | None = None, device: str = DEVICE, mode: Announce = Announce.ADDRESS, *, floating: Iterable[str] = ()
+    ) -> None:
         self.netns = netns
         self.device = device
         self.mode = mode
+        self._routed = frozenset(address for address in floating if ":" not in address)
         self._lock = threading.Lock()
         self._links: Links | None = None
 
@@ -52,28 +57,55 @@ class VIPAddresses:
         Raises:
             HostSetupError: The kernel could not be asked.
         """
-        return self._ask(lambda links, link: frozenset() if link is None else links.addresses(self.mode, link))
+        return self._ask(
+            lambda links, link: frozenset() if link is None else frozenset().union(*self._forms(links, link).values())
+        )
+
+    def _forms(self, links: Links, link: Link) -> dict[Announce, frozenset[str]]:
+        """What the device has, by the way in which it is announced."""
+        forms = {self.mode: links.addresses(self.mode, link)}
+        if self.mode is Announce.ADDRESS:  # also those that floated in an earlier run
+            forms[Announce.ROUTE] = links.routed(link)
+        return forms
+
+    def _form_of(self, address: str) -> Announce:
+        if self.mode is Announce.ADDRESS and address in self._routed:
+            return Announce.ROUTE
+        return self.mode
 
     def elsewhere(self) -> frozenset[str]:
         """The addresses that other devices have. Raises HostSetupError if the kernel could not be asked."""
         return self._ask(Links.elsewhere)
 
     def demote(self, vips: frozenset[str]) -> bool:
-        """Correct those of these addresses that can become the source of other traffic; return whether there were any.
+        """Correct those of these addresses that are announced in the wrong way; return whether there were any.
 
-        Earlier releases and ``ip address add`` leave them so.
+        Earlier releases and ``ip address add`` leave addresses that can become the source of other traffic. An address may also
+        have begun or ceased to float.
 
         Raises:
             HostSetupError: The kernel could not be asked, or refused.
         """
         if self.mode is not Announce.ADDRESS:
             return False
+        misplaced = self._ask(lambda links, link: frozenset() if link is None else self._change_forms(links, link, vips))
         wrong = vips & self._ask(lambda links, link: frozenset() if link is None else links.sources(link))
         for address in wrong:  # one by one, so that each is missing only for a moment
             if ":" not in address:  # the scope of an IPv4 address cannot be changed (inet_rtm_newaddr)
                 self.withdraw([address])
             self.announce([address])
-        return bool(wrong)
+        return bool(wrong or misplaced)
+
+    def _change_forms(self, links: Links, link: Link, vips: frozenset[str]) -> frozenset[str]:
+        """The new form comes before the old one goes, so that the address is local all the time."""
+        changed: set[str] = set()
+        for form, present in self._forms(links, link).items():
+            for address in present & vips:
+                wanted = self._form_of(address)
+                if wanted is not form and not links.change(wanted, link, [address], add=True):
+                    links.change(form, link, [address], add=False)
+                    changed.add(address)
+        return frozenset(changed)
 
     def _ask(self, question: Callable[[Links, Link | None], frozenset[str]]) -> frozenset[str]:
         with self._lock:
@@ -128,7 +160,7 @@ class VIPAddresses:
             try:
                 links = self._open()
                 link = self._device(links) if add else links.get(self.device)
-                failed = {} if link is None else links.change(self.mode, link, wanted - sourceless, add=add, source=source)
+                failed = {} if link is None else self._apply(links, link, wanted - sourceless, add=add, source=source)
             except HostSetupError:
                 self._drop()
                 raise
@@ -145,6 +177,13 @@ class VIPAddresses:
             verb = "announced on" if add else "withdrawn from"
             msg = f"{len(failed)} of {len(wanted)} addresses could not be {verb} {self.device}: {reasons}"
             raise HostSetupError("addresses", msg, hint)
+
+    def _apply(self, links: Links, link: Link, addresses: frozenset[str], *, add: bool, source: str | None) -> dict[str, int]:
+        if self.mode is not Announce.ADDRESS:
+            return dict(links.change(self.mode, link, addresses, add=add, source=source))
+        routed = addresses & (self._routed if add else links.routed(link))
+        plain = addresses - routed if add else addresses
+        return {**links.change(Announce.ROUTE, link, routed, add=add), **links.change(Announce.ADDRESS, link, plain, add=add)}
 
     def _device(self, links: Links) -> Link:
         link = links.get(self.device)

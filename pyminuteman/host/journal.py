@@ -11,7 +11,7 @@ import json
 import logging
 import os
 import threading
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from pathlib import Path
 from typing import Any, Final
 
@@ -94,11 +94,16 @@ class Journal:
         """The steps that have recorded values."""
         return sorted(step for step, known in self._changes.get(namespace, {}).items() if known)
 
-    def forget(self, namespace: str, step: str) -> None:
-        """Drop the values of a step that was undone."""
+    def forget(self, namespace: str, step: str, only: Collection[str] = ()) -> None:
+        """Drop the values of a step that was undone, or ``only`` some of them."""
         with self._lock:
             self._refresh()
-            if self._changes.get(namespace, {}).pop(step, None):
+            if only:
+                known = self._changes.get(namespace, {}).get(step, {})
+                for what in only:
+                    known.pop(what, None)
+                self._write()
+            elif self._changes.get(namespace, {}).pop(step, None):
                 if not self._changes[namespace]:
                     del self._changes[namespace]
                 self._write()

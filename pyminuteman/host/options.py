@@ -7,7 +7,7 @@ from typing import Final, Literal
 
 from pyminuteman.host.filter.sets import EngineName as EngineName
 from pyminuteman.host.filter.sets import Parts
-from pyminuteman.plain.readers import address, many, setting, switch, text, word
+from pyminuteman.plain.readers import address, decimal, many, setting, switch, text, word
 
 DEVICE: Final = "minuteman"
 """The default device name; the predecessors used it too, so their tools still find the device."""
@@ -45,6 +45,9 @@ class HostSettings:
     floating: tuple[str, ...] = setting((), many(address))
     """Up to 16 free addresses of the hosts' LAN, for clients that run no node. One healthy node at a time answers for them, and
     any VIP with such an address then works from outside. Use the same list on all nodes of that LAN. This needs CAP_NET_RAW."""
+    floating_wait_seconds: float = setting(0.3, decimal(0.3, 8))
+    """For how long the holder of a floating address must be silent before this node takes over, from 0.3 to 8. Raise it on all
+    nodes if they are virtual machines that stand still for snapshots. When a holder dies, its clients then wait that long."""
 
     @property
     def parts(self) -> Parts:

@@ -35,7 +35,7 @@ from pyminuteman.host.filter.step import FirewallStep, masquerade_finding
 from pyminuteman.host.findings import Finding
 from pyminuteman.host.findings import StepStatus as StepStatus  # its old place
 from pyminuteman.host.floating import leases
-from pyminuteman.host.floating.settings import ARPSettings
+from pyminuteman.host.floating.arp import ARPSettings
 from pyminuteman.host.interfaces.links import Announce, Links
 from pyminuteman.host.journal import Journal
 from pyminuteman.host.kernel_modules import IPVSStep
@@ -77,7 +77,7 @@ class HostSetup:
         self._cache = _Cache()
         self.addresses: VIPAddresses | None = None
         if settings.announce != "none":
-            self.addresses = VIPAddresses(netns, settings.device, Announce.parse(settings.announce))
+            self.addresses = VIPAddresses(netns, settings.device, Announce.parse(settings.announce), floating=settings.floating)
         self._announcements = None if self.addresses is None else AnnouncementStep(self._journal, self.addresses)
         self._filter: FirewallStep | None = None
         if settings.parts:

@@ -64,6 +64,22 @@ def test_the_drop_in_is_installed_only_for_floating_addresses(floating, tmp_path
     assert commands == (["daemon-reload", "try-restart"] if floating else [])
 
 
+def test_init_says_what_it_leaves_to_the_author_of_another_configuration(tmp_path, monkeypatch, capsys):
+    path = tmp_path / "config.toml"
+    path.write_text("# by Ansible\n")
+    monkeypatch.setattr(installation, "CONFIG", path)
+    monkeypatch.setattr(machine, "DROP_INS", tmp_path / "drop-ins")
+    monkeypatch.setattr(machine, "is_container", lambda: False)
+    monkeypatch.setattr(machine, "has_systemd", lambda: True)
+    monkeypatch.setattr(machine, "systemd", lambda *words: pytest.fail(f"it has typed {words}"))
+    monkeypatch.setattr("pyminuteman.host.floating.forwarding.read_sysctl", lambda _name: "0")
+    assert installation.start(path, configured(floating=["192.0.2.10"]))
+    said = " ".join(capsys.readouterr().out.split())
+    assert "drop-ins/floating.conf: [Service] AmbientCapabilities=CAP_NET_RAW" in said
+    assert "sysctl -w net.ipv4.ip_forward=1" in said
+    assert list(tmp_path.iterdir()) == [path]
+
+
 def test_files_that_switch_forwarding_off_again_are_found(tmp_path):
     directory = tmp_path / "sysctl.d"
     directory.mkdir()

@@ -10,6 +10,7 @@ from pyminuteman.config.settings import Configuration
 from pyminuteman.errors import ConfigurationError
 from pyminuteman.host import sysctls
 from pyminuteman.host.errors import HostSetupError
+from pyminuteman.host.floating.forwarding import why_not_forwarding
 from pyminuteman.host.floating.lan import all_devices, find_lan, why_unusable
 from pyminuteman.host.floating.leases import read_addresses, used_by_others
 from pyminuteman.host.journal import Journal
@@ -54,6 +55,12 @@ def prepare(config: Configuration) -> Iterator[str]:
         yield from _forward("IPv4", "net.ipv4.ip_forward", config.node.state_directory)
     if any(":" in address for address in floating):
         yield from _forward("IPv6", "net.ipv6.conf.all.forwarding", config.node.state_directory)
+
+
+def left_to_do(config: Configuration, path: Path) -> Iterator[str]:
+    """What :func:`prepare` would have changed, for a configuration whose author looks after the host."""
+    for reason in dict.fromkeys(filter(None, map(why_not_forwarding, config.host.floating))):
+        yield f"Forwarding is left alone, because this command did not write {path}. To hold a floating address, it must be on: {reason}"
 
 
 def _forward(family: str, name: str, state_directory: Path) -> Iterator[str]:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import time
 import tomllib
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
@@ -122,9 +122,8 @@ def start(path: Path, config: Configuration) -> bool:
     """Start the service, with the rights and sysctls that it needs. Return False if the user has to start the daemon."""
     # Whoever wrote another configuration has their own drop-ins and sysctls.
     is_ours = path.read_text(encoding="utf-8").startswith(texts.HEADER)
-    if is_ours:
-        for line in floating.prepare(config):
-            say(line)
+    for line in floating.prepare(config) if is_ours else floating.left_to_do(config, path):
+        say(line)
     if machine.is_container():
         say("Now start the daemon's container, as in: docker compose -p minuteman -f examples/docker/daemon.yaml up -d")
         return False
@@ -141,18 +140,33 @@ def start(path: Path, config: Configuration) -> bool:
         machine.systemd("systemctl", "enable", "--now", "minuteman")
         if config.names.dns_bind is not None:
             _report_names_on_host()
+    else:
+        say(*_left_to_do(path, config))
     return True
+
+
+def _drop_ins(config: Configuration) -> dict[str, str]:
+    return texts.drop_ins(
+        engine_group=machine.engine_group() if has_docker(config) and machine.ENGINE_SOCKET.exists() else "",
+        has_dns=config.names.dns_bind is not None,
+        has_legacy_iptables=machine.has_only_legacy_iptables(),
+        has_floating=bool(config.host.floating),
+    )
+
+
+def _left_to_do(path: Path, config: Configuration) -> Iterator[str]:
+    """What this command would have done for a configuration of its own."""
+    yield f"This command did not write {path}, so it has installed no drop-in, and has not started or restarted the service."
+    for name, text in _drop_ins(config).items():
+        if not (machine.DROP_INS / name).exists():
+            yield f"Unless one of your own drop-ins has these lines, write them into {machine.DROP_INS / name}:"
+            yield from (f"    {line}" for line in text.splitlines()[1:])
+    yield "To apply a change, type: systemctl daemon-reload && systemctl restart minuteman"
 
 
 def _enable_drop_ins(config: Configuration) -> None:
     is_legacy = machine.has_only_legacy_iptables()
-    group = machine.engine_group() if has_docker(config) and machine.ENGINE_SOCKET.exists() else ""
-    files = texts.drop_ins(
-        engine_group=group,
-        has_dns=config.names.dns_bind is not None,
-        has_legacy_iptables=is_legacy,
-        has_floating=bool(config.host.floating),
-    )
+    files = _drop_ins(config)
     if config.names.dns_bind is not None and machine.why_resolved_is_left_alone() is None:
         files[machine.RESOLVED_DROP_IN.name] = texts.resolved_drop_in(config.names.dns_bind, config.names.zone)
     if is_legacy and machine.create(machine.IPTABLES_LOCK, texts.IPTABLES_LOCK):

@@ -1,12 +1,14 @@
 """Decides which floating addresses of one LAN this node holds. Pure.
 
-The LAN decides, as in RFC 5227: a node takes an address only if nobody answers for it. Gossip cannot decide that, because it may
+The LAN decides: a node takes an address only if nobody answers for it. Gossip cannot decide that, because it may
 fail while the LAN works, or work on another network while the LAN fails. Every move breaks the open connections, so:
 
 1. Nobody takes an address from a holder that answers (:mod:`~pyminuteman.controller.floating.standby`).
 2. A holder lets go if it no longer serves the address, if it loses to a rival (:mod:`~pyminuteman.controller.floating.holder`),
    or if the standby that would take over is a fitter node (:mod:`~pyminuteman.controller.floating.fitness`).
-3. A node sends few packets in any second, counting its kernel's answers to other nodes. Switches that inspect ARP shut a port
+3. No link, no address. A node without a carrier or without its own address lets go at once, and is silent until it has both.
+   A network manager would take a lease for somebody else's configuration, and would not bring the host's own back.
+4. A node sends few packets in any second, counting its kernel's answers to other nodes. Switches that inspect ARP shut a port
    at 15 a second by default.
 
 The caller passes packets to :meth:`Election.receive`, and calls :meth:`Election.step` at :attr:`Election.due`. After each step it
@@ -23,7 +25,7 @@ from random import Random
 from typing import Final, NamedTuple
 
 from pyminuteman.controller.floating.holder import Holder
-from pyminuteman.controller.floating.standby import Standby, place_of
+from pyminuteman.controller.floating.standby import WAIT_SECONDS, Standby, place_of
 from pyminuteman.controller.floating.witness import Witness
 from pyminuteman.host.floating.packets import Kind, Packet
 
@@ -81,20 +83,33 @@ class Election:
         gateway: The address of the witness, if there is one.
         rng: For the spread of timers.
         now: The time.
+        wait_seconds: For how long a holder must be silent before this node takes over.
 
     Attributes:
         moves: Those that the caller has not taken out yet.
+        link_fault: Why the device has no link; empty if it has one.
     """
 
     def __init__(  # noqa: PLR0917 - the facts of one device
-        self, mac: bytes, addresses: Collection[str], leased: Collection[str], gateway: str | None, rng: Random, now: float
+        self,
+        mac: bytes,
+        addresses: Collection[str],
+        leased: Collection[str],
+        gateway: str | None,
+        rng: Random,
+        now: float,
+        wait_seconds: float = WAIT_SECONDS,
     ) -> None:
         self.moves: list[Move] = []
+        self.link_fault = ""
         self.witness = Witness(gateway, now)
         self._mac = mac
         self._rng = rng
         self._holder = Holder(self.witness)
         self._standby = Standby(sorted(set(addresses) - set(leased)), place_of(mac), self.witness, rng, now)
+        self._standby.wait_for(wait_seconds)
+        self._farewells: list[tuple[float, str]] = []
+        """When to tell patient standbys that this node has let an address go. One packet speaks for all that it had."""
         self._wishes = Wishes()
         self._sent: deque[float] = deque(maxlen=_PACKETS_MAX)
         self._announced_at = -inf
@@ -118,7 +133,7 @@ class Election:
     @property
     def is_cut_off(self) -> bool:
         """Whether this node's link to the LAN seems to have failed."""
-        return self._standby.is_cut_off or not self.witness.has_carrier
+        return self._standby.is_cut_off or bool(self.link_fault)
 
     # News
 
@@ -132,6 +147,18 @@ class Election:
         for address in wishes.served - before:
             if self.is_free(address):
                 self._standby.ask_again(address)
+
+    def note_link(self, fault: str, now: float) -> None:
+        """Take in why the device has no link; empty if it has one."""
+        before, self.link_fault = self.link_fault, fault
+        if before and not fault:
+            self._farewells = []
+            self._standby.regain_link(now)
+        if fault and not before:
+            held = sorted(self.held)
+            for address in held:
+                self._release(address, None, fault, now)
+            self._standby.lose_link(held, self._mac)
 
     def change_mac(self, mac: bytes, now: float) -> None:
         """The device has another MAC address, which the clients must learn."""
@@ -186,6 +213,8 @@ class Election:
             self.witness.note_other_answer(now)
         if packet.kind is not Kind.QUESTION or packet.rank == _HOLDER:
             self._standby.note_holder(packet, now)
+        if packet.rank == _NOT_SERVING:
+            self._standby.note_farewell(packet)
         # The watch cannot be left to a client, or to a standby that may be deaf.
         if packet.rank is None or packet.rank == _CUT_OFF:
             return
@@ -194,7 +223,7 @@ class Election:
             return
         self._standby.note_other_question(now)
         if packet.rank != _HOLDER and (packet.rank, place_of(packet.sender)) < (rank, self._standby.place):
-            self._standby.note_better_standby(address, now)
+            self._standby.note_better_standby(packet, now)
 
     def _rank(self, address: str) -> int:
         if address not in (self._wishes.served or ()):
@@ -202,19 +231,25 @@ class Election:
         if self.is_cut_off:
             return _CUT_OFF
         # Among equals, a node that holds other addresses comes first. With one holder, one question covers them all.
-        return 1 + 2 * self._wishes.handicap + (not self._holder.addresses)
+        comes_first = bool(self._holder.addresses) or self._standby.was_holder
+        return 1 + 2 * self._wishes.handicap + (not comes_first)
 
     def _release(self, address: str, winner: bytes | None, reason: str, now: float) -> None:
         self._holder.release(address)
         self._standby.watch(address, winner, after=now + _HANDOVER_SECONDS)
         self.moves.append(Move(address, is_taken=False, other=winner, reason=reason))
+        if self._standby.waits and winner is None:
+            self._farewells = [(now, address), (now + _REPETITION_PAUSE_SECONDS, address)]  # one may be lost
 
     # Steps
 
     @property
     def due(self) -> float:
         """When :meth:`step` has something to do."""
-        times = [max(self._holder.ask_at, self._room_at(_QUESTIONS_MAX))]
+        times = [when for when, _ in self._farewells]
+        if self.link_fault:
+            return min(times, default=inf)
+        times.append(max(self._holder.ask_at, self._room_at(_QUESTIONS_MAX)))
         times += [self._announcement_at(planned) for planned in self._holder.announcements]
         if (turn := self._standby.next_address()) is not None:
             times.append(self._watch_at(*turn))
@@ -223,6 +258,10 @@ class Election:
     def step(self, now: float) -> list[Packet]:
         """Do what is due, and return the packets to send. Pass in all packets that have arrived first."""
         packets: list[Packet] = []
+        if self._farewells and self._farewells[0][0] <= now:
+            self._send(Packet(Kind.QUESTION, self._farewells.pop(0)[1], self._mac, _NOT_SERVING), packets, now)
+        if self.link_fault:  # a question to the gateway would name an own address that may be another machine's by now
+            return packets
         turn = self._standby.next_address()
         if turn is not None and self._watch_at(*turn) <= now:
             self._watch(turn[1], packets, now)
@@ -260,9 +299,9 @@ class Election:
             return
         is_free = self._standby.conclude(address, now)
         if is_free and address in (self._wishes.served or ()):
-            last = self._standby.sightings.pop(address).mac
+            last = self._standby.sightings.pop(address)
             self._holder.take(address, now)
-            self.moves.append(Move(address, is_taken=True, other=last))
+            self.moves.append(Move(address, is_taken=True, other=None if last.was_ours else last.mac))
 
     def _ask_witness(self, packets: list[Packet], now: float) -> None:
         if self.witness.address is not None:

@@ -18,7 +18,8 @@ import trio
 from pyminuteman.controller.floating.election import Move, Wishes
 from pyminuteman.controller.floating.segment import Segment, in_thread
 from pyminuteman.host.errors import HostSetupError
-from pyminuteman.host.floating import leases, settings
+from pyminuteman.host.floating import leases
+from pyminuteman.host.floating.arp import ARPKeeper, wrong_arp_settings
 from pyminuteman.host.floating.changes import AddressChanges
 from pyminuteman.host.floating.lan import Device, Lan, all_devices, find_lan, read_device, why_unusable, with_gateway
 from pyminuteman.host.floating.leases import DeviceAddress
@@ -54,7 +55,8 @@ class LanKeeper:
         self.segments: list[Segment] = []
         self.used_by_others: frozenset[str] = frozenset()
         self._on_move = on_move
-        self._host, self._journal = host, journal
+        self._host = host
+        self._arp = ARPKeeper(journal, may_write=host.sysctls)
         self._devices: Mapping[int, Device] = {}
         self._unusable: dict[str, str] = {}
         self._arp_faults: dict[str, str] = {}
@@ -64,7 +66,7 @@ class LanKeeper:
         self._may_take: frozenset[str] = frozenset()
         self._asleep = trio.CancelScope()
         self._has_news = False
-        self._survey_at = self._renew_at = self._settings_at = -inf
+        self._survey_at = self._renew_at = self._settings_at = self._all_settings_at = -inf
 
     def segment_of(self, address: str) -> Segment | None:
         return next((segment for segment in self.segments if address in segment.addresses), None)
@@ -77,13 +79,12 @@ class LanKeeper:
         return segment.error or self._arp_fault_of(segment)
 
     def _arp_fault_of(self, segment: Segment) -> str:
-        faults = (self._arp_faults.get(device, "") for device in self._arp_devices(segment))
-        return next(filter(None, faults), "")
+        return self._arp_faults.get(segment.lan.device, "") if segment.is_ipv4 else ""
 
-    def _arp_devices(self, segment: Segment) -> list[str]:
-        if not segment.is_ipv4:
-            return []
-        return [segment.lan.device, *(device.name for device in self._devices.values() if device.mac in segment.twins)]
+    def macs_of(self, segment: Segment) -> tuple[bytes, ...]:
+        """The MAC addresses with which this host could answer on a LAN, the most likely first."""
+        others = sorted(self._devices.values(), key=lambda device: (device.kind == "veth", device.index))
+        return tuple(dict.fromkeys([segment.lan.mac, *(device.mac for device in others if device.may_answer)]))
 
     def wish(self, wishes: dict[Segment, Wishes], may_take: frozenset[str]) -> None:
         """Take in what the node knows. ``may_take`` are the addresses at which the packet filter guards this host's ports."""
@@ -138,7 +139,7 @@ class LanKeeper:
                 await self._follow_survey(await in_thread(self._survey))
             if now >= self._settings_at:
                 self._settings_at = now + _SETTINGS_SECONDS
-                await self._keep_arp_settings()
+                await self._keep_arp_settings(now)
         except (OSError, HostSetupError) as error:
             self._error = f"its devices cannot be read ({error})"
         self._has_news = False
@@ -180,6 +181,8 @@ class LanKeeper:
         return _Survey(devices, present, {address: find_lan(address, present, devices) for address in self._host.floating})
 
     async def _follow_survey(self, survey: _Survey) -> None:
+        if _answering(survey.devices) != _answering(self._devices):
+            self._settings_at = self._all_settings_at = -inf
         self._devices, self._error = survey.devices, ""
         self.used_by_others = leases.used_by_others(survey.present, self._host.floating)
         leased = leases.leases_among(survey.present, self._host.floating)
@@ -187,7 +190,7 @@ class LanKeeper:
         for lan, addresses in self._group(survey, before):
             own = frozenset(one.address for one in leased if one.index == lan.index) & addresses
             try:
-                segment = _segment_for(lan, addresses, own, before)
+                segment = self._segment_for(lan, addresses, own, before)
             except OSError as error:
                 self._unusable |= dict.fromkeys(addresses, _NO_SOCKET.format(reason=error.strerror))
                 continue
@@ -209,7 +212,7 @@ class LanKeeper:
         self._unusable = {}
         groups: dict[tuple[int, bool], tuple[Lan, frozenset[str]]] = {}
         for address in self._host.floating:
-            # A network manager that restarts removes a device's own address for a moment.
+            # A device that has lost its own address keeps its election, which remembers what it held.
             last = (one.lan for one in before if address in one.addresses and one.lan.index in survey.devices)
             lan = survey.lans[address] or next(last, None)
             if reason := why_unusable(address, lan, survey.present):
@@ -220,30 +223,26 @@ class LanKeeper:
             groups[lan.index, ":" in address] = first, others | {address}
         return list(groups.values())
 
-    async def _keep_arp_settings(self) -> None:
-        faults = {}
-        for device in {device for segment in self.segments for device in self._arp_devices(segment)}:
-            if settings.wrong_arp_settings(device):
-                faults[device] = await self._correct_arp_settings(device)
-        self._arp_faults = faults
+    def _segment_for(self, lan: Lan, addresses: frozenset[str], leased: frozenset[str], before: list[Segment]) -> Segment:
+        """The segment that has run these addresses on this device, or a new one. Raises OSError without a socket."""
+        for segment in before:
+            if (segment.lan.index, segment.addresses) == (lan.index, addresses):
+                segment.follow_lan(lan)
+                segment.follow_leases(leased)
+                return segment
+        self._settings_at = self._all_settings_at = -inf
+        return Segment(lan, addresses, leased, self._host.floating_wait_seconds)
 
-    async def _correct_arp_settings(self, device: str) -> str:
-        """Return what is still wrong."""
-        if self._host.sysctls:
-            try:
-                await in_thread(settings.correct_arp_settings, device, self._journal)
-            except HostSetupError as error:
-                return str(error)
-        if not settings.wrong_arp_settings(device):
-            return ""
-        return f"the ARP settings of {device} do not suit it. Type: {settings.how_to_correct_arp(device)}"
+    async def _keep_arp_settings(self, now: float) -> None:
+        """The LANs' devices are looked at often. The others are many, and are looked at when one is new, and now and then."""
+        lans = {segment.lan.device for segment in self.segments if segment.is_ipv4}
+        if lans and now >= self._all_settings_at:
+            self._all_settings_at = now + _RETRY_SECONDS
+        elif not any(map(wrong_arp_settings, lans)):
+            self._arp_faults = {}
+            return
+        self._arp_faults = await in_thread(self._arp.keep, list(self._devices.values()), lans)
 
 
-def _segment_for(lan: Lan, addresses: frozenset[str], leased: frozenset[str], before: list[Segment]) -> Segment:
-    """The segment that has run these addresses on this device, or a new one. Raises OSError if its socket cannot be opened."""
-    for segment in before:
-        if (segment.lan.index, segment.addresses) == (lan.index, addresses):
-            segment.follow_lan(lan)
-            segment.follow_leases(leased)
-            return segment
-    return Segment(lan, addresses, leased)
+def _answering(devices: Mapping[int, Device]) -> set[int]:
+    return {index for index, device in devices.items() if device.may_answer}

@@ -26,7 +26,7 @@ from pyminuteman.controller.floating.services import FloatingService, name_of, s
 from pyminuteman.controller.floating.trials import Trials
 from pyminuteman.controller.loop import NodeRunner
 from pyminuteman.host.errors import HostSetupError
-from pyminuteman.host.floating.settings import why_not_forwarding
+from pyminuteman.host.floating.forwarding import why_not_forwarding
 from pyminuteman.host.setup import HostSetup
 from pyminuteman.host.trace.outside import Way
 from pyminuteman.ipvs import ServiceKey
@@ -186,7 +186,7 @@ class FloatingAddresses:
                 continue
             theirs = replace(peer.role.fitness, is_drained=node in self._runner.controller.overrides.node_drains)
             if reason := why_hand_over(own, theirs):
-                yield from ((mac, reason) for mac in peer.role.macs)
+                yield from ((mac, reason) for mac in peer.role.macs[:1])
 
     # What is shown and published
 
@@ -205,7 +205,7 @@ class FloatingAddresses:
         election = segment.election
         role = replace(
             role,
-            macs=(segment.lan.mac, *sorted(segment.twins)),
+            macs=self._keeper.macs_of(segment),
             holds=address in election.held,
             is_ready=address in takeable and not (view.fault or role.is_used_by_other or election.is_cut_off),
             fitness=fitness[segment],
@@ -222,6 +222,7 @@ class FloatingAddresses:
             owner=others.owner_of(election.answerer(address)),
             is_free=election.is_free(address),
             is_cut_off=election.is_cut_off,
+            link_fault=election.link_fault,
         )
 
     def _follow_views(self, now: float) -> None:
@@ -252,7 +253,7 @@ class FloatingAddresses:
             holder = view.holder
             if holder is None or holder.id == self._holders.get(view.address):
                 continue
-            if not holder.role.holds:  # a standby also answers, for a moment after its ARP settings were reset
+            if not holder.role.holds:  # gossip with it is blocked, or its daemon is restarting
                 continue
             self._holders[view.address] = holder.id
             if holder is not view.me:
@@ -261,8 +262,6 @@ class FloatingAddresses:
 
 
 def _why_not_forwarding(segment: Segment, devices: Iterable[str]) -> str:
-    if not segment.is_attached:
-        return f"{segment.lan.device} has lost its address in that subnet. Give it the address again"
     try:
         return why_not_forwarding(segment.lan.own_address, devices)
     except HostSetupError:  # what cannot be read is not known to be wrong

@@ -33,7 +33,7 @@ class Role:
 
     Attributes:
         epoch: That of the node when it wrote this. An entry outlives a restart, but then only its MAC addresses count.
-        macs: Those of its devices on the LAN.
+        macs: That of its device on the LAN, and then those of other devices that could answer there.
         is_ready: Whether it could take the address.
         is_used_by_other: Whether another program has given the address to this host.
         own_address: That of its device on the LAN, of the same family; empty if it has none.

@@ -42,6 +42,7 @@ class View:
         owner: The node that has this MAC address.
         is_free: Whether the LAN was asked, and nobody answers.
         is_cut_off: Whether this host hears nobody on the LAN.
+        link_fault: Why its device has no link; empty if it has one.
     """
 
     address: str
@@ -55,6 +56,7 @@ class View:
     owner: Peer | None = None
     is_free: bool = False
     is_cut_off: bool = False
+    link_fault: str = ""
     peers: Sequence[Peer] = ()
 
     @property
@@ -72,13 +74,20 @@ class View:
         return self.owner is None or self.owner.role.is_used_by_other
 
     @property
+    def wrong_answerer(self) -> Peer | None:
+        """The node that answers for it, although it runs and says that it does not hold it."""
+        if self.owner is None or self.has_stranger:
+            return None
+        return next((peer for peer in self.peers if peer.id == self.owner.id and not peer.role.holds), None)
+
+    @property
     def holder(self) -> Peer | None:
         """The LAN counts first, because a host whose daemon is restarting still answers."""
         if self.me.role.holds:
             return self.me
         if self.has_stranger or self.is_free:
             return None
-        if self.owner is not None:
+        if self.owner is not None and self.wrong_answerer is None:
             return self.owner
         return next(iter(self.claimants), None)
 
@@ -87,7 +96,7 @@ class View:
         """Whether this host can have the address on its own device without hiding another machine from itself."""
         if self.has_stranger:
             return False
-        return self.is_free or self.holder is not None
+        return self.is_free or self.owner is not None or self.holder is not None
 
     def status(self) -> FloatingStatus:
         return _status(self.address, self.device, self.holder, [self.me, *self.peers])
@@ -126,6 +135,8 @@ def problems(view: View) -> Iterator[tuple[str, str]]:
         return
     if view.is_cut_off:
         yield "cut off", _cut_off(view)
+    if view.wrong_answerer is not None:
+        yield "answers", _answers(view, view.wrong_answerer.name)
     if not view.has_vip:
         yield "no vip", f"no node holds {address}, because no VIP has it. Add one, such as tcp://{_bracketed(address)}:80"
         return
@@ -170,7 +181,19 @@ def _stranger(view: View) -> str:
     )
 
 
+def _answers(view: View, name: str) -> str:
+    assert view.answerer is not None  # the node is known by it
+    return (
+        f"{name} answers for {view.address} without holding it, from {view.answerer.hex(':')}, so clients may go astray. On "
+        f"{name}, find the device with that MAC address, and type: sysctl -w net.ipv4.conf.DEVICE.arp_ignore=1"
+    )
+
+
 def _cut_off(view: View) -> str:
+    if view.link_fault:
+        return (
+            f"this node cannot hold {view.address}, because {view.link_fault}. Check the cable and the device's configuration"
+        )
     nobody = "nobody" if view.gateway is None else f"nobody, not even the gateway {view.gateway}"
     return f"this node cannot watch {view.address}: on {view.device} it hears {nobody}. Check the link and the switch's port"
 

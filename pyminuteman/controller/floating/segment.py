@@ -13,13 +13,11 @@ import trio
 from pyminuteman.controller.floating.election import Election, Wishes
 from pyminuteman.host.floating import leases
 from pyminuteman.host.floating.lan import Device, Lan
-from pyminuteman.host.floating.packets import Kind, Packet
+from pyminuteman.host.floating.packets import Kind
 from pyminuteman.host.floating.wire import Wire
 
 _RETRY_SECONDS: Final = 5.0
 """How long an address is left to other nodes after the kernel has refused its lease."""
-_TWIN_SECONDS: Final = 10.0
-_LAST_RANK: Final = 255
 
 T = TypeVar("T")
 
@@ -33,51 +31,50 @@ class Segment:
     """One election, with its socket. For use in one trio task.
 
     Attributes:
-        is_attached: Whether the device has an address in the subnet. Without one, replies cannot reach the clients.
-        twins: The MAC addresses of this host's other devices on the same LAN. They would answer ARP for a VIP too.
+        is_attached: Whether the device has an address of its own in the subnet.
         error: Why the last change of the leases failed; empty if it did not.
 
     Raises:
         OSError: The socket cannot be opened.
     """
 
-    def __init__(self, lan: Lan, addresses: frozenset[str], leased: Collection[str]) -> None:
+    def __init__(self, lan: Lan, addresses: frozenset[str], leased: Collection[str], wait_seconds: float) -> None:
         now = trio.current_time()
         self.lan, self.addresses = lan, addresses
-        self.wire = self._open_wire()
-        self.election = Election(lan.mac, addresses, leased, gateway=lan.gateway, rng=Random(), now=now)  # noqa: S311 - no secret
+        self.wire = Wire(lan, addresses)
+        self.election = Election(lan.mac, addresses, leased, lan.gateway, Random(), now, wait_seconds)  # noqa: S311 - no secret
         self.is_attached = True
-        self.twins: set[bytes] = set()
         self.error = ""
         self._leased = frozenset(leased)
         self._renewed_at = now
         self._refused_until = -inf
-        self._twins_asked_at = -inf
         self._received: int | None = None
 
     @property
     def is_ipv4(self) -> bool:
         return ":" not in self.lan.own_address
 
-    def _open_wire(self) -> Wire:
-        return Wire(self.lan, self.addresses | {self.lan.own_address} if self.is_ipv4 else self.addresses)
-
     def follow_lan(self, lan: Lan) -> None:
         """Follow a change of the device or of the gateway. Raises OSError if a new socket cannot be opened."""
         before, self.lan = self.lan, replace(lan, gateway=lan.gateway or self.lan.gateway)
         if self.lan == before:
             return
-        wire, self.wire = self.wire, self._open_wire()
+        wire, self.wire = self.wire, Wire(self.lan, self.addresses)
         wire.close()
         self.election.witness.address = self.lan.gateway
         if self.lan.mac != before.mac:
             self.election.change_mac(self.lan.mac, trio.current_time())
 
     def follow_device(self, device: Device) -> None:
-        witness = self.election.witness
-        witness.has_carrier = device.has_carrier
+        now = trio.current_time()
+        fault = ""
+        if not device.has_carrier:
+            fault = f"{device.name} has no carrier"
+        elif not self.is_attached:
+            fault = f"{device.name} has lost its own address in that subnet"
+        self.election.note_link(fault, now)
         if self._received is not None and device.received != self._received:
-            witness.note_traffic(trio.current_time())
+            self.election.witness.note_traffic(now)
         self._received = device.received
 
     def follow_leases(self, leased: frozenset[str]) -> None:
@@ -93,13 +90,11 @@ class Segment:
         for packet in self.wire.receive():
             if not is_own(packet.sender):
                 self.election.receive(packet, now)
-            elif packet.kind is Kind.ANSWER and packet.sender != self.lan.mac:
-                self.twins.add(packet.sender)
 
     def wish(self, wishes: Wishes, *, may_take: frozenset[str], forbidden: frozenset[str]) -> None:
         """Pass the node's wishes on. A doubt about an address keeps this node from taking it, but not from keeping it."""
         now, held = trio.current_time(), self.election.held
-        if now < self._refused_until or not self.is_attached:
+        if now < self._refused_until:
             may_take = frozenset()
         served = held if wishes.served is None else wishes.served & (held | may_take)
         self.election.wish(replace(wishes, served=served - forbidden), now)
@@ -107,12 +102,7 @@ class Segment:
 
     async def step(self, *, renew: bool) -> None:
         """Do what is due."""
-        now = trio.current_time()
-        packets = self.election.step(now)
-        if self.is_ipv4 and now - self._twins_asked_at > _TWIN_SECONDS and not packets:
-            # Linux answers for any of a host's addresses on all its devices. So this question finds those on the same LAN.
-            self._twins_asked_at = now
-            packets.append(Packet(Kind.QUESTION, self.lan.own_address, self.lan.mac, _LAST_RANK))
+        packets = self.election.step(trio.current_time())
         await self._write_leases(renew=renew)
         for packet in packets:
             if packet.kind is not Kind.ANNOUNCEMENT or packet.address in self._leased:

@@ -5,20 +5,23 @@
 2. Addresses that one machine answers for share that question. Only the first of them is asked for so often. Once one of them
    is free, one unanswered question is enough for each of the others.
 3. A question without an answer is repeated quickly. Six in a row mean that the address is free. Questions are counted, and not
-   time, so that a stall of this process blames nobody.
+   time, so that a stall of this process blames nobody. A user who wants more patience gets slow questions before these, unless
+   the holder has said that it has let go.
 4. Silence proves nothing unless this node's own link works: see :mod:`~pyminuteman.controller.floating.witness`. An answer from
    anybody proves that. Other traffic counts only once no holder or working standby is heard, since this node may be unable to send.
 5. A first question waits for a pause after another node's, so that the holder's kernel has few to answer. It does not wait for
    a less fit standby.
 6. When a machine announces an address that it has just taken, the standbys are silent for a second. It needs its share of packets,
    and is left to take the former holder's other addresses too.
+7. A node that has lost an address only with its link asks first when the link returns. So after a flap, or a restart of the
+   switch, it gets the address back before a standby takes it.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable
 from dataclasses import dataclass
-from math import inf
+from math import ceil, inf
 from random import Random
 from typing import Final
 from zlib import crc32
@@ -30,6 +33,8 @@ _QUESTIONS: Final = 6
 """With 5 % of the packets lost in each direction, so many are lost in a row about once in three days."""
 _ASK_SECONDS: Final = 0.25
 _REPEAT_SECONDS: Final = 0.05
+WAIT_SECONDS: Final = _QUESTIONS * _REPEAT_SECONDS
+"""For how long a holder must be silent at least."""
 _PAUSE_SECONDS: Final = 0.2
 """The least time between this node's questions, unless one is repeated."""
 _TURN_SECONDS: Final = (0.19, 0.3)
@@ -62,23 +67,33 @@ class Sighting:
 
     Attributes:
         mac: The machine that has last answered for it, or announced it.
-        misses: The unanswered questions that this node has sent in a row, until it draws a conclusion.
+        waits: The slow questions that this node has sent in a row without an answer.
+        misses: The quick questions that have followed them, until it draws a conclusion.
         has_link: Whether the link has been shown to work since the first of these questions.
         is_free: Whether nobody answers, although this node's link works.
         is_settled: Whether that is certain, so that a further miss need not be repeated.
+        is_given_up: Whether its holder is known to have let it go, so that nobody need wait for it.
+        was_ours: Whether this node has lost it with its link, and has heard of no other holder since.
         look_from: When this node has last asked for it, or heard of its holder.
         patience: A random factor for the time after which it looks for itself.
         due: When this node asks next, if no better standby does.
     """
 
     mac: bytes | None = None
+    waits: int = 0
     misses: int = 0
     has_link: bool = False
     is_free: bool = False
     is_settled: bool = False
+    is_given_up: bool = False
+    was_ours: bool = False
     look_from: float = -inf
     patience: float = 1.0
     due: float = -inf
+
+    @property
+    def is_in_doubt(self) -> bool:
+        return self.waits > 0 or self.misses > 0
 
 
 class Standby:
@@ -89,12 +104,14 @@ class Standby:
         crowd: How many nodes may be on this LAN.
         place: This node's, by :func:`place_of`.
         is_cut_off: Whether nobody answers, and nothing shows that the link works.
+        waits: How many slow questions come before the quick ones.
     """
 
     def __init__(self, addresses: Iterable[str], place: float, witness: Witness, rng: Random, now: float) -> None:
         # A holder makes itself known within a second, which saves the first look.
         self.sightings = {address: Sighting(look_from=now + 1.0, patience=rng.random()) for address in addresses}
         self.crowd = 1
+        self.waits = 0
         self.place = place
         self.is_cut_off = False
         self._witness = witness
@@ -102,16 +119,33 @@ class Standby:
         self._watched_at = self._hinted_at = self._quiet_until = -inf
         self._keep_quiet(_LISTEN_SECONDS, now)
 
+    def wait_for(self, seconds: float) -> None:
+        """Take an address only when its holder has been silent for so long."""
+        self.waits = ceil(round((seconds - WAIT_SECONDS) / _ASK_SECONDS, 6))
+
     def answerer(self, address: str) -> bytes | None:
         """The machine that still answers for an address."""
         sighting = self.sightings.get(address)
-        if sighting is None or sighting.is_free or self.is_cut_off:
+        if sighting is None or sighting.is_free or sighting.was_ours or self.is_cut_off:
             return None
         return sighting.mac
 
     def watch(self, address: str, mac: bytes | None, *, after: float) -> None:
         """Begin to watch an address that this node has held, and leave it to others for a while."""
         self.sightings[address] = Sighting(mac, look_from=after, due=after)
+
+    def lose_link(self, held: Iterable[str], mac: bytes) -> None:
+        """The link has failed. ``held`` are the addresses that this node had, with its own ``mac``."""
+        for address in held:
+            self.sightings[address] = Sighting(mac, is_given_up=True, was_ours=True)
+        for sighting in self.sightings.values():
+            self._start_over(sighting)
+            sighting.is_free = sighting.is_settled = False
+
+    def regain_link(self, now: float) -> None:
+        for sighting in self.sightings.values():
+            sighting.due = now
+        self._rejoin(_LISTEN_SECONDS, now)
 
     def ask_again(self, address: str) -> None:
         """Confirm from the beginning that an address is free, since the last questions may be old."""
@@ -127,7 +161,7 @@ class Standby:
         known = self.answerer(address)
         if packet.kind is Kind.QUESTION:
             # A holder that cannot hear goes on asking. That must not delay its replacement, or hide the new holder.
-            if before.misses or known not in {None, packet.sender}:
+            if before.is_in_doubt or known not in {None, packet.sender}:
                 return
         elif packet.kind is Kind.ANSWER:
             for other in self._sharing(address):  # their holder has not gone, so one question is not enough
@@ -141,9 +175,17 @@ class Standby:
         if packet.kind is Kind.ANSWER or before.is_free:
             sighting.due = now + self._period(address)
 
-    def note_better_standby(self, address: str, now: float) -> None:
+    def note_farewell(self, packet: Packet) -> None:
+        """A node says that it cannot hold an address. If it is the last known holder, nobody need wait for it."""
+        if self.sightings[packet.address].mac == packet.sender:
+            for address in self._sharing(packet.address):
+                self.sightings[address].is_given_up = True
+
+    def note_better_standby(self, packet: Packet, now: float) -> None:
         """A standby with a better rank has asked for an address. It will take the address, or give up its rank."""
-        sighting = self.sightings[address]
+        address, sighting = packet.address, self.sightings[packet.address]
+        if sighting.mac == packet.sender:  # the holder is back, and needs time to take all of its addresses
+            self._keep_quiet(_AFTER_CHANGE_SECONDS, now)
         self._start_over(sighting)
         # If it could miss only one turn, every lost packet in a large cluster would cost a question.
         sighting.due = now + 2 * self._period(address) + _REPEAT_SECONDS + self.place * _SPREAD_SECONDS
@@ -176,7 +218,7 @@ class Standby:
     def next_address(self) -> tuple[float, str] | None:
         """When to do something next, and for which address. One that is being confirmed goes first."""
         for address, sighting in self.sightings.items():
-            if sighting.misses:
+            if sighting.is_in_doubt:
                 return sighting.due, address
         if not self.sightings:
             return None
@@ -203,44 +245,67 @@ class Standby:
         sighting, witness = self.sightings[address], self._witness
         if not sighting.has_link:
             witness.note_doubt(now)
-        self.is_cut_off = not witness.has_carrier or (witness.is_needed and not sighting.has_link)
+        self.is_cut_off = witness.is_needed and not sighting.has_link
         sighting.is_free = sighting.is_settled = not self.is_cut_off
         self._start_over(sighting)
         if self.is_cut_off:
             for watched in self.sightings.values():
                 self._start_over(watched)
-            self._keep_quiet(_CUT_OFF_SECONDS, now)
+            self._keep_quiet(self._cut_off_seconds(), now)
             return False
         sighting.due = now + _SELDOM_SECONDS
         for other in self._sharing(address):
             if not self.sightings[other].is_free:  # its holder has probably gone, so one question is enough
-                self.sightings[other] = Sighting(sighting.mac, misses=_QUESTIONS - 1, has_link=True, due=now)
+                last = Sighting(sighting.mac, misses=_QUESTIONS - 1, has_link=True, was_ours=sighting.was_ours, due=now)
+                self.sightings[other] = last
         return True
 
     def note_cut_off_turn(self, address: str, now: float) -> bool:
         """This node is cut off, and asks the gateway again. Return whether it should ask for an address too."""
-        if self._witness.has_carrier and not self._witness.is_needed:  # there is nobody to ask
+        if not self._witness.is_needed:  # there is nobody to ask
             self._rejoin(_LISTEN_SECONDS, now)
             return False
-        self._quiet_until = now + _CUT_OFF_SECONDS
+        self._quiet_until = now + self._cut_off_seconds()
         self.sightings[address].due = now  # the addresses take turns
         return self._rng.random() * self.crowd < _CUT_OFF_ASKERS
 
     def note_question(self, address: str, now: float) -> bool:
         """This node asks for an address. Return whether it should ask the gateway too."""
-        sighting, witness = self.sightings[address], self._witness
+        sighting = self.sightings[address]
         self._postpone_look(sighting, now)
         self._quiet_until = max(self._quiet_until, now + _PAUSE_SECONDS)
         if sighting.is_settled:
             sighting.due = now + _SELDOM_SECONDS
             return False
+        if self._must_wait(sighting):
+            sighting.waits += 1
+            sighting.due = now + _ASK_SECONDS
+            return sighting.waits == 1 and self._is_witness_due(now)
         sighting.has_link |= now - self._hinted_at < _SPREAD_SECONDS + _REPEAT_SECONDS
         sighting.misses += 1
         sighting.due = now + _REPEAT_SECONDS
         if sighting.misses in _WITNESS_AFTER:
             return not sighting.has_link
-        # To learn in time whether the gateway works.
-        return sighting.misses == 1 and now - witness.asked_at > (1.0 if witness.is_awaited else _SELDOM_SECONDS)
+        return sighting.misses == 1 and self._is_witness_due(now)
+
+    def _must_wait(self, sighting: Sighting) -> bool:
+        if sighting.mac is None or sighting.is_free or sighting.is_given_up:
+            return False  # there is nobody to wait for
+        if sighting.misses:
+            return False
+        return sighting.waits < self.waits
+
+    def _is_witness_due(self, now: float) -> bool:
+        """Whether to ask the gateway now, to learn in time whether it works."""
+        return now - self._witness.asked_at > (1.0 if self._witness.is_awaited else _SELDOM_SECONDS)
+
+    @property
+    def was_holder(self) -> bool:
+        """Whether this node has lost an address with its link, and nobody is known to have taken it."""
+        return any(sighting.was_ours for sighting in self.sightings.values())
+
+    def _cut_off_seconds(self) -> float:
+        return _CUT_OFF_SECONDS / 2 if self.was_holder else _CUT_OFF_SECONDS
 
     def _sharing(self, address: str) -> list[str]:
         """The addresses that the same machine has last answered for, including this one."""
@@ -257,7 +322,8 @@ class Standby:
     def _rejoin(self, seconds: float, now: float) -> None:
         self.is_cut_off = False
         self._quiet_until = now
-        self._keep_quiet(seconds, now)
+        if not self.was_holder:
+            self._keep_quiet(seconds, now)
 
     def _keep_quiet(self, seconds: float, now: float) -> None:
         # Of equal standbys, the best speaks first, so that the others need not.
@@ -269,5 +335,5 @@ class Standby:
 
     @staticmethod
     def _start_over(sighting: Sighting) -> None:
-        sighting.misses = 0
+        sighting.waits = sighting.misses = 0
         sighting.has_link = False

@@ -22,13 +22,11 @@ class Witness:
 
     Attributes:
         address: The gateway's; None if there is none.
-        has_carrier: As the device reports it.
         asked_at: When the gateway was last asked.
     """
 
     def __init__(self, address: str | None, now: float) -> None:
         self.address = address
-        self.has_carrier = True
         self.asked_at = -inf
         self._misses = 0
         self._misses_with_link = 0

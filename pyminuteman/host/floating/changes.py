@@ -7,8 +7,8 @@ from collections.abc import Collection
 from typing import Final
 
 from pyminuteman.host import netlink
-from pyminuteman.host.floating.lan import LINK
-from pyminuteman.host.floating.leases import DELETE_ADDRESS, NEW_ADDRESS, decode_address
+from pyminuteman.host.floating.leases import decode_address
+from pyminuteman.host.interfaces.messages import DELETE_ADDRESS, NEW_ADDRESS
 
 _GROUPS: Final = 0x1 | 0x10 | 0x100
 """RTMGRP_LINK, RTMGRP_IPV4_IFADDR and RTMGRP_IPV6_IFADDR."""
@@ -35,7 +35,7 @@ class AddressChanges:
         self._socket.close()
 
     def have_arrived(self, lans: Collection[int]) -> bool:
-        """Read the notices. Return whether one is about a device with one of these indexes, or about a floating address."""
+        """Read the notices. Return whether one is about a device, a floating address, or an address of these LANs."""
         matters = False
         for _ in range(_NOTICES_AT_ONCE):
             try:
@@ -49,7 +49,7 @@ class AddressChanges:
 
     def _matters(self, kind: int, payload: bytes, lans: Collection[int]) -> bool:
         if kind not in {NEW_ADDRESS, DELETE_ADDRESS}:
-            return LINK.unpack_from(payload)[2] in lans
+            return True  # any new device may be on the LAN
         changed = decode_address(payload)
         if changed is None:
             return False

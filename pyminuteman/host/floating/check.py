@@ -6,9 +6,10 @@ from collections.abc import Collection, Iterator
 from typing import Final
 
 from pyminuteman.host.findings import Finding, Severity
+from pyminuteman.host.floating.arp import how_to_correct_arp, wrong_arp_settings
+from pyminuteman.host.floating.forwarding import why_not_forwarding
 from pyminuteman.host.floating.lan import Lan, all_devices, find_lan, why_unusable
 from pyminuteman.host.floating.leases import DeviceAddress, read_addresses, used_by_others
-from pyminuteman.host.floating.settings import how_to_correct_arp, why_not_forwarding, wrong_arp_settings
 from pyminuteman.host.namespaces import in_namespace
 from pyminuteman.host.options import HostSettings
 

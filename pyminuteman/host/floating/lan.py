@@ -13,13 +13,13 @@ from typing import Final
 from pyminuteman.addresses import format_address, parse_address
 from pyminuteman.host import netlink
 from pyminuteman.host.floating.leases import DeviceAddress
+from pyminuteman.host.interfaces.links import GET_LINK, IFF_UP, IFLA_IFNAME, LINK, kind_of
+from pyminuteman.host.interfaces.messages import GET_ROUTE
 
 # The numbers and layouts of include/uapi/linux/{rtnetlink,if_link,if,if_arp}.h.
-LINK: Final = Struct("=BxHiII")
 _ROUTE: Final = Struct("=BB10x")
 _INDEX, _COUNTER = Struct("=I"), Struct("=Q")
-_GET_LINK, _GET_ROUTE = 18, 26
-_IFLA_ADDRESS, _IFLA_IFNAME, _IFLA_STATS64 = 1, 3, 23
+_IFLA_ADDRESS, _IFLA_MASTER, _IFLA_STATS64 = 1, 10, 23
 _RTA_DST, _RTA_OIF, _RTA_GATEWAY = 1, 4, 5
 _IFF_NOARP, _IFF_LOWER_UP = 0x80, 0x10000
 _ETHERNET: Final = 1
@@ -29,13 +29,20 @@ _FAR_AWAY: Final = {socket.AF_INET: "1.0.0.0", socket.AF_INET6: "2000::"}
 
 @dataclass(frozen=True, slots=True)
 class Device:
-    """An Ethernet device that uses ARP. ``received`` counts the packets that have arrived."""
+    """An Ethernet device that uses ARP.
+
+    Attributes:
+        received: The number of packets that have arrived.
+        may_answer: Whether ARP requests reach it. Those for a port of a bridge or a bond go to that instead.
+    """
 
     index: int
     name: str
     mac: bytes
     has_carrier: bool
     received: int
+    kind: str = ""
+    may_answer: bool = True
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,7 +64,7 @@ class Lan:
 def read_device(index: int) -> Device | None:
     """The device with this index; None if there is none, or if it does not use ARP on Ethernet."""
     try:
-        (payload,) = netlink.request(_GET_LINK, netlink.ACKNOWLEDGE, LINK.pack(0, 0, index, 0, 0))
+        (payload,) = netlink.request(GET_LINK, netlink.ACKNOWLEDGE, LINK.pack(0, 0, index, 0, 0))
     except OSError as error:
         if error.errno == ENODEV:
             return None
@@ -67,7 +74,7 @@ def read_device(index: int) -> Device | None:
 
 def all_devices() -> list[Device]:
     """All devices that use ARP on Ethernet."""
-    payloads = netlink.request(_GET_LINK, netlink.DUMP, LINK.pack(0, 0, 0, 0, 0))
+    payloads = netlink.request(GET_LINK, netlink.DUMP, LINK.pack(0, 0, 0, 0, 0))
     return list(filter(None, map(_device, payloads)))
 
 
@@ -76,9 +83,10 @@ def _device(payload: bytes) -> Device | None:
     if kind != _ETHERNET or flags & _IFF_NOARP:
         return None
     values = netlink.attributes(payload, LINK.size)
-    name = values[_IFLA_IFNAME].rstrip(b"\0").decode(errors="surrogateescape")
+    name = values[IFLA_IFNAME].rstrip(b"\0").decode(errors="surrogateescape")
     (received,) = _COUNTER.unpack_from(values[_IFLA_STATS64])
-    return Device(index, name, values[_IFLA_ADDRESS], bool(flags & _IFF_LOWER_UP), received)
+    may_answer = bool(flags & IFF_UP) and _IFLA_MASTER not in values
+    return Device(index, name, values[_IFLA_ADDRESS], bool(flags & _IFF_LOWER_UP), received, kind_of(values), may_answer)
 
 
 def find_lan(address: str, present: Collection[DeviceAddress], devices: Mapping[int, Device]) -> Lan | None:
@@ -101,7 +109,7 @@ def with_gateway(lan: Lan) -> Lan:
     body = _ROUTE.pack(family, 8 * len(target))
     body += netlink.attribute(_RTA_DST, target) + netlink.attribute(_RTA_OIF, _INDEX.pack(lan.index))
     try:
-        (payload,) = netlink.request(_GET_ROUTE, netlink.ACKNOWLEDGE, body)
+        (payload,) = netlink.request(GET_ROUTE, netlink.ACKNOWLEDGE, body)
     except OSError:  # there is no route
         return lan
     values = netlink.attributes(payload, _ROUTE.size)

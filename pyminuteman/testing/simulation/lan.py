@@ -16,6 +16,7 @@ from math import inf
 from typing import Final
 
 from pyminuteman.controller.floating.election import NEIGHBOURS_MAX, Election, Move, Wishes
+from pyminuteman.controller.floating.standby import WAIT_SECONDS
 from pyminuteman.host.floating.leases import LEASE_SECONDS
 from pyminuteman.host.floating.packets import Kind, Packet
 from pyminuteman.testing.simulation.clock import Clock
@@ -36,11 +37,13 @@ class Lan:
     """The switch, the time, and all machines.
 
     Attributes:
+        wait_seconds: The setting ``host.floating_wait_seconds`` of all nodes.
         loss: The share of the packets that a receiver misses.
         moves: When which node has taken an address or has let it go.
     """
 
-    def __init__(self, seed: int, *, has_gateway: bool = True) -> None:
+    def __init__(self, seed: int, *, has_gateway: bool = True, wait_seconds: float = WAIT_SECONDS) -> None:
+        self.wait_seconds = wait_seconds
         self.now = 0.0
         self.loss = 0.0
         self.rng = seeded("lan", seed)
@@ -175,7 +178,9 @@ class LanNode(Machine):
         self.is_running = True
         self._leased = frozenset(filter(self.has, self.addresses))
         gateway = None if self.lan.gateway is None else GATEWAY
-        self.election = Election(self.mac, self.floating, sorted(self._leased), gateway, self.lan.rng, self.now)
+        self.election = Election(
+            self.mac, self.floating, sorted(self._leased), gateway, self.lan.rng, self.now, self.lan.wait_seconds
+        )
         self._tick(self.election, 0)
 
     def kill(self) -> None:
@@ -254,7 +259,7 @@ class LanNode(Machine):
             self.lan.after(wake_at - self.lan.now, self.wake)
 
     def _catch_up(self, election: Election) -> None:
-        election.witness.has_carrier = self.has_carrier
+        election.note_link("" if self.has_carrier else "it has no carrier", self.now)
         for address in sorted(self._leased & election.held):
             if not self.has(address):
                 election.note_missing(address, has_expired=address in self.addresses, now=self.now)

@@ -6,6 +6,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final
 
+from pyminuteman.controller.floating.standby import WAIT_SECONDS
 from pyminuteman.testing.simulation.lan import Lan, LanNode, Machine
 from pyminuteman.testing.simulation.seeds import seeded
 
@@ -21,9 +22,11 @@ def addresses_of(count: int) -> list[str]:
     return [f"192.0.2.{100 + number}" for number in range(count)]
 
 
-def settled_lan(seed: int, nodes: int, addresses: int = 1, *, has_gateway: bool = True) -> Lan:
+def settled_lan(
+    seed: int, nodes: int, addresses: int = 1, *, has_gateway: bool = True, wait_seconds: float = WAIT_SECONDS
+) -> Lan:
     """A LAN with two clients, whose nodes have started within a second and have had time to elect."""
-    lan = Lan(seed, has_gateway=has_gateway)
+    lan = Lan(seed, has_gateway=has_gateway, wait_seconds=wait_seconds)
     for number in range(2):
         Machine(lan, f"c{number}")
     for _ in range(nodes):
@@ -90,7 +93,14 @@ def silent_link(node: LanNode) -> Repair:
 
 def no_carrier(node: LanNode) -> Repair:
     """The cable is pulled."""
-    return _changed(node, has_carrier=False)
+    repair = _changed(node, has_carrier=False)
+    node.wake()
+
+    def plug_in() -> None:
+        repair()
+        node.wake()
+
+    return plug_in
 
 
 def drained(node: LanNode) -> Repair:
@@ -176,7 +186,9 @@ def run_seed(seed: int) -> Lan:
     """Run a history of any faults, and check that the LAN recovers from it."""
     rng = seeded("lan faults", seed)
     addresses = addresses_of(rng.choice((1, 1, 1, 2, 3, 16)))
-    lan = settled_lan(seed, rng.choice((1, 2, 2, 3, 3, 5, 8)), len(addresses), has_gateway=rng.randrange(5) > 0)
+    nodes = rng.choice((1, 2, 2, 3, 3, 5, 8))
+    wait_seconds = 2.0 if seed % 4 == 3 else WAIT_SECONDS  # noqa: PLR2004 - one history in four
+    lan = settled_lan(seed, nodes, len(addresses), has_gateway=rng.randrange(5) > 0, wait_seconds=wait_seconds)
     if lan.gateway is not None and rng.randrange(5) == 0:
         lan.tell("the gateway dies")
         lan.gateway.is_running = False

@@ -143,13 +143,77 @@ def test_clients_learn_a_new_mac_address() -> None:
 )
 def test_a_restart_of_the_switch_moves_nothing_and_causes_no_storm(fault: Fault, has_gateway: bool) -> None:
     lan = settled_lan(0, 50, has_gateway=has_gateway)
+    holder, before = holder_of(lan), len(lan.moves)
     repairs = [fault(node) for node in lan.nodes]
     assert not moves_in(lan, 3)
     for repair in repairs:
         repair()
-    assert not moves_in(lan, 3)
+    lan.run(3)
+    # Without a carrier the holder lets go, and then takes the address back.
+    assert [node for _, node, _ in lan.moves[before:]] == ([holder, holder] if fault is faults.no_carrier else [])
+    assert holder_of(lan) is holder
     assert not any(election_of(node).is_cut_off for node in lan.nodes)
     check_rates(lan)
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_the_holder_gets_its_addresses_back_from_a_switch_that_forwards_late(seed: int) -> None:
+    """As under spanning tree, the ports have a carrier for some time before they forward."""
+    lan = settled_lan(seed, 3, 1 + seed % 3)
+    holder = holder_of(lan)
+    plugs = [faults.no_carrier(node) for node in lan.nodes]
+    repairs = [faults.silent_link(node) for node in lan.nodes]
+    for repair in (*plugs, lambda: lan.run(5 + lan.rng.random()), *repairs):
+        repair()
+    assert set(takers_in(lan, 5)) == {holder}
+    check_served(lan, sorted(holder.floating))
+
+
+def test_a_holder_without_a_carrier_lets_go_at_once_and_alone() -> None:
+    lan = settled_lan(0, 1)
+    holder = holder_of(lan)
+    faults.no_carrier(holder)
+    assert not holder.addresses
+    assert lan.moves[-1][2] == Move(ADDRESS, is_taken=False, reason="it has no carrier")
+
+
+@pytest.mark.parametrize(("wait_seconds", "flap_seconds"), [(0.3, 0.1), (3.0, 2.5)])
+@pytest.mark.parametrize("seed", range(10))
+def test_a_short_flap_of_the_holders_carrier_moves_nothing(seed: int, wait_seconds: float, flap_seconds: float) -> None:
+    lan = settled_lan(seed, 3, wait_seconds=wait_seconds)
+    holder = holder_of(lan)
+    repair = faults.no_carrier(holder)
+    assert not moves_in(lan, flap_seconds)
+    repair()
+    assert takers_in(lan, 0.5) == [holder]
+    assert not moves_in(lan, 5)
+
+
+# Patient standbys
+
+
+@pytest.mark.parametrize("wait_seconds", [1.0, 3.0, 8.0])
+@pytest.mark.parametrize("addresses", [1, 3])
+def test_a_patient_standby_waits_for_as_long_as_it_was_told_and_no_longer(wait_seconds: float, addresses: int) -> None:
+    for seed in SEEDS:
+        lan = settled_lan(seed, 3, addresses, wait_seconds=wait_seconds)
+        resume = faults.paused(holder_of(lan))
+        assert not moves_in(lan, wait_seconds - 0.3)  # the last question that it would answer comes a little before the end
+        resume()
+        assert not moves_in(lan, 3)
+        holder_of(lan).die()
+        assert not moves_in(lan, wait_seconds - 0.05)
+        assert len(takers_in(lan, 1.5)) == addresses
+        check_rates(lan)
+
+
+@pytest.mark.parametrize("fault", [faults.drained, faults.not_serving])
+def test_a_patient_standby_does_not_wait_for_a_holder_that_has_let_go(fault: Fault) -> None:
+    for seed in SEEDS:
+        lan = settled_lan(seed, 2, 2, wait_seconds=8)
+        standby = standby_of(lan)
+        fault(holder_of(lan))
+        assert takers_in(lan, 1.5) == [standby, standby]
 
 
 def test_without_a_gateway_the_survivor_of_two_takes_over() -> None:

@@ -44,6 +44,21 @@ def test_the_holder_of_another_lan_is_known_from_its_entry() -> None:
     assert list(of_other_lans(entries, members((other, DOWN)), ())) == []
 
 
+def test_a_node_that_answers_without_holding_is_named_and_is_no_holder() -> None:
+    standby = node(3, is_ready=True)
+    seen = view(answerer=MAC, owner=standby, peers=[standby])
+    assert seen.holder is None
+    assert seen.belongs_to_the_cluster
+    assert dict(problems(seen))["answers"].startswith("n3 answers for 192.0.2.10 without holding it, from 02:00:00:00:00:02")
+    assert view(answerer=MAC, owner=standby, peers=[standby, HOLDER]).holder == HOLDER
+    assert list(problems(view(answerer=MAC, owner=standby))) == [], "while gossip is blocked, its entry may be old"
+
+
+def test_a_node_without_a_link_says_why() -> None:
+    ((_, text),) = problems(view(is_cut_off=True, link_fault="eth0 has no carrier"))
+    assert text.startswith("this node cannot hold 192.0.2.10, because eth0 has no carrier. ")
+
+
 def test_the_lan_counts_before_gossip() -> None:
     assert view(answerer=MAC, owner=HOLDER).holder == HOLDER, "its daemon is restarting"
     assert view(is_free=True, peers=[HOLDER]).status().holder is None, "it has just died"

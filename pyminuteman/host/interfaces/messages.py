@@ -1,0 +1,128 @@
+"""The messages of rtnetlink(7) about addresses and routes. Pure.
+
+The numbers and layouts are those of include/uapi/linux/{netlink,rtnetlink,if_addr}.h.
+"""
+
+from __future__ import annotations
+
+import socket
+from struct import Struct
+from typing import Final, NamedTuple
+
+from pyminuteman.addresses import format_address, parse_address
+from pyminuteman.host.netlink import CREATE, REPLACE, Request, attribute, attributes
+
+NEW_ADDRESS, DELETE_ADDRESS, GET_ADDRESS = 20, 21, 22
+_NEW_ROUTE, _DELETE_ROUTE, GET_ROUTE = 24, 25, 26
+ADDRESS: Final = Struct("=BBBBI")
+LOCAL_TABLE, MAIN_TABLE = 255, 254
+LOOPBACK_INDEX: Final = 1
+"""lo is the first device of every namespace (LOOPBACK_IFINDEX in include/net/flow.h)."""
+PROTOCOL: Final = 77
+"""It marks our routes."""
+FOREVER: Final = 0xFFFFFFFF
+SCOPE_HOST: Final = 254
+
+_ROUTE: Final = Struct("=BBBBBBBBI")
+_LIFETIMES: Final = Struct("=II8x")
+_NUMBER: Final = Struct("=I")
+_IFA_ADDRESS, _IFA_LOCAL, _IFA_CACHEINFO = 1, 2, 6
+_RTA_DST, _RTA_OIF, _RTA_PREFSRC = 1, 4, 7
+_NO_DUPLICATE_DETECTION: Final = 0x02
+_UNICAST, _LOCAL = 1, 2
+
+
+class Address(NamedTuple):
+    """An address, and the index of its device. Its lifetimes are the seconds that are left."""
+
+    address: str
+    prefix: int
+    device: int
+    scope: int = 0
+    preferred_seconds: int = FOREVER
+    valid_seconds: int = FOREVER
+
+    @property
+    def is_single(self) -> bool:
+        """Whether it comes without a subnet."""
+        return self.prefix == bits_of(self.address)
+
+
+class Route(NamedTuple):
+    """A route to one address, by the index of a device. In the local table, it makes the address one of this host's."""
+
+    address: str
+    device: int
+    table: int = LOCAL_TABLE
+    source: str | None = None
+
+
+def bits_of(address: str) -> int:
+    """The length of an address."""
+    return 128 if ":" in address else 32
+
+
+def decode_address(payload: bytes) -> Address | None:
+    """Decode a message about an address; None if it is neither IPv4 nor IPv6."""
+    family, prefix, _, scope, index = ADDRESS.unpack_from(payload)
+    if family not in {socket.AF_INET, socket.AF_INET6}:
+        return None
+    values = attributes(payload, ADDRESS.size)
+    packed = values.get(_IFA_LOCAL) or values[_IFA_ADDRESS]  # on a point-to-point link, IFA_ADDRESS is the peer's
+    return Address(format_address(packed), prefix, index, scope, *_LIFETIMES.unpack(values[_IFA_CACHEINFO]))
+
+
+def address_request(entry: Address, *, add: bool) -> Request:
+    """Add an address or renew its lifetimes, or delete it."""
+    family, packed = parse_address(entry.address)
+    # Several hosts may have our addresses. The kernel's detection of that would take a second, and then disable them for good.
+    flags = _NO_DUPLICATE_DETECTION if family == socket.AF_INET6 else 0
+    body = ADDRESS.pack(family, entry.prefix, flags, entry.scope, entry.device)
+    # With IFA_ADDRESS, a deletion also compares the prefix, so it spares the same address of another program (inet_rtm_deladdr).
+    body += attribute(_IFA_LOCAL, packed) + attribute(_IFA_ADDRESS, packed)
+    if not add:
+        return Request(DELETE_ADDRESS, 0, body)
+    lifetimes = attribute(_IFA_CACHEINFO, _LIFETIMES.pack(entry.preferred_seconds, entry.valid_seconds))
+    return Request(NEW_ADDRESS, CREATE | REPLACE, body + lifetimes)
+
+
+def routes_query(family: int, table: int) -> bytes:
+    """The body of a dump of our routes. Only a socket with strict checking has the kernel filter them."""
+    return _ROUTE.pack(family, 0, 0, 0, table, PROTOCOL, 0, 0, 0)
+
+
+def decode_route(payload: bytes) -> Route | None:
+    """Decode a message about a route; None unless it is one of ours."""
+    _, prefix, _, _, table, protocol, _, _, _ = _ROUTE.unpack_from(payload)
+    if protocol != PROTOCOL:
+        return None
+    values = attributes(payload, _ROUTE.size)
+    if _RTA_DST not in values or _RTA_OIF not in values or prefix != 8 * len(values[_RTA_DST]):
+        return None
+    source = format_address(values[_RTA_PREFSRC]) if _RTA_PREFSRC in values else None
+    return Route(format_address(values[_RTA_DST]), _NUMBER.unpack(values[_RTA_OIF])[0], table, source)
+
+
+def route_request(route: Route, *, add: bool) -> Request:
+    """Add or delete one of our routes. In IPv4, a new one goes before others to the same address (fib_table_insert)."""
+    family, packed = parse_address(route.address)
+    scope = SCOPE_HOST if family == socket.AF_INET else 0
+    kind = _LOCAL if route.table == LOCAL_TABLE else _UNICAST
+    body = _ROUTE.pack(family, 8 * len(packed), 0, 0, route.table, PROTOCOL, scope, kind, 0)
+    body += attribute(_RTA_DST, packed) + attribute(_RTA_OIF, _NUMBER.pack(route.device))
+    if route.source is not None:
+        body += attribute(_RTA_PREFSRC, parse_address(route.source)[1])
+    if add:
+        return Request(_NEW_ROUTE, CREATE, body)
+    return Request(_DELETE_ROUTE, 0, body)
+
+
+def lookup_query(address: str) -> bytes:
+    """The body of a question for the route to an address."""
+    family, packed = parse_address(address)
+    return _ROUTE.pack(family, 8 * len(packed), 0, 0, 0, 0, 0, 0, 0) + attribute(_RTA_DST, packed)
+
+
+def is_local(answer: bytes) -> bool:
+    """Whether the answer to :func:`lookup_query` leads to this host."""
+    return bool(_ROUTE.unpack_from(answer)[7] == _LOCAL)
