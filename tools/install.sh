@@ -47,6 +47,7 @@ dev)
     packages="$packages unbound" # a resolver that forwards the zone of VIPs
     packages="$packages mariadb-server" # it blocks hosts whose health checks connect and say nothing
     packages="$packages postgresql" # the page on a primary and its replica
+    packages="$packages dbus-daemon" # for the NetworkManager that tools/fetch_network_manager.sh unpacks
     packages="$packages $containers"
     packages="$packages systemd haproxy keepalived man-db bsdextrautils mandoc zsh fish" # the unit, the examples, manual and completion
     ;;
