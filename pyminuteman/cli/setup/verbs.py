@@ -147,9 +147,10 @@ def join_command(*, token: str | None, docker: bool | None, address: str | None,
         )
     if config is None:
         _require_docker(is_wanted=bool(docker))
-        if docker is None and given.has_docker and not machine.ENGINE_SOCKET.exists():
+        has_docker = machine.ENGINE_SOCKET.exists() and not _is_podman(machine.ENGINE_SOCKET)
+        if docker is None and given.has_docker and not has_docker:
             say("Docker does not run here, so this host uses the cluster's VIPs and adds no containers to them.")
-        uses_docker = given.has_docker and machine.ENGINE_SOCKET.exists() if docker is None else docker
+        uses_docker = given.has_docker and has_docker if docker is None else docker
         config = installation.write_node(path, given.keys, _settings_of_joining(given, address), docker=uses_docker)
     else:
         _keep(path, config, docker=bool(docker), address=address)
@@ -204,12 +205,16 @@ def _keep(
     say(f"{path} exists already, and stays as it is.")
 
 
+def _is_podman(socket: Path) -> bool:
+    return socket.resolve().name == "podman.sock"  # the package podman-docker makes this link
+
+
 def _require_docker(*, is_wanted: bool) -> None:
     if not is_wanted:
         return
     socket, podman = machine.ENGINE_SOCKET, Path("/run/podman")
     for_podman = 'run this without --docker, and follow the steps under "Podman" in docs/sources/docker.md'
-    if socket.resolve().name == "podman.sock":  # the package podman-docker makes this link
+    if _is_podman(socket):
         raise Stopped(f"--docker is only for Docker, and {socket} is a link to Podman's socket. For Podman, {for_podman}")
     if not socket.exists():
         other = f". --docker is only for Docker. For this host's Podman, {for_podman}" if podman.is_dir() else ""
