@@ -15,7 +15,7 @@ from pathlib import Path
 import cffi
 
 CSRC = Path(__file__).resolve().parent
-PACKAGES = "libnl-3-dev libnl-genl-3-dev libnl-route-3-dev libssl-dev"
+PACKAGES = "libnl-3-dev libnl-genl-3-dev libssl-dev"
 """The build dependencies of all modules, so that one error names them all."""
 
 
@@ -60,12 +60,6 @@ ipvs = module(
     "pmm_ipvs",
     "batch control decode diff dump encode metrics order socket",
     library_flags("libnl-genl-3.0", "/usr/include/libnl3/netlink/genl/genl.h", "-I/usr/include/libnl3 -lnl-genl-3 -lnl-3"),
-)
-host = module(
-    "host",
-    "pmm_route",
-    "route route_list route_socket",
-    library_flags("libnl-route-3.0", "/usr/include/libnl3/netlink/route/link.h", "-I/usr/include/libnl3 -lnl-route-3 -lnl-3"),
 )
 membership = module(
     "membership",

@@ -24,7 +24,7 @@ command -v "$python" >/dev/null || die "python3 is missing: install it, or name 
     die "$("$python" --version) is too old: 3.11 or later is needed (PYTHON=... names another)"
 
 # 1. System packages
-packages="gcc libc6-dev pkg-config libnl-3-dev libnl-genl-3-dev libnl-route-3-dev libssl-dev"
+packages="gcc libc6-dev pkg-config libnl-3-dev libnl-genl-3-dev libssl-dev"
 "$python" -c 'import ensurepip, venv' 2>/dev/null || packages="$packages python3-venv"
 "$python" -c 'import os, sysconfig, sys; sys.exit(not os.path.exists(sysconfig.get_path("include") + "/Python.h"))' ||
     packages="$packages python3-dev"
@@ -110,7 +110,7 @@ fi
 stamp=$({ cat pyproject.toml setup.py csrc/*.py csrc/*.[ch]; grep ^__version__ pyminuteman/__init__.py; } | cksum | tr ' ' '-')
 # `dev` includes all other extras except these two.
 [ "$extra" = bench ] || [ "$extra" = mutants ] || [ "$(cat "$venv/installed-dev" 2>/dev/null)" != "$stamp" ] || extra=dev
-if [ "$(cat "$venv/installed-$extra" 2>/dev/null)" = "$stamp" ] && ls pyminuteman/ipvs/_native*.so pyminuteman/host/_native*.so pyminuteman/membership/_native*.so >/dev/null 2>&1; then
+if [ "$(cat "$venv/installed-$extra" 2>/dev/null)" = "$stamp" ] && ls pyminuteman/ipvs/_native*.so pyminuteman/membership/_native*.so >/dev/null 2>&1; then
     say "pyminuteman[$extra] is built and installed"
 else
     say "building and installing pyminuteman[$extra], which takes up to a minute"

@@ -29,7 +29,6 @@ SUITES = [
     "tests/contracts/test_statistics_and_control.py",
     "tests/csrc/test_boundary.py",
     "tests/csrc/test_pulse_boundary.py",
-    "tests/host/test_announcements.py",
     "tests/contracts/test_detectors.py",
     "tests/contracts/test_gossips.py",
     "tests/membership/test_pulse.py",
@@ -53,7 +52,7 @@ def sanitized(tmp_path_factory: pytest.TempPathFactory) -> Path:
     command = [sys.executable, "setup.py", "-q", "build_ext", "--build-lib", str(place), "--build-temp", str(place / "temp")]
     done = subprocess.run(command, cwd=ROOT, env=environment, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr
-    assert len(list(place.rglob("_native*.so"))) == 3
+    assert len(list(place.rglob("_native*.so"))) == 2
     return place
 
 
@@ -71,7 +70,7 @@ def test_no_sanitizer_has_anything_to_report(sanitized: Path) -> None:
         "-m",
         "not kernel",
         "-k",
-        "puppet or packing or misbehaviour or boundary or announcements or detectors or gossips or pulse or native",
+        "puppet or packing or misbehaviour or boundary or detectors or gossips or pulse or native",
         *SUITES,
     ]
     done = subprocess.run(command, cwd=ROOT, env=environment, capture_output=True, text=True, check=False)

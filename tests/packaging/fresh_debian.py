@@ -24,7 +24,7 @@ from tests.support.tools import needs, root, tool
 pytestmark = needs(root())
 
 PYTHONS = {"bookworm": "3.11", "trixie": "3.13"}
-LOADS = "import pyminuteman.ipvs._native, pyminuteman.host._native, pyminuteman.membership._native"
+LOADS = "import pyminuteman.ipvs._native, pyminuteman.membership._native"
 Shell = Callable[[str], str]
 
 
@@ -87,7 +87,7 @@ def test_the_package_needs_few_others(debian: Path, shell: Shell, package: Path)
     (debian / "srv/vips.toml").write_bytes((ROOT / "examples/vips.d/web.toml").read_bytes())
     before = installed(shell)
     shell("apt-get install -y --no-install-recommends /srv/minuteman.deb")
-    assert installed(shell) - before == {"minuteman", "libnl-3-200", "libnl-genl-3-200", "libnl-route-3-200"}
+    assert installed(shell) - before == {"minuteman", "libnl-3-200", "libnl-genl-3-200"}
     shell(f"PYTHONPATH=/usr/lib/minuteman python3 -W error -c '{LOADS}'")
     assert shell("minuteman --version") == f"minuteman {__version__}\n"
     assert shell("minuteman vips show --source file:/srv/vips.toml -o ipvsadm").startswith("-A -t 198.18.0.1:443")
