@@ -6,17 +6,24 @@ Only our own device is read or changed, and only routes with our protocol number
 from __future__ import annotations
 
 import os
+import socket
 import threading
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable, Mapping
+from contextlib import suppress
 from errno import EACCES, EPERM
 from types import TracebackType
-from typing import Self
+from typing import Self, TypeVar
 
 from pyminuteman._util.strings import abbreviate
+from pyminuteman.host.client_routes import ClientRoutes, Needs
 from pyminuteman.host.errors import HostSetupError
 from pyminuteman.host.interfaces.links import Announce, Link, Links
 from pyminuteman.host.interfaces.source_address import source_address, with_other_source
+from pyminuteman.host.interfaces.survey import global_addresses
+from pyminuteman.host.namespaces import in_namespace
 from pyminuteman.host.options import DEVICE as DEVICE
+
+T = TypeVar("T")
 
 
 class VIPAddresses:
@@ -31,12 +38,18 @@ class VIPAddresses:
     """
 
     def __init__(
-        self, netns: str | None = None, device: str = DEVICE, mode: Announce = Announce.ADDRESS, *, floating: Iterable[str] = ()
+        self,
+        netns: str | None = None,
+        device: str = DEVICE,
+        mode: Announce = Announce.ADDRESS,
+        *,
+        floating: Collection[str] = (),
     ) -> None:
         self.netns = netns
         self.device = device
         self.mode = mode
         self._routed = frozenset(address for address in floating if ":" not in address)
+        self._client_routes = ClientRoutes(mode, floating)
         self._lock = threading.Lock()
         self._links: Links | None = None
 
@@ -57,9 +70,13 @@ class VIPAddresses:
         Raises:
             HostSetupError: The kernel could not be asked.
         """
-        return self._ask(
-            lambda links, link: frozenset() if link is None else frozenset().union(*self._forms(links, link).values())
-        )
+        return self._ask(self._present)
+
+    def _present(self, links: Links, link: Link | None) -> frozenset[str]:
+        self._client_routes.forget()  # whoever asks wants to know what other programs have done
+        if link is None:
+            return frozenset()
+        return frozenset().union(*self._forms(links, link).values()) - self._client_routes.sources(links, link)
 
     def _forms(self, links: Links, link: Link) -> dict[Announce, frozenset[str]]:
         """What the device has, by the way in which it is announced."""
@@ -97,17 +114,22 @@ class VIPAddresses:
         return bool(wrong or misplaced)
 
     def _change_forms(self, links: Links, link: Link, vips: frozenset[str]) -> frozenset[str]:
-        """The new form comes before the old one goes, so that the address is local all the time."""
+        """The new form comes before the old one goes, so that the address stays local."""
         changed: set[str] = set()
-        for form, present in self._forms(links, link).items():
+        if not self._routed and not links.routed(link):  # as on most hosts, which are spared another listing
+            return frozenset()
+        forms = self._forms(links, link)
+        for form, present in forms.items():
             for address in present & vips:
                 wanted = self._form_of(address)
                 if wanted is not form and not links.change(wanted, link, [address], add=True):
                     links.change(form, link, [address], add=False)
                     changed.add(address)
+        if changed:
+            self._restore(links, link, self._routed & frozenset().union(*forms.values()))
         return frozenset(changed)
 
-    def _ask(self, question: Callable[[Links, Link | None], frozenset[str]]) -> frozenset[str]:
+    def _ask(self, question: Callable[[Links, Link | None], T]) -> T:
         with self._lock:
             try:
                 links = self._open()
@@ -135,6 +157,33 @@ class VIPAddresses:
         """
         self._change(gone, add=False)
 
+    def route_clients(self, needs: Needs) -> None:
+        """Give announced addresses their routes for this host's own clients (:mod:`~pyminuteman.host.client_routes`).
+
+        Raises:
+            HostSetupError: The kernel refused some. Those VIPs work all the same, as by the kernel's own route.
+        """
+        source = source_address(self.netns, self.device) if self.mode is Announce.INSIDE else None
+        host = in_namespace(self.netns, _name_of_host) if needs.hashed else ""
+
+        def follow(links: Links, link: Link | None) -> None:
+            if link is not None and (failed := self._client_routes.follow(links, link, needs, inside_source=source, host=host)):
+                raise HostSetupError(
+                    "addresses", f"the routes for this host's own clients cannot be changed: {_reasons(failed)}"
+                )
+
+        self._ask(follow)
+
+    def unroute_clients(self) -> bool:
+        """Undo :meth:`route_clients`; return whether there was anything. Raises HostSetupError if the kernel refused."""
+        self._ask(lambda _links, _link: self._client_routes.forget())
+        addresses = self._ask(self._client_routes.remove_all)
+        # The kernel makes its own route only for a new address.
+        ipv6 = [address for address in addresses & self.present() if ":" in address]
+        self.withdraw(ipv6)
+        self.announce(ipv6)
+        return bool(addresses)
+
     def withdraw_stale(self) -> frozenset[str]:
         """Withdraw and return the :attr:`Announce.INSIDE` routes whose source address is out of date.
 
@@ -159,8 +208,7 @@ class VIPAddresses:
         with self._lock:
             try:
                 links = self._open()
-                link = self._device(links) if add else links.get(self.device)
-                failed = {} if link is None else self._apply(links, link, wanted - sourceless, add=add, source=source)
+                failed = self._add(links, wanted - sourceless, source) if add else self._remove(links, wanted)
             except HostSetupError:
                 self._drop()
                 raise
@@ -168,22 +216,37 @@ class VIPAddresses:
             hint = "will retry; give one of its devices an address, or add its entry later"
             raise HostSetupError("addresses", "the namespace has no IPv4 address that connections could come from", hint)
         if failed:
-            reasons = abbreviate([f"{address}: {os.strerror(errno)}" for address, errno in sorted(failed.items())])
             hints = {
                 EPERM: "run as root, or with CAP_NET_ADMIN",
                 EACCES: f"IPv6 is switched off there: sysctl -w net.ipv6.conf.{self.device}.disable_ipv6=0",
             }
             hint = next((text for errno, text in hints.items() if errno in failed.values()), "")
             verb = "announced on" if add else "withdrawn from"
-            msg = f"{len(failed)} of {len(wanted)} addresses could not be {verb} {self.device}: {reasons}"
+            msg = f"{len(failed)} of {len(wanted)} addresses could not be {verb} {self.device}: {_reasons(failed)}"
             raise HostSetupError("addresses", msg, hint)
 
-    def _apply(self, links: Links, link: Link, addresses: frozenset[str], *, add: bool, source: str | None) -> dict[str, int]:
-        if self.mode is not Announce.ADDRESS:
-            return dict(links.change(self.mode, link, addresses, add=add, source=source))
-        routed = addresses & (self._routed if add else links.routed(link))
-        plain = addresses - routed if add else addresses
-        return {**links.change(Announce.ROUTE, link, routed, add=add), **links.change(Announce.ADDRESS, link, plain, add=add)}
+    def _add(self, links: Links, addresses: frozenset[str], source: str | None) -> dict[str, int]:
+        link = self._device(links)
+        failed: dict[str, int] = {}
+        for form in set(map(self._form_of, addresses)):
+            alike = [address for address in addresses if self._form_of(address) is form]
+            failed |= links.change(form, link, alike, add=True, source=source)
+        return failed
+
+    def _remove(self, links: Links, addresses: frozenset[str]) -> dict[str, int]:
+        link = links.get(self.device)
+        routed = links.routed(link) if link is not None and self.mode is Announce.ADDRESS else frozenset()
+        failed = self._client_routes.remove(links, link, addresses)
+        if link is not None:
+            failed |= links.change(self.mode, link, addresses, add=False)
+            failed |= links.change(Announce.ROUTE, link, routed & addresses, add=False)
+            self._restore(links, link, routed - addresses)
+        return failed
+
+    @staticmethod
+    def _restore(links: Links, link: Link, routed: Iterable[str]) -> None:
+        """With a device's last IPv4 address, the kernel removes all its routes (fib_inetaddr_event in net/ipv4/fib_frontend.c)."""
+        links.change(Announce.ROUTE, link, routed, add=True)
 
     def _device(self, links: Links) -> Link:
         link = links.get(self.device)
@@ -200,6 +263,19 @@ class VIPAddresses:
         return self._links
 
     def _drop(self) -> None:
+        self._client_routes.forget()
         if self._links is not None:
             self._links.close()
             self._links = None
+
+
+def _reasons(failed: Mapping[str, int]) -> str:
+    return abbreviate([f"{address}: {os.strerror(errno)}" for address, errno in sorted(failed.items())])
+
+
+def _name_of_host() -> str:
+    """A text that is the same after a reboot, and differs between hosts. Cloned machines may have one name."""
+    addresses = []
+    with suppress(OSError):  # a device has just gone
+        addresses = global_addresses()
+    return " ".join([socket.gethostname(), *(one.address for one in addresses[:1])])

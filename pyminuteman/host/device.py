@@ -95,5 +95,6 @@ class AnnouncementStep:
         present, earlier = self._addresses.present(), before.keys() - {"mode"}
         self._addresses.withdraw(present - earlier)
         self._addresses.announce(earlier - present)
+        had_routes = self._addresses.unroute_clients()
         self._journal.forget(namespace, self.name)
-        return present != earlier
+        return present != earlier or had_routes

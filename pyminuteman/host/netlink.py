@@ -23,7 +23,7 @@ DONE: Final = 3
 """The types of the messages that end an answer."""
 ACKNOWLEDGE: Final = 0x4
 DUMP: Final = 0x300
-REPLACE, EXCLUSIVE, CREATE = 0x100, 0x200, 0x400
+REPLACE, EXCLUSIVE, CREATE, APPEND = 0x100, 0x200, 0x400, 0x800
 """Flags of a request."""
 NESTED: Final = 0x8000
 """The flag in the type of an attribute that holds attributes."""

@@ -19,12 +19,13 @@ import threading
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from types import TracebackType
-from typing import Self
+from typing import Final, Self
 
 from pyminuteman._util.arguments import check_list
 from pyminuteman.addresses import Address
 from pyminuteman.host.adoptions import Adoptions
 from pyminuteman.host.announcements import VIPAddresses
+from pyminuteman.host.client_routes import Needs
 from pyminuteman.host.device import AnnouncementStep, DummyDevice
 from pyminuteman.host.errors import HostSetupError
 from pyminuteman.host.filter import containers
@@ -43,7 +44,12 @@ from pyminuteman.host.listing import Listing
 from pyminuteman.host.options import HostSettings as HostSettings
 from pyminuteman.host.steps import HostStep, run_steps, undo_steps
 from pyminuteman.host.sysctls import SysctlStep, settings_for, step_of
-from pyminuteman.ipvs import ServiceKey
+from pyminuteman.ipvs import Protocol, ServiceKey
+
+_LARGE_DATAGRAMS: Final = (
+    "IPVS drops the datagrams that this host's own programs send to an IPv6 VIP if they exceed the path's MTU. Keep them "
+    "smaller, or give the VIP an IPv4 address"
+)
 
 
 @dataclass
@@ -55,6 +61,8 @@ class _Cache:
     listed: tuple[frozenset[str], tuple[ServiceKey, ...]] | None = None
     """The addresses and services that the packet filter was last brought in line with."""
     is_demoted: bool = False
+    needs: Needs | None = None
+    """What the routes of this host's clients were last brought in line with."""
     clamp_error: str = ""
 
 
@@ -65,6 +73,10 @@ class HostSetup:
         settings: The desired set-up.
         netns: Path of the namespace; None for ours.
         journal: The undo journal, shared by the whole host.
+
+    Attributes:
+        hashed: The VIP addresses whose services tell clients apart by their address, as with ``sh``, ``mh`` or persistence. The
+            next change gives this host an address of its own as their client.
     """
 
     def __init__(
@@ -72,6 +84,7 @@ class HostSetup:
     ) -> None:
         self.settings = settings
         self.netns = netns = None if netns is None else os.fspath(netns)
+        self.hashed: frozenset[str] = frozenset()
         self._journal = Journal() if journal is None else journal
         self._lock = threading.Lock()
         self._cache = _Cache()
@@ -235,6 +248,7 @@ class HostSetup:
         with self._lock:
             self._run_all(
                 ("addresses", lambda: self._announce(wanted)),
+                ("routes", lambda: self._route_clients(wanted, keys)),
                 ("firewall", lambda: self._write_rules(VIPFirewall.set_to, wanted, keys)),
             )
 
@@ -256,6 +270,7 @@ class HostSetup:
                 ("steps", lambda: changed.append(self._repair_steps())),
                 ("firewall", lambda: changed.append(self._write_rules(VIPFirewall.audit, wanted, keys, reread=True))),
                 ("addresses", lambda: changed.append(self._reannounce(wanted))),
+                ("routes", lambda: self._route_clients(wanted, keys)),
             )
         return any(changed)
 
@@ -303,7 +318,11 @@ class HostSetup:
         problem = self._cache.clamp_error or ("" if self._filter is None else self._filter.clamp_problem())
         where = "" if self.netns is None else "in a managed namespace, "
         reason = f"{where}large answers hang where a backend has a larger MTU, since the MSS is not clamped: {problem}"
-        return [*([StepStatus("mss clamp", ok=False, reason=reason)] if problem else []), *self.adoptions.status()]
+        found = [StepStatus("mss clamp", ok=False, reason=reason)] if problem else []
+        needs = self._cache.needs
+        if needs is not None and any(":" in address for address in needs.with_udp):
+            found.append(StepStatus("large datagrams", ok=True, reason=where + _LARGE_DATAGRAMS))
+        return [*found, *self.adoptions.status()]
 
     def status(self) -> tuple[StepStatus, ...]:
         """The last result of each step. A sysctl that is left to the administrator is not listed: any value would pass as ok."""
@@ -350,7 +369,7 @@ class HostSetup:
             return
         known = self._present()
         if gone := known - wanted:
-            self._cache.addresses = None
+            self._cache.addresses = self._cache.needs = None
             self.addresses.withdraw(gone)
             self._cache.addresses = known - gone
 
@@ -367,6 +386,18 @@ class HostSetup:
         if not self._cache.is_demoted:
             self._demote(wanted)
 
+    def _route_clients(self, wanted: frozenset[str], services: tuple[ServiceKey, ...]) -> None:
+        if self.addresses is None:
+            return
+        with_udp = frozenset(key.address for key in services if key.protocol is Protocol.UDP)
+        needs = Needs(wanted & self._present(), with_udp, self.hashed)
+        if needs != self._cache.needs:
+            if self._announcements is not None and needs.addresses:
+                self._announcements.remember()
+            self._cache.needs = None
+            self.addresses.route_clients(needs)
+            self._cache.needs = needs
+
     def _demote(self, wanted: frozenset[str]) -> bool:
         assert self.addresses is not None  # the callers have checked
         known, self._cache.addresses = self._cache.addresses, None  # a failure may leave an address withdrawn
@@ -375,7 +406,7 @@ class HostSetup:
         return changed
 
     def _reannounce(self, wanted: frozenset[str]) -> bool:
-        self._cache.addresses = None
+        self._cache.addresses = self._cache.needs = None
         if self.addresses is None:
             return False
         self.addresses.withdraw_stale()

@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import AsyncIterator, Iterable
+from collections.abc import AsyncIterator, Iterable, Mapping
 from contextlib import asynccontextmanager
 from random import Random
 
 import pytest
 import trio
 
-from pyminuteman.controller.kernel.host_follower import HostFollower
+from pyminuteman.controller.kernel.host_follower import HashedAddresses, HostFollower
 from pyminuteman.host.errors import HostSetupError
-from pyminuteman.ipvs import ServiceKey
+from pyminuteman.ipvs import Persistence, ServiceKey
+from pyminuteman.vips.model import VIPKey
+from tests.controller import backends
 from tests.support.waiting import PATIENCE_SECONDS, until_async
 
 WEB, API, MARK = ServiceKey.tcp("11.0.0.1", 80), ServiceKey.tcp("11.0.0.2", 80), ServiceKey.fwmark(7)
@@ -42,6 +44,17 @@ class Host:
     def audit(self, addresses: Iterable[str], services: Iterable[ServiceKey]) -> bool:
         self._call("audit", addresses, services)
         return False
+
+
+def test_the_addresses_that_tell_clients_apart_are_followed() -> None:
+    def resolutions(*settings: dict) -> Mapping:
+        vips = [backends.web(at=VIPKey.tcp(f"11.0.0.{last}", 80), **one) for last, one in enumerate(settings, 1)]
+        return backends.Host(*vips).state.resolutions
+
+    hashed = HashedAddresses()
+    sticky = {"persistence": Persistence()}
+    assert hashed.follow(resolutions({}, {"scheduler": "sh"}, {"scheduler": "dh"}, sticky)) == {"11.0.0.2", "11.0.0.4"}
+    assert hashed.follow(resolutions({"scheduler": "mh"}, {})) == {"11.0.0.1"}
 
 
 @asynccontextmanager

@@ -10,6 +10,7 @@ from collections.abc import Iterator
 import pytest
 
 from pyminuteman.host.announcements import VIPAddresses
+from pyminuteman.host.client_routes import Needs
 from pyminuteman.host.errors import HostSetupError
 from pyminuteman.host.interfaces.links import Announce, Links
 from pyminuteman.host.sysctls import write_sysctl
@@ -212,3 +213,64 @@ def test_an_unsupported_device_kind_names_its_module() -> None:
         links.delete(made)
         links.delete(made)
         assert links.get("bridge0") is None
+
+
+def test_a_floating_address_is_a_route_while_it_floats() -> None:
+    ip("link add minuteman type bridge", "link set minuteman up")
+
+    def is_an_address() -> bool:
+        return ONE in subprocess.run(["ip", "address"], capture_output=True, text=True, check=True).stdout
+
+    with VIPAddresses() as plain, VIPAddresses(floating=[ONE]) as floating:
+        plain.announce([ONE])
+        assert floating.demote(frozenset({ONE}))
+        assert (floating.present(), routed(ONE), is_an_address()) == ({ONE}, "local", False)
+        assert not floating.demote(frozenset({ONE}))
+        assert plain.demote(frozenset({ONE}))
+        assert (plain.present(), routed(ONE), is_an_address()) == ({ONE}, "local", True)
+        floating.withdraw([ONE])
+        floating.announce([ONE, TWO])
+        floating.withdraw([TWO])
+        assert floating.present() == {ONE}, "it outlives the device's last address"
+        plain.withdraw([ONE])
+        assert routed(ONE) != "local"
+
+
+def test_the_routes_of_clients_follow_the_needs_and_go_with_their_addresses(vips: VIPAddresses) -> None:
+    addresses = frozenset({ONE, TWO, SIX})
+    vips.announce(addresses)
+    for with_udp in (ONE, TWO):
+        vips.route_clients(Needs(addresses, frozenset({with_udp}), hashed=frozenset({ONE, SIX})))
+        assert ["mtu lock" in shown(address) for address in (ONE, TWO)] == [with_udp == ONE, with_udp == TWO]
+    assert f"src {ONE} " not in shown(ONE)
+    assert f"src {SIX} " not in shown(SIX)
+    assert vips.present() == addresses
+    vips.withdraw(addresses)
+    assert vips.present() == frozenset()
+    assert "local" not in {routed(address) for address in addresses}
+
+
+def test_a_route_does_not_outlive_an_address_that_another_program_has_removed(vips: VIPAddresses) -> None:
+    vips.announce([ONE])
+    vips.route_clients(Needs(frozenset({ONE})))
+    ip("link del minuteman", "link add minuteman type bridge", "link set minuteman up")
+    vips.route_clients(Needs(vips.present()))
+    assert routed(ONE) != "local"
+
+
+def test_traffic_to_an_address_of_another_device_keeps_its_route(vips: VIPAddresses) -> None:
+    ip("link add other type bridge", "link set other up", f"addr add {TWO}/32 dev other")
+    vips.announce([TWO])
+    vips.route_clients(Needs(*3 * [frozenset({TWO})]))
+    assert f"src {TWO} " in shown(TWO)
+    assert "mtu" not in shown(TWO)
+
+
+def test_an_address_that_stays_is_local_after_its_route_is_undone(vips: VIPAddresses) -> None:
+    addresses = frozenset({ONE, SIX})
+    vips.announce(addresses)
+    vips.route_clients(Needs(addresses, addresses, addresses))
+    assert vips.unroute_clients()
+    assert not vips.unroute_clients()
+    assert (vips.present(), routed(ONE), routed(SIX)) == (addresses, "local", "local")
+    assert "mtu" not in shown(ONE)

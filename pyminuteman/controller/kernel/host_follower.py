@@ -10,7 +10,7 @@ removed service stays in IPVS, empty and refusing connections, until it is withd
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from random import Random
 from typing import Final, NamedTuple, Protocol
@@ -20,12 +20,18 @@ import trio
 from pyminuteman.host.errors import HostSetupError
 from pyminuteman.ipvs import ServiceKey
 from pyminuteman.sources.backoff import Backoff
+from pyminuteman.vips.model import VIPKey
+from pyminuteman.vips.resolution import Resolution
+from pyminuteman.vips.sorted_map import differing
 
 _RETRY: Final = Backoff(first_seconds=0.5, most_seconds=60.0)
+_HASH_CLIENTS: Final = frozenset({"sh", "mh"})
 
 
 class HostChanges(Protocol):
     """The part of :class:`pyminuteman.host.setup.HostSetup` that is used here. Calls block."""
+
+    hashed: frozenset[str]
 
     def before_ipvs(self, addresses: Iterable[str], services: Iterable[ServiceKey]) -> None:
         """Withdraw addresses that are gone."""
@@ -41,6 +47,30 @@ class _Update(NamedTuple):
     services: frozenset[ServiceKey]
     audit: bool
     then: Callable[[], object]
+
+
+class HashedAddresses:
+    """Follows the VIP addresses whose services tell clients apart by their address. The work grows only with the changes."""
+
+    def __init__(self) -> None:
+        self._resolutions: Mapping[VIPKey, Resolution] = {}
+        self._by_vip: dict[VIPKey, list[str]] = {}
+        self._all: frozenset[str] = frozenset()
+
+    def follow(self, resolutions: Mapping[VIPKey, Resolution]) -> frozenset[str]:
+        old, new = differing(self._resolutions, resolutions)
+        self._resolutions = resolutions
+        before = {key: self._by_vip.pop(key) for key in old if key in self._by_vip}
+        after = {key: found for key, resolution in new.items() if (found := _hashed(resolution))}
+        self._by_vip |= after
+        if before != after:
+            self._all = frozenset().union(*self._by_vip.values())
+        return self._all
+
+
+def _hashed(resolution: Resolution) -> list[str]:
+    services = (service for service, _ in resolution.services)
+    return [service.key.address for service in services if service.scheduler in _HASH_CLIENTS or service.persistence]
 
 
 class HostFollower:
@@ -60,6 +90,7 @@ class HostFollower:
         self._rng = rng
         self._done: frozenset[ServiceKey] | None = None
         self._doing: frozenset[ServiceKey] = frozenset()
+        self._hashed: frozenset[str] = frozenset()
         self._next: _Update | None = None
         self._wake = trio.Event()
         self._idle = trio.Event()
@@ -72,15 +103,18 @@ class HostFollower:
             return None
         return self._done, self._doing, frozenset() if self._next is None else self._next.services
 
-    def follow(self, services: frozenset[ServiceKey], *, audit: bool, then: Callable[[], object]) -> None:
+    def follow(
+        self, services: frozenset[ServiceKey], *, audit: bool, then: Callable[[], object], hashed: frozenset[str] = frozenset()
+    ) -> None:
         """Queue an update of the host to announce exactly these services; ``audit`` also repairs other programs' changes.
 
         ``then`` is called after the attempt, successful or not, unless a newer update replaces this one before it starts.
         """
         is_done = services is self._done or services == self._done  # with many services the first is much faster
-        if is_done and self._next is None and not (audit or self._failures):
+        if is_done and hashed == self._hashed and self._next is None and not (audit or self._failures):
             then()
             return
+        self._hashed = hashed
         self._next = _Update(services, audit or (self._next is not None and self._next.audit), then)
         if self._idle.is_set():
             self._idle = trio.Event()
@@ -100,6 +134,7 @@ class HostFollower:
             update = self._next or last
             assert update is not None  # nothing wakes this before there is one
             self._doing = update.services
+            self._host.hashed = self._hashed
             errors = await trio.to_thread.run_sync(
                 partial(self.apply, update.services, audit=update.audit), limiter=self._limiter
             )

@@ -25,7 +25,7 @@ from typing import Any, Final, Protocol
 import trio
 
 from pyminuteman.controller.kernel.held_back import with_names_of
-from pyminuteman.controller.kernel.host_follower import HostChanges, HostFollower
+from pyminuteman.controller.kernel.host_follower import HashedAddresses, HostChanges, HostFollower
 from pyminuteman.controller.kernel.intentions import NO_INTENTIONS, Intentions
 from pyminuteman.controller.kernel.ledger import Ledger, LedgerError
 from pyminuteman.controller.kernel.reporter import StatusReporter
@@ -117,6 +117,7 @@ class Reconciler:
         self._keep_on_exit = False
         self._clock = clock
         self._rng = Random() if rng is None else rng  # noqa: S311 - jitter, no secret
+        self._hashed = HashedAddresses()
         self._host = None if host is None else HostFollower(host, on_errors=self._reporter.host, limiter=limiter, rng=self._rng)
         self._published = DesiredState(names=ledger.names)
         self.served: frozenset[ServiceKey] = frozenset()
@@ -366,7 +367,8 @@ class Reconciler:
         if self._host is None:
             self._follow(done, state, audited=audited)
         else:
-            self._host.follow(done.served, audit=audited, then=partial(self._follow, done, state, audited=audited))
+            then = partial(self._follow, done, state, audited=audited)
+            self._host.follow(done.served, audit=audited, then=then, hashed=self._hashed.follow(state.resolutions))
 
     def _follow(self, done: SyncResult, state: DesiredState, *, audited: bool) -> None:
         """Look after connections and publish names, now that the host has caught up with a sync."""

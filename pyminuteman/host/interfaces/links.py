@@ -166,17 +166,17 @@ class Links:
         others = (payload for payload in self._dump_addresses(0) if messages.ADDRESS.unpack_from(payload)[-1] != own)
         return frozenset(one.address for one in filter(None, map(messages.decode_address, others)))
 
-    def routes(self, family: int, table: int = LOCAL_TABLE) -> list[Route]:
-        """Our routes in one table."""
+    def routes(self, family: int, device: int, table: int = LOCAL_TABLE) -> list[Route]:
+        """Our routes through one device."""
         with _Explained("list routes", except_for=ENOENT):  # a table that was never used does not exist
-            payloads = netlink.whole_dump(self._opened(), messages.GET_ROUTE, messages.routes_query(family, table))
+            payloads = netlink.whole_dump(self._opened(), messages.GET_ROUTE, messages.routes_query(family, table, device))
             # A kernel without IPv6 answers with the routes of all its families (rtnl_dump_all).
             ours = (messages.decode_route(payload) for payload in payloads if payload[0] == family)
-            return [route for route in ours if route is not None and route.table == table]
+            return [route for route in ours if route is not None and (route.table, route.device) == (table, device)]
         return []
 
     def _routed(self, family: int, table: int, index: int) -> frozenset[str]:
-        return frozenset(route.address for route in self.routes(family, table) if route.device == index)
+        return frozenset(route.address for route in self.routes(family, index, table))
 
     def _single_addresses(self, link: Link) -> list[Address]:
         found = filter(None, map(messages.decode_address, self._dump_addresses(link.index)))

@@ -10,7 +10,7 @@ from struct import Struct
 from typing import Final, NamedTuple
 
 from pyminuteman.addresses import format_address, parse_address
-from pyminuteman.host.netlink import CREATE, REPLACE, Request, attribute, attributes
+from pyminuteman.host.netlink import APPEND, CREATE, NESTED, REPLACE, Request, attribute, attributes
 
 NEW_ADDRESS, DELETE_ADDRESS, GET_ADDRESS = 20, 21, 22
 _NEW_ROUTE, _DELETE_ROUTE, GET_ROUTE = 24, 25, 26
@@ -27,7 +27,10 @@ _ROUTE: Final = Struct("=BBBBBBBBI")
 _LIFETIMES: Final = Struct("=II8x")
 _NUMBER: Final = Struct("=I")
 _IFA_ADDRESS, _IFA_LOCAL, _IFA_CACHEINFO = 1, 2, 6
-_RTA_DST, _RTA_OIF, _RTA_PREFSRC = 1, 4, 7
+_RTA_DST, _RTA_OIF, _RTA_PREFSRC, _RTA_METRICS = 1, 4, 7, 8
+_RTAX_LOCK, _RTAX_MTU = 1, 2
+_MTU_MAX: Final = 65520
+_BY_KERNEL: Final = 2
 _NO_DUPLICATE_DETECTION: Final = 0x02
 _UNICAST, _LOCAL = 1, 2
 
@@ -55,6 +58,7 @@ class Route(NamedTuple):
     device: int
     table: int = LOCAL_TABLE
     source: str | None = None
+    is_mtu_locked: bool = False
 
 
 def bits_of(address: str) -> int:
@@ -86,9 +90,9 @@ def address_request(entry: Address, *, add: bool) -> Request:
     return Request(NEW_ADDRESS, CREATE | REPLACE, body + lifetimes)
 
 
-def routes_query(family: int, table: int) -> bytes:
+def routes_query(family: int, table: int, device: int) -> bytes:
     """The body of a dump of our routes. Only a socket with strict checking has the kernel filter them."""
-    return _ROUTE.pack(family, 0, 0, 0, table, PROTOCOL, 0, 0, 0)
+    return _ROUTE.pack(family, 0, 0, 0, table, PROTOCOL, 0, 0, 0) + attribute(_RTA_OIF, _NUMBER.pack(device))
 
 
 def decode_route(payload: bytes) -> Route | None:
@@ -100,21 +104,36 @@ def decode_route(payload: bytes) -> Route | None:
     if _RTA_DST not in values or _RTA_OIF not in values or prefix != 8 * len(values[_RTA_DST]):
         return None
     source = format_address(values[_RTA_PREFSRC]) if _RTA_PREFSRC in values else None
-    return Route(format_address(values[_RTA_DST]), _NUMBER.unpack(values[_RTA_OIF])[0], table, source)
+    is_mtu_locked = _RTAX_LOCK in attributes(values.get(_RTA_METRICS, b""))
+    return Route(format_address(values[_RTA_DST]), _NUMBER.unpack(values[_RTA_OIF])[0], table, source, is_mtu_locked)
 
 
 def route_request(route: Route, *, add: bool) -> Request:
-    """Add or delete one of our routes. In IPv4, a new one goes before others to the same address (fib_table_insert)."""
+    """Add or delete one of our routes."""
+    body = _route_body(route, PROTOCOL)
+    if route.source is not None:
+        body += attribute(_RTA_PREFSRC, parse_address(route.source)[1])
+    if route.is_mtu_locked:
+        metrics = attribute(_RTAX_LOCK, _NUMBER.pack(1 << _RTAX_MTU)) + attribute(_RTAX_MTU, _NUMBER.pack(_MTU_MAX))
+        body += attribute(_RTA_METRICS | NESTED, metrics)
+    if not add:
+        return Request(_DELETE_ROUTE, 0, body)
+    # Of IPv4 routes to one address, the first counts (fib_table_insert). That must be the one for this host's clients.
+    is_last = ":" not in route.address and route.device != LOOPBACK_INDEX
+    return Request(_NEW_ROUTE, CREATE | APPEND if is_last else CREATE, body)
+
+
+def kernel_route_removal(route: Route) -> Request:
+    """Delete the route that the kernel has made for the same address and device."""
+    return Request(_DELETE_ROUTE, 0, _route_body(route, _BY_KERNEL))
+
+
+def _route_body(route: Route, protocol: int) -> bytes:
     family, packed = parse_address(route.address)
     scope = SCOPE_HOST if family == socket.AF_INET else 0
     kind = _LOCAL if route.table == LOCAL_TABLE else _UNICAST
-    body = _ROUTE.pack(family, 8 * len(packed), 0, 0, route.table, PROTOCOL, scope, kind, 0)
-    body += attribute(_RTA_DST, packed) + attribute(_RTA_OIF, _NUMBER.pack(route.device))
-    if route.source is not None:
-        body += attribute(_RTA_PREFSRC, parse_address(route.source)[1])
-    if add:
-        return Request(_NEW_ROUTE, CREATE, body)
-    return Request(_DELETE_ROUTE, 0, body)
+    head = _ROUTE.pack(family, 8 * len(packed), 0, 0, route.table, protocol, scope, kind, 0)
+    return head + attribute(_RTA_DST, packed) + attribute(_RTA_OIF, _NUMBER.pack(route.device))
 
 
 def lookup_query(address: str) -> bytes:
