@@ -398,6 +398,7 @@ class Backend(Struct, kw_only=True):
             "The nodes that list it, if other nodes define the VIP without it. Empty if each node lists only its own backends."
         ),
     ] = field(default_factory=list)
+    checked: Annotated[bool, described("Whether any node runs a health check on it for this VIP.")] = True
 
 
 class BackendCounts(Struct):

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Annotated, NamedTuple
 
+from pyminuteman._util.verdict import Verdict
 from pyminuteman.api import schema
 from pyminuteman.api.structs import Struct
 from pyminuteman.api.views import lazy_list, mark_view
@@ -12,7 +13,7 @@ from pyminuteman.api.vip_state import vip_state
 from pyminuteman.controller.outcomes import Outcome
 from pyminuteman.controller.status import Names, Observation, Override, rfc3339
 from pyminuteman.health.monitor import Health
-from pyminuteman.ipvs import Destination, ServiceKey
+from pyminuteman.ipvs import Destination, Protocol, ServiceKey
 from pyminuteman.ipvs.statistics import Connections
 from pyminuteman.membership import Record
 from pyminuteman.vips.claims import Claim
@@ -207,7 +208,18 @@ class _ViewBuilder:
             retried=observation.retried.get(key, 0),
             slow_start_percent=kernel.slow_starts.get(key),
             listed_only_by=listed_only_by,
+            checked=self.is_checked(vip, backend),
         )
+
+    def is_checked(self, vip: VIPKey, backend: Backend) -> bool:
+        found = self.observation.verdicts.get((vip, backend.key))
+        if found is None:
+            return vip.protocol is Protocol.TCP and self.observation.has_default_check(backend)
+        if found.own is not None:
+            return True
+        if found.verdict is not Verdict.UNKNOWN:
+            return True
+        return any(claim.check_kind for claim in self.claims.get(vip, ()))  # its first result is on its way
 
     def detail(self, exclusion: Exclusion | None) -> str:
         if exclusion is None:

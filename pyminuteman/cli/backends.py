@@ -141,6 +141,8 @@ def why_out(backend: Plain, now: datetime) -> str:
     if health is not None and not health["healthy"]:
         when = "" if health["checked_at"] is None else f" {age(health['checked_at'], now)} ago"
         words.append(f"its check failed{when}: {health['reason'] or 'not healthy'}")
+    if not backend.get("checked", True):  # an earlier daemon does not say
+        words.append("not checked")
     if nodes := backend.get("listed_only_by"):
         words.append(f"listed only by {abbreviate(nodes)}")
     if ejections := backend.get("ejections"):

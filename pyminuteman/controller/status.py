@@ -7,7 +7,7 @@ It is taken in the node's loop, from references and small copies. :mod:`~pyminut
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from functools import cached_property
@@ -29,7 +29,7 @@ from pyminuteman.sources.base import SourceState, SourceStatus
 from pyminuteman.vips.allocation import DEFAULT_ZONE
 from pyminuteman.vips.claims import Claim
 from pyminuteman.vips.desired import DesiredState
-from pyminuteman.vips.model import BackendKey, VIPKey
+from pyminuteman.vips.model import Backend, BackendKey, VIPKey
 from pyminuteman.vips.policy import Judgement
 from pyminuteman.vips.resolution import BackendTarget
 from pyminuteman.vips.state_times import VIPTimes
@@ -194,6 +194,8 @@ class Observation:
     health: Mapping[BackendKey, Health] = field(default_factory=dict)
     verdicts: Mapping[Pair, VIPVerdict] = field(default_factory=dict)
     """Of the checks that belong to one VIP. For these backends, ``health`` and ``failed_checks`` do not count."""
+    has_default_check: Callable[[Backend], bool] = field(default=lambda _backend: True, compare=False)
+    """Whether any node makes the default check of a TCP backend. It is asked only for the backends that are shown."""
     failed_checks: Mapping[BackendKey, tuple[NodeId, str]] = field(default_factory=dict)
     """For each backend that fails its checks, a reporting node and the reason."""
     probes: Mapping[BackendKey, Health] = field(default_factory=dict)

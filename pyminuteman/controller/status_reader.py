@@ -111,6 +111,7 @@ class StatusReader:
             faults=_faults(node),
             health=default_checks(node),
             verdicts=vip_verdicts(node),
+            has_default_check=controller.steering.has_default_check,
             failed_checks=reports.reasons(store) if statistics else {},
             probes=_probes(node.prober.states),
             ejections=dict(node.prober.states.ejections),

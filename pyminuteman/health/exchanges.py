@@ -36,7 +36,7 @@ class StreamCheck:
     expect: bytes | None
 
     async def run(self) -> None:
-        async with _exchange(self.address, self.port, socket.SOCK_STREAM, self.send) as sock:
+        async with exchange(self.address, self.port, socket.SOCK_STREAM, self.send) as sock:
             reply = b""
             while self.expect is not None and not (reply and self.expect in reply):
                 piece = await sock.recv(OUTPUT_MAX_BYTES)
@@ -50,6 +50,7 @@ class DatagramCheck:
     """Sends one datagram. With ``expect``, it passes when the reply contains that.
 
     Without, it passes unless an ICMP error comes within ``wait_seconds``: many services answer only what they understand.
+    Such an error is often missing under traffic, so a monitor runs it through :mod:`pyminuteman.health.silent_ports`.
     """
 
     address: str
@@ -59,7 +60,7 @@ class DatagramCheck:
     wait_seconds: float
 
     async def run(self) -> None:
-        async with _exchange(self.address, self.port, socket.SOCK_DGRAM, self.send) as sock:
+        async with exchange(self.address, self.port, socket.SOCK_DGRAM, self.send) as sock:
             if self.expect is None:
                 with trio.move_on_after(self.wait_seconds):
                     await sock.recv(1)
@@ -87,7 +88,7 @@ class DNSCheck:
         )
         length = len(query).to_bytes(2, "big") if self.over_tcp else b""  # RFC 1035, 4.2.2
         kind = socket.SOCK_STREAM if self.over_tcp else socket.SOCK_DGRAM
-        async with _exchange(self.address, self.port, kind, length + query) as sock:
+        async with exchange(self.address, self.port, kind, length + query) as sock:
             reply = piece = await sock.recv(OUTPUT_MAX_BYTES)
             while self.over_tcp and piece and len(reply) < len(length) + _HEADER.size:
                 reply += (piece := await sock.recv(OUTPUT_MAX_BYTES))
@@ -101,7 +102,7 @@ class DNSCheck:
 
 
 @asynccontextmanager
-async def _exchange(address: str, port: int, kind: socket.SocketKind, message: bytes) -> AsyncIterator[trio.socket.SocketType]:
+async def exchange(address: str, port: int, kind: socket.SocketKind, message: bytes) -> AsyncIterator[trio.socket.SocketType]:
     """A socket that has sent the message. A connected UDP socket reports ICMP errors when it is read (udp(7))."""
     async with connected(address, port, kind) as sock:
         try:

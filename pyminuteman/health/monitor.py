@@ -28,6 +28,7 @@ from pyminuteman.health.lateness import Lateness
 from pyminuteman.health.owners import owner_of
 from pyminuteman.health.results import Result
 from pyminuteman.health.runner import BATCH, Runner
+from pyminuteman.health.silent_ports import SilentPort, SilentPorts
 from pyminuteman.health.timetable import Timetable
 from pyminuteman.health.turns import Need, Turns, descriptor_budget
 
@@ -76,23 +77,27 @@ class Health:
 
 
 class _TargetState(Generic[K]):
-    __slots__ = ("due", "first_owner", "health", "hysteresis", "key", "owner", "started_at", "target")
+    __slots__ = ("due", "first_owner", "health", "hysteresis", "key", "owner", "silent_port", "started_at", "target")
 
     def __init__(self, key: K, target: Target, rng: Random, now: float, before: Health | None) -> None:
         self.key = key
         self.target = target
+        self.silent_port: SilentPort | None = None
         self.hysteresis = Hysteresis(target.policy, rng, now)
         self.owner = self.first_owner = owner_of(target.check, target.policy.timeout_seconds)
         self.due = self.started_at = inf
         self.health = before or Health(self.hysteresis.healthy, confirmed=False, since=now)
         self.hysteresis.healthy, self.hysteresis.confirmed = self.health.healthy, self.health.confirmed
 
-    def plan(self, now: float) -> None:
+    def plan(self, now: float, *, is_void: bool = False) -> None:
         """Set ``due``. It is rounded down, so that a failure is never noticed later than the policy says."""
         due = self.hysteresis.due
         if self.first_owner.need is Need.DESCRIPTOR:
             tick = _SHORT_TICK_SECONDS if due - now < _SHORT_PAUSE_SECONDS else _TICK_SECONDS
             due = floor(due / tick) * tick
+        insists = self.silent_port is not None and self.silent_port.refusals.insists
+        if insists and not is_void:  # a void check may end at once, again and again
+            due = now  # the host's next error may come during a pause
         self.due = due
 
     def note(self, now: float, last: Attempt) -> bool:
@@ -178,6 +183,7 @@ class Monitor(Generic[K]):
         self._turns: Turns[_TargetState[K]] = Turns(concurrency, descriptor_budget(open_files_max))
         self._runner: Runner[_TargetState[K]] = Runner(self._end)
         self._lateness: Lateness[_TargetState[K]] = Lateness()
+        self._silent_ports = SilentPorts()
         self._clock = trio.lowlevel.current_clock()
         self._watched: dict[K, _TargetState[K]] = {}
         # These repeat what ``_watched`` holds, so that frequent questions need no loop over all backends.
@@ -240,6 +246,7 @@ class Monitor(Generic[K]):
         }
 
     def _add(self, watched: _TargetState[K], now: float) -> None:
+        watched.silent_port = self._silent_ports.port_of(watched.target.check)
         self._watched[watched.key] = watched
         self._known[watched.key] = watched.health
         self._tally(watched.health, 1)
@@ -302,7 +309,10 @@ class Monitor(Generic[K]):
         """Start a check, and return its outcome if it has ended at once."""
         watched.started_at = now
         target = watched.target
-        last = self._runner.start(self._nursery, watched, self.substitute(target.check), target.policy.timeout_seconds)
+        check = self.substitute(target.check)
+        if check is target.check:
+            check = watched.silent_port or check
+        last = self._runner.start(self._nursery, watched, check, target.policy.timeout_seconds)
         if last is None:
             self._turns.hold(watched, watched.owner, now)
         self._runner.collect()
@@ -332,7 +342,7 @@ class Monitor(Generic[K]):
             state.postpone(now)
         elif state.record(passed, now, is_silent=is_silent):
             counts["became_healthy" if passed else "became_unhealthy"] += 1
-        watched.plan(now)
+        watched.plan(now, is_void=last.result is None)
         self._timetable.add(watched, watched.due)
         before = watched.health
         is_news = watched.note(now, last)

@@ -4,6 +4,9 @@ Lowering its weight is not enough. ``wlc`` divides a backend's connections by it
 (ip_vs_dest_conn_overhead), so a newcomer gets every connection until it has caught up. ``rr`` and ``lc`` ignore weights.
 So a VIP with ``slow_start`` uses ``wrr``. It does so all the time, because a kernel with several processors refuses connections
 while it changes a service's scheduler (ip_vs_edit_service).
+
+A VIP with the flag ``ops`` uses ``wrr`` too, in place of a scheduler that counts connections. The kernel forgets such a
+datagram as soon as it has sent it, so all counts stay 0, and the same backend would win every time.
 """
 
 from __future__ import annotations
@@ -13,19 +16,26 @@ from math import inf
 from typing import Final
 
 from pyminuteman.ipvs.destination import Destination
+from pyminuteman.ipvs.service import ServiceFlags
 from pyminuteman.vips.model import BackendKey, VIPKey, VIPSettings
 from pyminuteman.vips.resolution import Reason, Resolution, place_of_backend
 
 STEPS: Final = 10
 """All weights are multiplied by this. A finer scale would make ``wrr`` send the newcomer its share in rarer, longer bursts."""
 _UNWEIGHTED: Final = frozenset({"rr", "lc"})
+_COUNTING: Final = frozenset({"wlc", "lc", "sed", "nq"})
+"""They choose by connections alone. ``twos`` draws lots, and the others are meant to keep to one backend."""
 _STAYS_WARM: Final = frozenset({Reason.SUSPECT, Reason.FAR})
 """The backend has not restarted if it is out only for these reasons."""
 
 
 def kernel_scheduler(settings: VIPSettings) -> str:
     """The scheduler that the kernel has for a VIP with these settings."""
-    return "wrr" if settings.slow_start_seconds else settings.scheduler
+    if settings.slow_start_seconds:
+        return "wrr"
+    if settings.scheduler not in _COUNTING:
+        return settings.scheduler
+    return "wrr" if settings.flags & ServiceFlags.ONE_PACKET else settings.scheduler
 
 
 def full_weight(weight: int, percent: int | None) -> int:
@@ -52,10 +62,13 @@ class SlowStarts:
     def apply(self, resolution: Resolution, own_addresses: frozenset[str], *, is_running: bool) -> Resolution:
         """Scale the weights of a resolution. ``is_running``: whether the VIP may have been served before this call."""
         vip = resolution.vip
+        steps: dict[BackendKey, int] = {}
         if not vip.settings.slow_start_seconds:
             self.forget(vip.key)
-            return resolution
-        steps = {} if self.now is None else self._advance(resolution, self.now, is_running=is_running)
+            if kernel_scheduler(vip.settings) == vip.settings.scheduler:
+                return resolution
+        elif self.now is not None:
+            steps = self._advance(resolution, self.now, is_running=is_running)
         at_place = {place_of_backend(vip, one, own_addresses): steps[one.key] for one in vip.backends if one.key in steps}
 
         def scaled(row: Destination) -> Destination:

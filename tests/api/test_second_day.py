@@ -27,7 +27,7 @@ from tests.support.virtual_time import on_virtual_clock, running
 
 
 async def listers(node):
-    return [why_out(row, None) for row in backends(await seen_by(node))["vips"][0]["backends"]]
+    return [why_out(row | {"checked": True}, None) for row in backends(await seen_by(node))["vips"][0]["backends"]]
 
 
 @on_virtual_clock

@@ -341,6 +341,7 @@ def test_backends_say_why_they_are_out() -> None:
         "retried": 0,
         "slow_start_percent": None,
         "listed_only_by": [],
+        "checked": True,
     }
     assert (web["state"], named["state"]) == ("degraded", "in")
     assert (two["since"], named["backends"][0]["since"]) == ("2026-11-28T04:17:57.123Z", None)

@@ -21,8 +21,10 @@ const FORMS = {
     if (row.effective_weight === weight) return `${weight}${slowly}`;
     return h("span", {}, h("strong", {}, row.effective_weight), ` of ${weight}${slowly}`);
   },
-  check: (check) =>
-    check ? h("span", {}, mark(check.passed ? "passed" : "failed"), " ", check.at ? time(check.at) : `on ${check.node}`) : "",
+  check: (check, row) => {
+    if (!check) return row.checked ? "" : "not checked";
+    return h("span", {}, mark(check.passed ? "passed" : "failed"), " ", check.at ? time(check.at) : `on ${check.node}`);
+  },
   drain: (drain, row) => (drain ? mark("drained", `by ${drain.by}: ${drain.reason}`) : row.drained ? mark("drained") : null),
 };
 

@@ -3,6 +3,7 @@
 ``unhealthy/BACKEND`` is written by the node on the backend's host. ``checked/good/BACKEND`` and ``checked/bad/BACKEND`` are
 written for a backend on a host without a daemon, by the nodes that claim it. The value of a bad verdict is its reason. If other
 nodes can make the same check, the reason follows its name, as in ``[tcp] refused`` or ``[http:/health] answered 503``.
+``checked/off/BACKEND`` is written by the node on the backend's host if it has no check for it. That is only shown.
 
 1. A verdict holds until the next one, even across a restart of the node.
 2. A host's report counts only for its own backends, so a faulty or lying node can take out no others. These are the backends at
@@ -36,7 +37,10 @@ if TYPE_CHECKING:  # `vips apply --watch` has no store, and need not load one
 UNHEALTHY: Final = "unhealthy/"
 GOOD: Final = "checked/good/"
 BAD: Final = "checked/bad/"
-PREFIXES: Final = (UNHEALTHY, GOOD, BAD)
+OFF: Final = "checked/off/"
+_VERDICTS: Final = (UNHEALTHY, GOOD, BAD)
+PREFIXES: Final = (*_VERDICTS, OFF)
+_DISPENSABLE: Final = (GOOD, OFF)
 _PATH_MAX: Final = 100
 _NAMED: Final = re.compile(rb"^\[(?:tcp|http:(/[!-~]{0,%d}))\] " % _PATH_MAX)
 _NOT_ITS_HOST: Final = "it is not on a host of that node"
@@ -63,8 +67,15 @@ def report_key(backend: BackendKey) -> str:
 
 def own_verdicts(store: StoreReader, backend: BackendKey) -> dict[str, bytes]:
     """The entries that this node has about a backend."""
-    keys = (f"{prefix}{backend}" for prefix in PREFIXES)
+    keys = (f"{prefix}{backend}" for prefix in _VERDICTS)
     return {key: value for key in keys if (value := store.get_all(key).get(store.me)) is not None}
+
+
+def is_checked_elsewhere(store: StoreReader, backend: BackendKey, *, has_daemon: bool) -> bool:
+    """Whether another node makes the default check of a backend. ``has_daemon`` is about the backend's host."""
+    if has_daemon:
+        return not store.get_all(f"{OFF}{backend}")  # it does not publish that a check passes
+    return any(store.get_all(f"{prefix}{backend}") for prefix in _VERDICTS)
 
 
 def verdict_entries(
@@ -96,9 +107,9 @@ def fitting(results: Mapping[str, bytes], room: int) -> tuple[Mapping[str, bytes
     """
     if len(results) <= room:
         return results, 0
-    needed = [key for key in results if not key.startswith(GOOD)]
+    needed = [key for key in results if not key.startswith(_DISPENSABLE)]
     needed.sort(key=lambda key: not results[key])
-    ranked = chain(needed, (key for key in results if key.startswith(GOOD)))
+    ranked = chain(needed, (key for key in results if key.startswith(_DISPENSABLE)))
     return {key: results[key] for key in islice(ranked, room)}, max(0, len(needed) - room)
 
 

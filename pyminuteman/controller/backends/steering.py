@@ -101,6 +101,7 @@ class Steering:
         self._listed_of_vips: dict[Pair, Target] = {}
         self._defaults: dict[BackendKey, Target] = {}
         self._here: Collection[BackendKey] = ()
+        self._unchecked_here: Collection[BackendKey] = ()
         self._keys: dict[Pair, CheckKey] = {}
         self._removed_at_start: dict[BackendKey, str] = {}
         """Backends that the kernel lacked, with their hosts, until those are reachable. They have no connections to keep."""
@@ -118,9 +119,11 @@ class Steering:
 
     def checks(self) -> dict[CheckKey, Target]:
         """The checks to run from now on. Ask again after :meth:`follow`, and whenever :meth:`outline` has changed."""
-        here = self._targets.of_others(self._backends_here(), self._health) | self._targets.own()
+        backends = self._backends_here()
+        here = self._targets.of_others(backends, self._health) | self._targets.own()
         defaults = self._targets.elsewhere(self._has_daemon) | here
         self._here = here.keys()
+        self._unchecked_here = {backend.key for backend in backends} - self._here
         self._defaults = {key: self._permitted(target) for key, target in defaults.items()}
         checks: dict[CheckKey, Target] = dict(self._defaults.items())
         self._keys = {}
@@ -144,6 +147,17 @@ class Steering:
             placed = self._placed(backend, self._table.vips[vip]) if vip in self._table.vips else backend
             target = default_target(self._health, placed, self._own_addresses)
         return None if target is None else self._permitted(target)
+
+    def has_default_check(self, backend: Backend) -> bool:
+        """Whether any node makes the default check of a TCP backend."""
+        if backend.key in self._defaults:
+            return True
+        if backend.key in self._unchecked_here:
+            return False
+        if self._store is None:
+            return False
+        has_daemon = self._has_daemon(backend.agent or backend.address)
+        return reports.is_checked_elsewhere(self._store, backend.key, has_daemon=has_daemon)
 
     def outline(self) -> object:
         """A value that changes when a decision has changed the checks to run, or the entries to publish."""
@@ -215,6 +229,7 @@ class Steering:
         for key in self._targets.unpublished(defaults.keys() - self._here):
             del defaults[key]
         entries = reports.verdict_entries(self._store, self._defaults, defaults, here=self._here, failing=self.states.failing)
+        entries |= {f"{reports.OFF}{key}": b"" for key in self._unchecked_here}
         return entries | self.verdicts.entries(self.of_vips(results), self._undescribed())
 
     # Deciding
