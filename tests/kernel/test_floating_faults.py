@@ -1,6 +1,6 @@
 """One cluster of three with a floating address meets one fault after another. Clients outside the cluster are the judges.
 
-The configuration and the VIPs are those of the manual. Gossip has a network of its own. Each test repairs what it has broken.
+The configuration and the VIPs are those of the manual, with its backends moved onto the LAN. Each test repairs what it has broken.
 How long a move takes is measured by the failure benchmark, and not here.
 """
 
@@ -10,23 +10,26 @@ import signal
 import socket
 import time
 from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
 
 import pytest
 
 from pyminuteman.api.client import DaemonClient
 from tests.conftest import ROOT
 from tests.support.documents import blocks
-from tests.support.lan import CLIENTS, DEVICE, Lan, mac_of
-from tests.support.waiting import PATIENCE_SECONDS
+from tests.support.lan import CLIENTS, DEVICE, Greeter, Host, Lan, mac_of
+from tests.support.waiting import PATIENCE_SECONDS, until
 
 pytestmark = pytest.mark.kernel
 
 PAGE = ROOT / "docs/how-to/floating-address.md"
 SETTINGS, REMOTE_BACKENDS, OWN_SERVERS = (
-    "\n".join([*lines, ""]) for _, language, _, lines in blocks(PAGE) if language == "toml"
+    "\n".join([*lines, ""]).replace("10.0.0.", "192.0.2.") for _, language, _, lines in blocks(PAGE) if language == "toml"
 )
 WATCH_SECONDS = 1.5
 """How long a test looks on when nothing should happen. A standby needs a third of it to take an address."""
+SOON_SECONDS = 3.0
+"""The wait for something that must not be left to the next audit."""
 
 
 @pytest.fixture(scope="module")
@@ -47,6 +50,24 @@ def is_served_through(lan: Lan, node: int) -> bool:
     return bool(lan.greeting("stranger", seconds=PATIENCE_SECONDS))
 
 
+@contextmanager
+def own_servers(lan: Lan, holder: int) -> Iterator[dict[Host, Greeter]]:
+    """Every node runs a server, and these are the backends."""
+    with lan.serving(lan.nodes, 80) as servers:
+        lan.say(OWN_SERVERS)
+        try:
+            own = [str(holder), lan.address("near")]
+            lan.until(lambda: all(lan.greeting("near") == own for _ in range(6)), "the holder's own server gets all clients")
+            yield servers
+        finally:
+            lan.say(REMOTE_BACKENDS)
+            lan.until(lambda: all(set(lan.greeting(node)) & set(lan.backends) for node in lan.nodes), "the first VIP is back")
+
+
+def has_route(lan: Lan, node: int) -> bool:
+    return bool(lan.run(node, f"ip route show table local type local {lan.floating} dev minuteman"))
+
+
 def member_status(lan: Lan, node: int, other: int) -> str:
     return next(one["status"] for one in lan.cluster.ask(node, "/v1/members")["members"] if one["name"] == f"n{other}")
 
@@ -55,9 +76,9 @@ def member_status(lan: Lan, node: int, other: int) -> str:
 
 
 def test_one_node_answers_and_all_say_which(lan: Lan, holder: int) -> None:
-    assert lan.greeting("far", seconds=PATIENCE_SECONDS)[1] == lan.second_address(holder)
+    assert lan.greeting("far", seconds=PATIENCE_SECONDS)[1] == lan.address(holder)
     for node in lan.nodes:
-        assert lan.greeting(node, seconds=PATIENCE_SECONDS)[1] == lan.second_address(node)  # it does not pass the holder
+        assert lan.greeting(node, seconds=PATIENCE_SECONDS)[1] == lan.address(node)  # it does not pass the holder
         who = "this node" if node == holder else f"n{holder}"
         assert any(text.startswith(f"{who} now holds {lan.floating}") for text in lan.events(node))
         with DaemonClient(lan.cluster.socket(node), timeout_seconds=PATIENCE_SECONDS) as client:
@@ -71,6 +92,18 @@ def test_the_holders_other_ports_stay_closed(lan: Lan, holder: int) -> None:
     lan.until(lambda: lan.greeting(holder, "11.0.0.1"), "the new VIP works")
     lan.say(REMOTE_BACKENDS)
     lan.assert_closed(22)
+
+
+def test_the_address_stays_local_when_the_last_other_vip_goes(lan: Lan, holder: int) -> None:
+    """The kernel removes all routes of a device together with its last address."""
+    standby = lan.others(holder)[0]
+    lan.say(REMOTE_BACKENDS + lan.vip("11.0.0.2"))
+    lan.until(lambda: lan.greeting(standby, "11.0.0.2"), "the new VIP works")
+    lan.say(REMOTE_BACKENDS)
+    lan.until(lambda: "11.0.0.2" not in lan.run(standby, "ip address show minuteman"), "its address is gone")
+    until(lambda: has_route(lan, standby), "the route is there", SOON_SECONDS)
+    assert lan.greeting(standby, seconds=PATIENCE_SECONDS)[1:] == [lan.address(standby)]
+    assert is_served_through(lan, standby)
 
 
 @pytest.mark.usefixtures("holder")
@@ -151,6 +184,27 @@ def test_a_daemon_that_stays_away_loses_the_address_for_good(lan: Lan, holder: i
     assert lan.observer.claimants(lan.floating, since) == {mac_of(successor)}
 
 
+def test_an_address_that_0_2_0_has_left_becomes_a_route(lan: Lan) -> None:
+    """That release put it on the device ``minuteman``, where ``route_localnet`` makes every standby answer for it."""
+
+    def upgrade(node: int) -> None:
+        lan.stop(node)
+        lan.ip(
+            node, f"route flush table local {lan.floating} proto 77", f"address add {lan.floating}/32 dev minuteman scope host"
+        )
+        lan.cluster.start([node])
+        lan.until(lambda: lan.floating not in lan.run(node, "ip address show minuteman"), "the address is gone")
+        until(lambda: has_route(lan, node), "the route is there", SOON_SECONDS)
+
+    lan.assert_stays_through(upgrade)
+    holder = lan.wait_until_calm()
+    standby = lan.others(holder)[0]
+    with lan.staying(holder):
+        upgrade(standby)
+        lan.wait_until_calm()
+    assert is_served_through(lan, standby)
+
+
 def test_a_deleted_lease_is_put_back(lan: Lan, holder: int) -> None:
     # The holder races the standbys, which a busy machine could let win.
     with lan.staying(holder), lan.frozen(*lan.others(holder)):
@@ -163,9 +217,7 @@ def test_a_deleted_lease_is_put_back(lan: Lan, holder: int) -> None:
 
 def test_blocked_gossip_moves_nothing(lan: Lan, holder: int) -> None:
     others = lan.others(holder)
-    block, unblock = (
-        "; ".join(f"ip route {verb} blackhole {lan.second_address(one)}" for one in others) for verb in ("add", "del")
-    )
+    block, unblock = ("; ".join(f"ip route {verb} blackhole {lan.address(one)}" for one in others) for verb in ("add", "del"))
     with lan.staying(holder):
         with lan.changed(holder, block, unblock):
             lan.until(lambda: all(member_status(lan, one, holder) != "alive" for one in others), "the others miss the holder")
@@ -173,12 +225,40 @@ def test_blocked_gossip_moves_nothing(lan: Lan, holder: int) -> None:
         lan.wait_until_calm()
 
 
-@pytest.mark.parametrize("fault", [Lan.unplugged, Lan.silenced])
-def test_the_holders_link_fails_and_returns(lan: Lan, holder: int, fault) -> None:
-    with fault(lan, holder):
+def test_a_holder_without_a_carrier_lets_go(lan: Lan, holder: int) -> None:
+    with lan.unplugged(holder):
         successor = lan.wait_for_holder(lan.others(holder))
-        lan.wait_for_problem(successor, f"{lan.floating} has 2 holders")
+        lan.wait_for_problem(holder, f"{DEVICE} has no carrier")
+        assert lan.lan_addresses(holder) == {lan.address(holder)}
+        since = lan.observer.mark()
     assert lan.wait_until_calm() == successor
+    assert lan.observer.claimants(lan.floating, since) == {mac_of(successor)}
+
+
+def test_a_holder_without_its_own_address_lets_go(lan: Lan, holder: int) -> None:
+    """Its DHCP lease ends. Gossip ends with it, and the link stays up."""
+    lan.ip(holder, f"address delete {lan.address(holder)}/24 dev {DEVICE}")
+    try:
+        successor = lan.wait_for_holder(lan.others(holder))
+        lan.wait_for_problem(holder, f"{DEVICE} has lost its own address")
+        assert lan.lan_addresses(holder) == set()
+    finally:
+        lan.ip(holder, *lan.attachment(holder))
+    with lan.staying(successor):
+        lan.wait_until_calm()
+
+
+def test_the_holders_link_loses_all_packets_and_returns(lan: Lan, holder: int) -> None:
+    with lan.silenced(holder):
+        successor = lan.wait_for_holder(lan.others(holder))
+        time.sleep(2 * WATCH_SECONDS)  # the old holder needs two seconds to notice that it is cut off
+    assert lan.wait_until_calm() == successor
+
+
+def test_the_clients_are_served_again_after_a_restart_of_the_switch(lan: Lan, holder: int) -> None:
+    with lan.unplugged(*lan.nodes, "router"):
+        lan.until(lambda: lan.floating not in lan.lan_addresses(holder), "the holder lets go")
+    lan.wait_until_calm()
 
 
 def test_standbys_that_hear_nobody_take_nothing(lan: Lan, holder: int) -> None:
@@ -190,17 +270,86 @@ def test_standbys_that_hear_nobody_take_nothing(lan: Lan, holder: int) -> None:
 
 
 def test_both_sides_of_a_split_are_served(lan: Lan, holder: int) -> None:
-    with lan.split_off(holder, "near"):
-        lan.until(lambda: lan.cached("far") != holder, "the other side has a holder")
-        lan.until(lambda: all(map(lan.greeting, CLIENTS)), "both clients are served")
-        assert lan.cached("near") == holder
-    lan.wait_until_calm()  # which includes that both clients are with the one that is left
+    with own_servers(lan, holder):  # so that each side has a backend
+        with lan.split_off(holder, "near"):
+            lan.until(lambda: lan.cached("far") != holder, "the other side has a holder")
+            lan.until(lambda: all(map(lan.greeting, CLIENTS)), "both clients are served")
+            assert lan.cached("near") == holder
+        lan.wait_until_calm()  # which includes that both clients are with the one that is left
 
 
 def test_lost_packets_move_nothing(lan: Lan, holder: int) -> None:
     lose, repair = f"tc qdisc add dev port-{holder} root netem loss 5%", f"tc qdisc del dev port-{holder} root"
     with lan.staying(holder), lan.changed("switch", lose, repair):
         time.sleep(2 * WATCH_SECONDS)
+
+
+# The hosts' other devices
+
+
+def test_only_the_holder_answers_beside_kube_proxy_macvlan_and_new_bridges(lan: Lan, holder: int) -> None:
+    with ExitStack() as stack:
+
+        def add_macvlan(node: int) -> None:
+            add = f"ip link add shim link {DEVICE} address {lan.new_mac(node)} type macvlan mode bridge"
+            stack.enter_context(lan.changed(node, add, "ip link delete shim"))
+            lan.ip(node, f"address add {lan.on_lan(60 + node)}/32 dev shim", "link set shim up")
+
+        def start_proxmox_vm(node: int) -> None:
+            """Its firewall has a bridge without an address. With this ``rp_filter``, that answers probes but no client."""
+            lan.plug_in(node, "fwln")
+            add = f"ip link add fwbr address {lan.new_mac(node)} type bridge"
+            stack.enter_context(lan.changed(node, add, "ip link delete fwbr; ip link delete fwln"))
+            lan.sysctl(node, "ipv4/conf/fwbr/rp_filter", 2)
+            lan.ip(node, "link set fwln master fwbr up", "link set fwbr up")
+            lan.until(lambda: lan.arp_settings(node, "fwbr") != (0, 0), "the daemon has noticed the bridge")
+
+        with lan.staying(holder):
+            for node in lan.nodes:
+                stack.callback(lan.sysctl, node, "ipv4/conf/all/route_localnet", 0)
+                lan.sysctl(node, "ipv4/conf/all/route_localnet", 1)
+                start_proxmox_vm(node)
+            assert lan.observer.ask(lan.floating) == {mac_of(holder)}  # no bridge answers, not even the holder's
+            for node in lan.nodes:
+                add_macvlan(node)
+            time.sleep(2 * WATCH_SECONDS)  # a holder yields to a rival after two seconds
+            lan.ip("near", f"neighbour flush dev {DEVICE}")
+            assert lan.wait_until_calm() == holder
+        with lan.drained(holder):
+            lan.wait_for_holder(lan.others(holder))
+
+
+def test_a_container_on_an_unnumbered_link_still_reaches_its_host(lan: Lan, holder: int) -> None:
+    container = lan.add_container(holder, "10.9.0.2")
+    try:
+        lan.until(lambda: lan.arp_settings(holder, container) != (0, 0), "the new device has its settings")
+        with lan.serving([holder], 22):
+            assert lan.greeting(container, lan.address(holder), 22, PATIENCE_SECONDS) == [str(holder), "10.9.0.2"]
+    finally:
+        lan.ip(holder, f"link delete {container}")
+
+
+def test_a_node_that_answers_without_holding_is_named_with_the_fix(lan: Lan, holder: int) -> None:
+    culprit = lan.others(holder)[0]
+
+    def restart(settings: str) -> None:
+        lan.stop(culprit)
+        lan.configure(culprit, settings)
+        lan.cluster.start([culprit])
+
+    restart(f"{SETTINGS}sysctls = false")
+    try:
+        lan.wait_until_calm()
+        lan.plug_in(culprit, "twin")
+        # Unless it is drained, it takes the address when the holder yields, and then all is well.
+        with lan.drained(culprit), lan.changed(culprit, "ip link set twin up", "ip link delete twin"):
+            for node in lan.others(culprit):
+                lan.wait_for_problem(node, f"n{culprit} answers for {lan.floating} without holding it", "DEVICE.arp_ignore=1")
+            lan.sysctl(culprit, "ipv4/conf/twin/arp_ignore", 1)
+            lan.wait_for_holder(lan.others(culprit))
+            lan.until(lambda: not any(map(lan.problems, lan.nodes)), "no node reports a problem")
+    finally:
+        restart(SETTINGS)
 
 
 # The backends
@@ -224,7 +373,7 @@ def test_outside_clients_get_past_a_dead_backend_and_stay_if_all_die(lan: Lan, h
 
 
 def test_a_holder_that_alone_loses_the_backends_hands_over(lan: Lan, holder: int) -> None:
-    route = f"blackhole {lan.second_address(holder)}"
+    route = f"blackhole {lan.address(holder)}"
 
     def has_moved() -> bool:
         lan.greeting("near")  # the holder learns from its clients
@@ -236,24 +385,16 @@ def test_a_holder_that_alone_loses_the_backends_hands_over(lan: Lan, holder: int
 
 
 def test_the_holders_own_server_sees_the_client_and_others_stand_in(lan: Lan, holder: int) -> None:
-    with lan.serving(lan.nodes, 80) as servers:
-        lan.say(OWN_SERVERS)
-        try:
-            own = [str(holder), lan.address("near")]
-            lan.until(lambda: all(lan.greeting("near") == own for _ in range(6)), "the holder's own server gets all clients")
-            with lan.staying(holder):
-                servers[holder].close()
-                for client in 2 * CLIENTS:
-                    assert lan.greeting(client, seconds=PATIENCE_SECONDS)[1:] == [lan.address(holder)]
-        finally:
-            lan.say(REMOTE_BACKENDS)
-            lan.until(lambda: all(set(lan.greeting(node)) & set(lan.backends) for node in lan.nodes), "the first VIP is back")
+    with own_servers(lan, holder) as servers, lan.staying(holder):
+        servers[holder].close()
+        for client in 2 * CLIENTS:
+            assert lan.greeting(client, seconds=PATIENCE_SECONDS)[1:] == [lan.address(holder)]
 
 
 # The holder's own settings
 
 
-@pytest.mark.parametrize("setting", ["ipv4/ip_forward", "ipv4/conf/eth0/forwarding"])
+@pytest.mark.parametrize("setting", ["ipv4/ip_forward", f"ipv4/conf/{DEVICE}/forwarding"])
 def test_a_holder_that_stops_forwarding_hands_over_and_names_the_fix(lan: Lan, holder: int, setting: str) -> None:
     lan.sysctl(holder, setting, 0)
     try:

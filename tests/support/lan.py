@@ -1,11 +1,12 @@
 """A LAN with daemons that share floating addresses, and with machines outside the cluster that judge them.
 
-    far --- router --+-- near          The nodes' second device, eth0, leads to the backends. Gossip uses it too,
-                     +-- stranger      unless it is told to use the LAN.
-         observer ---+-- nodes 0, 1, ...
+    far --- router --+-- near          Gossip, clients and backends share this one LAN. On request, each node has a second
+                     +-- stranger      device, eth0, which then carries the gossip and leads to the backends.
+         observer ---+-- servers
+                     +-- nodes 0, 1, ...
 
-The addresses are those of docs/how-to/floating-address.md. No client ever asks again for a MAC address that it has learnt, so only
-an announcement can lead it to a new holder, however long a test waits.
+The LAN's addresses are those of docs/how-to/floating-address.md. No client ever asks again for a MAC address that it has learnt,
+so only an announcement can lead it to a new holder, however long a test waits.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ Host = int | str
 
 DEVICE = "lan0"
 CLIENTS = ("near", "far")
-_NUMBERS = {"near": 101, "stranger": 102, "observer": 103, "router": 254}
+_NUMBERS = {"near": 101, "stranger": 102, "observer": 103, "servers": 104, "router": 254}
 _SO_RCVBUFFORCE = 33
 
 
@@ -133,14 +134,16 @@ class Lan:
     """The machines, while the block lasts. No daemon runs yet. Methods that take an address use :attr:`floating` by default.
 
     Attributes:
-        cluster: The daemons. Its last namespace has no daemon, but the backends.
-        backends: Their addresses. Each has a :class:`Greeter` on port 8080.
+        cluster: The daemons. Its last namespace has no daemon, and is the machine ``servers``.
+        backends: The addresses of that machine's backends. Each has a :class:`Greeter` on port 8080.
     """
 
-    def __init__(self, directory: Path, size: int, *, ipv6: bool = False, gossip_on_lan: bool = False) -> None:
-        self.nodes, self.ipv6, self._gossip_on_lan = range(size), ipv6, gossip_on_lan
+    def __init__(self, directory: Path, size: int, *, ipv6: bool = False, second_network: bool = False) -> None:
+        self.nodes, self.ipv6, self._has_second_network = range(size), ipv6, second_network
         self.floating = self.on_lan(10)
-        self.backends = ["fd00::5", "fd00::6"] if ipv6 else ["10.0.0.5", "10.0.0.6"]
+        self.backends = [self.on_lan(5), self.on_lan(6)]
+        if second_network:
+            self.backends = ["fd00::5", "fd00::6"] if ipv6 else ["10.0.0.5", "10.0.0.6"]
         self.hosts: dict[str, Host] = {mac_of(host): host for host in (*self.nodes, *_NUMBERS)}
         self._stem = owned_namespaces.unused_stem()
         with ExitStack() as stack:
@@ -200,7 +203,7 @@ class Lan:
         return f"{address}/64 nodad" if self.ipv6 else f"{address}/24"
 
     def _build(self) -> None:
-        run_lines(f"netns add {self.namespace(host)}" for host in ("switch", "far", *_NUMBERS))
+        run_lines(f"netns add {self.namespace(host)}" for host in ("switch", "far", *_NUMBERS) if host != "servers")
         version = "ipv6" if self.ipv6 else "ipv4"
         for host in ("switch", "far", *self.hosts.values()):
             self.sysctl(host, "ipv6/conf/default/disable_ipv6", int(host == "switch" or not self.ipv6))
@@ -215,9 +218,7 @@ class Lan:
         for host in self.hosts.values():
             self.ip(host, "link set lo up", *self.attachment(host))
         self._build_far()
-        self.ip("servers", *(f"address add {backend} dev lo" for backend in self.backends))
-        for node in self.nodes:
-            self.ip(node, *(f"route add {one} via {self.second_address(len(self.nodes))}" for one in self.backends))
+        self._place_backends()
         for host in ("near", "router"):
             self.sysctl(host, f"{version}/neigh/{DEVICE}/delay_first_probe_time", 3600)
             self.sysctl(host, f"{version}/neigh/{DEVICE}/gc_stale_time", 3600)
@@ -233,6 +234,44 @@ class Lan:
         link = f"link add wan up type veth peer name wan netns {self.namespace('far')}"
         self.ip("router", link, f"address add {self.with_prefix(router)} dev wan")
         self.ip("far", f"address add {self.with_prefix(far)} dev wan", "link set wan up", f"route add default via {router}")
+
+    def _place_backends(self) -> None:
+        if self._has_second_network:
+            self.ip("servers", *(f"address add {backend} dev lo" for backend in self.backends))
+            for node in self.nodes:
+                self.ip(node, *(f"route add {one} via {self.second_address(len(self.nodes))}" for one in self.backends))
+            return
+        self.ip("servers", *(f"address add {self.with_prefix(backend)} dev {DEVICE}" for backend in self.backends))
+        for host in (*self.nodes, "servers"):
+            self.ip(host, "link delete eth0")
+
+    def new_mac(self, host: Host) -> str:
+        """A MAC address for one more device of a machine."""
+        mac = f"02:00:00:00:01:{len(self.hosts):02x}"
+        self.hosts[mac] = host
+        return mac
+
+    def plug_in(self, node: int, device: str) -> None:
+        """Give a node one more device on the LAN, which is still down. Its port has the device's name and the node's number."""
+        peer = f"peer name {device} address {self.new_mac(node)} netns {self.namespace(node)}"
+        self.ip("switch", f"link add port-{device}{node} type veth {peer}", f"link set port-{device}{node} master main up")
+
+    def add_container(self, node: int, address: str) -> str:
+        """Join a new machine to a node by a veth, whose end there has no address. Return the name of both."""
+        name = f"container{node}"
+        run_lines([f"netns add {self.namespace(name)}"])
+        link = f"link add {name} up type veth peer name eth0 netns {self.namespace(name)}"
+        self.ip(node, link, f"route add {address} dev {name}")
+        self.ip(name, f"address add {address} dev eth0", "link set eth0 up", "route add default dev eth0")
+        return name
+
+    def arp_settings(self, node: int, device: str = DEVICE) -> tuple[int, ...]:
+        return tuple(int(self.sysctl(node, f"ipv4/conf/{device}/{key}")) for key in ("arp_ignore", "arp_announce"))
+
+    def lan_addresses(self, node: int) -> set[str]:
+        """The IPv4 addresses that a node's LAN device has now."""
+        devices = json.loads(run_command(["ip", "-n", self.namespace(node), "-json", "-4", "address", "show", DEVICE]))
+        return {one["local"] for device in devices for one in device["addr_info"]}
 
     def _wait_for_ports(self) -> None:
         until(lambda: "state disabled" not in self.run("switch", "bridge link show"), "the switch forwards on all ports")
@@ -255,7 +294,7 @@ class Lan:
     # The daemons
 
     def gossip_place(self, node: int) -> str:
-        return place(self.address(node) if self._gossip_on_lan else self.second_address(node), 61420)
+        return place(self.second_address(node) if self._has_second_network else self.address(node), 61420)
 
     def cluster_settings(self, node: int) -> str:
         """The lines of config.toml that make a node a member."""
@@ -272,10 +311,10 @@ class Lan:
             f'source = [{{ name = "files", place = "file:{home}/vips.toml" }}]\n{more}\n'
         )
 
-    def vip(self, address: str = "") -> str:
-        """A VIP file's entry for port 80 of an address, with both backends."""
-        backends = ", ".join(f'{{ address = "{backend}", port = 8080 }}' for backend in self.backends)
-        return f'[[vip]]\nlisten = "tcp://{place(address or self.floating, 80)}"\nbackend = [{backends}]\n'
+    def vip(self, address: str = "", backends: Iterable[str] = ()) -> str:
+        """A VIP file's entry for port 80 of an address, by default with both backends."""
+        entries = ", ".join(f'{{ address = "{backend}", port = 8080 }}' for backend in backends or self.backends)
+        return f'[[vip]]\nlisten = "tcp://{place(address or self.floating, 80)}"\nbackend = [{entries}]\n'
 
     def say(self, vips: str) -> None:
         for node in self.nodes:
@@ -401,7 +440,7 @@ class Lan:
             since = self.observer.mark()
             yield
             self.until(self.answerers, "somebody answers")
-            assert self.observer.claimants(self.floating, since) == {mac_of(holder)}, self._describe()
+            assert {self.hosts[mac] for mac in self.observer.claimants(self.floating, since)} == {holder}, self._describe()
             for connection in connections:
                 connection.sendall(b"?")
                 assert connection.recv(1) == b"?"
@@ -465,12 +504,12 @@ class Lan:
     def dead(self, node: int) -> Iterator[None]:
         """Its host is off. Afterwards it has none of the addresses that the daemon gave it."""
         with self.silenced(node):
-            self.cluster.panic([node])
+            self.stop(node, signal.SIGKILL)
             try:
                 yield
             finally:
                 self.ip(node, f"address flush dev {DEVICE} dynamic", "link delete minuteman")
-        self.cluster.revive([node])
+        self.cluster.start([node])
 
     @contextmanager
     def frozen(self, *nodes: int) -> Iterator[None]:
