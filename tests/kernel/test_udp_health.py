@@ -19,12 +19,13 @@ from tests.support.waiting import until
 pytestmark = pytest.mark.kernel
 
 PORT = 5140
+SETTINGS = PATIENT_DAEMONS | {"ipvs.managed": "11.0.0.0/8,fd01::/16"}
 
 
 @pytest.fixture
 def host(tmp_path: Path) -> Iterator[BalancedHost]:
     with contextlib.ExitStack() as stack:
-        yield BalancedHost(stack.enter_context(DaemonCluster(SIZE, tmp_path, settings=PATIENT_DAEMONS, ipv6=True)), stack)
+        yield BalancedHost(stack.enter_context(DaemonCluster(SIZE, tmp_path, settings=SETTINGS, ipv6=True)), stack)
 
 
 def collector(host: BalancedHost, node: int, version: int, port: int) -> socket.socket:
