@@ -19,6 +19,7 @@ import pytest
 from pyminuteman import VIP, Backend, open_node
 from pyminuteman.host.filter.firewall import NftEngine
 from pyminuteman.host.setup import HostSettings
+from pyminuteman.node.node import BlockingNode
 from pyminuteman.testing import owned_namespaces
 from pyminuteman.testing.owned_namespaces import run_command, run_lines, thread_inside
 from tests.support.lan import DEVICE, Greeter, Observer, mac_of
@@ -79,25 +80,23 @@ def running_peer(switch: str, arguments: dict[str, Any]) -> Iterator[None]:
         yield
 
 
-def skip_without_nftables() -> None:
-    if reason := NftEngine().probe(HostSettings().parts):
-        pytest.skip(f"this kernel has no nftables: {reason}")
-
-
 def greeting(namespace: str, address: str, port: int) -> str:
     with suppress(OSError), thread_inside(namespace), socket.create_connection((address, port), 2) as connection:
         return connection.recv(100).decode()
     return ""
 
 
-@pytest.mark.parametrize("engine", ["iptables", "nft"])
-def test_outside_clients_reach_the_vip_and_no_other_port(engine: str, tmp_path: Path, outside: str) -> None:
-    if engine == "nft":
-        skip_without_nftables()
+def assert_wall_is_reported(node: BlockingNode, engine: str) -> None:
+    run_command(["sh", "-c", WALLS[engine]])
+    problem = f"this node holds {FLOATING}, but outside clients may not be served: the firewall drops connections"
+    until(lambda: problem in str(node.status().problems), lambda: str(node.status().problems), SECONDS)
+
+
+def test_outside_clients_reach_the_vip_and_no_other_port_on_iptables(tmp_path: Path, outside: str) -> None:
     with thread_inside(outside):
         backend, observer = Greeter("backend", OUTSIDE, 8080), Observer(ipv6=False)
     own = Greeter("own", "0.0.0.0", 22)  # noqa: S104 - in the test's own namespace
-    settings = {"host": {"floating": [FLOATING], "masquerade": engine}}
+    settings = {"host": {"floating": [FLOATING], "masquerade": "iptables"}}
     with closing(backend), closing(observer), closing(own):
         with open_node(state_directory=tmp_path, settings=settings, leave_at_end=True) as node:
             node.set_vips([VIP.tcp(FLOATING, 80, [Backend(OUTSIDE, 8080)])], timeout_seconds=SECONDS)
@@ -105,16 +104,14 @@ def test_outside_clients_reach_the_vip_and_no_other_port(engine: str, tmp_path: 
             assert observer.ask(FLOATING) == {mac_of(0)}
             until(lambda: greeting(outside, NODE, 22), "the host's own port is open at its own address")
             assert not greeting(outside, FLOATING, 22)
-
-            run_command(["sh", "-c", WALLS[engine]])
-            problem = f"this node holds {FLOATING}, but outside clients may not be served: the firewall drops connections"
-            until(lambda: problem in str(node.status().problems), lambda: str(node.status().problems), SECONDS)
+            assert_wall_is_reported(node, "iptables")
         assert observer.ask(FLOATING) == set()
 
 
 @pytest.mark.second_kernel
-def test_a_standby_on_nftables_takes_over(tmp_path: Path, outside: str) -> None:
-    skip_without_nftables()
+def test_a_standby_takes_over_and_opens_no_other_port_on_nftables(tmp_path: Path, outside: str) -> None:
+    if reason := NftEngine().probe(HostSettings().parts):
+        pytest.skip(f"this kernel has no nftables: {reason}")
 
     def arguments(address: str) -> dict[str, Any]:
         settings = {"host": {"floating": [FLOATING], "masquerade": "nft"}, "cluster": {"insecure": True}, **PATIENT_NODE}
@@ -126,7 +123,7 @@ def test_a_standby_on_nftables_takes_over(tmp_path: Path, outside: str) -> None:
     own = Greeter("own", "0.0.0.0", 22)  # noqa: S104 - in the test's own namespace
     with closing(backend), closing(observer), closing(own), running_peer(outside, arguments(PEER)):
         until(lambda: greeting(outside, FLOATING, 80) == f"backend {PEER}", "the peer serves the client", SECONDS)
-        with open_node(**arguments(NODE)) as node:
+        with open_node(**arguments(NODE), leave_at_end=True) as node:
 
             def state() -> str:
                 return f"{node.status().floating} {node.status().problems}"
@@ -141,5 +138,7 @@ def test_a_standby_on_nftables_takes_over(tmp_path: Path, outside: str) -> None:
             run_lines(["link set port1 nomaster"], namespace=outside)
             until(lambda: greeting(outside, FLOATING, 80) == f"backend {NODE}", state, SECONDS)
             assert observer.ask(FLOATING) == {mac_of(0)}
-            assert greeting(outside, NODE, 22)
+            until(lambda: greeting(outside, NODE, 22), "the host's own port is open at its own address")
             assert not greeting(outside, FLOATING, 22)
+            assert_wall_is_reported(node, "nft")
+        assert observer.ask(FLOATING) == set()
