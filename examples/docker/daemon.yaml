@@ -6,6 +6,7 @@ services:
     network_mode: host # it programs the IPVS of the network that it is in
     cap_add:
       - NET_ADMIN
+      - NET_BIND_SERVICE # to reset the clients of ports such as 80 and 443, and for DNS
       - NET_RAW # for floating addresses, and for iptables-legacy on a kernel without nftables
     volumes:
       - /etc/minuteman:/etc/minuteman # `init` and `join` write the configuration and the key here

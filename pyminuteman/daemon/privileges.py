@@ -32,7 +32,7 @@ def needed(
 
     Args:
         namespaces: Other network namespaces are programmed.
-        low_ports: A privileged port is bound, such as 53 for DNS.
+        low_ports: A privileged port is bound, such as 53 for DNS, or 443 to reset the clients of a VIP.
         legacy_iptables: ``iptables-legacy`` is called, which opens a raw socket; nft and iptables-nft do without.
         floating: There are floating addresses, for which ARP or NDP is sent through a packet socket.
     """

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from pyminuteman._system.capabilities import Capability
+from pyminuteman._system.capabilities import Capability, Privileges
 from pyminuteman.config.settings import Configuration
 from pyminuteman.daemon.privileges import needed
 from pyminuteman.host.doctor.rights import first_free_port
@@ -10,11 +10,14 @@ from pyminuteman.host.filter.firewall import takes_raw_sockets
 
 
 def rights_of(config: Configuration) -> frozenset[Capability]:
-    """The capabilities that a configuration needs."""
+    """The capabilities that a configuration needs, and the right to low ports if the process has it."""
     host, places = config.host.wanted, (config.node.bind, config.api.tcp, config.names.dns_bind)
+    listens_low = any(place is not None and 0 < place.port < first_free_port() for place in places)
+    # A VIP on a low port may come at any time, and its resets need this right. All else works, so it is not demanded.
+    may_bind_low = Privileges.now().may(Capability.NET_BIND_SERVICE)
     return needed(
         namespaces=config.namespaces.directory is not None,
-        low_ports=any(place is not None and 0 < place.port < first_free_port() for place in places),
+        low_ports=listens_low or may_bind_low,
         legacy_iptables=host.masquerade != "none" and takes_raw_sockets(host.masquerade),
         floating=bool(host.floating),
     )

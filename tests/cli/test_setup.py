@@ -86,12 +86,12 @@ def test_the_drop_ins_say_what_the_shipped_ones_say():
     def settings(text):
         return [line for line in text.splitlines() if not line.startswith("#")]
 
-    written = texts.drop_ins(engine_group="docker", has_dns=True, has_legacy_iptables=True, has_floating=True)
-    assert len(written) == 4
+    written = texts.drop_ins(engine_group="docker", has_legacy_iptables=True, has_floating=True)
+    assert len(written) == 3
     for name, text in written.items():
         assert settings(text) == settings((ROOT / "contrib/systemd/minuteman.service.d" / name).read_text())
     assert settings(texts.IPTABLES_LOCK) == settings((ROOT / "contrib/systemd/tmpfiles.d/minuteman-iptables.conf").read_text())
-    assert texts.drop_ins(engine_group="", has_dns=False, has_legacy_iptables=False, has_floating=False) == {}
+    assert texts.drop_ins(engine_group="", has_legacy_iptables=False, has_floating=False) == {}
 
 
 def on_host(directory, addresses, *words, more="true", after="true", stdin=""):

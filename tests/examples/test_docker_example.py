@@ -69,7 +69,7 @@ def test_the_documented_steps_work(tmp_path: Path) -> None:
 
 @pytest.mark.usefixtures("hosts")
 def test_init_gives_the_real_unit_the_rights_that_it_needs() -> None:
-    """Without its drop-ins, the daemon could not open the engine's socket or port 53, nor add rules to iptables-legacy."""
+    """Without its drop-ins, the daemon could not open the engine's socket, nor add rules to iptables-legacy."""
     minuteman = (sys.executable, "-m", "pyminuteman")
     unit = Systemd(f"{' '.join(minuteman)} run --config /etc/minuteman/config.toml", settings=[f"WorkingDirectory={ROOT}"])
     with ClusterNamespaces(1) as cluster, ExitStack() as stack:

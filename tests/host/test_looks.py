@@ -291,7 +291,11 @@ def test_undo_ignores_unrelated_sysctls_in_the_journal() -> None:
 def test_rights(monkeypatch: pytest.MonkeyPatch, held: Capability, expected: dict[str, Severity]) -> None:
     now = replace(Privileges.now(), effective=1 << held)
     monkeypatch.setattr(Privileges, "now", lambda: now)
-    assert {found.id: found.severity for found in check_rights(iptables=True, namespaces=True)} == expected
+    monkeypatch.setattr("pyminuteman.host.doctor.rights.first_free_port", lambda: 1024)
+    for ports, severity in (([8080], WARNING), ([53], ERROR)):
+        findings = check_rights(iptables=True, namespaces=True, ports=ports)
+        assert {found.id: found.severity for found in findings} == expected | {"rights.net_bind_service": severity}
+    monkeypatch.setattr("pyminuteman.host.doctor.rights.first_free_port", lambda: 0)
     least = {found.id: found.severity for found in check_rights()}
     assert least.keys() == {"rights.net_admin", "rights.sys_admin"}
     assert least["rights.sys_admin"] in {OK, INFO}

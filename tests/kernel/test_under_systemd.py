@@ -27,11 +27,24 @@ from tests.support.waiting import PATIENCE_SECONDS
 pytestmark = pytest.mark.kernel
 
 SERVICE = f"{sys.executable} -m tests.support.confined"
-ALLOWED = {"drop", "converge", "device", "store", "listen", "read configuration", "watch", "seal", "certificates", "modules"}
+ALLOWED = {
+    "low port",
+    "drop",
+    "converge",
+    "device",
+    "store",
+    "listen",
+    "read configuration",
+    "watch",
+    "seal",
+    "certificates",
+    "modules",
+}
 WITHOUT_CHECKS = """
 node.bind = "10.0.0.1"
 cluster.insecure = true
 ipvs.managed = ["198.18.0.0/15"]
+ipvs.drain_seconds = 0
 health.check = ""
 source = [{ name = "files", place = "file:/etc/minuteman/vips.d" }]
 """
@@ -49,7 +62,6 @@ FORBIDDEN = {
     "code": "EPERM",
     "packets": "EAFNOSUPPORT",
     "raw": "EPERM",
-    "low port": "EACCES",
     "root": "EPERM",
     "others": "EPERM",
     "setuid file": "EPERM",
@@ -80,7 +92,7 @@ def confined(*words: str, settings: tuple[str, ...] = (), drop_ins: tuple[str, .
 
 
 def test_the_daemons_work_is_permitted_and_nothing_else() -> None:
-    with confined("NET_ADMIN", settings=("WatchdogSec=12",)) as systemd:
+    with confined("NET_ADMIN,NET_BIND_SERVICE", settings=("WatchdogSec=12",)) as systemd:
         systemd.control("start", "minuteman")
         answers = found(systemd)
         assert {name: answers[name] for name in ALLOWED} == dict.fromkeys(ALLOWED, "done")
@@ -113,7 +125,10 @@ def _a_life(systemd: Systemd) -> None:
 
 
 def test_other_namespaces_take_a_drop_in() -> None:
-    with other_namespace() as path, confined("NET_ADMIN,SYS_ADMIN", path, drop_ins=("namespaces.conf",)) as systemd:
+    with (
+        other_namespace() as path,
+        confined("NET_ADMIN,NET_BIND_SERVICE,SYS_ADMIN", path, drop_ins=("namespaces.conf",)) as systemd,
+    ):
         systemd.control("start", "minuteman")
         answers = found(systemd)
         assert answers[f"enter {path}"] == "done"
@@ -124,7 +139,7 @@ def test_other_namespaces_take_a_drop_in() -> None:
 
 
 def test_a_daemon_for_one_namespace_needs_no_extra_capability() -> None:
-    with other_namespace() as path, confined("NET_ADMIN") as systemd:
+    with other_namespace() as path, confined("NET_ADMIN,NET_BIND_SERVICE") as systemd:
         name = Path(path).name
         systemd.control("start", f"minuteman@{name}")
         answers = found(systemd, f"minuteman-{name}")
@@ -138,7 +153,6 @@ def test_a_daemon_for_one_namespace_needs_no_extra_capability() -> None:
 def test_drop_ins_permit_what_they_are_for() -> None:
     purposes = {
         "iptables.conf": {"iptables-legacy", "raw"},
-        "low-ports.conf": {"low port"},
         "realtime.conf": {"priority"},
         "sysctls.conf": {"sysctl"},
     }
@@ -184,7 +198,7 @@ def test_a_permanent_failure_is_not_restarted(code: int, again: bool) -> None:
         assert systemd.show("minuteman", "ExecMainStatus") in {str(code), "0"}
 
 
-def test_a_refused_client_of_port_80_is_nudged_under_the_unit() -> None:
+def test_clients_of_port_80_are_nudged_and_reset_under_the_unit() -> None:
     command = f"{sys.executable} -m pyminuteman run --config /etc/minuteman/config.toml"
     with other_namespace() as path, Systemd(command, drop_ins=("iptables.conf",)) as systemd:
         name = Path(path).name
@@ -210,3 +224,7 @@ def test_a_refused_client_of_port_80_is_nudged_under_the_unit() -> None:
 
         with in_namespace(path, lambda: socket.create_server(("10.0.0.2", 8080))):
             systemd.until(is_rescued_at_once, "a client repeats its SYN early")
+            with socket.create_connection(("198.18.0.1", 80), PATIENCE_SECONDS) as waiting:
+                systemd.write("/etc/minuteman/vips.d/web.toml", TWO_BACKENDS.format(closed=9999).replace("8080", "8081"))
+                with pytest.raises(ConnectionResetError):
+                    waiting.recv(1)

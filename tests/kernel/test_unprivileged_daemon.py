@@ -1,4 +1,4 @@
-"""Long-running commands as an unprivileged user with CAP_NET_ADMIN and nothing else, under the unit as it is shipped."""
+"""Long-running commands as an unprivileged user with two capabilities and nothing else, under the unit as it is shipped."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def assert_unprivileged(systemd: Systemd) -> None:
     fields = {name: value.split() for name, _, value in (line.partition(":") for line in lines)}
     assert "0" not in fields["Uid"] + fields["Gid"] + fields["Groups"]
     for name in ("CapInh", "CapPrm", "CapEff", "CapBnd"):
-        assert int(fields[name][0], 16) == 1 << Capability.NET_ADMIN, name
+        assert int(fields[name][0], 16) == 1 << Capability.NET_ADMIN | 1 << Capability.NET_BIND_SERVICE, name
     assert fields["NoNewPrivs"] == ["1"]
     assert fields["Seccomp"] == ["2"]
 

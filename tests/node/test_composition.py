@@ -12,7 +12,7 @@ from typing import Any, cast
 import pytest
 import trio
 
-from pyminuteman._system.capabilities import Capability
+from pyminuteman._system.capabilities import Capability, Privileges
 from pyminuteman.addresses import Endpoint, NodeId
 from pyminuteman.api import ApiOptions
 from pyminuteman.config.load import load_config
@@ -56,6 +56,8 @@ def test_the_ports_of_the_daemon_are_guarded_whatever_the_configuration_says(tmp
 
 def test_capabilities_follow_the_configuration(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("pyminuteman.daemon.rights.first_free_port", lambda: 1024)
+    held = replace(Privileges.now(), effective=1 << Capability.NET_ADMIN)
+    monkeypatch.setattr(Privileges, "now", lambda: held)
     monkeypatch.setattr("pyminuteman.daemon.rights.takes_raw_sockets", lambda name: name == "iptables")
     nft = '[host]\nmasquerade = "nft"\n'
     for text, more in (
@@ -74,6 +76,9 @@ def test_capabilities_follow_the_configuration(tmp_path: Path, monkeypatch: pyte
         configured(tmp_path / "c.toml", nft), api=ApiOptions(tcp=Endpoint("127.0.0.1", 80), token_file=Path("/t"))
     )
     assert rights_of(over_tcp) == {Capability.NET_ADMIN, Capability.NET_BIND_SERVICE}
+    # A process that may bind low ports keeps that right, for the resets of VIPs that it does not know yet.
+    held = replace(held, effective=held.effective | 1 << Capability.NET_BIND_SERVICE)
+    assert rights_of(configured(tmp_path / "c.toml", nft)) == {Capability.NET_ADMIN, Capability.NET_BIND_SERVICE}
 
 
 def test_a_rule_that_names_a_source_limits_its_backends(tmp_path: Path) -> None:

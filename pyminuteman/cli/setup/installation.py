@@ -148,7 +148,6 @@ def start(path: Path, config: Configuration) -> bool:
 def _drop_ins(config: Configuration) -> dict[str, str]:
     return texts.drop_ins(
         engine_group=machine.engine_group() if has_docker(config) and machine.ENGINE_SOCKET.exists() else "",
-        has_dns=config.names.dns_bind is not None,
         has_legacy_iptables=machine.has_only_legacy_iptables(),
         has_floating=bool(config.host.floating),
     )

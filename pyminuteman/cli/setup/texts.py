@@ -42,11 +42,10 @@ def configuration(settings: Mapping[str, Any]) -> str:
     return "\n\n".join("\n".join(part) for part in parts) + "\n"
 
 
-def drop_ins(*, engine_group: str, has_dns: bool, has_legacy_iptables: bool, has_floating: bool) -> dict[str, str]:
+def drop_ins(*, engine_group: str, has_legacy_iptables: bool, has_floating: bool) -> dict[str, str]:
     """The unit's drop-ins that are needed, by file name. Those of the same names in ``contrib`` give the reasons."""
     needed = {
         "docker.conf": f"SupplementaryGroups={engine_group}" if engine_group else "",
-        "low-ports.conf": _capability("CAP_NET_BIND_SERVICE") if has_dns else "",
         "iptables.conf": _capability("CAP_NET_RAW") if has_legacy_iptables else "",
         "floating.conf": _capability("CAP_NET_RAW") + "\nRestrictAddressFamilies=AF_PACKET" if has_floating else "",
     }

@@ -10,6 +10,7 @@ from __future__ import annotations
 import socket
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from errno import EACCES
 from functools import partial
 from typing import Final
 
@@ -125,6 +126,6 @@ def _knock(connections: Sequence[Connection]) -> str:
                 with suppress(BlockingIOError, ConnectionRefusedError):
                     sock.connect((one.client, one.client_port))
         except OSError as failure:
-            hint = "; a port below 1024 needs the drop-in low-ports.conf" if isinstance(failure, PermissionError) else ""
+            hint = "; a port below 1024 needs CAP_NET_BIND_SERVICE" if failure.errno == EACCES else ""
             error = f"{format_endpoint(one.virtual, one.virtual_port)}: {failure.strerror}{hint}"
     return error

@@ -19,13 +19,17 @@ _WHY_FLOATING: Final = (
     "from minuteman.service.d/floating.conf, and `minuteman status` says if the daemon lacks it"
 )
 _WHY_BIND: Final = "listening on a low port such as 53 needs CAP_NET_BIND_SERVICE (see net.ipv4.ip_unprivileged_port_start)"
+_WHY_RESETS: Final = (
+    "when a backend is removed, the waiting clients of a VIP on a low port such as 80 or 443 get their reset only if the "
+    "daemon has CAP_NET_BIND_SERVICE. This checks only doctor's own process. The shipped unit has that right"
+)
 _WHY_SYS: Final = "entering another network namespace, for containers or --netns, needs CAP_SYS_ADMIN"
 
 
 def check_rights(
     *, iptables: bool = False, namespaces: bool = False, ports: Iterable[int] = (), floating: bool = False
 ) -> Iterable[Finding]:
-    """Check the effective capabilities: CAP_NET_ADMIN, and those that the arguments call for. ``ports`` are listened on."""
+    """Check the effective capabilities: those of the unit, and those that the arguments call for. ``ports`` are listened on."""
     privileges = Privileges.now()
     if privileges.may(Capability.NET_ADMIN):
         yield Finding("rights.net_admin", Severity.OK, "CAP_NET_ADMIN is there", _WHY_ADMIN)
@@ -38,6 +42,8 @@ def check_rights(
         yield _right("rights.net_raw", Capability.NET_RAW, privileges, _WHY_RAW, Severity.ERROR)
     if any(0 < port < first_free_port() for port in ports):
         yield _right("rights.net_bind_service", Capability.NET_BIND_SERVICE, privileges, _WHY_BIND, Severity.ERROR)
+    elif first_free_port() > 1:  # an engine opens all ports in a container's own network
+        yield _right("rights.net_bind_service", Capability.NET_BIND_SERVICE, privileges, _WHY_RESETS, Severity.WARNING)
     severity = Severity.ERROR if namespaces else Severity.INFO
     yield _right("rights.sys_admin", Capability.SYS_ADMIN, privileges, _WHY_SYS, severity)
 
