@@ -1,4 +1,8 @@
-"""Runs one check with a deadline, and tells a failure of the backend from one of this process."""
+"""Runs one check with a deadline, and tells a failure of the backend from a fault of this host.
+
+Every check and probe that does not pass ends in :func:`failed` or :func:`timed_out`. A full table of the kernel explains only
+silence and a failed command. A refusal or a wrong answer has come from the backend, and counts whatever state this host is in.
+"""
 
 from __future__ import annotations
 
@@ -6,15 +10,16 @@ from typing import Final, NamedTuple
 
 import trio
 
-from pyminuteman.health.checks import Check, CheckFailed
+from pyminuteman.health.checks import Check, CheckFailed, CommandFailed
 from pyminuteman.health.results import NOT_MADE, Result
+from pyminuteman.health.this_host import full_table, note_error
 
 _STALL_FRACTION: Final = 0.5
 """If a timeout fires late by more than this fraction of its length, this process is blamed, not the backend."""
 
 
 class Attempt(NamedTuple):
-    """One run of a check. ``result`` is None if it was void: this process was stalled, or could not run it."""
+    """One run of a check. ``result`` is None if it was void: this process was stalled, or this host is at fault."""
 
     result: Result | None
     reason: str = ""
@@ -37,8 +42,12 @@ async def attempt(check: Check, timeout_seconds: float) -> Attempt:
 
 def failed(error: Exception, took_seconds: float) -> Attempt:
     """The outcome of a check that ended with an error. Only :class:`CheckFailed` is the backend's fault."""
+    if isinstance(error, CommandFailed):
+        return _unless_table_was_full(Attempt(error.result, str(error), took_seconds))
     if isinstance(error, CheckFailed):
         return Attempt(error.result, str(error), took_seconds)
+    if isinstance(error, OSError):
+        note_error(error, took_seconds)
     return Attempt(None, f"{NOT_MADE}: {type(error).__name__}: {error}", took_seconds)
 
 
@@ -46,4 +55,11 @@ def timed_out(timeout_seconds: float, took_seconds: float) -> Attempt:
     """The outcome of a check that had no answer by its deadline."""
     if took_seconds > timeout_seconds * (1 + _STALL_FRACTION):
         return Attempt(None, f"this process did not run for {took_seconds - timeout_seconds:.1f} s", took_seconds)
-    return Attempt(Result.SILENT, f"no answer within {timeout_seconds:g} s", took_seconds)
+    return _unless_table_was_full(Attempt(Result.SILENT, f"no answer within {timeout_seconds:g} s", took_seconds))
+
+
+def _unless_table_was_full(failure: Attempt) -> Attempt:
+    fault = full_table(failure.took_seconds)
+    if fault is None:
+        return failure
+    return Attempt(None, f"{NOT_MADE}: {fault.what}", failure.took_seconds)

@@ -17,7 +17,7 @@ import threading
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, nullcontext, suppress
 from dataclasses import dataclass, field
-from errno import EADDRNOTAVAIL, EAGAIN, ECHILD, ECONNREFUSED, EMFILE, ENFILE, ENOBUFS, ENOMEM
+from errno import ECHILD, ECONNREFUSED
 from functools import partial
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Final, Protocol
@@ -32,6 +32,7 @@ from pyminuteman._util.event_loop import check_trio
 from pyminuteman._util.strings import printable
 from pyminuteman.addresses import IPV6, PORT_MAX, Address, canonical_address, format_endpoint, parse_address
 from pyminuteman.errors import MinutemanError
+from pyminuteman.health.host_faults import BY_ERRNO
 from pyminuteman.health.http_body import body_of
 from pyminuteman.health.hysteresis import InvalidCheckError
 from pyminuteman.health.results import Result
@@ -47,7 +48,6 @@ _MAX_SHOWN: Final = 120
 _REAP_POLL_SECONDS: Final = 0.005
 _REAP_SECONDS: Final = 1.0
 """How long to wait for a killed command. One stuck on a broken disk is reaped later."""
-_LOCAL_ERRNOS: Final = {EMFILE, ENFILE, ENOBUFS, ENOMEM, EAGAIN, EADDRNOTAVAIL}
 _RESET_ON_CLOSE: Final = struct.pack("ii", 1, 0)
 _STATUS_LINE: Final = re.compile(rb"HTTP/1\.[01] ([1-5][0-9]{2})(?: [^\r\n]*)?\r?\n")
 _ENVIRONMENT: Final = {"PATH": "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "LANG": "C.UTF-8"}
@@ -73,6 +73,10 @@ class _Unreachable(CheckFailed):
     result = Result.REFUSED
 
 
+class CommandFailed(CheckFailed):
+    """A command ended badly. That does not tell whether the backend answered wrongly, or was never reached."""
+
+
 class Check(Protocol):
     """A health check. Equal checks must test the same thing."""
 
@@ -81,7 +85,7 @@ class Check(Protocol):
 
         Raises:
             CheckFailed: The backend failed it.
-            OSError: The check could not be run, for lack of descriptors, ports or memory. This is not the backend's failure.
+            OSError: The check could not be run, such as for lack of descriptors or ports. This is not the backend's failure.
         """
 
 
@@ -264,12 +268,12 @@ class CommandCheck:
         output = _without_arguments(output, self.command[1:])
         if code is None:
             if process.stderr is not None:
-                raise CheckFailed(f"{name} was killed{_shown(output)}")
+                raise CommandFailed(f"{name} was killed{_shown(output)}")
             raise OSError(ECHILD, f"another part of this program has collected the exit status of {name}")
         if code < 0:
-            raise CheckFailed(f"{name} was killed by {_signal_name(-code)}{_shown(output)}")
+            raise CommandFailed(f"{name} was killed by {_signal_name(-code)}{_shown(output)}")
         if code not in self.exit_codes:
-            raise CheckFailed(f"{name} exited with status {code}{_shown(output)}")
+            raise CommandFailed(f"{name} exited with status {code}{_shown(output)}")
 
     def _start(self, output: int) -> subprocess.Popen[bytes]:
         """Drop this thread's capabilities for good, and start the command."""
@@ -287,9 +291,8 @@ class CommandCheck:
                 start_new_session=True,
             )
         except OSError as error:
-            if error.errno in _LOCAL_ERRNOS:
-                raise
-            raise CheckFailed(f"{self.command[0]} cannot be run: {error.strerror}") from None
+            # Also a program that is missing on this host says nothing about the backend.
+            raise OSError(error.errno, f"{self.command[0]} cannot be run: {error.strerror}") from None
 
 
 async def _until_ended(process: subprocess.Popen[bytes], pipe: trio.lowlevel.FdStream, output: bytearray) -> int | None:
@@ -406,7 +409,7 @@ def set_options(sock: socket.SocketType | trio.socket.SocketType, *, half_open: 
 
 def failure_of(error: OSError, address: str, port: int) -> Exception:
     """The failure of a check for a socket's error; the error itself if it is this host's fault."""
-    if error.errno in _LOCAL_ERRNOS:
+    if error.errno in BY_ERRNO:
         return error
     kind = ConnectionRefused if error.errno == ECONNREFUSED else _Unreachable
     return kind(f"{format_endpoint(address, port)}: {os.strerror(error.errno or 0)}")

@@ -2,7 +2,7 @@
 
 1. Each backend has one check at a time, with a deadline. One task starts all checks that are due, in batches, as far as
    :mod:`pyminuteman.health.turns` allows.
-2. A check is *void* if this process was stalled or could not run it (no free descriptor). It is counted and repeated.
+2. A check is *void* if this process was stalled, or a fault of this host explains its failure. It is counted and repeated.
 3. The monitor never waits for a subscriber, and queues only the latest state of each backend.
 """
 

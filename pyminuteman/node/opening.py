@@ -42,6 +42,7 @@ from pyminuteman.node.configurator import Configurator
 from pyminuteman.node.errors import NotNow
 from pyminuteman.node.fake_checks import FakeChecks
 from pyminuteman.node.floating import connect_floating, float_addresses, keep_lans
+from pyminuteman.node.host_fault_watch import host_fault_problems, watch_host_faults
 from pyminuteman.node.isolation_watch import watch_isolation
 from pyminuteman.node.joining import keep_keys
 from pyminuteman.node.node import CLOSED, BlockingNode, Node, Parts, parts_of
@@ -205,7 +206,7 @@ async def _open_parts(request: Request, kernel: TableBackend | None, stack: Asyn
         has_default_range=config.names.ipv4_range is IPV4_RANGE,  # a range that was set is another object, even if equal
         outcomes=lambda: watch.reading.backends,
         dns_metrics=names.metrics if names else dict,
-        reporters=[notices.problems, common.problems, names.problems if names else tuple],
+        reporters=[host_fault_problems, notices.problems, common.problems, names.problems if names else tuple],
     )
     if names:
         status.reporters.append(partial(name_collisions, configurator, names))
@@ -217,12 +218,12 @@ async def _open_parts(request: Request, kernel: TableBackend | None, stack: Asyn
         nursery.start_soon(configurator.trust_declared_sources)
         nursery.start_soon(_begin_without_vips, runner, commands)
     nursery.start_soon(runner.run)
-    nursery.start_soon(notices.run)
-    nursery.start_soon(common.run)
-    nursery.start_soon(watch.run)
+    for part in (notices, common, watch):
+        nursery.start_soon(part.run)
     nursery.start_soon(watch.follow, events)
     nursery.start_soon(watch_traffic, traffic_reader, status.traffic, reconciler)
     nursery.start_soon(watch_isolation, status.isolation, events)
+    nursery.start_soon(watch_host_faults, events)
     nursery.start_soon(clear_restart, store, runner.ready)
     if floating is not None:
         await stack.enter_async_context(float_addresses(floating, lambda: leaves() or reconciler.options.on_exit != "keep"))

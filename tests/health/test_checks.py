@@ -366,10 +366,12 @@ async def test_other_exits_fail_and_show_the_first_output_line(text: str, reason
 @pytest.mark.trio
 async def test_a_command_that_cannot_be_run_says_why(tmp_path: Path) -> None:
     missing = str(tmp_path / "none")
-    assert await failure(CommandCheck((missing,))) == f"{missing} cannot be run: No such file or directory"
+    with pytest.raises(FileNotFoundError, match="none cannot be run: No such file or directory"):  # no fault of the backend
+        await CommandCheck((missing,)).run()
     plain = tmp_path / "plain"
     plain.write_text("x")
-    assert await failure(CommandCheck((str(plain),))) == f"{plain} cannot be run: Permission denied"
+    with pytest.raises(PermissionError, match="plain cannot be run: Permission denied"):
+        await CommandCheck((str(plain),)).run()
 
 
 @pytest.mark.trio

@@ -1,0 +1,43 @@
+"""Tells the status and the event log about faults of this host that keep checks and probes from running."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from math import floor
+from typing import Final, NoReturn
+
+import trio
+
+from pyminuteman.controller.event_log import EventLog
+from pyminuteman.health.host_faults import Fault
+from pyminuteman.health.this_host import full_table, present_faults
+
+_POLL_SECONDS: Final = 1.0
+
+
+def host_fault_problems() -> Iterator[tuple[str, str]]:
+    """The present faults, as problems of the status."""
+    for fault in present_faults():
+        yield "host", _text(fault)
+
+
+async def watch_host_faults(events: EventLog) -> NoReturn:
+    """Emit an event when a fault begins and when it ends, until cancelled."""
+    reported: list[Fault] = []
+    while True:
+        # On the full second, when the store's timer wakes the process anyway.
+        await trio.sleep_until(floor(trio.current_time()) + _POLL_SECONDS)
+        if reported:
+            full_table(_POLL_SECONDS)  # a table may go on losing the packets of clients while no check fails
+        before, reported = reported, present_faults()
+        for fault in reported:
+            if fault not in before:
+                events.emit("host", _text(fault))
+        for fault in before:
+            if fault not in reported:
+                events.emit("host", f"this fault has ended: {fault.what}")
+
+
+def _text(fault: Fault) -> str:
+    effect = "Checks and probes that fail for this reason do not count, so a dead backend may stay in use"
+    return f"{fault.what}. {effect}. {fault.fix}"
