@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 
 import trio
 
-from pyminuteman.health.checks import Check, CheckFailed, CommandFailed
+from pyminuteman.health.checks import Check, CheckFailed, _CommandFailed  # private, because that module is public
 from pyminuteman.health.results import NOT_MADE, Result
 from pyminuteman.health.this_host import full_table, note_error
 
@@ -42,7 +42,7 @@ async def attempt(check: Check, timeout_seconds: float) -> Attempt:
 
 def failed(error: Exception, took_seconds: float) -> Attempt:
     """The outcome of a check that ended with an error. Only :class:`CheckFailed` is the backend's fault."""
-    if isinstance(error, CommandFailed):
+    if isinstance(error, _CommandFailed):
         return _unless_table_was_full(Attempt(error.result, str(error), took_seconds))
     if isinstance(error, CheckFailed):
         return Attempt(error.result, str(error), took_seconds)

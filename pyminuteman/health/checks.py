@@ -73,7 +73,7 @@ class _Unreachable(CheckFailed):
     result = Result.REFUSED
 
 
-class CommandFailed(CheckFailed):
+class _CommandFailed(CheckFailed):
     """A command ended badly. That does not tell whether the backend answered wrongly, or was never reached."""
 
 
@@ -268,12 +268,12 @@ class CommandCheck:
         output = _without_arguments(output, self.command[1:])
         if code is None:
             if process.stderr is not None:
-                raise CommandFailed(f"{name} was killed{_shown(output)}")
+                raise _CommandFailed(f"{name} was killed{_shown(output)}")
             raise OSError(ECHILD, f"another part of this program has collected the exit status of {name}")
         if code < 0:
-            raise CommandFailed(f"{name} was killed by {_signal_name(-code)}{_shown(output)}")
+            raise _CommandFailed(f"{name} was killed by {_signal_name(-code)}{_shown(output)}")
         if code not in self.exit_codes:
-            raise CommandFailed(f"{name} exited with status {code}{_shown(output)}")
+            raise _CommandFailed(f"{name} exited with status {code}{_shown(output)}")
 
     def _start(self, output: int) -> subprocess.Popen[bytes]:
         """Drop this thread's capabilities for good, and start the command."""
